@@ -155,7 +155,7 @@ func (k *keeper) start(mark, nice, path string, argv []string) (int, error) {
 	go func() {
 		runtime.LockOSThread()
 		_ = unix.Setpriority(unix.PRIO_PROCESS, 0, normal) // a server at a wrong priority is better than none
-		// Linux' own value: threads of an idle node may have another one, and pass it on.
+		// Linux' own value: threads of a node may have another one, and pass it on.
 		_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr((50 * time.Microsecond).Nanoseconds()), 0, 0, 0)
 		pid, err := syscall.ForkExec(path, argv, attr)
 		k.group = pid

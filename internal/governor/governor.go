@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package governor keeps an idle process from waking more of the machine than it needs.
+// Package governor keeps a process from waking more of the machine than it needs.
 //
 // A node that does nothing but keep in touch with its peers is woken some hundred times a second, for a tenth of a
 // millisecond. If Go has more than one processor then, it wakes a second thread each time that something is to be done, which
-// finds nothing left; and its monitor thread looks several times whether that takes long (docs/adr/0014).
+// finds nothing left. Idle or busy, its monitor thread looks far too often whether a call to the kernel takes long (docs/adr/0014).
 package governor
 
 import (
@@ -25,9 +25,6 @@ const (
 	busyPercent = 5
 	// calm is for how many intervals in a row it must have been less.
 	calm = 10
-	// idleSlack is how much later than asked for the monitor thread may be woken. It is the one that lets others run while a
-	// goroutine waits in the kernel: with one processor nobody runs until it has looked twice, 22 ms later at most.
-	idleSlack = time.Millisecond
 )
 
 // Start watches what the process uses of the processor until stop is called, which leaves the process as it was. An idle
@@ -50,12 +47,16 @@ func govern(stopped <-chan struct{}, mayRest func() bool) {
 	defer tick.Stop()
 	var g governor
 	defer g.busy()
+	var monitor slack
+	monitor.extend()
+	defer monitor.restore()
 	for {
 		select {
 		case <-tick.C:
 		case <-stopped:
 			return
 		}
+		monitor.confine()
 		used, err := processorTime()
 		if err != nil {
 			return // it cannot be told: all processors, as without a governor
@@ -105,11 +106,8 @@ func (l *load) quietUntil(now time.Time, used time.Duration) bool {
 	return l.quiet == calm
 }
 
-// setting is how many processors Go may use, and how exact its monitor thread is.
-type setting struct {
-	isIdle bool
-	slack  slack
-}
+// setting is how many processors Go may use.
+type setting struct{ isIdle bool }
 
 // environment is the number of processors that the environment asks for, 0 if it does not: Go then follows the limits of the
 // container.
@@ -127,7 +125,6 @@ func (s *setting) idle() {
 	}
 	s.isIdle = true
 	runtime.GOMAXPROCS(1)
-	s.slack.extend(idleSlack)
 }
 
 func (s *setting) busy() {
@@ -140,5 +137,4 @@ func (s *setting) busy() {
 	} else {
 		runtime.SetDefaultGOMAXPROCS()
 	}
-	s.slack.restore()
 }

@@ -3,13 +3,18 @@
 package governor
 
 import (
+	"maps"
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // A process is idle after ten quiet seconds, and busy at the first that is not.
@@ -64,40 +69,53 @@ func slacks(t *testing.T) map[string]string {
 	return all
 }
 
-// An idle process has one processor and a monitor that takes its time; a busy one is as it was.
-func TestSetting(t *testing.T) {
-	processors := runtime.GOMAXPROCS(0)
-	var s setting
-	defer s.busy()
-	s.busy() // it is, nothing to do
-	before := slacks(t)
-	s.idle()
-	s.idle()
-	if n := runtime.GOMAXPROCS(0); n != 1 {
-		t.Errorf("%d processors while idle", n)
-	}
+// The monitor takes its time from the start, no other thread keeps that, and all is as it was afterwards.
+func TestStart_Slack(t *testing.T) {
 	monitor, ok := monitorThread()
 	if !ok {
 		t.Fatal("no monitor thread")
 	}
-	for thread, value := range slacks(t) {
-		want := before[thread]
-		if thread == monitor {
-			want = "1000000"
-		}
-		if want != "" && value != want {
-			t.Errorf("thread %s has a slack of %s ns, want %s", thread, value, want)
-		}
-	}
-	s.busy()
-	if n := runtime.GOMAXPROCS(0); n != processors {
-		t.Errorf("%d processors while busy, %d before", n, processors)
-	}
-	for thread, value := range slacks(t) {
-		if want := before[thread]; want != "" && value != want {
-			t.Errorf("thread %s has a slack of %s ns afterwards, %s before", thread, value, want)
+	usual := slacks(t)[monitor]
+	await := func(late ...string) {
+		t.Helper()
+		for deadline := time.Now().Add(20 * time.Second); ; <-time.After(10 * time.Millisecond) {
+			all := slacks(t)
+			maps.DeleteFunc(all, func(_, value string) bool { return value == usual || value == "" })
+			if slices.Equal(slices.Sorted(maps.Keys(all)), late) {
+				return
+			}
+			if time.Now().After(deadline) {
+				t.Fatalf("threads with another slack: %v, want %v", all, late)
+			}
 		}
 	}
+	stop := sync.OnceFunc(Start(func() bool { return false }))
+	defer stop()
+	await(monitor)
+
+	// More threads than there were, as if the monitor had started them.
+	var begun, ended sync.WaitGroup
+	end := make(chan struct{})
+	defer ended.Wait()
+	defer close(end)
+	for range 2 {
+		for range len(slacks(t)) {
+			begun.Add(1)
+			ended.Go(func() {
+				runtime.LockOSThread()
+				defer runtime.UnlockOSThread()
+				if err := unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(monitorSlack), 0, 0, 0); err != nil {
+					t.Error(err)
+				}
+				begun.Done()
+				<-end
+			})
+		}
+		begun.Wait()
+		await(monitor)
+	}
+	stop()
+	await()
 }
 
 // An idle process has one processor only while it may rest.
