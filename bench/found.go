@@ -95,6 +95,10 @@ func (f *found) summary() map[string]any {
 		used[clients] = report.Median(values)
 	}
 	put("write_server_cpu_us", used)
+	large, small, five := f.plan.shapes()
+	cpu := func(r report.Run) float64 { return r.CPUMicros }
+	put("write_cpu_"+thousands(large.keys)+"_vs_"+thousands(small.keys), report.Ratios(f.Runs, workScale, large.name, small.name, cpu))
+	put("write_cpu_5_vs_3_nodes", report.Ratios(f.Runs, workScale, five.name, large.name, cpu))
 	if len(f.States) > 0 {
 		all["state_"+thousands(f.plan.stateKeys)] = f.states()
 	}

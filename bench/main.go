@@ -134,7 +134,7 @@ func parse(args []string, stderr io.Writer) (plan, error) {
 	p := plan{}
 	fs := newFlags("bench", stderr)
 	systems := fs.String("systems", "hastate-segments,hastate-bolt,etcd,zookeeper", "what is compared, the one that ratios are of first")
-	work := fs.String("work", "put,get,watch,state,idle", "put (durable writes), get (linearizable reads), watch (from a write until the last of many watchers is told), state (what a cluster with much in it costs), storm (many sessions that expire at once), idle (what a node costs)")
+	work := fs.String("work", "put,get,watch,state,scale,idle", "put (durable writes), get (linearizable reads), watch (from a write until the last of many watchers is told), state (what a cluster with much in it costs), scale (what a write costs with a large state, and with 5 nodes), storm (many sessions that expire at once), idle (what a node costs)")
 	clients := fs.String("clients", "1,16,64,256", "how many clients at once, one run each")
 	watchers := fs.String("watchers", "1000,5000", "how many watchers at once, one run each")
 	fs.IntVar(&p.repetitions, "repetitions", 3, "how often all is done")
@@ -155,8 +155,8 @@ func parse(args []string, stderr io.Writer) (plan, error) {
 		p.systems = append(p.systems, strings.TrimSpace(name))
 	}
 	for name := range strings.SplitSeq(*work, ",") {
-		if !slices.Contains([]string{workPut, workGet, workWatch, workState, workStorm, workIdle}, name) {
-			return p, fmt.Errorf("work %q is not known: put, get, watch, state, storm or idle", name)
+		if !slices.Contains([]string{workPut, workGet, workWatch, workState, workScale, workStorm, workIdle}, name) {
+			return p, fmt.Errorf("work %q is not known: put, get, watch, state, scale, storm or idle", name)
 		}
 		p.work = append(p.work, name)
 	}

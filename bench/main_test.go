@@ -50,7 +50,7 @@ func TestParse_Refuses(t *testing.T) {
 	for args, want := range map[string]string{
 		"extra":                "not known",
 		"-systems=consul":      "one of hastate-segments",
-		"-work=scan":           "put, get, watch, state, storm or idle",
+		"-work=scan":           "put, get, watch, state, scale, storm or idle",
 		"-watchers=0":          "numbers from 1",
 		"-clients=0":           "numbers from 1",
 		"-clients=1,,2":        "numbers from 1",
@@ -84,7 +84,7 @@ func TestRun_RealClusters(t *testing.T) {
 	}
 	var out, told bytes.Buffer
 	code := run(t.Context(), []string{
-		"-systems=hastate-segments,hastate-bolt-unary,etcd,zookeeper", "-work=put,get,watch,state", "-state-keys=2000", "-clients=2", "-watchers=10", "-repetitions=1", "-time=300ms", "-warm=50ms", "-keys=100",
+		"-systems=hastate-segments,hastate-bolt-unary,etcd,zookeeper", "-work=put,get,watch,state,scale", "-state-keys=2000", "-clients=2", "-watchers=10", "-repetitions=1", "-time=300ms", "-warm=50ms", "-keys=100",
 		"-dir=" + t.TempDir(),
 	}, &out, &told)
 	if code != 0 {
@@ -97,12 +97,14 @@ func TestRun_RealClusters(t *testing.T) {
 		Echo    map[string]float64 `json:"reads_vs_echo"`
 		CPU     map[string]float64 `json:"write_server_cpu_us"`
 		State   map[string]float64 `json:"state_2k"`
+		Keys    map[string]float64 `json:"write_cpu_2k_vs_1k"`
+		Nodes   map[string]float64 `json:"write_cpu_5_vs_3_nodes"`
 		LeftOut map[string]string  `json:"left_out"`
 	}
 	if err := json.Unmarshal(out.Bytes(), &line); err != nil {
 		t.Fatalf("%s: %v", out.String(), err)
 	}
-	for name, ratios := range map[string]map[string]float64{"bolt": line.Bolt, "etcd": line.Etcd, "echo": line.Echo} {
+	for name, ratios := range map[string]map[string]float64{"bolt": line.Bolt, "etcd": line.Etcd, "echo": line.Echo, "keys": line.Keys, "nodes": line.Nodes} {
 		if ratios["2"] <= 0 {
 			t.Errorf("%s: %v\n%s", name, ratios, told.String())
 		}

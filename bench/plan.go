@@ -137,7 +137,7 @@ func (p *plan) measure(ctx context.Context) (found, error) {
 				f.leaveOut(name, why)
 				continue
 			}
-			if err := f.cluster(ctx, s, repetition); err != nil {
+			if err := p.started(ctx, s, func(c *system.Cluster) error { return f.cluster(ctx, s, c, repetition) }); err != nil {
 				return f, fmt.Errorf("%s: %w", name, err)
 			}
 		}
@@ -153,6 +153,11 @@ func (p *plan) measure(ctx context.Context) (found, error) {
 			}
 		}
 	}
+	if slices.Contains(p.work, workScale) {
+		if err := f.scale(ctx, p.systems[0]); err != nil {
+			return f, fmt.Errorf("scale: %w", err)
+		}
+	}
 	if slices.Contains(p.work, workStorm) {
 		if err := f.storm(ctx, p.systems[0]); err != nil {
 			return f, fmt.Errorf("storm: %w", err)
@@ -165,7 +170,7 @@ func (p *plan) measure(ctx context.Context) (found, error) {
 }
 
 // repeated tells work that is done in each repetition.
-func repeated(work string) bool { return work != workIdle && work != workState && work != workStorm }
+func repeated(work string) bool { return work == workPut || work == workGet || work == workWatch }
 
 // idle measures what a node costs while nothing happens, at the default settings.
 func (f *found) idle(ctx context.Context) error {
@@ -206,9 +211,9 @@ func (f *found) limits(ctx context.Context, dir string, repetition int) (err err
 	return nil
 }
 
-// cluster measures a new cluster of a system.
-func (f *found) cluster(ctx context.Context, s system.System, repetition int) (err error) {
-	dir, err := f.plan.scratch(s.Name())
+// started has a new cluster of a system for the time of use.
+func (p *plan) started(ctx context.Context, s system.System, use func(*system.Cluster) error) (err error) {
+	dir, err := p.scratch(s.Name())
 	if err != nil {
 		return err
 	}
@@ -218,6 +223,11 @@ func (f *found) cluster(ctx context.Context, s system.System, repetition int) (e
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Stop()) }()
+	return use(c)
+}
+
+// cluster does the work of one repetition.
+func (f *found) cluster(ctx context.Context, s system.System, c *system.Cluster, repetition int) error {
 	for _, work := range f.plan.work {
 		if !repeated(work) { // by itself, see measure
 			continue
@@ -231,7 +241,7 @@ func (f *found) cluster(ctx context.Context, s system.System, repetition int) (e
 			continue
 		}
 		for _, clients := range f.plan.clients {
-			if err := f.one(ctx, s, c, work, clients, repetition); err != nil {
+			if err := f.one(ctx, c, turn{s.Name(), work, f.plan.keys, clients, repetition}); err != nil {
 				return fmt.Errorf("%s by %d clients: %w", work, clients, err)
 			}
 		}
@@ -239,21 +249,27 @@ func (f *found) cluster(ctx context.Context, s system.System, repetition int) (e
 	return nil
 }
 
+// turn is one run that is to be made.
+type turn struct {
+	system, work              string
+	keys, clients, repetition int
+}
+
 // one run.
-func (f *found) one(ctx context.Context, s system.System, c *system.Cluster, work string, clients, repetition int) (err error) {
-	conns := make([]system.Conn, min(clients, f.plan.conns))
+func (f *found) one(ctx context.Context, c *system.Cluster, t turn) (err error) {
+	conns := make([]system.Conn, min(t.clients, f.plan.conns))
 	for i := range conns {
 		if conns[i], err = c.Connect(ctx); err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, conns[i].Close()) }()
 	}
-	op, err := f.plan.operation(ctx, work, conns, clients)
+	op, err := f.plan.operation(ctx, t, conns)
 	if err != nil {
 		return err
 	}
 	if f.plan.warm > 0 {
-		if _, err := loop.Run(ctx, clients, f.plan.warm, op); err != nil {
+		if _, err := loop.Run(ctx, t.clients, f.plan.warm, op); err != nil {
 			return err
 		}
 	}
@@ -261,8 +277,8 @@ func (f *found) one(ctx context.Context, s system.System, c *system.Cluster, wor
 	if err != nil {
 		return err
 	}
-	profiled := f.profile(ctx, c, fmt.Sprintf("%s-%s-%d-%d", s.Name(), work, clients, repetition+1))
-	r, err := loop.Run(ctx, clients, f.plan.duration, op)
+	profiled := f.profile(ctx, c, fmt.Sprintf("%s-%s-%d-%d", t.system, t.work, t.clients, t.repetition+1))
+	r, err := loop.Run(ctx, t.clients, f.plan.duration, op)
 	if err = errors.Join(err, profiled()); err != nil {
 		return err
 	}
@@ -270,21 +286,21 @@ func (f *found) one(ctx context.Context, s system.System, c *system.Cluster, wor
 	if err != nil {
 		return err
 	}
-	f.add(report.NewRun(s.Name(), work, repetition, r, after-before))
+	f.add(report.NewRun(t.system, t.work, t.repetition, r, after-before))
 	return nil
 }
 
 // operation is what one client does. Keys are drawn anew for each run, from all of them
 // alike; what is read has been written before.
-func (p *plan) operation(ctx context.Context, work string, conns []system.Conn, clients int) (func(context.Context, int) error, error) {
+func (p *plan) operation(ctx context.Context, t turn, conns []system.Conn) (func(context.Context, int) error, error) {
 	value := []byte(strings.Repeat("v", p.valueBytes))
-	draw := draws(clients)
-	if work == workPut {
+	draw := draws(t.clients)
+	if t.work != workGet {
 		return func(ctx context.Context, i int) error {
-			return conns[i%len(conns)].Put(ctx, draw[i].IntN(p.keys), value)
+			return conns[i%len(conns)].Put(ctx, draw[i].IntN(t.keys), value)
 		}, nil
 	}
-	there := min(p.keys, readKeys)
+	there := min(t.keys, readKeys)
 	if err := fill(ctx, conns, there, readWriters, value); err != nil {
 		return nil, fmt.Errorf("write what is to be read: %w", err)
 	}

@@ -1,0 +1,82 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/hastate/hastate/bench/system"
+)
+
+const (
+	workScale = "scale"
+	// fewKeys are those of a cluster with little in it.
+	fewKeys = 1000
+)
+
+// shape is a cluster of hastate whose writes are compared with those of another.
+type shape struct {
+	name        string
+	nodes, keys int
+}
+
+// shapes are a cluster with much in it, the same with little, and the same with more nodes.
+func (p *plan) shapes() (large, small, five shape) {
+	return shape{"large-state", 3, p.stateKeys}, shape{"small-state", 3, fewKeys}, shape{"five-nodes", 5, p.stateKeys}
+}
+
+// scale measures how the cost of a write grows. The clusters are there at the same time and take turns within seconds: the speed of a
+// machine changes more from minute to minute than they differ.
+func (f *found) scale(ctx context.Context, name string) error {
+	s, err := f.plan.system(name)
+	if err != nil {
+		return err
+	}
+	ours, isOurs := s.(system.Hastate)
+	if !isOurs {
+		f.leaveOut(name+" "+workScale, "that is measured of hastate only")
+		return nil
+	}
+	large, small, five := f.plan.shapes()
+	return f.withAll(ctx, ours, []shape{small, large, five}, nil)
+}
+
+// withAll starts and fills the clusters of the shapes that have none yet, and then measures all. Each gets the same number of
+// writes first: they cost more while a log is new and has to make its files.
+func (f *found) withAll(ctx context.Context, s system.Hastate, shapes []shape, clusters []*system.Cluster) error {
+	if len(clusters) == len(shapes) {
+		return f.inTurns(ctx, shapes, clusters)
+	}
+	p, of := f.plan, shapes[len(clusters)]
+	s.Nodes = of.nodes
+	return p.started(ctx, s, func(c *system.Cluster) error {
+		fmt.Fprintf(p.progress, "%s: %d writes of %d bytes to %d keys\n", of.name, max(p.stateKeys, of.keys), p.valueBytes, of.keys)
+		conn, err := c.Connect(ctx)
+		if err != nil {
+			return err
+		}
+		for written := 0; written < p.stateKeys && err == nil; written += of.keys {
+			err = fill(ctx, []system.Conn{conn}, of.keys, stateWriters, bytes.Repeat([]byte("v"), p.valueBytes))
+		}
+		if err := errors.Join(err, conn.Close()); err != nil {
+			return fmt.Errorf("fill %s: %w", of.name, err)
+		}
+		return f.withAll(ctx, s, shapes, append(clusters, c))
+	})
+}
+
+func (f *found) inTurns(ctx context.Context, shapes []shape, clusters []*system.Cluster) error {
+	for repetition := range f.plan.repetitions {
+		for _, clients := range f.plan.clients {
+			for i, of := range shapes {
+				if err := f.one(ctx, clusters[i], turn{of.name, workScale, of.keys, clients, repetition}); err != nil {
+					return fmt.Errorf("%s, %d clients: %w", of.name, clients, err)
+				}
+			}
+		}
+	}
+	return nil
+}
