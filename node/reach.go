@@ -69,6 +69,9 @@ func (n *Node) letLead(ctx context.Context, to string) bool {
 // whoReachesMore asks the other voters whom they reach, if one of the wanted nodes does not answer here. It is empty if nobody should
 // lead in place of this node.
 func (n *Node) whoReachesMore(ctx context.Context, wanted []string) string {
+	if len(wanted) == 0 {
+		return ""
+	}
 	here := n.members.Members()
 	missing := func(m *pb.Member) bool { return !m.GetReachable() && slices.Contains(wanted, m.GetNodeId()) }
 	if !slices.ContainsFunc(here, missing) {
