@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/encoded"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -35,7 +36,7 @@ func (t *Transport) AppendEntriesPipeline(id raft.ServerID, _ raft.ServerAddress
 	p.catchingUp.Store(false) // Raft opens a pipeline to a peer that has all but the newest
 	ctx, end := t.watch.lead(p.ctx, t.watch.term())
 	ctx, poison := context.WithCancelCause(ctx)
-	stream, err := p.clients[appendConn].AppendPipeline(ctx)
+	stream, err := p.clients[appendConn].AppendPipeline(ctx, grpc.ForceCodecV2(encoded.Codec()))
 	if err != nil {
 		err = p.settle(ctx, "open a pipeline", 0, err)
 		poison(err)

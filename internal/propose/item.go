@@ -4,13 +4,14 @@ package propose
 
 import (
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -38,8 +39,8 @@ const entryOverhead = 32
 type item struct {
 	cmd *pb.Command
 	// data is cmd encoded: by its proposer, so that one that cannot be encoded
-	// spoils neither an entry nor a stream that it shares with others.
-	data []byte
+	// spoils neither an entry nor a stream that it shares with others. It is nil once an entry has it.
+	data *[]byte
 	// urgent: clients are without a primary until it is in the log, so that it waits neither
 	// for company nor for another entry.
 	urgent bool
@@ -55,13 +56,19 @@ type item struct {
 	done func(*pb.Result, error)
 }
 
+// spare is the memory of commands that are in their entries, as *[]byte of maxSpareBytes at most.
+var spare = sync.Pool{New: func() any { return new([]byte) }}
+
+const maxSpareBytes = 8 << 10
+
 // newItem encodes the command and checks its size.
 func newItem(cmd *pb.Command, deadline time.Time, done func(*pb.Result, error)) (*item, error) {
-	data, err := proto.Marshal(cmd)
-	if err != nil {
+	data, _ := spare.Get().(*[]byte)
+	var err error
+	if *data, err = wire.AppendCommand((*data)[:0], cmd); err != nil {
 		return nil, fmt.Errorf("encode command: %w: %w", hastate.ErrInvalid, err)
 	}
-	size := protowire.SizeTag(entryCommands) + protowire.SizeBytes(len(data))
+	size := protowire.SizeTag(entryCommands) + protowire.SizeBytes(len(*data))
 	if size+entryOverhead > hastate.MaxEntryBytes {
 		return nil, &hastate.LimitError{Limit: "command_bytes", Maximum: hastate.MaxEntryBytes - entryOverhead, Actual: uint64(size)}
 	}
@@ -103,7 +110,7 @@ func (it *item) giveUp(cause error) {
 }
 
 // encodeEntry is proto.Marshal of the pb.Entry of these items, from their
-// encoded commands.
+// encoded commands, which it takes from them.
 func encodeEntry(wallUnixMilli int64, items []*item) []byte {
 	size := entryOverhead
 	for _, it := range items {
@@ -114,7 +121,11 @@ func encodeEntry(wallUnixMilli int64, items []*item) []byte {
 	out = protowire.AppendVarint(out, uint64(wallUnixMilli))
 	for _, it := range items {
 		out = protowire.AppendTag(out, entryCommands, protowire.BytesType)
-		out = protowire.AppendBytes(out, it.data)
+		out = protowire.AppendBytes(out, *it.data)
+		if cap(*it.data) <= maxSpareBytes {
+			spare.Put(it.data)
+		}
+		it.data = nil
 	}
 	return out
 }
