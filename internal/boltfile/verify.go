@@ -78,6 +78,12 @@ type file struct {
 	cold int
 }
 
+func newFile(r io.ReaderAt, m meta) *file {
+	f := &file{r: r, meta: m, seen: make([]uint64, m.pages/64+1), ends: m.pageSize}
+	f.disk, _ = r.(storage)
+	return f
+}
+
 // Verify checks the structure of a bbolt file of size bytes: everything that
 // bbolt follows blindly, which is page numbers, kinds, positions, sizes and the
 // order of keys, and that each page is filled as bbolt fills it, without a gap, so
@@ -104,12 +110,11 @@ func VerifyValues(r io.ReaderAt, size int64, keys VisitValue) error {
 	if err != nil {
 		return err
 	}
-	f := &file{r: r, meta: m, keys: keys, ends: m.pageSize}
-	f.disk, _ = r.(storage)
 	if need := int64(m.pages) * m.pageSize; size < need {
 		return fmt.Errorf("the file is truncated: %d bytes, its last transaction needs %d", size, need)
 	}
-	f.seen = make([]uint64, m.pages/64+1)
+	f := newFile(r, m)
+	f.keys = keys
 	return f.tree(m.root, func(flags uint32, name []byte, v Value) error {
 		if flags != elementIsBucket {
 			return fmt.Errorf("the root holds %q, which is not a bucket", name)
@@ -159,12 +164,17 @@ func (f *file) tree(root uint64, visit func(flags uint32, key []byte, v Value) e
 type walk struct {
 	file  *file
 	visit func(flags uint32, key []byte, v Value) error
+	// putOff is asked before a page is read whether somebody else sees to it; nil: nobody does.
+	putOff func(id uint64, lo, hi []byte, depth int) bool
 }
 
 // node checks a page whose keys must lie in [lo, hi); nil is unbounded. head is what was read of it, or nil.
 func (w *walk) node(id uint64, head, lo, hi []byte, depth int) error {
 	if depth > maxDepth {
 		return fmt.Errorf("page %d is deeper than %d levels", id, maxDepth)
+	}
+	if w.putOff != nil && w.putOff(id, lo, hi, depth) {
+		return nil
 	}
 	p, err := w.file.open(id, head)
 	if err != nil {
