@@ -6,8 +6,7 @@ import (
 	"errors"
 	"fmt"
 
-	"google.golang.org/protobuf/proto"
-
+	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -18,41 +17,42 @@ var errUnknownCommand = errors.New("a command or field that this program does no
 // not know completely. Proposers call it before a command gets into the log: one
 // that is in the log and is not known stops every node.
 func CheckCommand(cmd *pb.Command) error {
-	if cmd.GetOp() == nil || !knownCommand(cmd) {
+	if !hasOps(cmd) || !knownCommand(cmd) {
 		return errUnknownCommand
-	}
-	ops, isSessions := cmd.GetOp().(*pb.Command_Sessions)
-	if !isSessions {
-		return nil
-	}
-	for _, op := range ops.Sessions.GetOps() {
-		if op.GetOp() == nil {
-			return errUnknownCommand
-		}
 	}
 	return nil
 }
 
+// hasOps reports whether a command, and each of its operations on sessions, says what is to be done.
+func hasOps(cmd *pb.Command) bool {
+	for _, op := range cmd.GetSessions().GetOps() {
+		if op.GetOp() == nil {
+			return false
+		}
+	}
+	return cmd.GetOp() != nil
+}
+
 // decodeEntry reads the payload of a log entry. It refuses what it would not
 // apply completely: going on without it would silently make this node's state
-// another one than that of the others.
-func decodeEntry(data []byte) (*pb.Entry, error) {
+// another one than that of the others. The entry is good until d is reset.
+func decodeEntry(d *wire.Decoder, data []byte) (*pb.Entry, error) {
 	entry := &pb.Entry{}
-	if err := proto.Unmarshal(data, entry); err != nil {
+	if err := d.Entry(data, entry); err != nil {
 		return nil, fmt.Errorf("decode entry: %w", err)
 	}
 	if len(entry.ProtoReflect().GetUnknown()) > 0 {
 		return nil, fmt.Errorf("decode entry: %w", errUnknownCommand)
 	}
 	for i, cmd := range entry.GetCommands() {
-		if err := CheckCommand(cmd); err != nil {
-			return nil, fmt.Errorf("decode command %d: %w", i, err)
+		if !hasOps(cmd) || !d.AllKnown() && !knownCommand(cmd) {
+			return nil, fmt.Errorf("decode command %d: %w", i, errUnknownCommand)
 		}
 	}
 	return entry, nil
 }
 
-// apply runs one command. It takes over cmd: parts of it become records. The
+// apply runs one command. It takes over cmd: parts of it become records, but none that wire.Decoder uses again. The
 // Result depends on the state before and on the arguments alone.
 func (s *state) apply(e env, cmd *pb.Command) *pb.Result {
 	id := cmd.GetRequest()

@@ -99,7 +99,7 @@ func examineLater(path string) error {
 	}
 	err = db.View(func(tx *bolt.Tx) (err error) {
 		for next := uint64(0); next < found.unchecked && err == nil; {
-			next, err = checkBlocks(tx.Bucket(bucketNames[tableSessions]), next, found.unchecked, &tally{})
+			next, err = checkBlocks(tx.Bucket(bucketNames[tableSessions]), next, found.unchecked)
 		}
 		return err
 	})

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -86,7 +87,7 @@ func (s *state) remember(id *pb.RequestId, res *pb.Result) {
 	if w == nil {
 		return // The command itself removed the writer.
 	}
-	b, err := encodeRecord(res)
+	b, err := wire.MarshalResult(res)
 	if err != nil {
 		panic(fmt.Sprintf("fsm: encode result: %v", err))
 	}

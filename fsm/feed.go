@@ -5,7 +5,6 @@ package fsm
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sort"
 	"sync"
 
@@ -32,8 +31,7 @@ type ring struct {
 	// mu guards the fields below.
 	mu sync.Mutex
 	// events are those after floor, up to newest, in order of revision.
-	events        []Event
-	bytes         int
+	events        backlog
 	floor, newest uint64
 	// generation grows when the state is replaced: readers of an older one have
 	// missed something whatever their revision.
@@ -64,25 +62,18 @@ func (r *ring) add(events []Event) {
 // keep appends what there is for the readers of this ring up to a revision.
 func (r *ring) keep(events []Event, newest uint64) {
 	r.mu.Lock()
-	if len(r.events)+len(events) > cap(r.events) {
-		r.events = slices.Grow(r.events, max(len(r.events), len(events))) // not by a quarter: the front goes all the time
-	}
 	for i := range events {
-		if want := r.floor + uint64(len(r.events)) + 1; r.groups != nil && events[i].Revision != want {
+		if want := r.floor + uint64(r.events.n) + 1; r.groups != nil && events[i].Revision != want {
 			panic(fmt.Sprintf("fsm: event of revision %d follows revision %d", events[i].Revision, want-1))
 		}
-		r.events = append(r.events, events[i])
-		r.bytes += events[i].size()
+		if r.events.n == r.maxEvents {
+			r.floor = r.events.drop()
+		}
+		r.events.push(&events[i])
+		for r.events.bytes > r.maxBytes {
+			r.floor = r.events.drop()
+		}
 	}
-	drop := 0
-	for drop < len(r.events) && (len(r.events)-drop > r.maxEvents || r.bytes > r.maxBytes) {
-		r.bytes -= r.events[drop].size()
-		r.floor = r.events[drop].Revision
-		drop++
-	}
-	// Readers have copies: the memory behind the dropped ones can go.
-	clear(r.events[:drop])
-	r.events = r.events[drop:]
 	r.newest = newest
 	r.mu.Unlock()
 	if len(events) > 0 {
@@ -93,7 +84,7 @@ func (r *ring) keep(events []Event, newest uint64) {
 // reset forgets all events; the next one follows revision.
 func (r *ring) reset(revision uint64) {
 	r.mu.Lock()
-	r.events, r.bytes, r.floor, r.newest = nil, 0, revision, revision
+	r.events, r.floor, r.newest = backlog{}, revision, revision
 	r.generation++
 	r.mu.Unlock()
 	r.added.wake()
@@ -184,17 +175,20 @@ func (f *Feed) take() ([]Event, error) {
 		return nil, r.compacted()
 	}
 	at := r.position(f.after)
-	if at == len(r.events) {
+	if at == r.events.n {
 		return nil, nil
 	}
-	events := append([]Event(nil), r.events[at:min(at+maxFeedBatch, len(r.events))]...)
+	events := make([]Event, min(maxFeedBatch, r.events.n-at))
+	for i := range events {
+		events[i] = r.events.at(at + i).Event
+	}
 	f.after = events[len(events)-1].Revision
 	return events, nil
 }
 
 // position is that of the first event after a revision. mu is held.
 func (r *ring) position(after uint64) int {
-	return sort.Search(len(r.events), func(i int) bool { return r.events[i].Revision > after })
+	return sort.Search(r.events.n, func(i int) bool { return r.events.at(i).Revision > after })
 }
 
 // Reached is the revision up to which Next has returned all changes that it is to return.
@@ -204,7 +198,7 @@ func (f *Feed) Reached() uint64 {
 	r := f.ring
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if f.generation == r.generation && f.after >= r.floor && r.position(f.after) == len(r.events) {
+	if f.generation == r.generation && f.after >= r.floor && r.position(f.after) == r.events.n {
 		f.after = max(f.after, r.newest)
 	}
 	return f.after

@@ -147,8 +147,8 @@ func TestSlowReadersAreToldAndBlockNobody(t *testing.T) {
 				t.Fatalf("next: %v", err)
 			}
 			m.ring.mu.Lock()
-			if len(m.ring.events) > 64 || m.ring.bytes > o.RingBytes && o.RingBytes != 0 {
-				t.Errorf("%d events of %d bytes are kept", len(m.ring.events), m.ring.bytes)
+			if m.ring.events.n > 64 || m.ring.events.bytes > o.RingBytes && o.RingBytes != 0 {
+				t.Errorf("%d events of %d bytes are kept", m.ring.events.n, m.ring.events.bytes)
 			}
 			m.ring.mu.Unlock()
 			if _, err := m.Subscribe(compacted.Oldest - 1); !errors.Is(err, hastate.ErrCompacted) {

@@ -177,3 +177,26 @@ func TestTheFileIsNotInMemory(t *testing.T) {
 		t.Errorf("after a flush: %d KiB", n)
 	}
 }
+
+// TestSweep_OutOfMemory: the oldest blocks are those that a host drops first. Read a page at a time, they made each write cost twice as much.
+func TestSweep_OutOfMemory(t *testing.T) {
+	const count, size = 100, 60 << 10
+	options := quiet(filepath.Join(t.TempDir(), "state.db"))
+	options.flushStep = flushStep // whole blocks
+	m := open(t, options)
+	defer closeMachine(t, m)
+	var waits int64
+	for range 4 {
+		for i := range count {
+			must(t, m, put("g", fmt.Sprint(i), strings.Repeat("v", size)))
+		}
+		forget(t, m)
+		swept, before := m.journal.swept, diskFaults(t)
+		flush(t, m)
+		waits = diskFaults(t) - before
+		t.Logf("%d blocks swept, %d waits", m.journal.swept-swept, waits)
+	}
+	if pages := int64(count * size / os.Getpagesize()); m.journal.swept == 0 || waits > max(pages/2, count) {
+		t.Errorf("%d waits for the disk for %d pages, swept up to block %d", waits, pages, m.journal.swept)
+	}
+}

@@ -124,7 +124,7 @@ func (m *Machine) flushSlowly() error {
 	}
 	m.progress.wake() // Apply has room again.
 	db, err := m.writable()
-	var placed map[uint32]place
+	var placed []placement
 	if err == nil {
 		placed, err = m.write(db, b)
 	}
@@ -144,20 +144,11 @@ const settleStep = 2048
 
 // settle makes the index say where the sessions are now that the file has a batch. Those who read
 // meanwhile find them in the layer, or where they were: that is removed by the next flush.
-func (m *Machine) settle(b *batch, placed map[uint32]place) {
-	changed := make([]uint32, 0, len(b.layer.sessions)+len(placed))
-	for _, c := range b.layer.sessions {
-		changed = append(changed, c.n)
-	}
-	for n := range placed {
-		if b.entries.at(n).above[b.layer.side] == 0 { // It was moved only. None may come twice: an entry can be another one's by then.
-			changed = append(changed, n)
-		}
-	}
-	for step := range slices.Chunk(changed, settleStep) {
+func (m *Machine) settle(b *batch, placed []placement) {
+	for step := range slices.Chunk(placed, settleStep) {
 		m.mu.Lock()
-		for _, n := range step {
-			m.state.index.settle(n, b.layer.side, placed)
+		for _, p := range step { // None comes twice: an entry can be another one's by then.
+			m.state.index.settle(p.n, b.layer.side, p.place)
 		}
 		m.mu.Unlock()
 	}
@@ -212,6 +203,7 @@ func (m *Machine) seal() (*batch, error) {
 	}
 	clear(m.state.changedClients)
 	m.sealed, m.active = m.active, newLayer(1-m.active.side)
+	m.active.sessions = make([]sessionChange, 0, len(m.sealed.sessions)) // The next one is like it.
 	m.behind.Store(false)
 	return b, nil
 }
@@ -220,12 +212,13 @@ func (m *Machine) seal() (*batch, error) {
 // then the root, so a power loss leaves the state before or the state after. Sessions go
 // first, some at a time, so that the log, which is on the same disk, and those who apply do
 // not wait for all of them. It returns where the sessions are that were written.
-func (m *Machine) write(db *bolt.DB, b *batch) (map[uint32]place, error) {
+func (m *Machine) write(db *bolt.DB, b *batch) ([]placement, error) {
 	w := &journalWriter{
 		before: b.before, next: b.journal, tally: &b.meta.tally,
-		index: m.state.index, lock: m.mu.RLocker(), entries: b.entries, placed: make(map[uint32]place, len(b.layer.sessions)),
+		index: m.state.index, lock: m.mu.RLocker(), entries: b.entries, others: map[uint32]uint32{},
 	}
-	for left, last := b.layer.sessions, false; !last; {
+	w.expect(b.layer)
+	for next, last := 0, false; !last; {
 		begun := time.Now()
 		tx, err := db.Begin(true)
 		if err != nil {
@@ -233,10 +226,10 @@ func (m *Machine) write(db *bolt.DB, b *batch) (map[uint32]place, error) {
 		}
 		w.in(tx)
 		err = faultless(func() (err error) {
-			if left, err = putSessions(w, left, m.opts.flushStep); err != nil {
+			if next, err = putSessions(w, b.layer, next, m.opts.flushStep); err != nil {
 				return err
 			}
-			if last = len(left) == 0; last {
+			if last = next == len(b.layer.sessions); last {
 				err = b.putRest(tx, w, m.opts.slack)
 			} else {
 				err = w.sweep(m.opts.slack, 0, 0)
@@ -282,15 +275,13 @@ func (m *Machine) pause(d time.Duration) {
 	}
 }
 
-// putSessions writes sessions, some more than most bytes, and returns those that are left.
-func putSessions(w *journalWriter, sessions []sessionChange, most int64) (left []sessionChange, err error) {
-	for until := w.written + most; len(sessions) > 0 && w.written < until; sessions = sessions[1:] {
-		c := &sessions[0]
-		if err := w.set(c.n, c.key, c.rec); err != nil {
-			return nil, err
-		}
+// putSessions writes the sessions of a layer from a position on, some more than most bytes, and returns where to go on.
+func putSessions(w *journalWriter, l *layer, from int, most int64) (next int, err error) {
+	until := w.written + most
+	for next = from; next < len(l.sessions) && w.written < until && err == nil; next++ {
+		err = w.set(&w.placed[next], l.sessions[next].key, l.sessions[next].rec)
 	}
-	return sessions, nil
+	return next, err
 }
 
 // putRest writes all but the sessions, and makes the batch count.

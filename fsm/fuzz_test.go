@@ -17,6 +17,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -63,7 +64,7 @@ func FuzzEntry(f *testing.F) {
 		var encoded [2][]byte
 		var stores [2]mapKV
 		for i := range encoded {
-			e, err := decodeEntry(data)
+			e, err := decodeEntry(new(wire.Decoder), data)
 			if err != nil {
 				return
 			}

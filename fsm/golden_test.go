@@ -18,6 +18,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -127,7 +128,7 @@ func goldenRecords(t *testing.T) map[string][]byte {
 	out["client with an age"] = w.encode()
 	add("session", &pb.Session{Group: "g", Id: "s", TtlMs: 1, Revision: 2, CreateRevision: 3, WrittenAgeMs: 4})
 	x := newIndex()
-	block := &journalWriter{next: &journal{next: 6}, placed: map[uint32]place{}}
+	block := &journalWriter{next: &journal{next: 6}, others: map[uint32]uint32{}}
 	n, deleted := x.add("g\x00s"), x.add("g\x00t")
 	block.entries = x.entries
 	if err := errors.Join(block.put(n, []byte("g\x00s"), out["session"]), block.put(deleted, []byte("g\x00t"), nil)); err != nil {
@@ -172,7 +173,7 @@ func TestGoldenBytes(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			e, err := decodeEntry(b)
+			e, err := decodeEntry(new(wire.Decoder), b)
 			if err != nil || !proto.Equal(e.GetCommands()[0], goldenCommands()[kind]) {
 				t.Errorf("%s is decoded as %v, %v", name, e, err)
 			}

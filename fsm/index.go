@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"hash/maphash"
 	"math"
-	"math/bits"
 )
 
 // head is what a write has to know of the session that it replaces.
@@ -29,14 +28,12 @@ type entry struct {
 	place
 	// above is where the two layers have the session, from 1 on, by side.
 	above [2]uint32
-	// next is the number of another entry of the same chain, or that is free.
+	// next is, of a free entry, the number of another one.
 	next uint32
 	// mortal: the session has a time to live.
 	mortal bool
 	// ordered: order has the entry. waiting: fresh has it.
 	ordered, waiting bool
-	// tag is a part of the hash: most of those that are not looked for have another one.
-	tag uint8
 }
 
 // entries are given out by number, from 1 on. They do not move: who has this slice can use those
@@ -58,9 +55,9 @@ type index struct {
 	seed maphash.Seed
 	// mask of the hashes: less than all bits in tests.
 	mask uint32
-	// chains of entries, by the highest bits of the hash: a start fills one shard after the
+	// shards find the entries, by the highest bits of the hash: a start fills one after the
 	// other, each of which fits into the processor's cache.
-	chains [shards]chains
+	shards [shards]shard
 	entries
 	// used numbers were given; free is the first of those that were given back.
 	used, free uint32
@@ -72,31 +69,6 @@ type index struct {
 	order order
 	fresh []uint32
 }
-
-const (
-	shardBits = 8
-	shards    = 1 << shardBits
-)
-
-// shardOf is the shard of a hash.
-func shardOf(h uint32) uint32 { return h >> (32 - shardBits) }
-
-// tagOf is what an entry keeps of a hash: neither the bits of its shard nor, mostly, of its chain.
-func tagOf(h uint32) uint8 { return uint8(h >> 16) } //nolint:gosec // cut on purpose
-
-// chains are the entries of one shard, each in the chain of the lowest bits of its hash.
-type chains struct {
-	// first has the first entry of each chain, 0 if it is empty. Their number is a power of two.
-	first []uint32
-	// used is how many entries there are: about one in a chain.
-	used int
-}
-
-// minChains is how many a shard begins with.
-const minChains = 8
-
-// of is where the chain of a hash begins.
-func (c *chains) of(h uint32) *uint32 { return &c.first[h&uint32(len(c.first)-1)] } //nolint:gosec // as many as there are entries
 
 func newIndex() *index { return &index{seed: maphash.MakeSeed(), mask: math.MaxUint32} }
 
@@ -118,36 +90,7 @@ func (x *index) expect(sessions int) {
 func (x *index) find(key string) uint32 { return x.findHashed(x.hash(key), key) }
 
 func (x *index) findHashed(h uint32, key string) uint32 {
-	c := &x.chains[shardOf(h)]
-	if c.used == 0 {
-		return 0
-	}
-	n := *c.of(h)
-	for n != 0 {
-		e := x.at(n)
-		if e.tag == tagOf(h) && x.names.get(e.name) == key {
-			break
-		}
-		n = e.next
-	}
-	return n
-}
-
-// makeRoom makes as many chains of a shard as it has entries, at least.
-func (x *index) makeRoom(c *chains, entries int) {
-	if entries <= len(c.first) {
-		return
-	}
-	old := c.first
-	c.first = make([]uint32, max(minChains, 1<<bits.Len(uint(entries-1)))) //nolint:gosec // a number of entries
-	for _, n := range old {
-		for n != 0 {
-			e := x.at(n)
-			next, first := e.next, c.of(x.hash(x.names.get(e.name)))
-			e.next, *first = *first, n
-			n = next
-		}
-	}
+	return x.shards[shardOf(h)].find(h, func(n uint32) bool { return x.key(n) == key })
 }
 
 // add makes an entry for a key that has none.
@@ -164,12 +107,9 @@ func (x *index) addHashed(h uint32, name nameRef) uint32 {
 			x.entries = append(x.entries, new([chunkEntries]entry))
 		}
 	}
-	c := &x.chains[shardOf(h)]
-	c.used++
-	x.makeRoom(c, c.used)
-	e, first := x.at(n), c.of(h)
-	*e = entry{name: name, next: *first, tag: tagOf(h), waiting: e.waiting}
-	*first = n
+	x.shards[shardOf(h)].add(cell{h, n})
+	e := x.at(n)
+	*e = entry{name: name, waiting: e.waiting}
 	return n
 }
 
@@ -180,13 +120,7 @@ func (x *index) drop(n uint32) {
 		panic(fmt.Sprintf("fsm: session %q is still in use: %+v", x.key(n), *e))
 	}
 	h := x.hash(x.key(n))
-	c := &x.chains[shardOf(h)]
-	link := c.of(h)
-	for *link != n {
-		link = &x.at(*link).next
-	}
-	*link = e.next
-	c.used--
+	x.shards[shardOf(h)].remove(cell{h, n})
 	x.names.drop(e.name)
 	*e = entry{next: x.free, waiting: e.waiting}
 	x.free = n
@@ -214,14 +148,10 @@ func (x *index) unset(n uint32) {
 	e.head = head{}
 }
 
-// settle notes that the file has what the layer of a side has of an entry, and where it has it if
-// that has changed.
-func (x *index) settle(n uint32, side uint8, placed map[uint32]place) {
+// settle notes that the file has what the layer of a side has of an entry, and where.
+func (x *index) settle(n uint32, side uint8, at place) {
 	e := x.at(n)
-	e.above[side] = 0
-	if p, changed := placed[n]; changed {
-		e.place = p
-	}
+	e.above[side], e.place = 0, at
 	if e.revision == 0 && e.above == [2]uint32{} && e.place == (place{}) {
 		x.drop(n)
 	}

@@ -78,7 +78,7 @@ func TestIndex(t *testing.T) {
 					if deleted {
 						p = place{}
 					}
-					x.settle(n, 0, map[uint32]place{n: p})
+					x.settle(n, 0, p)
 					if gone := x.find(key) == 0; gone != deleted {
 						t.Fatalf("%q was deleted: %v, has no entry: %v", key, deleted, gone)
 					}

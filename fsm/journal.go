@@ -3,13 +3,14 @@
 package fsm
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
 
 	bolt "go.etcd.io/bbolt"
-	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -51,12 +52,13 @@ func (p place) readFrom(number, block []byte, key string) (*pb.Session, error) {
 	if p.bytes >= manyPages {
 		willNeed(block[p.offset : p.offset+p.bytes])
 	}
-	r, _, valid := cutSession(block[p.offset : p.offset+p.bytes])
+	// The copy first: it gets all of the record from memory at once.
+	r, _, valid := cutSession(bytes.Clone(block[p.offset : p.offset+p.bytes]))
 	if !valid || string(r.key) != key || r.sum != sessionSum(number, r.key, r.rec) {
 		return nil, fmt.Errorf("%w: the record of session %q, in block %d, is not right", ErrDamaged, key, p.block)
 	}
-	x := &pb.Session{}
-	if err := proto.Unmarshal(r.rec, x); err != nil {
+	x, err := wire.TakeSession(r.rec)
+	if err != nil {
 		return nil, fmt.Errorf("%w: session %q, in block %d: %w", ErrDamaged, key, p.block, err)
 	}
 	return x, nil

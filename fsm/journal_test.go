@@ -256,7 +256,7 @@ func TestJournalKeepsUp(t *testing.T) {
 	for range 12 {
 		next := &journal{}
 		*next = *j
-		w := &journalWriter{before: j, next: next, tally: &counted, index: x, lock: &sync.Mutex{}, entries: x.entries, placed: map[uint32]place{}}
+		w := &journalWriter{before: j, next: next, tally: &counted, index: x, lock: &sync.Mutex{}, entries: x.entries, others: map[uint32]uint32{}}
 		err := db.Update(func(tx *bolt.Tx) error {
 			w.in(tx)
 			for i := range sessions {
@@ -269,8 +269,8 @@ func TestJournalKeepsUp(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for n, p := range w.placed {
-			x.at(n).place = p
+		for _, p := range w.placed {
+			x.at(p.n).place = p.place
 		}
 		if j = next; j.bytes > 3*j.live {
 			t.Fatalf("the file has %d MiB, of which %d count", j.bytes>>20, j.live>>20)

@@ -10,8 +10,8 @@ import (
 	"sync"
 
 	bolt "go.etcd.io/bbolt"
-	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -37,17 +37,21 @@ type journalWriter struct {
 	// must stay.
 	before, next *journal
 	// index is written by others meanwhile, who hold a lock that excludes this one. Without it, only
-	// the places of its entries are used, which nobody else changes.
+	// the places of its entries and where the sealed layer has them are used, which nobody else changes.
 	index   *index
 	lock    sync.Locker
 	entries entries
-	// placed is where this writer has put sessions, by entry; the zero place if they are deleted.
-	placed map[uint32]place
+	// placed is where sessions are with what this writer has written. It begins with those of the layer of a side, in the order of that: see
+	// expect. others says where it has any other entry, from 1 on.
+	placed []placement
+	side   uint8
+	others map[uint32]uint32
 	// bucket of the current transaction.
 	bucket *bolt.Bucket
 	tally  *tally
 	// block is being filled, and heads with what it has. Its number is next.next.
 	block, heads []byte
+	number       [8]byte // room for that, as checksums take it
 	// taken are the blocks that bolt has until the commit, free those that it had before.
 	taken, free [][]byte
 	// written counts the bytes of the records that were added since the last sweep.
@@ -61,30 +65,64 @@ func (w *journalWriter) in(tx *bolt.Tx) {
 	w.taken, w.free = nil, append(w.free, w.taken...)
 }
 
+// placement is where the newest record of the session of an entry is; the zero place if it is deleted.
+type placement struct {
+	n uint32
+	place
+}
+
+// expect makes a new writer that of a layer. It reads all entries now, which is much faster than one between each two records.
+func (w *journalWriter) expect(l *layer) {
+	w.side, w.placed = l.side, make([]placement, len(l.sessions))
+	for i := range l.sessions {
+		n := l.sessions[i].n
+		w.placed[i] = placement{n, w.entries.at(n).place}
+	}
+}
+
+// position is where placed has an entry, from 1 on; 0: nowhere.
+func (w *journalWriter) position(n uint32) uint32 {
+	if at := w.entries.at(n).above[w.side]; at != 0 {
+		return at
+	}
+	return w.others[n]
+}
+
 // placeOf is where the newest record of a session is, with what was written just now.
 func (w *journalWriter) placeOf(n uint32) place {
-	if p, known := w.placed[n]; known {
-		return p
+	if at := w.position(n); at != 0 {
+		return w.placed[at-1].place
 	}
 	return w.entries.at(n).place
 }
 
+// placing returns the placement of an entry that is about to be written. It is good until the next call.
+func (w *journalWriter) placing(n uint32) *placement {
+	at := w.position(n)
+	if at == 0 {
+		w.placed = append(w.placed, placement{n, w.entries.at(n).place})
+		at = uint32(len(w.placed))
+		w.others[n] = at
+	}
+	return &w.placed[at-1]
+}
+
 // set adds a session, or deletes it if x is nil.
-func (w *journalWriter) set(n uint32, key string, x *pb.Session) error {
+func (w *journalWriter) set(at *placement, key string, x *pb.Session) error {
 	if x == nil {
-		if w.placeOf(n) == (place{}) {
+		if at.place == (place{}) {
 			return nil
 		}
-		return w.put(n, []byte(key), nil)
+		return w.put(at.n, []byte(key), nil)
 	}
-	from := w.begin([]byte(key), proto.Size(x))
-	recordFrom := len(w.block)
-	var err error
-	// The size is known: x does not change.
-	if w.block, err = (proto.MarshalOptions{Deterministic: true, UseCachedSize: true}).MarshalAppend(w.block, x); err != nil {
+	from := w.begin([]byte(key))
+	keyEnd := len(w.block)
+	block, size, err := wire.AppendSession(w.block, x)
+	if err != nil {
 		return fmt.Errorf("encode session %q: %w", key, err)
 	}
-	return w.finish(n, from, w.block[recordFrom:], foundHead{key: []byte(key), head: headOf(x), mortal: x.GetTtlMs() != 0})
+	w.block = block
+	return w.finish(at, from, block[len(block)-size:], foundHead{key: block[keyEnd-len(key) : keyEnd], head: headOf(x), mortal: x.GetTtlMs() != 0})
 }
 
 // put adds the record of a session as it is in the file; an empty rec deletes it. It does not keep rec.
@@ -96,13 +134,13 @@ func (w *journalWriter) put(n uint32, key, rec []byte) error {
 			return err
 		}
 	}
-	from := w.begin(key, len(rec))
-	w.block = append(w.block, rec...)
-	return w.finish(n, from, w.block[len(w.block)-len(rec):], f)
+	from := w.begin(key)
+	w.block = append(binary.AppendUvarint(w.block, uint64(len(rec))), rec...)
+	return w.finish(w.placing(n), from, w.block[len(w.block)-len(rec):], f)
 }
 
-// begin writes what goes before a record of some bytes, and returns where that begins.
-func (w *journalWriter) begin(key []byte, bytes int) (from int) {
+// begin writes the key of a record, and returns where that begins.
+func (w *journalWriter) begin(key []byte) (from int) {
 	if n := len(w.free) - 1; w.block == nil && n >= 0 {
 		w.block, w.free = w.free[n][:0], w.free[:n]
 	} else if w.block == nil {
@@ -111,24 +149,23 @@ func (w *journalWriter) begin(key []byte, bytes int) (from int) {
 	from = len(w.block)
 	w.block = binary.AppendUvarint(w.block, uint64(len(key)))
 	w.block = append(w.block, key...)
-	w.block = binary.AppendUvarint(w.block, uint64(bytes)) //nolint:gosec // a size
 	return from
 }
 
 // finish writes what goes behind a record, and notes where the session is now.
-func (w *journalWriter) finish(n uint32, from int, rec []byte, f foundHead) error {
-	w.block = binary.BigEndian.AppendUint32(w.block, sessionSum(numberBytes(w.next.next), f.key, rec))
-	old := w.placeOf(n)
+func (w *journalWriter) finish(at *placement, from int, rec []byte, f foundHead) error {
+	binary.BigEndian.PutUint64(w.number[:], w.next.next)
+	w.block = binary.BigEndian.AppendUint32(w.block, sessionSum(w.number[:], f.key, rec))
 	p := place{block: w.next.next, offset: uint32(from), bytes: uint32(len(w.block) - from)} //nolint:gosec // a block is far smaller
 	f.place = p
 	w.heads = appendHead(w.heads, f)
 	w.written += int64(p.bytes)
-	w.next.live -= int64(old.bytes)
+	w.next.live -= int64(at.bytes)
 	if len(rec) == 0 {
 		p = place{}
 	}
 	w.next.live += int64(p.bytes)
-	w.placed[n] = p
+	at.place = p
 	if len(w.block) < blockBytes {
 		return nil
 	}
@@ -241,8 +278,9 @@ func (w *journalWriter) sweep(slack, more, moreAgain int64) error {
 	return w.end()
 }
 
-// counting returns copies of the records of a block that count, and how many bytes they have there.
+// counting returns the records of a block that count, which are good for as long as the transaction, and how many bytes they have there.
 func (w *journalWriter) counting(number, value []byte) (found []counting, bytes int64, err error) {
+	pageIn(value) // It is the oldest: nobody has read it for long.
 	// A start may have left that to scrub.
 	if _, err := unsealed(tableSessions, string(number), value); err != nil {
 		return nil, 0, err
@@ -251,6 +289,7 @@ func (w *journalWriter) counting(number, value []byte) (found []counting, bytes 
 	defer w.lock.Unlock()
 	// A session that was deleted has its old record here, and may have a new entry by now.
 	w.entries = w.index.entries
+	w.index.prefetchBlock(number, value)
 	var bad error
 	err = eachHead(number, value, func(f *foundHead) {
 		// What was deleted has no entry if nothing else refers to it.
@@ -260,7 +299,7 @@ func (w *journalWriter) counting(number, value []byte) (found []counting, bytes 
 				bad = fmt.Errorf("%w: block %x has another record than it says for session %q", ErrDamaged, number, f.key)
 				return
 			}
-			found = append(found, counting{n, slices.Clone(f.key), slices.Clone(r.rec)}) // bolt keeps value no longer than until the next write
+			found = append(found, counting{n, f.key, r.rec})
 			bytes += int64(f.bytes)
 		}
 	})

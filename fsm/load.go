@@ -82,7 +82,7 @@ func (a *foundSessions) load(c *counts) (live int64) {
 		if len(shard) == 0 {
 			continue
 		}
-		x.makeRoom(&x.chains[i], len(shard))
+		x.shards[i].makeRoom(len(shard))
 		for _, f := range shard {
 			bytes, sessions := x.load(&f)
 			live += bytes

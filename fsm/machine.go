@@ -20,6 +20,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/wire"
 )
 
 // Defaults of Options.
@@ -118,6 +119,8 @@ func setDefault[T comparable](v *T, d T) {
 type Machine struct {
 	opts Options
 	ring *ring
+	// decoder is that of the one goroutine that applies.
+	decoder wire.Decoder
 
 	// ctx ends when Close begins. Close waits for tasks: the flusher, and the
 	// closing of files that were replaced.
@@ -142,6 +145,8 @@ type Machine struct {
 	// applied.
 	mu sync.RWMutex
 	db *bolt.DB
+	// streamed is the file of db, for streams. It stays open: a node whose folder was removed can still be backed up.
+	streamed *os.File
 	// unwritten is set until the first flush: db can be read only, and this is its file for the one who writes.
 	unwritten *os.File
 	active    *layer
@@ -224,7 +229,11 @@ func Open(opts Options) (*Machine, error) {
 	if err := errors.Join(removeStale(restorePath(opts.Path)), removeStale(newPath(restorePath(opts.Path))), removeStale(suspectPath(opts.Path)), removeStale(rehearsalPath(opts.Path)), removeStale(newPath(rehearsalPath(opts.Path)))); err != nil {
 		return nil, errors.Join(err, file.db.Close(), file.file.Close())
 	}
-	m := &Machine{opts: opts, unwritten: file.file, kick: make(chan struct{}, 1), ring: newRing(opts.RingEvents, opts.RingBytes)}
+	streamed, err := os.Open(opts.Path)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("open state: %w", err), file.db.Close(), file.file.Close())
+	}
+	m := &Machine{opts: opts, streamed: streamed, unwritten: file.file, kick: make(chan struct{}, 1), ring: newRing(opts.RingEvents, opts.RingBytes)}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	m.adopt(file.db, found)
 	m.ring.reset(m.state.revision)
@@ -276,7 +285,7 @@ func (m *Machine) Close() error {
 		}
 		m.changed.wake()
 		m.changedIn.wakeAll()
-		m.closeErr = errors.Join(err, m.endView(), m.db.Close())
+		m.closeErr = errors.Join(err, m.endView(), m.db.Close(), m.streamed.Close())
 		if m.unwritten != nil {
 			m.closeErr = errors.Join(m.closeErr, m.unwritten.Close())
 		}

@@ -15,6 +15,7 @@ import (
 var pureFiles = []string{
 	"event.go", "state.go", "age.go", "apply.go", "sessions.go", "leases.go", "groups.go", "instances.go",
 	"models.go", "rollouts.go", "cluster.go", "dedup.go", "record.go", "validate.go",
+	"../internal/wire/decode.go", "../internal/wire/encode.go", "../internal/wire/field.go", "../internal/wire/slab.go", "../internal/wire/tags.go",
 }
 
 func TestPureFilesAreDeterministic(t *testing.T) {
@@ -22,6 +23,7 @@ func TestPureFilesAreDeterministic(t *testing.T) {
 		"bytes": true, "encoding/binary": true, "errors": true, "fmt": true, "math": true, "slices": true, "strings": true,
 		"unicode": true, "unicode/utf8": true, "github.com/hastate/hastate": true,
 		"github.com/hastate/hastate/proto/hastate/v1":   true,
+		"github.com/hastate/hastate/internal/wire":      true,
 		"google.golang.org/protobuf/proto":              true,
 		"google.golang.org/protobuf/encoding/protowire": true,
 	}

@@ -5,6 +5,7 @@ package fsm
 import (
 	"bytes"
 	"fmt"
+	"slices"
 
 	"github.com/hashicorp/raft"
 	bolt "go.etcd.io/bbolt"
@@ -36,8 +37,9 @@ func (m *Machine) applyLog(l *raft.Log) any {
 	}
 	var entry *pb.Entry
 	if l.Type == raft.LogCommand {
+		defer m.decoder.Reset()
 		var err error
-		if entry, err = decodeEntry(l.Data); err != nil {
+		if entry, err = decodeEntry(&m.decoder, l.Data); err != nil {
 			return m.halt(fmt.Errorf("log entry %d of term %d: %w", l.Index, l.Term, err))
 		}
 	}
@@ -82,10 +84,13 @@ const maxPending = 4 << 20
 func (m *Machine) applyEntry(index uint64, entry *pb.Entry) []*pb.Result {
 	results := make([]*pb.Result, 0, len(entry.GetCommands()))
 	e := env{index: index, wall: entry.GetWallUnixMs()}
-	for _, cmd := range entry.GetCommands() {
-		results = append(results, m.state.apply(e, cmd))
-		if m.state.pending >= maxPending {
-			m.publish()
+	for some := range slices.Chunk(entry.GetCommands(), prefetchCommands) {
+		m.state.index.prefetchPuts(some)
+		for _, cmd := range some {
+			results = append(results, m.state.apply(e, cmd))
+			if m.state.pending >= maxPending {
+				m.publish()
+			}
 		}
 	}
 	m.endApplyTx()

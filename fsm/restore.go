@@ -161,15 +161,20 @@ func (m *Machine) replace(db *bolt.DB, found contents, h *pb.ArchiveHeader, temp
 	if _, err := m.writable(); err != nil { // so that there is one file to close
 		return errors.Join(m.halt(fmt.Errorf("restore the state: %w", err)), db.Close(), removeStale(temp))
 	}
-	if err := os.Rename(temp, m.opts.Path); err != nil {
+	streamed, err := os.Open(temp)
+	if err != nil {
 		return errors.Join(fmt.Errorf("restore the state: %w", err), db.Close(), removeStale(temp))
+	}
+	if err := os.Rename(temp, m.opts.Path); err != nil {
+		return errors.Join(fmt.Errorf("restore the state: %w", err), db.Close(), streamed.Close(), removeStale(temp))
 	}
 	if err := syncDir(filepath.Dir(m.opts.Path)); err != nil {
 		// The old file is gone, and the new one may be after a power loss.
-		return errors.Join(m.halt(err), db.Close())
+		return errors.Join(m.halt(err), db.Close(), streamed.Close())
 	}
 	m.mu.Lock()
-	old := m.db
+	old, oldStreamed := m.db, m.streamed
+	m.streamed = streamed
 	if err := m.endView(); err != nil {
 		m.opts.Logger.Warn("end the reading of the replaced state file", "error", err)
 	}
@@ -190,7 +195,7 @@ func (m *Machine) replace(db *bolt.DB, found contents, h *pb.ArchiveHeader, temp
 	m.progress.wake()
 	// Streams of the old state may still be under way: closing waits for them.
 	m.tasks.Go(func() {
-		if err := old.Close(); err != nil {
+		if err := errors.Join(old.Close(), oldStreamed.Close()); err != nil {
 			m.opts.Logger.Warn("close the replaced state file", "error", err)
 		}
 	})

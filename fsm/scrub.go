@@ -68,7 +68,7 @@ func (m *Machine) scrubSome(next, end uint64) (_ uint64, err error) {
 	}
 	defer func() { err = errors.Join(err, tx.Rollback()) }()
 	err = faultless(func() (err error) {
-		next, err = checkBlocks(tx.Bucket(bucketNames[tableSessions]), next, end, &tally{})
+		next, err = checkBlocks(tx.Bucket(bucketNames[tableSessions]), next, end)
 		return err
 	})
 	return next, err
@@ -85,9 +85,9 @@ func faultless(read func() error) (err error) {
 	return read()
 }
 
-// checkBlocks checks scrubStep bytes of the blocks from next on and below end, and adds them to found. The disk is asked for as much again: whoever
+// checkBlocks checks scrubStep bytes of the blocks from next on and below end. The disk is asked for as much again: whoever
 // goes on a little later need not wait for it.
-func checkBlocks(sessions *bolt.Bucket, next, end uint64, found *tally) (uint64, error) {
+func checkBlocks(sessions *bolt.Bucket, next, end uint64) (uint64, error) {
 	bytes, then := 0, end
 	cur := sessions.Cursor()
 	for k, v := cur.Seek(numberBytes(next)); k != nil; k, v = cur.Next() {
@@ -106,7 +106,6 @@ func checkBlocks(sessions *bolt.Bucket, next, end uint64, found *tally) (uint64,
 		if _, err := unsealed(tableSessions, string(k), v); err != nil {
 			return end, err
 		}
-		found.add(v)
 	}
 	return then, nil
 }
@@ -121,10 +120,15 @@ func (m *Machine) damaged(err error) error {
 	if e := errors.Join(os.WriteFile(path, []byte(err.Error()+"\n"), fileMode), syncDir(filepath.Dir(path))); e != nil {
 		m.opts.Logger.Warn("the next start does not know that the state file is damaged", "error", e)
 	}
-	if !errors.Is(err, ErrDamaged) {
-		err = fmt.Errorf("%w: %w", ErrDamaged, err)
+	return fmt.Errorf("state file %s: %w: %s", m.opts.Path, asDamage(err), adviceDamaged)
+}
+
+// asDamage makes an error of reading the state file one of ErrDamaged.
+func asDamage(err error) error {
+	if errors.Is(err, ErrDamaged) {
+		return err
 	}
-	return fmt.Errorf("state file %s: %w: %s", m.opts.Path, err, adviceDamaged)
+	return fmt.Errorf("%w: %w", ErrDamaged, err)
 }
 
 // isSuspect reports whether damaged was called for the file.

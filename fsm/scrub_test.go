@@ -13,7 +13,6 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"testing/iotest"
 
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -129,12 +128,21 @@ func damage(t *testing.T, path, from, to string) {
 
 // TestUnreadableIsDamaged: a disk that cannot read the state file ends a stream as it ends all who read it.
 func TestUnreadableIsDamaged(t *testing.T) {
-	w := checkedWriter{io.Discard, &streamCheck{}}
-	if _, err := io.Copy(w, iotest.ErrReader(syscall.EIO)); !errors.Is(err, ErrDamaged) || !errors.Is(err, syscall.EIO) {
-		t.Errorf("read: %v", err)
+	options := quiet(filepath.Join(memoryDir(t), "state.db"))
+	options.Halt = func(error) {}
+	m := open(t, options)
+	defer m.Close() // it halted
+	s, err := m.BeginStream()
+	if err != nil {
+		t.Fatal(err)
 	}
-	if _, err := io.Copy(w, iotest.DataErrReader(strings.NewReader("good"))); err != nil {
-		t.Errorf("read to the end: %v", err)
+	defer s.Close()
+	defer s.file.Close()
+	if s.file, err = os.Open(t.TempDir()); err != nil { // no read of a folder succeeds
+		t.Fatal(err)
+	}
+	if _, err := s.WriteTo(io.Discard); !errors.Is(err, ErrDamaged) || !errors.Is(err, syscall.EISDIR) {
+		t.Errorf("read: %v", err)
 	}
 }
 
@@ -186,10 +194,10 @@ func TestNothingDamagedIsHandedOn(t *testing.T) {
 // TestNothingDamagedIsMoved: a record gets a new checksum when it is moved.
 func TestNothingDamagedIsMoved(t *testing.T) {
 	x := newIndex()
-	w := &journalWriter{next: &journal{next: 6}, placed: map[uint32]place{}, index: x, lock: &sync.Mutex{}}
+	w := &journalWriter{next: &journal{next: 6}, others: map[uint32]uint32{}, index: x, lock: &sync.Mutex{}}
 	n := x.add("s")
 	w.entries = x.entries
-	if err := w.set(n, "s", &pb.Session{Revision: 1, CreateRevision: 1, Value: []byte("value")}); err != nil {
+	if err := w.set(w.placing(n), "s", &pb.Session{Revision: 1, CreateRevision: 1, Value: []byte("value")}); err != nil {
 		t.Fatal(err)
 	}
 	number := numberBytes(6)
@@ -205,20 +213,20 @@ func TestNothingDamagedIsMoved(t *testing.T) {
 // TestStreamCheck_Large: what is handed on of a large file is checked while more is copied, so that nobody waits long for its end.
 func TestStreamCheck_Large(t *testing.T) {
 	options := quiet(filepath.Join(memoryDir(t), "state.db"))
+	options.Halt = func(error) {}
 	m := open(t, options)
-	defer closeMachine(t, m)
+	defer m.Close() // it halted
 	must(t, m, put("g", "bad", "before"))
+	for i := range 100 {
+		must(t, m, put("g", fmt.Sprint(i), strings.Repeat("v", 60<<10)))
+	}
 	s, err := m.BeginStream()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer s.Close()
 	damage(t, options.Path, "before", "beford")
-	check := &streamCheck{tx: s.tx, at: s.at}
-	if err := check.copied(streamLag); err != nil {
-		t.Errorf("before the disk had to read it for the copy: %v", err)
-	}
-	if err := check.copied(scrubStep); !errors.Is(err, ErrDamaged) {
-		t.Errorf("got %v", err)
+	if n, err := s.WriteTo(io.Discard); !errors.Is(err, ErrDamaged) || n > s.Size/2 {
+		t.Errorf("after %d of %d bytes: %v", n, s.Size, err)
 	}
 }

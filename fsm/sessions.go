@@ -175,7 +175,7 @@ func (s *state) storeSession(e env, next *pb.Session, cur head) {
 	if next.GetTtlMs() != 0 {
 		next.WrittenAgeMs = s.age
 	}
-	s.put(tableSessions, pairKey(next.GetGroup(), next.GetId()), next)
+	s.put(tableSessions, s.sessionKey(next.GetGroup(), next.GetId()), next)
 	s.change(e, Event{Session: &pb.SessionEvent{Revision: next.GetRevision(), Session: next}})
 }
 
@@ -284,7 +284,7 @@ func (s *state) deleteSession(e env, c *pb.DeleteRequest) (*pb.SessionOpResult, 
 }
 
 func (s *state) removeSession(e env, group, id string, expired bool) {
-	s.del(tableSessions, pairKey(group, id))
+	s.del(tableSessions, s.sessionKey(group, id))
 	s.change(e, Event{Session: &pb.SessionEvent{
 		Revision: s.next(), Session: &pb.Session{Group: group, Id: id}, Deleted: true, Expired: expired,
 	}})

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"sync"
 
 	"github.com/hashicorp/raft"
@@ -27,9 +28,11 @@ type StateStream struct {
 	// again meanwhile: it grows by all that is written, for as long as the receiver likes.
 	Room func() error
 
-	m  *Machine
-	tx *bolt.Tx
-	at meta
+	m *Machine
+	// tx is one on file. Whoever has one must not begin another, nor wait for Machine.mu: see Machine.onlyInFile.
+	tx   *bolt.Tx
+	file *os.File
+	at   meta
 	// restores is that of the Machine then.
 	restores uint64
 
@@ -56,20 +59,20 @@ func (m *Machine) BeginStream() (*StateStream, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("stream the state: %w", err), tx.Rollback())
 	}
+	file, err := duplicate(m.streamed)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("stream the state: %w", err), tx.Rollback())
+	}
 	return &StateStream{
 		Index: at.applied, Term: at.term, Revision: at.revision, ClusterID: at.clusterID,
-		Size: tx.Size(), m: m, tx: tx, at: at, restores: m.restores,
+		Size: tx.Size(), m: m, tx: tx, file: file, at: at, restores: m.restores,
 	}, nil
 }
 
 // WriteTo writes the state file, and checks it meanwhile: of a damaged one the last bytes may be written, but never without an error. It
 // also halts the node then.
 func (s *StateStream) WriteTo(w io.Writer) (int64, error) {
-	check := &streamCheck{tx: s.tx, at: s.at, room: s.Room}
-	n, err := s.tx.WriteTo(checkedWriter{w, check})
-	if err == nil {
-		err = check.finish()
-	}
+	n, err := s.copyChecked(w)
 	if errors.Is(err, ErrDamaged) {
 		return n, s.damaged(err)
 	}
@@ -96,7 +99,7 @@ func (s *StateStream) damaged(err error) error {
 
 // Close lets go of the file.
 func (s *StateStream) Close() error {
-	s.close.Do(func() { s.closeErr = s.tx.Rollback() })
+	s.close.Do(func() { s.closeErr = errors.Join(s.tx.Rollback(), s.file.Close()) })
 	return s.closeErr
 }
 

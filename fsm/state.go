@@ -137,6 +137,9 @@ type state struct {
 	// aged: the entry moved the age.
 	aged bool
 
+	// lastKey is what sessionKey has returned last.
+	lastKey string
+
 	slots []slot
 	// slotIndex finds a slot when there are more than fewSlots.
 	slotIndex    map[slotKey]int
@@ -300,7 +303,7 @@ func (s *state) next() uint64 {
 
 // head does not read the session.
 func (s *state) head(group, id string) (h head, exists bool) {
-	sl := s.slot(tableSessions, pairKey(group, id))
+	sl := s.slot(tableSessions, s.sessionKey(group, id))
 	switch {
 	case sl.dirty:
 		x, exists := sl.after.(*pb.Session)
@@ -312,7 +315,7 @@ func (s *state) head(group, id string) (h head, exists bool) {
 }
 
 func (s *state) session(group, id string) *pb.Session {
-	r, _ := s.get(tableSessions, pairKey(group, id)).(*pb.Session)
+	r, _ := s.get(tableSessions, s.sessionKey(group, id)).(*pb.Session)
 	return r
 }
 
@@ -334,6 +337,15 @@ func (s *state) transition(group string, number uint64) *pb.Transition {
 // pairKey is the key of a record that has two names. Names have no control
 // characters, so keys order as pairs do.
 func pairKey(a, b string) string { return a + "\x00" + b }
+
+// sessionKey is pairKey for an operation, which needs the same one several times.
+func (s *state) sessionKey(group, id string) string {
+	k, n := s.lastKey, len(group)
+	if len(k) != n+1+len(id) || k[n+1:] != id || k[:n] != group || k[n] != 0 {
+		s.lastKey = pairKey(group, id)
+	}
+	return s.lastKey
+}
 
 // firstPart is the first name of a pairKey.
 func firstPart(key string) string {

@@ -4,101 +4,70 @@ package fsm
 
 import (
 	"errors"
-	"fmt"
 	"io"
+	"slices"
 
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/hastate/hastate/internal/boltfile"
 )
 
-// streamLag is how far the check of a stream stays behind the copy: what it needs has been read from the disk by then, in the order of
-// the file and not of its keys. It is what has to be checked while the receiver waits for the end, which it does for ten seconds.
-const streamLag = 512 << 20
+const (
+	// roomEvery is how many bytes are copied between two looks at the room.
+	roomEvery = 4 << 20
+	// writeBytes is how many are written at once: a receiver has a time for each write.
+	writeBytes = 256 << 10
+)
 
-// streamCheck looks through the records of a state file while its pages are copied for somebody else: bbolt has no checksums, and nobody
-// may have read since the start what the disk has damaged.
-type streamCheck struct {
-	// tx is that of the copy. Whoever has one must not begin another, nor wait for Machine.mu: see Machine.onlyInFile.
-	tx *bolt.Tx
-	at meta
-	// next is the block of sessions to go on with, found is of what was checked.
-	next  uint64
-	found tally
-	// ahead are the bytes that were copied and not followed by a step.
-	ahead, steps int
-	// room is StateStream.Room, unasked how many bytes may be copied before it is asked.
-	room    func() error
-	unasked int
-}
-
-// roomEvery is how many bytes are copied between two looks at the room.
-const roomEvery = 4 << 20
-
-// checkedWriter is where the pages are copied to.
-type checkedWriter struct {
-	io.Writer
-	check *streamCheck
-}
-
-// ReadFrom implements io.ReaderFrom, which bbolt copies with.
-func (w checkedWriter) ReadFrom(r io.Reader) (int64, error) {
-	return io.Copy(w.Writer, checkedReader{r, w.check})
-}
-
-type checkedReader struct {
-	io.Reader
-	check *streamCheck
-}
-
-func (r checkedReader) Read(p []byte) (int, error) {
-	n, err := r.Reader.Read(p)
-	if bad := r.check.copied(n); bad != nil {
-		return 0, bad // with bytes, io.CopyN would pass over it at the end
+// copyChecked looks through the records of the state file while its pages are copied for somebody else: bbolt has no checksums, and nobody
+// may have read since the start what the disk has damaged. The sessions are checked in the very bytes that are written.
+func (s *StateStream) copyChecked(w io.Writer) (written int64, err error) {
+	var found tally
+	from, err := s.beginCopy(&found)
+	if err != nil {
+		return 0, asDamage(err)
 	}
-	if err != nil && !errors.Is(err, io.EOF) { // it faults where it is read by its mapping
-		err = fmt.Errorf("%w: %w", ErrDamaged, err)
-	}
-	return n, err
-}
-
-// copied checks about as much as was copied.
-func (c *streamCheck) copied(bytes int) error {
-	if c.unasked -= bytes; c.unasked < 0 && c.room != nil {
-		c.unasked = roomEvery
-		if err := c.room(); err != nil {
-			return err
+	defer from.Close()
+	for ask := int64(0); ; {
+		if s.Room != nil && written >= ask && written < s.Size {
+			if ask, err = written+roomEvery, s.Room(); err != nil {
+				return written, err
+			}
+		}
+		part, err := from.Next()
+		if errors.Is(err, io.EOF) {
+			return written, s.at.complete(found)
+		}
+		if err != nil {
+			return written, asDamage(err)
+		}
+		for some := range slices.Chunk(part, writeBytes) {
+			n, err := w.Write(some)
+			if written += int64(n); err != nil {
+				return written, err
+			}
 		}
 	}
-	for c.ahead += bytes; c.ahead >= streamLag+scrubStep && c.next < c.at.nextBlock; c.ahead -= scrubStep {
-		if err := c.step(); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
-// step checks scrubStep bytes of the sessions.
-func (c *streamCheck) step() error {
-	if c.steps++; c.steps%unmapSteps == 0 {
-		unmapTx(c.tx)
+// beginCopy checks the small tables, and returns a copy that checks the sessions. Both add to found.
+func (s *StateStream) beginCopy(found *tally) (from *boltfile.Copy, err error) {
+	next := string(numberBytes(s.at.nextBlock))
+	check := func(number, block []byte) error {
+		if string(number) >= next { // A flush that did not end has left it.
+			return nil
+		}
+		found.add(block)
+		_, err := unsealed(tableSessions, string(number), block)
+		return err
 	}
-	return faultless(func() (err error) {
-		c.next, err = checkBlocks(c.tx.Bucket(bucketNames[tableSessions]), c.next, c.at.nextBlock, &c.found)
+	err = faultless(func() (err error) {
+		if err = checkTables(s.tx, found); err == nil {
+			from, err = boltfile.NewCopy(s.tx, s.file, s.tx.Bucket(bucketNames[tableSessions]), check)
+		}
 		return err
 	})
-}
-
-// finish checks what is left, and that no record is missing.
-func (c *streamCheck) finish() error {
-	defer unmapTx(c.tx)
-	for c.next < c.at.nextBlock {
-		if err := c.step(); err != nil {
-			return err
-		}
-	}
-	if err := faultless(func() error { return checkTables(c.tx, &c.found) }); err != nil {
-		return err
-	}
-	return c.at.complete(c.found)
+	return from, err
 }
 
 // checkTables checks all records but the sessions.

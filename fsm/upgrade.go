@@ -83,7 +83,7 @@ func addRollouts(db *bolt.DB) error {
 // formats 4 and 5 have them, the newest record of a key is the last.
 func upgradeSessions(db *bolt.DB, from *bolt.Tx, m *meta) error {
 	j := &journal{next: 1}
-	w := &journalWriter{before: j, next: j, tally: &m.tally, index: newIndex(), lock: &sync.Mutex{}, placed: map[uint32]place{}}
+	w := &journalWriter{before: j, next: j, tally: &m.tally, index: newIndex(), lock: &sync.Mutex{}, others: map[uint32]uint32{}}
 	cur := from.Bucket(bucketNames[tableSessions]).Cursor()
 	k, v := cur.First()
 	end := func() bool { return k == nil || m.version == 5 && string(k) >= string(numberBytes(m.nextBlock)) }

@@ -57,6 +57,9 @@ func checkText(field, v string, maximum int) *pb.Result {
 	if len(v) > maximum {
 		return overLimit("bytes of "+field, uint64(maximum), uint64(len(v)))
 	}
+	if printableASCII(v) {
+		return nil
+	}
 	if !utf8.ValidString(v) {
 		return invalid("%s is not UTF-8", field)
 	}
@@ -64,6 +67,16 @@ func checkText(field, v string, maximum int) *pb.Result {
 		return invalid("%s has a control character", field)
 	}
 	return nil
+}
+
+// printableASCII is what nearly all text is.
+func printableASCII(v string) bool {
+	for i := range len(v) {
+		if v[i] < ' ' || v[i] > '~' {
+			return false
+		}
+	}
+	return true
 }
 
 // checkGroup refuses names that are hard to write in a URL, a metric or a shell.

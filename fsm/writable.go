@@ -49,13 +49,15 @@ func openToRead(path string) (_ readOnly, err error) {
 
 // again opens a file that is open: both have one lock, which goes with the first bbolt that could write, or with the last of them.
 func again(file *os.File) func(string, int, os.FileMode) (*os.File, error) {
-	return func(string, int, os.FileMode) (*os.File, error) {
-		fd, err := unix.FcntlInt(file.Fd(), unix.F_DUPFD_CLOEXEC, 0)
-		if err != nil {
-			return nil, fmt.Errorf("open %s again: %w", file.Name(), err)
-		}
-		return os.NewFile(uintptr(fd), file.Name()), nil
+	return func(string, int, os.FileMode) (*os.File, error) { return duplicate(file) }
+}
+
+func duplicate(file *os.File) (*os.File, error) {
+	fd, err := unix.FcntlInt(file.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return nil, fmt.Errorf("open %s again: %w", file.Name(), err)
 	}
+	return os.NewFile(uintptr(fd), file.Name()), nil
 }
 
 // writable returns the state file, and makes it one that can be written to if it is not yet. flushing is held.

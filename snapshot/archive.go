@@ -127,23 +127,6 @@ func (s *summed) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// ReadFrom implements io.ReaderFrom, which io.Copy looks for: the state file is read
-// straight into the buffer of w.
-func (s *summed) ReadFrom(r io.Reader) (int64, error) { return s.w.ReadFrom(summing{r, s}) }
-
-// summing counts and sums up what is read for s.
-type summing struct {
-	r io.Reader
-	s *summed
-}
-
-func (r summing) Read(p []byte) (int, error) {
-	n, err := r.r.Read(p)
-	r.s.crc = crc32.Update(r.s.crc, castagnoli, p[:n])
-	r.s.n += int64(n)
-	return n, err
-}
-
 // WriteArchive writes an archive of a state and returns how many bytes it wrote.
 // The state must have exactly h.StateBytes bytes. A failed archive is refused by
 // every reader, because its checksum is missing.
