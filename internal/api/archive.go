@@ -151,8 +151,8 @@ const (
 	// a limit it sends in bursts of as much as the reader's window takes, and those who write
 	// meanwhile wait behind each; it is hardly done any sooner.
 	archiveRate = 440 << 20
-	// maxLag is how far behind the rate it may be and catch up.
-	maxLag = 20 * time.Millisecond
+	// maxLag is how far behind the rate it may be and catch up: what comes from the disk is slower, what is in memory makes up for it.
+	maxLag = 250 * time.Millisecond
 	// minRest is how far ahead of it the next bytes may go. After each rest the threads have to be
 	// woken, and the caches are full of other things: with rests of 2 ms an archive took a sixth more
 	// of the processor, to rest after each chunk cost as much again as to send it.
