@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/maphash"
 	"math"
+	"slices"
 )
 
 // head is what a write has to know of the session that it replaces.
@@ -55,8 +56,7 @@ type index struct {
 	seed maphash.Seed
 	// mask of the hashes: less than all bits in tests.
 	mask uint32
-	// shards find the entries, by the highest bits of the hash: a start fills one after the
-	// other, each of which fits into the processor's cache.
+	// shards find the entries, by the highest bits of the hash: nothing is applied while one grows.
 	shards [shards]shard
 	entries
 	// used numbers were given; free is the first of those that were given back.
@@ -74,16 +74,31 @@ func newIndex() *index { return &index{seed: maphash.MakeSeed(), mask: math.MaxU
 
 func (x *index) hash(key string) uint32 { return uint32(maphash.String(x.seed, key)) & x.mask } //nolint:gosec // cut on purpose
 
+func (x *index) hashBytes(key []byte) uint32 { return uint32(maphash.Bytes(x.seed, key)) & x.mask }
+
 func (x *index) key(n uint32) string { return x.names.get(x.at(n).name) }
 
-// expect makes room for so many sessions in an empty index.
+// expect makes room to find so many sessions, which spares an index that is being loaded to grow in steps.
 func (x *index) expect(sessions int) {
-	chunks := make([][chunkEntries]entry, sessions/chunkEntries+1)
+	for i := range x.shards {
+		x.shards[i].makeRoom(sessions / shards)
+	}
+	x.fresh = slices.Grow(x.fresh, sessions)
+}
+
+// reserveChunks is how many chunks of entries reserve makes at most: 7 MiB.
+const reserveChunks = 128
+
+// reserve makes room for an index that is being loaded, if it has none for some more entries: for as many again as it has, at most.
+func (x *index) reserve(more int) {
+	if int(x.used)+more < len(x.entries)*chunkEntries {
+		return
+	}
+	chunks := make([][chunkEntries]entry, min(len(x.entries), reserveChunks))
 	inLargePages(chunks)
 	for i := range chunks {
 		x.entries = append(x.entries, &chunks[i])
 	}
-	x.fresh = make([]uint32, 0, sessions)
 }
 
 // find returns the number of the entry of a key, 0 if there is none.

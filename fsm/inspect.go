@@ -80,7 +80,7 @@ func (c *contents) inspectSessions(tx *bolt.Tx, found *tally, read *readBlocks) 
 	if read != nil {
 		c.unchecked = c.meta.nextBlock
 	} else {
-		read = newReadBlocks(c.meta.nextBlock, tx.Size())
+		read = newReadBlocks(c.meta.nextBlock)
 		err := eachKey(tx, bucketNames[tableSessions], func(k, v []byte) error {
 			if !read.counts(k) {
 				return nil
@@ -97,7 +97,7 @@ func (c *contents) inspectSessions(tx *bolt.Tx, found *tally, read *readBlocks) 
 	found.records += read.tally.records
 	found.sum += read.tally.sum
 	c.index = read.sessions.index
-	c.journal = journal{next: max(1, c.meta.nextBlock), bytes: read.bytes, live: read.sessions.load(&c.counts)}
+	c.journal = journal{next: max(1, c.meta.nextBlock), bytes: read.bytes, live: read.sessions.end(&c.counts)}
 	return nil
 }
 

@@ -33,7 +33,7 @@ func (x *index) prefetchBlock(number, value []byte) {
 	}
 	cells := make([]cell, 0, blockBytes>>10)
 	// Whoever goes through the block finds out what is wrong with it.
-	_ = eachHead(number, value, func(f *foundHead) { cells = append(cells, cell{hash: x.hash(string(f.key))}) })
+	_ = eachHead(number, value, func(f *foundHead) { cells = append(cells, cell{hash: x.hashBytes(f.key)}) })
 	x.prefetch(cells)
 }
 
@@ -42,7 +42,7 @@ func (x *index) prefetchBlock(number, value []byte) {
 // instruction for that: the result, which means nothing, keeps the reads in the program.
 //
 //go:noinline
-func (x *index) prefetch(cells []cell) (sum uint32) {
+func (x *index) prefetch(cells []cell) (sum uint32) { //nolint:unparam // see above
 	for _, c := range cells {
 		if s := &x.shards[shardOf(c.hash)]; s.used > 0 {
 			sum += s.cells[s.wrap(c.hash)].n

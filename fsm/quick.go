@@ -15,16 +15,18 @@ import (
 // readBlocks are the blocks of sessions of a state file whose heads were read.
 type readBlocks struct {
 	// next is the first block that does not count.
-	next uint64
-	// file is how many bytes the state file has.
-	file     int64
-	sessions foundSessions
+	next     uint64
+	sessions loader
 	tally    tally
 	bytes    int64
+	foreseen bool
 }
 
-func newReadBlocks(next uint64, file int64) *readBlocks {
-	return &readBlocks{next: next, file: file, sessions: foundSessions{index: newIndex(), groups: map[string]uint32{}}}
+// foresight: after one part in so many of the blocks, the others are taken to have as many sessions each.
+const foresight = 8
+
+func newReadBlocks(next uint64) *readBlocks {
+	return &readBlocks{next: next, sessions: loader{index: newIndex(), counted: map[string]int{}}}
 }
 
 // counts reports whether a block counts: a flush that did not end has left the others.
@@ -34,23 +36,11 @@ func (r *readBlocks) counts(number []byte) bool { return string(number) < string
 func (r *readBlocks) add(number, tail []byte, size int64) error {
 	r.tally.add(tail)
 	r.bytes += size
-	if r.sessions.shards[0] == nil { // Most blocks have as many as the first, unless there are more than would fit into the file.
-		records := uint64(0)
-		if err := eachHeadIn(number, tail, size, func(*foundHead) { records++ }); err != nil {
-			return err
-		}
-		r.sessions.expect(records * min(r.next-binary.BigEndian.Uint64(number), uint64(r.file/size)+1)) //nolint:gosec // positive
+	if len(number) == 8 && r.tally.records*(foresight-1) >= r.next-binary.BigEndian.Uint64(number) && !r.foreseen {
+		r.foreseen = true
+		r.sessions.index.expect(foresight * int(r.sessions.index.used))
 	}
-	var bad error
-	err := eachHeadIn(number, tail, size, func(f *foundHead) {
-		if bad == nil {
-			bad = r.sessions.add(f)
-		}
-	})
-	if err != nil {
-		return err
-	}
-	return bad
+	return r.sessions.block(number, tail, size)
 }
 
 // firstTail is how much of the first block is read at first.
@@ -70,7 +60,7 @@ func verifyQuickly(file io.ReaderAt, size int64) (*readBlocks, error) {
 				return err
 			}
 			if m, err := decodeMeta(b); err == nil && m.version >= headsVersion {
-				found = newReadBlocks(m.nextBlock, size)
+				found = newReadBlocks(m.nextBlock)
 			}
 			return nil
 		case found == nil || key == nil || !bytes.Equal(bucket, bucketNames[tableSessions]) || !found.counts(key):

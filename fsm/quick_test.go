@@ -15,6 +15,8 @@ import (
 	"time"
 
 	bolt "go.etcd.io/bbolt"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // TestAQuickLookFindsTheSame as one at the whole file, of blocks whose heads are longer than what is read of them at first.
@@ -131,14 +133,11 @@ func TestRoomForWhatTheFileCanHave(t *testing.T) {
 	flush(t, m)
 	err := m.db.View(func(tx *bolt.Tx) error {
 		number, block := tx.Bucket(bucketNames[tableSessions]).Cursor().First()
-		read := newReadBlocks(100_000, tx.Size())
+		read := newReadBlocks(100_000)
 		if err := read.add(number, block, int64(len(block))); err != nil {
 			return err
 		}
-		room := 0
-		for _, shard := range read.sessions.shards {
-			room += cap(shard)
-		}
+		room := len(read.sessions.index.entries) * chunkEntries
 		if room < 500 || room > 100_000 {
 			t.Errorf("room for %d sessions, in a file of %d bytes", room, tx.Size())
 		}
@@ -146,5 +145,43 @@ func TestRoomForWhatTheFileCanHave(t *testing.T) {
 	})
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+// TestLargeIndex has enough sessions for all that a small index goes without: they are written over, deleted, swept, and found again by a start.
+func TestLargeIndex(t *testing.T) {
+	const count, perEntry = 3 * cachedEntries, 512
+	options := Options{Path: filepath.Join(memoryDir(t), "state.db"), FlushInterval: time.Hour, slack: 1, quickBytes: 1}
+	m := open(t, options)
+	defer func() { closeMachine(t, m) }()
+	groupOf, want := func(i int) string { return fmt.Sprint("g", i%3) }, map[int]string{}
+	for round := range 4 {
+		var cmds []*pb.Command
+		for i := range count {
+			switch (i + round) % 7 {
+			case 3, 4: // It stays as it is.
+			case 1:
+				cmds = append(cmds, sessions(&pb.SessionOp{Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Group: groupOf(i), Id: fmt.Sprint(i)}}}))
+				delete(want, i)
+			default:
+				want[i] = fmt.Sprint(round, i)
+				cmds = append(cmds, put(groupOf(i), fmt.Sprint(i), want[i]))
+			}
+		}
+		for some := range slices.Chunk(cmds, perEntry) {
+			must(t, m, some...)
+		}
+		flush(t, m)
+	}
+	counted, before := m.state.counts.sessions, *m.journal
+	closeMachine(t, m)
+	m = open(t, options)
+	if before.swept == 0 || m.journal.live != before.live || !maps.Equal(m.state.counts.sessions, counted) {
+		t.Errorf("%+v with %v, before the start %+v with %v", *m.journal, m.state.counts.sessions, before, counted)
+	}
+	for i := range count {
+		if x, _, err := m.Session(groupOf(i), fmt.Sprint(i)); err != nil || string(x.GetValue()) != want[i] {
+			t.Fatalf("session %d: %v, %v, want %q", i, x, err, want[i])
+		}
 	}
 }
