@@ -172,6 +172,8 @@ type Machine struct {
 
 	// reached is applied and term for those who cannot wait for mu.
 	reached atomic.Pointer[position]
+	// members is what Members has read last.
+	members atomic.Pointer[listedMembers]
 	// behind is what Behind says.
 	behind atomic.Bool
 	// fileView is for those who hold mu for reading. viewing is held by the one who makes it.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 
 	bolt "go.etcd.io/bbolt"
@@ -342,7 +343,23 @@ func (m *Machine) Rollouts() []*pb.Rollout {
 }
 
 // Members returns the members in order of node id.
-func (m *Machine) Members() []*pb.Member { return many[*pb.Member](m, tableMembers, "") }
+func (m *Machine) Members() []*pb.Member {
+	m.mu.RLock()
+	now, failed := &listedMembers{revision: m.state.revision, restores: m.restores}, m.failed
+	m.mu.RUnlock()
+	if last := m.members.Load(); failed == nil && last != nil && last.revision == now.revision && last.restores == now.restores {
+		return slices.Clone(last.all)
+	}
+	now.all = many[*pb.Member](m, tableMembers, "")
+	m.members.Store(now)
+	return slices.Clone(now.all)
+}
+
+// listedMembers are those of a state, or of a later one. An idle node asks for them several times a second.
+type listedMembers struct {
+	revision, restores uint64
+	all                []*pb.Member
+}
 
 // Records counts the records of the state: sessions, groups, instances, models
 // and so on.

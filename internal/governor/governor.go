@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/hastate/hastate/internal/aligned"
 )
 
 const (
@@ -43,7 +45,7 @@ func Start(mayRest func() bool) (stop func()) {
 }
 
 func govern(stopped <-chan struct{}, mayRest func() bool) {
-	tick := time.NewTicker(interval)
+	tick := time.NewTimer(aligned.In(interval))
 	defer tick.Stop()
 	var g governor
 	defer g.busy()
@@ -53,6 +55,7 @@ func govern(stopped <-chan struct{}, mayRest func() bool) {
 	for {
 		select {
 		case <-tick.C:
+			tick.Reset(aligned.In(interval))
 		case <-stopped:
 			return
 		}
