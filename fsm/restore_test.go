@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"strings"
 	"sync"
 	"testing"
@@ -358,5 +359,46 @@ func TestRestoreOfItsOwnState(t *testing.T) {
 	}
 	if hashOf(t, m) != before {
 		t.Error("the state changed")
+	}
+}
+
+// TestMembers_AfterRestore: another state may have the same revision. No file stays open after streams and restores.
+func TestMembers_AfterRestore(t *testing.T) {
+	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // it would close them
+	dir := t.TempDir()
+	with := func(id string) *Machine {
+		m := open(t, quiet(filepath.Join(dir, id)))
+		must(t, m, &pb.Command{Op: &pb.Command_SetMember{SetMember: &pb.SetMember{Member: &pb.Member{NodeId: id, Address: "a:1", Role: pb.MemberRole_MEMBER_ROLE_VOTER}}}})
+		return m
+	}
+	m, other := with("n1"), with("n2")
+	check := func(id string) {
+		t.Helper()
+		for range 3 {
+			got := m.Members()
+			if len(got) != 1 || got[0].GetNodeId() != id {
+				t.Errorf("members %v, want %s", got, id)
+			}
+			clear(got) // it is the caller's
+		}
+	}
+	check("n1")
+	s, err := other.BeginStream()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var state bytes.Buffer
+	_, err = s.WriteTo(&state)
+	if err := errors.Join(err, s.Close(), m.Restore(io.NopCloser(&state))); err != nil {
+		t.Error(err)
+	}
+	check("n2")
+	closeMachine(t, m)
+	closeMachine(t, other)
+	files, _ := filepath.Glob("/proc/self/fd/*")
+	for _, file := range files {
+		if path, _ := os.Readlink(file); filepath.Dir(path) == dir {
+			t.Errorf("%s is still open", path)
+		}
 	}
 }

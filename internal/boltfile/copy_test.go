@@ -149,3 +149,48 @@ func TestCopy_Damaged(t *testing.T) {
 		t.Errorf("only %d were refused", refused)
 	}
 }
+
+// TestLeaves_Misshapen are trees that no single bit makes: each is refused, without a panic, and without memory for what a page claims to have.
+func TestLeaves_Misshapen(t *testing.T) {
+	const pageSize = 512
+	// A page is a leaf with one key, or a branch whose children have the keys from that on.
+	type page struct {
+		key      byte
+		children []uint64
+		overflow uint32
+	}
+	for name, pages := range map[string]map[uint64]page{
+		"":                       {2: {1, []uint64{3, 4}, 0}, 3: {1, nil, 0}, 4: {2, nil, 1}},
+		"a leaf above the first": {2: {1, []uint64{3, 4}, 0}, 3: {1, []uint64{5}, 0}, 4: {2, nil, 0}, 5: {1, nil, 0}},
+		"a leaf within another":  {2: {1, []uint64{3, 4}, 0}, 3: {1, nil, 2}, 4: {2, nil, 0}},
+		"a huge leaf":            {2: {1, nil, maxLeafBytes / pageSize}},
+	} {
+		data := make([]byte, 6*pageSize)
+		for id, p := range pages {
+			b, count := data[id*pageSize:], max(1, len(p.children))
+			order.PutUint64(b, id)
+			order.PutUint16(b[8:], flagBranch)
+			order.PutUint16(b[10:], uint16(count))
+			order.PutUint32(b[12:], p.overflow)
+			for i := range count {
+				e, pos := b[pageHeader+i*elementSize:], (count-i)*elementSize+i
+				e[pos] = p.key + byte(i)
+				if p.children == nil {
+					order.PutUint16(b[8:], flagLeaf)
+					e = e[4:]
+				} else {
+					order.PutUint64(e[8:], p.children[i])
+				}
+				order.PutUint32(e, uint32(pos))
+				order.PutUint32(e[4:], 1)
+			}
+		}
+		l, err := newFile(bytes.NewReader(data), meta{pageSize: pageSize, pages: 1 << 20}).leavesOf(2, func(_, _ []byte) error { return nil })
+		for off := 0; off < len(data) && err == nil; off += pageSize {
+			err = l.pass(data[off:][:pageSize], int64(off))
+		}
+		if (err == nil) != (name == "") {
+			t.Errorf("%q: %v", name, err)
+		}
+	}
+}

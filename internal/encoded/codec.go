@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -42,11 +43,12 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	buf := data.MaterializeToBuffer(buffers)
 	defer buf.Free()
-	switch m := v.(type) {
-	case *pb.PipelineRequest:
+	// One that is larger will be refused, and the library needs less memory for millions of empty items.
+	if m, ok := v.(*pb.PipelineRequest); ok && buf.Len() <= hastate.MaxMessageBytes {
 		m.Reset()
 		return new(wire.Decoder).PipelineRequest(buf.ReadOnlyData(), m)
-	case proto.Message:
+	}
+	if m, ok := v.(proto.Message); ok {
 		return proto.Unmarshal(buf.ReadOnlyData(), m)
 	}
 	return c.CodecV2.Unmarshal(data, v)

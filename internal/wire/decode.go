@@ -17,7 +17,6 @@ import (
 // gives the rest to the library at the first that it does not.
 type Decoder struct {
 	commands slab[commandParts]
-	items    slab[itemParts]
 	puts     slab[putParts]
 	// group is the last one: the next is mostly the same.
 	group string
@@ -48,11 +47,10 @@ type (
 	}
 )
 
-// Reset uses again the memory of every Command, PipelineItem, RequestId, SessionOps, SessionOp and PutRequest that was decoded: nobody
+// Reset uses again the memory of every Command, RequestId, SessionOps, SessionOp and PutRequest of the entries that were decoded: nobody
 // may refer to them any more. All else that they had, a Session above all, is the caller's for good.
 func (d *Decoder) Reset() {
 	d.commands.reset()
-	d.items.reset()
 	d.puts.reset()
 	d.unusual = false
 }
@@ -110,19 +108,19 @@ func (d *Decoder) sessions(b []byte, m *pb.SessionOps) (err error) {
 		if f.tag != sessionsOps {
 			return d.byLibrary(b, m)
 		}
-		err, b = d.addOp(f.bytes, &m.Ops), rest
+		err, b = d.addOp(f.bytes, d.puts.take(), &m.Ops), rest
 	}
 	return err
 }
 
-// PipelineRequest decodes a message of a client's stream.
+// PipelineRequest decodes a message of a client's stream. Its items share no memory: one that waits keeps no more than it is counted for.
 func (d *Decoder) PipelineRequest(b []byte, m *pb.PipelineRequest) (err error) {
 	for len(b) > 0 && err == nil {
 		f, rest := cut(b)
 		if f.tag != pipelineItems {
 			return d.byLibrary(b, m)
 		}
-		p := d.items.take()
+		p := &itemParts{}
 		m.Items = append(m.Items, &p.item)
 		err, b = d.item(f.bytes, p), rest
 	}
@@ -140,7 +138,7 @@ func (d *Decoder) item(b []byte, p *itemParts) (err error) {
 			p.item.Request = &p.request
 			err = d.request(f.bytes, &p.request)
 		case itemOps:
-			err = d.addOp(f.bytes, &p.item.Ops)
+			err = d.addOp(f.bytes, &putParts{}, &p.item.Ops)
 		default:
 			return d.byLibrary(b, &p.item)
 		}
@@ -168,8 +166,7 @@ func (d *Decoder) request(b []byte, m *pb.RequestId) error {
 }
 
 // addOp decodes one more operation. Its request may come in two parts: the Go client adds the group that way.
-func (d *Decoder) addOp(b []byte, ops *[]*pb.SessionOp) (err error) {
-	p := d.puts.take()
+func (d *Decoder) addOp(b []byte, p *putParts, ops *[]*pb.SessionOp) (err error) {
 	*ops = append(*ops, &p.op)
 	for len(b) > 0 && err == nil {
 		f, rest := cut(b)
@@ -183,9 +180,12 @@ func (d *Decoder) addOp(b []byte, ops *[]*pb.SessionOp) (err error) {
 			}
 			err = d.append(f.bytes, p.op.GetAppend())
 		default:
-			return d.byLibrary(b, &p.op)
+			err, rest = d.byLibrary(b, &p.op), nil
 		}
 		b = rest
+	}
+	if p.op.GetPut() != &p.put {
+		p.put.Reset() // Another kind has taken its place: nobody would count its value.
 	}
 	return err
 }
