@@ -35,6 +35,10 @@ import (
 // exitUsage is for arguments that are wrong.
 const exitUsage = 2
 
+// legend stands between the table and the line of JSON.
+const legend = `server us: processor time of all nodes together for one operation.
+a_vs_b below: a divided by b, the median of runs in turns, by the number of clients. For rates more is better, for times, memory and cpu less.`
+
 func main() {
 	if len(os.Args) > 1 {
 		switch os.Args[1] {
@@ -90,6 +94,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	found, err := p.measure(ctx)
 	if len(found.Runs) > 0 {
 		err = errors.Join(err, report.Table(stderr, found.Runs))
+		fmt.Fprintln(stderr, legend)
 	}
 	if err != nil {
 		fmt.Fprintln(stderr, "bench:", err)

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 
 	"github.com/hastate/hastate/bench/system"
 )
@@ -15,6 +16,8 @@ const (
 	workScale = "scale"
 	// fewKeys are those of a cluster with little in it.
 	fewKeys = 1000
+	// agingWriters write at once before a cluster is measured.
+	agingWriters = 1024
 )
 
 // shape is a cluster of hastate whose writes are compared with those of another.
@@ -44,8 +47,7 @@ func (f *found) scale(ctx context.Context, name string) error {
 	return f.withAll(ctx, ours, []shape{small, large, five}, nil)
 }
 
-// withAll starts and fills the clusters of the shapes that have none yet, and then measures all. Each gets the same number of
-// writes first: they cost more while a log is new and has to make its files.
+// withAll starts and ages the clusters of the shapes that have none yet, and then measures all.
 func (f *found) withAll(ctx context.Context, s system.Hastate, shapes []shape, clusters []*system.Cluster) error {
 	if len(clusters) == len(shapes) {
 		return f.inTurns(ctx, shapes, clusters)
@@ -53,19 +55,38 @@ func (f *found) withAll(ctx context.Context, s system.Hastate, shapes []shape, c
 	p, of := f.plan, shapes[len(clusters)]
 	s.Nodes = of.nodes
 	return p.started(ctx, s, func(c *system.Cluster) error {
-		fmt.Fprintf(p.progress, "%s: %d writes of %d bytes to %d keys\n", of.name, max(p.stateKeys, of.keys), p.valueBytes, of.keys)
-		conn, err := c.Connect(ctx)
-		if err != nil {
-			return err
-		}
-		for written := 0; written < p.stateKeys && err == nil; written += of.keys {
-			err = fill(ctx, []system.Conn{conn}, of.keys, stateWriters, bytes.Repeat([]byte("v"), p.valueBytes))
-		}
-		if err := errors.Join(err, conn.Close()); err != nil {
+		if err := p.age(ctx, c, of); err != nil {
 			return fmt.Errorf("fill %s: %w", of.name, err)
 		}
 		return f.withAll(ctx, s, shapes, append(clusters, c))
 	})
+}
+
+// age writes each key, and then as many at random as a large state has, and a tenth. From then on a write costs what it will for ever: the log
+// uses its files again, and the state file has to be rid of as much as is added.
+func (p *plan) age(ctx context.Context, c *system.Cluster, of shape) (err error) {
+	again := p.stateKeys + p.stateKeys/10
+	fmt.Fprintf(p.progress, "%s: %d nodes, writing %d keys of %d bytes, and %d times over them\n", of.name, of.nodes, of.keys, p.valueBytes, again)
+	conn, err := c.Connect(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, conn.Close()) }()
+	value := bytes.Repeat([]byte("v"), p.valueBytes)
+	if err := fill(ctx, []system.Conn{conn}, of.keys, agingWriters, value); err != nil {
+		return err
+	}
+	return fill(ctx, []system.Conn{atRandom{conn, of.keys}}, again, agingWriters, value)
+}
+
+// atRandom writes to one of some keys, whichever it is told.
+type atRandom struct {
+	system.Conn
+	keys int
+}
+
+func (a atRandom) Put(ctx context.Context, _ int, value []byte) error {
+	return a.Conn.Put(ctx, rand.IntN(a.keys), value)
 }
 
 func (f *found) inTurns(ctx context.Context, shapes []shape, clusters []*system.Cluster) error {
