@@ -123,6 +123,7 @@ linters:
       enable: [copylocks, lostcancel, nilness, unusedwrite]
     misspell:
       locale: UK
+      ignore-rules: [materialize] # the name of a method of gRPC
     thelper:
       tb:
         name: false # t is short and clear
