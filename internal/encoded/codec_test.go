@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
@@ -58,13 +59,6 @@ func TestCodec(t *testing.T) {
 // them, neither by an item beside them that is refused, nor by a put that another operation takes the place of.
 func TestCodec_AnItemKeepsOnlyItself(t *testing.T) {
 	const size, messages = 1 << 20, 32
-	heap := func() int64 {
-		var stats runtime.MemStats
-		runtime.GC()
-		runtime.GC() // for the pools
-		runtime.ReadMemStats(&stats)
-		return int64(stats.HeapAlloc)
-	}
 	for name, kind := range map[string]byte{"append": 2, "delete": 3} {
 		replaced := putOf(make([]byte, size))
 		replaced.ProtoReflect().SetUnknown([]byte{kind<<3 | 2, 0}) // It is sent last.
@@ -79,4 +73,30 @@ func TestCodec_AnItemKeepsOnlyItself(t *testing.T) {
 			t.Errorf("%s: items of %d bytes keep %d each", name, proto.Size(waiting[0]), kept/messages)
 		}
 	}
+}
+
+// TestCodec_ACommandDoesNotKeepItsItem: the queue of a node counts request and operations, and nothing else that an item came with.
+func TestCodec_ACommandDoesNotKeepItsItem(t *testing.T) {
+	const size, messages = 1 << 20, 32
+	item := &pb.PipelineItem{Request: &pb.RequestId{Client: 1}, Ops: []*pb.SessionOp{putOf(nil)}}
+	item.ProtoReflect().SetUnknown(protowire.AppendBytes(protowire.AppendTag(nil, 99, protowire.BytesType), make([]byte, size)))
+	var waiting []any
+	before := heap()
+	for range messages {
+		got := through(t, &pb.PipelineRequest{Items: []*pb.PipelineItem{item}}, &pb.PipelineRequest{}).GetItems()[0]
+		waiting = append(waiting, got.GetRequest(), got.GetOps())
+	}
+	if kept := heap() - before; kept > messages*size/4 {
+		t.Errorf("each keeps %d bytes", kept/messages)
+	}
+	runtime.KeepAlive(waiting)
+}
+
+// heap is how many bytes are in use.
+func heap() int64 {
+	var stats runtime.MemStats
+	runtime.GC()
+	runtime.GC() // for the pools
+	runtime.ReadMemStats(&stats)
+	return int64(stats.HeapAlloc)
 }

@@ -3,6 +3,7 @@
 package propose
 
 import (
+	"bytes"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -61,12 +62,18 @@ var spare = sync.Pool{New: func() any { return new([]byte) }}
 
 const maxSpareBytes = 8 << 10
 
+// spareSlack is how much more than twice its size the memory of a command may be: a queue counts the size.
+const spareSlack = 128
+
 // newItem encodes the command and checks its size.
 func newItem(cmd *pb.Command, deadline time.Time, done func(*pb.Result, error)) (*item, error) {
 	data, _ := spare.Get().(*[]byte)
 	var err error
 	if *data, err = wire.AppendCommand((*data)[:0], cmd); err != nil {
 		return nil, fmt.Errorf("encode command: %w: %w", hastate.ErrInvalid, err)
+	}
+	if cap(*data) > 2*len(*data)+spareSlack {
+		*data = bytes.Clone(*data)
 	}
 	size := protowire.SizeTag(entryCommands) + protowire.SizeBytes(len(*data))
 	if size+entryOverhead > hastate.MaxEntryBytes {

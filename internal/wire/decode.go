@@ -35,8 +35,8 @@ type (
 		sessions pb.SessionOps
 		ops      [1]*pb.SessionOp
 	}
+	// Not with the item: its command has these, and would keep the item's unknown fields in a queue that does not count them.
 	itemParts struct {
-		item    pb.PipelineItem
 		request pb.RequestId
 		ops     [1]*pb.SessionOp
 	}
@@ -120,27 +120,28 @@ func (d *Decoder) PipelineRequest(b []byte, m *pb.PipelineRequest) (err error) {
 		if f.tag != pipelineItems {
 			return d.byLibrary(b, m)
 		}
-		p := &itemParts{}
-		m.Items = append(m.Items, &p.item)
-		err, b = d.item(f.bytes, p), rest
+		item := &pb.PipelineItem{}
+		m.Items = append(m.Items, item)
+		err, b = d.item(f.bytes, item), rest
 	}
 	return err
 }
 
-func (d *Decoder) item(b []byte, p *itemParts) (err error) {
-	p.item.Ops = p.ops[:0]
+func (d *Decoder) item(b []byte, m *pb.PipelineItem) (err error) {
+	p := &itemParts{}
+	m.Ops = p.ops[:0]
 	for len(b) > 0 && err == nil {
 		f, rest := cut(b)
 		switch f.tag {
 		case itemID:
-			p.item.Id = f.number
+			m.Id = f.number
 		case itemRequest:
-			p.item.Request = &p.request
+			m.Request = &p.request
 			err = d.request(f.bytes, &p.request)
 		case itemOps:
-			err = d.addOp(f.bytes, &putParts{}, &p.item.Ops)
+			err = d.addOp(f.bytes, &putParts{}, &m.Ops)
 		default:
-			return d.byLibrary(b, &p.item)
+			return d.byLibrary(b, m)
 		}
 		b = rest
 	}
