@@ -3,7 +3,9 @@
 package transport
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -40,6 +42,35 @@ func (t *Transport) AwaitFollower(ctx context.Context, id raft.ServerID, index u
 	}
 }
 
+// Probe asks as few of the voters for an answer as QuorumSentAt needs, those that answer soonest, over their pipelines. That costs a fraction of
+// heartbeats to all. It does not wait. False: too few have a pipeline in which all is answered, and nobody was asked. Who gets no evidence soon calls AskNow.
+func (t *Transport) Probe(voters []raft.ServerID) bool {
+	type candidate struct {
+		*pipeline
+		took int64
+	}
+	need, free := len(voters)/2+1, make([]candidate, 0, len(voters))
+	t.mu.Lock()
+	for _, id := range voters {
+		if id == t.opts.ID {
+			need--
+		} else if p := t.peers[id]; p != nil {
+			if l := p.pipeline.Load(); l != nil && l.has.Load() != 0 && len(l.slots) == 0 {
+				free = append(free, candidate{l, l.roundTrip.Load()})
+			}
+		}
+	}
+	t.mu.Unlock()
+	if len(free) < need {
+		return false
+	}
+	slices.SortFunc(free, func(a, b candidate) int { return cmp.Compare(a.took, b.took) })
+	for _, c := range free[:need] {
+		c.probe()
+	}
+	return true
+}
+
 // probe has the peer asked for an answer, unless that is about to happen.
 func (l *pipeline) probe() {
 	select {
@@ -53,5 +84,6 @@ func (l *pipeline) sendProbe() error {
 	if l.told.term == 0 || len(l.slots) > 0 || !l.p.t.opts.Serving() {
 		return nil
 	}
-	return l.append(nil, 0, nil)
+	committed, _ := l.p.t.commits.idle(0, 0) // It stands for the append that would have told of that in passing.
+	return l.append(nil, committed, nil)
 }

@@ -15,7 +15,6 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/encoded"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -36,7 +35,7 @@ func (t *Transport) AppendEntriesPipeline(id raft.ServerID, _ raft.ServerAddress
 	p.catchingUp.Store(false) // Raft opens a pipeline to a peer that has all but the newest
 	ctx, end := t.watch.lead(p.ctx, t.watch.term())
 	ctx, poison := context.WithCancelCause(ctx)
-	stream, err := p.clients[appendConn].AppendPipeline(ctx, grpc.ForceCodecV2(encoded.Codec()))
+	stream, err := p.clients[appendConn].AppendPipeline(ctx)
 	if err != nil {
 		err = p.settle(ctx, "open a pipeline", 0, err)
 		poison(err)
@@ -78,18 +77,19 @@ type pipeline struct {
 	poison context.CancelCauseFunc // the first cause counts
 	end    func()
 
-	call     sync.Mutex             // held by a call of Raft's, also while it is kept
-	send     sync.Mutex             // held while a message is put in flight, to keep order; after call
-	told     told                   // what the peer knows once it has answered; guarded by send
-	header   raft.RPCHeader         // of the last append; guarded by send
-	leader   []byte                 // the same
-	has      atomic.Uint64          // the newest entry that the peer has, by its answers
-	slots    chan struct{}          // a place for each unanswered message
-	inflight chan *message          // in the order of sending
-	done     chan raft.AppendFuture // what Raft consumes
-	finished chan struct{}          // closed when receive has returned
-	early    chan early             // what this node writes now: see Storing. Never closed.
-	probes   chan struct{}          // see probe. Never closed.
+	call      sync.Mutex             // held by a call of Raft's, also while it is kept
+	send      sync.Mutex             // held while a message is put in flight, to keep order; after call
+	told      told                   // what the peer knows once it has answered; guarded by send
+	header    raft.RPCHeader         // of the last append; guarded by send
+	leader    []byte                 // the same
+	has       atomic.Uint64          // the newest entry that the peer has, by its answers
+	roundTrip atomic.Int64           // nanoseconds until the last append without entries was answered
+	slots     chan struct{}          // a place for each unanswered message
+	inflight  chan *message          // in the order of sending
+	done      chan raft.AppendFuture // what Raft consumes
+	finished  chan struct{}          // closed when receive has returned
+	early     chan early             // what this node writes now: see Storing. Never closed.
+	probes    chan struct{}          // see probe. Never closed.
 
 	newestEarly uint64 // the newest entry that was sent because of that; guarded by send
 }
@@ -216,11 +216,14 @@ func (l *pipeline) take(m *message) error {
 		return err
 	}
 	accepted := r.Success && r.Term == m.term
-	l.p.t.evidence.appended(l.p.id, m.term, r.Term, accepted, m.sentAt)
 	if accepted {
 		l.has.Store(m.end)
 	}
-	<-l.slots
+	if len(m.future.args.Entries) == 0 {
+		l.roundTrip.Store(int64(time.Since(m.future.start)))
+	}
+	<-l.slots // before the evidence: who waits for that may probe again at once
+	l.p.t.evidence.appended(l.p.id, m.term, r.Term, accepted, m.sentAt)
 	if accepted && !m.last {
 		return nil
 	}

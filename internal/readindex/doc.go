@@ -49,8 +49,8 @@
 //
 // No clock of another node is involved, and no assumption about how fast this
 // one runs: send times and t0 are readings of one clock and only compared.
-// VerifyLeader is called, and Announcer.AskNow, only to make heartbeats go out at once; what
-// it says is not used, because it counts answers to earlier appends and the
+// Evidence.Probe and AskNow, and VerifyLeader, are called only to make appends go out at once; what
+// the latter says is not used, because it counts answers to earlier appends and the
 // votes of nonvoters. A round in passing (Leader.IndexInPassing) does without: it waits for
 // the answers to what is sent anyway, and is the same in everything else.
 package readindex

@@ -43,6 +43,8 @@ type world struct {
 	applied  []uint64                // indexes that were waited for
 	looked   int                     // QuorumSentAt calls
 	askedNow int                     // AskNow calls
+	canProbe bool                    // what Probe says
+	probed   [][]raft.ServerID       // its calls
 	wanted   uint64                  // the newest index that another node was told
 }
 
@@ -133,6 +135,13 @@ func (w *world) Answered() <-chan struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.answered
+}
+
+func (w *world) Probe(voters []raft.ServerID) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.probed = append(w.probed, voters)
+	return w.canProbe
 }
 
 // AskNow counts who wants appends to go out.

@@ -23,6 +23,8 @@ const (
 	// rarely is recheck for rounds in passing. They end when an idle leader speaks the next time,
 	// mostly.
 	rarely = 200 * time.Millisecond
+	// probeTime is how long those who were probed have for their answers, before all are asked: one of them may have been lost just now.
+	probeTime = 5 * time.Millisecond
 	// kickerGrace bounds the wait for a kick that hangs in a stalled Raft.
 	kickerGrace = time.Second
 )
@@ -44,6 +46,8 @@ type Evidence interface {
 	QuorumSentAt(term uint64, voters []raft.ServerID) (clock.Instant, bool)
 	// Answered returns a channel that is closed at the next answer.
 	Answered() <-chan struct{}
+	// Probe asks no more voters for an answer than make a majority; false: it could not.
+	Probe(voters []raft.ServerID) bool
 	// AskNow lets appends go out that would wait for their time otherwise.
 	AskNow()
 	// Wanted says that another node waits until it has applied the entries up to index.
@@ -133,7 +137,7 @@ func (l *Leader) IndexInPassing(ctx context.Context) (uint64, error) {
 	if l.cfg.Raft.State() != raft.Leader {
 		return 0, l.notLeader()
 	}
-	return l.findBy(ctx, func() {}, rarely)
+	return l.findBy(ctx, func() *time.Timer { return nil }, rarely)
 }
 
 // Confirmed is the newest instant at which this node surely was the only leader:
@@ -162,12 +166,21 @@ func (l *Leader) notLeader() error {
 
 // find is one round for those who wait for it.
 func (l *Leader) find(ctx context.Context) (uint64, error) {
-	return l.findBy(ctx, l.requestKick, recheck)
+	return l.findBy(ctx, l.ask, recheck)
+}
+
+// ask makes appends go out. The timer, if there is one, asks once more unless it is stopped.
+func (l *Leader) ask() *time.Timer {
+	if l.cfg.Evidence.Probe(l.voters()) {
+		return time.AfterFunc(probeTime, l.requestKick)
+	}
+	l.requestKick()
+	return nil
 }
 
 // findBy is one round; the package comment says why each step is where it is. ask is to make
 // appends go out; again is how often to look although nothing was announced.
-func (l *Leader) findBy(ctx context.Context, ask func(), again time.Duration) (uint64, error) {
+func (l *Leader) findBy(ctx context.Context, ask func() *time.Timer, again time.Duration) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, l.cfg.Round)
 	defer cancel()
 	term, err := l.awaitBarrier(ctx)
@@ -176,7 +189,9 @@ func (l *Leader) findBy(ctx context.Context, ask func(), again time.Duration) (u
 	}
 	t0 := l.cfg.Clock.Now()
 	index := l.cfg.Raft.CommitIndex()
-	ask()
+	if later := ask(); later != nil {
+		defer later.Stop()
+	}
 	if err := l.awaitEvidence(ctx, term, t0, again); err != nil {
 		return 0, err
 	}

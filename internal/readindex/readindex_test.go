@@ -6,8 +6,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -54,6 +56,35 @@ func TestLeader_SingleVoter(t *testing.T) {
 	if index, err := l.Index(t.Context()); err != nil || index != 7 {
 		t.Fatalf("got %d, %v", index, err)
 	}
+}
+
+// TestLeader_Probes: only voters are probed, which is no evidence by itself. If no answer comes, all are asked.
+func TestLeader_Probes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld("n1", "n2", "n3")
+		w.servers, w.canProbe = append(w.servers, raft.Server{ID: "n4", Suffrage: raft.Nonvoter}), true
+		l := newLeader(t, w, time.Minute)
+		runUntilCleanup(t, l.Run)
+		for _, lost := range []bool{false, true} {
+			w.clock.Advance(time.Millisecond)
+			got := ask(t.Context(), l)
+			synctest.Wait()
+			if len(got) > 0 || len(w.kicks) > 0 {
+				t.Fatalf("after the probe: %d answers, and all were asked %d times", len(got), len(w.kicks))
+			}
+			if lost {
+				<-w.kicks
+			}
+			w.answer("n3", w.clock.Now())
+			if a := <-got; a.err != nil || a.index != 7 {
+				t.Fatalf("got %v", a)
+			}
+			<-time.After(2 * probeTime) // of the bubble
+		}
+		if voters := []raft.ServerID{"n1", "n2", "n3"}; w.asked() != 1 || !reflect.DeepEqual(w.probed, [][]raft.ServerID{voters, voters}) {
+			t.Errorf("probed %v, and all were asked %d times", w.probed, w.asked())
+		}
+	})
 }
 
 // TestLeader_StaleEvidence: answers to appends sent before the request do not
