@@ -157,6 +157,7 @@ func (m *Machine) settle(b *batch, placed []placement) {
 	if m.state.index.names.wasteful() {
 		m.state.index.compact()
 	}
+	m.decoded.Clear()
 	m.sealed, m.journal, m.tally = nil, b.journal, b.meta.tally
 	m.flushed, m.flushedRevision = b.meta.applied, b.meta.revision
 }

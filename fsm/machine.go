@@ -174,6 +174,9 @@ type Machine struct {
 	reached atomic.Pointer[position]
 	// members is what Members has read last.
 	members atomic.Pointer[listedMembers]
+	// decoded has the groups and instances that were read from the file, by recordKey: each question for a primary needs them. It is added to
+	// with mu held for reading, and cleared with mu held when the file has others: until then the sealed layer hides those.
+	decoded sync.Map
 	// behind is what Behind says.
 	behind atomic.Bool
 	// fileView is for those who hold mu for reading. viewing is held by the one who makes it.

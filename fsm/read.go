@@ -168,12 +168,23 @@ func (m *Machine) record(t table, key string) (rec proto.Message, err error) {
 	if rec, known := m.aboveFile(t, key); known {
 		return rec, nil
 	}
+	if rec, known := m.decoded.Load(recordKey{t, key}); known {
+		return rec.(proto.Message), nil
+	}
 	tx, err := m.db.Begin(false)
 	if err != nil {
 		return nil, fmt.Errorf("read the state file: %w", err)
 	}
 	defer func() { err = errors.Join(err, tx.Rollback()) }()
-	return inFile(tx, t, key)
+	if rec, err = inFile(tx, t, key); err == nil && rec != nil && (t == tableGroups || t == tableInstances) {
+		m.decoded.Store(recordKey{t, key}, rec)
+	}
+	return rec, err
+}
+
+type recordKey struct {
+	table table
+	key   string
 }
 
 // sessionRevision returns that of the session of a key, 0 if there is none. It does not read the session.
@@ -290,6 +301,11 @@ func (m *Machine) GroupsAt() (groups []*pb.Group, revision uint64) {
 // Instances returns the instances of a group, or all if the name is empty.
 func (m *Machine) Instances(group string) []*pb.Instance {
 	return many[*pb.Instance](m, tableInstances, prefixOf(group))
+}
+
+// Instance returns that of a group beside a node.
+func (m *Machine) Instance(group, node string) (*pb.Instance, bool) {
+	return one[*pb.Instance](m, tableInstances, pairKey(group, node))
 }
 
 // History returns transitions of a group, newest first, at most limit; 0: all

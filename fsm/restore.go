@@ -179,6 +179,7 @@ func (m *Machine) replace(db *bolt.DB, found contents, h *pb.ArchiveHeader, temp
 		m.opts.Logger.Warn("end the reading of the replaced state file", "error", err)
 	}
 	m.adopt(db, found)
+	m.decoded.Clear()
 	m.restores++
 	if h.GetIndex() > m.applied {
 		// The entries between are Raft's own, no-ops and barriers: the state

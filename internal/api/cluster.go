@@ -141,7 +141,7 @@ func (s *Services) groupProblems(g *pb.Group, instances []*pb.Instance) []string
 		add(" has no primary")
 	case s.RunOut(g):
 		add(": the lease of %s has run out as far as %s knows: check that a majority of the nodes is up, and ask another node", g.GetHolder(), s.cfg.NodeID)
-	case g.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING && s.freshFor(g) == 0:
+	case g.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING && freshFor(g, s.sinceRenewal(g)) == 0:
 		add(": its lease has not been renewed in time")
 	}
 	if g.GetHeld() {

@@ -32,6 +32,7 @@ type State interface {
 	Groups() []*pb.Group
 	// GroupsAt is Groups and the revision of the state that they were read from.
 	GroupsAt() ([]*pb.Group, uint64)
+	Instance(group, node string) (*pb.Instance, bool)
 	Instances(group string) []*pb.Instance
 	History(group string, limit int) []*pb.Transition
 	Session(group, id string) (*pb.Session, bool, error)

@@ -128,6 +128,15 @@ func (f *fakeState) GroupsAt() ([]*pb.Group, uint64) {
 	return out, f.revision
 }
 
+func (f *fakeState) Instance(group, node string) (*pb.Instance, bool) {
+	for _, i := range f.Instances(group) {
+		if i.GetNodeId() == node {
+			return i, true
+		}
+	}
+	return nil, false
+}
+
 func (f *fakeState) Instances(group string) []*pb.Instance {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -21,12 +21,13 @@ func (s *Services) primaryOf(g *pb.Group) *pb.Primary {
 	if g.GetHolder() == "" || g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT {
 		return p
 	}
-	if s.RunOut(g) {
+	since := s.sinceRenewal(g) // once: this clock is a call to the kernel
+	if _, over := s.overdue(g, since); over {
 		return p
 	}
 	p.NodeId = g.GetHolder()
-	p.ValidForMs = uint32(s.freshFor(g).Milliseconds())
-	if inst := s.instance(g.GetName(), g.GetHolder()); inst != nil {
+	p.ValidForMs = uint32(freshFor(g, since).Milliseconds())
+	if inst, found := s.cfg.State.Instance(g.GetName(), g.GetHolder()); found {
 		p.Address, p.Model = inst.GetAddress(), inst.GetModel()
 	}
 	return p
@@ -44,9 +45,9 @@ func (s *Services) primariesOf(groups []*pb.Group) []*pb.Primary {
 // counts from before it sent the renewal, this node from when it stored it, so
 // that this is not the holder's own view: it tells a client when to ask again,
 // and nobody whether the primary may act.
-func (s *Services) freshFor(g *pb.Group) time.Duration {
+func freshFor(g *pb.Group, sinceRenewal time.Duration) time.Duration {
 	ttl := time.Duration(g.GetTtlMs()) * time.Millisecond
-	return max(0, election.HolderTTL(ttl)-s.sinceRenewal(g))
+	return max(0, election.HolderTTL(ttl)-sinceRenewal)
 }
 
 func (s *Services) sinceRenewal(g *pb.Group) time.Duration { return s.since(g.GetLastRenew()) }
@@ -69,7 +70,12 @@ func (s *Services) Overdue(g *pb.Group) (late, over bool) {
 	if g.GetHolder() == "" || g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT {
 		return false, false
 	}
-	ttl, since, renew := time.Duration(g.GetTtlMs())*time.Millisecond, s.sinceRenewal(g), s.cfg.Profile.Renew
+	return s.overdue(g, s.sinceRenewal(g))
+}
+
+// overdue is Overdue for a lease that was renewed some time ago.
+func (s *Services) overdue(g *pb.Group, since time.Duration) (late, over bool) {
+	ttl, renew := time.Duration(g.GetTtlMs())*time.Millisecond, s.cfg.Profile.Renew
 	return 2*since > 3*min(renew, ttl/4), since > election.WaiterTTL(ttl)+2*renew
 }
 
@@ -104,13 +110,4 @@ func (s *Services) instances(group string, members []*pb.Member) []*pb.Instance 
 		out = append(out, inst)
 	}
 	return out
-}
-
-func (s *Services) instance(group, node string) *pb.Instance {
-	for _, inst := range s.cfg.State.Instances(group) {
-		if inst.GetNodeId() == node {
-			return inst
-		}
-	}
-	return nil
 }
