@@ -192,6 +192,9 @@ func (n *Node) raftConfig() *raft.Config {
 // maxStreams bounds the calls under way on one client connection.
 const maxStreams = 4096
 
+// streamWorkers are the goroutines that gRPC keeps for calls; further calls get their own, whose stack has to grow each time.
+const streamWorkers = 128
+
 // maxAppendEntries bounds one AppendEntries. Raft counts entries alone, and has read all of them before the transport makes messages of a
 // bounded size: the largest ones take 64 MiB for each follower that catches up.
 const maxAppendEntries = 64 << 20 / hastate.MaxEntryBytes
@@ -219,7 +222,7 @@ func (n *Node) openServices() error {
 		return err
 	}
 	opts := append(transport.ServerOptions(), api.ServerOption(),
-		grpc.MaxConcurrentStreams(maxStreams), grpc.WaitForHandlers(true),
+		grpc.MaxConcurrentStreams(maxStreams), grpc.WaitForHandlers(true), grpc.NumStreamWorkers(streamWorkers),
 		grpc.ChainUnaryInterceptor(n.admitUnary, n.transport.UnaryServerInterceptor(), n.services.UnaryInterceptor()),
 		grpc.ChainStreamInterceptor(n.admitStream, n.transport.StreamServerInterceptor(), n.services.StreamInterceptor()))
 	creds := n.cfg.ServerTLS

@@ -10,7 +10,6 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"runtime/debug"
 	"strings"
 	"syscall"
 	"time"
@@ -21,6 +20,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/build"
 	"github.com/hastate/hastate/internal/child"
+	"github.com/hastate/hastate/internal/governor"
 	"github.com/hastate/hastate/internal/unblocked"
 )
 
@@ -36,9 +36,6 @@ const (
 	logMemory = 4 << 20
 	// logPatience is how long the end of the process waits for a reader.
 	logPatience = time.Second
-	// gcPercent is how much garbage may gather for what is in use, unless GOGC says so. Most of that is the index of the
-	// sessions, which the collector does not have to go through: so to collect more often than by default costs little.
-	gcPercent = 70
 )
 
 func main() {
@@ -46,9 +43,7 @@ func main() {
 		os.Exit(code)
 	}
 	experimental.SetDefaultBufferPool(&buffers{}) // before anything uses gRPC
-	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(gcPercent)
-	}
+	governor.PaceCollector()
 	stderr := unblocked.New(os.Stderr, logMemory)
 	code := run(os.Args[1:], os.Stdout, stderr)
 	stderr.Close(logPatience)

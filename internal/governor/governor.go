@@ -5,6 +5,7 @@
 // A node that does nothing but keep in touch with its peers is woken some hundred times a second, for a tenth of a
 // millisecond. If Go has more than one processor then, it wakes a second thread each time that something is to be done, which
 // finds nothing left. Idle or busy, its monitor thread looks far too often whether a call to the kernel takes long (docs/adr/0014).
+// And it collects the garbage of a small heap all the time.
 package governor
 
 import (

@@ -1,0 +1,47 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package governor
+
+import (
+	"os"
+	"runtime"
+	"runtime/debug"
+	"runtime/metrics"
+)
+
+const (
+	// gcPercent is how much garbage may gather for what is in use. Most of a large heap is the index of the sessions, which the collector does
+	// not have to go through: so to collect more often than by default costs little.
+	gcPercent = 70
+	// leastGarbage is how many bytes may gather however little is in use. With its 4 MiB, a node without sessions would collect
+	// after each some hundred calls, and take a sixth of its time for that.
+	leastGarbage = 12 << 20
+	// smallHeap is what Go takes a smaller one for.
+	smallHeap = 4 << 20
+	// percentStep spares most changes of the setting: each stops all goroutines for a moment.
+	percentStep = 50
+)
+
+// PaceCollector sets, for the rest of the life of the process, how often garbage is collected, unless GOGC does. It is to be called once.
+func PaceCollector() {
+	if os.Getenv("GOGC") == "" {
+		paceFrom(0)
+	}
+}
+
+// paceFrom follows the heap after each collection, not by the clock: one that grows fast must not do so with the percent of a small one.
+func paceFrom(percent int) {
+	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+	metrics.Read(sample)
+	if next := percentFor(sample[0].Value.Uint64()); next != percent {
+		percent = next
+		debug.SetGCPercent(percent)
+	}
+	runtime.AddCleanup(new(*byte), paceFrom, percent) // Without a pointer it could share its memory with something that stays.
+}
+
+// percentFor is the GOGC of a heap with so many bytes in use.
+func percentFor(live uint64) int {
+	percent := int(100 * leastGarbage / max(live, smallHeap)) //nolint:gosec // it is small
+	return max(gcPercent, percent-percent%percentStep)
+}
