@@ -365,7 +365,7 @@ func ignoreCanceled(err, cause error) error {
 }
 
 func (n *Node) serveGRPC(context.Context) error {
-	if err := n.grpcServer.Serve(n.listener); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
+	if err := n.grpcServer.Serve(&evicting{Listener: n.listener, most: maxConnections(), log: n.log}); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
 		return err
 	}
 	return nil

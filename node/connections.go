@@ -1,0 +1,97 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package node
+
+import (
+	"cmp"
+	"log/slog"
+	"net"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// connectionsCap bounds the connections of the gRPC port where files do not: each takes memory, too.
+	connectionsCap = 32 << 10
+	// At the limit, one connection in so many makes room.
+	evictedShare = 8
+	// evictionWarning is the time between two warnings of that.
+	evictionWarning = time.Minute
+)
+
+// maxConnections is a quarter of the files that the process may have. A gate may take two thirds, and a log that cannot open a file ends the node.
+func maxConnections() int {
+	var files unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err != nil {
+		files.Cur = 1024 // what most systems begin with
+	}
+	return int(max(min(files.Cur/4, connectionsCap), evictedShare)) //nolint:gosec // it is small
+}
+
+// evicting is the listener of the gRPC port, for one goroutine. At its limit it closes the connections that have been silent for longest, as
+// those are that clients have forgotten. It cannot let new ones wait, as the other ports do: the next one may be that of a new leader.
+type evicting struct {
+	net.Listener
+	// most is at least evictedShare.
+	most int
+	log  *slog.Logger
+	// accepted may have been closed since. They are given out as they are: gRPC sets the timeouts of nothing but a *net.TCPConn.
+	accepted []*net.TCPConn
+	warned   time.Time
+}
+
+// Accept implements net.Listener.
+func (l *evicting) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if tcp, ok := conn.(*net.TCPConn); ok {
+		if len(l.accepted) >= l.most {
+			l.makeRoom()
+		}
+		l.accepted = append(l.accepted, tcp)
+	}
+	return conn, err
+}
+
+// makeRoom forgets the connections that were closed, and closes others until a share is free: to look at all for each new one would take too long.
+func (l *evicting) makeRoom() {
+	type silent struct {
+		conn *net.TCPConn
+		ms   uint32
+	}
+	var open []silent
+	for _, conn := range l.accepted {
+		if ms, isOpen := silence(conn); isOpen {
+			open = append(open, silent{conn, ms})
+		}
+	}
+	slices.SortFunc(open, func(a, b silent) int { return cmp.Compare(a.ms, b.ms) })
+	stay := min(len(open), l.most-l.most/evictedShare)
+	l.accepted = make([]*net.TCPConn, stay, l.most)
+	for i, s := range open[:stay] {
+		l.accepted[i] = s.conn
+	}
+	if stay < len(open) && time.Since(l.warned) >= evictionWarning {
+		l.warned = time.Now()
+		l.log.Warn("the gRPC port has too many connections, and closes the most silent ones: look for a client that does not close its own, or raise the limit of open files",
+			"limit", l.most, "closed", len(open)-stay, "one_from", open[len(open)-1].conn.RemoteAddr().String())
+	}
+	for _, s := range open[stay:] {
+		_ = s.conn.Close() // gRPC sees it as lost
+	}
+}
+
+// silence is for how many milliseconds a connection has carried nothing either way; 0 if the kernel does not say.
+func silence(conn *net.TCPConn) (ms uint32, open bool) {
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return 0, false
+	}
+	err = raw.Control(func(fd uintptr) {
+		if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil { //nolint:gosec // a descriptor
+			ms = min(info.Last_data_recv, info.Last_data_sent)
+		}
+	})
+	return ms, err == nil
+}
