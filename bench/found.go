@@ -78,7 +78,8 @@ func (f *found) summary() map[string]any {
 		}
 		put("reads_vs_"+short, report.Ratios(f.Runs, workGet, ours, theirs, perSecond))
 	}
-	put("reads_vs_echo", report.Ratios(f.echoed(), workGet, ours, echo, perSecond))
+	put("reads_vs_echo", report.Ratios(f.echoed(workGet), workGet, ours, echo, perSecond))
+	put("primary_reads_vs_echo", report.Ratios(f.echoed(workPrimary), workPrimary, ours, echo, perSecond))
 	used := map[string]float64{}
 	for _, r := range f.Runs {
 		if r.System == ours && r.Work == workPut {
@@ -130,12 +131,12 @@ func thousands(n int) string {
 	return strconv.Itoa(n)
 }
 
-// echoed are the runs with the echo as if it were reads.
-func (f *found) echoed() []report.Run {
+// echoed are the runs with the echo as if it were some work.
+func (f *found) echoed(work string) []report.Run {
 	var all []report.Run
 	for _, r := range f.Runs {
 		if r.System == echo {
-			r.Work = workGet
+			r.Work = work
 		}
 		all = append(all, r)
 	}

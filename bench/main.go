@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Command bench compares hastate with etcd and ZooKeeper, and with what the machine can
+// Command bench compares hastate with etcd, ZooKeeper and Redis, and with what the machine can
 // do at best, in one run: three real processes each, the same closed-loop work in
 // alternation. It prints a table, and ends with one line of JSON. Run it with
 // `make bench`. With the verb failover it measures how long clients are without a
@@ -138,10 +138,10 @@ func refused(verb string, err error, stderr io.Writer) (code int, ended bool) {
 func parse(args []string, stderr io.Writer) (plan, error) {
 	p := plan{}
 	fs := newFlags("bench", stderr)
-	systems := fs.String("systems", "hastate-segments,hastate-bolt,etcd,zookeeper", "what is compared, the one that ratios are of first")
-	work := fs.String("work", "put,get,watch,state,scale,idle", "put (durable writes), get (linearizable reads), watch (from a write until the last of many watchers is told), state (what a cluster with much in it costs), scale (what a write costs with a large state, and with 5 nodes), storm (many sessions that expire at once), idle (what a node costs)")
+	systems := fs.String("systems", "hastate-segments,hastate-bolt,etcd,zookeeper,redis", "what is compared, the one that ratios are of first")
+	work := fs.String("work", "put,get,primary,watch,state,scale,idle", "put (durable writes), get (linearizable reads), primary (the same of who serves), watch (from a write until the last of many watchers is told), state (what a cluster with much in it costs), scale (what a write costs with a large state, and with 5 nodes), storm (many sessions that expire at once), idle (what a node costs)")
 	clients := fs.String("clients", "1,16,64,256", "how many clients at once, one run each")
-	watchers := fs.String("watchers", "1000,5000", "how many watchers at once, one run each")
+	watchers := fs.String("watchers", "1000,5000,10000", "how many watchers at once, one run each")
 	fs.IntVar(&p.repetitions, "repetitions", 3, "how often all is done")
 	fs.DurationVar(&p.duration, "time", 7*time.Second, "of one run")
 	fs.DurationVar(&p.warm, "warm", time.Second, "before each run, not counted")
@@ -160,8 +160,8 @@ func parse(args []string, stderr io.Writer) (plan, error) {
 		p.systems = append(p.systems, strings.TrimSpace(name))
 	}
 	for name := range strings.SplitSeq(*work, ",") {
-		if !slices.Contains([]string{workPut, workGet, workWatch, workState, workScale, workStorm, workIdle}, name) {
-			return p, fmt.Errorf("work %q is not known: put, get, watch, state, scale, storm or idle", name)
+		if !slices.Contains([]string{workPut, workGet, workPrimary, workWatch, workState, workScale, workStorm, workIdle}, name) {
+			return p, fmt.Errorf("work %q is not known: put, get, primary, watch, state, scale, storm or idle", name)
 		}
 		p.work = append(p.work, name)
 	}

@@ -50,7 +50,7 @@ func TestParse_Refuses(t *testing.T) {
 	for args, want := range map[string]string{
 		"extra":                "not known",
 		"-systems=consul":      "one of hastate-segments",
-		"-work=scan":           "put, get, watch, state, scale, storm or idle",
+		"-work=scan":           "put, get, primary, watch, state, scale, storm or idle",
 		"-watchers=0":          "numbers from 1",
 		"-clients=0":           "numbers from 1",
 		"-clients=1,,2":        "numbers from 1",
@@ -84,7 +84,7 @@ func TestRun_RealClusters(t *testing.T) {
 	}
 	var out, told bytes.Buffer
 	code := run(t.Context(), []string{
-		"-systems=hastate-segments,hastate-bolt-unary,etcd,zookeeper", "-work=put,get,watch,state,scale", "-state-keys=2000", "-clients=2", "-watchers=10", "-repetitions=1", "-time=300ms", "-warm=50ms", "-keys=100",
+		"-systems=hastate-segments,hastate-bolt-unary,etcd,zookeeper,redis", "-work=put,get,primary,watch,state,scale", "-state-keys=2000", "-clients=2", "-watchers=10", "-repetitions=1", "-time=300ms", "-warm=50ms", "-keys=100",
 		"-dir=" + t.TempDir(),
 	}, &out, &told)
 	if code != 0 {
@@ -95,6 +95,9 @@ func TestRun_RealClusters(t *testing.T) {
 		Etcd    map[string]float64 `json:"writes_1k_vs_etcd"`
 		Watch   float64            `json:"watch_10_vs_etcd"`
 		Echo    map[string]float64 `json:"reads_vs_echo"`
+		Primary map[string]float64 `json:"primary_reads_vs_echo"`
+		ZK      map[string]float64 `json:"writes_1k_vs_zk"`
+		Redis   map[string]float64 `json:"writes_1k_vs_redis"`
 		CPU     map[string]float64 `json:"write_server_cpu_us"`
 		State   map[string]float64 `json:"state_2k"`
 		Keys    map[string]float64 `json:"write_cpu_2k_vs_1k"`
@@ -104,7 +107,7 @@ func TestRun_RealClusters(t *testing.T) {
 	if err := json.Unmarshal(out.Bytes(), &line); err != nil {
 		t.Fatalf("%s: %v", out.String(), err)
 	}
-	for name, ratios := range map[string]map[string]float64{"bolt": line.Bolt, "etcd": line.Etcd, "echo": line.Echo, "keys": line.Keys, "nodes": line.Nodes} {
+	for name, ratios := range map[string]map[string]float64{"bolt": line.Bolt, "etcd": line.Etcd, "echo": line.Echo, "primary": line.Primary, "keys": line.Keys, "nodes": line.Nodes} {
 		if ratios["2"] <= 0 {
 			t.Errorf("%s: %v\n%s", name, ratios, told.String())
 		}
@@ -117,8 +120,23 @@ func TestRun_RealClusters(t *testing.T) {
 			t.Errorf("state: %v has no %s\n%s", line.State, name, told.String())
 		}
 	}
-	if why, left := line.LeftOut["zookeeper"]; left {
-		t.Logf("ZooKeeper was left out: %s", why)
+	for name, ratios := range map[string]map[string]float64{"zookeeper": line.ZK, "redis": line.Redis} {
+		if why, left := line.LeftOut[name]; left {
+			t.Logf("%s was left out: %s", name, why)
+		} else if ratios["2"] <= 0 {
+			t.Errorf("%s: %v\n%s", name, ratios, told.String())
+		}
+	}
+}
+
+// TestStates_AreMedians: memory is compared within a repetition, and no figure is just that of the last one.
+func TestStates_AreMedians(t *testing.T) {
+	f := found{plan: &plan{systems: []string{"ours", "etcd"}}}
+	for _, r := range []struct{ restart, ours, theirs float64 }{{2, 100, 400}, {1, 300, 400}, {9, 200, 2000}} {
+		f.States = append(f.States, State{System: "ours", RestartS: r.restart, MemoryMiB: r.ours}, State{System: "etcd", RestartS: 50, MemoryMiB: r.theirs})
+	}
+	if got := f.states(); got["restart_s"] != 2 || got["memory_vs_etcd"] != 0.25 {
+		t.Errorf("%v", got)
 	}
 }
 

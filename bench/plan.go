@@ -95,6 +95,7 @@ func (p *plan) system(name string) (system.System, error) {
 		hastate("bolt", true),
 		system.Etcd{},
 		system.ZooKeeper{},
+		system.Redis{},
 	}
 	var known []string
 	for _, s := range all {
@@ -120,37 +121,9 @@ func (p *plan) measure(ctx context.Context) (found, error) {
 			return f, err
 		}
 	}
-	repetitions := p.repetitions
-	if !slices.ContainsFunc(p.work, repeated) {
-		repetitions = 0
-	}
-	for repetition := range repetitions {
-		if err := f.limits(ctx, dir, repetition); err != nil {
-			return f, fmt.Errorf("limits of the machine: %w", err)
-		}
-		for _, name := range p.systems {
-			s, err := p.system(name)
-			if err != nil {
-				return f, err
-			}
-			if why := s.Missing(); why != "" {
-				f.leaveOut(name, why)
-				continue
-			}
-			if err := p.started(ctx, s, func(c *system.Cluster) error { return f.cluster(ctx, s, c, repetition) }); err != nil {
-				return f, fmt.Errorf("%s: %w", name, err)
-			}
-		}
-	}
-	if slices.Contains(p.work, workState) {
-		for _, name := range p.systems {
-			s, err := p.system(name)
-			if err == nil && s.Missing() == "" {
-				err = f.state(ctx, s)
-			}
-			if err != nil {
-				return f, fmt.Errorf("%s: %w", name, err)
-			}
+	for repetition := range p.repetitions {
+		if err := f.repeat(ctx, dir, repetition); err != nil {
+			return f, err
 		}
 	}
 	if slices.Contains(p.work, workScale) {
@@ -169,8 +142,52 @@ func (p *plan) measure(ctx context.Context) (found, error) {
 	return f, nil
 }
 
-// repeated tells work that is done in each repetition.
-func repeated(work string) bool { return work == workPut || work == workGet || work == workWatch }
+// repeat does the work of one repetition.
+func (f *found) repeat(ctx context.Context, dir string, repetition int) error {
+	p := f.plan
+	onOneCluster := slices.ContainsFunc(p.work, sharesCluster)
+	if onOneCluster || slices.Contains(p.work, workPrimary) {
+		if err := f.limits(ctx, dir, repetition); err != nil {
+			return fmt.Errorf("limits of the machine: %w", err)
+		}
+	}
+	if slices.Contains(p.work, workPrimary) {
+		if err := f.primary(ctx, repetition); err != nil {
+			return fmt.Errorf("%s: %w", workPrimary, err)
+		}
+	}
+	if onOneCluster {
+		err := f.eachSystem(func(s system.System) error {
+			return p.started(ctx, s, func(c *system.Cluster) error { return f.cluster(ctx, s, c, repetition) })
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if slices.Contains(p.work, workState) {
+		return f.eachSystem(func(s system.System) error { return f.state(ctx, s, repetition) })
+	}
+	return nil
+}
+
+// eachSystem goes through those of the plan that can be run here.
+func (f *found) eachSystem(measure func(system.System) error) error {
+	for _, name := range f.plan.systems {
+		s, err := f.plan.system(name)
+		if err != nil {
+			return err
+		}
+		if why := s.Missing(); why != "" {
+			f.leaveOut(name, why)
+		} else if err := measure(s); err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+	}
+	return nil
+}
+
+// sharesCluster tells work that needs no cluster of its own.
+func sharesCluster(work string) bool { return work == workPut || work == workGet || work == workWatch }
 
 // idle measures what a node costs while nothing happens, at the default settings.
 func (f *found) idle(ctx context.Context) error {
@@ -226,10 +243,14 @@ func (p *plan) started(ctx context.Context, s system.System, use func(*system.Cl
 	return use(c)
 }
 
-// cluster does the work of one repetition.
+// cluster does the work that shares one.
 func (f *found) cluster(ctx context.Context, s system.System, c *system.Cluster, repetition int) error {
 	for _, work := range f.plan.work {
-		if !repeated(work) { // by itself, see measure
+		if !sharesCluster(work) {
+			continue
+		}
+		if work == workGet && c.NoReads != "" {
+			f.leaveOut(s.Name()+" "+workGet, c.NoReads)
 			continue
 		}
 		if work == workWatch {
@@ -295,6 +316,9 @@ func (f *found) one(ctx context.Context, c *system.Cluster, t turn) (err error) 
 func (p *plan) operation(ctx context.Context, t turn, conns []system.Conn) (func(context.Context, int) error, error) {
 	value := []byte(strings.Repeat("v", p.valueBytes))
 	draw := draws(t.clients)
+	if t.work == workPrimary {
+		return func(ctx context.Context, i int) error { return conns[i%len(conns)].(system.Finder).Primary(ctx) }, nil
+	}
 	if t.work != workGet {
 		return func(ctx context.Context, i int) error {
 			return conns[i%len(conns)].Put(ctx, draw[i].IntN(t.keys), value)

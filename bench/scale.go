@@ -34,13 +34,8 @@ func (p *plan) shapes() (large, small, five shape) {
 // scale measures how the cost of a write grows. The clusters are there at the same time and take turns within seconds: the speed of a
 // machine changes more from minute to minute than they differ.
 func (f *found) scale(ctx context.Context, name string) error {
-	s, err := f.plan.system(name)
-	if err != nil {
-		return err
-	}
-	ours, isOurs := s.(system.Hastate)
+	ours, isOurs := f.ours(name, workScale)
 	if !isOurs {
-		f.leaveOut(name+" "+workScale, "that is measured of hastate only")
 		return nil
 	}
 	large, small, five := f.plan.shapes()

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/bench/loop"
+	"github.com/hastate/hastate/bench/report"
 	"github.com/hastate/hastate/bench/system"
 )
 
@@ -24,8 +25,9 @@ const (
 
 // State is what a cluster with much in it costs.
 type State struct {
-	System string `json:"system"`
-	Keys   int    `json:"keys"`
+	System     string `json:"system"`
+	Keys       int    `json:"keys"`
+	Repetition int    `json:"repetition"`
 	// MemoryMiB is resident, of the node that takes most.
 	MemoryMiB float64 `json:"memory_mib"`
 	// RestartS is from the start of all processes until a key was read.
@@ -38,7 +40,7 @@ type State struct {
 }
 
 // state measures a new cluster that is filled first.
-func (f *found) state(ctx context.Context, s system.System) (err error) {
+func (f *found) state(ctx context.Context, s system.System, repetition int) (err error) {
 	p := f.plan
 	dir, err := p.scratch(s.Name())
 	if err != nil {
@@ -82,7 +84,7 @@ func (f *found) state(ctx context.Context, s system.System) (err error) {
 	if err := fill(ctx, conns, p.stateKeys, stateWriters, value); err != nil {
 		return fmt.Errorf("fill: %w", err)
 	}
-	found := State{System: s.Name(), Keys: p.stateKeys}
+	found := State{System: s.Name(), Keys: p.stateKeys, Repetition: repetition}
 	if err := f.whileSnapshot(ctx, c, conns, value, &found); err != nil {
 		return fmt.Errorf("snapshot: %w", err)
 	}
@@ -116,7 +118,7 @@ func (f *found) whileSnapshot(ctx context.Context, c *system.Cluster, conns []sy
 	// The writers go on until the snapshot is there.
 	writing, done := context.WithCancel(ctx)
 	defer done()
-	profiled := f.profile(ctx, c, found.System+"-"+workState)
+	profiled := f.profile(ctx, c, fmt.Sprintf("%s-%s-%d", found.System, workState, found.Repetition+1))
 	type taken struct {
 		took time.Duration
 		err  error
@@ -139,19 +141,26 @@ func (f *found) whileSnapshot(ctx context.Context, c *system.Cluster, conns []sy
 	return nil
 }
 
-// states is the part of the summary: ours, and our memory divided by theirs.
-func (f *found) states() map[string]any {
+// states is the part of the summary: ours, and our memory divided by theirs in the same repetition. Each is the median of the repetitions.
+func (f *found) states() map[string]float64 {
 	var ours *State
-	all := map[string]any{}
+	each := map[string][]float64{}
+	add := func(name string, figure float64) { each[name] = append(each[name], figure) }
 	for i, s := range f.States {
 		switch {
 		case s.System == f.plan.systems[0]:
 			ours = &f.States[i]
-			all["restart_s"], all["snapshot_s"] = s.RestartS, s.SnapshotS
-			all["writes_during_snapshot"], all["p99_during_snapshot"] = s.Writes, s.P99
+			add("restart_s", s.RestartS)
+			add("snapshot_s", s.SnapshotS)
+			add("writes_during_snapshot", s.Writes)
+			add("p99_during_snapshot", s.P99)
 		case ours != nil:
-			all["memory_vs_"+short(s.System)] = ours.MemoryMiB / s.MemoryMiB
+			add("memory_vs_"+short(s.System), ours.MemoryMiB/s.MemoryMiB)
 		}
+	}
+	all := map[string]float64{}
+	for name, figures := range each {
+		all[name] = report.Median(figures)
 	}
 	return all
 }

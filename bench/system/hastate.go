@@ -10,6 +10,7 @@ import (
 	"io"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -37,6 +38,8 @@ type Hastate struct {
 	Nodes int
 	// PProf lets the nodes be profiled, see Cluster.Profiles.
 	PProf bool
+	// Model is the command of a model server, one of which is beside each node, so that there is a primary; nil: there is none.
+	Model []string
 }
 
 // mortalPrefix is that of the sessions that expire.
@@ -86,17 +89,50 @@ func (h Hastate) Start(ctx context.Context, dir string) (*Cluster, error) {
 	}
 	for i, endpoint := range endpoints {
 		id := fmt.Sprintf("n%d", i+1)
-		err := c.run(proc.Spec{Name: "hanode " + id, Path: h.Program, Args: append([]string{
-			"run", "--node-id", id, "--data-dir", filepath.Join(dir, id), "--listen", endpoint, "--http-listen", web[i],
-			"--bootstrap-expect", strconv.Itoa(nodes), "--join", strings.Join(endpoints, ","), "--log-store", h.LogStore,
-		}, more...)})
+		instance, err := h.startModel(c, dir, id)
+		if err == nil {
+			err = c.run(proc.Spec{Name: "hanode " + id, Path: h.Program, Args: slices.Concat([]string{
+				"run", "--node-id", id, "--data-dir", filepath.Join(dir, id), "--listen", endpoint, "--http-listen", web[i],
+				"--bootstrap-expect", strconv.Itoa(nodes), "--join", strings.Join(endpoints, ","), "--log-store", h.LogStore,
+			}, more, instance)})
+		}
 		if err != nil {
 			return nil, c.fail(err)
 		}
 	}
 	c.Connect = func(ctx context.Context) (Conn, error) { return h.connect(ctx, endpoints) }
 	c.Snapshot = func(ctx context.Context) error { return readSnapshot(ctx, endpoints) }
+	if h.Model != nil {
+		if err := c.await(ctx, func(ctx context.Context) error { return hasPrimary(ctx, endpoints[0]) }); err != nil {
+			return nil, c.fail(err)
+		}
+	}
 	return c.ready(ctx)
+}
+
+// startModel starts the model server of a node, if there is to be one, and returns the flags that tell the node of it.
+func (h Hastate) startModel(c *Cluster, dir, id string) ([]string, error) {
+	if h.Model == nil {
+		return nil, nil
+	}
+	at, err := proc.Addresses(2)
+	if err != nil {
+		return nil, err
+	}
+	file := func(name string) string { return filepath.Join(dir, id+"."+name) }
+	err = c.run(proc.Spec{Name: "model server of " + id, Path: h.Model[0], Args: slices.Concat(h.Model[1:], []string{
+		"--node", id, "--grpc", at[0], "--http", at[1], "--control", file("sock"), "--served", file("served"), "--promotions", file("promotions"),
+	})})
+	return []string{"--instance-kind", "grpc", "--instance-target", at[0], "--instance-address", at[1]}, err
+}
+
+func hasPrimary(ctx context.Context, endpoint string) error {
+	conn, err := Dial(endpoint)
+	if err != nil {
+		return err
+	}
+	u := newUnary(conn)
+	return errors.Join(u.Primary(ctx), u.Close())
 }
 
 func (h Hastate) connect(ctx context.Context, endpoints []string) (Conn, error) {
@@ -109,7 +145,7 @@ func (h Hastate) connect(ctx context.Context, endpoints []string) (Conn, error) 
 		if err != nil {
 			return nil, err
 		}
-		return unary{conn, pb.NewSessionServiceClient(conn)}, nil
+		return newUnary(conn), nil
 	}
 	c, err := client.Dial(client.Options{Endpoints: endpoints, Name: "bench"})
 	if err != nil {
@@ -219,6 +255,22 @@ func (s streaming) Close() error { return s.client.Close() }
 type unary struct {
 	conn     *grpc.ClientConn
 	sessions pb.SessionServiceClient
+	groups   pb.GroupServiceClient
+}
+
+func newUnary(conn *grpc.ClientConn) unary {
+	return unary{conn, pb.NewSessionServiceClient(conn), pb.NewGroupServiceClient(conn)}
+}
+
+// Primary implements Finder.
+func (u unary) Primary(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, opTimeout)
+	defer cancel()
+	reply, err := u.groups.GetPrimary(ctx, &pb.GetPrimaryRequest{Level: pb.ReadLevel_READ_LEVEL_LINEARIZABLE})
+	if p := reply.GetPrimary(); err == nil && (p.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING || p.GetAddress() == "") {
+		return fmt.Errorf("no primary serves: %v", p)
+	}
+	return err
 }
 
 func (u unary) Put(ctx context.Context, key int, value []byte) error {

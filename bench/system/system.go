@@ -57,6 +57,13 @@ type Watcher interface {
 	Watch(ctx context.Context, key int, told func()) error
 }
 
+// Finder is a Conn that can ask who the primary is.
+type Finder interface {
+	Conn
+	// Primary asks the cluster, linearizably. It is an error if nobody serves.
+	Primary(ctx context.Context) error
+}
+
 // Expirer is a Conn that can write what goes by itself.
 type Expirer interface {
 	Conn
@@ -72,6 +79,8 @@ type Cluster struct {
 	// Snapshot reads a copy of the whole state from the leader, and throws it away; nil: it
 	// has none.
 	Snapshot func(ctx context.Context) error
+	// NoReads says why Get is not to be measured; empty: it is.
+	NoReads string
 	// Profiles are where its processes can be profiled (/debug/pprof/), if they can.
 	Profiles []string
 	procs    []*proc.Process
