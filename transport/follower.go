@@ -55,7 +55,7 @@ func (t *Transport) Probe(voters []raft.ServerID) bool {
 		if id == t.opts.ID {
 			need--
 		} else if p := t.peers[id]; p != nil {
-			if l := p.pipeline.Load(); l != nil && l.has.Load() != 0 && len(l.slots) == 0 {
+			if l := p.pipeline.Load(); l != nil && l.has.Load() != 0 && len(l.slots) == 0 && !l.deaf.Load() {
 				free = append(free, candidate{l, l.roundTrip.Load()})
 			}
 		}

@@ -84,6 +84,7 @@ type pipeline struct {
 	leader    []byte                 // the same
 	has       atomic.Uint64          // the newest entry that the peer has, by its answers
 	roundTrip atomic.Int64           // nanoseconds until the last append without entries was answered
+	deaf      atomic.Bool            // receive reads no answers until this node has stored what the peer has
 	slots     chan struct{}          // a place for each unanswered message
 	inflight  chan *message          // in the order of sending
 	done      chan raft.AppendFuture // what Raft consumes
@@ -222,6 +223,8 @@ func (l *pipeline) take(m *message) error {
 	if len(m.future.args.Entries) == 0 {
 		l.roundTrip.Store(int64(time.Since(m.future.start)))
 	}
+	l.deaf.Store(m.future.stored != nil)
+	defer l.deaf.Store(false)
 	<-l.slots // before the evidence: who waits for that may probe again at once
 	l.p.t.evidence.appended(l.p.id, m.term, r.Term, accepted, m.sentAt)
 	if accepted && !m.last {

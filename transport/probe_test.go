@@ -32,7 +32,7 @@ type probed struct {
 }
 
 // newProbing has followers n2, n3 and so on, which have taken so many hours to answer.
-func newProbing(t *testing.T, hours ...time.Duration) *probing {
+func newProbing(t *testing.T, hours ...int64) *probing {
 	t.Helper()
 	m := newMesh()
 	p := &probing{t: t, net: NewNetwork(), pipelines: map[raft.ServerID]*pipeline{}, appends: make(chan probed, 64)}
@@ -67,7 +67,7 @@ func newProbing(t *testing.T, hours ...time.Duration) *probing {
 				}
 			}
 		})
-		l.roundTrip.Store(int64(took * time.Hour))
+		l.roundTrip.Store(took * int64(time.Hour))
 		p.pipelines[id] = l
 	}
 	return p
@@ -149,4 +149,27 @@ func TestProbe_TellsOfCommits(t *testing.T) {
 	if got := p.confirmed("n1", "n2"); !slices.Equal(got, []probed{{"n2", 7}}) {
 		t.Errorf("got %v", got)
 	}
+}
+
+// TestProbe_NotBehindOurDisk: the answer to a probe would not be read while the leader writes what its follower has already.
+func TestProbe_NotBehindOurDisk(t *testing.T) {
+	p, voters := newProbing(t, 1), []raft.ServerID{"n1", "n2"}
+	l := p.pipelines["n2"]
+	stored := p.a.Storing(appendOf("n1", 5, 7, 1).Entries)
+	wait.Until(t, long, func() error {
+		if l.has.Load() != 8 || len(l.slots) > 0 {
+			return errors.New("the follower has not answered")
+		}
+		return nil
+	})
+	if p.a.Probe(voters) {
+		t.Error("it is probed")
+	}
+	stored()
+	wait.Until(t, long, func() error {
+		if !p.a.Probe(voters) {
+			return errors.New("it is not probed any more")
+		}
+		return nil
+	})
 }
