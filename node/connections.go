@@ -30,8 +30,9 @@ func maxConnections() int {
 	return int(max(min(files.Cur/4, connectionsCap), evictedShare)) //nolint:gosec // it is small
 }
 
-// evicting is the listener of the gRPC port, for one goroutine. At its limit it closes the connections that have been silent for longest, as
-// those are that clients have forgotten. It cannot let new ones wait, as the other ports do: the next one may be that of a new leader.
+// evicting is the listener of the gRPC port, for one goroutine. Near its limit it closes the connections that have been silent for longest. It
+// cannot let new ones wait, as the other ports do: the next one may be that of a new leader. Those that carry appends or watches are never silent for
+// long. One that is seldom used looks like one that was forgotten, since both answer gRPC's pings; it is opened again when it is needed.
 type evicting struct {
 	net.Listener
 	// most is at least evictedShare.
@@ -75,7 +76,7 @@ func (l *evicting) makeRoom() {
 	if stay < len(open) && time.Since(l.warned) >= evictionWarning {
 		l.warned = time.Now()
 		l.log.Warn("the gRPC port has too many connections, and closes the most silent ones: look for a client that does not close its own, or raise the limit of open files",
-			"limit", l.most, "closed", len(open)-stay, "one_from", open[len(open)-1].conn.RemoteAddr().String())
+			"open", len(open), "left", stay, "one_from", open[len(open)-1].conn.RemoteAddr().String())
 	}
 	for _, s := range open[stay:] {
 		_ = s.conn.Close() // gRPC sees it as lost

@@ -193,6 +193,7 @@ func (n *Node) raftConfig() *raft.Config {
 const maxStreams = 4096
 
 // streamWorkers are the goroutines that gRPC keeps for calls; further calls get their own, whose stack has to grow each time.
+// A stream keeps one for as long as it lasts.
 const streamWorkers = 128
 
 // maxAppendEntries bounds one AppendEntries. Raft counts entries alone, and has read all of them before the transport makes messages of a
