@@ -24,7 +24,7 @@ const (
 	redisIdle = 4096
 )
 
-// Redis is a master and two replicas that sync their append-only files before they answer. A write is SET and WAITAOF, sent together, so
+// Redis is a master and two replicas that sync their append-only files before they answer. A write is SET and then WAITAOF, so
 // that it is on the disks of a majority, as those of the others are. That is not what Sentinel's users run, and a failover may still lose it.
 type Redis struct{}
 
@@ -106,7 +106,8 @@ func (r redisConn) put(ctx context.Context, key int, value []byte, replicas int)
 		return err
 	}
 	defer func() { err = errors.Join(err, conn.Close()) }()
-	if err := conn.Send("SET", sessionID(key), value); err != nil {
+	// Not in one message: Redis 8.8 then answers WAITAOF only when a replica speaks by itself, up to a second later.
+	if _, err := conn.Do("SET", sessionID(key), value); err != nil {
 		return err
 	}
 	synced, err := redis.Ints(conn.Do("WAITAOF", 1, replicas, (opTimeout / 2).Milliseconds()))
