@@ -109,7 +109,7 @@ $(TOOLS)/buf-$(BUF_VERSION):
 	GOBIN=$(TOOLS) go install github.com/bufbuild/buf/cmd/buf@$(BUF_VERSION)
 	@touch $@
 
-bench: ## hastate beside etcd and ZooKeeper, in ratios; ARGS="-clients 1,64 -work put" (bench/, a module of its own)
+bench: ## hastate beside etcd, ZooKeeper and Redis, in ratios; ARGS="-clients 1,64 -work put" (bench/, a module of its own)
 	@cd bench && go build -o ../bin/bench . && ../bin/bench $(ARGS)
 
 bench-failover: ## how long clients are without a primary; ARGS="-rounds 20 -profiles lan -cases host-lost,switchover"
