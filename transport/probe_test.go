@@ -173,3 +173,10 @@ func TestProbe_NotBehindOurDisk(t *testing.T) {
 		return nil
 	})
 }
+
+// TestProbe_NotBeforeTheFirstAppend: a new pipeline cannot send one, and the read would wait for it in vain.
+func TestProbe_NotBeforeTheFirstAppend(t *testing.T) {
+	if l := lead(t, time.Minute); l.a.Probe([]raft.ServerID{"n1", "n2"}) {
+		t.Error("it is probed")
+	}
+}
