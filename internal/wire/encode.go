@@ -15,7 +15,9 @@ import (
 var library = proto.MarshalOptions{Deterministic: true}
 
 // known reports whether a message itself has no unknown field.
-func known(m proto.Message) bool { return len(m.ProtoReflect().GetUnknown()) == 0 }
+func known(m proto.Message) bool { return len(unknown(m)) == 0 }
+
+func unknown(m proto.Message) []byte { return m.ProtoReflect().GetUnknown() }
 
 // AppendSession appends the length of a session as a varint, and then the session, whose size it returns. It fails for a text that is not UTF-8.
 func AppendSession(b []byte, x *pb.Session) (_ []byte, size int, err error) {
@@ -26,6 +28,14 @@ func AppendSession(b []byte, x *pb.Session) (_ []byte, size int, err error) {
 	}
 	size = sizeSession(x)
 	return appendSession(protowire.AppendVarint(b, uint64(size)), x), size, nil
+}
+
+// AppendSessionFields is AppendSession without the length.
+func AppendSessionFields(b []byte, x *pb.Session) ([]byte, error) {
+	if !usualSession(x) {
+		return library.MarshalAppend(b, x)
+	}
+	return appendSession(b, x), nil
 }
 
 func usualSession(x *pb.Session) bool {
@@ -93,17 +103,23 @@ func MarshalResult(r *pb.Result) ([]byte, error) {
 	if !usualResult(r) {
 		return library.Marshal(r)
 	}
-	op := r.Sessions[0]
-	code, deleted := uint64(r.Code), protowire.EncodeBool(op.Deleted)
-	opSize := sizeNumber(op.Revision) + sizeNumber(op.EndOffset) + sizeNumber(deleted)
+	code, opSize := uint64(r.Code), sizeOpResult(r.Sessions[0])
 	b := make([]byte, 0, sizeNumber(code)+sizeNumber(r.Revision)+sizeNested(opSize)+sizeNumber(r.Index))
 	b = appendNumber(b, resultCode, code)
 	b = appendNumber(b, resultRevision, r.Revision)
-	b = beginNested(b, resultSessions, opSize)
-	b = appendNumber(b, opResultRevision, op.Revision)
-	b = appendNumber(b, opResultEndOffset, op.EndOffset)
-	b = appendNumber(b, opResultDeleted, deleted)
+	b = appendOpResult(beginNested(b, resultSessions, opSize), r.Sessions[0])
 	return appendNumber(b, resultIndex, r.Index), nil
+}
+
+// sizeOpResult and appendOpResult leave out unknown fields.
+func sizeOpResult(r *pb.SessionOpResult) int {
+	return sizeNumber(r.GetRevision()) + sizeNumber(r.GetEndOffset()) + sizeNumber(protowire.EncodeBool(r.GetDeleted()))
+}
+
+func appendOpResult(b []byte, r *pb.SessionOpResult) []byte {
+	b = appendNumber(b, opResultRevision, r.GetRevision())
+	b = appendNumber(b, opResultEndOffset, r.GetEndOffset())
+	return appendNumber(b, opResultDeleted, protowire.EncodeBool(r.GetDeleted()))
 }
 
 // usualResult is that of one operation that was done.

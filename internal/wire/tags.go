@@ -71,4 +71,20 @@ const (
 	itemID      = 1<<3 | varint
 	itemRequest = 2<<3 | delimited
 	itemOps     = 3<<3 | delimited
+
+	// pb.PipelineResponse
+	responseResults = 2<<3 | delimited
+
+	// pb.PipelineResult
+	replyID      = 1<<3 | varint
+	replyResults = 5<<3 | delimited
+	replyGet     = 7<<3 | delimited
+
+	// pb.GetResponse
+	getSession   = 2<<3 | delimited
+	getStaleness = 3<<3 | delimited
+
+	// pb.Staleness
+	stalenessContact = 1<<3 | varint
+	stalenessKnown   = 2<<3 | varint
 )

@@ -85,7 +85,14 @@ func encodesAlike(t *testing.T, m proto.Message) {
 			if got, size, err = AppendSession([]byte("x"), m); err == nil && size != len(want) {
 				t.Fatalf("%v has %d bytes, want %d", m, size, len(want))
 			}
+			if fields, err := AppendSessionFields([]byte("x"), m); (err == nil) != (wantErr == nil) || err == nil && string(fields) != "x"+string(want) {
+				t.Fatalf("the fields of %v\n got %x, %v\nwant %x, %v", m, fields, err, want, wantErr)
+			}
 			want = protowire.AppendBytes([]byte("x"), want)
+		case *pb.SessionOpResult:
+			ops := []*pb.SessionOpResult{m, {}, m}
+			got = AppendDone([]byte("x"), m.GetRevision(), ops)
+			want = append([]byte("x"), marshal(t, &pb.PipelineResponse{Results: []*pb.PipelineResult{{Id: m.GetRevision(), Results: ops}}})...)
 		case *pb.Command:
 			got, err = AppendCommand([]byte("x"), m)
 			want = append([]byte("x"), want...)
@@ -182,6 +189,29 @@ func TestEveryField(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+// TestBeginFound knows the fields of a staleness by their descriptors, as TestEveryField does.
+func TestBeginFound(t *testing.T) {
+	all, fields := []*pb.Staleness{nil, {LeaderContactMs: 1, LeaderKnown: true}}, (&pb.Staleness{}).ProtoReflect().Descriptor().Fields()
+	for i := range fields.Len() {
+		for _, change := range changesOf(fields.Get(i)) {
+			all = append(all, &pb.Staleness{})
+			change(all[len(all)-1].ProtoReflect())
+		}
+	}
+	var b []byte
+	got, want := &pb.PipelineResponse{}, &pb.PipelineResponse{}
+	for i, staleness := range all {
+		for _, x := range []*pb.Session{{}, aSession(), {Value: make([]byte, 120)}, {Value: make([]byte, 20_000)}} {
+			id, session := uint64(i)<<20, marshal(t, x)
+			b = append(BeginFound(b, id, staleness, len(session)), session...)
+			want.Results = append(want.Results, &pb.PipelineResult{Id: id, Get: &pb.GetResponse{Session: x, Staleness: staleness}})
+		}
+	}
+	if err := proto.Unmarshal(b, got); err != nil || !proto.Equal(got, want) {
+		t.Errorf("got %.2000v, %v", got, err)
 	}
 }
 
