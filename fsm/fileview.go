@@ -11,6 +11,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 	"golang.org/x/sys/unix"
 
+	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -68,15 +69,6 @@ func (v *fileView) block(number uint64) *fileBlock {
 	return b
 }
 
-func (v *fileView) session(p place, key string) (x *pb.Session, err error) {
-	err = faultless(func() (err error) {
-		b := v.block(p.block)
-		x, err = p.readFrom(b.number, b.value, key)
-		return err
-	})
-	return x, err
-}
-
 func (v *fileView) release() error {
 	if v.users.Add(-1) > 0 {
 		return nil
@@ -120,23 +112,37 @@ func (m *Machine) beginView() (*fileView, error) {
 
 // Session returns one session. One that is damaged halts the node.
 func (m *Machine) Session(group, id string) (x *pb.Session, found bool, err error) {
-	x, found, err = m.readSession(pairKey(group, id))
+	key := pairKey(group, id)
+	x, at, err := m.findSession(key)
+	if at.view != nil {
+		err = at.use(func(b *fileBlock) (err error) {
+			x, err = at.readFrom(b.number, b.value, key)
+			return err
+		})
+	}
 	m.haltOn(err)
-	return x, found, err
+	return x, x != nil, err
 }
 
-// readSession holds mu only to find the session. The disk may take long for one that is not in memory: nothing could be applied
-// meanwhile, no renewal of a lease either.
-func (m *Machine) readSession(key string) (x *pb.Session, found bool, err error) {
+// AppendSession is Session for somebody who sends it on: it appends the pb.Session to b, encoded. That is how the file has it, so that
+// nothing is decoded, and no memory is allocated for its value if b has room. Unless it was found, b is returned as it is.
+func (m *Machine) AppendSession(b []byte, group, id string) (_ []byte, found bool, err error) {
+	key, more := pairKey(group, id), b
 	x, at, err := m.findSession(key)
-	if at.view == nil {
-		return x, x != nil, err
+	switch {
+	case x != nil:
+		more, err = wire.AppendSessionFields(b, x)
+	case at.view != nil:
+		err = at.use(func(block *fileBlock) (err error) {
+			more, err = at.appendFrom(b, block.number, block.value, key)
+			return err
+		})
 	}
-	x, err = at.view.session(at.place, key)
-	if err := errors.Join(err, at.view.release()); err != nil {
-		return nil, false, err
+	if err != nil {
+		m.haltOn(err)
+		return b, false, err
 	}
-	return x, true, nil
+	return more, x != nil || at.view != nil, nil
 }
 
 // inView is a session in the file as it is now.
@@ -145,7 +151,14 @@ type inView struct {
 	view *fileView
 }
 
-// findSession returns a session, or where the file has it, or neither if there is none. The view must be released.
+// use calls read with the block of the session, and releases the view. mu must not be held. The disk may take long for a session that
+// is not in memory: nothing could be applied meanwhile, no renewal of a lease either.
+func (at inView) use(read func(*fileBlock) error) error {
+	err := faultless(func() error { return read(at.view.block(at.block)) })
+	return errors.Join(err, at.view.release())
+}
+
+// findSession returns a session, or where the file has it, or neither if there is none. The view must be used, once.
 func (m *Machine) findSession(key string) (x *pb.Session, at inView, err error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

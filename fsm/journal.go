@@ -3,10 +3,10 @@
 package fsm
 
 import (
-	"bytes"
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
+	"strings"
 
 	bolt "go.etcd.io/bbolt"
 
@@ -46,22 +46,33 @@ const manyPages = 16 << 10
 
 // readFrom reads it from its block.
 func (p place) readFrom(number, block []byte, key string) (*pb.Session, error) {
+	rec, err := p.appendFrom(nil, number, block, key)
+	if err != nil {
+		return nil, err
+	}
+	x, err := wire.TakeSession(rec)
+	if err != nil {
+		return nil, fmt.Errorf("%w: session %q, in block %d: %w", ErrDamaged, strings.Clone(key), p.block, err)
+	}
+	return x, nil
+}
+
+// appendFrom appends it to b as its block has it, encoded. Errors have a copy of key, which may then stay on the stack of who reads.
+func (p place) appendFrom(b, number, block []byte, key string) ([]byte, error) {
 	if uint64(len(block)) < uint64(p.offset)+uint64(p.bytes) {
-		return nil, fmt.Errorf("%w: block %d, with session %q, is missing or too short", ErrDamaged, p.block, key)
+		return nil, fmt.Errorf("%w: block %d, with session %q, is missing or too short", ErrDamaged, p.block, strings.Clone(key))
 	}
 	if p.bytes >= manyPages {
 		willNeed(block[p.offset : p.offset+p.bytes])
 	}
 	// The copy first: it gets all of the record from memory at once.
-	r, _, valid := cutSession(bytes.Clone(block[p.offset : p.offset+p.bytes]))
+	end := len(b)
+	b = append(b, block[p.offset:p.offset+p.bytes]...)
+	r, _, valid := cutSession(b[end:])
 	if !valid || string(r.key) != key || r.sum != sessionSum(number, r.key, r.rec) {
-		return nil, fmt.Errorf("%w: the record of session %q, in block %d, is not right", ErrDamaged, key, p.block)
+		return nil, fmt.Errorf("%w: the record of session %q, in block %d, is not right", ErrDamaged, strings.Clone(key), p.block)
 	}
-	x, err := wire.TakeSession(r.rec)
-	if err != nil {
-		return nil, fmt.Errorf("%w: session %q, in block %d: %w", ErrDamaged, key, p.block, err)
-	}
-	return x, nil
+	return append(b[:end], r.rec...), nil
 }
 
 func numberBytes(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
