@@ -36,6 +36,8 @@ type State interface {
 	Instances(group string) []*pb.Instance
 	History(group string, limit int) []*pb.Transition
 	Session(group, id string) (*pb.Session, bool, error)
+	// AppendSession appends it to b, encoded.
+	AppendSession(b []byte, group, id string) ([]byte, bool, error)
 	Sessions(q SessionQuery) (SessionPage, error)
 	Model(name, version string) (*pb.ModelVersion, bool)
 	ModelByAlias(name, alias string) (*pb.ModelVersion, bool)

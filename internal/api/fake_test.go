@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"go.uber.org/goleak"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -160,6 +161,12 @@ func (f *fakeState) Session(group, id string) (*pb.Session, bool, error) {
 	defer f.mu.Unlock()
 	s, ok := f.sessions[group+"/"+id]
 	return s, ok, nil
+}
+
+func (f *fakeState) AppendSession(b []byte, group, id string) ([]byte, bool, error) {
+	s, ok, _ := f.Session(group, id)
+	b, err := proto.MarshalOptions{}.MarshalAppend(b, s)
+	return b, ok, err
 }
 
 func (f *fakeState) Sessions(q SessionQuery) (SessionPage, error) {

@@ -5,10 +5,8 @@ package api
 import (
 	"errors"
 	"io"
-	"runtime"
 	"sync"
 
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
@@ -24,8 +22,6 @@ const (
 	maxPipelineBytes = 16 << 20
 	// resultBytes is about what the result of an operation takes, which may be ten times the operation.
 	resultBytes = 80
-	// maxReplyBytes bounds one PipelineResponse, unless a single result is larger.
-	maxReplyBytes = 1 << 20
 )
 
 // counted takes sizes that are known: those of what came in, since the size of the whole
@@ -45,21 +41,15 @@ type pipeline struct {
 	room *sync.Cond
 	// open and bytes count the items whose results the sender has not taken, and these.
 	open, bytes int
-	// replyBytes are the values that were read and that the sender has not taken.
+	// out are the results that the sender has not taken, replyBytes how long they are.
+	out        []replies
 	replyBytes int
-	out        []pipelineResult
 	// reads wait for the next confirmation of the leader.
 	reads []pipelineRead
 	// closed: the client sends no more. aborted: nor does it listen.
 	closed, aborted bool
 	// reader has room for one token: there is something to read, or the end.
 	reader chan struct{}
-}
-
-// pipelineResult is a result, what its item counted, and the size of what was read.
-type pipelineResult struct {
-	res         *pb.PipelineResult
-	size, reply int
 }
 
 func (x *sessionServer) Pipeline(stream pb.SessionService_PipelineServer) error {
@@ -138,38 +128,6 @@ func (p *pipeline) admit(size int) bool {
 	return !p.aborted
 }
 
-// answer is the result of operations. settled: an error is that of all attempts.
-func (p *pipeline) answer(id uint64, size int, results []*pb.SessionOpResult, err error, settled bool) {
-	r := &pb.PipelineResult{Id: id, Results: results}
-	if err != nil {
-		r.Code, r.Message, r.Details = describe(err)
-		r.Settled = settled
-	}
-	p.reply(pipelineResult{res: r, size: size})
-}
-
-// reply keeps a result for the sender.
-func (p *pipeline) reply(r pipelineResult) {
-	p.mu.Lock()
-	if !p.aborted {
-		p.out = append(p.out, r)
-		p.replyBytes += r.reply
-	}
-	p.mu.Unlock()
-	nudge(p.wake)
-}
-
-// describe is what a gRPC status would carry of an error.
-func describe(err error) (code uint32, message string, details [][]byte) {
-	st := status.Convert(hastate.ToStatus(err))
-	for _, detail := range st.Proto().GetDetails() {
-		if b, err := proto.Marshal(detail); err == nil {
-			details = append(details, b)
-		}
-	}
-	return uint32(st.Code()), st.Message(), details
-}
-
 // nudge puts a token into a channel that has room for one.
 func nudge(wake chan struct{}) {
 	select {
@@ -186,58 +144,4 @@ func (p *pipeline) close(aborted bool) {
 	p.mu.Unlock()
 	nudge(p.wake)
 	nudge(p.reader)
-}
-
-// send sends what is there, batched, until everything that was received is
-// answered or nobody listens.
-func (p *pipeline) send() {
-	for {
-		select {
-		case <-p.wake:
-		case <-p.stream.Context().Done():
-			p.close(true)
-			return
-		}
-		// The results of a log entry come one by one: whoever brings them goes first.
-		runtime.Gosched()
-		batch, end := p.take()
-		for len(batch) > 0 {
-			n := repliesThatFit(batch)
-			if p.stream.Send(&pb.PipelineResponse{Results: batch[:n], LeaderAddress: p.s.leaderElsewhere()}) != nil {
-				p.close(true)
-				return
-			}
-			batch = batch[n:]
-		}
-		if end {
-			return
-		}
-	}
-}
-
-func (p *pipeline) take() (batch []*pb.PipelineResult, end bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, r := range p.out {
-		batch = append(batch, r.res)
-		p.bytes -= r.size
-		p.replyBytes -= r.reply
-	}
-	p.open -= len(p.out)
-	clear(p.out) // an idle stream must not keep what it has sent
-	p.out = p.out[:0]
-	p.room.Broadcast()
-	return batch, p.aborted || (p.closed && p.open == 0)
-}
-
-// repliesThatFit is how many of batch, at least one, make one message.
-func repliesThatFit(batch []*pb.PipelineResult) int {
-	size := 0
-	for i, r := range batch {
-		size += proto.Size(r) + 8
-		if i > 0 && size > maxReplyBytes {
-			return i
-		}
-	}
-	return len(batch)
 }

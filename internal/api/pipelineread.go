@@ -6,9 +6,8 @@ import (
 	"context"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -116,10 +115,16 @@ func (p *pipeline) found(r pipelineRead, local *freshness) {
 	if aborted {
 		return
 	}
-	res, err := p.s.session(r.get, local)
+	room := newBuffer()
+	defer room.free()
+	session, ok, err := p.s.cfg.State.AppendSession(room.bytes, r.get.GetGroup(), r.get.GetId())
+	if err == nil && !ok {
+		err = noSession(r.get)
+	}
 	if err != nil {
 		p.answer(r.id, r.size, nil, err, false)
 		return
 	}
-	p.reply(pipelineResult{res: &pb.PipelineResult{Id: r.id, Get: res}, size: r.size, reply: proto.Size(res)})
+	room.bytes = session
+	p.reply(r.size, wire.BeginFound(make([]byte, 0, shortReply), r.id, p.s.staleness(local), len(session)), session)
 }

@@ -136,20 +136,18 @@ func (x *sessionServer) Get(ctx context.Context, req *pb.GetRequest) (*pb.GetRes
 	if err != nil {
 		return nil, err
 	}
-	return x.s.session(req, local)
-}
-
-// session answers a checked request from the state as it is now. local is what read has
-// returned before.
-func (s *Services) session(req *pb.GetRequest, local *freshness) (*pb.GetResponse, error) {
-	session, ok, err := s.cfg.State.Session(req.GetGroup(), req.GetId())
+	session, ok, err := x.s.cfg.State.Session(req.GetGroup(), req.GetId())
 	if err != nil {
 		return nil, err
 	}
 	if !ok {
-		return nil, notFound("session %q of group %q", req.GetId(), req.GetGroup())
+		return nil, noSession(req)
 	}
-	return &pb.GetResponse{Session: session, Staleness: s.staleness(local)}, nil
+	return &pb.GetResponse{Session: session, Staleness: x.s.staleness(local)}, nil
+}
+
+func noSession(req *pb.GetRequest) error {
+	return notFound("session %q of group %q", req.GetId(), req.GetGroup())
 }
 
 func (x *sessionServer) List(ctx context.Context, req *pb.ListRequest) (*pb.ListResponse, error) {

@@ -391,10 +391,23 @@ func TestSession_PipelineReadsAreBounded(t *testing.T) {
 		if wait > maxPipelineBytes+hastate.MaxSessionValueBytes+1024 {
 			t.Fatalf("%d bytes wait for the client", wait)
 		}
-		batch, _ := x.take()
-		got += len(batch)
+		messages, _ := x.take()
+		for _, results := range messages {
+			if got += results.items; results.items > 1 && len(results.bytes) > maxReplyBytes {
+				t.Fatalf("a message has %d bytes", len(results.bytes))
+			}
+		}
 	}
 	<-done
+}
+
+// TestRefusal_AnyText: an error may have the name of a file in it, which need not be UTF-8.
+func TestRefusal_AnyText(t *testing.T) {
+	var got pb.PipelineResponse
+	err := proto.Unmarshal(refusal(7, invalid("file %s", "a\xffb"), true), &got)
+	if r := got.GetResults(); err != nil || len(r) != 1 || r[0].GetId() != 7 || !r[0].GetSettled() || !strings.Contains(r[0].GetMessage(), "file a\uFFFDb") {
+		t.Errorf("%v, %v", &got, err)
+	}
 }
 
 // TestSession_PipelineIsBounded: a client that reads no results is not read.

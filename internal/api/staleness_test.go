@@ -31,6 +31,20 @@ func localReads(t *testing.T, r *rig) map[string]func() *pb.Staleness {
 			}
 			return res.GetStaleness()
 		},
+		"Pipeline": func() *pb.Staleness {
+			t.Helper()
+			p, err := pb.NewSessionServiceClient(r.conn).Pipeline(timed(t))
+			if err != nil {
+				t.Fatal(err)
+			}
+			get := &pb.GetRequest{Id: "s", Level: pb.ReadLevel_READ_LEVEL_LOCAL}
+			_ = p.Send(&pb.PipelineRequest{Items: []*pb.PipelineItem{{Get: get}}}) // Recv tells
+			res, err := p.Recv()
+			if err != nil {
+				t.Fatal(err)
+			}
+			return res.GetResults()[0].GetGet().GetStaleness()
+		},
 		"Status": func() *pb.Staleness {
 			t.Helper()
 			res, err := pb.NewClusterServiceClient(r.conn).Status(t.Context(), &pb.StatusRequest{})
@@ -66,6 +80,11 @@ func (s slowState) GroupsAt() ([]*pb.Group, uint64) {
 func (s slowState) Session(group, id string) (*pb.Session, bool, error) {
 	s.during()
 	return s.fakeState.Session(group, id)
+}
+
+func (s slowState) AppendSession(b []byte, group, id string) ([]byte, bool, error) {
+	s.during()
+	return s.fakeState.AppendSession(b, group, id)
 }
 
 func TestStaleness(t *testing.T) {
