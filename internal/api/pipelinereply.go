@@ -67,7 +67,7 @@ func refusal(id uint64, err error, settled bool) []byte {
 	return b
 }
 
-// describe is what a gRPC status would carry of an error. The message is UTF-8, as that of a protobuf must be; a file's name in it need not.
+// describe is what a gRPC status would carry of an error. Its message is made UTF-8, or nobody could decode it.
 func describe(err error) (code uint32, message string, details [][]byte) {
 	st := status.Convert(hastate.ToStatus(err))
 	for _, detail := range st.Proto().GetDetails() {

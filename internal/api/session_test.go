@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -372,39 +373,40 @@ func TestSession_PipelineReadsShare(t *testing.T) {
 func TestSession_PipelineReadsAreBounded(t *testing.T) {
 	r := newRig(t, "n1")
 	r.putSession(&pb.Session{Group: "default", Id: "a", Value: make([]byte, hastate.MaxSessionValueBytes)})
-	x := &pipeline{s: r.services, wake: make(chan struct{}, 1), reader: make(chan struct{}, 1)}
-	x.room = sync.NewCond(&x.mu)
-	done := make(chan struct{})
-	const reads = 100
-	go func() {
-		defer close(done)
-		for i := range uint64(reads) {
-			x.found(pipelineRead{id: i, get: &pb.GetRequest{Group: "default", Id: "a"}}, nil)
-		}
-	}()
-	got := 0
-	for got < reads {
-		<-x.wake
-		x.mu.Lock()
-		wait := x.replyBytes
-		x.mu.Unlock()
-		if wait > maxPipelineBytes+hastate.MaxSessionValueBytes+1024 {
-			t.Fatalf("%d bytes wait for the client", wait)
-		}
-		messages, _ := x.take()
-		for _, results := range messages {
-			if got += results.items; results.items > 1 && len(results.bytes) > maxReplyBytes {
-				t.Fatalf("a message has %d bytes", len(results.bytes))
+	synctest.Test(t, func(t *testing.T) {
+		x := &pipeline{s: r.services, wake: make(chan struct{}, 1), reader: make(chan struct{}, 1)}
+		x.room = sync.NewCond(&x.mu)
+		const reads, size = 100, 10
+		go func() {
+			for i := range uint64(reads) {
+				x.admit(size)
+				x.found(pipelineRead{id: i, size: size, get: &pb.GetRequest{Group: "default", Id: "a"}}, nil)
+			}
+		}()
+		for got := 0; got < reads; {
+			synctest.Wait()
+			messages, _ := x.take()
+			waited := 0
+			for _, results := range messages {
+				got, waited = got+results.items, waited+len(results.bytes)
+				if results.items > 1 && len(results.bytes) > maxReplyBytes {
+					t.Errorf("a message has %d bytes", len(results.bytes))
+				}
+			}
+			if waited > maxPipelineBytes+hastate.MaxSessionValueBytes+1024 {
+				t.Errorf("%d bytes have waited for the client", waited)
 			}
 		}
-	}
-	<-done
+		if x.open != 0 || x.bytes != 0 {
+			t.Errorf("all is answered, and %d items of %d bytes are still counted", x.open, x.bytes)
+		}
+	})
 }
 
-// TestRefusal_AnyText: an error may have the name of a file in it, which need not be UTF-8.
+// TestRefusal_AnyText: that of a status need not be UTF-8.
 func TestRefusal_AnyText(t *testing.T) {
 	var got pb.PipelineResponse
-	err := proto.Unmarshal(refusal(7, invalid("file %s", "a\xffb"), true), &got)
+	err := proto.Unmarshal(refusal(7, status.Error(codes.Internal, "file a\xffb"), true), &got)
 	if r := got.GetResults(); err != nil || len(r) != 1 || r[0].GetId() != 7 || !r[0].GetSettled() || !strings.Contains(r[0].GetMessage(), "file a\uFFFDb") {
 		t.Errorf("%v, %v", &got, err)
 	}
