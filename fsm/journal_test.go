@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"math/rand/v2"
 	"path/filepath"
@@ -275,6 +276,44 @@ func TestJournalKeepsUp(t *testing.T) {
 		if j = next; j.bytes > 3*j.live {
 			t.Fatalf("the file has %d MiB, of which %d count", j.bytes>>20, j.live>>20)
 		}
+	}
+}
+
+// TestFlush_WritesSessionsOnce: bbolt does not write those of one transaction again with the next. What pads a file for that is swept, sent
+// to others and read by either kind of start as other blocks are.
+func TestFlush_WritesSessionsOnce(t *testing.T) {
+	options := quiet(filepath.Join(memoryDir(t), "state.db"))
+	options.flushStep = 3 * blockBytes
+	m := open(t, options)
+	defer func() { closeMachine(t, m) }()
+	write := func(value string) {
+		for i := range 200 {
+			must(t, m, put("g", fmt.Sprint(i), strings.Repeat(value, 20<<10)))
+		}
+		before := m.journal
+		flush(t, m)
+		checkJournal(t, m, before)
+	}
+	write("a")
+	if stats := m.db.Stats(); stats.TxStats.GetPageAlloc() > m.journal.live+m.journal.live/4 {
+		t.Errorf("%d bytes were written for %d of sessions", stats.TxStats.GetPageAlloc(), m.journal.live)
+	}
+	for _, quick := range []int64{quickBytes, 1} {
+		write("b")
+		write("c")
+		want := hashOf(t, m)
+		closeMachine(t, m)
+		options.quickBytes = quick
+		if m = open(t, options); hashOf(t, m) != want {
+			t.Errorf("a start that is quick from %d bytes on finds another state", quick)
+		}
+	}
+	stream, err := m.BeginStream()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := stream.WriteTo(io.Discard); errors.Join(err, stream.Close()) != nil {
+		t.Errorf("the state cannot be sent: %v", err)
 	}
 }
 

@@ -16,9 +16,10 @@ import (
 )
 
 const (
-	// blockBytes is when a block is full: the record that fills it may go beyond. A start reads two or three pages of each, and bbolt
-	// writes the last three or four once more in each transaction.
+	// blockBytes is when a block is full: the record that fills it may go beyond. A start reads two or three pages of each.
 	blockBytes = 128 << 10
+	// leafKeys is how many keys bbolt leaves together in the last leaf at most, however large their values are: see pad.
+	leafKeys = 4
 	// journalSlack is how much more than twice what counts the file may have.
 	journalSlack = 1 << 20
 	// A sweep goes through at most sweepFactor times the bytes that were written since the last
@@ -177,15 +178,39 @@ func (w *journalWriter) end() error {
 	if len(w.block) == 0 {
 		return nil
 	}
+	value, err := w.add(w.block, w.heads)
+	w.block, w.heads, w.taken = nil, w.heads[:0], append(w.taken, value)
+	return err
+}
+
+// add writes the next block, and returns it: the memory of records if that has room. It is bolt's until the commit.
+func (w *journalWriter) add(records, heads []byte) ([]byte, error) {
 	number := numberBytes(w.next.next)
-	value := sealed(tableSessions, string(number), appendHeads(w.block, number, w.heads))
+	value := sealed(tableSessions, string(number), appendHeads(records, number, heads))
 	if err := w.bucket.Put(number, value); err != nil {
-		return fmt.Errorf("write block %d of the sessions: %w", w.next.next, err)
+		return nil, fmt.Errorf("write block %d of the sessions: %w", w.next.next, err)
 	}
 	w.tally.add(value)
 	w.next.bytes += int64(len(value))
 	w.next.next++
-	w.block, w.heads, w.taken = nil, w.heads[:0], append(w.taken, value)
+	return value, nil
+}
+
+// pad ends a transaction with blocks that have no records. To add a key bbolt writes all of the last leaf once more: then the next
+// transaction finds these there, not half a MiB of sessions. They take a page, which is too much for who has written less than a block.
+func (w *journalWriter) pad() error {
+	bytes := 0
+	for _, block := range w.taken {
+		bytes += len(block)
+	}
+	if bytes < blockBytes {
+		return nil
+	}
+	for range leafKeys {
+		if _, err := w.add(nil, nil); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
@@ -275,7 +300,10 @@ func (w *journalWriter) sweep(slack, more, moreAgain int64) error {
 		}
 	}
 	w.written = 0
-	return w.end()
+	if err := w.end(); err != nil {
+		return err
+	}
+	return w.pad()
 }
 
 // counting returns the records of a block that count, which are good for as long as the transaction, and how many bytes they have there.
