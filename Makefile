@@ -2,8 +2,9 @@
 # Run `make help` for the list.
 
 TOOLS := $(CURDIR)/bin
-GOLANGCI_VERSION := v2.15.0
-BUF_VERSION := v1.75.0
+# Versions that conda-forge has, too: see scripts/tool.sh.
+GOLANGCI_VERSION := v2.12.2
+BUF_VERSION := v1.66.0
 SEED ?=
 ROUNDS ?= 50
 
@@ -102,12 +103,10 @@ flaky: ## the cluster tests N times
 tools: $(TOOLS)/golangci-lint-$(GOLANGCI_VERSION) $(TOOLS)/buf-$(BUF_VERSION)
 
 $(TOOLS)/golangci-lint-$(GOLANGCI_VERSION):
-	GOBIN=$(TOOLS) go install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(GOLANGCI_VERSION)
-	@touch $@
+	scripts/tool.sh github.com/golangci/golangci-lint/v2/cmd/golangci-lint $(GOLANGCI_VERSION)
 
 $(TOOLS)/buf-$(BUF_VERSION):
-	GOBIN=$(TOOLS) go install github.com/bufbuild/buf/cmd/buf@$(BUF_VERSION)
-	@touch $@
+	scripts/tool.sh github.com/bufbuild/buf/cmd/buf $(BUF_VERSION)
 
 bench: ## hastate beside etcd, ZooKeeper and Redis, in ratios; ARGS="-clients 1,64 -work put" (bench/, a module of its own)
 	@cd bench && go build -o ../bin/bench . && ../bin/bench $(ARGS)

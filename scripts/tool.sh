@@ -1,0 +1,19 @@
+#!/bin/sh
+# SPDX-License-Identifier: Apache-2.0
+# tool.sh PACKAGE VERSION: installs the command of a Go package into bin/, and notes that as bin/NAME-VERSION. To build the linter
+# and buf takes six minutes on 2 cores, so CI takes them from conda-forge if micromamba is there. Others build them: a linter
+# cannot read the library of a Go that is newer than its own.
+set -eu
+cd "$(dirname "$0")/.."
+bin=$(pwd)/bin package=$1 version=$2 name=${1##*/}
+mkdir -p "$bin"
+rm -rf "$bin/$name"-v* "$bin/$name.conda"
+
+built() {
+  [ -n "${CI:-}" ] && command -v micromamba >/dev/null &&
+    MAMBA_ROOT_PREFIX=$bin/mamba micromamba create --quiet --yes --prefix "$bin/$name.conda" \
+      --override-channels --channel conda-forge "$name==${version#v}" &&
+    cp -f "$bin/$name.conda/bin/$name" "$bin/$name"
+}
+built || GOBIN=$bin go install "$package@$version"
+touch "$bin/$name-$version"
