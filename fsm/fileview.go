@@ -33,7 +33,7 @@ type fileView struct {
 // fileBlock is a block of sessions. Its value is memory of the file.
 type fileBlock struct{ number, value []byte }
 
-// viewBlocks squared is how many blocks a view remembers. Older ones are looked for each time: with 64 KiB in each it is a state of 64 GiB.
+// viewBlocks squared is how many blocks a view remembers. Older ones are looked for each time: in a busy cluster that is a file of 256 GiB.
 const viewBlocks = 1 << 10
 
 // known is where a block is remembered, nil if it is not.

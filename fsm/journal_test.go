@@ -11,10 +11,12 @@ import (
 	"math/rand/v2"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	bolt "go.etcd.io/bbolt"
 
@@ -283,7 +285,7 @@ func TestJournalKeepsUp(t *testing.T) {
 // to others and read by either kind of start as other blocks are.
 func TestFlush_WritesSessionsOnce(t *testing.T) {
 	options := quiet(filepath.Join(memoryDir(t), "state.db"))
-	options.flushStep = 3 * blockBytes
+	options.flushStep = 3 * padBytes
 	m := open(t, options)
 	defer func() { closeMachine(t, m) }()
 	write := func(value string) {
@@ -314,6 +316,25 @@ func TestFlush_WritesSessionsOnce(t *testing.T) {
 	}
 	if _, err := stream.WriteTo(io.Discard); errors.Join(err, stream.Close()) != nil {
 		t.Errorf("the state cannot be sent: %v", err)
+	}
+}
+
+// TestFlush_BlocksOfSmallSessions have no more of them than a sweep may go through at once.
+func TestFlush_BlocksOfSmallSessions(t *testing.T) {
+	m := open(t, Options{Path: filepath.Join(memoryDir(t), "state.db"), FlushInterval: time.Hour})
+	defer func() { closeMachine(t, m) }()
+	var puts []*pb.Command
+	for i := range 5000 {
+		puts = append(puts, put("g", fmt.Sprintf("session-%012d", i), "v"))
+	}
+	must(t, m, puts...)
+	flush(t, m)
+	inBlock := map[uint64]int{}
+	for n := range m.state.index.used {
+		inBlock[m.state.index.at(n+1).block]++
+	}
+	if most := slices.Max(slices.Collect(maps.Values(inBlock))); most > 2500 {
+		t.Errorf("a block has %d sessions", most)
 	}
 }
 

@@ -16,8 +16,12 @@ import (
 )
 
 const (
-	// blockBytes is when a block is full: the record that fills it may go beyond. A start reads two or three pages of each.
-	blockBytes = 128 << 10
+	// blockBytes is when a block is full: the record that fills it may go beyond. A start waits for the disk once for each.
+	blockBytes = 512 << 10
+	// fullHeads makes it full, too, at about 2,000 records: nothing is applied while a sweep looks for those of a block.
+	fullHeads = 64 << 10
+	// padBytes is how much a transaction must have written to be padded.
+	padBytes = 128 << 10
 	// leafKeys is how many keys bbolt leaves together in the last leaf at most, however large their values are: see pad.
 	leafKeys = 4
 	// journalSlack is how much more than twice what counts the file may have.
@@ -145,7 +149,7 @@ func (w *journalWriter) begin(key []byte) (from int) {
 	if n := len(w.free) - 1; w.block == nil && n >= 0 {
 		w.block, w.free = w.free[n][:0], w.free[:n]
 	} else if w.block == nil {
-		w.block = make([]byte, 0, blockBytes+blockBytes/8)
+		w.block = make([]byte, 0, blockBytes+fullHeads)
 	}
 	from = len(w.block)
 	w.block = binary.AppendUvarint(w.block, uint64(len(key)))
@@ -167,7 +171,7 @@ func (w *journalWriter) finish(at *placement, from int, rec []byte, f foundHead)
 	}
 	w.next.live += int64(p.bytes)
 	at.place = p
-	if len(w.block) < blockBytes {
+	if len(w.block) < blockBytes && len(w.heads) < fullHeads {
 		return nil
 	}
 	return w.end()
@@ -197,13 +201,13 @@ func (w *journalWriter) add(records, heads []byte) ([]byte, error) {
 }
 
 // pad ends a transaction with blocks that have no records. To add a key bbolt writes all of the last leaf once more: then the next
-// transaction finds these there, not half a MiB of sessions. They take a page, which is too much for who has written less than a block.
+// transaction finds these there, not megabytes of sessions. They take a page, which is too much for who has written little.
 func (w *journalWriter) pad() error {
 	bytes := 0
 	for _, block := range w.taken {
 		bytes += len(block)
 	}
-	if bytes < blockBytes {
+	if bytes < padBytes {
 		return nil
 	}
 	for range leafKeys {
