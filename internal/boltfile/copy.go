@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// partBytes is how much of a copy is read at once: nothing reads ahead past the page cache.
-const partBytes = 1 << 20
+// partBytes is how much of a copy is read at once: nothing reads ahead past the page cache. It has room for a leaf with two blocks of sessions.
+const partBytes = 1280 << 10
 
 // Copy gives the bytes that Tx.WriteTo gives, in parts, and checks one bucket in them as Verify does. What the host does not have in
 // memory is read past its page cache: that takes less of the processor, and the place of nothing else.
@@ -63,7 +63,11 @@ func NewCopy(tx *bolt.Tx, file *os.File, bucket *bolt.Bucket, visit func(key, va
 
 // Next returns the next part, which is good until the next call, or io.EOF. Only then was all checked. It must not be called after an error.
 func (c *Copy) Next() ([]byte, error) {
-	part := c.part[:min(int64(len(c.part)), c.tx.Size()-c.off)]
+	end := c.tx.Size()
+	if most := c.off + int64(len(c.part)); most < end {
+		end = c.leaves.cut(c.off, most)
+	}
+	part := c.part[:end-c.off]
 	if len(part) == 0 {
 		return nil, io.EOF
 	}

@@ -104,6 +104,23 @@ func TestCopy(t *testing.T) {
 	}
 }
 
+// TestCopy_WholeLeaves: one that has room in a part is not cut in two, and so not copied once more.
+func TestCopy_WholeLeaves(t *testing.T) {
+	tx, file, _ := toCopy(t, 4096, 40, partBytes/5)
+	c, err := NewCopy(tx, file, tx.Bucket(copiedBucket), func(_, _ []byte) error { return nil })
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	parts := 0
+	for ; err == nil; parts++ {
+		_, err = c.Next()
+	}
+	if !errors.Is(err, io.EOF) || parts < 4 || cap(c.leaves.gathered) > 0 {
+		t.Errorf("%d parts, %d bytes to gather leaves: %v", parts, cap(c.leaves.gathered), err)
+	}
+}
+
 func TestCopy_LeavesThePageCache(t *testing.T) {
 	tx, file, _ := toCopy(t, os.Getpagesize(), 200, 128<<10)
 	cached := func() (size int64) {

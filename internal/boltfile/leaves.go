@@ -76,6 +76,22 @@ func (f *file) depth(id uint64) (depth int, err error) {
 	return depth, nil
 }
 
+// cut is where pages that begin at off had best end, at most at end: where the last leaf begins that does so among them. One that is cut in
+// two has to be gathered.
+func (l *leaves) cut(off, end int64) int64 {
+	best := end
+	for _, leaf := range l.awaited {
+		begins := int64(leaf.id) * l.walk.file.meta.pageSize
+		if begins > end {
+			break
+		}
+		if begins > off {
+			best = begins
+		}
+	}
+	return best
+}
+
 // pass takes the next whole pages of the file, which begin at off. It does not keep them.
 func (l *leaves) pass(pages []byte, off int64) error {
 	for len(l.awaited) > 0 {
