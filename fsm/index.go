@@ -78,10 +78,16 @@ func (x *index) hashBytes(key []byte) uint32 { return uint32(maphash.Bytes(x.see
 
 func (x *index) key(n uint32) string { return x.names.get(x.at(n).name) }
 
-// expect makes room to find so many sessions, which spares an index that is being loaded to grow in steps.
+// expect makes room to find so many sessions, which spares an index that is being loaded to grow in steps. The shards get it
+// in one piece, which goes when the last of them has outgrown it: they all do at about the same time.
 func (x *index) expect(sessions int) {
+	each := cellsFor(sessions / shards)
+	room := make([]cell, shards*each)
+	inLargePages(room)
 	for i := range x.shards {
-		x.shards[i].makeRoom(sessions / shards)
+		if s := &x.shards[i]; len(s.cells) < each {
+			s.moveTo(room[i*each:][:each:each])
+		}
 	}
 	x.fresh = slices.Grow(x.fresh, sessions)
 }

@@ -68,7 +68,8 @@ func (l *loader) record(f *foundHead, hash uint32) {
 }
 
 func (l *loader) count(key []byte, sessions int) {
-	if group, _, _ := bytes.Cut(key, []byte{0}); string(group) != l.group {
+	if n := len(l.group); len(key) <= n || key[n] != 0 || string(key[:n]) != l.group {
+		group, _, _ := bytes.Cut(key, []byte{0})
 		l.counted[l.group] += l.uncounted
 		l.group, l.uncounted = string(group), 0
 	}

@@ -40,14 +40,15 @@ func (s *shard) find(hash uint32, wanted func(n uint32) bool) uint32 {
 	}
 }
 
-// makeRoom makes it large enough for so many entries.
-func (s *shard) makeRoom(entries int) {
-	need := entries + (entries+2)/3
-	if need <= len(s.cells) {
-		return
-	}
+// cellsFor is how many a shard needs for so many entries.
+func cellsFor(entries int) int {
+	return 1 << bits.Len(uint(max(minCells, entries+(entries+2)/3)-1))
+}
+
+// moveTo takes empty cells in place of its own, and more of them.
+func (s *shard) moveTo(cells []cell) {
 	old := s.cells
-	s.cells, s.used = make([]cell, max(minCells, 1<<bits.Len(uint(need-1)))), 0
+	s.cells, s.used = cells, 0
 	for _, c := range old {
 		if c.n != 0 {
 			s.add(c)
@@ -56,7 +57,9 @@ func (s *shard) makeRoom(entries int) {
 }
 
 func (s *shard) add(c cell) {
-	s.makeRoom(s.used + 1)
+	if need := cellsFor(s.used + 1); need > len(s.cells) {
+		s.moveTo(make([]cell, need))
+	}
 	i := s.wrap(c.hash)
 	for s.cells[i].n != 0 {
 		i = s.wrap(i + 1)
