@@ -79,7 +79,7 @@ func (x *index) hashBytes(key []byte) uint32 { return uint32(maphash.Bytes(x.see
 func (x *index) key(n uint32) string { return x.names.get(x.at(n).name) }
 
 // expect makes room to find so many sessions, which spares an index that is being loaded to grow in steps. The shards get it
-// in one piece, which goes when the last of them has outgrown it: they all do at about the same time.
+// in one piece, which stays until the last of them has outgrown it: some MiB for a million, if they stop growing just then.
 func (x *index) expect(sessions int) {
 	each := cellsFor(sessions / shards)
 	room := make([]cell, shards*each)

@@ -57,6 +57,8 @@ type journalWriter struct {
 	// block is being filled, and heads with what it has. Its number is next.next.
 	block, heads []byte
 	number       [8]byte // room for that, as checksums take it
+	// layerBytes is about how much is to be written: a small flush needs no room for a whole block.
+	layerBytes int
 	// taken are the blocks that bolt has until the commit, free those that it had before.
 	taken, free [][]byte
 	// written counts the bytes of the records that were added since the last sweep.
@@ -78,7 +80,7 @@ type placement struct {
 
 // expect makes a new writer that of a layer. It reads all entries now, which is much faster than one between each two records.
 func (w *journalWriter) expect(l *layer) {
-	w.side, w.placed = l.side, make([]placement, len(l.sessions))
+	w.side, w.layerBytes, w.placed = l.side, l.bytes, make([]placement, len(l.sessions))
 	for i := range l.sessions {
 		n := l.sessions[i].n
 		w.placed[i] = placement{n, w.entries.at(n).place}
@@ -149,7 +151,7 @@ func (w *journalWriter) begin(key []byte) (from int) {
 	if n := len(w.free) - 1; w.block == nil && n >= 0 {
 		w.block, w.free = w.free[n][:0], w.free[:n]
 	} else if w.block == nil {
-		w.block = make([]byte, 0, blockBytes+fullHeads)
+		w.block = make([]byte, 0, min(blockBytes+fullHeads, w.layerBytes))
 	}
 	from = len(w.block)
 	w.block = binary.AppendUvarint(w.block, uint64(len(key)))

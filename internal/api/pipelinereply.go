@@ -117,7 +117,8 @@ func (p *pipeline) send() {
 				p.close(true)
 				return
 			}
-			results.free() // Send has encoded the message.
+			// Send has encoded the message. A stats handler of gRPC could look at it later, but a node has none.
+			results.free()
 		}
 		if end {
 			return
