@@ -13,7 +13,7 @@ const (
 	// gcPercent is how much garbage may gather for what is in use. Most of a large heap is the index of the sessions, which the collector does
 	// not have to go through: so to collect more often than by default costs little.
 	gcPercent = 70
-	// largePercent takes its place from largeHeap bytes on, which is about 700,000 sessions. What a collection costs has not grown with
+	// largePercent takes its place from largeHeap bytes on, as with a million sessions. What a collection costs has not grown with
 	// them, and there is still more room between two than a node with few has.
 	largePercent, largeHeap = 50, 128 << 20
 	// leastGarbage is how many bytes may gather however little is in use. With its 4 MiB, a node without sessions would collect

@@ -5,5 +5,6 @@
 //
 // It has no format of its own. It gives what the protobuf library gives, byte for byte and field for field, and leaves to that
 // whatever is unusual: maps, other commands, fields of newer programs, and all that is malformed. The tests hold it to the
-// library by the descriptors of the messages, so that they fail when one gets a field that is dropped here.
+// library by the descriptors of the messages, so that they fail when one gets a field that is dropped here. BeginFound alone
+// has two fields in another order.
 package wire
