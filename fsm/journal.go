@@ -29,6 +29,10 @@ type journal struct {
 	doomed int64
 	// bytes are those of all blocks in the file, live those of the records that count.
 	bytes, live int64
+	// survivors are the records of the blocks from swept on and below surveyed that counted when the index was looked through for
+	// them, in the order of the file. No others there can count: a session only ever moves to a new block. Their memory is not written to.
+	survivors []placement
+	surveyed  uint64
 }
 
 // read reads the session of a key from a file that has the block.
@@ -46,7 +50,7 @@ const manyPages = 16 << 10
 
 // readFrom reads it from its block.
 func (p place) readFrom(number, block []byte, key string) (*pb.Session, error) {
-	rec, err := p.appendFrom(nil, number, block, key)
+	_, rec, err := p.copyFrom(nil, number, block, key)
 	if err != nil {
 		return nil, err
 	}
@@ -57,22 +61,49 @@ func (p place) readFrom(number, block []byte, key string) (*pb.Session, error) {
 	return x, nil
 }
 
-// appendFrom appends it to b as its block has it, encoded. Errors have a copy of key, which may then stay on the stack of who reads.
+// appendFrom appends it to b as its block has it, encoded.
 func (p place) appendFrom(b, number, block []byte, key string) ([]byte, error) {
-	if uint64(len(block)) < uint64(p.offset)+uint64(p.bytes) {
-		return nil, fmt.Errorf("%w: block %d, with session %q, is missing or too short", ErrDamaged, p.block, strings.Clone(key))
+	more, rec, err := p.copyFrom(b, number, block, key)
+	if err != nil {
+		return nil, err
+	}
+	return append(more[:len(b)], rec...), nil
+}
+
+// copyFrom appends all that the block has at the place to b, and returns the session in that. The copy is checked: to make it gets all
+// of the record from memory at once.
+func (p place) copyFrom(b, number, block []byte, key string) (more, rec []byte, err error) {
+	all, err := p.in(block, key)
+	if err != nil {
+		return nil, nil, err
 	}
 	if p.bytes >= manyPages {
-		willNeed(block[p.offset : p.offset+p.bytes])
+		willNeed(all)
 	}
-	// The copy first: it gets all of the record from memory at once.
-	end := len(b)
-	b = append(b, block[p.offset:p.offset+p.bytes]...)
-	r, _, valid := cutSession(b[end:])
+	more = append(b, all...) //nolint:gocritic // b says where it begins
+	rec, err = p.check(more[len(b):], number, key)
+	return more, rec, err
+}
+
+// in is what a block has at the place. Errors have a copy of key, here and below, which may then stay on the stack of who reads.
+func (p place) in(block []byte, key string) ([]byte, error) {
+	if uint64(len(block)) < uint64(p.offset)+uint64(p.bytes) {
+		return nil, p.missing(key)
+	}
+	return block[p.offset : p.offset+p.bytes], nil
+}
+
+func (p place) missing(key string) error {
+	return fmt.Errorf("%w: block %d, with session %q, is missing or too short", ErrDamaged, p.block, strings.Clone(key))
+}
+
+// check returns the encoded session in what a block has at the place.
+func (p place) check(all, number []byte, key string) ([]byte, error) {
+	r, _, valid := cutSession(all)
 	if !valid || string(r.key) != key || r.sum != sessionSum(number, r.key, r.rec) {
 		return nil, fmt.Errorf("%w: the record of session %q, in block %d, is not right", ErrDamaged, strings.Clone(key), p.block)
 	}
-	return append(b[:end], r.rec...), nil
+	return r.rec, nil
 }
 
 func numberBytes(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
@@ -132,12 +163,6 @@ func appendHead(heads []byte, f foundHead) []byte {
 	return append(heads, 0)
 }
 
-// eachHead calls fn with what a block of the file says of its records, which is valid during the call. It checks that, and not
-// the records: unsealed does.
-func eachHead(number, value []byte, fn func(f *foundHead)) error {
-	return eachHeadIn(number, value, int64(len(value)), fn)
-}
-
 // headsBytes is how many bytes at the end of a block have its heads, as its last ones say. These are headsTrailer+sumBytes at
 // least.
 func headsBytes(tail []byte) int64 {
@@ -145,8 +170,9 @@ func headsBytes(tail []byte) int64 {
 	return int64(binary.BigEndian.Uint32(trailer)) + int64(len(trailer))
 }
 
-// eachHeadIn is eachHead for somebody who has no more than the last bytes of a block of some size.
-func eachHeadIn(number, tail []byte, size int64, fn func(f *foundHead)) error {
+// eachHead calls fn with what the last bytes of a block of some size say of its records, which is valid during the call. It checks that, and not
+// the records: unsealed does.
+func eachHead(number, tail []byte, size int64, fn func(f *foundHead)) error {
 	damaged := func() error { return fmt.Errorf("%w: block %x of the sessions is not right", ErrDamaged, number) }
 	end := len(tail) - sumBytes - headsTrailer
 	if end < 0 || len(number) != 8 || headsBytes(tail) > int64(len(tail)) {

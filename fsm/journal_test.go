@@ -114,7 +114,7 @@ func checkJournal(t *testing.T, m *Machine, before *journal) {
 			if binary.BigEndian.Uint64(k) < j.swept {
 				doomed += int64(len(v))
 			}
-			return eachHead(k, v, func(f *foundHead) {
+			return eachHead(k, v, int64(len(v)), func(f *foundHead) {
 				if f.block < before.swept || f.block >= j.next {
 					t.Errorf("block %d: those below %d were swept before, the next is %d", f.block, before.swept, j.next)
 				}
@@ -149,6 +149,7 @@ func checkJournal(t *testing.T, m *Machine, before *journal) {
 	if n := m.state.counts.tables[tableSessions]; n != entries {
 		t.Errorf("%d sessions, %d entries", n, entries)
 	}
+	checkSurvivors(t, j, x)
 }
 
 // checkHead compares what a block says of a record with the record.

@@ -4,9 +4,7 @@ package fsm
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
-	"slices"
 	"sync"
 
 	bolt "go.etcd.io/bbolt"
@@ -24,15 +22,6 @@ const (
 	padBytes = 128 << 10
 	// leafKeys is how many keys bbolt leaves together in the last leaf at most, however large their values are: see pad.
 	leafKeys = 4
-	// journalSlack is how much more than twice what counts the file may have.
-	journalSlack = 1 << 20
-	// A sweep goes through at most sweepFactor times the bytes that were written since the last
-	// one, and the last of a flush through sweepBytes more: in the long run through more than is
-	// added, however much that is.
-	sweepFactor = 4
-	sweepBytes  = 64 << 20
-	// It writes at most as much again as was written, and the last of a flush moveBytes more.
-	moveBytes = 1 << 20
 )
 
 // journalWriter adds to the sessions of a file, in one transaction or several: what they write
@@ -225,117 +214,4 @@ func appendHeads(block, number, heads []byte) []byte {
 	block = append(block, heads...)
 	block = binary.BigEndian.AppendUint32(block, uint32(len(heads))) //nolint:gosec // as many as there are records
 	return binary.BigEndian.AppendUint32(block, sumOf(tableSessions, string(number), heads))
-}
-
-// clean ends a flush. It keeps the file at about twice what counts, and slack bytes; it has more
-// for a while after much was deleted, or when much that is old and counts has to be moved. Oldest
-// blocks go first, so that a deletion never goes before what it deletes: sweep writes the records
-// that count once more, at the end, and the next flush, when nobody looks for them there any more,
-// removes all.
-func (w *journalWriter) clean(slack int64) error {
-	if err := w.removeSwept(); err != nil {
-		return err
-	}
-	if err := w.sweep(slack, sweepBytes, moveBytes); err != nil {
-		return err
-	}
-	return removeFrom(w.bucket, w.next.next)
-}
-
-// removeFrom removes the blocks that a flush has left that did not end.
-func removeFrom(b *bolt.Bucket, number uint64) error {
-	var numbers [][]byte
-	cur := b.Cursor()
-	for k, _ := cur.Seek(numberBytes(number)); k != nil; k, _ = cur.Next() {
-		numbers = append(numbers, slices.Clone(k))
-	}
-	return removeBlocks(b, numbers)
-}
-
-func removeBlocks(b *bolt.Bucket, numbers [][]byte) error {
-	for _, number := range numbers {
-		if err := b.Delete(number); err != nil {
-			return fmt.Errorf("remove block %x of the sessions: %w", number, err)
-		}
-	}
-	return nil
-}
-
-func (w *journalWriter) removeSwept() error {
-	var numbers [][]byte
-	cur := w.bucket.Cursor()
-	for k, v := cur.First(); k != nil && binary.BigEndian.Uint64(k) < w.before.swept; k, v = cur.Next() {
-		numbers = append(numbers, slices.Clone(k))
-		w.tally.take(v)
-		w.next.bytes -= int64(len(v))
-		w.next.doomed -= int64(len(v))
-	}
-	return removeBlocks(w.bucket, numbers)
-}
-
-// counting is a record that has to be moved.
-type counting struct {
-	n        uint32
-	key, rec []byte
-}
-
-// sweep goes through more and moves moreAgain bytes beyond what the records written since the last
-// one allow.
-func (w *journalWriter) sweep(slack, more, moreAgain int64) error {
-	if err := w.end(); err != nil {
-		return err
-	}
-	var move []counting
-	var swept, again int64
-	enough := func() bool { return w.next.bytes+again-w.next.doomed <= 2*w.next.live+slack }
-	most, mostAgain := sweepFactor*w.written+more, w.written+moreAgain
-	cur := w.bucket.Cursor()
-	for k, v := cur.Seek(numberBytes(w.next.swept)); k != nil && !enough() && swept < most && again < mostAgain; k, v = cur.Next() {
-		found, bytes, err := w.counting(k, v)
-		if err != nil {
-			return err
-		}
-		move, again = append(move, found...), again+bytes
-		w.next.swept = binary.BigEndian.Uint64(k) + 1
-		swept += int64(len(v))
-		w.next.doomed += int64(len(v))
-	}
-	for _, m := range move {
-		if err := w.put(m.n, m.key, m.rec); err != nil {
-			return err
-		}
-	}
-	w.written = 0
-	if err := w.end(); err != nil {
-		return err
-	}
-	return w.pad()
-}
-
-// counting returns the records of a block that count, which are good for as long as the transaction, and how many bytes they have there.
-func (w *journalWriter) counting(number, value []byte) (found []counting, bytes int64, err error) {
-	pageIn(value) // It is the oldest: nobody has read it for long.
-	// A start may have left that to scrub.
-	if _, err := unsealed(tableSessions, string(number), value); err != nil {
-		return nil, 0, err
-	}
-	w.lock.Lock()
-	defer w.lock.Unlock()
-	// A session that was deleted has its old record here, and may have a new entry by now.
-	w.entries = w.index.entries
-	w.index.prefetchBlock(number, value)
-	var bad error
-	err = eachHead(number, value, func(f *foundHead) {
-		// What was deleted has no entry if nothing else refers to it.
-		if n := w.index.find(string(f.key)); n != 0 && w.placeOf(n) == f.place {
-			r, _, valid := cutSession(value[f.offset:][:f.bytes])
-			if !valid || string(r.key) != string(f.key) {
-				bad = fmt.Errorf("%w: block %x has another record than it says for session %q", ErrDamaged, number, f.key)
-				return
-			}
-			found = append(found, counting{n, f.key, r.rec})
-			bytes += int64(f.bytes)
-		}
-	})
-	return found, bytes, errors.Join(err, bad)
 }

@@ -24,7 +24,7 @@ type loader struct {
 // block notes a block of some size of which tail are the last bytes. It keeps nothing of them.
 func (l *loader) block(number, tail []byte, size int64) error {
 	l.heads, l.cells = l.heads[:0], l.cells[:0]
-	err := eachHeadIn(number, tail, size, func(f *foundHead) {
+	err := eachHead(number, tail, size, func(f *foundHead) {
 		l.heads, l.cells = append(l.heads, *f), append(l.cells, cell{hash: l.index.hashBytes(f.key)})
 	})
 	if err != nil {

@@ -26,17 +26,6 @@ func (x *index) prefetchPuts(commands []*pb.Command) {
 	x.prefetch(cells)
 }
 
-// prefetchBlock is prefetch for the sessions of a block.
-func (x *index) prefetchBlock(number, value []byte) {
-	if x.used < cachedEntries {
-		return
-	}
-	cells := make([]cell, 0, blockBytes>>10)
-	// Whoever goes through the block finds out what is wrong with it.
-	_ = eachHead(number, value, func(f *foundHead) { cells = append(cells, cell{hash: x.hashBytes(f.key)}) })
-	x.prefetch(cells)
-}
-
 // prefetch brings into the processor's caches what is needed to find some hashes in an index that has entries. To find one session of a million waits for
 // the memory three times, each after the other; in these loops the processor waits for many at once. It changes nothing in the index. Go has no
 // instruction for that: the result, which means nothing, keeps the reads in the program.

@@ -10,6 +10,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"testing"
 	"time"
@@ -47,7 +48,7 @@ func TestAQuickLookFindsTheSame(t *testing.T) {
 	if whole.unchecked != 0 || quick.unchecked != quick.meta.nextBlock {
 		t.Errorf("%d and %d blocks are left to check", whole.unchecked, quick.unchecked)
 	}
-	if quick.journal != whole.journal || quick.counts.sessions["g"] != 7996 || whole.counts.sessions["g"] != 7996 {
+	if !reflect.DeepEqual(quick.journal, whole.journal) || quick.counts.sessions["g"] != 7996 || whole.counts.sessions["g"] != 7996 {
 		t.Errorf("%+v with %d sessions, want %+v with 7996", quick.journal, quick.counts.sessions["g"], whole.journal)
 	}
 	if !maps.Equal(knownSessions(quick.index), knownSessions(whole.index)) {

@@ -209,11 +209,19 @@ func TestNothingDamagedIsMoved(t *testing.T) {
 	}
 	number := numberBytes(6)
 	good := sealed(tableSessions, string(number), appendHeads(w.block, number, w.heads))
-	if found, _, err := w.counting(number, good); err != nil || len(found) != 1 {
+	found := []counting{{placement: w.placed[0], key: "s"}}
+	if err := readRecords(found, number, good); err != nil || !bytes.Contains(found[0].rec, []byte("value")) {
 		t.Fatalf("%v, %v", found, err)
 	}
-	if found, _, err := w.counting(number, bytes.Replace(good, []byte("value"), []byte("valuf"), 1)); !errors.Is(err, ErrDamaged) {
-		t.Errorf("%v, %v", found, err)
+	for name, err := range map[string]error{
+		"another value":   readRecords(found, number, bytes.Replace(good, []byte("value"), []byte("valuf"), 1)),
+		"another session": readRecords([]counting{{placement: w.placed[0], key: "t"}}, number, good),
+		"too short":       readRecords(found, number, good[:5]),
+		"the next block":  readRecords(found, numberBytes(7), good),
+	} {
+		if !errors.Is(err, ErrDamaged) {
+			t.Errorf("%s: %v", name, err)
+		}
 	}
 }
 
