@@ -39,8 +39,12 @@ func TestAwaitFollower(t *testing.T) {
 func TestAwaitFollower_AsksOnce(t *testing.T) {
 	var stalled atomic.Bool
 	l := lead(t, time.Minute, func(o *Options) { o.Serving = func() bool { return !stalled.Load() } })
-	l.idle()
-	l.kept()
+	// Without Raft's idle calls: one that came while the disk hangs would end the pipeline, and rightly.
+	l.a.KeepNothing(time.Hour)
+	if err := l.append(1, 6); err != nil {
+		t.Fatal(err)
+	}
+	l.answered()
 	await := func() {
 		t.Helper()
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
