@@ -171,6 +171,7 @@ func TestResume(t *testing.T) {
 		for _, mode := range []resume.Mode{resume.Same, resume.Any} {
 			for _, path := range []string{chatPath, textPath} {
 				t.Run(fmt.Sprint(c.name, " ", mode, " ", path), func(t *testing.T) {
+					t.Parallel() // A host that hangs is waited for.
 					w := newWorld(t)
 					server, other := newHalfway(t, 12), newHalfway(t, 0)
 					old, next := w.add("n1", server, routed(mode)), w.add("n2", other, routed(mode))
