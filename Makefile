@@ -2,6 +2,8 @@
 # Run `make help` for the list.
 
 TOOLS := $(CURDIR)/bin
+# The linter remembers findings by what is in a file, with its path: those of another checkout, which may be gone, would fail this one.
+export GOLANGCI_LINT_CACHE := $(TOOLS)/lint-cache
 # Versions that conda-forge has, too: see scripts/tool.sh.
 GOLANGCI_VERSION := v2.12.2
 BUF_VERSION := v1.66.0
