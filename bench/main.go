@@ -35,6 +35,9 @@ import (
 // exitUsage is for arguments that are wrong.
 const exitUsage = 2
 
+// verbs are those for people.
+const verbs = failoverVerb + ", " + saturateVerb + ", " + gateVerb + " and " + plotVerb
+
 // legend stands between the table and the line of JSON.
 const legend = `server us: processor time of all nodes together for one operation.
 a_vs_b below: a divided by b, the median of runs in turns, by the number of clients. For rates more is better, for times, memory and cpu less.`
@@ -138,7 +141,11 @@ func refused(verb string, err error, stderr io.Writer) (code int, ended bool) {
 func parse(args []string, stderr io.Writer) (plan, error) {
 	p := plan{}
 	fs := newFlags("bench", stderr)
-	systems := fs.String("systems", "hastate-segments,hastate-bolt,etcd,zookeeper,redis", "what is compared, the one that ratios are of first")
+	fs.Usage = func() {
+		fmt.Fprintf(stderr, "bench [VERB] [FLAGS]: %s have flags of their own. Without a verb:\n", verbs)
+		fs.PrintDefaults()
+	}
+	systems := fs.String("systems", "hastate-segments,hastate-bolt,etcd,zookeeper,redis", "what is compared, the one that ratios are of first; hastate is named by its log store (segments is a node's default), and with -unary behind that makes one call for each operation")
 	work := fs.String("work", "put,get,primary,watch,state,scale,idle", "put (durable writes), get (linearizable reads), primary (the same of who serves), watch (from a write until the last of many watchers is told), state (what a cluster with much in it costs), scale (what a write costs with a large state, and with 5 nodes), storm (many sessions that expire at once), idle (what a node costs)")
 	clients := fs.String("clients", "1,16,64,256", "how many clients at once, one run each")
 	watchers := fs.String("watchers", "1000,5000,10000", "how many watchers at once, one run each")
@@ -184,7 +191,7 @@ func parseWith(fs *flag.FlagSet, args []string, hanode, dir, details *string) er
 		return err
 	}
 	if fs.NArg() > 0 {
-		return fmt.Errorf("argument %q is not known: there are flags, see -help, and the verbs %s, %s and %s before them", fs.Arg(0), failoverVerb, gateVerb, plotVerb)
+		return fmt.Errorf("argument %q is not known: there are flags, see -help, and the verbs %s before them", fs.Arg(0), verbs)
 	}
 	return nil
 }
