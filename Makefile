@@ -7,10 +7,13 @@ export GOLANGCI_LINT_CACHE := $(TOOLS)/lint-cache
 # Versions that conda-forge has, too: see scripts/tool.sh.
 GOLANGCI_VERSION := v2.12.2
 BUF_VERSION := v1.66.0
+APIDIFF_VERSION := v0.0.0-20261211212107-2c960c75c82f
+# Release 0.1.0, which every later version must stay compatible with.
+RELEASE := 59b1506
 SEED ?=
 ROUNDS ?= 50
 
-.PHONY: help build test race process test-serving test-ollama test-llamacpp test-traffic lint fmt proto verify breaking tidy soak soak-steady chaos chaos-mutants demo fuzz tools flaky bench bench-failover bench-saturation bench-gate bench-compare
+.PHONY: help build test race process test-serving test-ollama test-llamacpp test-traffic lint fmt proto verify breaking compat golden tidy soak soak-steady chaos chaos-mutants demo fuzz tools flaky bench bench-failover bench-saturation bench-gate bench-compare
 
 help: ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -88,6 +91,12 @@ verify: tools ## what is generated or tidied must be what is committed
 breaking: tools ## the API and the log records may only grow
 	PATH="$(TOOLS):$$PATH" buf breaking --against proto/baseline.binpb
 
+compat: $(TOOLS)/apidiff-$(APIDIFF_VERSION) ## the exported Go API may only grow since RELEASE
+	scripts/compat.sh $(RELEASE)
+
+golden: ## at a release: add new flags, keys, fields and metrics to the golden files; never removes a line
+	HASTATE_GOLDEN_DIR=$(CURDIR)/internal/compat/testdata/golden go test -count=1 -run '^TestCompat_' ./cmd/... ./instance ./node
+
 tidy: ## go mod tidy
 	go mod tidy
 
@@ -109,6 +118,9 @@ $(TOOLS)/golangci-lint-$(GOLANGCI_VERSION):
 
 $(TOOLS)/buf-$(BUF_VERSION):
 	scripts/tool.sh github.com/bufbuild/buf/cmd/buf $(BUF_VERSION)
+
+$(TOOLS)/apidiff-$(APIDIFF_VERSION):
+	CI= scripts/tool.sh golang.org/x/exp/cmd/apidiff $(APIDIFF_VERSION) # conda-forge does not have it
 
 bench: ## hastate beside etcd, ZooKeeper and Redis, in ratios; ARGS="-clients 1,64 -work put" (bench/, a module of its own)
 	@cd bench && go build -o ../bin/bench . && ../bin/bench $(ARGS)

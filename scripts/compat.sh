@@ -1,0 +1,22 @@
+#!/bin/sh
+# SPDX-License-Identifier: Apache-2.0
+# compat.sh COMMIT: fail if the exported Go API of an importable package has changed incompatibly
+# since COMMIT. Needs bin/apidiff and the git history.
+set -eu
+cd "$(dirname "$0")/.."
+apidiff=$(pwd)/bin/apidiff module=$(go list -m) release=$1
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+mkdir "$work/source"
+git archive -o "$work/source.tar" "$release"
+tar -xf "$work/source.tar" -C "$work/source"
+# With -trimpath the two trees share the build cache for unchanged packages.
+export GOFLAGS="$(go env GOFLAGS) -trimpath"
+(cd "$work/source" && "$apidiff" -m -w "$work/released" "$module")
+# apidiff leaves out internal packages, and exits 0 even if it finds incompatible changes.
+"$apidiff" -m -incompatible "$work/released" "$module" >"$work/report" 2>"$work/log" || { cat "$work/log" >&2; exit 1; }
+if [ -s "$work/report" ]; then
+  echo "incompatible with release $release:"
+  cat "$work/report"
+  exit 1
+fi
