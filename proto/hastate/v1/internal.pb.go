@@ -1956,7 +1956,7 @@ type CanvassResponse struct {
 	// Requests in flight and queued.
 	Load uint32        `protobuf:"varint,6,opt,name=load,proto3" json:"load,omitempty"`
 	Tags *InstanceTags `protobuf:"bytes,7,opt,name=tags,proto3" json:"tags,omitempty"`
-	// The node is stopping, backs off after a failed promotion, or has a primary that cannot load its model.
+	// The node would refuse a nomination or cannot serve: see unwilling_reason.
 	Unwilling bool `protobuf:"varint,8,opt,name=unwilling,proto3" json:"unwilling,omitempty"`
 	// Requests that the instance got as the primary through the gate beside it since
 	// count_since, and how many of them it failed.
@@ -1965,9 +1965,11 @@ type CanvassResponse struct {
 	// How long ago the trouble began over which the node gives up its lease; 0: it does not.
 	AilingMs uint64 `protobuf:"varint,11,opt,name=ailing_ms,json=ailingMs,proto3" json:"ailing_ms,omitempty"`
 	// How long the node has been running: what it was seen to do before was another process.
-	RunningMs     uint64 `protobuf:"varint,12,opt,name=running_ms,json=runningMs,proto3" json:"running_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RunningMs uint64 `protobuf:"varint,12,opt,name=running_ms,json=runningMs,proto3" json:"running_ms,omitempty"`
+	// Why it is unwilling, and the remedy. Empty from nodes that are older than this field.
+	UnwillingReason string `protobuf:"bytes,13,opt,name=unwilling_reason,json=unwillingReason,proto3" json:"unwilling_reason,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *CanvassResponse) Reset() {
@@ -2082,6 +2084,13 @@ func (x *CanvassResponse) GetRunningMs() uint64 {
 		return x.RunningMs
 	}
 	return 0
+}
+
+func (x *CanvassResponse) GetUnwillingReason() string {
+	if x != nil {
+		return x.UnwillingReason
+	}
+	return ""
 }
 
 type NominateRequest struct {
@@ -2586,7 +2595,9 @@ type DrainsResponse struct {
 	// Drains that were taken back, as in HistoryResponse.
 	Cancelled []*Transition `protobuf:"bytes,2,rep,name=cancelled,proto3" json:"cancelled,omitempty"`
 	// What is wrong with the node, one line each that names it.
-	Problems      []string `protobuf:"bytes,3,rep,name=problems,proto3" json:"problems,omitempty"`
+	Problems []string `protobuf:"bytes,3,rep,name=problems,proto3" json:"problems,omitempty"`
+	// How the node's instances stand as candidates, by group. Empty from nodes that are older than this field.
+	Candidates    map[string]*CanvassResponse `protobuf:"bytes,15,rep,name=candidates,proto3" json:"candidates,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2638,6 +2649,13 @@ func (x *DrainsResponse) GetCancelled() []*Transition {
 func (x *DrainsResponse) GetProblems() []string {
 	if x != nil {
 		return x.Problems
+	}
+	return nil
+}
+
+func (x *DrainsResponse) GetCandidates() map[string]*CanvassResponse {
+	if x != nil {
+		return x.Candidates
 	}
 	return nil
 }
@@ -2938,7 +2956,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\vcount_since\x18\x02 \x01(\x04R\n" +
 	"countSince\x12\x19\n" +
 	"\bprobe_ms\x18\x03 \x01(\rR\aprobeMs\x12\x1b\n" +
-	"\tcanary_ms\x18\x04 \x01(\rR\bcanaryMs\"\x8c\x03\n" +
+	"\tcanary_ms\x18\x04 \x01(\rR\bcanaryMs\"\xb7\x03\n" +
 	"\x0fCanvassResponse\x12\x18\n" +
 	"\apresent\x18\x01 \x01(\bR\apresent\x12/\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x19.hastate.v1.InstanceStateR\x05state\x12\x16\n" +
@@ -2953,7 +2971,8 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	" \x01(\x04R\x06failed\x12\x1b\n" +
 	"\tailing_ms\x18\v \x01(\x04R\bailingMs\x12\x1d\n" +
 	"\n" +
-	"running_ms\x18\f \x01(\x04R\trunningMs\"\xa4\x01\n" +
+	"running_ms\x18\f \x01(\x04R\trunningMs\x12)\n" +
+	"\x10unwilling_reason\x18\r \x01(\tR\x0funwillingReason\"\xa4\x01\n" +
 	"\x0fNominateRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1e\n" +
 	"\n" +
@@ -2984,11 +3003,17 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x13CancelDrainResponse\x12\x16\n" +
 	"\x06serves\x18\x01 \x01(\bR\x06serves\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x0f\n" +
-	"\rDrainsRequest\"\x8d\x01\n" +
+	"\rDrainsRequest\"\xb5\x02\n" +
 	"\x0eDrainsResponse\x12)\n" +
 	"\x06drains\x18\x01 \x03(\v2\x11.hastate.v1.DrainR\x06drains\x124\n" +
 	"\tcancelled\x18\x02 \x03(\v2\x16.hastate.v1.TransitionR\tcancelled\x12\x1a\n" +
-	"\bproblems\x18\x03 \x03(\tR\bproblems*\xec\x01\n" +
+	"\bproblems\x18\x03 \x03(\tR\bproblems\x12J\n" +
+	"\n" +
+	"candidates\x18\x0f \x03(\v2*.hastate.v1.DrainsResponse.CandidatesEntryR\n" +
+	"candidates\x1aZ\n" +
+	"\x0fCandidatesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x121\n" +
+	"\x05value\x18\x02 \x01(\v2\x1b.hastate.v1.CanvassResponseR\x05value:\x028\x01*\xec\x01\n" +
 	"\vRaftLogType\x12\x1d\n" +
 	"\x19RAFT_LOG_TYPE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15RAFT_LOG_TYPE_COMMAND\x10\x01\x12\x16\n" +
@@ -3031,7 +3056,7 @@ func file_hastate_v1_internal_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_internal_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_internal_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_hastate_v1_internal_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_hastate_v1_internal_proto_goTypes = []any{
 	(RaftLogType)(0),                // 0: hastate.v1.RaftLogType
 	(*RaftHeader)(nil),              // 1: hastate.v1.RaftHeader
@@ -3075,13 +3100,14 @@ var file_hastate_v1_internal_proto_goTypes = []any{
 	nil,                             // 39: hastate.v1.HelloResponse.KnownEntry
 	(*ForwardRequest_Item)(nil),     // 40: hastate.v1.ForwardRequest.Item
 	(*ForwardResponse_Item)(nil),    // 41: hastate.v1.ForwardResponse.Item
-	(InstanceState)(0),              // 42: hastate.v1.InstanceState
-	(*InstanceTags)(nil),            // 43: hastate.v1.InstanceTags
-	(*Group)(nil),                   // 44: hastate.v1.Group
-	(*Drain)(nil),                   // 45: hastate.v1.Drain
-	(*Transition)(nil),              // 46: hastate.v1.Transition
-	(*Command)(nil),                 // 47: hastate.v1.Command
-	(*Result)(nil),                  // 48: hastate.v1.Result
+	nil,                             // 42: hastate.v1.DrainsResponse.CandidatesEntry
+	(InstanceState)(0),              // 43: hastate.v1.InstanceState
+	(*InstanceTags)(nil),            // 44: hastate.v1.InstanceTags
+	(*Group)(nil),                   // 45: hastate.v1.Group
+	(*Drain)(nil),                   // 46: hastate.v1.Drain
+	(*Transition)(nil),              // 47: hastate.v1.Transition
+	(*Command)(nil),                 // 48: hastate.v1.Command
+	(*Result)(nil),                  // 49: hastate.v1.Result
 }
 var file_hastate_v1_internal_proto_depIdxs = []int32{
 	0,  // 0: hastate.v1.RaftLog.type:type_name -> hastate.v1.RaftLogType
@@ -3105,52 +3131,54 @@ var file_hastate_v1_internal_proto_depIdxs = []int32{
 	39, // 18: hastate.v1.HelloResponse.known:type_name -> hastate.v1.HelloResponse.KnownEntry
 	40, // 19: hastate.v1.ForwardRequest.items:type_name -> hastate.v1.ForwardRequest.Item
 	41, // 20: hastate.v1.ForwardResponse.items:type_name -> hastate.v1.ForwardResponse.Item
-	42, // 21: hastate.v1.CanvassResponse.state:type_name -> hastate.v1.InstanceState
-	43, // 22: hastate.v1.CanvassResponse.tags:type_name -> hastate.v1.InstanceTags
-	44, // 23: hastate.v1.GrantedRequest.group:type_name -> hastate.v1.Group
-	45, // 24: hastate.v1.DrainsResponse.drains:type_name -> hastate.v1.Drain
-	46, // 25: hastate.v1.DrainsResponse.cancelled:type_name -> hastate.v1.Transition
-	47, // 26: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
-	48, // 27: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
-	5,  // 28: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
-	3,  // 29: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
-	7,  // 30: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
-	9,  // 31: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
-	11, // 32: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
-	13, // 33: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
-	15, // 34: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
-	18, // 35: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
-	21, // 36: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
-	23, // 37: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
-	25, // 38: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
-	27, // 39: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
-	29, // 40: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
-	31, // 41: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
-	33, // 42: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
-	35, // 43: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
-	37, // 44: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
-	6,  // 45: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
-	4,  // 46: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
-	8,  // 47: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
-	10, // 48: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
-	12, // 49: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
-	14, // 50: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
-	17, // 51: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
-	20, // 52: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
-	22, // 53: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
-	24, // 54: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
-	26, // 55: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
-	28, // 56: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
-	30, // 57: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
-	32, // 58: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
-	34, // 59: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
-	36, // 60: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
-	38, // 61: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
-	45, // [45:62] is the sub-list for method output_type
-	28, // [28:45] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	43, // 21: hastate.v1.CanvassResponse.state:type_name -> hastate.v1.InstanceState
+	44, // 22: hastate.v1.CanvassResponse.tags:type_name -> hastate.v1.InstanceTags
+	45, // 23: hastate.v1.GrantedRequest.group:type_name -> hastate.v1.Group
+	46, // 24: hastate.v1.DrainsResponse.drains:type_name -> hastate.v1.Drain
+	47, // 25: hastate.v1.DrainsResponse.cancelled:type_name -> hastate.v1.Transition
+	42, // 26: hastate.v1.DrainsResponse.candidates:type_name -> hastate.v1.DrainsResponse.CandidatesEntry
+	48, // 27: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
+	49, // 28: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
+	28, // 29: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
+	5,  // 30: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
+	3,  // 31: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
+	7,  // 32: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
+	9,  // 33: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
+	11, // 34: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
+	13, // 35: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
+	15, // 36: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
+	18, // 37: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
+	21, // 38: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
+	23, // 39: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
+	25, // 40: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
+	27, // 41: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
+	29, // 42: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
+	31, // 43: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
+	33, // 44: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
+	35, // 45: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
+	37, // 46: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
+	6,  // 47: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
+	4,  // 48: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
+	8,  // 49: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
+	10, // 50: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
+	12, // 51: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
+	14, // 52: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
+	17, // 53: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
+	20, // 54: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
+	22, // 55: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
+	24, // 56: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
+	26, // 57: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
+	28, // 58: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
+	30, // 59: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
+	32, // 60: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
+	34, // 61: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
+	36, // 62: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
+	38, // 63: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
+	47, // [47:64] is the sub-list for method output_type
+	30, // [30:47] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_internal_proto_init() }
@@ -3171,7 +3199,7 @@ func file_hastate_v1_internal_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_internal_proto_rawDesc), len(file_hastate_v1_internal_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   41,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
