@@ -13,13 +13,16 @@ RELEASE := 59b1506
 SEED ?=
 ROUNDS ?= 50
 
-.PHONY: help build test race process test-serving test-ollama test-llamacpp test-traffic lint fmt proto verify breaking compat golden tidy soak soak-steady chaos chaos-mutants demo fuzz tools flaky bench bench-failover bench-saturation bench-gate bench-compare
+.PHONY: help build test race process test-serving test-ollama test-llamacpp test-traffic lint fmt proto verify breaking compat golden docs tidy soak soak-steady chaos chaos-mutants demo fuzz tools flaky bench bench-failover bench-saturation bench-gate bench-compare
 
 help: ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
 
+# The go command records the commit by itself, but not in a linked worktree or if GOFLAGS has -buildvcs=false.
+CHECKOUT = $(if $(wildcard .git),$(shell git rev-parse HEAD)$(if $(shell git status --porcelain),+dirty))
+BIN ?= bin
 build: ## hanode, hactl and the example text server into bin/
-	go build -o bin/ ./cmd/hanode ./cmd/hactl ./examples/textserver
+	go build -buildvcs=auto -ldflags '-X github.com/hastate/hastate/internal/build.checkout=$(CHECKOUT)' -o $(BIN)/ ./cmd/hanode ./cmd/hactl ./examples/textserver
 
 test: ## all tests, uncached
 	go test -count=1 ./...
@@ -96,6 +99,9 @@ compat: $(TOOLS)/apidiff-$(APIDIFF_VERSION) ## the exported Go API may only grow
 
 golden: ## at a release: add new flags, keys, fields and metrics to the golden files; never removes a line
 	HASTATE_GOLDEN_DIR=$(CURDIR)/internal/compat/testdata/golden go test -count=1 -run '^TestCompat_' ./cmd/... ./instance ./node
+
+docs: ## regenerate docs/reference from the help texts, the sample configuration and the metrics
+	go test -count=1 -run '^TestReferenceDocs$$' ./cmd/hactl ./cmd/hanode ./node -args -update-docs
 
 tidy: ## go mod tidy
 	go mod tidy

@@ -3,27 +3,70 @@
 // Package build says which version of the program this is.
 package build
 
-import "runtime/debug"
+import (
+	"regexp"
+	"runtime/debug"
+	"strings"
+)
 
 // version is set by the linker for a release.
 var version string
 
-// Version is the release, or the commit that the program was built from.
+// checkout is set by the linker in `make build`: the commit hash, plus "+dirty" if there are
+// uncommitted changes. The go command records neither in a linked git worktree.
+var checkout string
+
+const dirtySuffix = "+dirty"
+
+// pseudoVersion matches the version that the go command gives a commit without a tag.
+var pseudoVersion = regexp.MustCompile(`[-.]\d{14}-([0-9a-f]{12})(\+dirty)?$`)
+
+// Version is the release, or "devel-" and the commit that the program was built from. Nodes
+// compare versions, so `go build`, `go install` and `make build` name a commit the same way.
 func Version() string {
-	if version != "" {
-		return version
+	v, _ := describe(readInfo(), version, checkout)
+	return v
+}
+
+// Commit is the hash of the commit that the program was built from, or empty if it is unknown.
+func Commit() string {
+	_, commit := describe(readInfo(), version, checkout)
+	return commit
+}
+
+func readInfo() *debug.BuildInfo {
+	if info, ok := debug.ReadBuildInfo(); ok {
+		return info
 	}
-	info, ok := debug.ReadBuildInfo()
-	if !ok {
-		return "devel"
-	}
-	if v := info.Main.Version; v != "" && v != "(devel)" {
-		return v
-	}
-	for _, s := range info.Settings {
-		if s.Key == "vcs.revision" && len(s.Value) >= 12 {
-			return "devel-" + s.Value[:12]
+	return &debug.BuildInfo{}
+}
+
+// describe derives the version and the commit from what the go command and the linker recorded.
+func describe(info *debug.BuildInfo, release, checkout string) (version, commit string) {
+	pseudo := pseudoVersion.FindStringSubmatch(info.Main.Version)
+	commit, dirty := strings.CutSuffix(checkout, dirtySuffix)
+	if commit == "" {
+		if pseudo != nil {
+			commit = pseudo[1]
+		}
+		for _, s := range info.Settings {
+			switch s.Key {
+			case "vcs.revision":
+				commit = s.Value
+			case "vcs.modified":
+				dirty = s.Value == "true"
+			}
 		}
 	}
-	return "devel"
+	switch {
+	case release != "":
+		return release, commit
+	case pseudo == nil && strings.HasPrefix(info.Main.Version, "v"):
+		return info.Main.Version, commit
+	case commit == "":
+		return "devel", ""
+	case dirty:
+		return "devel-" + commit[:min(12, len(commit))] + dirtySuffix, commit
+	}
+	return "devel-" + commit[:min(12, len(commit))], commit
 }
