@@ -18,7 +18,7 @@ linters:
     - funlen # a function fits on a screen and a half
     - govet # copylocks above all: a mutex by value guards nothing
     - ineffassign
-    - misspell
+    - misspell # no locale: new text is American English, older text British
     - nolintlint # an exception says which linter and why
     - revive # exported things are documented
     - staticcheck
@@ -121,9 +121,6 @@ linters:
       ignore-comments: true
     govet:
       enable: [copylocks, lostcancel, nilness, unusedwrite]
-    misspell:
-      locale: UK
-      ignore-rules: [materialize] # the name of a method of gRPC
     thelper:
       tb:
         name: false # t is short and clear
