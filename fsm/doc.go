@@ -5,9 +5,8 @@
 // The heart is pure: state.apply makes a Result and Events out of the state
 // before and one command. It reads no clock, no randomness and no
 // configuration of the node, so that every node that applies the same log has
-// the same state. The files event.go, state.go, apply.go, sessions.go,
-// leases.go, groups.go, instances.go, models.go, rollouts.go, cluster.go, dedup.go,
-// record.go and validate.go hold it; a test looks at their imports.
+// the same state. TestPureFilesAreDeterministic checks every file of this
+// package except those that it lists as part of the shell.
 //
 // Machine is the shell: the state machine that Raft drives. New records are
 // kept in memory, over a bbolt file. One goroutine, owned by the Machine,

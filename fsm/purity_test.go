@@ -6,16 +6,41 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
 )
 
-// pureFiles are the heart of the package: what they do is a function of the log.
-var pureFiles = []string{
-	"event.go", "state.go", "age.go", "apply.go", "sessions.go", "leases.go", "groups.go", "instances.go",
-	"models.go", "rollouts.go", "cluster.go", "dedup.go", "record.go", "validate.go",
-	"../internal/wire/decode.go", "../internal/wire/encode.go", "../internal/wire/field.go", "../internal/wire/slab.go", "../internal/wire/tags.go",
+// shellFiles store and serve the state, and may use clocks, goroutines and I/O. Every other file
+// must be a function of the log, so a new file is checked unless it is added here.
+var shellFiles = []string{
+	"ahead.go", "backup.go", "changed.go", "expiry.go", "feed.go", "file.go", "fileview.go", "flush.go", "hash.go",
+	"index.go", "inspect.go", "journal.go", "journal_sweep.go", "journal_write.go", "known.go", "list.go", "machine.go",
+	"order.go", "overlay.go", "pages.go", "quick.go", "raft.go", "read.go", "restore.go", "scrub.go", "seal.go",
+	"shard.go", "shrink.go", "snapshot.go", "streamcheck.go", "unconfirmed.go", "upgrade.go", "writable.go",
+}
+
+// pureFiles are the source files of this package and of the log codec, except shellFiles.
+func pureFiles(t *testing.T) []string {
+	t.Helper()
+	var files []string
+	for _, pattern := range []string{"*.go", "../internal/wire/*.go"} {
+		found, err := filepath.Glob(pattern)
+		if err != nil || len(found) == 0 {
+			t.Fatalf("no file matches %s: %v", pattern, err)
+		}
+		files = append(files, found...)
+	}
+	for _, name := range shellFiles {
+		if !slices.Contains(files, name) {
+			t.Errorf("%s does not exist: remove it from shellFiles", name)
+		}
+	}
+	return slices.DeleteFunc(files, func(name string) bool {
+		return strings.HasSuffix(name, "_test.go") || slices.Contains(shellFiles, name)
+	})
 }
 
 func TestPureFilesAreDeterministic(t *testing.T) {
@@ -27,7 +52,7 @@ func TestPureFilesAreDeterministic(t *testing.T) {
 		"google.golang.org/protobuf/proto":              true,
 		"google.golang.org/protobuf/encoding/protowire": true,
 	}
-	for _, name := range pureFiles {
+	for _, name := range pureFiles(t) {
 		f, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
 		if err != nil {
 			t.Fatal(err)
@@ -44,8 +69,5 @@ func TestPureFilesAreDeterministic(t *testing.T) {
 			}
 			return true
 		})
-		if strings.Contains(name, "_test") {
-			t.Errorf("%s is not a source file", name)
-		}
 	}
 }
