@@ -37,7 +37,9 @@ const (
 	formatVersion = 7
 	// headsVersion is the first format whose blocks of sessions have heads, as today's.
 	headsVersion = 6
-	lockTimeout  = time.Second
+	// rolloutsVersion is the first format that has the rollouts table.
+	rolloutsVersion = 7
+	lockTimeout     = time.Second
 	// mmapBytes is address space reserved for the file, which costs no memory. With a larger file a flush waits until all who read
 	// have let go of the old mapping, and who begins to read waits for the flush: while a snapshot is sent, nothing would be applied.
 	mmapBytes = 1 << 40

@@ -26,7 +26,7 @@ func inspect(tx *bolt.Tx, read *readBlocks) (contents, error) {
 	}
 	var found tally
 	for t, name := range bucketNames {
-		if table(t) == tableSessions && c.meta.version >= headsVersion || table(t) == tableRollouts && c.meta.version < formatVersion {
+		if table(t) == tableSessions && c.meta.version >= headsVersion || table(t) == tableRollouts && c.meta.version < rolloutsVersion {
 			continue
 		}
 		err := eachKey(tx, name, func(k, v []byte) error {

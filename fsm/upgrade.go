@@ -33,13 +33,13 @@ func upgradeFile(path string) error {
 	if err != nil {
 		return openError(path, err)
 	}
-	if err := addRollouts(old); err != nil {
+	if err := upgradeInPlace(old); err != nil {
 		return errors.Join(err, old.Close())
 	}
 	err = old.View(func(from *bolt.Tx) error {
 		m, err := decodeMeta(from.Bucket(bucketMeta).Get(keyMeta))
 		if err != nil || m.version == formatVersion {
-			return err // addRollouts was enough, or another process was faster
+			return err // upgradeInPlace was enough, or another process was faster
 		}
 		return makeFile(path, func(db *bolt.DB) error {
 			m.tally = tally{}
@@ -48,7 +48,7 @@ func upgradeFile(path string) error {
 			}
 			return db.Update(func(to *bolt.Tx) error {
 				for t, name := range append(bucketNames[:], bucketClients) {
-					if table(t) == tableSessions || table(t) == tableRollouts {
+					if table(t) == tableSessions || from.Bucket(name) == nil {
 						continue
 					}
 					err := from.Bucket(name).ForEach(func(k, v []byte) error { return m.tally.put(to.Bucket(name), k, v) })
@@ -63,17 +63,19 @@ func upgradeFile(path string) error {
 	return errors.Join(err, old.Close())
 }
 
-// addRollouts makes a file of format 6 one of format 7, in place and in one transaction: only
-// the table of the rollouts is new.
-func addRollouts(db *bolt.DB) error {
+// upgradeInPlace upgrades a file of format 6 or later in one transaction. These formats differ
+// only in which tables they have, so every record stays where it is.
+func upgradeInPlace(db *bolt.DB) error {
 	return db.Update(func(tx *bolt.Tx) error {
 		b := tx.Bucket(bucketMeta)
 		m, err := decodeMeta(b.Get(keyMeta))
-		if err != nil || m.version != headsVersion {
+		if err != nil || m.version < headsVersion {
 			return err
 		}
-		if _, err := tx.CreateBucketIfNotExists(bucketNames[tableRollouts]); err != nil {
-			return fmt.Errorf("create bucket %s: %w", bucketNames[tableRollouts], err)
+		for _, name := range bucketNames {
+			if _, err := tx.CreateBucketIfNotExists(name); err != nil {
+				return fmt.Errorf("create bucket %s: %w", name, err)
+			}
 		}
 		return b.Put(keyMeta, m.encode())
 	})
