@@ -1,0 +1,49 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package input
+
+import (
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+)
+
+// Address removes surrounding space and trailing slashes from a host:port. A URL keeps its slashes.
+func Address(text string) string {
+	if text = strings.TrimSpace(text); strings.Contains(text, "://") {
+		return text
+	}
+	return strings.TrimRight(text, "/")
+}
+
+// RefuseURL returns an error if text is a URL, for places that expect host:port.
+func RefuseURL(text string) error {
+	if !strings.Contains(text, "://") {
+		return nil
+	}
+	if u, err := url.Parse(text); err == nil && u.Port() != "" {
+		return fmt.Errorf("%q is a URL, but host:port is expected: write %s", text, u.Host)
+	}
+	return fmt.Errorf("%q is a URL, but host:port is expected: remove the scheme and path, and give the port", text)
+}
+
+// openAIPresets are the presets whose servers have the OpenAI API at /v1. Their users know them
+// by a base URL with that suffix. For other servers /v1 can only be a proxy's path prefix.
+var openAIPresets = []string{"vllm", "sglang", "tgi", "llamacpp", "ollama", "openai"}
+
+// Target normalizes the target of a model server of the given kind; an empty kind is one that is
+// still to be detected. A base URL loses the /v1 that OpenAI clients are configured with.
+func Target(kind, text string) string {
+	if kind == "exec" { // the target is a command
+		return text
+	}
+	text = Address(text)
+	if kind != "" && !slices.Contains(openAIPresets, kind) {
+		return text
+	}
+	if u, err := url.Parse(text); err == nil && u.Host != "" && strings.HasSuffix(strings.TrimRight(u.Path, "/"), "/v1") {
+		return strings.TrimSuffix(strings.TrimRight(text, "/"), "/v1")
+	}
+	return text
+}

@@ -1,0 +1,210 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package input
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// ErrSeveralDocuments is returned by DecodeYAML after it has decoded the first document.
+var ErrSeveralDocuments = errors.New("the file has more than one document: keep one")
+
+// maxYAMLErrors bounds the errors that are reported for one file.
+const maxYAMLErrors = 10
+
+// DecodeYAML decodes a config file over the struct that out points to. Unknown keys are refused.
+// The error is one line that gives the line number and the key of each mistake.
+//
+// Durations, booleans and integers take the same forms as flags. An integer takes size units if
+// its key ends in "_bytes". A field's "input" tag adds a form:
+//
+//	size     an integer with size units
+//	list     a []string that may be one string; see List
+//	command  a []string that may be one string: a JSON array, or a script for /bin/sh
+func DecodeYAML(data []byte, out any) error {
+	data = Text(data)
+	parser := yaml.NewDecoder(bytes.NewReader(data))
+	var doc yaml.Node
+	if err := parser.Decode(&doc); errors.Is(err, io.EOF) {
+		return nil
+	} else if err != nil {
+		return syntaxError(data, err)
+	}
+	// This pass finds duplicate keys, alias cycles and alias bombs, so the walk need not.
+	var duplicates *yaml.TypeError
+	if err := doc.Decode(new(any)); errors.As(err, &duplicates) {
+		return joinLine(duplicates.Errors)
+	} else if err != nil {
+		return err
+	}
+	var d decoder
+	d.decode(doc.Content[0], reflect.ValueOf(out).Elem(), "", "")
+	if len(d.errs) > 0 {
+		return joinLine(d.errs)
+	}
+	for {
+		var next any
+		if err := parser.Decode(&next); errors.Is(err, io.EOF) {
+			return nil
+		} else if err != nil || next != nil {
+			return ErrSeveralDocuments
+		}
+	}
+}
+
+func joinLine(errs []string) error {
+	if more := len(errs) - maxYAMLErrors; more > 0 {
+		errs = append(errs[:maxYAMLErrors], fmt.Sprintf("and %d more", more))
+	}
+	return errors.New(strings.Join(errs, "; "))
+}
+
+var tabIndent = regexp.MustCompile(`(?m)^[ -]*\t`)
+
+// syntaxError points out a tab in the indentation, which the parser's error does not name.
+func syntaxError(data []byte, err error) error {
+	if at := tabIndent.FindIndex(data); at != nil {
+		return fmt.Errorf("line %d is indented with a tab, and YAML allows only spaces (%w)", 1+bytes.Count(data[:at[0]], []byte("\n")), err)
+	}
+	return err
+}
+
+// decoder walks a YAML tree and a Go value together, and collects the mistakes.
+type decoder struct{ errs []string }
+
+func (d *decoder) failf(n *yaml.Node, path, format string, args ...any) {
+	d.errs = append(d.errs, fmt.Sprintf("line %d: %s: ", n.Line, cmp.Or(path, "top level"))+fmt.Sprintf(format, args...))
+}
+
+func (d *decoder) decode(n *yaml.Node, v reflect.Value, path, form string) {
+	if n.Kind == yaml.AliasNode {
+		n = n.Alias
+	}
+	switch kind := v.Kind(); {
+	case n.ShortTag() == "!!null": // empties a list, and leaves the default of anything else
+		if kind == reflect.Slice || kind == reflect.Map {
+			v.SetZero()
+		}
+	case kind == reflect.Struct || kind == reflect.Map:
+		d.mapping(n, v, path)
+	case kind == reflect.Slice:
+		d.list(n, v, path, form)
+	case n.Kind != yaml.ScalarNode:
+		d.failf(n, path, "expected a single value, not a list or mapping (quote text that starts with [ or {)")
+	case n.Decode(v.Addr().Interface()) != nil:
+		if err := setScalar(v, n.Value, form); err != nil {
+			d.failf(n, path, "invalid value %q: %v", n.Value, err)
+		}
+	}
+}
+
+func (d *decoder) mapping(n *yaml.Node, v reflect.Value, path string) {
+	var values map[string]yaml.Node // the library resolves merge keys
+	if n.Kind != yaml.MappingNode || n.Decode(&values) != nil {
+		d.failf(n, path, `expected a mapping ("key: value" lines)`)
+		return
+	}
+	if v.Kind() == reflect.Map && v.IsNil() {
+		v.Set(reflect.MakeMap(v.Type()))
+	}
+	keys := slices.SortedFunc(maps.Keys(values), func(a, b string) int { return cmp.Or(values[a].Line-values[b].Line, cmp.Compare(a, b)) })
+	for _, key := range keys {
+		value, below := values[key], strings.TrimPrefix(path+"."+key, ".")
+		if v.Kind() == reflect.Map {
+			item := reflect.New(v.Type().Elem()).Elem()
+			d.decode(&value, item, below, "")
+			v.SetMapIndex(reflect.ValueOf(key), item)
+			continue
+		}
+		names := keysOf(v.Type())
+		i := slices.Index(names, key)
+		if i < 0 {
+			d.unknownKey(n, &value, path, key, names)
+			continue
+		}
+		form := v.Type().Field(i).Tag.Get("input")
+		if strings.HasSuffix(key, "_bytes") {
+			form = "size"
+		}
+		d.decode(&value, v.Field(i), below, form)
+	}
+}
+
+// keysOf returns the YAML key of each field of a struct type.
+func keysOf(t reflect.Type) []string {
+	names := make([]string, t.NumField())
+	for i := range names {
+		names[i], _, _ = strings.Cut(t.Field(i).Tag.Get("yaml"), ",")
+	}
+	return names
+}
+
+func (d *decoder) unknownKey(mapping, at *yaml.Node, path, key string, names []string) {
+	for i := 0; i < len(mapping.Content) && len(d.errs) < maxYAMLErrors; i += 2 {
+		if mapping.Content[i].Value == key {
+			at = mapping.Content[i] // a nested value starts on a later line
+		}
+	}
+	hint := "valid keys: " + strings.Join(names, ", ")
+	if near := Keyword(key, names...); slices.Contains(names, near) {
+		hint = "did you mean " + near + "?"
+	}
+	d.failf(at, path, "key %q is not known (%s)", key, hint)
+}
+
+func (d *decoder) list(n *yaml.Node, v reflect.Value, path, form string) {
+	switch {
+	case n.Kind == yaml.SequenceNode:
+		v.Set(reflect.MakeSlice(v.Type(), 0, len(n.Content)))
+		for i, child := range n.Content {
+			if child.ShortTag() != "!!null" {
+				item := reflect.New(v.Type().Elem()).Elem()
+				d.decode(child, item, fmt.Sprintf("%s[%d]", path, i), "")
+				v.Set(reflect.Append(v, item))
+			}
+		}
+	case n.Kind == yaml.ScalarNode && form == "list":
+		v.Set(reflect.ValueOf(List(n.Value)))
+	case n.Kind == yaml.ScalarNode && form == "command":
+		argv, err := shellCommand(n.Value)
+		if err != nil {
+			d.failf(n, path, "invalid value %q: %v", n.Value, err)
+		}
+		v.Set(reflect.ValueOf(argv))
+	default:
+		d.failf(n, path, `expected a list ([a, b], or lines that start with "- ")`)
+	}
+}
+
+// setScalar sets v from text that the YAML library does not accept for its type.
+func setScalar(v reflect.Value, text, form string) error {
+	convert := convertInteger
+	switch {
+	case v.Type() == reflect.TypeFor[time.Duration]():
+		convert = convertDuration
+	case v.Kind() == reflect.Bool:
+		convert = convertBool
+	case form == "size":
+		convert = convertSize
+	}
+	text, err := convert(text)
+	if err != nil {
+		return err
+	}
+	if plain := (yaml.Node{Kind: yaml.ScalarNode, Value: text}); plain.Decode(v.Addr().Interface()) != nil {
+		return errRange
+	}
+	return nil
+}
