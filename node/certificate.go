@@ -10,9 +10,10 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
-	"os"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -20,6 +21,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/aligned"
+	"github.com/hastate/hastate/internal/input"
 )
 
 // renewEvery is how often the files of certificates are read again.
@@ -54,6 +56,8 @@ type credential struct {
 	serving       *tls.Config
 	// until is when others cease to accept it.
 	until time.Time
+	// rejection is why peers with the same CA file reject the certificate; empty if they accept it.
+	rejection string
 }
 
 // OpenCertificate reads the files for the first time. check may refuse a certificate, then and later; nil: it need only fit its
@@ -78,7 +82,7 @@ func (c *Certificate) renew() (bool, error) {
 			continue
 		}
 		var err error
-		if *f.content, err = os.ReadFile(f.name); err != nil {
+		if *f.content, err = input.ReadPEM(f.name); err != nil {
 			return false, fmt.Errorf("load tls certificate: %w", err)
 		}
 	}
@@ -100,20 +104,21 @@ func (c *Certificate) renew() (bool, error) {
 // parse makes of the contents what connections need.
 func (c *credential) parse(files CertificateFiles) error {
 	var err error
-	if c.pair, err = tls.X509KeyPair(c.cert, c.key); err != nil {
+	if c.pair, err = input.KeyPair(c.cert, c.key); err != nil {
 		return fmt.Errorf("tls certificate %s with the key %s: %w", files.Cert, files.Key, err)
 	}
 	roots := x509.NewCertPool()
 	if files.CA != "" && !roots.AppendCertsFromPEM(c.ca) {
-		return fmt.Errorf("tls authority: %s holds no PEM certificate", files.CA)
+		return fmt.Errorf("tls CA file %s holds no PEM certificate", files.CA)
 	}
 	now := time.Now()
 	if begin := c.pair.Leaf.NotBefore; now.Before(begin) {
 		return fmt.Errorf("tls certificate %s is not valid before %s", files.Cert, begin.UTC().Format(time.RFC3339))
 	}
 	if c.until = validUntil(c.pair, roots, now); !now.Before(c.until) && !files.EvenExpired {
-		return fmt.Errorf("tls certificate %s, or who has signed it, has expired on %s: issue a new one", files.Cert, c.until.UTC().Format(time.RFC3339))
+		return fmt.Errorf("tls certificate %s or its CA has expired on %s: issue a new one", files.Cert, c.until.UTC().Format(time.RFC3339))
 	}
+	c.rejection = rejection(files, c.pair, roots, now)
 	own := []tls.Certificate{c.pair}
 	c.mutual = credentials.NewTLS(&tls.Config{
 		Certificates: own, RootCAs: roots, ClientCAs: roots, ClientAuth: tls.RequireAndVerifyClientCert, MinVersion: tls.VersionTLS13,
@@ -122,15 +127,55 @@ func (c *credential) parse(files CertificateFiles) error {
 	return nil
 }
 
-// validUntil is the end of a certificate, or of an authority that it depends on, if that comes before.
-func validUntil(pair tls.Certificate, roots *x509.CertPool, now time.Time) time.Time {
-	between := x509.NewCertPool()
+// intermediates returns the certificates that follow the leaf in its file.
+func intermediates(pair tls.Certificate) *x509.CertPool {
+	pool := x509.NewCertPool()
 	for _, der := range pair.Certificate[1:] {
 		if cert, err := x509.ParseCertificate(der); err == nil {
-			between.AddCert(cert)
+			pool.AddCert(cert)
 		}
 	}
-	how := x509.VerifyOptions{Roots: roots, Intermediates: between, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}, CurrentTime: now}
+	return pool
+}
+
+// rejection says why a peer that trusts roots would reject the certificate, or returns "". It is
+// no reason to refuse to start: during a CA rotation the peers may have another CA file.
+func rejection(files CertificateFiles, pair tls.Certificate, roots *x509.CertPool, now time.Time) string {
+	needed := map[string]x509.ExtKeyUsage{"serverAuth": x509.ExtKeyUsageServerAuth}
+	if files.CA == "" { // the gate's: only a server, and its clients have their own CAs
+		roots = x509.NewCertPool()
+		roots.AddCert(pair.Leaf)
+	} else {
+		needed["clientAuth"] = x509.ExtKeyUsageClientAuth
+	}
+	verify := func(usage x509.ExtKeyUsage) error {
+		_, err := pair.Leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates(pair), KeyUsages: []x509.ExtKeyUsage{usage}, CurrentTime: now})
+		return err
+	}
+	if err := verify(x509.ExtKeyUsageAny); err != nil {
+		var invalid x509.CertificateInvalidError
+		if files.CA == "" || errors.As(err, &invalid) && invalid.Reason == x509.Expired && !now.Before(validUntil(pair, roots, now)) {
+			return "" // reported as expired
+		}
+		return fmt.Sprintf("tls certificate %s is not signed by a CA in %s, so peers that use this CA file reject it (%v): "+
+			"issue it from that CA, add missing intermediate certificates to it, or fix the CA file", files.Cert, files.CA, err)
+	}
+	var missing []string
+	for _, name := range slices.Sorted(maps.Keys(needed)) {
+		if verify(needed[name]) != nil {
+			missing = append(missing, name)
+		}
+	}
+	if len(missing) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("tls certificate %s or its CA lacks the extended key usage %s, so peers reject it: issue one with extendedKeyUsage=%s",
+		files.Cert, strings.Join(missing, " and "), strings.Join(slices.Sorted(maps.Keys(needed)), ","))
+}
+
+// validUntil is the end of a certificate, or of an authority that it depends on, if that comes before.
+func validUntil(pair tls.Certificate, roots *x509.CertPool, now time.Time) time.Time {
+	how := x509.VerifyOptions{Roots: roots, Intermediates: intermediates(pair), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}, CurrentTime: now}
 	chains, err := pair.Leaf.Verify(how)
 	if err != nil { // when did it end?
 		how.CurrentTime = pair.Leaf.NotBefore
@@ -149,9 +194,20 @@ func validUntil(pair tls.Certificate, roots *x509.CertPool, now time.Time) time.
 	return last
 }
 
-// problem says that a certificate ends soon, or has ended; empty: it does not.
-func (c *Certificate) problem(now time.Time) string {
+// Problems lists why peers reject the certificate now or soon will: it is not signed by the CA,
+// lacks a key usage, or expires.
+func (c *Certificate) Problems() []string { return c.problems(time.Now()) }
+
+func (c *Certificate) problems(now time.Time) []string {
 	cred := c.now.Load()
+	return slices.DeleteFunc([]string{cred.rejection, c.expiry(cred, now)}, func(s string) bool { return s == "" })
+}
+
+// problem is problems in one line; empty if there are none.
+func (c *Certificate) problem(now time.Time) string { return strings.Join(c.problems(now), "; ") }
+
+// expiry says that a certificate expires soon or has expired, or returns "".
+func (c *Certificate) expiry(cred *credential, now time.Time) string {
 	life := cred.pair.Leaf.NotAfter.Sub(cred.pair.Leaf.NotBefore)
 	if cred.until.Sub(now) >= min(endsSoon, life/4) {
 		return ""
@@ -160,7 +216,7 @@ func (c *Certificate) problem(now time.Time) string {
 	if !now.Before(cred.until) {
 		expires = "has expired"
 	}
-	return fmt.Sprintf("the tls certificate %s, or who has signed it, %s on %s: no new connection is accepted then. Put a new one into the file: it is read without a restart",
+	return fmt.Sprintf("tls certificate %s or its CA %s on %s, after which new connections fail: replace the file (it is reloaded without a restart)",
 		c.files.Cert, expires, cred.until.UTC().Format(time.RFC3339))
 }
 
@@ -216,10 +272,10 @@ func (n *Node) followCertificates(ctx context.Context) error {
 	}
 }
 
-// warnEvery is how often the log says that a certificate ends soon.
+// warnEvery is how often the problems of a certificate are logged.
 const warnEvery = 24 * time.Hour
 
-// warnOfEnds tells who reads the log, and asks for no status, that a certificate ends soon; warned is when it has.
+// warnOfEnds logs the problems of each certificate; warned holds when it last did.
 func (n *Node) warnOfEnds(now time.Time, warned map[*Certificate]time.Time) {
 	for _, c := range n.cfg.Certificates {
 		if why := c.problem(now); why != "" && now.Sub(warned[c]) >= warnEvery {
@@ -236,12 +292,15 @@ func (n *Node) renewCertificates(told map[*Certificate]string) {
 		switch {
 		case err != nil && told[c] != err.Error():
 			told[c] = err.Error()
-			n.log.Warn("the former tls certificate stays in use", "err", err)
+			n.log.Warn("the former tls certificate stays in use", "error", err)
 		case err == nil:
 			delete(told, c)
 		}
 		if news {
 			n.log.Info("new tls certificate", "file", c.files.Cert, "until", c.now.Load().until)
+			if why := c.now.Load().rejection; why != "" {
+				n.log.Warn(why)
+			}
 			n.greetSoon() // other gates know the one here by its hash
 		}
 	}

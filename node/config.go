@@ -10,6 +10,7 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -21,6 +22,7 @@ import (
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/holder"
+	"github.com/hastate/hastate/internal/input"
 	"github.com/hastate/hastate/internal/logstore"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
@@ -225,6 +227,7 @@ func (c Config) Validate() error {
 		if in.Address == "" && c.Gate.Listen != "" {
 			add("instance %d has no address: the gate sends the requests of clients there", i)
 		}
+		errs = append(errs, in.validateAddresses(i, c.Gate.Listen != "")...)
 		switch v := in.Version; {
 		case v == nil:
 		case in.Attach.Kind == instance.KindGRPC:
@@ -239,6 +242,21 @@ func (c Config) Validate() error {
 	return errors.Join(errs...)
 }
 
+// validateAddresses checks the addresses of instance i that must be host:port. Without a gate,
+// Address is only shown to clients and may be a URL.
+func (in InstanceConfig) validateAddresses(i int, hasGate bool) []error {
+	var errs []error
+	if len(in.Address) > hastate.MaxURIBytes {
+		errs = append(errs, fmt.Errorf("instance %d: address is longer than %d bytes", i, hastate.MaxURIBytes))
+	} else if err := input.RefuseURL(in.Address); err != nil && hasGate {
+		errs = append(errs, fmt.Errorf("instance %d: address %w", i, err))
+	}
+	if err := input.RefuseURL(in.Attach.Target); err != nil && slices.Contains([]string{instance.KindGRPC, instance.KindTCP, "grpc-health"}, in.Attach.Kind) {
+		errs = append(errs, fmt.Errorf("instance %d: kind %s: target %w", i, in.Attach.Kind, err))
+	}
+	return errs
+}
+
 func (c Config) validateAddresses() []error {
 	var errs []error
 	check := func(what, addr string, portZero bool) {
@@ -249,6 +267,10 @@ func (c Config) validateAddresses() []error {
 	check("listen", c.Listen, true)
 	if c.Advertise != "" {
 		check("advertise", c.Advertise, false)
+	}
+	errs = append(errs, refuseWildcard("advertise", c.Advertise))
+	if c.Gate.Listen != "" {
+		errs = append(errs, refuseWildcard("gate advertise", c.Gate.Advertise))
 	}
 	if c.HTTPListen != "" {
 		check("http listen", c.HTTPListen, true)
@@ -265,7 +287,19 @@ func (c Config) validateAddresses() []error {
 	return errs
 }
 
+// refuseWildcard refuses an advertised address such as 0.0.0.0:7001: a node that dials it reaches
+// its own host.
+func refuseWildcard(what, addr string) error {
+	if host, _, err := net.SplitHostPort(addr); err == nil && unspecified(host) {
+		return fmt.Errorf("%s address %q is unspecified (every interface), so other nodes cannot dial it: use this host's IP address or DNS name", what, addr)
+	}
+	return nil
+}
+
 func checkAddress(what, addr string, portZero bool) error {
+	if err := input.RefuseURL(addr); err != nil {
+		return fmt.Errorf("%s address %w", what, err)
+	}
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil {
 		return fmt.Errorf("%s address %q: %w: use host:port", what, addr, err)
@@ -305,7 +339,8 @@ func loopback(host string) bool {
 }
 
 func unspecified(host string) bool {
-	ip := net.ParseIP(host)
+	address, _, _ := strings.Cut(host, "%") // an IPv6 zone
+	ip := net.ParseIP(address)
 	return host == "" || ip != nil && ip.IsUnspecified()
 }
 

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/input"
 )
 
 // maxKey bounds an API key, in bytes.
@@ -52,11 +53,13 @@ func readKey(file string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	key := strings.TrimSpace(string(content))
+	key := strings.TrimSpace(string(input.Text(content)))
 	switch {
 	case key == "":
 		return "", fmt.Errorf("%s is empty: write the key into it", file)
-	case len(content) > maxKey || strings.ContainsFunc(key, func(r rune) bool { return r <= ' ' || r > '~' }):
+	case len(content) <= maxKey && strings.ContainsFunc(key, func(r rune) bool { return r > '~' }):
+		return "", fmt.Errorf("%s contains a character that is not ASCII (it may be invisible): write only the key into it", file)
+	case len(content) > maxKey || strings.ContainsFunc(key, func(r rune) bool { return r <= ' ' }):
 		return "", fmt.Errorf("%s holds more than one word: write only the key into it", file) // not what it holds
 	}
 	return key, nil

@@ -8,10 +8,10 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"os"
 	"sync/atomic"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/input"
 )
 
 // TLS is what a server is spoken to with that shows a certificate. caFile has who signed it, or the
@@ -43,7 +43,7 @@ type authorities struct {
 }
 
 func (a *authorities) read() error {
-	pem, err := os.ReadFile(a.file)
+	pem, err := input.ReadPEM(a.file)
 	if err != nil {
 		return fmt.Errorf("read the server's authorities: %w", err)
 	}
