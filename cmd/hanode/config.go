@@ -3,20 +3,18 @@
 package main
 
 import (
-	"bytes"
 	_ "embed"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
-	"go.yaml.in/yaml/v3"
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance/verdict"
+	"github.com/hastate/hastate/internal/input"
 	"github.com/hastate/hastate/node"
 )
 
@@ -39,7 +37,7 @@ type options struct {
 	PProf           bool              `yaml:"pprof"`
 	Gate            gateOptions       `yaml:"gate"`
 	BootstrapExpect int               `yaml:"bootstrap_expect"`
-	Join            []string          `yaml:"join"`
+	Join            []string          `yaml:"join" input:"list"`
 	Replica         bool              `yaml:"replica"`
 	Profile         string            `yaml:"profile"`
 	AllowPlaintext  bool              `yaml:"allow_plaintext"`
@@ -78,8 +76,8 @@ type instanceOptions struct {
 	Interval  time.Duration `yaml:"interval"`
 	Timeout   time.Duration `yaml:"timeout"`
 	FailAfter int           `yaml:"fail_after"`
-	Promote   []string      `yaml:"promote"`
-	Demote    []string      `yaml:"demote"`
+	Promote   []string      `yaml:"promote" input:"command"`
+	Demote    []string      `yaml:"demote" input:"command"`
 	Version   string        `yaml:"version"`
 	Model     string        `yaml:"model"`
 	Metrics   string        `yaml:"metrics"`
@@ -135,7 +133,7 @@ func bindFlags(fs *pflag.FlagSet, o *options, in *instanceOptions) {
 	fs.BoolVar(&o.PProf, "pprof", o.PProf, "let anybody who reaches the HTTP port take profiles of this process (/debug/pprof/)")
 	bindGateFlags(fs, &o.Gate)
 	fs.IntVar(&o.BootstrapExpect, "bootstrap-expect", o.BootstrapExpect, "if there is no cluster yet, begin one when this many nodes have found each other through --join")
-	fs.Var(&listValue{&o.Join}, "join", "gRPC addresses of other nodes, comma-separated")
+	fs.Var(input.ListValue(&o.Join), "join", "gRPC addresses of other nodes, comma-separated")
 	fs.BoolVar(&o.Replica, "replica", o.Replica, "join without a vote")
 	fs.StringVar(&o.Profile, "profile", o.Profile, "timeouts: fast, lan or wan; the same on every node")
 	fs.BoolVar(&o.AllowPlaintext, "allow-plaintext", o.AllowPlaintext, "serve and dial without TLS off loopback")
@@ -145,7 +143,7 @@ func bindFlags(fs *pflag.FlagSet, o *options, in *instanceOptions) {
 	fs.DurationVar(&o.Snapshot.Interval, "snapshot-interval", o.Snapshot.Interval, "time between two looks whether the log wants compaction")
 	fs.Uint64Var(&o.Snapshot.Threshold, "snapshot-threshold", o.Snapshot.Threshold, "log entries that make a snapshot worth while")
 	fs.Uint64Var(&o.Snapshot.Trailing, "snapshot-trailing", o.Snapshot.Trailing, "log entries kept for followers that are behind")
-	fs.Int64Var(&o.Snapshot.LogBytes, "snapshot-log-bytes", o.Snapshot.LogBytes, "size of the log at which it is compacted at once, down to half of it")
+	fs.Int64Var(&o.Snapshot.LogBytes, "snapshot-log-bytes", o.Snapshot.LogBytes, "`size` of the log at which it is compacted at once, down to half of it")
 	fs.StringVar(&o.LogStore, "log-store", o.LogStore, "how the Raft log is kept: bolt or segments (default: as it is in the data folder, "+string(node.DefaultLogStore)+" in a new one)")
 	fs.IntVar(&o.Nice, "nice", o.Nice, "priority for the processor, -20 (first) to 19; what it was started with is kept if that is lower, or if it may not change it")
 	fs.StringVar(&o.Log.Level, "log-level", o.Log.Level, "debug, info, warn or error")
@@ -159,8 +157,8 @@ func bindFlags(fs *pflag.FlagSet, o *options, in *instanceOptions) {
 	fs.DurationVar(&in.Interval, "instance-interval", in.Interval, "time between two probes (0: the kind's default)")
 	fs.DurationVar(&in.Timeout, "instance-timeout", in.Timeout, "longest time of one probe (0: the kind's default)")
 	fs.IntVar(&in.FailAfter, "instance-fail-after", in.FailAfter, "probes that must fail in a row (0: the kind's default)")
-	fs.Var(&listValue{&in.Promote}, "instance-promote", "command that promotes it, comma-separated words (not for grpc)")
-	fs.Var(&listValue{&in.Demote}, "instance-demote", "command that ends its work and leaves it a healthy standby, safe to repeat, comma-separated words (required for http and tcp)")
+	fs.Var(input.CommandValue(&in.Promote), "instance-promote", "command that promotes it, comma-separated words (not for grpc)")
+	fs.Var(input.CommandValue(&in.Demote), "instance-demote", "command that ends its work and leaves it a healthy standby, safe to repeat, comma-separated words (required for http and tcp)")
 	fs.StringVar(&in.Version, "instance-version", in.Version, "registered model that the server is started with, `NAME:VERSION`, if it does not show its digest (not for grpc)")
 	fs.StringVar(&in.Model, "instance-model", in.Model, "model that canaries ask for, and that a server which has none in memory is told to load (presets; default: the first that the server shows)")
 	fs.StringVar(&in.Metrics, "instance-metrics", in.Metrics, "URL of the engine's counters (presets; default: where the preset says)")
@@ -176,6 +174,7 @@ func bindFlags(fs *pflag.FlagSet, o *options, in *instanceOptions) {
 	fs.BoolVar(&in.Tags.NoFailover, "no-failover", in.Tags.NoFailover, "never promote the instance automatically")
 	fs.Int32Var(&in.Tags.Priority, "priority", in.Tags.Priority, "higher is preferred as primary")
 	fs.StringVar(&in.Tags.Zone, "zone", in.Tags.Zone, "zone of the instance")
+	input.Flags(fs)
 }
 
 // bindChildFlags defines the flags about the model server that is started.
@@ -186,7 +185,7 @@ func bindChildFlags(fs *pflag.FlagSet, c *childOptions) {
 	fs.DurationVar(&c.StartTimeout, "child-start-timeout", c.StartTimeout, "time that it may take to get ready; then it is ended, which counts as a crash (0: no limit; 'hactl status' says for how long it has been starting)")
 	fs.DurationVar(&c.StopTimeout, "child-stop-timeout", c.StopTimeout, "time between SIGTERM and SIGKILL when the node stops")
 	fs.StringVar(&c.Log, "child-log", c.Log, "file for its output; full ones are kept as FILE.1 to FILE.3 (default: standard error, each line with its name)")
-	fs.Int64Var(&c.LogBytes, "child-log-bytes", c.LogBytes, "size at which the file is full")
+	fs.Int64Var(&c.LogBytes, "child-log-bytes", c.LogBytes, "`size` at which the file is full")
 }
 
 // stallUsage is the text of a flag that says for how long an engine may stand still.
@@ -201,26 +200,6 @@ var instanceFlags = []string{
 	"instance-server-name", "instance-api-key-file",
 	"instance-stall-decode", "instance-stall-prefill", "instance-stall-idle",
 	"instance-canary-interval", "instance-canary-failures", "instance-canary-blind", "no-failover", "priority", "zone",
-}
-
-// listValue is a comma-separated list that replaces the one before.
-type listValue struct{ list *[]string }
-
-func (l *listValue) String() string {
-	if l.list == nil {
-		return ""
-	}
-	return strings.Join(*l.list, ",")
-}
-func (l *listValue) Type() string { return "list" }
-func (l *listValue) Set(s string) error {
-	*l.list = []string{}
-	for _, part := range strings.Split(s, ",") {
-		if part = strings.TrimSpace(part); part != "" {
-			*l.list = append(*l.list, part)
-		}
-	}
-	return nil
 }
 
 // loadOptions merges defaults, the file, the environment and the flags that were
@@ -268,9 +247,8 @@ func mergeFlags(o *options, in *instanceOptions, getenv func(string) (string, bo
 			errs = append(errs, fmt.Errorf("%s: the file has several instances, set it there", where))
 			return
 		}
-		if err := fs.Set(name, value); err != nil {
-			// pflag's text is about a flag, which nobody has written.
-			errs = append(errs, fmt.Errorf("%s: %q cannot be read as %s", where, value, kindName(fs.Lookup(name).Value.Type())))
+		if err := fs.Lookup(name).Value.Set(value); err != nil {
+			errs = append(errs, fmt.Errorf("%s: invalid value %q: %w", where, value, err))
 		}
 	}
 	fs.VisitAll(func(f *pflag.Flag) {
@@ -300,68 +278,8 @@ func readFile(path string, o *options) error {
 	if len(data) > maxConfigBytes {
 		return fmt.Errorf("config %s is larger than %d bytes", path, maxConfigBytes)
 	}
-	if err := decodeYAML(data, o); err != nil {
+	if err := input.DecodeYAML(data, o); err != nil {
 		return fmt.Errorf("config %s: %w", path, err)
 	}
 	return nil
-}
-
-func decodeYAML(data []byte, o *options) error {
-	dec := yaml.NewDecoder(bytes.NewReader(data))
-	dec.KnownFields(true)
-	if err := dec.Decode(o); err != nil && !errors.Is(err, io.EOF) {
-		return readable(err)
-	}
-	if err := dec.Decode(new(options)); !errors.Is(err, io.EOF) {
-		return errors.New("there is more than one document: keep one")
-	}
-	return nil
-}
-
-// yamlTexts turns what the decoder says of Go's types into what the writer of
-// the file has to know.
-var yamlTexts = strings.NewReplacer(
-	"field ", "key ", " in type main.options", "", " in type main.tlsOptions", " in tls",
-	" in type main.snapshotOptions", " in snapshot", " in type main.logOptions", " in log",
-	" in type main.instanceOptions", " in an instance", " in type main.tagOptions", " in tags",
-	" in type main.childOptions", " in child",
-	" in type main.gateOptions", " in gate", " in type main.gateTLSOptions", " in tls of the gate", " in type main.gateLimitOptions", " in limits of the gate",
-	" in type main.routeOptions", " in a route",
-	" in type main.stallOptions", " in stall", " in type main.canaryOptions", " in canary",
-	" not found", " is not known", " cannot unmarshal ", " cannot read ", "!!", "",
-	" into int32", " as a whole number", " into int", " as a whole number", " into uint64", " as a whole number", " into int64", " as a whole number",
-	" into bool", " as true or false", " into string", " as text", " into ", " as ",
-	"[]main.instanceOptions", "the list of instances", "main.instanceOptions", "an instance", "main.tlsOptions", "tls",
-	"main.snapshotOptions", "snapshot", "main.logOptions", "log", "main.tagOptions", "tags",
-	"main.childOptions", "child",
-	"main.gateOptions", "gate", "main.gateTLSOptions", "tls of the gate", "main.gateLimitOptions", "limits of the gate",
-	"[]main.routeOptions", "the list of routes", "main.routeOptions", "a route",
-	"main.stallOptions", "stall", "main.canaryOptions", "canary", "main.options", "the configuration",
-	"[]string", "a list", "time.Duration", "a duration such as 30s",
-)
-
-// readable is one line without Go's types for an error of the decoder.
-func readable(err error) error {
-	var t *yaml.TypeError
-	if !errors.As(err, &t) {
-		return err
-	}
-	texts := make([]string, len(t.Errors))
-	for i, text := range t.Errors {
-		texts[i] = yamlTexts.Replace(text)
-	}
-	return errors.New(strings.Join(texts, "; ") + " ('hanode config' prints all keys)")
-}
-
-// kindName says for people what a flag takes.
-func kindName(kind string) string {
-	switch kind {
-	case "int", "int32", "int64", "uint64":
-		return "a whole number"
-	case "bool":
-		return "true or false"
-	case "duration":
-		return "a duration such as 30s"
-	}
-	return "a " + kind
 }

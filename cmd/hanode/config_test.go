@@ -20,6 +20,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/instance/verdict"
+	"github.com/hastate/hastate/internal/input"
 )
 
 // writeConfig writes a configuration file.
@@ -51,7 +52,7 @@ func load(t *testing.T, file string, env map[string]string, args ...string) (opt
 // The sample shows every key with its default.
 func TestSample_IsTheDefaults(t *testing.T) {
 	var o options
-	if err := decodeYAML(sample, &o); err != nil {
+	if err := input.DecodeYAML(sample, &o); err != nil {
 		t.Fatal(err)
 	}
 	if want := defaultOptions(); !reflect.DeepEqual(o, want) {
@@ -74,7 +75,7 @@ func TestSample_IsTheDefaults(t *testing.T) {
 		}
 	}
 	o = options{}
-	if err := decodeYAML([]byte(example.String()), &o); err != nil || len(o.Instances) != 1 {
+	if err := input.DecodeYAML([]byte(example.String()), &o); err != nil || len(o.Instances) != 1 {
 		t.Fatalf("%v: %+v\n%s", err, o, example.String())
 	}
 	if in, want := o.Instances[0], verdict.Defaults; in.Stall != (stallOptions{want.Decode, want.Prefill, want.Idle}) ||
@@ -232,11 +233,11 @@ func TestNodeConfig_Preset(t *testing.T) {
 // Every flag has its variable, and every error of one names it.
 func TestLoadOptions_Environment(t *testing.T) {
 	for name, value := range map[string]string{
-		"HANODE_BOOTSTRAP_EXPECT": "a whole number", "HANODE_REPLICA": "true or false", "HANODE_SNAPSHOT_INTERVAL": "a duration such as 30s",
+		"HANODE_BOOTSTRAP_EXPECT": "a whole number", "HANODE_REPLICA": "true or false", "HANODE_SNAPSHOT_INTERVAL": "a duration with a unit",
 		"HANODE_SNAPSHOT_THRESHOLD": "a whole number", "HANODE_PRIORITY": "a whole number",
 	} {
 		_, err := load(t, "", map[string]string{name: "nonsense"})
-		if err == nil || !strings.Contains(err.Error(), name+`: "nonsense" cannot be read as `+value) {
+		if err == nil || !strings.Contains(err.Error(), name+`: invalid value "nonsense": expected `+value) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -248,20 +249,21 @@ func TestLoadOptions_Environment(t *testing.T) {
 
 func TestReadFile_Refuses(t *testing.T) {
 	for text, want := range map[string]string{
-		"nodeid: x\n":                           "line 1: key nodeid is not known",
-		"node_id: x\ntls: {crt: y}\n":           "line 2: key crt is not known in tls",
-		"instances: [{tags: {zones: y}}]\n":     "key zones is not known in tags",
-		"instances: [{name: y}]\n":              "key name is not known in an instance",
-		"instances: [{stall: {decoded: 1s}}]\n": "key decoded is not known in stall",
-		"instances: [{canary: 3}]\n":            "as canary",
-		"log: [a]\n":                            "cannot read seq as log",
-		"join: a:1\n":                           "as a list",
-		"snapshot: {interval: 30}\n":            "as a duration such as 30s",
-		"snapshot: {threshold: -1}\n":           "as a whole number",
-		"bootstrap_expect: three\n":             "as a whole number",
-		"replica: perhaps\n":                    "as true or false",
-		"node_id: {a: b}\n":                     "as text",
-		"[a, b]\n":                              "as the configuration",
+		"nodeid: x\n":                           `line 1: top level: key "nodeid" is not known (did you mean node_id?)`,
+		"node_id: x\ntls: {crt: y}\n":           `line 2: tls: key "crt" is not known (valid keys: cert, key, ca)`,
+		"instances: [{tags: {zones: y}}]\n":     `instances[0].tags: key "zones" is not known`,
+		"instances: [{name: y}]\n":              `instances[0]: key "name" is not known`,
+		"instances: [{canary: 3}]\n":            "instances[0].canary: expected a mapping",
+		"log: [a]\n":                            "log: expected a mapping",
+		"log:\n\tlevel: info\n":                 "line 2 is indented with a tab",
+		"child: {command: vllm serve}\n":        "child.command: expected a list",
+		"snapshot: {interval: 30}\n":            "expected a duration with a unit",
+		"snapshot: {threshold: -1}\n":           "out of range",
+		"snapshot: {threshold: 1KiB}\n":         "expected a whole number",
+		"bootstrap_expect: three\n":             "expected a whole number",
+		"replica: perhaps\n":                    "expected true or false",
+		"node_id: {a: b}\n":                     "node_id: expected a single value",
+		"[a, b]\n":                              "top level: expected a mapping",
 		"node_id: a\n---\nnode_id: b\n":         "more than one document",
 		"node_id: [a\n":                         "yaml",
 		"node_id: a\nnode_id: b\n":              "node_id",
@@ -294,7 +296,7 @@ func FuzzDecodeYAML(f *testing.F) {
 	f.Add([]byte("---\n---\n"))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		o := defaultOptions()
-		if err := decodeYAML(data, &o); err != nil {
+		if err := input.DecodeYAML(data, &o); err != nil {
 			if strings.Contains(err.Error(), "main.") {
 				t.Errorf("the error is not for people: %v", err)
 			}
@@ -305,7 +307,7 @@ func FuzzDecodeYAML(f *testing.F) {
 			t.Fatal(err)
 		}
 		var again options
-		if err := decodeYAML(written, &again); err != nil {
+		if err := input.DecodeYAML(written, &again); err != nil {
 			t.Fatalf("%v:\n%s", err, written)
 		}
 		rewritten, err := yaml.Marshal(again)

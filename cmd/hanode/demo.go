@@ -7,12 +7,14 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/examples/textserver/textserver"
 	"github.com/hastate/hastate/internal/demo"
+	"github.com/hastate/hastate/internal/input"
 )
 
 func newDemoCommand() *cobra.Command {
@@ -23,7 +25,8 @@ func newDemoCommand() *cobra.Command {
 		Short: "Show a stream that survives the loss of its primary: three nodes and three model servers on this machine",
 		Args:  noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			faults, err := demo.ParseFaults(fault)
+			o.Profile = input.Keyword(o.Profile)
+			faults, err := demo.ParseFaults(strings.Join(input.List(input.Keyword(fault)), ","))
 			if err != nil {
 				return usageError{err}
 			}
@@ -58,6 +61,7 @@ func newDemoCommand() *cobra.Command {
 	fs.StringVar(&o.Textserver, "textserver", "", "model server to start (default: the one inside hanode)")
 	fs.IntVar(&o.BasePort, "base-port", 0, "first of twelve consecutive ports (default: free ones)")
 	fs.StringVar(&o.Dir, "dir", "", "where to make the scratch folder (default: the system's)")
+	input.Flags(fs)
 	return cmd
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/input"
 )
 
 // FuzzOptions gives any values to two flags, one in the environment and one on the
@@ -37,7 +38,7 @@ func FuzzOptions(f *testing.F) {
 			return
 		}
 		o := defaultOptions()
-		if decodeYAML(file, &o) != nil {
+		if input.DecodeYAML(file, &o) != nil {
 			return
 		}
 		path := writeConfig(t, file)

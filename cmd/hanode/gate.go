@@ -35,7 +35,7 @@ type gateLimitOptions struct {
 	Held        int           `yaml:"held"`
 	HoldTime    time.Duration `yaml:"hold_time"`
 	KeptBytes   int64         `yaml:"kept_bytes"`
-	KeptBody    int64         `yaml:"kept_body"`
+	KeptBody    int64         `yaml:"kept_body" input:"size"`
 	HeaderBytes int           `yaml:"header_bytes"`
 	HeaderTime  time.Duration `yaml:"header_time"`
 	Slow        time.Duration `yaml:"slow"`

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/hastate/hastate/internal/input"
 	"github.com/hastate/hastate/internal/logstore"
 	"github.com/hastate/hastate/node"
 )
@@ -27,7 +28,7 @@ func newMigrateLogCommand() *cobra.Command {
 			if dir == "" {
 				return usageError{errors.New("--data-dir is missing: name the data folder of the node")}
 			}
-			if !slices.Contains(logstore.Kinds, logstore.Kind(to)) {
+			if to = input.Keyword(to); !slices.Contains(logstore.Kinds, logstore.Kind(to)) {
 				return usageError{fmt.Errorf("--to %q is not known: use one of %q", to, logstore.Kinds)}
 			}
 			done, err := node.MigrateLog(dir, logstore.Kind(to), slog.New(slog.DiscardHandler))

@@ -22,6 +22,7 @@ import (
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/build"
 	"github.com/hastate/hastate/internal/governor"
+	"github.com/hastate/hastate/internal/input"
 	"github.com/hastate/hastate/internal/logstore"
 	"github.com/hastate/hastate/internal/priority"
 	"github.com/hastate/hastate/node"
@@ -29,8 +30,6 @@ import (
 )
 
 func newRunCommand() *cobra.Command {
-	var file string
-	bound, in := defaultOptions(), instanceOptions{}
 	cmd := &cobra.Command{
 		Use:   "run [flags] [-- COMMAND [ARGS]]",
 		Short: "Run a node until it is told to stop",
@@ -60,20 +59,30 @@ that its group wants, so that 'hactl rollout start' can change it:
 
 Every flag can be set in the environment as HANODE_<FLAG> and in the file given
 with --config ('hanode config' prints a sample).`,
-		Args: commandArgs,
-		RunE: func(cmd *cobra.Command, command []string) error {
-			for _, line := range unknownVariables(os.Environ(), cmd.Flags()) {
-				fmt.Fprintln(cmd.ErrOrStderr(), "hanode:", line)
-			}
-			o, err := loadOptions(file, os.LookupEnv, cmd.Flags())
-			if err != nil {
-				return usageError{err}
-			}
-			if len(command) > 0 {
-				o.Child.Command = command
-			}
-			return runNode(cmd.Context(), o, cmd.OutOrStdout(), cmd.ErrOrStderr())
-		},
+	}
+	return withOptions(cmd, func(cmd *cobra.Command, o options) error {
+		return runNode(cmd.Context(), o, cmd.OutOrStdout(), cmd.ErrOrStderr())
+	})
+}
+
+// withOptions gives cmd the flags and arguments that describe a node, and makes it call run with
+// the merged options.
+func withOptions(cmd *cobra.Command, run func(*cobra.Command, options) error) *cobra.Command {
+	var file string
+	bound, in := defaultOptions(), instanceOptions{}
+	cmd.Args = commandArgs
+	cmd.RunE = func(cmd *cobra.Command, command []string) error {
+		for _, line := range unknownVariables(os.Environ(), cmd.Flags()) {
+			fmt.Fprintln(cmd.ErrOrStderr(), "hanode:", line)
+		}
+		o, err := loadOptions(file, os.LookupEnv, cmd.Flags())
+		if err != nil {
+			return usageError{err}
+		}
+		if len(command) > 0 {
+			o.Child.Command = command
+		}
+		return run(cmd, o.normalized())
 	}
 	cmd.Flags().StringVarP(&file, "config", "c", os.Getenv("HANODE_CONFIG"), "configuration file, YAML")
 	bindFlags(cmd.Flags(), &bound, &in)
@@ -81,30 +90,47 @@ with --config ('hanode config' prints a sample).`,
 }
 
 func newConfigCommand() *cobra.Command {
-	return &cobra.Command{
+	cmd := &cobra.Command{
 		Use: "config", Short: "Print a commented sample configuration", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := cmd.OutOrStdout().Write(sample)
 			return err
 		},
 	}
+	cmd.AddCommand(newConfigCheckCommand())
+	return cmd
+}
+
+// prepare builds and validates the node's configuration. The server is nil if hanode starts none.
+func prepare(o options, stderr io.Writer) (node.Config, *server, error) {
+	if o.Nice < -20 || o.Nice > 19 {
+		return node.Config{}, nil, fmt.Errorf("nice %d must be between -20 and 19", o.Nice)
+	}
+	cfg, err := nodeConfig(o, stderr)
+	if err != nil {
+		return cfg, nil, err
+	}
+	server, err := newServer(o, &cfg)
+	if err != nil {
+		return cfg, nil, err
+	}
+	if err := cfg.Validate(); err != nil {
+		if server != nil {
+			err = errors.Join(err, server.close())
+		}
+		return cfg, nil, err
+	}
+	return cfg, server, nil
 }
 
 // runNode opens a node and serves until ctx ends or the node fails.
 func runNode(ctx context.Context, o options, stdout, stderr io.Writer) error {
-	cfg, err := nodeConfig(o, stderr)
+	cfg, server, err := prepare(o, stderr)
 	if err != nil {
 		return usageError{err}
 	}
-	server, err := newServer(o, &cfg)
-	if err != nil {
-		return usageError{err}
-	}
-	if err := cfg.Validate(); err != nil {
-		return usageError{err}
-	}
-	if o.Nice < -20 || o.Nice > 19 {
-		return usageError{fmt.Errorf("nice %d must be between -20 and 19", o.Nice)}
+	if err := checkHookWords(o); err != nil {
+		return err
 	}
 	if err := priority.Raise(o.Nice); err != nil {
 		cfg.Logger.Info("this node waits for the processor like everybody: if all cores are busy it may lose a lease; allow it CAP_SYS_NICE, or start it with a lower nice value", "error", err)
@@ -252,7 +278,8 @@ func checkNames(leaf *x509.Certificate, o options) error {
 		address = o.Listen
 	}
 	names := []string{o.NodeID}
-	if host, _, err := net.SplitHostPort(address); err == nil && host != "" {
+	// Config.Validate has the better error for a URL or a wildcard address.
+	if host, _, err := net.SplitHostPort(address); err == nil && host != "" && input.RefuseURL(address) == nil && !net.ParseIP(host).IsUnspecified() {
 		names = append(names, host)
 	}
 	for _, name := range names {

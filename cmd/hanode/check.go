@@ -1,0 +1,96 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
+)
+
+func newConfigCheckCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "check [flags] [-- COMMAND [ARGS]]",
+		Short: "Validate a configuration without starting a node",
+		Long: `Validate the config file, environment variables and flags that 'hanode run' would
+use, including certificates, key files, hooks and the model server's command.
+It opens no port, does not read the data directory, and changes nothing on disk.
+
+Exit code 0 means valid (warnings go to standard error), 2 means invalid.`,
+		Example: "  hanode config check -c /etc/hanode.yaml",
+	}
+	return withOptions(cmd, func(cmd *cobra.Command, o options) error {
+		if err := checkOptions(cmd.Context(), o, cmd.ErrOrStderr()); err != nil {
+			return usageError{err}
+		}
+		fmt.Fprintln(cmd.OutOrStdout(), "configuration is valid")
+		return nil
+	})
+}
+
+// checkOptions runs the validation of runNode without its side effects.
+func checkOptions(ctx context.Context, o options, stderr io.Writer) error {
+	childLog := o.Child.Log
+	o.Child.Log = "" // newServer would create the file
+	cfg, server, err := prepare(o, stderr)
+	if err != nil {
+		return err
+	}
+	var errs []error
+	if server != nil {
+		errs = append(errs, server.close(), checkWritable(childLog))
+	}
+	for _, c := range cfg.Certificates {
+		for _, problem := range c.Problems() {
+			fmt.Fprintln(stderr, "hanode: warning:", problem)
+		}
+	}
+	if err := checkHookWords(o); err != nil {
+		errs = append(errs, err)
+	} else {
+		errs = append(errs, cfg.Check())
+	}
+	traces, err := openTraces(ctx, &cfg) // an exporter connects only to send spans
+	traces.close()
+	return errors.Join(append(errs, err)...)
+}
+
+// checkWritable reports whether the child's log file could be opened for appending.
+func checkWritable(path string) error {
+	if path == "" {
+		return nil
+	}
+	err := unix.Access(path, unix.W_OK)
+	if errors.Is(err, os.ErrNotExist) {
+		err = unix.Access(filepath.Dir(path), unix.W_OK|unix.X_OK)
+	} else if info, statErr := os.Stat(path); statErr == nil && info.IsDir() {
+		err = unix.EISDIR
+	}
+	if err != nil {
+		return fmt.Errorf("child log %s is not writable: %w", path, err)
+	}
+	return nil
+}
+
+// checkHookWords explains a hook whose command line was given as one word.
+func checkHookWords(o options) error {
+	for _, in := range o.Instances {
+		for _, argv := range [][]string{in.Promote, in.Demote} {
+			if len(argv) == 0 || !strings.Contains(argv[0], " ") {
+				continue
+			}
+			if _, err := exec.LookPath(argv[0]); err != nil {
+				return fmt.Errorf(`hook %q is not an executable file, and is not split at spaces: separate its words with commas, or write a JSON array such as ["sh", "-c", "..."]`, argv[0])
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,45 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/input"
+)
+
+// normalized returns the options with enum values, addresses and URLs in their canonical form,
+// whichever source they came from.
+func (o options) normalized() options {
+	for _, keyword := range []*string{&o.Profile, &o.LogStore, &o.Log.Level, &o.Log.Format, &o.Child.Restart} {
+		*keyword = input.Keyword(*keyword)
+	}
+	if o.Log.Level == "warning" {
+		o.Log.Level = "warn"
+	}
+	for _, address := range []*string{&o.Listen, &o.Advertise, &o.HTTPListen, &o.Gate.Listen, &o.Gate.Advertise} {
+		*address = input.Address(*address)
+	}
+	o.Join = input.List(strings.Join(o.Join, ",")) // an item of a YAML list may be a list itself
+	for i, address := range o.Join {
+		o.Join[i] = input.Address(address)
+	}
+	o.Gate.Routes = slices.Clone(o.Gate.Routes)
+	for i, route := range o.Gate.Routes {
+		o.Gate.Routes[i].Resume = resume.Mode(input.Keyword(string(route.Resume)))
+	}
+	o.Instances = slices.Clone(o.Instances)
+	for i := range o.Instances {
+		in := &o.Instances[i]
+		in.Kind = input.Keyword(in.Kind, append(preset.Names(), instance.KindGRPC)...)
+		in.Target = input.Target(in.Kind, in.Target)
+		if o.Gate.Listen != "" { // without a gate the address is free text for clients
+			in.Address = input.Address(in.Address)
+		}
+	}
+	return o
+}
