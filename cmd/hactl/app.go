@@ -22,13 +22,13 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
-	"golang.org/x/term"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/input"
 )
 
 const (
@@ -41,11 +41,14 @@ const (
 
 // app is one run of hactl: the streams and the flags that all commands share.
 type app struct {
-	in       io.Reader
+	in io.Reader
+	// out and err escape what is written to them; see escaper.
 	out, err io.Writer
-	format   string
-	timeout  time.Duration // 0: the command's default
-	verbose  bool
+	// raw is standard output without escaping, for values and archives. It is nil on a terminal.
+	raw     io.Writer
+	format  string
+	timeout time.Duration // 0: the command's default
+	verbose bool
 	// columns is the width of the terminal that out is, 0: it is none.
 	columns int
 	// contextName chooses a context; empty: the current one.
@@ -69,12 +72,15 @@ type app struct {
 
 // run is main without the process around it.
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	a := &app{in: stdin, out: stdout, err: stderr, columns: columnsOf(stdout)}
+	a := &app{in: stdin, out: escaper{stdout}, err: escaper{stderr}, columns: columnsOf(stdout)}
+	if asTerminal(stdout) == nil {
+		a.raw = stdout
+	}
 	root := a.root()
 	root.SetArgs(args)
 	root.SetIn(stdin)
-	root.SetOut(stdout)
-	root.SetErr(stderr)
+	root.SetOut(a.out)
+	root.SetErr(a.err)
 	cmd, err := root.ExecuteContextC(ctx)
 	if closeErr := a.close(); err == nil {
 		err = closeErr
@@ -85,7 +91,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	if !a.started {
 		err = usageError{err}
 	}
-	report(stderr, cmd.CommandPath(), err)
+	report(a.err, cmd.CommandPath(), err)
 	return exitCode(err)
 }
 
@@ -101,12 +107,13 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown.`,
 		Args: cobra.ArbitraryArgs,
 		RunE: chooseCommand,
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
-			if !slices.Contains(formats, a.format) {
+			if a.format = input.Keyword(a.format); !slices.Contains(formats, a.format) {
 				return fmt.Errorf("output format %q is not known: use %s", a.format, strings.Join(formats, ", "))
 			}
 			if a.timeout < 0 {
 				return fmt.Errorf("timeout %v is negative", a.timeout)
 			}
+			a.target.Endpoints = cleanEndpoints(a.target.Endpoints)
 			a.started, a.patient = true, a.timeout > 0
 			return nil
 		},
@@ -128,6 +135,7 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown.`,
 		a.groupCmd(), a.historyCmd(), a.memberCmd(), a.leaderCmd(), a.sessionCmd(),
 		a.modelCmd(), a.rolloutCmd(), a.presetCmd(), a.snapshotCmd(), a.contextCmd(), a.versionCmd(),
 	)
+	acceptInputForms(root)
 	root.InitDefaultCompletionCmd()
 	for _, cmd := range root.Commands() {
 		if cmd.Name() == "completion" {
@@ -135,6 +143,15 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown.`,
 		}
 	}
 	return root
+}
+
+// acceptInputForms applies input.Flags to cmd and its subcommands.
+func acceptInputForms(cmd *cobra.Command) {
+	input.Flags(cmd.Flags())
+	input.Flags(cmd.PersistentFlags())
+	for _, sub := range cmd.Commands() {
+		acceptInputForms(sub)
+	}
 }
 
 // chooseCommand runs a command that only has subcommands.
@@ -239,7 +256,7 @@ func checkEndpoint(text string) error {
 	if strings.Contains(text, "://") || strings.HasPrefix(text, "unix:") {
 		return nil
 	}
-	if host, port, err := net.SplitHostPort(text); err != nil || host == "" || port == "" {
+	if host, port, err := net.SplitHostPort(text); err != nil || host == "" || port == "" || strings.Contains(port, "/") {
 		return usageError{adviceError{fmt.Errorf("endpoint %q is not host:port", text), "write it as 10.0.0.1:7001, with the port of hanode's --listen"}}
 	}
 	return nil
@@ -266,7 +283,7 @@ func (a *app) credentials() (credentials.TransportCredentials, error) {
 func (t target) tlsConfig() (*tls.Config, error) {
 	cfg := &tls.Config{MinVersion: tls.VersionTLS13}
 	if t.TLSCA != "" {
-		pem, err := os.ReadFile(t.TLSCA)
+		pem, err := input.ReadPEM(t.TLSCA)
 		if err != nil {
 			return nil, fmt.Errorf("read certificates to trust: %w", err)
 		}
@@ -279,9 +296,11 @@ func (t target) tlsConfig() (*tls.Config, error) {
 		if t.TLSCert == "" || t.TLSKey == "" {
 			return nil, usagef("--tls-cert and --tls-key go together")
 		}
-		pair, err := tls.LoadX509KeyPair(t.TLSCert, t.TLSKey)
-		if err != nil {
-			return nil, fmt.Errorf("load own certificate: %w", err)
+		cert, certErr := input.ReadPEM(t.TLSCert)
+		key, keyErr := input.ReadPEM(t.TLSKey)
+		pair, err := input.KeyPair(cert, key)
+		if err := cmp.Or(certErr, keyErr, err); err != nil {
+			return nil, adviceError{fmt.Errorf("load client certificate %s with key %s: %w", t.TLSCert, t.TLSKey, err), "fix --tls-cert and --tls-key, or the files they name"}
 		}
 		cfg.Certificates = []tls.Certificate{pair}
 	}
@@ -323,12 +342,7 @@ func call[R any](a *app, cmd *cobra.Command, kind client.Kind, byDefault time.Du
 }
 
 // terminal is where somebody can answer a question, nil if nobody can.
-func (a *app) terminal() *os.File {
-	if f, isFile := a.in.(*os.File); isFile && term.IsTerminal(int(f.Fd())) {
-		return f
-	}
-	return nil
-}
+func (a *app) terminal() *os.File { return asTerminal(a.in) }
 
 // confirm asks before something is destroyed. Without a terminal to ask on, yes
 // must have been given.
@@ -340,7 +354,7 @@ func (a *app) confirm(yes bool, question string) error {
 	if f == nil {
 		return usageError{adviceError{fmt.Errorf("not confirmed: %s", question), "nothing was done: repeat it with --yes if you mean it"}}
 	}
-	if _, err := fmt.Fprintf(a.err, "%s [y/N] ", question); err != nil {
+	if _, err := fmt.Fprintf(a.err, "%s [y/N] ", oneLine(question)); err != nil {
 		return fmt.Errorf("ask: %w", err)
 	}
 	answer, err := bufio.NewReader(f).ReadString('\n')

@@ -3,7 +3,6 @@
 package main
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -15,11 +14,12 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/input"
 )
 
 // target says where a cluster is and how to connect to it.
 type target struct {
-	Endpoints []string `yaml:"endpoints,omitempty"`
+	Endpoints []string `yaml:"endpoints,omitempty" input:"list"`
 	TLSCA     string   `yaml:"tls_ca,omitempty"`
 	TLSCert   string   `yaml:"tls_cert,omitempty"`
 	TLSKey    string   `yaml:"tls_key,omitempty"`
@@ -99,9 +99,7 @@ func loadConfig() (config, error) {
 		return config{}, fmt.Errorf("read the configuration file: %w", err)
 	}
 	var c config
-	dec := yaml.NewDecoder(bytes.NewReader(raw))
-	dec.KnownFields(true)
-	if err := dec.Decode(&c); err != nil && !errors.Is(err, io.EOF) {
+	if err := input.DecodeYAML(raw, &c); err != nil && !errors.Is(err, input.ErrSeveralDocuments) {
 		return config{}, adviceError{fmt.Errorf("%w: configuration file %s: %s", hastate.ErrInvalid, path, err.Error()), "correct " + path}
 	}
 	return c, nil
@@ -135,9 +133,8 @@ func (c config) save() error {
 func (a *app) resolveTarget() (target, error) {
 	t := a.target
 	if env := os.Getenv("HACTL_ENDPOINTS"); len(t.Endpoints) == 0 && a.contextName == "" && env != "" {
-		t.Endpoints = strings.Split(env, ",")
+		t.Endpoints = cleanEndpoints(strings.Split(env, ","))
 	}
-	trim(t.Endpoints)
 	cfg, err := loadConfig()
 	if err != nil {
 		return target{}, err
@@ -151,7 +148,7 @@ func (a *app) resolveTarget() (target, error) {
 		if !ok {
 			return target{}, adviceError{fmt.Errorf("context %q: %w", name, hastate.ErrNotFound), "see hactl context list, or make it with hactl context set"}
 		}
-		trim(base.Endpoints)
+		base.Endpoints = cleanEndpoints(base.Endpoints)
 		if a.contextName != "" || base.isFor(t.Endpoints) {
 			t = t.over(base)
 		}
@@ -165,11 +162,22 @@ func (a *app) resolveTarget() (target, error) {
 	return t, nil
 }
 
-// trim takes the spaces off that people write after commas.
-func trim(endpoints []string) {
-	for i := range endpoints {
-		endpoints[i] = strings.TrimSpace(endpoints[i])
+// cleanEndpoints splits items that are lists themselves, and removes spaces and trailing slashes.
+func cleanEndpoints(items []string) []string {
+	var endpoints []string
+	for _, item := range items {
+		if item = strings.TrimSpace(item); strings.HasPrefix(item, "unix:") { // a path may contain anything
+			endpoints = append(endpoints, item)
+			continue
+		}
+		for _, endpoint := range input.List(item) {
+			endpoints = append(endpoints, input.Address(endpoint))
+		}
 	}
+	if len(items) > 0 && len(endpoints) == 0 {
+		return []string{""} // refused later; the default endpoint may be another cluster
+	}
+	return endpoints
 }
 
 // writeFile makes a new file beside path, has it filled, syncs it and puts it in place. If

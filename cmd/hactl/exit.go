@@ -60,7 +60,7 @@ func exitCode(err error) int {
 // command line's path, for example "hactl group show".
 func report(w io.Writer, command string, err error) {
 	text := strings.Join(strings.Fields(inWords(command, err)), " ")
-	_, _ = fmt.Fprintf(w, "error: %s\nnext: %s\n", text, advice(command, err))
+	_, _ = fmt.Fprintf(w, "error: %s\nnext: %s\n", oneLine(text), oneLine(advice(command, err)))
 }
 
 // libraryWords are texts of the library for programs, and what they are here.

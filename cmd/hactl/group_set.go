@@ -51,7 +51,7 @@ by hactl rollout start, one instance after the other.`,
 	f.DurationVar(&s.drain, "drain", 0, "longest wait for running requests in a switchover, at most 1h (1m when the primary's node is stopped): new ones wait or are refused meanwhile (0: 10s)")
 	f.DurationVar(&s.promote, "promote-timeout", 0, "longest time for one promotion (0: 10s)")
 	f.StringVar(&s.zone, "preferred-zone", "", "zone whose instances are preferred")
-	f.Uint32Var(&s.valueBytes, "session-value-bytes", 0, "largest session value (0: 65536; at most 524288)")
+	f.Uint32Var(&s.valueBytes, "session-value-bytes", 0, "maximum `size` of a session value (0: 64KiB; at most 512KiB)")
 	f.StringVar(&s.model, "model", "", "model that the primary must have, `NAME:VERSION`, or NAME@ALIAS: the version that the alias has now, pinned; a later change of the alias does not change it")
 	f.BoolVar(&s.clearModel, "clear-model", false, "let any model do")
 	f.BoolVar(&s.yes, "yes", false, "do not ask before a group is created beside others")

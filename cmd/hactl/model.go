@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/input"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -121,8 +122,8 @@ func (a *app) modelRegisterCmd() *cobra.Command {
 			if m.Ref.Digest == "" {
 				return usagef("model register needs --digest: a version is pinned by it")
 			}
-			if !isDigest.MatchString(m.Ref.Digest) {
-				return usagef(`--digest %q is not "sha256:" and 64 lower-case hex digits`, m.Ref.Digest)
+			if m.Ref.Digest = input.Digest(m.Ref.Digest); !isDigest.MatchString(m.Ref.Digest) {
+				return usagef(`--digest %q is not "sha256:" and 64 hex digits`, m.Ref.Digest)
 			}
 			m.Ref.Name, m.Ref.Version = name, version
 			// Repeatable: the same version with the same digest again is no error.
@@ -144,7 +145,7 @@ func (a *app) modelRegisterCmd() *cobra.Command {
 	f.StringVar(&m.TokenizerDigest, "tokenizer-digest", "", "digest of tokenizer and chat template")
 	f.StringToStringVar(&m.Adapters, "adapter", nil, "`name=digest` of an adapter, may be repeated")
 	f.StringToStringVar(&m.Labels, "label", nil, "`key=value`, may be repeated")
-	f.Uint64Var(&m.SizeBytes, "size", 0, "size in bytes")
+	f.Uint64Var(&m.SizeBytes, "size", 0, "`size` of the model, such as 16GiB")
 	f.StringVar(&m.CreatedBy, "by", "", "who registers it")
 	return cmd
 }

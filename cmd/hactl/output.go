@@ -9,7 +9,6 @@ import (
 	"io"
 	"strings"
 	"time"
-	"unicode"
 	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
@@ -124,9 +123,9 @@ func writeYAML(w io.Writer, raw []byte) error {
 }
 
 // blockStyle takes JSON's style off, but from strings of which the encoder would make
-// blocks, since it makes some that nobody can read.
+// blocks, since it makes some that nobody can read. Escapes, too, are valid only in double quotes.
 func blockStyle(n *yaml.Node) {
-	if len(n.Content) > 0 || n.Kind == yaml.ScalarNode && !strings.ContainsFunc(n.Value, unicode.IsControl) {
+	if len(n.Content) > 0 || n.Kind == yaml.ScalarNode && !strings.ContainsFunc(n.Value, isUnsafe) {
 		n.Style = 0
 	}
 	for _, child := range n.Content {

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/input"
 )
 
 func (a *app) presetCmd() *cobra.Command {
@@ -70,7 +71,7 @@ func (a *app) presetShowCmd() *cobra.Command {
 		Use: "show NAME", Short: "Show what a preset asks a server, needs of it, and where its traps are", Args: exactly(1),
 		ValidArgsFunction: cobra.FixedCompletions(preset.Names(), cobra.ShellCompDirectiveNoFileComp),
 		RunE: func(_ *cobra.Command, args []string) error {
-			p, err := preset.Find(args[0])
+			p, err := preset.Find(input.Keyword(args[0], preset.Names()...))
 			if err != nil {
 				return adviceError{err, "see hactl preset list"}
 			}
@@ -122,7 +123,8 @@ Without --preset it finds out which one fits.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := a.within(cmd, preset.DefaultTimeout)
 			defer cancel()
-			cfg.Target = args[0]
+			name = input.Keyword(name, preset.Names()...)
+			cfg.Target = input.Target(name, args[0])
 			out := examined{Preset: name, Target: cfg.Target}
 			if name == "" {
 				found, evidence, err := preset.Recognise(ctx, cfg)

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/input"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -58,7 +59,7 @@ may take, until you have started it anew and said so (--instance-version).`,
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var known bool
-			if plan.Strategy, known = strategies[strategy]; !known {
+			if plan.Strategy, known = strategies[input.Keyword(strategy, "blue-green")]; !known {
 				return usagef("--strategy %q is not known: use rolling or blue-green", strategy)
 			}
 			for name, d := range map[string]time.Duration{"bake": bake, "step-timeout": step, "deadline": whole} {

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -62,7 +63,7 @@ func (s *sessionNoun) getCmd() *cobra.Command {
 				return err
 			}
 			if value {
-				if _, err := s.out.Write(session.GetValue()); err != nil {
+				if _, err := cmp.Or(s.raw, s.out).Write(session.GetValue()); err != nil {
 					return fmt.Errorf("write value: %w", err)
 				}
 				return nil

@@ -15,6 +15,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/input"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -57,6 +58,7 @@ func (s *sessionNoun) putCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
+			req.Session.ModelDigest = input.Digest(req.Session.ModelDigest)
 			req.Session.Id, req.Session.Value, req.Session.TtlMs = args[0], value, uint64(ttl.Milliseconds())
 			return s.write(cmd, "written", args[0], func(ctx context.Context, sessions *client.Sessions) (*pb.SessionOpResult, error) {
 				return sessions.Put(ctx, req)

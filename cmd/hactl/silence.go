@@ -5,7 +5,6 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"slices"
@@ -141,7 +140,7 @@ func (a *app) tellThen(ctx context.Context, what func(context.Context) string) (
 			text = "for a majority of the nodes: " + listed(lost.missing) + " cannot be reached"
 		}
 		if ctx.Err() == nil {
-			_, _ = fmt.Fprintf(a.err, "waiting %s\n", text) // it is only a hint
+			a.notef("waiting %s", text)
 		}
 	})
 	return func() {

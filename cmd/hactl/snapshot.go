@@ -22,6 +22,9 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
+// standardStream is the file name that stands for standard input or output.
+const standardStream = "-"
+
 // archiveChunkBytes is the size of one message of an archive.
 const archiveChunkBytes = 256 << 10
 
@@ -29,8 +32,8 @@ func (a *app) snapshotCmd() *cobra.Command {
 	var local bool
 	save := &cobra.Command{
 		Use: "save FILE", Short: "Save the whole state into a new file", Args: exactly(1),
-		Long: `Save the whole state into a new file. --timeout (default 10s) is how long to wait
-for its first byte; the transfer itself may take 10 minutes more.
+		Long: `Save the whole state to a new file, or to standard output if FILE is "-". --timeout
+(default 10s) limits the wait for the first byte; the transfer may take 10 minutes more.
 
 When the data of a majority of the nodes is lost for good, a new cluster has to begin with what is left:
   1. Make sure that the lost hosts are off: a model server there may still serve.
@@ -46,6 +49,7 @@ When the data of a majority of the nodes is lost for good, a new cluster has to 
 	restore := &cobra.Command{
 		Use: "restore FILE", Short: "Replace sessions, groups and models by those of an archive", Args: exactly(1),
 		Long: `Replace the sessions, groups and models of the cluster by those of an archive.
+If FILE is "-" it is read from standard input, which needs --yes and space in $TMPDIR.
 Members and the id of the cluster stay. Every group gets a new lease: its primary is demoted, which
 cuts off what it answers, and a model server that cannot be demoted is started anew. Do it when nobody is served.`,
 		RunE: func(cmd *cobra.Command, args []string) error { return a.restoreSnapshot(cmd, args[0], yes) },
@@ -54,12 +58,31 @@ cuts off what it answers, and a model server that cannot be demoted is started a
 	return noun("snapshot", "Save, restore and inspect archives of the state", save, restore, a.snapshotInspectCmd())
 }
 
-func (a *app) saveSnapshot(cmd *cobra.Command, path string, local bool) error {
+// checkDestination refuses a place that an archive cannot be saved to.
+func (a *app) checkDestination(path string) error {
+	if path == standardStream {
+		if a.raw == nil {
+			return usagef("standard output is a terminal and an archive is binary: redirect the output, or name a file")
+		}
+		return nil
+	}
 	if _, err := os.Lstat(path); err == nil {
 		return adviceError{fmt.Errorf("file %s: %w", path, hastate.ErrAlreadyExists), "choose another name: an archive is not overwritten"}
 	}
 	if dir := filepath.Dir(path); !isFolder(dir) {
 		return adviceError{fmt.Errorf("folder %s does not exist: %w", dir, hastate.ErrNotFound), "make it, or choose another file"}
+	}
+	return nil
+}
+
+func (a *app) saveSnapshot(cmd *cobra.Command, path string, local bool) error {
+	if err := a.checkDestination(path); err != nil {
+		return err
+	}
+	write, leftover := func(fill func(io.Writer) error) error { return writeFile(path, fill) }, "no file was written"
+	if path == standardStream {
+		write, leftover = func(fill func(io.Writer) error) error { return fill(a.raw) }, "discard the output"
+		a.out = a.err // the summary must not follow the archive
 	}
 	creds, err := a.credentials()
 	if err != nil {
@@ -79,6 +102,9 @@ func (a *app) saveSnapshot(cmd *cobra.Command, path string, local bool) error {
 			kind = client.OnceAnywhere
 		}
 		return c.Call(ctx, kind, func(ctx context.Context, cc grpc.ClientConnInterface) error {
+			if path == standardStream && size > 0 { // a retry would append a second archive
+				return &hastate.OutcomeUnknownError{Reason: "a part of the archive was already written"}
+			}
 			ctx, cancel := context.WithCancel(ctx)
 			defer cancel()
 			sent, err := dataconn.SaveSnapshot(ctx, cc, creds, readLevel(local))
@@ -86,7 +112,7 @@ func (a *app) saveSnapshot(cmd *cobra.Command, path string, local bool) error {
 				return err
 			}
 			archive := &archiveReader{archive: sent, begun: func() { waiting.Stop() }}
-			err = writeFile(path, archive.checkedTo)
+			err = write(archive.checkedTo)
 			size = archive.size
 			return err
 		})
@@ -103,7 +129,7 @@ func (a *app) saveSnapshot(cmd *cobra.Command, path string, local bool) error {
 		} else {
 			text = "the transfer broke off: " + text
 		}
-		err = adviceError{errors.New(text), "no file was written: see hactl status, and run it again"}
+		err = adviceError{errors.New(text), leftover + ": see hactl status, and run it again"}
 	}
 	if err != nil {
 		return fmt.Errorf("save snapshot: %w", err)
@@ -160,12 +186,57 @@ func (r *archiveReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// openArchive opens a file, or standard input.
+func (a *app) openArchive(path string) (io.ReadCloser, error) {
+	switch {
+	case path != standardStream:
+		return os.Open(path)
+	case a.terminal() != nil:
+		return nil, usagef("standard input is a terminal: pipe an archive into it, or name a file")
+	}
+	return io.NopCloser(a.in), nil
+}
+
+func isRegular(f *os.File) bool {
+	info, err := f.Stat()
+	return err == nil && info.Mode().IsRegular()
+}
+
+// spool copies a stream to an unlinked temporary file, because an archive is read twice: it is
+// verified before any of it is sent.
+func spool(source io.Reader) (*os.File, error) {
+	f, err := os.CreateTemp("", "hactl-restore-")
+	if err != nil {
+		return nil, err
+	}
+	if err = os.Remove(f.Name()); err == nil {
+		_, err = io.Copy(f, source)
+	}
+	if err == nil {
+		_, err = f.Seek(0, io.SeekStart)
+	}
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
+}
+
 func (a *app) restoreSnapshot(cmd *cobra.Command, path string, yes bool) error {
-	f, err := os.Open(path)
+	if path == standardStream && !yes {
+		return usageError{adviceError{errors.New("not confirmed: cannot ask while standard input is the archive"), "nothing was done: repeat it with --yes if you mean it"}}
+	}
+	source, err := a.openArchive(path)
 	if err != nil {
 		return fmt.Errorf("restore snapshot: %w", err)
 	}
-	defer func() { _ = f.Close() }() // only read from
+	defer func() { _ = source.Close() }() // only read from
+	f, isFile := source.(*os.File)
+	if !isFile || !isRegular(f) {
+		if f, err = spool(source); err != nil {
+			return fmt.Errorf("restore snapshot: copy %s to a temporary file: %w", path, err)
+		}
+		defer func() { _ = f.Close() }()
+	}
 	info, err := checkArchive(f)
 	if err != nil {
 		return fmt.Errorf("restore snapshot %s: %w", path, err)

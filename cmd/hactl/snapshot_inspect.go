@@ -5,7 +5,6 @@ package main
 import (
 	"fmt"
 	"io"
-	"os"
 
 	"github.com/spf13/cobra"
 
@@ -20,7 +19,7 @@ func (a *app) snapshotInspectCmd() *cobra.Command {
 }
 
 func (a *app) inspectSnapshot(path string) error {
-	f, err := os.Open(path)
+	f, err := a.openArchive(path)
 	if err != nil {
 		return fmt.Errorf("inspect snapshot: %w", err)
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/input"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -85,7 +86,7 @@ func parseAt(at string, now time.Time) (time.Time, error) {
 	if at == "" {
 		return now, nil
 	}
-	if d, err := time.ParseDuration(at); err == nil && d >= 0 {
+	if d, err := input.Duration(at); err == nil && d >= 0 {
 		return now.Add(d), nil
 	}
 	t, err := time.Parse(time.RFC3339, at)

@@ -3,13 +3,12 @@
 package main
 
 import (
-	"bufio"
+	"bytes"
 	"fmt"
 	"io"
 	"os"
 	"slices"
 	"strings"
-	"unicode"
 	"unicode/utf8"
 
 	"golang.org/x/term"
@@ -32,7 +31,7 @@ type prose string
 type table struct{ *page }
 
 type page struct {
-	out *bufio.Writer
+	out *bytes.Buffer
 	// width is that of the terminal, 0: there is none.
 	width int
 	// wide: everything that there is to show is wanted.
@@ -47,10 +46,18 @@ type row struct {
 	why   string
 }
 
+// asTerminal returns the stream as a file if it is a terminal, and nil otherwise.
+func asTerminal(stream any) *os.File {
+	if f, ok := stream.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
+		return f
+	}
+	return nil
+}
+
 // columnsOf is the width of a terminal, 0 if out is none.
 func columnsOf(out io.Writer) int {
-	f, ok := out.(*os.File)
-	if !ok || !term.IsTerminal(int(f.Fd())) {
+	f := asTerminal(out)
+	if f == nil {
 		return 0
 	}
 	width, _, err := term.GetSize(int(f.Fd()))
@@ -61,13 +68,13 @@ func columnsOf(out io.Writer) int {
 }
 
 func (a *app) printTable(people func(table)) error {
-	t := table{&page{out: bufio.NewWriter(a.out), width: a.columns, wide: a.format == formatWide}}
+	t := table{&page{out: new(bytes.Buffer), width: a.columns, wide: a.format == formatWide}}
 	if t.wide {
 		t.width = 0
 	}
 	people(t)
 	t.flush()
-	if err := t.out.Flush(); err != nil {
+	if _, err := t.out.WriteTo(a.out); err != nil {
 		return fmt.Errorf("write output: %w", err)
 	}
 	return nil
@@ -235,13 +242,4 @@ func (t table) write(text string, at int) {
 		runes = []rune(strings.Repeat(" ", at) + strings.TrimLeft(string(runes[end:]), " "))
 	}
 	_, _ = fmt.Fprintln(t.out, string(runes))
-}
-
-func oneLine(s string) string {
-	return strings.Map(func(r rune) rune {
-		if unicode.IsControl(r) {
-			return ' '
-		}
-		return r
-	}, s)
 }
