@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/netip"
 	"strings"
 	"time"
 
@@ -24,7 +25,14 @@ type Settings struct {
 	Group string
 	// Routes find the group of a request that names none. The first that fits counts.
 	Routes []Route
-	Limits Limits
+	// Resume is the mode for requests that match no route, and for routes that set none.
+	Resume resume.Mode
+	// TrustedProxies are the load balancers whose Forwarded and X-Forwarded-* headers are kept.
+	// If any are listed, those headers are dropped from all other clients.
+	TrustedProxies []netip.Prefix
+	// RewriteHost sends the model server its own address as Host. The client's Host is in X-Forwarded-Host.
+	RewriteHost bool
+	Limits      Limits
 	// AccessLog writes a line for each request.
 	AccessLog bool
 	// TLS serves TLS instead of plaintext, nil: plaintext. It needs a certificate in Certificates.
@@ -132,6 +140,14 @@ func (s Settings) Validate() error {
 			errs = append(errs, fmt.Errorf("gate: group of route %d is longer than %d bytes", i, hastate.MaxNameBytes))
 		}
 	}
+	if !s.Resume.Valid() {
+		errs = append(errs, fmt.Errorf("gate: unknown resume mode %q: use %s or %s, or leave it out", s.Resume, resume.Same, resume.Any))
+	}
+	for i, p := range s.TrustedProxies {
+		if !p.IsValid() || p.Addr().Is4In6() {
+			errs = append(errs, fmt.Errorf("gate: trusted proxy %d (%s) is not an IPv4 or IPv6 CIDR range: write it as 10.0.0.0/8 or fd00::/8", i, p))
+		}
+	}
 	if len(s.Group) > hastate.MaxNameBytes {
 		errs = append(errs, fmt.Errorf("gate: group is longer than %d bytes", hastate.MaxNameBytes))
 	}
@@ -198,6 +214,8 @@ type Instance struct {
 	Address string
 	// TLS is what it shows a certificate for; nil: it speaks plaintext.
 	TLS *tls.Config
+	// RewriteHost is Settings.RewriteHost for this instance alone.
+	RewriteHost bool
 	// Lease is the epoch under which it may be given requests at this moment; false: under none.
 	Lease func() (epoch uint64, ok bool)
 	// Holds: the lease of an epoch is valid at this moment, also when it allows no new requests any more because

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/textproto"
 	"net/url"
+	"slices"
 )
 
 // way is a connection to a target.
@@ -21,7 +22,7 @@ type way struct {
 func (c *caller) answer() bool {
 	defer c.answered()
 	var rest undone
-	if p := &c.request; p.simple && c.g.cfg.Tracer == nil {
+	if p := &c.request; p.simple && c.g.cfg.Tracer == nil && !c.g.rewrites() {
 		p.body = c.in[p.head:p.size]
 		var done bool
 		if rest, done = c.forward(); done {
@@ -212,4 +213,9 @@ func (g *Gate) count(c *caller, x *exchange, code int, bytes int64, broken bool)
 		r := &http.Request{Method: p.method, Host: p.host, URL: &url.URL{Path: p.path}, Proto: "HTTP/1.1", RemoteAddr: c.RemoteAddr().String()}
 		logAccess(g.log, x, r, code, bytes, broken)
 	}
+}
+
+// rewrites reports whether an option changes headers in a way that only ServeHTTP implements.
+func (g *Gate) rewrites() bool {
+	return g.cfg.RewriteHost || len(g.cfg.TrustedProxies) > 0 || slices.ContainsFunc(g.cfg.Instances, func(in Instance) bool { return in.RewriteHost })
 }

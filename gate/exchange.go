@@ -35,6 +35,8 @@ type exchange struct {
 	// peer: another gate sends it, under epoch; 0: to a standby.
 	peer  bool
 	epoch uint64
+	// rewriteHost: this gate, or the one that sent the request, has Settings.RewriteHost.
+	rewriteHost bool
 	// expects: the body comes only when somebody reads it.
 	expects bool
 	body    *body
@@ -106,6 +108,7 @@ func newExchange(r *http.Request, s *Settings, peer bool) *exchange {
 	default:
 		x.idempotent = r.Header.Get("Idempotency-Key") != "" || r.Header.Get("X-Idempotency-Key") != ""
 	}
+	x.rewriteHost = s.RewriteHost || peer && r.Header.Get(headerRewriteHost) != ""
 	if peer {
 		x.Group = r.Header.Get(headerGroup)
 		x.epoch, _ = strconv.ParseUint(r.Header.Get(headerEpoch), 10, 64)

@@ -177,6 +177,9 @@ func (g *Gate) request(x *exchange, t target, out *http.Request) (*http.Request,
 	setEpoch(req.Header, t.epoch)
 	if t.beside != nil {
 		req.URL.Host = t.beside.Address
+		if x.rewriteHost || t.beside.RewriteHost {
+			req.Host = t.beside.Address
+		}
 		return &req, nil
 	}
 	peer, ok := g.cfg.Cluster.Peer(t.node)
@@ -185,6 +188,9 @@ func (g *Gate) request(x *exchange, t target, out *http.Request) (*http.Request,
 	}
 	req.URL.Host = t.node // the transport finds its address
 	req.Header.Set(headerPass, peer.Pass)
+	if x.rewriteHost {
+		req.Header.Set(headerRewriteHost, "1")
+	}
 	if out.ContentLength > g.cfg.Limits.KeptBody || out.ContentLength < 0 && !x.grpc {
 		// It cannot be kept: it waits until the other gate takes the request.
 		req.Header.Set("Expect", "100-continue")

@@ -90,7 +90,7 @@ func New(cfg Config) (*Gate, error) {
 	g.instances, g.peers = g.instanceTransports(), g.peerTransports()
 	errorLog := slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug)
 	g.proxy = &httputil.ReverseProxy{
-		Transport: g, Rewrite: rewrite, ErrorHandler: g.fail, ModifyResponse: sameEnd, ErrorLog: errorLog, BufferPool: &g.buffers,
+		Transport: g, Rewrite: g.rewrite, ErrorHandler: g.fail, ModifyResponse: sameEnd, ErrorLog: errorLog, BufferPool: &g.buffers,
 		FlushInterval: headersWithin,
 	}
 	g.server, g.lasting = g.newServer(errorLog), g.newServer(errorLog)
@@ -172,10 +172,10 @@ func (g *Gate) refuse(r *http.Request, pass string) *failure {
 }
 
 // rewrite makes the request that is sent on; each attempt adds where it goes.
-func rewrite(p *httputil.ProxyRequest) {
+func (g *Gate) rewrite(p *httputil.ProxyRequest) {
 	x := exchangeOf(p.In.Context())
 	dropOurs(p.Out.Header)
-	forwarded(p.In, p.Out.Header, x.peer)
+	g.cfg.forwarded(p.In, p.Out.Header, x.peer)
 	p.Out.Header.Del("Expect") // the client is told to go on when its body is read
 	p.Out.Trailer = p.In.Trailer
 	if x.StripPath {

@@ -4,8 +4,12 @@ package gate
 
 import (
 	"net/http"
+	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
+
+	"golang.org/x/net/http/httpguts"
 )
 
 // The headers of gates. An instance sees headerEpoch and headerGroup, a client headerEpoch.
@@ -20,6 +24,8 @@ const (
 	headerOutcome = "X-Ha-Outcome"
 	// headerReason is why, for people.
 	headerReason = "X-Ha-Reason"
+	// headerRewriteHost asks the primary's gate to apply Settings.RewriteHost. Release 0.1.0 ignores it.
+	headerRewriteHost = "X-Ha-Rewrite-Host"
 
 	// prefix is what they begin with, in lower case.
 	prefix = "x-ha-"
@@ -33,13 +39,12 @@ const (
 	unknown = "unknown"
 )
 
-// ours reports whether a header belongs to the gates. Servers that hand headers on as
-// variables cannot tell '_' from '-'.
-func ours(name string) bool {
-	if len(name) < len(prefix) {
-		return false
-	}
-	return strings.EqualFold(strings.ReplaceAll(name[:len(prefix)], "_", "-"), prefix)
+// ours reports whether a header belongs to the gates.
+func ours(name string) bool { return hasNamePrefix(name, prefix) }
+
+// hasNamePrefix ignores case and treats '_' as '-', as servers do that pass headers on as variables.
+func hasNamePrefix(name, prefix string) bool {
+	return len(name) >= len(prefix) && strings.EqualFold(strings.ReplaceAll(name[:len(prefix)], "_", "-"), prefix)
 }
 
 // dropOurs takes the headers of gates away.
@@ -71,22 +76,38 @@ func sameEnd(res *http.Response) error {
 	return nil
 }
 
-// forwarded tells the instance who asks. What a client says of that itself stays in front:
-// the last name in the list is what a gate has seen.
-func forwarded(in *http.Request, out http.Header, peer bool) {
-	for _, name := range []string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto"} {
-		if v, ok := in.Header[name]; ok && (peer || name == "X-Forwarded-For") {
-			out[name] = v
+// forwarded sets the headers that tell the instance who the client is. The reverse proxy has
+// already removed the four standard ones from out.
+func (s *Settings) forwarded(in *http.Request, out http.Header, peer bool) {
+	trusted := peer || s.trusts(in.RemoteAddr)
+	for name, values := range in.Header {
+		switch {
+		case name != "Forwarded" && !hasNamePrefix(name, "x-forwarded-"):
+		case httpguts.HeaderValuesContainsToken(in.Header["Connection"], name): // hop-by-hop
+		case trusted, len(s.TrustedProxies) == 0 && name == "X-Forwarded-For":
+			out[name] = values
+		case len(s.TrustedProxies) > 0:
+			delete(out, name)
 		}
 	}
 	if peer {
-		return // the first gate has said it
+		return // the first gate has set them
 	}
 	client := hostOf(in.RemoteAddr)
 	if before := strings.Join(out["X-Forwarded-For"], ", "); before != "" {
 		client = before + ", " + client
 	}
 	out.Set("X-Forwarded-For", client)
-	out.Set("X-Forwarded-Host", in.Host)
-	out.Set("X-Forwarded-Proto", map[bool]string{false: "http", true: "https"}[in.TLS != nil])
+	if out.Get("X-Forwarded-Host") == "" && in.Host != "" {
+		out.Set("X-Forwarded-Host", in.Host)
+	}
+	if out.Get("X-Forwarded-Proto") == "" {
+		out.Set("X-Forwarded-Proto", map[bool]string{false: "http", true: "https"}[in.TLS != nil])
+	}
+}
+
+// trusts reports whether a client's host:port is within TrustedProxies.
+func (s *Settings) trusts(remote string) bool {
+	addr, _ := netip.ParseAddrPort(remote) // no prefix contains the zero address
+	return slices.ContainsFunc(s.TrustedProxies, func(p netip.Prefix) bool { return p.Contains(addr.Addr().Unmap().WithZone("")) })
 }

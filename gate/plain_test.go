@@ -120,7 +120,7 @@ func compare(t *testing.T, want, got *http.Request, x *exchange) {
 		header.Del(name)
 	}
 	want.RemoteAddr = "10.0.0.9:1"
-	forwarded(want, header, x.peer)
+	new(Settings).forwarded(want, header, x.peer)
 	header.Set(headerGroup, x.Group)
 	header.Set(headerEpoch, "9")
 	header.Set(headerPass, "secret")

@@ -41,16 +41,16 @@ func (g *Gate) Groups() []string {
 // group's routes it then is the first that fits.
 func (s *Settings) route(named, host, asked string) Route {
 	if len(s.Routes) == 0 {
-		return Route{Group: cmp.Or(named, s.Group)}
+		return Route{Group: cmp.Or(named, s.Group), Resume: s.Resume}
 	}
 	host, clean := hostOf(host), path.Clean("/"+asked)
 	for _, t := range s.Routes {
-		t.Group = cmp.Or(t.Group, s.Group)
+		t.Group, t.Resume = cmp.Or(t.Group, s.Group), cmp.Or(t.Resume, s.Resume)
 		if (named == "" || named == t.Group) && fitsHost(t.Host, host) && fitsPath(t.Path, clean) {
 			return t
 		}
 	}
-	return Route{Group: cmp.Or(named, s.Group)}
+	return Route{Group: cmp.Or(named, s.Group), Resume: s.Resume}
 }
 
 // hostOf is the name in a Host header, in lower case.
