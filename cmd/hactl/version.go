@@ -4,9 +4,10 @@ package main
 
 import (
 	"runtime"
-	"runtime/debug"
 
 	"github.com/spf13/cobra"
+
+	"github.com/hastate/hastate/internal/build"
 )
 
 // buildInfo is what version prints.
@@ -17,20 +18,7 @@ type buildInfo struct {
 }
 
 func readBuildInfo() buildInfo {
-	b := buildInfo{Version: "unknown", Go: runtime.Version()}
-	info, ok := debug.ReadBuildInfo()
-	if !ok {
-		return b
-	}
-	if info.Main.Version != "" {
-		b.Version = info.Main.Version
-	}
-	for _, s := range info.Settings {
-		if s.Key == "vcs.revision" {
-			b.Commit = s.Value
-		}
-	}
-	return b
+	return buildInfo{Version: build.Version(), Commit: build.Commit(), Go: runtime.Version()}
 }
 
 func (a *app) versionCmd() *cobra.Command {
