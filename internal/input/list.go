@@ -5,6 +5,7 @@ package input
 import (
 	"encoding/json"
 	"errors"
+	"slices"
 	"strings"
 	"unicode"
 
@@ -41,7 +42,8 @@ func Command(text string) ([]string, error) {
 // array parses a list in brackets. Every item is kept as it was written, also "null" and "1.0".
 func array(text string) ([]string, error) {
 	var words []string
-	if !strings.Contains(text, "null") && json.Unmarshal([]byte(text), &words) == nil {
+	var pointers []*string // a null leaves nil here, and would be an empty word
+	if json.Unmarshal([]byte(text), &pointers) == nil && !slices.Contains(pointers, nil) && json.Unmarshal([]byte(text), &words) == nil {
 		return words, nil
 	}
 	var items []yaml.Node

@@ -38,7 +38,7 @@ func Duration(text string) (time.Duration, error) {
 		if hours.Abs() > math.MaxInt64/24 {
 			return 0, errRange
 		}
-		days, text = 24*hours, m[1]+"0s"+m[3]
+		days, text = 24*hours, m[1]+"0s"+m[3] // "0s" makes a unit mandatory in the rest
 	}
 	rest, err := time.ParseDuration(text)
 	if err != nil {
