@@ -11,17 +11,21 @@ import (
 
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/input"
 	"github.com/hastate/hastate/node"
 )
 
 type gateOptions struct {
-	Listen    string           `yaml:"listen"`
-	Advertise string           `yaml:"advertise"`
-	TLS       gateTLSOptions   `yaml:"tls"`
-	Group     string           `yaml:"group"`
-	AccessLog bool             `yaml:"access_log"`
-	Limits    gateLimitOptions `yaml:"limits"`
-	Routes    []routeOptions   `yaml:"routes"`
+	Listen         string           `yaml:"listen"`
+	Advertise      string           `yaml:"advertise"`
+	TLS            gateTLSOptions   `yaml:"tls"`
+	Group          string           `yaml:"group"`
+	AccessLog      bool             `yaml:"access_log"`
+	Resume         string           `yaml:"resume"`
+	TrustedProxies []string         `yaml:"trusted_proxies" input:"list"`
+	RewriteHost    bool             `yaml:"rewrite_host"`
+	Limits         gateLimitOptions `yaml:"limits"`
+	Routes         []routeOptions   `yaml:"routes"`
 }
 
 type gateTLSOptions struct {
@@ -53,7 +57,7 @@ type routeOptions struct {
 }
 
 func defaultGateOptions() gateOptions {
-	return gateOptions{Limits: gateLimitOptions(gate.DefaultLimits), Routes: []routeOptions{}}
+	return gateOptions{Limits: gateLimitOptions(gate.DefaultLimits), Routes: []routeOptions{}, TrustedProxies: []string{}}
 }
 
 func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
@@ -63,6 +67,9 @@ func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
 	fs.StringVar(&o.TLS.Key, "gate-tls-key", o.TLS.Key, "its key, PEM")
 	fs.StringVar(&o.Group, "gate-group", o.Group, "group of requests that name none and fit no route (default: that of the only instance of this node, or else default)")
 	fs.BoolVar(&o.AccessLog, "gate-access-log", o.AccessLog, "write a line for each request through the gate")
+	fs.StringVar(&o.Resume, "gate-resume", o.Resume, "continue an interrupted completion stream on the next primary: same (only with temperature 0 or a seed) or any (the rest may differ); default: the stream fails")
+	fs.Var(input.ListValue(&o.TrustedProxies), "gate-trusted-proxies", "CIDR ranges or IP addresses of load balancers whose Forwarded and X-Forwarded-* headers are kept, comma-separated; if set, those headers are dropped from other clients")
+	fs.BoolVar(&o.RewriteHost, "gate-rewrite-host", o.RewriteHost, "send the model server its own address as Host instead of the client's (the ollama preset does this by itself)")
 	fs.DurationVar(&o.Limits.HoldTime, "gate-hold-time", o.Limits.HoldTime, "how long a request may wait for a primary")
 }
 
@@ -70,6 +77,14 @@ func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
 func (o gateOptions) config() (node.GateConfig, error) {
 	c := node.GateConfig{Listen: o.Listen, Advertise: o.Advertise}
 	c.Group, c.AccessLog, c.Limits = o.Group, o.AccessLog, gate.Limits(o.Limits)
+	c.Resume, c.RewriteHost = resume.Mode(o.Resume), o.RewriteHost
+	for _, text := range o.TrustedProxies {
+		prefix, err := input.Prefix(text)
+		if err != nil {
+			return c, fmt.Errorf("gate trusted proxies: %w", err)
+		}
+		c.TrustedProxies = append(c.TrustedProxies, prefix)
+	}
 	for _, r := range o.Routes {
 		c.Routes = append(c.Routes, gate.Route(r))
 	}

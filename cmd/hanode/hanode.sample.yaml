@@ -35,6 +35,15 @@ gate:
   group: ""
   # Write a line for each request.
   access_log: false
+  # Continue an interrupted completion stream on the next primary: same (only with temperature 0
+  # or a seed) or any (the rest may differ). Empty: the stream fails. A route may set its own.
+  resume: ""
+  # CIDR ranges or IP addresses of load balancers whose Forwarded and X-Forwarded-* headers are
+  # kept. If any are listed, those headers are dropped from other clients.
+  trusted_proxies: []
+  # Send the model server its own address as Host instead of the client's. The ollama preset does
+  # this by itself.
+  rewrite_host: false
   limits:
     # Requests under way, those that wait for a primary, and how long each may wait. A
     # switchover lets running requests finish first (the group's drain, 10s).

@@ -15,7 +15,7 @@ import (
 // normalized returns the options with enum values, addresses and URLs in their canonical form,
 // whichever source they came from.
 func (o options) normalized() options {
-	for _, keyword := range []*string{&o.Profile, &o.LogStore, &o.Log.Level, &o.Log.Format, &o.Child.Restart} {
+	for _, keyword := range []*string{&o.Profile, &o.LogStore, &o.Log.Level, &o.Log.Format, &o.Child.Restart, &o.Gate.Resume} {
 		*keyword = input.Keyword(*keyword)
 	}
 	if o.Log.Level == "warning" {

@@ -4,6 +4,7 @@ package input
 
 import (
 	"fmt"
+	"net/netip"
 	"net/url"
 	"slices"
 	"strings"
@@ -26,6 +27,20 @@ func RefuseURL(text string) error {
 		return fmt.Errorf("%q is a URL, but host:port is expected: write %s", text, u.Host)
 	}
 	return fmt.Errorf("%q is a URL, but host:port is expected: remove the scheme and path, and give the port", text)
+}
+
+// Prefix parses a CIDR range, or an IP address as the range of that one address.
+func Prefix(text string) (netip.Prefix, error) {
+	text = strings.TrimSpace(text)
+	if addr, err := netip.ParseAddr(text); err == nil {
+		addr = addr.Unmap()
+		return netip.PrefixFrom(addr, addr.BitLen()), nil
+	}
+	prefix, err := netip.ParsePrefix(text)
+	if err != nil {
+		return prefix, fmt.Errorf("%q is not a CIDR range such as 10.0.0.0/8 or an IP address", text)
+	}
+	return prefix.Masked(), nil
 }
 
 // openAIPresets are the presets whose servers have the OpenAI API at /v1. Their users know them
