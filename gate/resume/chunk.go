@@ -4,9 +4,11 @@ package resume
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"hash/maphash"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/tidwall/gjson"
@@ -27,7 +29,7 @@ var seed = maphash.MakeSeed()
 // chunk takes the JSON of an event and says how it is to be changed, and whether the client gets it at all.
 func (s *Stream) chunk(c gjson.Result) (edits []edit, pass bool, err error) {
 	if e := c.Get("error"); e.Exists() && e.Type != gjson.Null {
-		if e.Get("code").Int() >= internalError {
+		if serverFault(e) {
 			return nil, false, fmt.Errorf("%w: %.200s", ErrGivenUp, e.Get("message").String())
 		}
 		if s.later && s.silent {
@@ -37,16 +39,21 @@ func (s *Stream) chunk(c gjson.Result) (edits []edit, pass bool, err error) {
 		return nil, true, nil
 	}
 	choice := c.Get("choices.0")
-	reason := choice.Get("finish_reason")
-	if reason.Str == "abort" {
-		return nil, false, ErrGivenUp
+	ended, err := s.ends(choice.Get("finish_reason"))
+	if err != nil {
+		return nil, false, err
 	}
-	edits = s.sameAnswer(c)
+	s.checkShape(c, choice, ended)
+	usage := c.Get("usage")
+	edits = append(s.sameAnswer(c), s.correctUsage(usage)...)
 	fresh, changed := s.texts(choice)
-	ended := reason.Exists() && reason.Type != gjson.Null
-	cost := !choice.Exists() && c.Get("usage").IsObject()
-	if s.differs || (fresh || ended || cost || s.odd != "") && s.behind() {
+	// llama.cpp and TGI send the usage of a text completion with its finish_reason. Ollama sends zeros there.
+	cost := usage.IsObject() && (!choice.Exists() || ended && usage.Get("completion_tokens").Int() > 0)
+	if s.differs || (fresh || ended || cost || s.odd != "") && s.behind() || s.silent && fresh && s.finished {
 		return nil, false, ErrDiffers
+	}
+	if s.restarted() {
+		return nil, false, errors.New("the next primary started a new answer instead of continuing")
 	}
 	if s.silent {
 		// What the client has comes again: only what is new counts.
@@ -59,6 +66,61 @@ func (s *Stream) chunk(c gjson.Result) (edits []edit, pass bool, err error) {
 	edits = append(edits, changed...)
 	slices.SortFunc(edits, func(a, b edit) int { return cmp.Compare(a.at, b.at) })
 	return edits, true, nil
+}
+
+// serverFault reports whether another server may succeed where one has sent the error e.
+func serverFault(e gjson.Result) bool {
+	if !e.Get("http_status_code").Exists() {
+		return e.Get("code").Int() >= internalError
+	}
+	// TGI gives every error in a stream the status 422; only the message tells them apart.
+	return slices.ContainsFunc([]string{"Request failed during generation", "Incomplete generation", "Model is overloaded"},
+		func(prefix string) bool { return strings.HasPrefix(e.Get("message").Str, prefix) })
+}
+
+// ends reports whether a finish_reason marks a complete answer.
+func (s *Stream) ends(reason gjson.Result) (bool, error) {
+	switch reason.String() {
+	case "": // null, or TGI's empty string
+	case "stop", "length", "tool_calls", "function_call", "content_filter", "repetition", "eos_token", "stop_sequence":
+		return true, nil
+	case "abort", "error":
+		return false, ErrGivenUp
+	default:
+		s.odd = fmt.Sprintf("its finish_reason %.40q is unknown", reason.String())
+	}
+	return false, nil
+}
+
+// checkShape restricts resumption by what an event reveals about the server.
+func (s *Stream) checkShape(c, choice gjson.Result, ended bool) {
+	text := "text"
+	if s.asked.chat {
+		text = "delta"
+	}
+	switch choices := c.Get("choices"); {
+	case choice.Get("index").Int() != 0 || choices.Get("1").Exists():
+		s.odd = "it has several answers"
+	case !choices.IsArray() && !c.Get("usage").IsObject(), choice.Exists() && !ended && !choice.Get(text).Exists():
+		s.odd = "its events are not in the OpenAI format" // such as those of llama.cpp's own /completions
+	}
+	// Ollama wraps the prompt of a text completion in the model's template, and leaves it to the
+	// template whether a final assistant message is continued.
+	if !s.begun && c.Get("system_fingerprint").Str == "fp_ollama" {
+		s.asked.bound = cmp.Or(s.asked.bound, "Ollama cannot continue an answer")
+	}
+}
+
+// correctUsage moves the text that a continuation received as prompt back to the completion tokens.
+func (s *Stream) correctUsage(usage gjson.Result) []edit {
+	prompt, completion, moved := usage.Get("prompt_tokens"), usage.Get("completion_tokens"), int64(s.prefixTokens)
+	if moved == 0 || prompt.Int() < moved || !completion.Exists() {
+		return nil
+	}
+	return []edit{
+		{prompt.Index, len(prompt.Raw), strconv.FormatInt(prompt.Int()-moved, 10)},
+		{completion.Index, len(completion.Raw), strconv.FormatInt(completion.Int()+moved, 10)},
+	}
 }
 
 // sameAnswer gives an event of a later server the name and the time of the first one.
@@ -82,9 +144,6 @@ func (s *Stream) sameAnswer(c gjson.Result) []edit {
 
 // texts takes the texts of an event: is there anything that the client does not have, and what is to be left out?
 func (s *Stream) texts(choice gjson.Result) (fresh bool, edits []edit) {
-	if choice.Get("index").Int() != 0 {
-		s.odd = "it has several answers"
-	}
 	parts := choice
 	if s.asked.chat {
 		parts = choice.Get("delta")

@@ -7,6 +7,9 @@
 // There are two ways. The next server may make the whole answer again: what the client has is compared, by
 // length and hash, and left out. Or it reads the text so far as the begin of its answer and goes on from there, which is
 // quicker and fits always, but may end otherwise than the first server would have.
+//
+// Request fields, event formats and finish reasons are checked against allow lists. A stream with
+// anything else passes through unchanged and is not resumed.
 package resume
 
 // Mode is what a client may be given in place of the rest that it has lost.

@@ -3,15 +3,21 @@
 package resume
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
+	"slices"
 	"strings"
 
 	"github.com/tidwall/gjson"
 )
 
 const chatPath, textPath = "/chat/completions", "/completions"
+
+// maxStop is the length of the longest stop sequence that splitsStop searches for.
+const maxStop = 1 << 10
 
 // Completion reports whether a path is that of a call whose answer Stream can follow. To make such an answer twice
 // has no effect but its cost.
@@ -35,24 +41,25 @@ func read(mode Mode, path string, body []byte) (request, error) {
 		return r, errors.New("the request is not JSON")
 	}
 	q := gjson.ParseBytes(body)
-	for _, name := range []string{"n", "best_of"} {
-		if n := q.Get(name); n.Exists() && n.Type != gjson.Null && n.Num != 1 {
-			return r, fmt.Errorf("%s is %s: only a single answer can be continued", name, n.Raw)
-		}
+	if !q.IsObject() {
+		return r, errors.New("the request is not a JSON object")
 	}
-	if l := q.Get("logprobs"); l.Exists() && l.Type != gjson.Null && l.Type != gjson.False {
-		return r, errors.New("it asks for logprobs: they cannot be continued")
+	replayOnly, err := checkFields(q)
+	if err != nil {
+		return r, err
 	}
 	prompt := q.Get("prompt")
 	if prompt.IsArray() && prompt.Get("#").Int() > 1 && prompt.Get("0").Type != gjson.Number {
 		return r, errors.New("it has several prompts: only a single answer can be continued")
 	}
 	temperature, seed := q.Get("temperature"), q.Get("seed")
-	if seed.Type != gjson.Number && (temperature.Type != gjson.Number || temperature.Num != 0) {
+	// vLLM, llama.cpp and Ollama pick a random seed for -1, which llama.cpp stores as a uint32.
+	seeded := seed.Type == gjson.Number && seed.Num != -1 && seed.Num != math.MaxUint32
+	if !seeded && (temperature.Type != gjson.Number || temperature.Num != 0) {
 		r.once = "without temperature 0 or a seed another server answers something else"
 	}
 	r.usage = q.Get("stream_options.include_usage").Bool()
-	if r.bound = bound(q, r.chat); mode == Same {
+	if r.bound = cmp.Or(replayOnly, bound(q, r.chat)); mode == Same {
 		r.bound = "its route allows only the same rest"
 	}
 	return r, r.refusal()
@@ -66,30 +73,16 @@ func (r request) refusal() error {
 	return fmt.Errorf("%s, and %s", r.once, r.bound)
 }
 
-// grammars are fields that bind an answer to a grammar, by which it cannot begin in the middle.
-var grammars = []string{
-	"guided_json", "guided_regex", "guided_choice", "guided_grammar", "structured_outputs", "structural_tag", // vLLM
-	"regex", "ebnf", // SGLang
-	"grammar", "json_schema", // llama.cpp
-}
-
 // bound says why a server cannot go on with a half answer to a request; empty: it can.
 func bound(q gjson.Result, chat bool) string {
-	for _, name := range grammars {
-		if f := q.Get(name); f.Exists() && f.Type != gjson.Null {
-			return name + " binds its answer to a grammar"
-		}
-	}
 	format, choice := q.Get("response_format"), q.Get("tool_choice")
 	switch {
 	case format.IsObject() && format.Get("type").Str != "text":
 		return "response_format binds its answer to a grammar"
-	case choice.IsObject() || choice.Str == "required":
+	case choice.Type != gjson.Null && choice.Str != "auto" && choice.Str != "none":
 		return "tool_choice binds its answer to a grammar"
 	case !chat && q.Get("prompt").Type != gjson.String:
 		return "its prompt is not a text"
-	case !chat && (q.Get("echo").Bool() || q.Get("suffix").Str != ""):
-		return "echo and suffix do not go with a longer prompt"
 	case !chat && q.Get("max_tokens").Type != gjson.Number:
 		return "without max_tokens nobody knows how long the rest may be"
 	case chat && !q.Get("messages").IsArray():
@@ -122,9 +115,9 @@ func (r request) goOn(text string, pieces int) ([]byte, error) {
 	} else {
 		err = set("prompt", gjson.GetBytes(r.body, "prompt").Str+text)
 	}
-	for name, least := range map[string]int{"max_tokens": 1, "max_completion_tokens": 1, "min_tokens": 0} {
-		if n := gjson.GetBytes(r.body, name); n.Type == gjson.Number {
-			err = errors.Join(err, set(name, max(int(n.Num)-pieces, least)))
+	for _, name := range limits {
+		if n := gjson.GetBytes(r.body, name).Int(); n > 0 { // llama.cpp and Ollama take -1 for no limit
+			err = errors.Join(err, set(name, max(n-int64(pieces), 0)))
 		}
 	}
 	if err != nil {
@@ -133,12 +126,27 @@ func (r request) goOn(text string, pieces int) ([]byte, error) {
 	return json.Marshal(q)
 }
 
-// left is how many tokens an answer may still have; false: it has no limit.
-func (r request) left(pieces int) (int, bool) {
-	for _, name := range []string{"max_completion_tokens", "max_tokens"} {
-		if n := gjson.GetBytes(r.body, name); n.Type == gjson.Number {
-			return int(n.Num) - pieces, true
+// exhausted reports whether that many tokens reach an upper limit. Servers disagree on which limit
+// takes precedence, so each one applies.
+func (r request) exhausted(tokens int) bool {
+	return slices.ContainsFunc(limits, func(name string) bool {
+		n := gjson.GetBytes(r.body, name).Int()
+		return name != "min_tokens" && n > 0 && n <= int64(tokens)
+	})
+}
+
+// splitsStop reports whether text ends with the start of a stop sequence. Servers search only their
+// own output, so a continuation would run past it. TGI sends such text; the others hold it back.
+func (r request) splitsStop(text []byte) bool {
+	for _, stop := range gjson.GetBytes(r.body, "stop").Array() {
+		if len(stop.Str) > maxStop {
+			return true
+		}
+		for n := min(len(stop.Str), len(text)); n > 0; n-- {
+			if string(text[len(text)-n:]) == stop.Str[:n] {
+				return true
+			}
 		}
 	}
-	return 0, false
+	return false
 }

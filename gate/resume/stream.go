@@ -4,12 +4,15 @@ package resume
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"hash/maphash"
 	"strings"
 	"unicode"
 
 	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/internal/sse"
 )
 
 // What Feed says of a server.
@@ -52,6 +55,8 @@ type Stream struct {
 	later, silent bool
 	// overlap is the space at the end of text that the server was not shown. It may make that again.
 	overlap string
+	// prefixBytes and prefixTokens measure the text that the present server was asked to continue.
+	prefixBytes, prefixTokens int
 	// partial is an event that is not whole, out what the client gets.
 	partial, out []byte
 }
@@ -89,7 +94,7 @@ func (s *Stream) Feed(p []byte) ([]byte, error) {
 		rest = s.partial
 	}
 	for {
-		n := eventEnd(rest)
+		n := sse.EventEnd(rest)
 		if n == 0 {
 			break
 		}
@@ -109,36 +114,21 @@ func (s *Stream) Feed(p []byte) ([]byte, error) {
 	return append(s.out, s.partial...), nil
 }
 
-// eventEnd is the length of the first event with its empty line, 0 if it is not whole.
-func eventEnd(p []byte) int {
-	for at := 0; ; {
-		n := bytes.IndexByte(p[at:], '\n')
-		if n < 0 {
-			return 0
-		}
-		at += n + 1
-		if after := bytes.TrimPrefix(p[at:], []byte("\r")); len(after) > 0 && after[0] == '\n' {
-			return len(p) - len(after) + 1
-		}
-	}
-}
-
 // event takes one event.
 func (s *Stream) event(e []byte) error {
-	at := 0
-	if !bytes.HasPrefix(e, []byte("data:")) {
-		if at = bytes.Index(e, []byte("\ndata:")) + 1; at == 0 {
-			s.out = append(s.out, e...) // a comment, which keeps the connection alive
-			return nil
-		}
+	at, end := sse.Data(e)
+	if at == 0 {
+		s.out = append(s.out, e...) // a comment, which keeps the connection alive
+		return nil
 	}
-	at += len("data:")
-	end := at + bytes.IndexByte(e[at:], '\n')
 	data := string(e[at:end])
 	switch {
 	case strings.TrimSpace(data) == "[DONE]":
 		if s.differs || s.behind() {
 			return ErrDiffers
+		}
+		if s.later && !s.finished && !s.done {
+			return errors.New("the next primary ended the stream without a known finish_reason")
 		}
 		s.done = true
 	case !gjson.Valid(data):
@@ -176,7 +166,7 @@ func (s *Stream) Rest() ([]byte, bool) {
 	switch {
 	case s.done:
 		return nil, true
-	case s.finished && (!s.asked.usage || s.counted || s.asked.once != ""):
+	case s.finished && (!s.asked.usage || s.counted):
 		return []byte("data: [DONE]\n\n"), true
 	}
 	return nil, false
@@ -210,7 +200,7 @@ func (s *Stream) Next() ([]byte, error) {
 	if err := s.asked.refusal(); err != nil {
 		return nil, err
 	}
-	if left, limited := s.asked.left(s.pieces); s.asked.once == "" && (s.asked.bound != "" || s.finished || limited && left < 1) {
+	if s.asked.bound != "" {
 		return s.asked.body, nil
 	}
 	text, pieces := string(s.text), s.pieces
@@ -228,14 +218,39 @@ func (s *Stream) Next() ([]byte, error) {
 		return s.asked.body, nil // there is nothing to go on with: it begins anew
 	}
 	s.asked.once = "no single server has made what the client has"
+	s.prefixBytes, s.prefixTokens = len(s.text), pieces
 	return s.asked.goOn(text, pieces)
 }
 
-// bind looks whether the client has got more than the text.
+// bind rules out a continuation if what the client has received does not allow one.
 func (s *Stream) bind() {
+	why := ""
+	switch {
+	case s.finished:
+		why = "only its usage is missing"
+	case s.asked.exhausted(s.pieces):
+		why = "it has reached its token limit without a finish_reason"
+	case s.asked.splitsStop(s.text):
+		why = "it may have been cut inside a stop sequence"
+	}
 	for name := range s.tracks {
-		if name != "content" && name != "text" && s.asked.bound == "" {
-			s.asked.bound = "a part of its " + name + " was sent"
+		if name != "content" && name != "text" {
+			why = "a part of its " + name + " was sent"
 		}
 	}
+	s.asked.bound = cmp.Or(s.asked.bound, why)
+}
+
+// restarted reports whether a server that was asked to continue has started a new answer: it repeats
+// the opening of the text, or it reasons. The latter also happens when a reasoning parser takes the
+// rest of the answer for reasoning.
+func (s *Stream) restarted() bool {
+	// A shorter opening may recur by chance.
+	const minOpening, maxOpening = 8, 48
+	if s.prefixBytes == 0 || len(s.text) < s.prefixBytes {
+		return false
+	}
+	opening := bytes.TrimSpace(s.text[:min(s.prefixBytes, maxOpening)])
+	return s.tracks["reasoning"] != nil || s.tracks["reasoning_content"] != nil ||
+		len(opening) >= minOpening && bytes.HasPrefix(bytes.TrimSpace(s.text[s.prefixBytes:]), opening)
 }

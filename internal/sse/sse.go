@@ -1,0 +1,34 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package sse locates server-sent events in a byte stream without copying or changing them, as a
+// proxy needs to. Lines end with LF or CRLF.
+package sse
+
+import "bytes"
+
+// EventEnd returns the length of the first event including its blank line, or 0 if it is incomplete.
+func EventEnd(p []byte) int {
+	for at := 0; ; {
+		n := bytes.IndexByte(p[at:], '\n')
+		if n < 0 {
+			return 0
+		}
+		at += n + 1
+		if after := bytes.TrimPrefix(p[at:], []byte("\r")); len(after) > 0 && after[0] == '\n' {
+			return len(p) - len(after) + 1
+		}
+	}
+}
+
+// Data returns the bounds of the value of an event's first data line, including surrounding white
+// space. Both are 0 if the event has no data.
+func Data(event []byte) (start, end int) {
+	if !bytes.HasPrefix(event, []byte("data:")) {
+		if start = bytes.Index(event, []byte("\ndata:")) + 1; start == 0 {
+			return 0, 0
+		}
+	}
+	start += len("data:")
+	line, _, _ := bytes.Cut(event[start:], []byte("\n"))
+	return start, start + len(line)
+}
