@@ -108,7 +108,12 @@ func content(path string, status int, text string) []byte {
 		}
 		c = map[string]any{"error": map[string]any{"message": text, "type": kind, "param": nil, "code": code}}
 	}
-	line, err := json.Marshal(c)
+	return jsonLine(c)
+}
+
+// jsonLine encodes v as one line of JSON.
+func jsonLine(v any) []byte {
+	line, err := json.Marshal(v)
 	if err != nil {
 		return []byte("{}\n") // strings and numbers can always be written
 	}
@@ -132,10 +137,6 @@ type lastWords struct {
 
 // lastEvent ends every stream of the OpenAI API. Who has it has all, whatever becomes of the connection that it came on.
 const lastEvent = "data: [DONE]\n\n"
-
-// drainedEvent is a comment by which the gate beside the primary tells that of the client that an answer breaks off as errDrained
-// says. It goes no further; older gates pass it on, and it says nothing to clients.
-const drainedEvent = ": drained\n\n"
 
 // next reads what is for the client: drainedEvent is not.
 func (l *lastWords) next(p []byte) (int, error) {

@@ -63,7 +63,7 @@ func (g *Gate) continued(x *exchange, out *http.Request, body io.ReadCloser) io.
 	return struct {
 		io.Reader
 		io.Closer
-	}{&lastWords{Reader: c, x: x, path: out.URL.Path}, c}
+	}{streamAPI{format: formatOpenAI}.reportErrors(c, x), c}
 }
 
 // Read implements io.Reader.

@@ -296,7 +296,7 @@ func TestResume_LongText(t *testing.T) {
 			_, _ = fmt.Fprintf(w, "data: {\"id\":\"a\",\"created\":1,\"choices\":[{\"index\":0,\"delta\":{\"content\":%q},\"finish_reason\":null}]}\n\n", strings.Repeat("x", 1<<19))
 			_ = http.NewResponseController(w).Flush()
 		}
-		_, _ = io.WriteString(w, lastEvent)
+		_, _ = io.WriteString(w, "data: [DONE]\n\n")
 	}), routed(resume.Any))
 	w.serve(n, 7)
 	_, text := ask(t, n, http.MethodPost, chatPath, completion(chatPath, ""))
