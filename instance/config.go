@@ -68,6 +68,9 @@ type Config struct {
 	// Hooks are not for KindGRPC. With a preset both may be left out if the server can be told
 	// to end its work, or be killed.
 	Hooks Hooks
+	// Fence is how a former primary is kept from serving; empty: FenceAuto. With FenceGate no demote
+	// hook is needed, and the caller must stop the server's requests before it calls Demote.
+	Fence Fence
 
 	// Model and Metrics are for presets: see preset.Config.
 	Model, Metrics string
@@ -147,7 +150,8 @@ func (c Config) withDefaults() Config {
 // files that it names. The error matches hastate.ErrInvalid.
 func (c Config) Validate() error {
 	c = c.withDefaults()
-	var errs []error
+	c.Killable = c.Killable || c.Fence == FenceGate // either one makes a demote hook optional
+	errs := []error{c.Fence.validate()}
 	need := func(ok bool, format string, args ...any) {
 		if !ok {
 			errs = append(errs, fmt.Errorf(format, args...))

@@ -31,6 +31,9 @@
 // pass. Demote runs the demote hook, or else tells the server to end its work; one that can be
 // told neither has to be killed (Config.Killable).
 //
+// With FenceGate the node's gate is the fence: no kind needs a demote hook, and without one
+// Demote only records that the epoch is over.
+//
 // Concurrency: all methods may be called at the same time. Watch runs in its
 // caller's goroutine, calls report from that goroutine only, and waits for all
 // it has started before it returns.

@@ -110,8 +110,8 @@ func (a *attached) ready(ctx context.Context, model *pb.ModelRef) ([]*pb.ModelRe
 	}
 }
 
-// Demote runs the hook if there is one, and has the server end its work otherwise. With neither
-// it fails, and the server has to be killed.
+// Demote runs the hook if there is one. Otherwise it has the server end its work, unless the gate
+// is the fence. If the server cannot, Demote fails and the server has to be killed.
 func (a *attached) Demote(ctx context.Context, d Demotion) error {
 	d, err := d.checked()
 	if err != nil {
@@ -140,6 +140,9 @@ func (a *attached) demote(ctx context.Context, d Demotion, end time.Time) error 
 		call, cancelCall := reserve(ctx, min(a.cfg.Timeout, 100*time.Millisecond))
 		defer cancelCall()
 		return runHook(call, a.cfg.Hooks.Demote, orderOfDemotion(d))
+	}
+	if a.cfg.Fence == FenceGate {
+		return nil // the gate has canceled the server's requests and forwards no new ones
 	}
 	drained := d.Mode == pb.DemoteMode_DEMOTE_MODE_DRAIN && a.drain(ctx, end, d.Idle)
 	err := a.server.Silence(ctx)

@@ -174,6 +174,9 @@ func (p *probed) Demote(ctx context.Context, d Demotion) error {
 
 func (p *probed) demote(ctx context.Context, d Demotion) error {
 	if len(p.cfg.Hooks.Demote) == 0 {
+		if p.cfg.Fence == FenceGate {
+			return nil // the gate has canceled the server's requests and forwards no new ones
+		}
 		return fmt.Errorf("%w: there is no demote hook: end its process", preset.ErrUnsupported)
 	}
 	call, cancel := reserve(ctx, min(p.cfg.Timeout, 100*time.Millisecond))

@@ -1,0 +1,65 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package instance
+
+import (
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+)
+
+// Fence is how a former primary is kept from serving.
+type Fence string
+
+// The values of Config.Fence.
+const (
+	// FenceAuto lets the node choose: see Config.ResolveFence. The empty value means the same.
+	// Open, which knows of no gate, treats it as FenceKill.
+	FenceAuto Fence = "auto"
+	// FenceGate relies on the node's gate, which stops forwarding to the server and cancels the
+	// requests in flight. The server keeps running. Clients that bypass the gate are not fenced.
+	// Hooks, and the Demote call of KindGRPC, still run and must succeed.
+	FenceGate Fence = "gate"
+	// FenceKill stops the server's own work: with the demote hook, with the server's abort call,
+	// or by killing a Killable server.
+	FenceKill Fence = "kill"
+)
+
+// inferencePresets are the presets of servers that only act on request, so that a server
+// without requests is harmless. The generic kinds may front anything, such as a scheduler.
+var inferencePresets = []string{
+	"vllm", "sglang", "triton", "tgi", "llamacpp", "ollama", "mlserver", "torchserve", "rayserve", "oip", "openai",
+}
+
+// ResolveFence returns the fence in effect. upstream is the address to which the node's gate
+// forwards requests, or empty if the node has no gate. FenceAuto becomes FenceGate for an
+// inference preset without hooks whose target and upstream are both loopback addresses, and
+// FenceKill otherwise. Other values are returned unchanged.
+func (c Config) ResolveFence(upstream string) Fence {
+	switch {
+	case c.Fence != "" && c.Fence != FenceAuto:
+		return c.Fence
+	case c.Server == nil && slices.Contains(inferencePresets, c.Kind) && len(c.Hooks.Promote)+len(c.Hooks.Demote) == 0 &&
+		isLoopbackEndpoint(c.Target) && isLoopbackEndpoint(upstream):
+		return FenceGate
+	}
+	return FenceKill
+}
+
+// isLoopbackEndpoint reports whether a URL or host:port names a loopback host.
+func isLoopbackEndpoint(endpoint string) bool {
+	if !strings.Contains(endpoint, "://") {
+		endpoint = "//" + endpoint
+	}
+	u, err := url.Parse(endpoint)
+	return err == nil && isLoopback(strings.ToLower(u.Hostname()))
+}
+
+func (f Fence) validate() error {
+	switch f {
+	case "", FenceAuto, FenceGate, FenceKill:
+		return nil
+	}
+	return fmt.Errorf("fence %q is not known: use %s, %s or %s", string(f), FenceAuto, FenceGate, FenceKill)
+}

@@ -1,0 +1,28 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package node
+
+import (
+	"fmt"
+
+	"github.com/hastate/hastate/instance"
+)
+
+// FenceOf returns the fence in effect for an instance of this node: instance.FenceAuto is resolved.
+func (c Config) FenceOf(in InstanceConfig) instance.Fence {
+	if c.Gate.Listen == "" {
+		return in.Attach.ResolveFence("")
+	}
+	return in.Attach.ResolveFence(in.Address)
+}
+
+// validateFences refuses gate fencing on a node without a gate.
+func (c Config) validateFences() []error {
+	var errs []error
+	for i, in := range c.Instances {
+		if in.Attach.Fence == instance.FenceGate && c.Gate.Listen == "" {
+			errs = append(errs, fmt.Errorf("instance %d: fence is gate, but this node has no gate: add --gate-listen and send all clients there, or use --instance-fence kill", i))
+		}
+	}
+	return errs
+}
