@@ -6,12 +6,14 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/holder"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -49,6 +51,7 @@ func (n *Node) openGate() error {
 	}
 	cfg := gate.Config{Settings: n.cfg.Gate.Settings, Node: n.cfg.NodeID, Cluster: groupsSeen{n}, Logger: n.log}
 	for _, in := range n.cfg.Instances {
+		n.log.Info("fencing mode", "group", in.Group, "fence", in.Attach.Fence)
 		secure, err := in.Attach.TLS()
 		if err != nil {
 			return err
@@ -116,13 +119,20 @@ func (n *Node) requestsOf(group string) holder.Requests {
 	if n.gate == nil {
 		return nil
 	}
-	return requests{gate: n.gate, group: group}
+	fences := slices.ContainsFunc(n.cfg.Instances, func(in InstanceConfig) bool {
+		return in.Group == group && in.Attach.Fence == instance.FenceGate
+	})
+	return requests{gate: n.gate, group: group, fences: fences}
 }
 
 type requests struct {
-	gate  *gate.Gate
-	group string
+	gate   *gate.Gate
+	group  string
+	fences bool
 }
+
+// Fences implements holder.Requests.
+func (r requests) Fences() bool { return r.fences }
 
 // Running implements holder.Requests.
 func (r requests) Running() int { return r.gate.Running(r.group) }

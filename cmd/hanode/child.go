@@ -125,13 +125,19 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 		return nil, errors.Join(err, s.close())
 	}
 	in.Open, in.Kill, in.Metrics = s.Attach, s.Kill, s.Metrics(s.group)
-	in.OnLease = func(l node.LeaseChange) {
-		if l.Ended {
-			l.Until = 0
-		}
-		s.Lease(l.Until)
+	// The gate of a node that hangs forwards nothing, so the keeper need not kill a server that it fences.
+	if cfg.FenceOf(*in) != instance.FenceGate {
+		in.OnLease = s.tellKeeper
 	}
 	return s, nil
+}
+
+// tellKeeper has the keeper kill the server when its lease expires, even if this process hangs.
+func (s *server) tellKeeper(l node.LeaseChange) {
+	if l.Ended {
+		l.Until = 0
+	}
+	s.Lease(l.Until)
 }
 
 func (s *server) close() error {

@@ -87,7 +87,7 @@ func (m *machine) cleaned(now clock.Instant, e evDemoted) {
 		}
 		c.at = now.Add(retryAfter(c.tries, firstRetry, lastRetry))
 		c.tries++
-		if m.canKill && (c.tries >= cleanTries || onlyKill(e.err)) {
+		if m.canKill && !m.gateFences && (c.tries >= cleanTries || onlyKill(e.err)) {
 			m.calls++
 			c.call, c.killing, c.soiled = m.calls, true, false
 			m.do(actKill{

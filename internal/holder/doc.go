@@ -19,7 +19,8 @@
 //   - A grant is taken up only if its nomination was consented to by this process.
 //   - Once the lease was ended here, its epoch is never acted under again.
 //   - Release is proposed, and a Fence answered with true, only after the instance
-//     has been silenced: demoted, killed, or certainly gone.
+//     has been silenced: demoted, killed, or certainly gone. If the gate is the fence
+//     (Requests.Fences), the role STANDBY silences it: the gate cancels its requests.
 //
 // After a restart nothing is known of former consents. If the group's record
 // still names this node, its epoch is one that no process can act under: the data

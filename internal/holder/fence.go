@@ -56,15 +56,24 @@ func (m *machine) abort(now clock.Instant, reason string, release bool) {
 		m.do(actCancelPromote{})
 		f.demoteAt = now.Add(h.margin / 4)
 	}
-	if !m.canKill {
-		return
-	}
-	f.killAt = now.Add(h.margin / 2)
-	if !f.sick {
+	switch {
+	case !m.mayKill():
+	case m.gateFences:
+		f.killAt = now // to restart it: Demote succeeds without reaching the server
+	case f.sick:
+		f.killAt = now.Add(h.margin / 2)
+	default:
 		// The others wait for the end of the lease anyway: until then a slow
 		// instance may obey.
-		f.killAt = max(f.killAt, m.lease.FenceAt(h.margin/2))
+		f.killAt = max(now.Add(h.margin/2), m.lease.FenceAt(h.margin/2))
 	}
+}
+
+// mayKill reports whether the instance may be killed at the end of the current lease. If the gate
+// is the fence, only an instance that lost the lease because it failed or stopped responding may.
+func (m *machine) mayKill() bool {
+	failed := m.status.State == pb.InstanceState_INSTANCE_STATE_FAILED || m.status.State == pb.InstanceState_INSTANCE_STATE_DOWN
+	return m.canKill && (!m.gateFences || m.fence.sick && failed)
 }
 
 func (m *machine) demote(mode pb.DemoteMode, deadline, timeout time.Duration) {
@@ -98,7 +107,11 @@ func (m *machine) tickFencing(now clock.Instant) {
 	}
 	if now >= f.killAt && !f.killing {
 		f.killing, f.killAt = true, never
-		m.warnf("epoch %d: the instance does not obey Demote: kill it", m.lease.Epoch())
+		if m.gateFences {
+			m.warnf("epoch %d: killing the failed model server", m.lease.Epoch())
+		} else {
+			m.warnf("epoch %d: the instance does not obey Demote: kill it", m.lease.Epoch())
+		}
 		m.do(actKill{epoch: m.lease.Epoch(), reason: f.reason, timeout: max(m.hold.margin, time.Second)})
 	}
 }
@@ -149,7 +162,7 @@ func (e evDemoted) apply(m *machine, now clock.Instant) {
 			if f.tries == 1 {
 				m.warnf("epoch %d: Demote failed: %v", e.epoch, e.err)
 			}
-			if m.canKill && (f.sick || onlyKill(e.err)) {
+			if m.mayKill() && (f.sick || onlyKill(e.err)) {
 				f.killAt = min(f.killAt, now)
 			}
 		case f.clean:

@@ -74,6 +74,7 @@ func (h *Holder) Run(ctx context.Context) error {
 		cancelPromote: func() {}, cancelDemote: func() {}, stopWaiting: func() {},
 	}
 	l.m.gated = h.cfg.Requests != nil
+	l.m.gateFences = l.m.gated && h.cfg.Requests.Fences()
 	l.m.pace, l.m.moved = pace, h.cfg.Moved
 	l.step(l.look()) // nothing is held yet, so that it may take its time
 	l.wg.Go(func() { l.follow(calls) })
@@ -190,7 +191,7 @@ func (l *loop) publishSnapshot() {
 	m := l.m
 	s := Snapshot{
 		Group: l.cfg.Group, NodeID: l.cfg.NodeID, Phase: m.phase.String(), Role: l.role, Epoch: m.lease.Epoch(),
-		Known: m.known, Status: m.status, Guarded: m.canKill || m.info.Has(pb.Capability_CAPABILITY_LEASE), Stopping: m.stopping, UnwillingUntil: m.unwillingUntil, Reason: m.ended,
+		Known: m.known, Status: m.status, Guarded: m.canKill || m.gateFences || m.info.Has(pb.Capability_CAPABILITY_LEASE), Stopping: m.stopping, UnwillingUntil: m.unwillingUntil, Reason: m.ended,
 		Unclean: m.clean.needed && m.clean.epoch > 0, Rollout: m.rollout, Lacks: m.lacks(), Unable: m.unable(),
 		Wanted: rollout.Wanted(m.rec, m.rollout, m.node, m.status.Model.GetDigest()),
 	}

@@ -76,6 +76,8 @@ type machine struct {
 	canKill bool
 	// gated: the gate beside the instance is waited for before that is told to drain.
 	gated bool
+	// gateFences: the gate is the fence, and only an instance that has failed is killed.
+	gateFences bool
 	// moved: see Config.Moved.
 	moved bool
 	// pace is how long after a renewal the next one is due, for an interval; nil: so long.

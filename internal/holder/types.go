@@ -53,6 +53,8 @@ type Requests interface {
 	Drained(ctx context.Context) error
 	// Cut ends them. It does not wait.
 	Cut()
+	// Fences reports whether the gate is the instance's fence, so that a healthy instance is never killed.
+	Fences() bool
 }
 
 // State is the replicated state as this node has applied it.
@@ -112,7 +114,8 @@ type Snapshot struct {
 	// Known: the instance has reported a status.
 	Known  bool
 	Status Status
-	// Guarded: the instance's work ends with the lease also if this process stands still: it counts the lease itself, or a keeper does.
+	// Guarded: the instance's work ends with the lease also if this process stands still: it counts the lease itself, or a keeper does,
+	// or it is fenced by the gate, which stands still too.
 	Guarded bool
 	// Wanted is the model that the instance should have, nil if any will do.
 	Wanted *pb.ModelRef
