@@ -24,12 +24,19 @@ type Candidate struct {
 	Load      uint32
 	Tags      *pb.InstanceTags
 	Unwilling bool
+	// UnwillingReason is why it is Unwilling; empty if its node does not say.
+	UnwillingReason string
 	// Reason is what the node says about State, for people.
 	Reason string
 	// AilingSince is when the trouble began over which the node gives up its lease, 0 if it does not. For the history.
 	AilingSince clock.Instant
 	// RunsSince is when the node was started.
 	RunsSince clock.Instant
+}
+
+// WhyUnwilling explains a candidate that is Unwilling.
+func (c Candidate) WhyUnwilling() string {
+	return cmp.Or(c.UnwillingReason, "it is stopping, or backs off after a failed promotion")
 }
 
 // Preference is what the group asks of a candidate.
@@ -144,13 +151,13 @@ func refusal(c Candidate, p Preference) string {
 	case heat(c.State) == 0:
 		return fmt.Sprintf("it is %s: %s", stateName(c.State), c.Reason)
 	case !p.wantsModel(c) && !slices.Contains(p.OtherDigests, c.ModelDigest) && !p.Force:
-		return fmt.Sprintf("it has model %q, the group wants %q", c.ModelDigest, p.DesiredDigest)
+		return fmt.Sprintf("it has model %q, the group wants %q: load that model, or change it with 'hactl group set --model'", c.ModelDigest, p.DesiredDigest)
 	case p.lags(c) && !p.Force:
-		return fmt.Sprintf("it is %d entries behind, %d are allowed", p.NewestIndex-c.AppliedIndex, p.MaxLag)
+		return fmt.Sprintf("it is %d entries behind, %d are allowed: check its disk and network, or raise 'hactl group set --max-lag'", p.NewestIndex-c.AppliedIndex, p.MaxLag)
 	case c.Unwilling && !p.Force:
-		return "it is stopping, or backs off after a failed promotion"
+		return c.WhyUnwilling()
 	case c.Tags.GetNoFailover() && p.Only == "" && !p.Force:
-		return "it is tagged no-failover"
+		return "it is tagged no-failover: restart its node without --no-failover, or name it with --to"
 	}
 	return ""
 }

@@ -122,7 +122,7 @@ func (p peerHolder) Canvass(ctx context.Context, req *pb.CanvassRequest) (*pb.Ca
 		r.Requests, r.Failed = t.Requests, t.Failed
 	}
 	if !p.n.serving() {
-		r.Unwilling, r.Reason = true, reasonStalled
+		r.Unwilling, r.UnwillingReason, r.Reason = true, reasonStalled, reasonStalled
 	}
 	return r, nil
 }

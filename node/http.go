@@ -3,6 +3,7 @@
 package node
 
 import (
+	"cmp"
 	"encoding/json"
 	"net/http"
 	"net/http/pprof"
@@ -76,8 +77,8 @@ func (n *Node) probeReady(w http.ResponseWriter, _ *http.Request) {
 }
 
 // probeRole answers for the instance beside this node: /primary is 200 only
-// while its lease is valid and it serves, /standby while it is ready and is not
-// the primary.
+// while its lease is valid and it serves, /standby while it is ready, is not
+// the primary and is eligible to take over.
 func (n *Node) probeRole(w http.ResponseWriter, r *http.Request, primary bool) {
 	p := n.newProbe()
 	p.Group = r.URL.Query().Get("group")
@@ -111,7 +112,8 @@ func (n *Node) probeRole(w http.ResponseWriter, r *http.Request, primary bool) {
 	case !ready:
 		p.Reason = "the model server is " + stateWord(s.Status.State) + ": " + s.Status.Reason
 	default:
-		p.OK, p.Reason = true, "it is a ready standby"
+		why := n.ineligible(r.Context(), p.Group, h)
+		p.OK, p.Reason = why == "", cmp.Or(why, "it is a ready standby")
 	}
 	writeProbe(w, p)
 }

@@ -94,6 +94,24 @@ func statusTable(t table, resp *pb.StatusResponse) {
 	groupsTable(t, resp.GetGroups(), resp.GetPrimaries(), resp.GetDrains())
 	t.line("")
 	instancesTable(t, resp.GetInstances())
+	redundancyLines(t, resp)
+}
+
+// redundancyLines shows how many failures the cluster and each group can survive.
+func redundancyLines(t table, resp *pb.StatusResponse) {
+	q := resp.GetQuorum()
+	if q == nil { // an older node
+		return
+	}
+	t.line("")
+	t.line("voters: %d of %d reachable, %d can be lost", q.GetReachable(), q.GetVoters(), q.GetCanLose())
+	for _, s := range resp.GetStandbys() {
+		names := ""
+		if s.GetEligible() > 0 {
+			names = " (" + strings.Join(s.GetEligibleNodes(), ", ") + ")"
+		}
+		t.line("standbys of %s: %d of %d eligible%s", s.GetGroup(), s.GetEligible(), len(s.GetEligibleNodes())+len(s.GetIneligible()), names)
+	}
 }
 
 func membersTable(t table, members []*pb.Member) {

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/eligibility"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -34,6 +35,8 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 		return res, nil
 	}
 	there := s.known()
+	newest, _ := s.cfg.State.Applied()
+	newest = eligibility.NewestIndex(there.members, newest)
 	if req.GetAskOthers() {
 		there = s.around(ctx) // first: it may take a while
 	}
@@ -51,6 +54,11 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 		UptimeMs:     uint64(time.Since(s.started).Milliseconds()),
 		Profile:      s.cfg.Profile.Name,
 		Drains:       there.drains,
+		Quorum:       s.quorumOf(there.members),
+	}
+	there.candidates[s.cfg.NodeID] = s.ownCandidates(ctx)
+	for _, g := range res.GetGroups() {
+		res.Standbys = append(res.Standbys, s.standbys(g, instancesOf(g.GetName(), res.GetInstances()), there.candidates, newest))
 	}
 	s.nameLeader(res)
 	res.Primaries = s.primariesOf(res.GetGroups())
@@ -84,6 +92,8 @@ func (s *Services) problems(st *pb.StatusResponse, there surroundings) []string 
 	switch {
 	case st.GetLeaderId() == "" && len(there.missedBy) == 0 && len(s.cfg.Problems()) > 0:
 		add("no leader is known to %s", s.cfg.NodeID) // the others are there, and it says itself what it lacks
+	case st.GetLeaderId() == "" && st.GetQuorum().GetVoters() > 0 && !lacksQuorum(st.GetQuorum()):
+		add("no leader is known to %s, although a quorum of voters is reachable: wait for the election, or check the nodes' logs", s.cfg.NodeID)
 	case st.GetLeaderId() == "":
 		add("no leader is known to %s: check that a majority of the nodes is up and reachable", s.cfg.NodeID)
 	case !st.GetLeaderKnown():
@@ -97,8 +107,9 @@ func (s *Services) problems(st *pb.StatusResponse, there surroundings) []string 
 			add("member %s has not said in time whether something is wrong with it: ask it by 'hactl --endpoints %s status'", m.GetNodeId(), m.GetAddress())
 		}
 	}
-	for _, g := range st.GetGroups() {
-		for _, line := range s.groupProblems(g, instancesOf(g.GetName(), st.GetInstances())) {
+	for i, g := range st.GetGroups() {
+		instances := instancesOf(g.GetName(), st.GetInstances())
+		for _, line := range append(s.groupProblems(g, instances, st.GetQuorum()), failoverProblems(st, g, instances, st.GetStandbys()[i])...) {
 			add("group %s%s", g.GetName(), line)
 		}
 	}
@@ -114,7 +125,7 @@ func (s *Services) ownProblems() []string {
 	if leader, _ := s.leader(); leader != "" && err != nil {
 		add("%s: %v", s.cfg.NodeID, err)
 	}
-	for _, line := range s.cfg.Problems() {
+	for _, line := range slices.Concat(s.cfg.Problems(), s.gateProblems()) {
 		add("%s: %s", s.cfg.NodeID, line)
 	}
 	return out
@@ -131,7 +142,7 @@ func instancesOf(group string, all []*pb.Instance) []*pb.Instance {
 }
 
 // groupProblems is what is wrong with one group: what follows its name.
-func (s *Services) groupProblems(g *pb.Group, instances []*pb.Instance) []string {
+func (s *Services) groupProblems(g *pb.Group, instances []*pb.Instance, q *pb.Quorum) []string {
 	var out []string
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	switch {
@@ -139,8 +150,10 @@ func (s *Services) groupProblems(g *pb.Group, instances []*pb.Instance) []string
 		add(" has no primary, since no node has an instance in it: start hanode with '--group %s', or use 'hactl group delete %s'", g.GetName(), g.GetName())
 	case g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT:
 		add(" has no primary")
-	case s.RunOut(g):
+	case s.RunOut(g) && lacksQuorum(q):
 		add(": the lease of %s has run out as far as %s knows: check that a majority of the nodes is up, and ask another node", g.GetHolder(), s.cfg.NodeID)
+	case s.RunOut(g):
+		add(": the lease of %s has run out as far as %s knows, and no instance has taken over", g.GetHolder(), s.cfg.NodeID)
 	case g.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING && freshFor(g, s.sinceRenewal(g)) == 0:
 		add(": its lease has not been renewed in time")
 	}
@@ -166,14 +179,12 @@ func (s *Services) groupProblems(g *pb.Group, instances []*pb.Instance) []string
 	return append(out, instanceProblems(g, instances, r)...)
 }
 
-// instanceProblems is what the instances of a group lack. A group without any has
-// nothing to serve and no standby to miss.
+// instanceProblems is what the instances of a group lack.
 // While a rollout is under way each of its two models will do. r may be nil.
 func instanceProblems(g *pb.Group, instances []*pb.Instance, r *pb.Rollout) []string {
 	var out []string
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	desired, moving := g.GetDesiredModel(), rollout.Fit(g, r)
-	standby := false
 	for _, inst := range instances {
 		ready := inst.GetState() == pb.InstanceState_INSTANCE_STATE_READY
 		wrong := desired.GetDigest() != "" && inst.GetModel().GetDigest() != desired.GetDigest() &&
@@ -194,10 +205,6 @@ func instanceProblems(g *pb.Group, instances []*pb.Instance, r *pb.Rollout) []st
 			add(": its primary %s does not have the desired model %s: switch over to an instance that has it, or load it there",
 				inst.GetNodeId(), nameOf(desired))
 		}
-		standby = standby || !holds && ready && !wrong && !inst.GetTags().GetNoFailover()
-	}
-	if g.GetHolder() != "" && len(instances) > 0 && !standby {
-		add(": no standby could take over: bring up another instance that is ready, has the desired model and may fail over")
 	}
 	return out
 }

@@ -90,6 +90,7 @@ func TestCluster_StatusProblems(t *testing.T) {
 	for _, want := range []string{
 		"member n3 at h:3 does not answer", "primary n2 does not have the desired model m:2", "no standby could take over",
 		"instance of n3 is not ready (down, its node does not answer)", "n1 cannot say how old its state is",
+		"standby n1 cannot take over: it is tagged no-failover",
 	} {
 		if !strings.Contains(all, want) {
 			t.Errorf("problems do not say %q:\n%s", want, all)
@@ -109,7 +110,7 @@ func TestCluster_StatusProblems(t *testing.T) {
 		t.Errorf("%v, %v", list, err)
 	}
 	r.members[2].Reachable = true
-	r.instances[1].Model = want
+	r.instances[0].Tags, r.instances[1].Model = nil, want
 	r.lock(func() { r.fresh = 1 })
 	if all := problems(); all != "" {
 		t.Errorf("problems although all is well:\n%s", all)

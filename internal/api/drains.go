@@ -21,7 +21,7 @@ const peerPatience = 250 * time.Millisecond
 
 // drains asks all nodes that can be reached what only they know: which of their primaries drain, which drains were taken back, and what is
 // wrong with them. silent are those that have not answered before ctx ends.
-func (s *Services) drains(ctx context.Context, members []*pb.Member) (all *pb.DrainsResponse, silent []string) {
+func (s *Services) drains(ctx context.Context, members []*pb.Member) (all *pb.DrainsResponse, candidates canvasses, silent []string) {
 	others := slices.DeleteFunc(slices.Clone(members), func(m *pb.Member) bool { return m.GetNodeId() == s.cfg.NodeID || !m.GetReachable() })
 	answers := make([]*pb.DrainsResponse, len(others))
 	var asking sync.WaitGroup
@@ -29,17 +29,18 @@ func (s *Services) drains(ctx context.Context, members []*pb.Member) (all *pb.Dr
 		asking.Go(func() { answers[i] = s.drainsOf(ctx, m.GetNodeId()) })
 	}
 	asking.Wait()
-	all = s.cfg.Holders.Drains()
+	all, candidates = s.cfg.Holders.Drains(), canvasses{}
 	for i, resp := range answers {
 		if resp == nil {
 			silent = append(silent, others[i].GetNodeId())
 		}
+		candidates[others[i].GetNodeId()] = resp.GetCandidates()
 		all.Drains = append(all.Drains, resp.GetDrains()...)
 		all.Cancelled = append(all.Cancelled, resp.GetCancelled()...)
 		all.Problems = append(all.Problems, resp.GetProblems()...)
 	}
 	slices.SortFunc(all.GetDrains(), func(a, b *pb.Drain) int { return cmp.Compare(a.GetGroup(), b.GetGroup()) })
-	return all, silent
+	return all, candidates, silent
 }
 
 // drainsOf asks one node, nil if it does not answer.
@@ -63,7 +64,7 @@ func (s *Services) drainsOf(ctx context.Context, node string) *pb.DrainsResponse
 func (s *Services) cancelled(ctx context.Context, group string, members []*pb.Member) []*pb.Transition {
 	ctx, cancel := context.WithTimeout(ctx, peerPatience)
 	defer cancel()
-	known, _ := s.drains(ctx, members)
+	known, _, _ := s.drains(ctx, members)
 	all := slices.DeleteFunc(known.GetCancelled(), func(t *pb.Transition) bool { return t.GetGroup() != group })
 	slices.SortStableFunc(all, func(a, b *pb.Transition) int {
 		return cmp.Or(cmp.Compare(b.GetEpoch(), a.GetEpoch()), cmp.Compare(b.GetEndedUnixMs(), a.GetEndedUnixMs()))

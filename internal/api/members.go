@@ -63,11 +63,13 @@ type surroundings struct {
 	drains   []*pb.Drain
 	// problems are what other nodes say is wrong with them, silent those that seem to be there and have not said.
 	problems, silent []string
+	// candidates are the instances of the nodes that have answered.
+	candidates canvasses
 }
 
 // known is around without a question to anybody.
 func (s *Services) known() surroundings {
-	k := surroundings{members: slices.Clone(s.cfg.Membership.Members()), missedBy: map[string]string{}, drains: s.cfg.Holders.Drains().GetDrains()}
+	k := surroundings{members: slices.Clone(s.cfg.Membership.Members()), missedBy: map[string]string{}, candidates: canvasses{}, drains: s.cfg.Holders.Drains().GetDrains()}
 	for _, m := range k.members {
 		if !m.GetReachable() && m.GetNodeId() != s.cfg.NodeID {
 			k.missedBy[m.GetNodeId()] = s.cfg.NodeID
@@ -85,7 +87,8 @@ func (s *Services) around(ctx context.Context) surroundings {
 		there  surroundings
 	)
 	asking.Go(func() {
-		all, silent := s.drains(ctx, s.cfg.Membership.Members())
+		all, candidates, silent := s.drains(ctx, s.cfg.Membership.Members())
+		there.candidates = candidates
 		there.drains, there.problems, there.silent = all.GetDrains(), all.GetProblems(), silent
 	})
 	members, missedBy := s.members(ctx)

@@ -5,7 +5,6 @@ package api
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc/codes"
@@ -48,9 +47,7 @@ func (x *peerServer) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinRes
 
 // votes reports whether a node is a voter as far as is known here.
 func (s *Services) votes(node string) bool {
-	return slices.ContainsFunc(s.cfg.Membership.Members(), func(m *pb.Member) bool {
-		return m.GetNodeId() == node && m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER
-	})
+	return isVoter(s.cfg.Membership.Members(), node)
 }
 
 func (x *peerServer) Forward(stream pb.PeerService_ForwardServer) error {
@@ -104,9 +101,9 @@ func (x *peerServer) CancelDrain(ctx context.Context, req *pb.CancelDrainRequest
 	return h.CancelDrain(ctx, req)
 }
 
-func (x *peerServer) Drains(context.Context, *pb.DrainsRequest) (*pb.DrainsResponse, error) {
+func (x *peerServer) Drains(ctx context.Context, _ *pb.DrainsRequest) (*pb.DrainsResponse, error) {
 	all := x.s.cfg.Holders.Drains()
-	all.Problems = x.s.ownProblems()
+	all.Problems, all.Candidates = x.s.ownProblems(), x.s.ownCandidates(ctx)
 	return all, nil
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/eligibility"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -56,13 +57,10 @@ func (c *Coordinator) canvassOne(ctx context.Context, group, node string, p prob
 	ago := func(ms uint64) clock.Instant {
 		return c.cfg.Clock.Now().Add(-time.Duration(ms) * time.Millisecond) //nolint:gosec // a duration
 	}
-	var ailing clock.Instant
+	cand := eligibility.Candidate(node, r)
+	cand.RunsSince = ago(r.GetRunningMs())
 	if ms := r.GetAilingMs(); ms != 0 {
-		ailing = ago(ms)
+		cand.AilingSince = ago(ms)
 	}
-	return election.Candidate{
-		AilingSince: ailing, RunsSince: ago(r.GetRunningMs()),
-		NodeID: node, State: r.GetState(), ModelDigest: r.GetModelDigest(), AppliedIndex: r.GetAppliedIndex(),
-		Load: r.GetLoad(), Tags: r.GetTags(), Unwilling: r.GetUnwilling(), Reason: r.GetReason(),
-	}, true
+	return cand, true
 }

@@ -150,7 +150,7 @@ func (c *Coordinator) warm(ctx context.Context, g *pb.Group, to string) ([]elect
 	ranked, refusals := c.rank(g, candidates, ch)
 	for i, cand := range ranked {
 		if cand.Unwilling {
-			refusals = append(refusals, election.Refusal{NodeID: cand.NodeID, Reason: "it is stopping, or backs off after a failed promotion"})
+			refusals = append(refusals, election.Refusal{NodeID: cand.NodeID, Reason: cand.WhyUnwilling()})
 			continue
 		}
 		hot := cand.State == pb.InstanceState_INSTANCE_STATE_READY && (digest == "" || cand.ModelDigest == digest)

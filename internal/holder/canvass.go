@@ -42,18 +42,41 @@ func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.Canvas
 	if s.Ailing != 0 {
 		ailing = h.cfg.Clock.Now().Sub(s.Ailing)
 	}
+	unwilling := s.unwilling(h.cfg.Clock.Now())
 	return &pb.CanvassResponse{
-		Present:      true,
-		AilingMs:     clock.Millis(ailing),
-		RunningMs:    clock.Millis(h.cfg.Clock.Now().Sub(h.began)),
-		State:        s.Status.State,
-		Reason:       cut(reason),
-		ModelDigest:  s.Status.Model.GetDigest(),
-		AppliedIndex: applied,
-		Load:         s.Status.InFlight + s.Status.Queued,
-		Tags:         h.cfg.Tags,
-		Unwilling:    s.Stopping || s.Unable != "" || h.cfg.Clock.Now() < s.UnwillingUntil,
+		Present:         true,
+		AilingMs:        clock.Millis(ailing),
+		RunningMs:       clock.Millis(h.cfg.Clock.Now().Sub(h.began)),
+		State:           s.Status.State,
+		Reason:          cut(reason),
+		ModelDigest:     s.Status.Model.GetDigest(),
+		AppliedIndex:    applied,
+		Load:            s.Status.InFlight + s.Status.Queued,
+		Tags:            h.cfg.Tags,
+		Unwilling:       unwilling != "",
+		UnwillingReason: cut(unwilling),
 	}
+}
+
+// Reasons for which a node refuses a nomination.
+const (
+	reasonStopping = "the node is stopping"
+	reasonBackoff  = "it backs off after a failed promotion"
+)
+
+// unwilling is why the instance should not be nominated whatever its state, or empty.
+func (s Snapshot) unwilling(now clock.Instant) string {
+	switch {
+	case s.Stopping:
+		return reasonStopping
+	case s.Unfenced != "":
+		return s.Unfenced
+	case s.Unable != "":
+		return s.Unable
+	case now < s.UnwillingUntil:
+		return reasonBackoff
+	}
+	return ""
 }
 
 // probe says why the model server does not do what it is asked for, nothing if it does.

@@ -82,6 +82,7 @@ func (m *machine) cleaned(now clock.Instant, e evDemoted) {
 	case refused && newest > c.epoch:
 		c.epoch = newest
 	default:
+		m.demoteErr = e.err
 		if c.tries == 0 && m.status.State != pb.InstanceState_INSTANCE_STATE_DOWN {
 			m.warnf("the instance cannot be made a standby, it is no candidate until it can: %v", e.err)
 		}

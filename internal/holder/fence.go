@@ -157,6 +157,7 @@ func (e evDemoted) apply(m *machine, now clock.Instant) {
 	case phaseFencing:
 		switch {
 		case e.err != nil:
+			m.demoteErr = e.err
 			f.demoteAt = now.Add(retryAfter(f.tries, firstRetry, lastRetry))
 			f.tries++
 			if f.tries == 1 {

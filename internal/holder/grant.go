@@ -31,11 +31,13 @@ func (m *machine) refusal(now clock.Instant, req *pb.NominateRequest) string {
 	case req.GetNomination() == 0:
 		return "the nomination has no number"
 	case m.stopping:
-		return "the node is stopping"
+		return reasonStopping
 	case req.GetEpoch() < newest:
 		return fmt.Sprintf("epoch %d is known here, the leader sees %d", newest, req.GetEpoch())
 	case m.held():
 		return fmt.Sprintf("it holds epoch %d", m.lease.Epoch())
+	case m.unfenced() != "":
+		return m.unfenced()
 	case m.phase == phaseFencing:
 		return fmt.Sprintf("its instance still has to be silenced after epoch %d", m.lease.Epoch())
 	case m.unclean(req.GetEpoch()):
@@ -49,7 +51,7 @@ func (m *machine) refusal(now clock.Instant, req *pb.NominateRequest) string {
 		return fmt.Sprintf("its instance is %s, not ready", stateName(state))
 	}
 	if now < m.unwillingUntil && !forced {
-		return "it backs off after a failed promotion"
+		return reasonBackoff
 	}
 	return ""
 }

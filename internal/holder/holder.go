@@ -194,13 +194,13 @@ func (h *Holder) Nominate(ctx context.Context, req *pb.NominateRequest) *pb.Nomi
 	}
 }
 
-// awaitClean waits until the instance is no longer unclean: then a nomination that
+// awaitClean waits until the instance is no longer unclean, or Demote has failed: then a nomination that
 // was refused for that is worth another question. That the group was ever granted
 // may be news to this node, and the Demote that follows takes no time.
 func (h *Holder) awaitClean(ctx context.Context) bool {
 	for {
 		s, news := h.watchSnapshot()
-		if !s.Unclean {
+		if !s.Unclean || s.Unfenced != "" {
 			return true
 		}
 		select {

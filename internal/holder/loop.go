@@ -164,7 +164,7 @@ func (l *loop) step(ev event) {
 	}
 	actions := l.m.step(now, ev)
 	switch ev.(type) {
-	case evStatus, evInfo, evLoadFailed, evUnable, evLooked: // what it lacks depends on what the log wants
+	case evStatus, evInfo, evDemoted, evLoadFailed, evUnable, evLooked: // what it lacks depends on what the log wants
 		l.report.want = l.record()
 	}
 	if l.told.Epoch == l.m.lease.Epoch() {
@@ -193,7 +193,7 @@ func (l *loop) publishSnapshot() {
 		Group: l.cfg.Group, NodeID: l.cfg.NodeID, Phase: m.phase.String(), Role: l.role, Epoch: m.lease.Epoch(),
 		Known: m.known, Status: m.status, Guarded: m.canKill || m.gateFences || m.info.Has(pb.Capability_CAPABILITY_LEASE), Stopping: m.stopping, UnwillingUntil: m.unwillingUntil, Reason: m.ended,
 		Unclean: m.clean.needed && m.clean.epoch > 0, Rollout: m.rollout, Lacks: m.lacks(), Unable: m.unable(),
-		Wanted: rollout.Wanted(m.rec, m.rollout, m.node, m.status.Model.GetDigest()),
+		Unfenced: m.unfenced(), Wanted: rollout.Wanted(m.rec, m.rollout, m.node, m.status.Model.GetDigest()),
 	}
 	if m.held() {
 		s.ValidUntil = m.lease.ValidUntil()
@@ -230,6 +230,9 @@ func (l *loop) record() *pb.Instance {
 		s.State = pb.InstanceState_INSTANCE_STATE_DOWN
 	}
 	why := cmp.Or(l.m.unable(), l.m.lacks(), s.Reason)
+	if s.State == pb.InstanceState_INSTANCE_STATE_READY {
+		why = cmp.Or(l.m.unfenced(), why)
+	}
 	if l.m.held() && l.m.spared() {
 		why = reasonSpared + ": " + s.Reason
 	}

@@ -108,6 +108,8 @@ type machine struct {
 	hold  hold
 	fence fence
 	clean cleaning
+	// demoteErr is the error of the last Demote while the instance still has to be demoted.
+	demoteErr error
 	// over is the newest epoch that this process will not act under (again).
 	over uint64
 	// silent is the newest epoch that was held here and whose instance was
@@ -242,6 +244,9 @@ func (m *machine) tick(now clock.Instant) {
 	m.reconsider(now)
 	if m.phase == phaseIdle {
 		m.tickCleaning(now)
+	}
+	if !m.mustDemote() {
+		m.demoteErr = nil
 	}
 }
 

@@ -50,7 +50,7 @@ func (m *machine) comeBack(now clock.Instant) {
 	if m.ownFailures > 1 {
 		m.unwillingUntil = min(m.unwillingUntil, now.Add(firstBackoff))
 	}
-	m.ownFailures = 0
+	m.ownFailures, m.demoteErr = 0, nil
 	m.clean.at, m.clean.tries = min(m.clean.at, now), 0
 	if m.phase == phaseFencing && !m.fence.demoting {
 		m.fence.demoteAt = min(m.fence.demoteAt, now)

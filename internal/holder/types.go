@@ -130,6 +130,8 @@ type Snapshot struct {
 	// Unclean: the instance may still serve under an older epoch; it is being
 	// demoted and is no candidate until that is done.
 	Unclean bool
+	// Unfenced is the cause and the remedy if Demote has failed, so that it is no candidate; else empty.
+	Unfenced string
 	// UnwillingUntil is the end of the back-off after failed promotions.
 	UnwillingUntil clock.Instant
 	// PromisedUntil is until when a grant may come that this node has consented to.

@@ -284,7 +284,11 @@ type StatusResponse struct {
 	// As in Staleness: false if leader_contact_ms says nothing.
 	LeaderKnown bool `protobuf:"varint,19,opt,name=leader_known,json=leaderKnown,proto3" json:"leader_known,omitempty"`
 	// Primaries that drain: here, and with ask_others also at the nodes that can be reached.
-	Drains        []*Drain `protobuf:"bytes,20,rep,name=drains,proto3" json:"drains,omitempty"`
+	Drains []*Drain `protobuf:"bytes,20,rep,name=drains,proto3" json:"drains,omitempty"`
+	// Unset from nodes that are older than this field.
+	Quorum *Quorum `protobuf:"bytes,21,opt,name=quorum,proto3" json:"quorum,omitempty"`
+	// One for each group. Lag and back-off of other nodes are only known with ask_others.
+	Standbys      []*Standbys `protobuf:"bytes,22,rep,name=standbys,proto3" json:"standbys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -459,6 +463,208 @@ func (x *StatusResponse) GetDrains() []*Drain {
 	return nil
 }
 
+func (x *StatusResponse) GetQuorum() *Quorum {
+	if x != nil {
+		return x.Quorum
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetStandbys() []*Standbys {
+	if x != nil {
+		return x.Standbys
+	}
+	return nil
+}
+
+// Quorum is how many voters there are, as the answering node sees them.
+type Quorum struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Voters uint32                 `protobuf:"varint,1,opt,name=voters,proto3" json:"voters,omitempty"`
+	// Voters that can be reached, including the answering node.
+	Reachable uint32 `protobuf:"varint,2,opt,name=reachable,proto3" json:"reachable,omitempty"`
+	// How many more voters may fail before quorum is lost; 0 also if it is lost.
+	CanLose       uint32 `protobuf:"varint,3,opt,name=can_lose,json=canLose,proto3" json:"can_lose,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Quorum) Reset() {
+	*x = Quorum{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Quorum) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Quorum) ProtoMessage() {}
+
+func (x *Quorum) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Quorum.ProtoReflect.Descriptor instead.
+func (*Quorum) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Quorum) GetVoters() uint32 {
+	if x != nil {
+		return x.Voters
+	}
+	return 0
+}
+
+func (x *Quorum) GetReachable() uint32 {
+	if x != nil {
+		return x.Reachable
+	}
+	return 0
+}
+
+func (x *Quorum) GetCanLose() uint32 {
+	if x != nil {
+		return x.CanLose
+	}
+	return 0
+}
+
+// Standbys is which instances of a group could replace its primary, by the rule that elections use.
+type Standbys struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// The number of eligible_nodes.
+	Eligible uint32 `protobuf:"varint,2,opt,name=eligible,proto3" json:"eligible,omitempty"`
+	// Sorted by node ID, as is ineligible.
+	EligibleNodes []string             `protobuf:"bytes,3,rep,name=eligible_nodes,json=eligibleNodes,proto3" json:"eligible_nodes,omitempty"`
+	Ineligible    []*IneligibleStandby `protobuf:"bytes,4,rep,name=ineligible,proto3" json:"ineligible,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Standbys) Reset() {
+	*x = Standbys{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Standbys) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Standbys) ProtoMessage() {}
+
+func (x *Standbys) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Standbys.ProtoReflect.Descriptor instead.
+func (*Standbys) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Standbys) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *Standbys) GetEligible() uint32 {
+	if x != nil {
+		return x.Eligible
+	}
+	return 0
+}
+
+func (x *Standbys) GetEligibleNodes() []string {
+	if x != nil {
+		return x.EligibleNodes
+	}
+	return nil
+}
+
+func (x *Standbys) GetIneligible() []*IneligibleStandby {
+	if x != nil {
+		return x.Ineligible
+	}
+	return nil
+}
+
+// IneligibleStandby is an instance that an automatic failover would not choose.
+type IneligibleStandby struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	NodeId string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// The cause and the remedy.
+	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IneligibleStandby) Reset() {
+	*x = IneligibleStandby{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IneligibleStandby) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IneligibleStandby) ProtoMessage() {}
+
+func (x *IneligibleStandby) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IneligibleStandby.ProtoReflect.Descriptor instead.
+func (*IneligibleStandby) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *IneligibleStandby) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *IneligibleStandby) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 type ListMembersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// With READ_LEVEL_LOCAL it is what the node asked has, which may be old, and needs no leader.
@@ -469,7 +675,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[3]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -481,7 +687,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[3]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -494,7 +700,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListMembersRequest) GetLevel() ReadLevel {
@@ -514,7 +720,7 @@ type ListMembersResponse struct {
 
 func (x *ListMembersResponse) Reset() {
 	*x = ListMembersResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[4]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -526,7 +732,7 @@ func (x *ListMembersResponse) String() string {
 func (*ListMembersResponse) ProtoMessage() {}
 
 func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[4]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -539,7 +745,7 @@ func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersResponse.ProtoReflect.Descriptor instead.
 func (*ListMembersResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListMembersResponse) GetHeader() *ReplyHeader {
@@ -568,7 +774,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[5]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -580,7 +786,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[5]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -593,7 +799,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AddMemberRequest) GetNodeId() string {
@@ -627,7 +833,7 @@ type AddMemberResponse struct {
 
 func (x *AddMemberResponse) Reset() {
 	*x = AddMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -639,7 +845,7 @@ func (x *AddMemberResponse) String() string {
 func (*AddMemberResponse) ProtoMessage() {}
 
 func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -652,7 +858,7 @@ func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberResponse.ProtoReflect.Descriptor instead.
 func (*AddMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AddMemberResponse) GetHeader() *ReplyHeader {
@@ -680,7 +886,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -692,7 +898,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -705,7 +911,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RemoveMemberRequest) GetNodeId() string {
@@ -731,7 +937,7 @@ type RemoveMemberResponse struct {
 
 func (x *RemoveMemberResponse) Reset() {
 	*x = RemoveMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -743,7 +949,7 @@ func (x *RemoveMemberResponse) String() string {
 func (*RemoveMemberResponse) ProtoMessage() {}
 
 func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -756,7 +962,7 @@ func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
 func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RemoveMemberResponse) GetHeader() *ReplyHeader {
@@ -775,7 +981,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -787,7 +993,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -800,7 +1006,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PromoteMemberRequest) GetNodeId() string {
@@ -819,7 +1025,7 @@ type PromoteMemberResponse struct {
 
 func (x *PromoteMemberResponse) Reset() {
 	*x = PromoteMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -831,7 +1037,7 @@ func (x *PromoteMemberResponse) String() string {
 func (*PromoteMemberResponse) ProtoMessage() {}
 
 func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -844,7 +1050,7 @@ func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*PromoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PromoteMemberResponse) GetHeader() *ReplyHeader {
@@ -863,7 +1069,7 @@ type DemoteMemberRequest struct {
 
 func (x *DemoteMemberRequest) Reset() {
 	*x = DemoteMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -875,7 +1081,7 @@ func (x *DemoteMemberRequest) String() string {
 func (*DemoteMemberRequest) ProtoMessage() {}
 
 func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -888,7 +1094,7 @@ func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*DemoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DemoteMemberRequest) GetNodeId() string {
@@ -907,7 +1113,7 @@ type DemoteMemberResponse struct {
 
 func (x *DemoteMemberResponse) Reset() {
 	*x = DemoteMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -919,7 +1125,7 @@ func (x *DemoteMemberResponse) String() string {
 func (*DemoteMemberResponse) ProtoMessage() {}
 
 func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -932,7 +1138,7 @@ func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*DemoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DemoteMemberResponse) GetHeader() *ReplyHeader {
@@ -952,7 +1158,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -964,7 +1170,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -977,7 +1183,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TransferLeadershipRequest) GetTo() string {
@@ -997,7 +1203,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1009,7 +1215,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1022,7 +1228,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TransferLeadershipResponse) GetHeader() *ReplyHeader {
@@ -1051,7 +1257,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1063,7 +1269,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1076,7 +1282,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SaveSnapshotRequest) GetLevel() ReadLevel {
@@ -1108,7 +1314,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1120,7 +1326,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1133,7 +1339,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SaveSnapshotResponse) GetChunk() []byte {
@@ -1167,7 +1373,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1179,7 +1385,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1192,7 +1398,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RestoreSnapshotRequest) GetChunk() []byte {
@@ -1216,7 +1422,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1228,7 +1434,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1241,7 +1447,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RestoreSnapshotResponse) GetHeader() *ReplyHeader {
@@ -1286,7 +1492,7 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"ask_others\x18\x02 \x01(\bR\taskOthers\x12\x1f\n" +
 	"\vonly_leader\x18\x03 \x01(\bR\n" +
-	"onlyLeader\"\xf7\x05\n" +
+	"onlyLeader\"\xd5\x06\n" +
 	"\x0eStatusResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -1311,7 +1517,23 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"hash_index\x18\x12 \x01(\x04R\thashIndex\x12!\n" +
 	"\fleader_known\x18\x13 \x01(\bR\vleaderKnown\x12)\n" +
-	"\x06drains\x18\x14 \x03(\v2\x11.hastate.v1.DrainR\x06drains\"A\n" +
+	"\x06drains\x18\x14 \x03(\v2\x11.hastate.v1.DrainR\x06drains\x12*\n" +
+	"\x06quorum\x18\x15 \x01(\v2\x12.hastate.v1.QuorumR\x06quorum\x120\n" +
+	"\bstandbys\x18\x16 \x03(\v2\x14.hastate.v1.StandbysR\bstandbys\"Y\n" +
+	"\x06Quorum\x12\x16\n" +
+	"\x06voters\x18\x01 \x01(\rR\x06voters\x12\x1c\n" +
+	"\treachable\x18\x02 \x01(\rR\treachable\x12\x19\n" +
+	"\bcan_lose\x18\x03 \x01(\rR\acanLose\"\xa2\x01\n" +
+	"\bStandbys\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1a\n" +
+	"\beligible\x18\x02 \x01(\rR\beligible\x12%\n" +
+	"\x0eeligible_nodes\x18\x03 \x03(\tR\religibleNodes\x12=\n" +
+	"\n" +
+	"ineligible\x18\x04 \x03(\v2\x1d.hastate.v1.IneligibleStandbyR\n" +
+	"ineligible\"D\n" +
+	"\x11IneligibleStandby\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"A\n" +
 	"\x12ListMembersRequest\x12+\n" +
 	"\x05level\x18\x01 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"t\n" +
 	"\x13ListMembersResponse\x12/\n" +
@@ -1384,77 +1606,83 @@ func file_hastate_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_hastate_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                    // 0: hastate.v1.MemberRole
 	(*Member)(nil),                     // 1: hastate.v1.Member
 	(*StatusRequest)(nil),              // 2: hastate.v1.StatusRequest
 	(*StatusResponse)(nil),             // 3: hastate.v1.StatusResponse
-	(*ListMembersRequest)(nil),         // 4: hastate.v1.ListMembersRequest
-	(*ListMembersResponse)(nil),        // 5: hastate.v1.ListMembersResponse
-	(*AddMemberRequest)(nil),           // 6: hastate.v1.AddMemberRequest
-	(*AddMemberResponse)(nil),          // 7: hastate.v1.AddMemberResponse
-	(*RemoveMemberRequest)(nil),        // 8: hastate.v1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),       // 9: hastate.v1.RemoveMemberResponse
-	(*PromoteMemberRequest)(nil),       // 10: hastate.v1.PromoteMemberRequest
-	(*PromoteMemberResponse)(nil),      // 11: hastate.v1.PromoteMemberResponse
-	(*DemoteMemberRequest)(nil),        // 12: hastate.v1.DemoteMemberRequest
-	(*DemoteMemberResponse)(nil),       // 13: hastate.v1.DemoteMemberResponse
-	(*TransferLeadershipRequest)(nil),  // 14: hastate.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 15: hastate.v1.TransferLeadershipResponse
-	(*SaveSnapshotRequest)(nil),        // 16: hastate.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 17: hastate.v1.SaveSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 18: hastate.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 19: hastate.v1.RestoreSnapshotResponse
-	(*ReplyHeader)(nil),                // 20: hastate.v1.ReplyHeader
-	(*Group)(nil),                      // 21: hastate.v1.Group
-	(*Instance)(nil),                   // 22: hastate.v1.Instance
-	(*Primary)(nil),                    // 23: hastate.v1.Primary
-	(*Drain)(nil),                      // 24: hastate.v1.Drain
-	(ReadLevel)(0),                     // 25: hastate.v1.ReadLevel
+	(*Quorum)(nil),                     // 4: hastate.v1.Quorum
+	(*Standbys)(nil),                   // 5: hastate.v1.Standbys
+	(*IneligibleStandby)(nil),          // 6: hastate.v1.IneligibleStandby
+	(*ListMembersRequest)(nil),         // 7: hastate.v1.ListMembersRequest
+	(*ListMembersResponse)(nil),        // 8: hastate.v1.ListMembersResponse
+	(*AddMemberRequest)(nil),           // 9: hastate.v1.AddMemberRequest
+	(*AddMemberResponse)(nil),          // 10: hastate.v1.AddMemberResponse
+	(*RemoveMemberRequest)(nil),        // 11: hastate.v1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),       // 12: hastate.v1.RemoveMemberResponse
+	(*PromoteMemberRequest)(nil),       // 13: hastate.v1.PromoteMemberRequest
+	(*PromoteMemberResponse)(nil),      // 14: hastate.v1.PromoteMemberResponse
+	(*DemoteMemberRequest)(nil),        // 15: hastate.v1.DemoteMemberRequest
+	(*DemoteMemberResponse)(nil),       // 16: hastate.v1.DemoteMemberResponse
+	(*TransferLeadershipRequest)(nil),  // 17: hastate.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 18: hastate.v1.TransferLeadershipResponse
+	(*SaveSnapshotRequest)(nil),        // 19: hastate.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 20: hastate.v1.SaveSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 21: hastate.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 22: hastate.v1.RestoreSnapshotResponse
+	(*ReplyHeader)(nil),                // 23: hastate.v1.ReplyHeader
+	(*Group)(nil),                      // 24: hastate.v1.Group
+	(*Instance)(nil),                   // 25: hastate.v1.Instance
+	(*Primary)(nil),                    // 26: hastate.v1.Primary
+	(*Drain)(nil),                      // 27: hastate.v1.Drain
+	(ReadLevel)(0),                     // 28: hastate.v1.ReadLevel
 }
 var file_hastate_v1_cluster_proto_depIdxs = []int32{
 	0,  // 0: hastate.v1.Member.role:type_name -> hastate.v1.MemberRole
-	20, // 1: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
+	23, // 1: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
 	1,  // 2: hastate.v1.StatusResponse.members:type_name -> hastate.v1.Member
-	21, // 3: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
-	22, // 4: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
-	23, // 5: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
-	24, // 6: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
-	25, // 7: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
-	20, // 8: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
-	1,  // 9: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
-	20, // 10: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	1,  // 11: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
-	20, // 12: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	20, // 13: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	20, // 14: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	20, // 15: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
-	25, // 16: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
-	20, // 17: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
-	2,  // 18: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
-	4,  // 19: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
-	6,  // 20: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
-	8,  // 21: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
-	10, // 22: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
-	12, // 23: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
-	14, // 24: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
-	16, // 25: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
-	18, // 26: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
-	3,  // 27: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
-	5,  // 28: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
-	7,  // 29: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
-	9,  // 30: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
-	11, // 31: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
-	13, // 32: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
-	15, // 33: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
-	17, // 34: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
-	19, // 35: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
-	27, // [27:36] is the sub-list for method output_type
-	18, // [18:27] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	24, // 3: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
+	25, // 4: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
+	26, // 5: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
+	27, // 6: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
+	4,  // 7: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
+	5,  // 8: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
+	6,  // 9: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
+	28, // 10: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
+	23, // 11: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
+	1,  // 12: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
+	23, // 13: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	1,  // 14: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
+	23, // 15: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	23, // 16: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	23, // 17: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	23, // 18: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
+	28, // 19: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
+	23, // 20: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
+	2,  // 21: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
+	7,  // 22: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
+	9,  // 23: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
+	11, // 24: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
+	13, // 25: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
+	15, // 26: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
+	17, // 27: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
+	19, // 28: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
+	21, // 29: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
+	3,  // 30: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
+	8,  // 31: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
+	10, // 32: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
+	12, // 33: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
+	14, // 34: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
+	16, // 35: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
+	18, // 36: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
+	20, // 37: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
+	22, // 38: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
+	30, // [30:39] is the sub-list for method output_type
+	21, // [21:30] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_cluster_proto_init() }
@@ -1470,7 +1698,7 @@ func file_hastate_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_cluster_proto_rawDesc), len(file_hastate_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   19,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1,0 +1,118 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/eligibility"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// canvasses are responses to a canvass, by node ID and then by group.
+type canvasses map[string]map[string]*pb.CanvassResponse
+
+// ownCandidates canvasses the local instances, by group. It does not contact the model servers.
+func (s *Services) ownCandidates(ctx context.Context) map[string]*pb.CanvassResponse {
+	own := map[string]*pb.CanvassResponse{}
+	for _, g := range s.cfg.State.Groups() {
+		if h, ok := s.cfg.Holders.For(g.GetName()); ok {
+			if r, err := h.Canvass(ctx, &pb.CanvassRequest{Group: g.GetName()}); err == nil && r.GetPresent() {
+				own[g.GetName()] = r
+			}
+		}
+	}
+	return own
+}
+
+// standbys applies the election's rule to the instances of a group other than its primary. newest
+// must have been read before the canvass, or nodes would appear to lag.
+func (s *Services) standbys(g *pb.Group, instances []*pb.Instance, asked canvasses, newest uint64) *pb.Standbys {
+	var candidates []election.Candidate
+	for _, in := range instances {
+		id := in.GetNodeId()
+		switch r, ok := asked[id][g.GetName()]; {
+		case id == g.GetHolder():
+		case ok && in.GetReason() != silentReason:
+			candidates = append(candidates, eligibility.Candidate(id, r))
+		default:
+			candidates = append(candidates, eligibility.FromRecord(in, newest))
+		}
+	}
+	r, _ := s.cfg.State.Rollout(g.GetName())
+	ranked, refusals := election.Rank(candidates, eligibility.Preference(g, r, newest))
+	out := &pb.Standbys{Group: g.GetName(), Eligible: uint32(len(ranked))} //nolint:gosec // at most one per member
+	for _, c := range ranked {
+		out.EligibleNodes = append(out.EligibleNodes, c.NodeID)
+	}
+	slices.Sort(out.GetEligibleNodes())
+	for _, refusal := range refusals {
+		out.Ineligible = append(out.Ineligible, &pb.IneligibleStandby{NodeId: refusal.NodeID, Reason: refusal.Reason})
+	}
+	return out
+}
+
+// quorumOf counts the voters, and how many more of them may fail.
+func (s *Services) quorumOf(members []*pb.Member) *pb.Quorum {
+	q := &pb.Quorum{}
+	for _, m := range members {
+		if m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER {
+			q.Voters++
+			if m.GetReachable() || m.GetNodeId() == s.cfg.NodeID {
+				q.Reachable++
+			}
+		}
+	}
+	needed := q.GetVoters()/2 + 1
+	q.CanLose = max(q.GetReachable(), needed) - needed
+	return q
+}
+
+// lacksQuorum reports whether so many voters are unreachable that no leader can be elected.
+func lacksQuorum(q *pb.Quorum) bool { return q.GetVoters() > 0 && q.GetReachable() <= q.GetVoters()/2 }
+
+// failoverProblems is what would keep a group from failing over. Each line follows the group's name.
+func failoverProblems(st *pb.StatusResponse, g *pb.Group, instances []*pb.Instance, standbys *pb.Standbys) []string {
+	var out []string
+	for _, no := range standbys.GetIneligible() {
+		// An instance that is not ready has its own line.
+		if slices.ContainsFunc(instances, func(in *pb.Instance) bool {
+			return in.GetNodeId() == no.GetNodeId() && in.GetState() == pb.InstanceState_INSTANCE_STATE_READY
+		}) {
+			out = append(out, fmt.Sprintf(": standby %s cannot take over: %s", no.GetNodeId(), no.GetReason()))
+		}
+	}
+	switch voters := st.GetQuorum().GetVoters(); {
+	case g.GetHolder() == "" || len(instances) == 0:
+	case standbys.GetEligible() == 0:
+		out = append(out, ": no standby could take over: bring up another instance that is ready, has the desired model and may fail over")
+	case voters < 3 && isVoter(st.GetMembers(), g.GetHolder()):
+		out = append(out, fmt.Sprintf(": it cannot fail over if node %s is lost: losing a voter needs at least 3 and the cluster has %d: "+
+			"add nodes, or use 'hactl member promote'", g.GetHolder(), voters))
+	}
+	return out
+}
+
+// gateProblems names the groups whose local instance the gates of other nodes cannot reach.
+func (s *Services) gateProblems() []string {
+	if s.cfg.HasGate(s.cfg.NodeID) {
+		return nil
+	}
+	var out []string
+	for _, g := range s.cfg.State.Groups() {
+		_, local := s.cfg.Holders.For(g.GetName())
+		if local && slices.ContainsFunc(s.cfg.State.Instances(g.GetName()), func(in *pb.Instance) bool { return s.cfg.HasGate(in.GetNodeId()) }) {
+			out = append(out, fmt.Sprintf("it has no gate, so the other gates of group %s return 503 while it is the primary: add --gate-listen", g.GetName()))
+		}
+	}
+	return out
+}
+
+func isVoter(members []*pb.Member, node string) bool {
+	return slices.ContainsFunc(members, func(m *pb.Member) bool {
+		return m.GetNodeId() == node && m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER
+	})
+}

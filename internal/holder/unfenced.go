@@ -1,0 +1,26 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package holder
+
+import (
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/eligibility"
+)
+
+// mustDemote reports whether the instance may still serve under an epoch that is over.
+func (m *machine) mustDemote() bool {
+	return m.phase == phaseFencing || m.phase == phaseIdle && m.clean.needed
+}
+
+// unfenced is the cause and the remedy if the instance refuses nominations because Demote has
+// failed, and empty otherwise. The remedy comes before the error, which may be truncated.
+func (m *machine) unfenced() string {
+	if m.demoteErr == nil || !m.mustDemote() {
+		return ""
+	}
+	why := "demote failed and is retried; fix the model server or its demote hook: "
+	if onlyKill(m.demoteErr) {
+		why = "use --gate-listen with --instance-fence gate, set a demote hook, or start it with 'hanode run -- CMD': "
+	}
+	return cut(eligibility.Unfenced + why + hastate.Reason(m.demoteErr))
+}
