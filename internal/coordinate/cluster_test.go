@@ -340,3 +340,5 @@ func (cl *cluster) sees(name string, s pb.InstanceState) {
 		return nil
 	})
 }
+
+func (*stream) Fences() bool { return false }
