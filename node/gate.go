@@ -58,6 +58,8 @@ func (n *Node) openGate() error {
 		}
 		cfg.Instances = append(cfg.Instances, gate.Instance{
 			Group: in.Group, Address: in.Address, TLS: secure,
+			// An Ollama on loopback responds with 403 to a Host header that is not a local name.
+			RewriteHost: in.Attach.Kind == "ollama",
 			// The holder is there before anything is served.
 			Lease: func() (uint64, bool) { return n.holders[in.Group].Primary() },
 			Holds: func(epoch uint64) bool { return n.holders[in.Group].Holds(epoch) },
