@@ -180,6 +180,7 @@ func (c Config) withDefaults() Config {
 			c.Instances[i].Open = instance.Open
 		}
 		c.Instances[i].Attach.Killable = c.Instances[i].Attach.Killable || c.Instances[i].Kill != nil
+		c.Instances[i].Attach.Fence = c.FenceOf(c.Instances[i])
 	}
 	return c
 }
@@ -215,6 +216,7 @@ func (c Config) Validate() error {
 		add("%d instances: at most %d can be beside one node", len(c.Instances), MaxInstances)
 	}
 	errs = append(errs, c.Gate.validate(c.AllowPlaintext)...)
+	errs = append(errs, c.validateFences()...)
 	groups := map[string]bool{}
 	for i, in := range c.Instances {
 		if err := validName("group", in.Group); err != nil {

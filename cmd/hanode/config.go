@@ -78,6 +78,7 @@ type instanceOptions struct {
 	FailAfter int           `yaml:"fail_after"`
 	Promote   []string      `yaml:"promote" input:"command"`
 	Demote    []string      `yaml:"demote" input:"command"`
+	Fence     string        `yaml:"fence"`
 	Version   string        `yaml:"version"`
 	Model     string        `yaml:"model"`
 	Metrics   string        `yaml:"metrics"`
@@ -159,6 +160,7 @@ func bindFlags(fs *pflag.FlagSet, o *options, in *instanceOptions) {
 	fs.IntVar(&in.FailAfter, "instance-fail-after", in.FailAfter, "probes that must fail in a row (0: the kind's default)")
 	fs.Var(input.CommandValue(&in.Promote), "instance-promote", "command that promotes it, comma-separated words (not for grpc)")
 	fs.Var(input.CommandValue(&in.Demote), "instance-demote", "command that ends its work and leaves it a healthy standby, safe to repeat, comma-separated words (required for http and tcp)")
+	fs.StringVar(&in.Fence, "instance-fence", in.Fence, "how a former primary is stopped from serving: gate (close the gate, keep the server running), kill (abort its work, run the demote hook, or kill it), or auto (the default: gate for an inference preset without hooks on loopback behind this node's gate, otherwise kill)")
 	fs.StringVar(&in.Version, "instance-version", in.Version, "registered model that the server is started with, `NAME:VERSION`, if it does not show its digest (not for grpc)")
 	fs.StringVar(&in.Model, "instance-model", in.Model, "model that canaries ask for, and that a server which has none in memory is told to load (presets; default: the first that the server shows)")
 	fs.StringVar(&in.Metrics, "instance-metrics", in.Metrics, "URL of the engine's counters (presets; default: where the preset says)")
@@ -196,7 +198,7 @@ func stallUsage(when string, value time.Duration) string {
 // instanceFlags are the flags that describe the one instance.
 var instanceFlags = []string{
 	"group", "instance-kind", "instance-target", "instance-address", "instance-interval", "instance-timeout",
-	"instance-fail-after", "instance-promote", "instance-demote", "instance-version", "instance-model", "instance-metrics", "instance-ca",
+	"instance-fail-after", "instance-promote", "instance-demote", "instance-fence", "instance-version", "instance-model", "instance-metrics", "instance-ca",
 	"instance-server-name", "instance-api-key-file",
 	"instance-stall-decode", "instance-stall-prefill", "instance-stall-idle",
 	"instance-canary-interval", "instance-canary-failures", "instance-canary-blind", "no-failover", "priority", "zone",

@@ -37,3 +37,18 @@ func TestGateOptions_ReachTheGate(t *testing.T) {
 		t.Errorf("a host name as a trusted proxy: exit %d, %s", code, stderr)
 	}
 }
+
+func TestInstanceFence(t *testing.T) {
+	base := []string{"config", "check", "--node-id=n1", "--data-dir=d", "--instance-kind=openai", "--instance-target=http://127.0.0.1:8080"}
+	for args, want := range map[string]string{
+		"--gate-listen=127.0.0.1:0":                       "",
+		"--gate-listen=127.0.0.1:0 --instance-fence=Gate": "",
+		"--gate-listen=127.0.0.1:0 --instance-fence=kill": "demote hook",
+		"--gate-listen=127.0.0.1:0 --instance-fence=wall": "wall",
+		"--instance-fence=gate":                           "has no gate",
+	} {
+		if code, _, stderr := hanode(append(base, strings.Fields(args)...)...); (code == exitOK) != (want == "") || !strings.Contains(stderr, want) {
+			t.Errorf("%s: exit %d, stderr %q, want %q", args, code, stderr, want)
+		}
+	}
+}

@@ -168,6 +168,10 @@ child:
 #                              # that cannot be told to end their work: it ends the
 #                              # server's work and leaves it a healthy standby, for example
 #                              # "systemctl stop S && systemctl start --no-block S"
+#     fence: auto              # how a former primary is stopped from serving. gate: close the gate
+#                              # and keep the server running; all clients must use a gate. kill: abort
+#                              # its work, run the demote hook, or kill it. auto: gate for an inference
+#                              # preset without hooks on loopback behind this node's gate, else kill
 #     # The next three are for presets and http. If target begins with https:// the gate speaks TLS
 #     # with address, too.
 #     ca: ""                   # who has signed the server's certificate, or that one itself, PEM;

@@ -36,6 +36,7 @@ func (o options) normalized() options {
 	for i := range o.Instances {
 		in := &o.Instances[i]
 		in.Kind = input.Keyword(in.Kind, append(preset.Names(), instance.KindGRPC)...)
+		in.Fence = input.Keyword(in.Fence)
 		in.Target = input.Target(in.Kind, in.Target)
 		if o.Gate.Listen != "" { // without a gate the address is free text for clients
 			in.Address = input.Address(in.Address)
