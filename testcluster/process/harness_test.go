@@ -151,6 +151,8 @@ type host struct {
 	// nodeArgs are those besides the usual ones.
 	nodeArgs []string
 	conn     *grpc.ClientConn
+	// program is the hanode that the node runs; empty: the one under test.
+	program string
 }
 
 // cluster is three hosts.
@@ -179,6 +181,8 @@ type options struct {
 	profile string
 	// modelArgs are given to every model server.
 	modelArgs []string
+	// program is the hanode that the nodes start with; empty: the one under test.
+	program string
 }
 
 // newCluster starts three nodes and waits until they have a leader, and, with
@@ -189,7 +193,7 @@ func newCluster(t *testing.T, o options) *cluster {
 	c := &cluster{t: t, owner: t, profile: cmp.Or(o.profile, "lan"), expect: size}
 	at := addresses(t, 4*size)
 	for i := range size {
-		h := &host{id: fmt.Sprintf("n%d", i+1), grpc: at[4*i], web: at[4*i+1], target: at[4*i+2], address: at[4*i+3]}
+		h := &host{id: fmt.Sprintf("n%d", i+1), grpc: at[4*i], web: at[4*i+1], target: at[4*i+2], address: at[4*i+3], program: o.program}
 		if o.nodeArgs != nil {
 			h.nodeArgs = o.nodeArgs(h.id)
 		}
@@ -268,7 +272,7 @@ func (c *cluster) startNode(h *host) {
 		"run", "--node-id", h.id, "--data-dir", h.dir, "--listen", h.grpc, "--http-listen", h.web, "--profile", c.profile,
 		"--bootstrap-expect", strconv.Itoa(c.expect), "--join", strings.Join(c.endpoints(), ","),
 	}
-	h.node = start(c.owner, proc.Spec{Name: "node " + h.id, Path: hanodePath, Args: append(args, h.nodeArgs...)})
+	h.node = start(c.owner, proc.Spec{Name: "node " + h.id, Path: cmp.Or(h.program, hanodePath), Args: append(args, h.nodeArgs...)})
 }
 
 func (c *cluster) startModel(h *host, args ...string) {
