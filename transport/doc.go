@@ -26,7 +26,8 @@
 //     (see early.go).
 //   - While nothing happens, Raft's calls stay here and each follower gets one small
 //     append now and then (Options.Quiet; see idle.go).
-//   - A request of another cluster, or for another node, is refused.
+//   - A request of another cluster, or for another node, is refused. Its sender drops the
+//     connection, resolves the address again, and treats the peer as unreachable.
 //
 // # Evidence of leadership
 //

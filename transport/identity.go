@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc"
@@ -63,10 +64,10 @@ func Incoming(ctx context.Context) (cluster string, from, to raft.ServerID) {
 func (t *Transport) CheckIncoming(ctx context.Context) error {
 	cluster, from, to := Incoming(ctx)
 	if to != "" && to != t.opts.ID {
-		return refuse("this is %s, not %s: correct the address that %s has for %s", t.opts.ID, to, from, to)
+		return refuse("this is %s, not %s"+otherNodePhrase+"%s has for %s", t.opts.ID, to, from, to)
 	}
 	if own := t.opts.ClusterID(); own != "" && cluster != "" && own != cluster {
-		return refuse("node %s belongs to cluster %s, and %s to cluster %s: nodes of two clusters must not talk to each other", t.opts.ID, own, from, cluster)
+		return refuse("node %s belongs to cluster %s, and %s to cluster %s"+otherClusterPhrase, t.opts.ID, own, from, cluster)
 	}
 	return nil
 }
@@ -87,7 +88,10 @@ func (t *Transport) admit(ctx context.Context, fromLeader bool) (raft.ServerID, 
 		return "", refuse("two nodes call themselves %s: give each its own id", from)
 	}
 	if err := t.CheckIncoming(ctx); err != nil {
-		t.logger.Warn("refused a request", "from", from, "err", err)
+		// The sender retries several times a second for as long as its address is wrong.
+		if now, last := time.Now(), t.refusalLogged.Load(); (last == nil || now.Sub(*last) > time.Minute) && t.refusalLogged.CompareAndSwap(last, &now) {
+			t.logger.Warn("refused a request", "from", from, "err", err)
+		}
 		return "", err
 	}
 	if fromLeader && cluster != "" && t.opts.ClusterID() == "" {

@@ -47,6 +47,8 @@ type peer struct {
 
 	mu      sync.Mutex
 	streams [connCount]dialled // guarded by mu; the latest of each connection
+	// wrong is where a connection last reached another node, nil if none did. guarded by mu
+	wrong *net.TCPAddr
 	// unreachable is set by a call that found no peer and reset by one that was
 	// answered. guarded by mu
 	unreachable bool
@@ -99,6 +101,7 @@ func (p *peer) dialOptions(kind int) []grpc.DialOption {
 		opts = append(opts, grpc.WithWriteBufferSize(256<<10))
 	}
 	opts = append(opts, p.t.identityDialOptions(p.id)...)
+	opts = append(opts, p.misdirectedDialOptions(kind)...)
 	if hook := p.t.opts.Fault; hook != nil {
 		opts = append(opts,
 			grpc.WithChainUnaryInterceptor(FaultUnaryInterceptor(hook, p.t.opts.ID, p.id)),
@@ -113,7 +116,7 @@ func (p *peer) dial(ctx context.Context, kind int) (net.Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("resolve node %s: %w", p.id, err)
 	}
-	conn, err := p.t.opts.DialContext(ctx, address)
+	conn, err := p.open(ctx, address)
 	if err != nil {
 		return nil, fmt.Errorf("dial node %s at %s: %w", p.id, address, err)
 	}

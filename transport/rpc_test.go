@@ -262,7 +262,7 @@ func TestAddressChanges(t *testing.T) {
 		return a.AppendEntries("n2", "n2", heartbeatOf("n1", 5), &raft.AppendEntriesResponse{})
 	}
 	m.move("n2", "n3") // somebody else lives there
-	if err := beat(); !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "this is n3, not n2") {
+	if err := beat(); err == nil || !strings.Contains(err.Error(), "this is n3, not n2") {
 		t.Fatalf("got %v", err)
 	}
 	m.move("n2", "n2")

@@ -7,8 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc"
@@ -47,6 +49,11 @@ type Transport struct {
 	// installing is the snapshot that the Raft node is given, nil: none.
 	installing atomic.Pointer[installing]
 
+	// lookupHost resolves a name to its IP addresses.
+	lookupHost func(ctx context.Context, host string) ([]string, error)
+	// refusalLogged is when a refused request was last logged.
+	refusalLogged atomic.Pointer[time.Time]
+
 	ctx    context.Context // done when Close begins
 	cancel context.CancelCauseFunc
 
@@ -74,7 +81,7 @@ func New(opts Options) (*Transport, error) {
 		commits:  commits{news: make(chan struct{})},
 	}
 	t.ctx, t.cancel = context.WithCancelCause(context.Background())
-	t.watch = newWatch()
+	t.watch, t.lookupHost = newWatch(), net.DefaultResolver.LookupHost
 	return t, nil
 }
 
