@@ -112,6 +112,9 @@ func (c *Coordinator) elect(ctx context.Context, g *pb.Group, ch choice) (uint64
 		ch.only = election.LastHolder(g)
 	}
 	ranked, refusals := c.rank(g, candidates, ch)
+	if ch.first == "" {
+		demoteFailedGrants(ranked, c.cfg.State.History(g.GetName(), grantHistory))
+	}
 	for _, cand := range ranked {
 		to, number, err := c.ask(ctx, g, cand, ch)
 		if err != nil {
