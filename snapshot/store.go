@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/diskerr"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -131,6 +132,9 @@ func (s *Store) load() error {
 			}
 		case strings.HasSuffix(name, metaSuffix):
 			r, err := s.loadRecord(name)
+			if diskerr.FromHost(err) {
+				return err
+			}
 			if err != nil {
 				return fmt.Errorf("%w: the snapshot record %s cannot be used: %w; %s", hastate.ErrPrecondition, name, err, hastate.AdviceLost)
 			}

@@ -21,6 +21,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/boltfile"
+	"github.com/hastate/hastate/internal/diskerr"
 	"github.com/hastate/hastate/internal/indexes"
 )
 
@@ -129,6 +130,9 @@ func inUse(path string) error {
 // damaged says what to do about a file that cannot be trusted. Repairing it here
 // would lose acknowledged writes silently.
 func damaged(path string, err error) error {
+	if diskerr.FromHost(err) {
+		return fmt.Errorf("cannot use the log %s: %w", path, err)
+	}
 	return fmt.Errorf("%w: the log file %s is damaged: %w; %s; if most of the other nodes are lost, too, restore a backup in a new cluster", hastate.ErrPrecondition, path, err, hastate.AdviceLost)
 }
 

@@ -10,6 +10,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/hastate/hastate/internal/diskerr"
 )
 
 const (
@@ -31,18 +33,18 @@ const (
 func (l *Log) read(atOnce int64) error {
 	numbers, err := listSegments(l.dir)
 	if err != nil {
-		return fmt.Errorf("%w: %w", ErrDamaged, err)
+		return asDamage(err)
 	}
 	for _, number := range numbers {
 		s, err := openSegment(l.dir, number)
 		if err != nil {
-			return fmt.Errorf("%w: %w", ErrDamaged, err)
+			return asDamage(err)
 		}
 		l.spares = append(l.spares, s) // until it turns out to be used: release closes it
 		begun, err := s.begun()
 		switch {
 		case err != nil:
-			return fmt.Errorf("%w: %s: %w", ErrDamaged, fileName(number), err)
+			return asDamage(fmt.Errorf("%s: %w", fileName(number), err))
 		case begun && len(l.spares) > 1:
 			return fmt.Errorf("%w: %s is in use, and %s before it is empty", ErrDamaged, fileName(number), fileName(l.spares[0].number))
 		case begun:
@@ -70,6 +72,14 @@ func (l *Log) read(atOnce int64) error {
 		}
 	}
 	return nil
+}
+
+// asDamage makes the failure to open a segment an ErrDamaged, unless the host has caused it.
+func asDamage(err error) error {
+	if diskerr.FromHost(err) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", ErrDamaged, err)
 }
 
 // readNewest reads the newest segment, and the file after it: a crash may have left remains there of the append that
