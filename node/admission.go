@@ -12,6 +12,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // admission decides whether this node takes part in Raft. A node without data
@@ -69,7 +71,39 @@ func (a *admission) knows(known map[string]string) {
 
 const raftServicePrefix = "/hastate.v1.RaftService/"
 
+// betweenNodes reports whether a method acts on this node as a member. Hello and Drains only ask.
+func betweenNodes(method string) bool {
+	if method == pb.PeerService_Hello_FullMethodName || method == pb.PeerService_Drains_FullMethodName {
+		return false
+	}
+	return strings.HasPrefix(method, raftServicePrefix) || strings.HasPrefix(method, "/hastate.v1.PeerService/")
+}
+
+// checkSuspended refuses a request that acts on a suspended node.
+func (n *Node) checkSuspended() error {
+	if why := n.suspension(); why != "" {
+		return status.Errorf(codes.Unavailable, "node %s is %s", n.cfg.NodeID, why)
+	}
+	return nil
+}
+
+// memberStream ends a stream from a peer when this node is suspended.
+type memberStream struct {
+	grpc.ServerStream
+	n *Node
+}
+
+func (s memberStream) RecvMsg(m any) error {
+	if err := s.ServerStream.RecvMsg(m); err != nil {
+		return err
+	}
+	return s.n.checkSuspended()
+}
+
 func (n *Node) checkAdmitted(method string) error {
+	if err := n.checkSuspended(); err != nil && betweenNodes(method) {
+		return err
+	}
 	if !strings.HasPrefix(method, raftServicePrefix) || n.admission.is() {
 		return nil
 	}
@@ -86,6 +120,9 @@ func (n *Node) admitUnary(ctx context.Context, req any, info *grpc.UnaryServerIn
 func (n *Node) admitStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 	if err := n.checkAdmitted(info.FullMethod); err != nil {
 		return err
+	}
+	if betweenNodes(info.FullMethod) {
+		stream = memberStream{stream, n}
 	}
 	return handle(srv, stream)
 }

@@ -29,18 +29,22 @@ type greeting interface {
 }
 
 // meet remembers what a node says of itself, and reports whether it is believed.
-func (n *Node) meet(g greeting) (bool, error) {
+func (n *Node) meet(g greeting) bool {
 	if !n.believes(g) {
-		return false, nil
+		return false
 	}
-	if err := n.identity.Remember(g.GetNodeId(), g.GetAdmission()); err != nil {
-		return false, err
-	}
-	if _, err := n.learn(g.GetNodeId(), g.GetAddress()); err != nil {
-		return false, err
-	}
+	n.warnUnsaved(n.identity.Remember(g.GetNodeId(), g.GetAdmission()))
+	n.learn(g.GetNodeId(), g.GetAddress())
 	n.noteProgress(g)
-	return true, nil
+	return true
+}
+
+// warnUnsaved logs a failure to write what was learned about a peer to node.json. It is still in
+// memory, and a peer that moves must not make a node with a full disk exit.
+func (n *Node) warnUnsaved(err error) {
+	if err != nil {
+		n.log.Warn("cannot save the list of peers; it is kept in memory", "error", err)
+	}
 }
 
 // checkReplaced refuses a node that was removed, and whose id another one has since. With its old data it would be a second
@@ -48,7 +52,7 @@ func (n *Node) meet(g greeting) (bool, error) {
 func (n *Node) checkReplaced(g greeting) error {
 	cluster, id := n.identity.ClusterID(), g.GetNodeId()
 	if newest := n.identity.Admission(id); cluster != "" && g.GetClusterId() == cluster && g.GetAdmission() < newest {
-		return fmt.Errorf("%w: node id %q is in use by another node, which was taken in after this one had been removed: empty the data folder of this one and let it join with an id of its own", hastate.ErrAlreadyExists, id)
+		return fmt.Errorf("%w: node id %q is in use by another node, which was taken in after this one had been removed: stop this one; to add its host again, start a node with a new id and a new --data-dir", hastate.ErrAlreadyExists, id)
 	}
 	return nil
 }
@@ -65,7 +69,7 @@ func (n *Node) checkReturned(g greeting) error {
 	n.mu.Unlock()
 	restarted := before.boot != g.GetBootId() && before.admission == g.GetAdmission() && g.GetClusterId() != ""
 	if found := g.GetFoundIndex(); restarted && found > 0 && found < before.applied {
-		return fmt.Errorf("%w: node %q had applied log entry %d, and was started with data up to %d, as an older copy does: remove the node, empty the folder and let it join again", hastate.ErrAlreadyExists, g.GetNodeId(), before.applied, found)
+		return fmt.Errorf("%w: node %q had applied log entry %d, and was started with data up to %d, as an older copy does: start it with its current data directory; if that is lost, replace the member", hastate.ErrAlreadyExists, g.GetNodeId(), before.applied, found)
 	}
 	return nil
 }
@@ -103,43 +107,42 @@ func contains(servers []raft.Server, id string) bool {
 }
 
 // learn remembers where a node is and reports whether that is news. That there is no room for it is no reason to end.
-func (n *Node) learn(id, address string) (bool, error) {
+func (n *Node) learn(id, address string) bool {
 	news, err := n.identity.Learn(id, address)
 	if errors.Is(err, errManyAddresses) {
 		n.full.Do(func() { n.log.Warn("the address of a node is not remembered", "err", err) })
-		return false, nil
+		return false
 	}
-	return news, err
+	n.warnUnsaved(err)
+	return news
 }
 
 // forget drops all that is kept of a node that has left.
-func (n *Node) forget(id string) error {
+func (n *Node) forget(id string) {
 	// An append that waits for it would wait for a long time.
 	n.transport.Disconnect(raft.ServerAddress(id))
 	n.gates.forget(id)
 	n.mu.Lock()
 	delete(n.progress, id)
 	n.mu.Unlock()
-	return n.identity.Forget(id)
+	n.warnUnsaved(n.identity.Forget(id))
 }
 
 // forgetStrangers drops the addresses of nodes that were removed while this one did not look. It reports whether it could
 // tell who belongs here: a node that is behind could need those whom it does not know yet.
-func (n *Node) forgetStrangers() (bool, error) {
+func (n *Node) forgetStrangers() bool {
 	if ready, _ := n.Ready(); !ready {
-		return false, nil
+		return false
 	}
 	servers := n.raft.GetConfiguration().Configuration().Servers
 	for id := range n.identity.Addresses() {
 		if n.belongs(id, servers) {
 			continue
 		}
-		if err := n.forget(id); err != nil {
-			return false, err
-		}
+		n.forget(id)
 		n.log.Info("forgot a node that is no member", "member", id)
 	}
-	return true, nil
+	return true
 }
 
 // membership gives each admission its number.

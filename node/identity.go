@@ -149,7 +149,7 @@ func (id *identity) Join(cluster string, admission uint64) error {
 
 // otherCluster is called with mu held.
 func (id *identity) otherCluster(cluster string) error {
-	return fmt.Errorf("this node belongs to cluster %s, not %s: empty its data folder to move it", id.saved.ClusterID, cluster)
+	return fmt.Errorf("this node belongs to cluster %s, not %s: check --join and --data-dir", id.saved.ClusterID, cluster)
 }
 
 // Admission is the highest number that is known of a node's admissions.

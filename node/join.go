@@ -7,20 +7,16 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/aligned"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/transport"
 )
 
 const (
@@ -54,7 +50,7 @@ func (n *Node) hello() *pb.HelloRequest {
 
 // Hello answers another node that looks for its cluster. A node with our id and
 // another boot is refused: two processes with one id could vote twice.
-func (n *Node) Hello(_ context.Context, req *pb.HelloRequest) (*pb.HelloResponse, error) {
+func (n *Node) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloResponse, error) {
 	// First: a node of another cluster may have our id, and an address that was one of this cluster's. It must not end for that.
 	if err := n.checkStranger(req); err != nil {
 		return nil, err
@@ -63,6 +59,10 @@ func (n *Node) Hello(_ context.Context, req *pb.HelloRequest) (*pb.HelloResponse
 		if req.GetAdmission() > n.identity.Admission(n.cfg.NodeID) {
 			// This one was removed, and will hear of it. It must not end the other.
 			return nil, status.Errorf(codes.Unavailable, "at %s runs an older node with the id %q, which was removed: stop it", n.advertise, n.cfg.NodeID)
+		}
+		if n.conflict.Load() != nil {
+			// This one has yielded. It must not suspend the other too.
+			return nil, status.Errorf(codes.Unavailable, "at %s runs a suspended node with the id %q: stop it", n.advertise, n.cfg.NodeID)
 		}
 		if n.identity.ClusterID() == "" && req.GetClusterId() != "" {
 			// This one is new, and has a copy of the other's settings.
@@ -75,10 +75,7 @@ func (n *Node) Hello(_ context.Context, req *pb.HelloRequest) (*pb.HelloResponse
 		if err := n.checkReturned(req); err != nil {
 			return nil, err
 		}
-		switch believed, err := n.meet(req); {
-		case err != nil:
-			return nil, err
-		case believed:
+		if n.concerns(ctx, req) && n.meet(req) {
 			n.learnGate(req)
 		}
 	}
@@ -99,11 +96,26 @@ func (n *Node) Hello(_ context.Context, req *pb.HelloRequest) (*pb.HelloResponse
 	}, nil
 }
 
+// concerns reports whether a Hello is meant for this node. A cluster that searches for a lost
+// member also calls whichever new node has its address now, and must not recruit that one. A
+// cluster that calls this node by its ID has it as a member, which rules out bootstrapping.
+func (n *Node) concerns(ctx context.Context, req *pb.HelloRequest) bool {
+	if n.identity.ClusterID() != "" || req.GetClusterId() == "" {
+		return true
+	}
+	if _, _, to := transport.Incoming(ctx); string(to) != n.cfg.NodeID {
+		return false
+	}
+	n.existing.note(req.GetNodeId(), req.GetClusterId(), true)
+	return true
+}
+
 // checkStranger refuses a node that says it is of another cluster.
 func (n *Node) checkStranger(req *pb.HelloRequest) error {
 	mine := n.identity.ClusterID()
 	if mine != "" && req.GetClusterId() != "" && req.GetClusterId() != mine {
-		return fmt.Errorf("%w: node %q belongs to cluster %s, this is cluster %s: correct its join list, or empty its data folder to move it here", hastate.ErrPrecondition, req.GetNodeId(), req.GetClusterId(), mine)
+		n.noteForeignCaller(req)
+		return fmt.Errorf("%w: node %q belongs to cluster %s, this is cluster %s: correct its join list", hastate.ErrPrecondition, req.GetNodeId(), req.GetClusterId(), mine)
 	}
 	return validName("node id", req.GetNodeId())
 }
@@ -112,25 +124,26 @@ func (n *Node) checkStranger(req *pb.HelloRequest) error {
 func (n *Node) hasState() bool { return n.hadState || n.raft.LastIndex() > 0 }
 
 // enter makes this node a member of a cluster: it begins a new one with the
-// others of its kind, or asks an existing one to take it in. It returns when
-// that is done, or with an error that no retry can mend.
+// others of its kind, or asks an existing one to take it in. Only a node without
+// data returns a refusal as an error; one with data goes on with rediscover.
 func (n *Node) enter(ctx context.Context) error {
 	tick := time.NewTicker(joinInterval)
 	defer tick.Stop()
+	n.running = time.Now()
 	var complained time.Time
 	said, silence := "", complainEvery
 	for round := 0; ; round++ {
 		if n.hasState() {
-			return n.announce(ctx)
+			return n.rediscover(ctx)
 		}
 		why, err := n.enterOnce(ctx, round)
-		if err != nil {
+		if err != nil && !n.hasState() { // the log may have arrived meanwhile
 			return err
 		}
 		if why != said {
 			silence = complainEvery
 		}
-		if why != "" && time.Since(complained) > silence && round > 10 {
+		if why != "" && time.Since(complained) > silence && round > 20 {
 			complained, said, silence = time.Now(), why, min(2*silence, maxRepeatAfter) // it may wait for days
 			n.log.Warn("not in a cluster yet", "reason", why)
 		}
@@ -145,10 +158,17 @@ func (n *Node) enter(ctx context.Context) error {
 
 // enterOnce is one round: it returns why this node is not in yet.
 func (n *Node) enterOnce(ctx context.Context, round int) (string, error) {
-	answers, trouble, err := n.askAround(ctx)
+	s, err := n.askAround(ctx)
 	if err != nil {
 		return "", err
 	}
+	if s.conflict != nil {
+		return "", fmt.Errorf("%w: %s", hastate.ErrAlreadyExists, s.conflict.reason)
+	}
+	if len(s.joinClusters) > 1 {
+		return fmt.Sprintf("the join addresses %q belong to different clusters: leave only those of one cluster in --join", slices.Sorted(maps.Values(s.joinClusters))), nil
+	}
+	answers, trouble := s.answers, s.trouble()
 	for _, a := range answers {
 		if !a.GetHasState() || a.GetClusterId() == "" {
 			continue
@@ -161,91 +181,15 @@ func (n *Node) enterOnce(ctx context.Context, round int) (string, error) {
 		return n.joinExisting(ctx, a)
 	}
 	if n.cfg.BootstrapExpect > 0 {
+		if why := n.whyNotBootstrap(); why != "" {
+			return why + trouble, nil
+		}
 		return n.bootstrap(answers, trouble)
 	}
 	if len(n.cfg.Join) == 0 {
 		return "", fmt.Errorf("%w: data folder %s is empty and there is nobody to join: give join addresses, or bootstrap-expect to begin a new cluster", hastate.ErrPrecondition, n.cfg.DataDir)
 	}
 	return "no node of a cluster answered at the join addresses" + trouble, nil
-}
-
-// askAround says hello to the join list and to whoever the answers name. That a node
-// of the join list belongs to another cluster is an error; a remembered address may
-// be somebody else's by now.
-func (n *Node) askAround(ctx context.Context) (map[string]*pb.HelloResponse, string, error) {
-	answers := map[string]*pb.HelloResponse{}
-	asked := map[string]bool{n.advertise: true}
-	queue := slices.Clone(n.cfg.Join)
-	queue = append(queue, slices.Sorted(maps.Values(n.identity.Addresses()))...)
-	var troubles []string
-	for len(queue) > 0 && len(asked) < maxJoin {
-		address := queue[0]
-		queue = queue[1:]
-		if asked[address] {
-			continue
-		}
-		asked[address] = true
-		reply, err := n.helloTo(ctx, address)
-		switch {
-		case err == nil && reply.GetNodeId() == n.cfg.NodeID && reply.GetBootId() == n.bootID:
-			continue // myself, by another name
-		case err == nil && reply.GetNodeId() == n.cfg.NodeID:
-			return nil, "", fmt.Errorf("%w: node id %q is in use by a running node at %s: give this one its own id, or stop the other", hastate.ErrAlreadyExists, n.cfg.NodeID, address)
-		case status.Code(err) == codes.AlreadyExists:
-			return nil, "", hastate.FromStatus(err)
-		case status.Code(err) == codes.FailedPrecondition && slices.Contains(n.cfg.Join, address):
-			return nil, "", fmt.Errorf("%s answers: %w", address, hastate.FromStatus(err))
-		case err != nil:
-			troubles = append(troubles, fmt.Sprintf("%s: %s", address, status.Convert(err).Message()))
-			continue
-		case n.checkReturned(reply) != nil:
-			troubles = append(troubles, fmt.Sprintf("%s: a former node %s, or one with older data, runs there", address, reply.GetNodeId()))
-			continue
-		}
-		answers[reply.GetNodeId()] = reply
-		if !reply.GetHasState() && reply.GetBootstrapExpect() > 0 && n.admission.met(reply.GetNodeId(), n.cfg.BootstrapExpect) {
-			if err := n.identity.SetAdmitted(); err != nil {
-				return nil, "", err
-			}
-		}
-		if _, err := n.meet(reply); err != nil {
-			return nil, "", err
-		}
-		queue = append(queue, slices.Sorted(maps.Values(reply.GetKnown()))...)
-	}
-	trouble := ""
-	if len(troubles) > 0 {
-		trouble = " (" + strings.Join(troubles, "; ") + ")"
-	}
-	return answers, trouble, nil
-}
-
-// helloTo asks one address with a connection of its own: nothing is known yet of
-// who is there.
-func (n *Node) helloTo(ctx context.Context, address string) (*pb.HelloResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
-	defer cancel()
-	conn, err := n.dialAddress(address)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = conn.Close() }()
-	return pb.NewPeerServiceClient(conn).Hello(ctx, n.hello())
-}
-
-func (n *Node) dialAddress(address string) (*grpc.ClientConn, error) {
-	opts := n.cfg.dialOptions()
-	if host, _, err := net.SplitHostPort(address); opts == nil && !n.cfg.AllowPlaintext && (err != nil || !loopback(host)) {
-		return nil, fmt.Errorf("%w: %s is not loopback and there is no TLS: give certificates, or allow plaintext explicitly", hastate.ErrInvalid, address)
-	}
-	if opts == nil {
-		opts = []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())}
-	}
-	conn, err := grpc.NewClient("passthrough:///"+address, opts...)
-	if err != nil {
-		return nil, fmt.Errorf("dial %s: %w", address, err)
-	}
-	return conn, nil
 }
 
 // joinExisting asks a cluster that a node of it was found of to take this one in.
@@ -278,7 +222,7 @@ func (n *Node) joinExisting(ctx context.Context, seen *pb.HelloResponse) (string
 			// It was refused for being empty, and has got the log since it asked.
 			return "", nil
 		}
-		return "", fmt.Errorf("%w: join at %s: %s", hastate.ErrPrecondition, address, status.Convert(err).Message())
+		return "", fmt.Errorf("%w: join at %s: %s", hastate.ErrPrecondition, address, remoteText(err))
 	default:
 		return fmt.Sprintf("join at %s: %s", address, status.Convert(err).Message()), nil
 	}
@@ -287,42 +231,6 @@ func (n *Node) joinExisting(ctx context.Context, seen *pb.HelloResponse) (string
 func isNotLeader(err error) bool {
 	err = hastate.FromStatus(err)
 	return errors.Is(err, hastate.ErrNotLeader) || errors.Is(err, hastate.ErrNoLeader)
-}
-
-// announce tells the others where this node is now: its address may have changed
-// since it last ran. While it finds no leader it asks the one of the others why:
-// it may have been removed. It ends if another node has its id.
-func (n *Node) announce(ctx context.Context) error {
-	n.setJoinProblem("")
-	if _, _, err := n.askAround(ctx); err != nil {
-		return err
-	}
-	tick := time.NewTimer(aligned.In(strangerInterval))
-	defer tick.Stop()
-	for alone := 0; ; {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-			tick.Reset(aligned.In(strangerInterval))
-		}
-		if _, leader := n.Leader(); leader != "" {
-			alone = 0
-			n.setJoinProblem("")
-			continue
-		}
-		if alone++; alone <= 1 {
-			continue // an election takes less
-		}
-		why, err := n.askWhyAlone(ctx)
-		if err != nil {
-			return err
-		}
-		n.setJoinProblem(why)
-		if alone == 3 {
-			n.sayAlone(why)
-		}
-	}
 }
 
 // sayAlone says that no leader is known, and why, as far as that is.
@@ -350,41 +258,17 @@ func (n *Node) silentVoters() []string {
 	return silent
 }
 
-// askWhyAlone asks the leader that others follow whether this node is one of
-// them, and returns what it says against it. That another node has its id is an error.
-func (n *Node) askWhyAlone(ctx context.Context) (string, error) {
-	answers, _, err := n.askAround(ctx)
-	switch {
-	case errors.Is(err, hastate.ErrAlreadyExists):
-		return "", err
-	case err != nil:
-		return err.Error(), nil
-	}
-	for _, a := range answers {
-		if a.GetClusterId() == "" || a.GetLeaderAddress() == "" || a.GetLeaderId() == n.cfg.NodeID {
-			continue
-		}
-		_, err := n.askToJoin(ctx, a.GetLeaderAddress())
-		switch status.Code(err) {
-		case codes.AlreadyExists:
-			return "", hastate.FromStatus(err)
-		case codes.FailedPrecondition:
-			return status.Convert(err).Message(), nil
-		}
-		return "", nil
-	}
-	return "", nil
-}
-
 // askToJoin asks the leader of a cluster, which is at address.
 func (n *Node) askToJoin(ctx context.Context, address string) (*pb.JoinResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
-	conn, err := n.dialAddress(address)
+	conn, err := n.dialEndpoint(endpoint{address, address})
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = conn.Close() }()
+	// A node of another cluster at that address refuses the request by its metadata.
+	ctx = transport.Outgoing(ctx, n.identity.ClusterID(), raft.ServerID(n.cfg.NodeID), "")
 	return pb.NewPeerServiceClient(conn).Join(ctx, &pb.JoinRequest{
 		NodeId: n.cfg.NodeID, Address: n.advertise, Replica: n.cfg.Replica, Empty: !n.hasState() && !n.admission.is(), Version: n.cfg.Version,
 		Admission: n.identity.Admission(n.cfg.NodeID),

@@ -170,12 +170,14 @@ func TestLearnRecord_OfOneThatHasMoved(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if err := n.learnRecord(recorded, &pb.Member{NodeId: "n2", Address: c.record}); err != nil {
-			t.Fatal(err)
-		}
+		n.learnRecord(recorded, &pb.Member{NodeId: "n2", Address: c.record}, false)
 		if got, _ := n.identity.Address("n2"); got != c.want {
 			t.Errorf("it says %q, its record %q: looked for at %q", c.says, c.record, got)
 		}
+	}
+	n.learnRecord(map[string]string{}, &pb.Member{NodeId: "n2", Address: "old:1"}, true)
+	if got, _ := n.identity.Address("n2"); got != "newest:1" {
+		t.Errorf("after a restart it is looked for at %q", got)
 	}
 }
 

@@ -11,6 +11,8 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -27,6 +29,7 @@ import (
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/coordinate"
 	"github.com/hastate/hastate/internal/dataconn"
+	"github.com/hastate/hastate/internal/diskerr"
 	"github.com/hastate/hastate/internal/holder"
 	"github.com/hastate/hastate/internal/logstore"
 	"github.com/hastate/hastate/internal/member"
@@ -69,6 +72,14 @@ type Node struct {
 	// foundIndex is how far the log, or the state, went then.
 	foundIndex uint64
 	admission  admission
+	// running is when Run started to look for a cluster. It belongs to that goroutine.
+	running  time.Time
+	existing existingClusters
+	foreign  foreignNodes
+	// conflict is why this node is suspended, nil if it is not.
+	conflict atomic.Pointer[conflict]
+	// lookupHost resolves a name to its IP addresses.
+	lookupHost func(ctx context.Context, host string) ([]string, error)
 	// moved: a former process of this node may have left a primary on another host; see place.
 	moved bool
 
@@ -165,22 +176,31 @@ func Open(cfg Config) (*Node, error) {
 		cfg: cfg, log: cfg.Logger, bootID: hex.EncodeToString(boot[:]), started: time.Now(),
 		progress: map[string]progress{}, holders: map[string]*holder.Holder{},
 		notify: make(chan bool, 8), raftReady: make(chan struct{}),
-		greetEvery: exchangeInterval, greet: make(chan struct{}, 1),
+		greetEvery: exchangeInterval, greet: make(chan struct{}, 1), lookupHost: net.DefaultResolver.LookupHost,
 		halt: make(chan error, 1), leadership: leadership{wake: make(chan struct{}, 1)},
 	}
 	for _, step := range []func() error{n.openData, n.bind, n.openRaft, n.openServices} {
 		if err := step(); err != nil {
-			return nil, errors.Join(err, n.Close())
+			return nil, errors.Join(n.withRemedy(err), n.Close())
 		}
 	}
 	n.opened = n.cfg.Clock.Now()
 	return n, nil
 }
 
+// withRemedy adds the fix to an error in the data directory that the host has caused.
+func (n *Node) withRemedy(err error) error {
+	// A port that cannot be bound, or an unreadable file of an instance, has the same error codes.
+	if remedy := diskerr.Remedy(err); remedy != "" && strings.Contains(err.Error(), filepath.Clean(n.cfg.DataDir)) {
+		return fmt.Errorf("%w: this is not corruption, keep the data: %s", err, remedy)
+	}
+	return err
+}
+
 // fail stops the node: something is broken that must not be retried.
 func (n *Node) fail(err error) {
 	select {
-	case n.halt <- err:
+	case n.halt <- n.withRemedy(err):
 	default:
 	}
 }
@@ -263,6 +283,9 @@ func (n *Node) Leader() (address, id string) {
 
 // Ready says whether this node can serve the API, and why not.
 func (n *Node) Ready() (bool, string) {
+	if why := n.suspension(); why != "" {
+		return false, why
+	}
 	if _, leader := n.Leader(); leader == "" {
 		if why := n.problemOfJoin(); why != "" {
 			return false, why

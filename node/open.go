@@ -133,7 +133,9 @@ func (n *Node) openLog() error {
 	case kind == "":
 		// The log is made before the state. To make another one here would be in the
 		// way of the old one when it is put back.
-		if _, err := os.Stat(filepath.Join(dir, stateFile)); !errors.Is(err, fs.ErrNotExist) {
+		if _, err := os.Stat(filepath.Join(dir, stateFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		} else if err == nil {
 			return fmt.Errorf("%w: data folder %s: there is a state file %s, but neither %s nor %s: the log is missing, and with it what this node has voted: %s",
 				hastate.ErrPrecondition, dir, stateFile, filepath.Base(logstore.PathIn(dir, logstore.Bolt)), filepath.Base(logstore.PathIn(dir, logstore.Segments)), adviceLost)
 		}
@@ -154,7 +156,7 @@ func (n *Node) openRaft() error {
 	if n.transport, err = transport.New(transport.Options{
 		ID: raft.ServerID(n.cfg.NodeID), Resolve: n.resolve, Dial: n.cfg.dialOptions(), AllowPlaintext: n.cfg.AllowPlaintext,
 		Heartbeat: p.Heartbeat, Quiet: p.Quiet, Election: p.Heartbeat, ClusterID: n.identity.ClusterID, OnClusterID: n.identity.Pin,
-		Serving: n.serving, BeforePreVote: n.beforePreVote, Fault: n.cfg.Faults.Network, Logger: n.log, Clock: n.cfg.Clock,
+		Serving: n.participates, BeforePreVote: n.beforePreVote, Fault: n.cfg.Faults.Network, Logger: n.log, Clock: n.cfg.Clock,
 	}); err != nil {
 		return err
 	}

@@ -114,6 +114,8 @@ type progress struct {
 	// boot and admission are those of the process that said so.
 	boot      string
 	admission uint64
+	// reached is when it last responded over the transport, at the address that this node has for it.
+	reached time.Time
 }
 
 func (n *Node) noteProgress(g greeting) {
@@ -123,7 +125,7 @@ func (n *Node) noteProgress(g greeting) {
 	if _, known := n.progress[id]; !known && len(n.progress) >= maxAddresses {
 		return
 	}
-	n.progress[id] = progress{applied: g.GetAppliedIndex(), at: time.Now(), version: g.GetVersion(), profile: g.GetProfile(), boot: g.GetBootId(), admission: g.GetAdmission()}
+	n.progress[id] = progress{applied: g.GetAppliedIndex(), at: time.Now(), version: g.GetVersion(), profile: g.GetProfile(), boot: g.GetBootId(), admission: g.GetAdmission(), reached: n.progress[id].reached}
 }
 
 // seen is what membership knows of another node.
@@ -168,6 +170,9 @@ func (n *Node) exchange(ctx context.Context) error {
 		case <-tick.C:
 			tick.Reset(aligned.In(n.greetEvery))
 		}
+		if n.conflict.Load() != nil {
+			continue // its peers would learn this address for the ID
+		}
 		configuration, _ := n.machine.Configuration()
 		for _, server := range configuration.Servers {
 			if id := string(server.ID); id != n.cfg.NodeID && (news || n.asks(id)) {
@@ -198,6 +203,16 @@ func (n *Node) exchangeWith(ctx context.Context, id string) {
 	}
 	if n.checkReturned(reply) == nil {
 		n.noteProgress(reply)
+		n.noteReached(id)
+	}
+}
+
+func (n *Node) noteReached(id string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if p, known := n.progress[id]; known {
+		p.reached = time.Now()
+		n.progress[id] = p
 	}
 }
 
@@ -231,18 +246,16 @@ func (n *Node) canLead(ctx context.Context, id raft.ServerID) error {
 }
 
 // learnRecord remembers where a node is by its record, unless the record says what it had said before (recorded, by node). One that
-// has moved tells of it itself, and its record changes only when there is a leader again.
-func (n *Node) learnRecord(recorded map[string]string, m *pb.Member) error {
+// has moved tells of it itself, and its record changes only when there is a leader again. So the records that are found at start
+// replace no known address either.
+func (n *Node) learnRecord(recorded map[string]string, m *pb.Member, atStart bool) {
 	id, address := m.GetNodeId(), m.GetAddress()
-	if _, known := n.identity.Address(id); known && recorded[id] == address {
-		return nil
-	}
+	_, known := n.identity.Address(id)
+	stale := known && (atStart || recorded[id] == address)
 	recorded[id] = address
-	news, err := n.learn(id, address)
-	if news {
+	if !stale && n.learn(id, address) {
 		n.log.Info("member address", "member", id, "address", address)
 	}
-	return err
 }
 
 // followMembers keeps the addresses on disk in step with the member records, so
@@ -251,30 +264,21 @@ func (n *Node) followMembers(ctx context.Context) error {
 	members := map[string]bool{}
 	greeted := members // as this node knew its cluster
 	recorded := map[string]string{}
-	for {
+	for atStart := true; ; atStart = false {
 		changed := n.machine.Changed()
 		before := members
 		members = map[string]bool{}
 		for _, m := range n.machine.Members() {
 			members[m.GetNodeId()] = true
-			if err := n.learnRecord(recorded, m); err != nil {
-				return err
-			}
+			n.learnRecord(recorded, m, atStart)
 		}
 		for id := range before {
-			if members[id] || id == n.cfg.NodeID {
-				continue
+			if !members[id] && id != n.cfg.NodeID {
+				n.forget(id)
 			}
-			if err := n.forget(id); err != nil {
-				return err
-			}
-		}
-		sure, err := n.forgetStrangers()
-		if err != nil {
-			return err
 		}
 		var later <-chan time.Time
-		if !sure {
+		if !n.forgetStrangers() {
 			later = time.After(aligned.In(strangerInterval))
 		}
 		if cluster := n.machine.ClusterID(); cluster != "" {

@@ -16,6 +16,10 @@ func (n *Node) Problems() []string {
 	if why := n.problemOfJoin(); why != "" {
 		lines = append(lines, why)
 	}
+	if why := n.suspension(); why != "" {
+		lines = append(lines, why)
+	}
+	lines = append(lines, n.foreign.problems(n.cfg.Clock.Now())...)
 	if why := n.problemOfGate(); why != "" {
 		lines = append(lines, why)
 	}

@@ -193,7 +193,19 @@ func TestLostData_AnOlderFolder(t *testing.T) {
 		t.Fatal(err)
 	}
 	victim.Start()
-	ends(t, victim, "as an older copy does")
+	notReady(t, victim, "as an older copy does")
+	// It stays up, and takes no part in Raft: the leader loses it.
+	wait.Until(t, Patience, func() error {
+		if _, known := victim.Node().Leader(); known != "" {
+			return fmt.Errorf("%s follows %s", victim.ID, known)
+		}
+		return nil
+	})
+	vote := &pb.RequestVoteRequest{Term: 99}
+	if _, err := pb.NewRaftServiceClient(dial(t, victim)).RequestVote(within(t), vote); err == nil || !strings.Contains(err.Error(), "suspended") {
+		t.Fatalf("a request for its vote: %v", err)
+	}
+	victim.Stop()
 	if err := errors.Join(os.RemoveAll(folder), os.Rename(newest, folder)); err != nil {
 		t.Fatal(err)
 	}

@@ -249,7 +249,7 @@ func TestMember_FounderWithAWrongAddress(t *testing.T) {
 }
 
 // The host of a node that was removed, and whose id another one has since, may come back with its data. It would be a second
-// voter of that id; it ends, whether the other one runs or not, and all still know where that is.
+// voter of that id; it is suspended, whether the other one runs or not, and all still know where that is.
 func TestMember_AnOldHostOfAnIDThatWasGivenAway(t *testing.T) {
 	t.Parallel()
 	c := New(t, Options{NoInstances: true})
@@ -272,12 +272,15 @@ func TestMember_AnOldHostOfAnIDThatWasGivenAway(t *testing.T) {
 		}
 	}
 	old.Start()
-	ends(t, old, `node id "`+old.ID+`" is in use by`)
+	notReady(t, old, `node id "`+old.ID+`" is in use by`)
 	stays()
+	old.Stop()
 	fresh.Stop()
 	old.Start()
-	ends(t, old, "was taken in after this one had been removed")
+	notReady(t, old, "was taken in after this one had been removed")
+	reports(t, old, "suspended")
 	stays()
+	old.Stop()
 	fresh.Start()
 	put(t, c.WaitLeader(first...), "s", "v")
 	caughtUp(t, fresh, c.WaitLeader(first...))
@@ -310,7 +313,8 @@ func TestMember_Refusals(t *testing.T) {
 	stranger.Stop()
 	stranger.Config().Join = c.Endpoints()[:3]
 	stranger.Start()
-	ends(t, stranger, "belongs to cluster")
+	reports(t, stranger, "another cluster")
+	stranger.Stop()
 
 	// It is not even taken in when an operator names it.
 	stranger.Config().Join = nil

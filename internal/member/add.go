@@ -30,7 +30,8 @@ func (m *Membership) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinRes
 			return m.comeBack(ctx, p, s, req)
 		}
 		if !req.GetEmpty() {
-			return refuse("node %s has data and is not a member of this cluster (it was removed, or is of another one): empty its data folder, then let it join", req.GetNodeId())
+			return refuse("node %s has data and is not a member of this cluster (it was removed, or is of another one): stop it; "+
+				"to add its host again, start a node with a new --data-dir", req.GetNodeId())
 		}
 		return m.takeIn(ctx, p, req.GetNodeId(), req.GetAddress(), req.GetReplica(), req.GetVersion())
 	})
@@ -178,9 +179,9 @@ func (m *Membership) inspect(ctx context.Context, id, address string) error {
 	case hello.GetNodeId() != id:
 		return refuse("at %s is node %s, not %s: correct the address or the id", address, hello.GetNodeId(), id)
 	case other != "" && other != own:
-		return refuse("node %s belongs to cluster %s, this is cluster %s: empty its data folder to move it here", id, other, own)
+		return refuse("node %s belongs to cluster %s, this is cluster %s: check the address; to add that host, start a node with a new --data-dir there", id, other, own)
 	case hello.GetHasState():
-		return refuse("node %s has data and is not a member of this cluster: empty its data folder, then add it", id)
+		return refuse("node %s has data and is not a member of this cluster: start it with a new --data-dir, then add it", id)
 	}
 	return nil
 }

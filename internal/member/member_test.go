@@ -104,7 +104,7 @@ func TestAdd_Refusals(t *testing.T) {
 		{"n7", "n4:1", "is node n4, not n7"},
 		{"n7", "nowhere:1", "nobody answers"},
 		{"n5", "far:1", "belongs to cluster c2"},
-		{"n6", "old:1", "empty its data folder"},
+		{"n6", "old:1", "a new --data-dir"},
 		{"n7", "n2:1", "is the address of member n2"},
 		{"n2", "other:1", "n2 is a member at n2:1"},
 		{"n7", "", "needs an id and an address"},

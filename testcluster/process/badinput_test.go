@@ -178,9 +178,6 @@ func TestRun_RefusesNeighbours(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	other := newSingle(t)
-	send(t, other.proc, syscall.SIGTERM)
-	ended(t, other.proc)
 	for name, test := range map[string]struct {
 		args  []string
 		texts []string
@@ -190,7 +187,6 @@ func TestRun_RefusesNeighbours(t *testing.T) {
 		"data folder":     {node("one", s.dir, "--bootstrap-expect", "1"), []string{s.dir, fmt.Sprintf("pid %d", s.proc.Pid()), "its own folder"}},
 		"data folder, id": {node("two", s.dir, "--bootstrap-expect", "1"), []string{s.dir, "in use"}},
 		"node id":         {node("one", t.TempDir(), "--join", s.grpc), []string{`"one"`, "in use by a running node", s.grpc, "its own id"}},
-		"other cluster":   {node("one", other.dir, "--join", s.grpc), []string{s.grpc, "belongs to cluster", "correct its join list"}},
 		"nobody to join":  {node("two", t.TempDir()), []string{"nobody to join", "give join addresses", "bootstrap-expect"}},
 		"folder is file":  {node("two", file), []string{"data folder", file}},
 	} {
@@ -200,7 +196,7 @@ func TestRun_RefusesNeighbours(t *testing.T) {
 }
 
 // TestRun_RefusesOtherCluster: a node that has been in one cluster does not enter
-// another.
+// another, and keeps running.
 func TestRun_RefusesOtherCluster(t *testing.T) {
 	t.Parallel()
 	s := newSingle(t)
@@ -217,8 +213,13 @@ func TestRun_RefusesOtherCluster(t *testing.T) {
 	})
 	send(t, two.proc, syscall.SIGTERM)
 	ended(t, two.proc)
-	refused(t, nil, start(s.grpc), exitFailed, `"two"`, "belongs to cluster", "correct its join list")
-	two.proc = startArgs(t, start(at[0]))
+	two.proc = startArgs(t, start(s.grpc))
+	eventually(t, "a warning", func() error {
+		if tail := two.proc.Tail(); !strings.Contains(tail, "another cluster") {
+			return fmt.Errorf("the log is %q", tail)
+		}
+		return nil
+	})
 	two.intact(t)
 	s.intact(t)
 }
