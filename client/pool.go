@@ -5,6 +5,7 @@ package client
 import (
 	"errors"
 	"log/slog"
+	"net/netip"
 	"slices"
 	"sync"
 
@@ -122,12 +123,31 @@ func (p *pool) blame(failed *endpoint, err error) bool {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if errors.Is(err, hastate.ErrOtherCluster) {
+		defer p.resolveAgain(failed)
+	}
 	// Only if it is still the first: others may have blamed it in the meantime.
 	if !p.closed && p.endpoints[0] == failed && len(p.endpoints) > 1 {
 		p.endpoints = append(p.endpoints[1:], failed)
 		p.log.Debug("endpoint failed, trying the next", "endpoint", failed.addr, "next", p.endpoints[0].addr, "error", err)
 	}
 	return false
+}
+
+// resolveAgain replaces the connection to a name that has led to another cluster: gRPC resolves
+// a name again only when its connection breaks. mu is held.
+func (p *pool) resolveAgain(wrong *endpoint) {
+	i := slices.Index(p.endpoints, wrong)
+	if _, err := netip.ParseAddrPort(wrong.addr); err == nil || i < 0 {
+		return
+	}
+	conn, err := p.dial(wrong.addr)
+	if err != nil {
+		p.log.Debug("cannot dial an endpoint again", "endpoint", wrong.addr, "error", err)
+		return
+	}
+	p.remove(i)
+	p.endpoints = slices.Insert(p.endpoints, i, &endpoint{addr: wrong.addr, learned: wrong.learned, conn: conn})
 }
 
 // prefer moves an address to the front, learning it if it is new.
