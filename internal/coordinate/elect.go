@@ -15,8 +15,8 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/eligibility"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-	"github.com/hastate/hastate/rollout"
 )
 
 // errMoved: the group's record is not the one that was looked at any more.
@@ -287,23 +287,13 @@ func (c *Coordinator) tell(ctx context.Context, was *pb.Group, to string, number
 // rank orders the candidates that the choice allows.
 func (c *Coordinator) rank(g *pb.Group, candidates []election.Candidate, ch choice) ([]election.Candidate, []election.Refusal) {
 	applied, _ := c.cfg.State.Applied()
-	policy := g.GetPolicy()
 	r, _ := c.cfg.State.Rollout(g.GetName())
-	desired := g.GetDesiredModel()
-	if r.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK {
-		desired = rollout.Goal(r) // the group may want the other until the switchover: that is what did not work
-	}
-	var others []string
-	for _, m := range rollout.Fit(g, r) {
-		others = append(others, m.GetDigest())
-	}
+	preference := eligibility.Preference(g, r, applied)
+	preference.Only, preference.Force = ch.only, ch.force
 	candidates = slices.DeleteFunc(slices.Clone(candidates), func(cand election.Candidate) bool {
 		return ch.never != "" && cand.NodeID == ch.never
 	})
-	ranked, refusals := election.Rank(candidates, election.Preference{
-		DesiredDigest: desired.GetDigest(), OtherDigests: others, NewestIndex: applied, MaxLag: policy.GetMaxLag(),
-		Failed: election.Failed(g), Zone: policy.GetPreferredZone(), Only: ch.only, Force: ch.force,
-	})
+	ranked, refusals := election.Rank(candidates, preference)
 	if ch.only != "" { // why the others are not the one that was asked for is no news
 		refusals = slices.DeleteFunc(refusals, func(r election.Refusal) bool { return r.NodeID != ch.only })
 		if len(ranked)+len(refusals) == 0 {
