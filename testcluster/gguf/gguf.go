@@ -28,6 +28,7 @@ const (
 	typeUint32  uint32 = 4
 	typeInt32   uint32 = 5
 	typeFloat32 uint32 = 6
+	typeBool    uint32 = 7
 	typeString  uint32 = 8
 	typeArray   uint32 = 9
 )
@@ -46,10 +47,7 @@ const (
 func Tiny(seed uint64) []byte {
 	tokens, kinds, written := vocabulary()
 	scores := make([]float32, len(tokens))
-	header := []struct {
-		key   string
-		value any
-	}{
+	header := []field{
 		{"general.architecture", "llama"},
 		{"general.name", fmt.Sprintf("tiny-%d", seed)},
 		{"llama.context_length", uint32(trained)},
@@ -68,7 +66,17 @@ func Tiny(seed uint64) []byte {
 		{"tokenizer.ggml.bos_token_id", uint32(1)},
 		{"tokenizer.ggml.eos_token_id", uint32(2)},
 	}
-	tensors := weights(rand.New(rand.NewPCG(seed, 0)), len(tokens), written) //nolint:gosec // they are to be the same each time
+	return encode(header, weights(rand.New(rand.NewPCG(seed, 0)), len(tokens), written)) //nolint:gosec // they are to be the same each time
+}
+
+// field is an entry of the header.
+type field struct {
+	key   string
+	value any
+}
+
+// encode returns the whole file.
+func encode(header []field, tensors []tensor) []byte {
 	f := &file{}
 	f.WriteString("GGUF")
 	f.put(uint32(version), uint64(len(tensors)), uint64(len(header)))
@@ -197,6 +205,8 @@ func (f *file) value(v any) {
 		f.put(typeUint32, v)
 	case float32:
 		f.put(typeFloat32, math.Float32bits(v))
+	case bool:
+		f.put(typeBool, v)
 	case string:
 		f.put(typeString)
 		f.text(v)

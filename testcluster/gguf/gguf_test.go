@@ -48,6 +48,8 @@ func (r reader) value(kind uint32) uint64 {
 	switch kind {
 	case typeUint32, typeInt32, typeFloat32:
 		number[uint32](r)
+	case typeBool:
+		number[bool](r)
 	case typeString:
 		r.text()
 	case typeArray:
@@ -64,8 +66,12 @@ func (r reader) value(kind uint32) uint64 {
 
 // TestTiny_Layout: the tensors lie one behind the other, aligned, up to the end of the file, and each token has its
 // row.
-func TestTiny_Layout(t *testing.T) {
-	b := Tiny(7)
+func TestTiny_Layout(t *testing.T) { checkLayout(t, Tiny(7)) }
+
+func TestEncoder_Layout(t *testing.T) { checkLayout(t, Encoder(7)) }
+
+func checkLayout(t *testing.T, b []byte) {
+	t.Helper()
 	r := reader{t, bytes.NewReader(b)}
 	if magic, v := number[[4]byte](r), number[uint32](r); string(magic[:]) != "GGUF" || v != 3 {
 		t.Fatalf("%q, version %d", magic, v)
