@@ -140,7 +140,7 @@ func (a *attached) Load(ctx context.Context, model *pb.ModelRef) error {
 	// A model may load well and fail each request. Nobody would notice that at a standby.
 	ctx, cancel = context.WithTimeout(ctx, a.limits.Unanswered())
 	defer cancel()
-	if err := a.proof(ctx, a.server.Canary(ctx)); err != nil {
+	if err := a.verify(ctx); err != nil {
 		return fmt.Errorf("%w: instance %s has loaded the model, and a canary failed: %w", hastate.ErrPrecondition, a.cfg.Target, err)
 	}
 	return nil
@@ -183,6 +183,9 @@ func (a *attached) Probe(ctx context.Context) error {
 
 // Canary implements Instance.
 func (a *attached) Canary(ctx context.Context) error {
+	if a.canariesOff() {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, a.limits.Idle)
 	defer cancel()
 	err := preset.Nudge(ctx, a.server)
