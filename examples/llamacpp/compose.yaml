@@ -1,13 +1,14 @@
 # llama.cpp and the hanode that keeps it available, in one container on each of three hosts.
 #
-# hanode starts the server, watches it, and ends it when the lease is lost: from another container it could not. Put the
+# hanode starts the server, watches it, and restarts it if it fails: from another container it could not. Put the
 # program hanode (built with CGO_ENABLED=0) beside this file, the certificates into ./tls, the models into ./models, and
 # what differs from host to host into .env (see ../node.env.sample), then: docker compose up -d
 #
 # Clients ask port 8080 of any host: the gate there brings them to the primary. The server itself listens on this host only.
+# A primary that loses its lease is fenced at the gate, so its server keeps running as a hot standby.
 #
-# --metrics matters: without it hanode sees no steps of the engine, and notices one that hangs only by requests
-# of its own.
+# --metrics matters: without it hanode sees no steps of the engine, and cannot detect one that hangs or
+# fails every request, unless you add --instance-canary-blind.
 
 services:
   llamacpp:
@@ -21,6 +22,10 @@ services:
     # hanode hands over first, and then ends the server.
     stop_grace_period: 90s
     env_file: .env
+    # The image's own check requests port 8080 without TLS, which is the gate here and not the server.
+    healthcheck:
+      test: [CMD, curl, -f, "http://127.0.0.1:8000/health"]
+      start_period: 10m
     # So that a host whose cores are all busy does not lose its lease.
     cap_add: [SYS_NICE]
     volumes:

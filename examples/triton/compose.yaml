@@ -1,10 +1,11 @@
 # Triton and the hanode that keeps it available, in one container on each of three hosts.
 #
-# hanode starts the server, watches it, and ends it when the lease is lost: from another container it could not. Put the
+# hanode starts the server, watches it, and restarts it if it fails: from another container it could not. Put the
 # program hanode (built with CGO_ENABLED=0) beside this file, the certificates into ./tls, the models into ./models, and
 # what differs from host to host into .env (see ../node.env.sample), then: docker compose up -d
 #
 # Clients ask port 8080 of any host: the gate there brings them to the primary. The server itself listens on this host only.
+# A primary that loses its lease is fenced at the gate, so its server keeps running as a hot standby.
 #
 # hanode reads Triton's counters at port 8002. To load and unload models from outside, add
 # --model-control-mode=explicit and --load-model=NAME; otherwise all in the repository are loaded at the start.
@@ -37,6 +38,7 @@ services:
       - --gate-listen=0.0.0.0:8080
       - --instance-kind=triton
       - --instance-target=http://127.0.0.1:8000
+      - --child-stop-timeout=15s
       - --
     command:
       - tritonserver

@@ -1,16 +1,13 @@
 # vLLM and the hanode that keeps it available, in one container on each of three hosts.
 #
-# hanode starts the server, watches it, and ends it when the lease is lost: from another container it could not. Put the
+# hanode starts the server, watches it, and restarts it if it fails: from another container it could not. Put the
 # program hanode (built with CGO_ENABLED=0) beside this file, the certificates into ./tls, the models into ./models, and
 # what differs from host to host into .env (see ../node.env.sample), then: docker compose up -d
 #
 # Clients ask port 8080 of any host: the gate there brings them to the primary. The server itself listens on this host only.
+# A primary that loses its lease is fenced at the gate, so its server keeps running as a hot standby.
 #
-# A standby has the model in memory, so that it serves at once. To share the accelerator with something else,
-# a standby can sleep instead: add --enable-sleep-mode, and VLLM_SERVER_DEV_MODE=1 to the environment. Then
-# clients can put the server to sleep, through the gate too: only on a network that you trust.
-# Without VLLM_SERVER_DEV_MODE=1 a server that loses its lease, or whose requests a switchover cuts, is ended, and loads
-# its model again: hanode has no other way to silence it.
+# --child-stop-timeout must be longer than vLLM's --shutdown-timeout, or hanode kills the server while it drains.
 
 services:
   vllm:
@@ -40,6 +37,7 @@ services:
       - --gate-listen=0.0.0.0:8080
       - --instance-kind=vllm
       - --instance-target=http://127.0.0.1:8000
+      - --child-stop-timeout=35s
       - --
     command:
       - vllm
