@@ -65,6 +65,7 @@ func (e *Engine) ask(r *http.Request, q question) (*answer, error) {
 	asleep := false
 	e.core.locked(func() {
 		e.core.fault.Sleep = e.core.fault.Sleep && !e.dialect.wakes
+		a.task.broken = e.core.fault.breaks(q.model)
 		m := e.core.models[q.model]
 		switch {
 		case e.core.closing:
@@ -91,7 +92,7 @@ func (e *Engine) ask(r *http.Request, q question) (*answer, error) {
 	if err != nil {
 		return nil, a.refuse(err)
 	}
-	if e.Fault().breaks(q.model) {
+	if a.task.broken {
 		// It fails when the engine comes to it.
 		_, err := a.next(r.Context())
 		if err == nil || errors.Is(err, io.EOF) {

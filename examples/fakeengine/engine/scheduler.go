@@ -18,6 +18,8 @@ type task struct {
 	err error
 	// silent tasks are health checks of the server itself: counters of requests leave them out.
 	silent bool
+	// broken tasks fail in their first step. As in real servers, the step is counted and no success is.
+	broken bool
 	// news has something when made or err has changed; nil: nobody waits for that. Hundreds of streams that
 	// woke each other would take the processor.
 	news chan struct{}
@@ -152,6 +154,10 @@ func (s *scheduler) serveOthers(n uint64) {
 func (s *scheduler) advance(t *task) {
 	if t.over() {
 		return // it was dropped while the step was under way
+	}
+	if t.broken {
+		s.drop(t, errBroken)
+		return
 	}
 	t.made++
 	t.tell()
