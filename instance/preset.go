@@ -29,6 +29,8 @@ type attached struct {
 	worked atomic.Pointer[time.Time]
 	// abandoned counts canaries that were given up, beside those of Watch, which has to hear of them.
 	abandoned atomic.Uint32
+	// unsupported is the error of a canary that the model could not take, until Watch picks it up.
+	unsupported atomic.Pointer[error]
 }
 
 // worksOn is for how long a canary that has passed stands for another: a promotion follows it at once, unless the old primary has
@@ -92,7 +94,7 @@ func (c Config) validatePreset() error {
 		errs = append(errs, fmt.Errorf("dial options are for kind grpc, not %s", c.Kind))
 	}
 	if !silences && len(c.Hooks.Demote) == 0 && !c.Killable {
-		errs = append(errs, fmt.Errorf("a server of kind %s cannot be told to end its work, as one that is no longer the primary must: start it under this node ('hanode run -- CMD'), which can kill it, or give a demote hook that restarts it, such as a script with 'systemctl stop S && systemctl start --no-block S'", c.Kind))
+		errs = append(errs, fmt.Errorf("a server of kind %s cannot be told to end its work, as one that is no longer the primary must: put it on loopback behind this node's gate (--gate-listen), start it under this node ('hanode run -- CMD'), which can kill it, or give a demote hook that restarts it, such as a script with 'systemctl stop S && systemctl start --no-block S'", c.Kind))
 	}
 	return errors.Join(append(errs, c.limits().Validate())...)
 }
@@ -201,6 +203,9 @@ func (a *attached) Canary(ctx context.Context) error {
 func (a *attached) proof(ctx context.Context, err error) error {
 	if err != nil && ctx.Err() != nil {
 		a.abandoned.Add(1)
+	}
+	if errors.Is(err, preset.ErrUnsupported) && a.hasCanary() {
+		a.unsupported.Store(&err)
 	}
 	if errors.Is(err, preset.ErrUnsupported) || errors.Is(err, preset.ErrBusy) {
 		return nil

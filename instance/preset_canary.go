@@ -9,8 +9,14 @@ import (
 	"github.com/hastate/hastate/instance/preset"
 )
 
-// canariesOff reports whether the operator has turned canaries off. No code path sends one then.
+// canariesOff reports whether the operator has turned canaries off.
 func (a *attached) canariesOff() bool { return a.limits.CanaryEvery < 0 }
+
+// hasCanary reports whether the preset knows a canary for any model.
+func (a *attached) hasCanary() bool {
+	p, err := preset.Find(a.cfg.Kind)
+	return err != nil || p.Canary != "" // an unknown kind is the caller's own Config.Server
+}
 
 // verify sends a canary and returns an error only if that proves that the server cannot serve.
 func (a *attached) verify(ctx context.Context) error {

@@ -159,7 +159,9 @@ func TestPreset_Watch(t *testing.T) {
 		e := newEngine()
 		w := startWatch(t, attach(t, e, nil))
 		w.until(t, "ready", isState(ready))
-		e.set(func(e *engine) { e.progress = preset.Progress{Steps: 100, Running: 3, Queued: 1} })
+		e.set(func(e *engine) {
+			e.progress, e.hung["canary"] = preset.Progress{Steps: 100, Running: 3, Queued: 1}, true
+		})
 		w.until(t, "failed", isFailed("no step for 400ms, longer than a prompt may take, with 3 requests running and 1 queued"))
 		if st, _ := w.last(); st.Cause != "prefill" || st.Still < 400*time.Millisecond || st.InFlight != 3 || st.Queued != 1 || st.Steps != 100 {
 			t.Fatalf("%+v is no evidence", st)
@@ -175,21 +177,12 @@ func TestPreset_Watch(t *testing.T) {
 		e.set(func(e *engine) { e.hung["canary"] = false })
 		w.until(t, "ready again", isState(ready))
 	})
-	t.Run("no canary while it works", func(t *testing.T) {
-		e := newEngine()
-		e.progress = preset.Progress{Steps: 1, Running: 1}
-		w := startWatch(t, attach(t, e, nil))
-		w.until(t, "failed", isFailed("no step"))
-		if n := e.count("canary"); n > 0 {
-			t.Fatalf("%d canaries were sent to an engine that had work", n)
-		}
-	})
 	t.Run("a look that hangs delays nothing else", func(t *testing.T) {
 		e := newEngine()
 		w := startWatch(t, attach(t, e, func(c *instance.Config) { c.Timeout = time.Minute }))
 		w.until(t, "ready", isState(ready))
 		e.set(func(e *engine) {
-			e.hung["look"] = true
+			e.hung["look"], e.hung["canary"] = true, true
 			e.progress = preset.Progress{Steps: 100, Running: 3}
 		})
 		w.until(t, "failed", isFailed("no step"))

@@ -55,6 +55,9 @@ func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 			due = true
 		}
 		w.judge.Abandoned(w.abandoned.Swap(0))
+		if err := w.unsupported.Swap(nil); err != nil {
+			w.judge.CanaryUnsupported(*err)
+		}
 		w.sendCanary(ctx)
 		if st := w.status(); due || differs(st, last) {
 			last = st

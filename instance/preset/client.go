@@ -15,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hastate/hastate"
@@ -44,6 +45,8 @@ type client struct {
 	host string
 	key  *Key
 	http *http.Client
+	// route is where a canary last passed; nil if none has.
+	route atomic.Pointer[workingRoute]
 
 	mu sync.Mutex
 	// other is the preset that fits a server that did not answer like its own; known says that

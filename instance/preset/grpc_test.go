@@ -144,7 +144,7 @@ func TestOIPOverGRPC(t *testing.T) {
 	o.mu.Lock()
 	o.answers["RepositoryIndex"] = []byte{0xff}
 	o.mu.Unlock()
-	if look := s.Look(soon(t)); look.Reach != Silent {
+	if look := open(t, "oip", Config{Target: addr}).Look(soon(t)); look.State != ready || !strings.Contains(look.Warning, "cannot list") {
 		t.Errorf("garbage: got %+v", look)
 	}
 }

@@ -24,6 +24,8 @@ import (
 //     /metrics is in a step, or hangs: its counters are taken to stand still.
 //   - On a slow processor one step of a long prompt takes many seconds: allow a prefill time, or make the steps
 //     smaller with --batch-size.
+//   - n_decode_total also counts a step that fails, so it grows while every request gets a 500.
+//   - An encoder (embedding or reranking model) answers a completion request with 500.
 //   - It has no call that ends its work; a request ends when its client goes.
 //   - After SIGTERM it refuses connections, and the answers that are under way stand still: they are neither finished nor
 //     cut. It ends when their clients have gone, or with a second signal.
@@ -39,8 +41,8 @@ var llamacppPreset = Preset{
 	Name: "llamacpp", About: "llama.cpp's llama-server",
 	Versions: "2026 builds", Source: "sources of ggml-org/llama.cpp", Port: 8080,
 	Look:     "GET /health: 503 while loading; GET /models: status of each model of a router; GET /props: is_sleeping",
-	Progress: "llamacpp:n_decode_total, llamacpp:requests_processing and llamacpp:requests_deferred of GET /metrics",
-	Canary:   "one token from POST /v1/completions",
+	Progress: "llamacpp:n_decode_total, llamacpp:tokens_predicted_total, llamacpp:requests_processing and llamacpp:requests_deferred of GET /metrics",
+	Canary:   openaiPreset.Canary,
 	Load:     "a router: POST /models/load and /models/unload; else none but the model that it was started with",
 	Sleep:    "by itself; a token from POST /v1/completions wakes it",
 	Silence:  "only if it has no work",
@@ -63,6 +65,8 @@ type llamacpp struct {
 	*client
 	// steps is what the counter showed last.
 	steps atomic.Uint64
+	// completed is the last value of Progress.Completed.
+	completed atomic.Uint64
 	// pages have the counters, as of the last look: one for each model that is awake. nil: there was no look.
 	pages atomic.Pointer[[]string]
 	// worked: the configured model was in a router's memory, and has not been taken out since.
@@ -194,7 +198,7 @@ func (s *llamacpp) Progress(ctx context.Context) (Progress, error) {
 		pages = *known
 	}
 	if len(pages) == 0 {
-		return Progress{Steps: s.steps.Load()}, nil
+		return Progress{Steps: s.steps.Load(), Completed: s.completed.Load()}, nil
 	}
 	short, stop := half(ctx)
 	defer stop()
@@ -202,20 +206,22 @@ func (s *llamacpp) Progress(ctx context.Context) (Progress, error) {
 	for _, page := range pages {
 		p, err := s.progress(short, s.lacks, s.base+page, counters{
 			steps: "llamacpp:n_decode_total", running: "llamacpp:requests_processing", queued: "llamacpp:requests_deferred",
-			flag: "start it with --metrics",
+			completed: "llamacpp:tokens_predicted_total", flag: "start it with --metrics",
 		})
 		if errors.Is(err, context.DeadlineExceeded) {
 			if a, herr := s.get(ctx, "/health"); herr == nil && a.ok() {
 				// In a step, or hanging. On a slow processor one step may be a whole prompt: the canary could wait behind one.
-				return Progress{Steps: s.steps.Load(), Running: 1, Hidden: true}, nil
+				return Progress{Steps: s.steps.Load(), Completed: s.completed.Load(), Running: 1, Hidden: true}, nil
 			}
 		}
 		if err != nil {
 			return Progress{}, err
 		}
 		all.Steps, all.Running, all.Queued = all.Steps+p.Steps, all.Running+p.Running, all.Queued+p.Queued
+		all.Completed += p.Completed
 	}
 	s.steps.Store(all.Steps)
+	s.completed.Store(all.Completed)
 	return all, nil
 }
 
@@ -231,9 +237,11 @@ func (s *llamacpp) sing(ctx context.Context, status string) error {
 	defer cancel()
 	name := s.cfg.Model
 	if name == "" {
-		models, err := s.models(ctx)
+		limited, stop := half(ctx)
+		defer stop()
+		models, err := s.models(limited)
 		if err != nil {
-			return err
+			return s.tryRoutes(ctx, "") // a server with one model needs no name
 		}
 		i := slices.IndexFunc(models, func(m llama) bool { return m.Status == nil || m.is(status) })
 		if i < 0 {

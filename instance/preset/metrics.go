@@ -13,6 +13,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 
 	"github.com/hastate/hastate"
@@ -33,6 +34,10 @@ type series struct {
 	name  string
 	sum   float64
 	found bool
+	// unsuccessful is the part of sum that is labeled as aborted or failed requests.
+	unsuccessful float64
+	// deferred is the part of sum that is labeled as deferred requests.
+	deferred float64
 }
 
 // readMetrics picks a few metrics out of a page in Prometheus' text format, line by line: pages
@@ -71,17 +76,18 @@ func readSample(line []byte, want []series) error {
 	}
 	for i := range want {
 		name := want[i].name
-		if len(line) <= len(name) || string(line[:len(name)]) != name {
+		if name == "" || len(line) <= len(name) || string(line[:len(name)]) != name {
 			continue
 		}
 		rest := line[len(name):]
+		var labels []byte
 		switch rest[0] {
 		case '{':
 			end := endOfLabels(rest)
 			if end < 0 {
 				return fmt.Errorf("%w: the labels of %s have no end", errNoText, name)
 			}
-			rest = rest[end:]
+			labels, rest = rest[:end], rest[end:]
 		case ' ', '\t':
 		default: // a longer name
 			continue
@@ -92,12 +98,22 @@ func readSample(line []byte, want []series) error {
 			return fmt.Errorf("%w: the value of %s is %q", errNoText, name, value[:min(len(value), 20)])
 		}
 		if !math.IsNaN(v) {
-			want[i].sum += v
-			want[i].found = true
+			want[i].add(labels, v)
 		}
 		return nil
 	}
 	return nil
+}
+
+// add adds one sample.
+func (s *series) add(labels []byte, v float64) {
+	s.sum, s.found = s.sum+v, true
+	switch {
+	case bytes.Contains(labels, []byte(`finished_reason="error"`)), bytes.Contains(labels, []byte(`finished_reason="abort"`)):
+		s.unsuccessful += v
+	case bytes.Contains(labels, []byte(`reason="deferred"`)):
+		s.deferred += v
+	}
 }
 
 // endOfLabels is where the labels that begin a text end; -1: nowhere. A quoted value may have any
@@ -169,6 +185,14 @@ type counters struct {
 	// turnover are counters that together grow whenever a request takes the place of another. They say
 	// nothing while the first is 0, as a server with other settings leaves it.
 	turnover [2]string
+	// tokens are counters whose sum stands in for steps if the server does not have that metric.
+	// coarse is set if they grow only when a request ends.
+	tokens [2]string
+	coarse bool
+	// completed grows when a request succeeds. It may be one of turnover.
+	completed string
+	// waitReasons splits queued by the label "reason"; empty: there is no such metric.
+	waitReasons string
 	// flag is what the server must be started with to have them.
 	flag string
 	// late: a metric is on the page from its first change only.
@@ -177,24 +201,40 @@ type counters struct {
 
 // progress reads the counters of l's server from its page of metrics.
 func (c *client) progress(ctx context.Context, l lacks, page string, m counters) (Progress, error) {
-	found, refusal, err := c.metrics(ctx, page, m.steps, m.running, m.queued, m.turnover[0], m.turnover[1], m.reading)
+	found, refusal, err := c.metrics(ctx, page,
+		m.steps, m.running, m.queued, m.turnover[0], m.turnover[1], m.reading, m.tokens[0], m.tokens[1], m.completed, m.waitReasons)
 	if err != nil {
 		return Progress{}, err
 	}
 	if refusal != nil {
 		return Progress{}, l.noMetrics(refusal, m.flag)
 	}
-	for _, s := range found[:2] {
-		if !s.found && !m.late {
-			return Progress{}, l.no("has no metric %s: %s", s.name, m.flag)
-		}
+	// The first series of a name gets its samples.
+	get := func(name string) series {
+		return found[slices.IndexFunc(found, func(s series) bool { return s.name == name })]
 	}
-	if !found[0].found && found[3].count() > 0 { // else a busy engine would look like one that hangs
+	steps, running, completed, turnover := get(m.steps), get(m.running), get(m.completed), get(m.turnover[0]).count()
+	p := Progress{
+		Steps: steps.count(), Running: running.count32(), Queued: get(m.queued).count32(), Reading: math.Float64bits(get(m.reading).sum),
+		Completed: series{sum: completed.sum - completed.unsuccessful}.count(), Parked: series{sum: get(m.waitReasons).deferred}.count32(),
+	}
+	if turnover > 0 {
+		p.Turnover = turnover + get(m.turnover[1]).count()
+	}
+	switch output, input := get(m.tokens[0]), get(m.tokens[1]); {
+	case steps.found:
+	case output.found:
+		p.Steps = output.count() + input.count()
+		if m.coarse { // a long response looks like a stall, so the longer limit must apply
+			p.Turnover, p.Hidden = 0, true
+		}
+	case !m.late:
+		return Progress{}, l.no("has no metric %s: %s", m.steps, m.flag)
+	case turnover > 0: // else a busy engine would look like one that hangs
 		return Progress{}, l.no("has ended requests and has no metric %s: use a newer release", m.steps)
 	}
-	p := Progress{Steps: found[0].count(), Running: found[1].count32(), Queued: found[2].count32(), Reading: math.Float64bits(found[5].sum)}
-	if first := found[3].count(); first > 0 {
-		p.Turnover = first + found[4].count()
+	if !running.found && !m.late {
+		return Progress{}, l.no("has no metric %s: %s", m.running, m.flag)
 	}
 	return p, nil
 }

@@ -27,7 +27,7 @@ var mlserverPreset = Preset{
 		"Running requests over gRPC are on no gauge.",
 		"Requests are counted when they end: allow a prefill (stall) as long as the longest of them takes.",
 		"It is ready with no model at all.",
-		"A model that fails on zeros fails its canaries: try it with 'hactl preset test'.",
+		zerosTrap,
 	},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
@@ -53,5 +53,5 @@ func (s *mlserver) Progress(ctx context.Context) (Progress, error) {
 		return Progress{}, s.noMetrics(refusal, "leave metrics_endpoint as it is in settings.json")
 	}
 	// Before the first request there are none of them. Those that run are counted for HTTP only.
-	return Progress{Steps: found[0].count() + found[1].count(), Running: found[2].count32(), Hidden: true}, nil
+	return Progress{Steps: found[0].count() + found[1].count(), Running: found[2].count32(), Completed: found[0].count(), Hidden: true}, nil
 }

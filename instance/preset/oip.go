@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"sync/atomic"
 
 	"github.com/hastate/hastate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -21,7 +22,7 @@ import (
 // Its traps:
 //   - Loading and the list of models are an extension that not every server has.
 //   - The protocol knows no request that all models understand. The canary sends zeros in the shape that the
-//     model asks for; one that fails on zeros fails its canaries.
+//     model asks for; one that rejects them, as a stateful model does, has no canary.
 //   - The protocol has no counters and no call that ends work.
 var oipPreset = Preset{
 	Name: "oip", About: "any server of the Open Inference Protocol, over HTTP or gRPC",
@@ -31,7 +32,7 @@ var oipPreset = Preset{
 	Load:   "load and unload of the repository extension",
 	Traps: []string{
 		"Loading and the list of models are an extension that not every server has.",
-		"A model that fails on zeros fails its canaries: try it with 'hactl preset test'.",
+		zerosTrap,
 	},
 	open: func(cfg Config) (Server, error) {
 		if strings.Contains(cfg.Target, "://") {
@@ -43,12 +44,18 @@ var oipPreset = Preset{
 	},
 }
 
+// zerosTrap applies to every preset of this protocol.
+const zerosTrap = "A model that rejects zeros (4xx) runs without canaries. One that answers them with a server error counts as broken: " +
+	"check with 'hactl preset test', and turn canaries off with --instance-canary-interval=-1s if it is not."
+
 // oip is a server of the protocol, whatever carries it.
 type oip struct {
 	lacks
 	wire
 	record
 	model string
+	// listing is the cached index of the repository; nil if there is none.
+	listing atomic.Pointer[repositoryIndex]
 }
 
 // wire carries the calls of the protocol.
@@ -89,18 +96,26 @@ func (s *oip) Look(ctx context.Context) Look {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
 	if l := s.alive(ctx); l != nil {
+		if l.Reach == Refused {
+			s.invalidateIndex()
+		}
 		return s.settle(*l)
 	}
 	ready, evidence, err := s.ready(ctx, s.model)
 	if err != nil {
 		return s.settle(lost(err))
 	}
-	entries, err := s.index(ctx)
-	if err != nil && !errors.Is(err, ErrUnsupported) {
-		return s.settle(lost(err))
+	index := s.cachedIndex(ctx, ready)
+	// An index that could not be refreshed must not hide a model that has become ready since.
+	listed := index.listed && (index.err == nil || s.firstReady(index.entries) != "")
+	l := s.judge(ready, evidence, index.entries, listed)
+	if index.err != nil && !errors.Is(index.err, ErrUnsupported) {
+		l.Warning = short("cannot list its models: " + strings.TrimSuffix(hastate.Reason(index.err), asksForKey))
+		if ready && !listed && s.model != "" {
+			l.Models = []*pb.ModelRef{{Name: s.model}}
+		}
 	}
-	l := s.judge(ready, evidence, entries, err == nil)
-	if err == nil && l.State == pb.InstanceState_INSTANCE_STATE_LOADING {
+	if listed && l.State == pb.InstanceState_INSTANCE_STATE_LOADING {
 		return l // its list says so, and may be believed
 	}
 	return s.settle(l)
@@ -161,15 +176,13 @@ func (s *oip) Canary(ctx context.Context) error {
 	defer cancel()
 	model := s.model
 	if model == "" {
-		entries, err := s.index(ctx)
+		ready, _, err := s.ready(ctx, "")
 		if err != nil {
 			return err
 		}
-		for _, e := range entries {
-			if e.State == "READY" {
-				model = e.Name
-				break
-			}
+		index := s.cachedIndex(ctx, ready)
+		if model = s.firstReady(index.entries); model == "" && index.err != nil {
+			return s.no("does not list its models: name one with --instance-model")
 		}
 	}
 	if model == "" {
@@ -188,6 +201,7 @@ func (s *oip) Canary(ctx context.Context) error {
 func (s *oip) Load(ctx context.Context, model *pb.ModelRef) error {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
+	defer s.invalidateIndex()
 	if err := s.shift(ctx, "load", model.GetName()); err != nil {
 		return err
 	}
@@ -226,6 +240,7 @@ func (s *oip) hasVersion(ctx context.Context, model *pb.ModelRef) error {
 func (s *oip) Unload(ctx context.Context, model *pb.ModelRef) error {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
+	defer s.invalidateIndex()
 	if err := s.shift(ctx, "unload", model.GetName()); err != nil {
 		return err
 	}

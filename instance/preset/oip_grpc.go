@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"strings"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -147,7 +148,7 @@ func (w *oipGRPC) index(ctx context.Context) ([]entry, error) {
 func (w *oipGRPC) inputs(ctx context.Context, model string) ([]tensor, error) {
 	message, err := w.call(ctx, "ModelMetadata", text(nil, fieldName, model))
 	if err != nil {
-		return nil, err
+		return nil, grpcCanaryResult(err)
 	}
 	var inputs []tensor
 	var inner error
@@ -219,6 +220,25 @@ func (w *oipGRPC) infer(ctx context.Context, model string, inputs []tensor) erro
 	_, err := w.call(ctx, "ModelInfer", append(request, contents...))
 	if status.Code(err) == codes.Unimplemented {
 		return w.no("cannot be asked once for %s, which answers in pieces: use its HTTP port, or ask for another model (%s)", model, words(err))
+	}
+	return grpcCanaryResult(err)
+}
+
+// grpcCanaryResult is canaryResult for a gRPC call.
+func grpcCanaryResult(err error) error {
+	if err == nil {
+		return nil
+	}
+	code, said := status.Code(err), strings.ToLower(words(err))
+	switch {
+	case code == codes.InvalidArgument, code == codes.OutOfRange, code == codes.Unavailable && strings.Contains(said, "restricted"):
+		return fmt.Errorf("%w: the model rejects the canary: %w", ErrUnsupported, err)
+	case code == codes.ResourceExhausted, code == codes.Unavailable && strings.Contains(said, "queue"):
+		return fmt.Errorf("%w: %w", ErrBusy, err)
+	case code == codes.Unauthenticated, code == codes.PermissionDenied:
+		return fmt.Errorf("%w: %w", ErrKey, err)
+	case code == codes.DeadlineExceeded:
+		return fmt.Errorf("%w: %w", context.DeadlineExceeded, err)
 	}
 	return err
 }

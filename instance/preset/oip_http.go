@@ -104,8 +104,8 @@ func (w *oipHTTP) inputs(ctx context.Context, model string) ([]tensor, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !a.ok() {
-		return nil, a.err()
+	if err := modelResult(a); err != nil {
+		return nil, err
 	}
 	var metadata struct{ Inputs []tensor }
 	err = a.read(&metadata)
@@ -146,10 +146,16 @@ func (w *oipHTTP) infer(ctx context.Context, model string, inputs []tensor) erro
 	if !a.ok() && strings.Contains(a.said(), "decoupled") {
 		return w.generate(ctx, model)
 	}
-	if !a.ok() {
-		return refused(a)
+	return modelResult(a)
+}
+
+// modelResult is canaryResult for a request that names a model in its path. The protocol requires
+// these routes, so a 404 means that the model is missing.
+func modelResult(a *answer) error {
+	if a.status == http.StatusNotFound {
+		return a.err()
 	}
-	return nil
+	return canaryResult(a, nil)
 }
 
 // generate asks a model that answers in pieces for one token, as Triton's backends for language models take it. Other
@@ -166,7 +172,7 @@ func (w *oipHTTP) generate(ctx context.Context, model string) error {
 	case a.missing(), a.status == http.StatusBadRequest:
 		return w.no("has a model, %s, that answers in pieces and takes no text_input: ask for another model (%s)", model, a)
 	}
-	return refused(a)
+	return canaryResult(a, nil)
 }
 
 func (w *oipHTTP) shift(ctx context.Context, action, model string) error {

@@ -29,6 +29,7 @@ import (
 //   - A request with other options than the loaded model has (num_ctx above all) loads the model anew, also
 //     a canary. From release 0.10 on the canary gives the num_ctx that it finds; before, set num_ctx in the
 //     Modelfile and not in requests.
+//   - /api/generate rejects an embedding model, even to load it. /api/embed takes its place.
 //   - It counts nothing. Whether it works is seen by canaries, which wait behind other requests, and by the answers that go through the
 //     gate beside it.
 //   - 0.24.0 answers one request at a time, unless OLLAMA_NUM_PARALLEL says more: a canary then waits for the whole answer of
@@ -55,7 +56,7 @@ var ollamaPreset = Preset{
 	Name: "ollama", About: "Ollama",
 	Versions: "0.6.8 to 0.33", Source: "sources of ollama/ollama", Port: 11434,
 	Look:     "GET /api/ps: ready when the model is in memory, with its digest",
-	Canary:   "one token from POST /api/generate",
+	Canary:   "one token from POST /api/generate, or POST /api/embed for an embedding model",
 	Load:     "POST /api/generate without a prompt, and keep_alive -1 to load or 0 to unload; the model is NAME:VERSION",
 	Settings: []Setting{{"OLLAMA_NUM_PARALLEL=4", "canaries while others are answered: newer releases answer one request at a time"}},
 	Traps: []string{
@@ -330,19 +331,31 @@ func (s *ollama) moved(ctx context.Context, m loaded) (bool, error) {
 
 func (s *ollama) generate(ctx context.Context, body map[string]any) error {
 	a, err := s.post(ctx, "/api/generate", body)
+	if err == nil && (a.mentions("does not support generate") || a.encoderOnly()) {
+		a, err = s.post(ctx, "/api/embed", asEmbedding(body))
+	}
 	if err != nil {
 		return err
 	}
-	if a.missing() {
+	if a.status == http.StatusNotFound {
 		return fmt.Errorf("%w: Ollama has no model %v: get it with 'ollama pull', or name it so with 'ollama cp' (%s)", hastate.ErrPrecondition, body["model"], a)
 	}
 	if a.status == http.StatusServiceUnavailable { // only of a full queue
 		return fmt.Errorf("%w: %s", ErrBusy, a)
 	}
-	if !a.ok() {
-		return refused(a)
+	return canaryResult(a, nil)
+}
+
+// asEmbedding converts a request for /api/generate into one for /api/embed. Without an input that
+// only loads the model, as the former does without a prompt.
+func asEmbedding(generate map[string]any) map[string]any {
+	embed := map[string]any{}
+	for from, to := range map[string]string{"model": "model", "prompt": "input", "keep_alive": "keep_alive", "options": "options"} {
+		if v, ok := generate[from]; ok {
+			embed[to] = v
+		}
 	}
-	return nil
+	return embed
 }
 
 // Load pins the model in memory. If a digest is asked for, it must be that of Ollama's model.

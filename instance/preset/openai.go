@@ -7,16 +7,14 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"slices"
 
-	"github.com/hastate/hastate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // openaiPreset is for any server of the OpenAI API that has no preset of its own.
 //
 // Written against the public description of the API: GET /v1/models, POST /v1/completions,
-// /v1/chat/completions and /v1/embeddings.
+// /v1/chat/completions and /v1/embeddings. /v1/rerank is a common extension.
 //
 // Its trap: /v1/models is answered by the process that speaks HTTP, not by the engine. A hung engine was kept
 // in rotation for 85 minutes because it was taken for a health check. Here it says who serves,
@@ -25,7 +23,7 @@ var openaiPreset = Preset{
 	Name: "openai", About: "any server of the OpenAI API",
 	Versions: "API v1", Source: "the API's public reference",
 	Look:   "GET /v1/models lists models: ready",
-	Canary: "one token from POST /v1/completions, /v1/chat/completions or /v1/embeddings, whichever the server has",
+	Canary: "one token from POST /v1/completions, /v1/chat/completions, /v1/embeddings or /v1/rerank, whichever the model takes",
 	Traps: []string{
 		"/v1/models is no health check: it answers while the engine hangs. Only the canary shows that.",
 		"A canary waits behind other requests: on a saturated server it is slow.",
@@ -59,6 +57,8 @@ func (s *openai) look(ctx context.Context) Look {
 	case served != nil && (a.status == http.StatusTooManyRequests || a.locked()):
 		// It turns this node away, not its clients: a key may have changed. Canaries say the same.
 		return seen(pb.InstanceState_INSTANCE_STATE_READY, served.Models, "%s", a)
+	case a.scaling():
+		return s.scalingLook(a, s.cfg.Model)
 	case a.status == http.StatusServiceUnavailable:
 		return seen(pb.InstanceState_INSTANCE_STATE_LOADING, nil, "%s", a)
 	case err != nil:
@@ -126,52 +126,6 @@ func (e *wrongPresetError) Error() string {
 	return fmt.Sprintf("this answers like preset %s, not %s: change the preset, or the address (%s)", e.other, e.preset, e.evidence)
 }
 
-// complete has a model make one token; an empty name is the first that the server lists. What it has no route for is tried in another way: some serve
-// only chats, some only embeddings.
-func (c *client) complete(ctx context.Context, model string) error {
-	ctx, cancel := c.bound(ctx)
-	defer cancel()
-	if model == "" {
-		cards, err := c.list(ctx)
-		if err != nil {
-			return err
-		}
-		if len(cards) == 0 {
-			return fmt.Errorf("%w: the server has no model: load one, or say which to ask for", hastate.ErrPrecondition)
-		}
-		model = cards[0].ID
-	}
-	var refusal *answer
-	for _, try := range []struct {
-		path string
-		body map[string]any
-	}{
-		{"/v1/completions", map[string]any{"prompt": "a", "max_tokens": 1, "temperature": 0}},
-		{"/v1/chat/completions", map[string]any{"messages": []any{map[string]any{"role": "user", "content": "a"}}, "max_tokens": 1, "temperature": 0}},
-		{"/v1/embeddings", map[string]any{"input": "a"}},
-	} {
-		try.body["model"] = model
-		a, err := c.post(ctx, try.path, try.body)
-		if err != nil {
-			return err
-		}
-		if a.ok() {
-			return nil
-		}
-		if refusal == nil || refusal.missing() {
-			refusal = a // the most telling one
-		}
-		if a.status != http.StatusBadRequest && !a.missing() {
-			return refused(refusal)
-		}
-	}
-	if cards, err := c.list(ctx); err == nil && slices.ContainsFunc(cards, func(m card) bool { return m.ID == model }) {
-		// It has the model, which is for something else: to hear, or to rank.
-		return fmt.Errorf("%w: %s makes neither text nor embeddings: %s", ErrUnsupported, model, refusal)
-	}
-	return refused(refusal)
-}
-
 // list asks for the models.
 func (c *client) list(ctx context.Context) ([]card, error) {
 	a, err := c.get(ctx, "/v1/models")
@@ -179,12 +133,4 @@ func (c *client) list(ctx context.Context) ([]card, error) {
 		return nil, err
 	}
 	return readCards(a)
-}
-
-// refused is the error for a canary that the server did not sing.
-func refused(a *answer) error {
-	if a.status == http.StatusTooManyRequests {
-		return fmt.Errorf("%w: %s", ErrBusy, a)
-	}
-	return a.err()
 }

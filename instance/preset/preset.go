@@ -79,6 +79,9 @@ type Look struct {
 	Reason string
 	// NeedsKey: the server asked for an API key, or for another one, where it should have said more.
 	NeedsKey bool
+	// Warning is what an operator should know about a READY server, such as an auxiliary endpoint
+	// that fails. It must not change from one Look to the next.
+	Warning string
 }
 
 // Reach is how far a look came.
@@ -113,6 +116,12 @@ type Progress struct {
 	Hidden bool
 	// Aside: another process shows the counters. That they can be read says nothing of the one that answers requests.
 	Aside bool
+	// Completed grows when a request succeeds; 0 if the server does not show that. Steps may also
+	// count work that fails.
+	Completed uint64
+	// Parked is how many of the Queued requests wait for something other than the engine, such as
+	// more input from their client.
+	Parked uint32
 }
 
 // Config says where a server is.

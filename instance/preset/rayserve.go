@@ -71,8 +71,8 @@ func (s *rayserve) look(ctx context.Context) Look {
 		return s.strange(ctx, "rayserve", a)
 	}
 	routes, err := s.get(ctx, "/-/routes")
-	if err != nil {
-		return lost(err)
+	if err != nil || !routes.ok() && !routes.missing() {
+		return s.withoutModelList(routes)
 	}
 	var apps map[string]string
 	if !routes.ok() || routes.read(&apps) != nil {

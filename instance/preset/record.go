@@ -23,8 +23,37 @@ func (r *record) settle(l Look) Look {
 		r.served.Store(nil)
 	case l.Reach == Answered && l.State == pb.InstanceState_INSTANCE_STATE_READY:
 		r.served.Store(&l)
-	case l.Reach == Answered && l.State == pb.InstanceState_INSTANCE_STATE_LOADING && r.served.Load() != nil:
+	case l.Reach == Answered && l.State == pb.InstanceState_INSTANCE_STATE_LOADING && len(l.Models) == 0 && r.served.Load() != nil:
 		l.State = pb.InstanceState_INSTANCE_STATE_FAILED
+	}
+	return l
+}
+
+// models returns those of the newest look that found the server READY.
+func (r *record) models() []*pb.ModelRef {
+	if l := r.served.Load(); l != nil {
+		return l.Models
+	}
+	return nil
+}
+
+// scalingLook is the Look at a server that is changing its number of workers. It always has a
+// model, because a primary that is LOADING without one counts as restarted.
+func (r *record) scalingLook(a *answer, configured string) Look {
+	models := r.models()
+	if len(models) == 0 {
+		models = []*pb.ModelRef{{Name: configured}}
+	}
+	return seen(pb.InstanceState_INSTANCE_STATE_LOADING, models, "%s", a)
+}
+
+// withoutModelList is the Look at a healthy server whose model list is unavailable. a is the
+// response to that request, or nil if there was none.
+func (r *record) withoutModelList(a *answer) Look {
+	l := seen(pb.InstanceState_INSTANCE_STATE_READY, r.models(), "it is healthy, but does not list its models")
+	l.Warning = "cannot list its models: no response"
+	if a != nil {
+		l.Warning = "cannot list its models: " + a.String()
 	}
 	return l
 }

@@ -3,7 +3,9 @@
 package preset
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"sync/atomic"
@@ -21,23 +23,25 @@ import (
 // Its traps:
 //   - /health and /health_generate run one token and take a second at least; in a long prefill they get no answer
 //     for 20 s and then a 503. They are asked only if the server has no /ready, or one that says no, and no answer is
-//     no failure.
+//     no failure. Such requests can pile up in the scheduler, so a look sends one per healthEvery at most.
+//   - The scheduler counts tokens before the detokenizer has them. If that hangs, steps go on and nothing completes.
 //   - /ready is 503 while it starts or stops, and also after somebody, such as a load balancer, has asked /health in vain:
 //     in a long prefill, or for ever if the engine hangs. Only while it starts or stops is /health 503 at once.
 //   - sglang:generation_tokens_total counts when a request ends: a long answer looks like a hang. The counter that
 //     moves with the work is sglang:realtime_tokens_total, every 40 decoding steps. Older releases do not have it.
 //   - The gauges of running requests keep their last value for up to 30 s after the work has ended. So the
-//     scheduler is asked itself, at /v1/loads; if it does not answer, it is in a step, or hangs.
+//     scheduler is asked itself, at /v1/loads; if it does not answer, it is in a step, or hangs. From 0.5.13 the
+//     answer is a snapshot, which a hung scheduler leaves as it was.
 //   - Nothing tells that the memory was released. This node remembers that it told the server so, and has
-//     forgotten it after a restart. A request would end the engine then; only the server's own check knows to leave it
-//     alone, so that a server that may sleep is asked for that (Nudge).
+//     forgotten it after a restart. A request would end the engine then; up to 0.5.9 the server's own check
+//     leaves it alone, so that a server that may sleep is asked for that (Nudge). From 0.5.10 that check generates, too.
 //   - Releasing the memory while requests run brings the scheduler down. They are ended first.
 //   - With --admin-api-key and --api-key it wants one for its work and the other for orders.
 //   - After SIGTERM it waits for its requests without a limit.
 var sglangPreset = Preset{
 	Name: "sglang", About: "SGLang's server",
 	Versions: "0.5 (2026)", Source: "sources of sgl-project/sglang", Port: 30000,
-	Look:     "GET /ready, or /health in older releases; GET /model_info",
+	Look:     "GET /ready, or /health every 30 s in releases without it; GET /model_info",
 	Progress: "sglang:realtime_tokens_total, sglang:num_requests_total and sglang:num_aborted_requests_total of GET /metrics; running and waiting requests of GET /v1/loads",
 	Canary:   "GET /health_generate; before a promotion one token from POST /generate, if the model generates",
 	Load:     "none but the model that it was started with",
@@ -49,9 +53,9 @@ var sglangPreset = Preset{
 	},
 	Traps: []string{
 		"/health_generate takes a second at least, and fails in a long prefill: allow a canary (stall idle) more than that.",
-		"sglang:generation_tokens_total moves when a request ends, not while it runs. Releases without sglang:realtime_tokens_total do not show their work.",
+		"sglang:generation_tokens_total moves when a request ends, not while it runs. It stands in for sglang:realtime_tokens_total in releases without that.",
 		"The gauges of running requests are up to 30 s late.",
-		"Nothing tells that it sleeps: after a restart of the node it is taken for ready.",
+		"Nothing tells that it sleeps, and hanode never puts it to sleep. Do not release its memory by hand: from 0.5.10 a health check then runs on released memory.",
 		"With --admin-api-key and --api-key both have to be the same: there is one key for all that is asked here.",
 		"After SIGTERM it waits for its requests without a limit.",
 	},
@@ -65,9 +69,17 @@ var sglangPreset = Preset{
 // starts or stops.
 const healthPatience = 5 * time.Second
 
+// healthEvery is how often a look may cause a generation with /health.
+const healthEvery = 30 * time.Second
+
 type sglang struct {
 	lacks
 	*client
+	record
+	// checked is when /health last showed that the server was neither starting nor stopping.
+	checked atomic.Pointer[time.Time]
+	// embeds is set if the model does not generate text.
+	embeds atomic.Bool
 	// asleep: this server was told to release its memory, and not to take it back.
 	asleep atomic.Bool
 	// known are the requests that the scheduler has told of last; nil: none yet.
@@ -77,36 +89,61 @@ type sglang struct {
 func (s *sglang) Look(ctx context.Context) Look {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
-	ready, err := s.get(ctx, "/ready")
-	if err == nil && (ready.missing() || ready.status == http.StatusServiceUnavailable) {
-		end, _ := ctx.Deadline() // bound sees to one
-		short, stop := context.WithTimeout(ctx, min(time.Until(end)/2, healthPatience))
-		ready, err = s.get(short, "/health")
-		stop()
+	l := s.look(ctx)
+	if l.State == pb.InstanceState_INSTANCE_STATE_READY || l.Reach == Refused {
+		s.settle(l) // only to remember the models
 	}
-	if err != nil && lost(err).Reach == Refused {
+	return l
+}
+
+// readiness returns the response that says whether the server is starting or stopping. It returns
+// nil without an error if a recent /health stands for it.
+func (s *sglang) readiness(ctx context.Context) (*answer, error) {
+	ready, err := s.get(ctx, "/ready")
+	if err != nil || !ready.missing() && ready.status != http.StatusServiceUnavailable {
+		s.checked.Store(nil)
+		return ready, err
+	}
+	if last := s.checked.Load(); last != nil && time.Since(*last) < healthEvery {
+		return nil, nil
+	}
+	end, _ := ctx.Deadline() // bound sees to one
+	short, stop := context.WithTimeout(ctx, min(time.Until(end)/2, healthPatience))
+	defer stop()
+	health, err := s.get(short, "/health")
+	if err == nil && health.ok() || errors.Is(err, context.DeadlineExceeded) {
+		now := time.Now()
+		s.checked.Store(&now)
+	}
+	return health, err
+}
+
+func (s *sglang) look(ctx context.Context) Look {
+	ready, err := s.readiness(ctx)
+	switch {
+	case err != nil && lost(err).Reach == Refused:
 		s.asleep.Store(false) // a new process is awake, and has no requests
 		s.known.Store(nil)
 		return lost(err)
-	}
-	if err == nil && ready.status == http.StatusServiceUnavailable {
+	case ready != nil && ready.status == http.StatusServiceUnavailable:
 		return seen(pb.InstanceState_INSTANCE_STATE_LOADING, nil, "%s: it starts, or it stops", ready)
-	}
-	if err == nil && !ready.ok() {
+	case ready != nil && !ready.ok():
 		return s.strange(ctx, "sglang", ready)
 	}
 	info, models, ierr := s.model(ctx)
 	switch {
-	case ierr != nil:
+	case ierr != nil && (err != nil || !errors.Is(ierr, context.DeadlineExceeded)):
 		return lost(ierr)
-	case !info.ok():
+	case ierr == nil && (info.missing() || info.status == http.StatusUnauthorized): // the key guards generation, too
 		return s.strange(ctx, "sglang", info)
 	case s.asleep.Load():
 		return seen(pb.InstanceState_INSTANCE_STATE_WARM, models, "it was told to release its memory")
+	case ierr != nil || !info.ok():
+		return s.withoutModelList(info)
 	case err != nil:
 		return seen(pb.InstanceState_INSTANCE_STATE_READY, models, "%s; the engine works or hangs: %v", info, err)
 	}
-	return seen(pb.InstanceState_INSTANCE_STATE_READY, models, "%s", ready)
+	return seen(pb.InstanceState_INSTANCE_STATE_READY, models, "%s", cmp.Or(ready, info))
 }
 
 // model asks which weights are loaded; older releases call it otherwise.
@@ -119,13 +156,15 @@ func (s *sglang) model(ctx context.Context) (*answer, []*pb.ModelRef, error) {
 		return a, nil, err
 	}
 	var info struct {
-		Served  string `json:"served_model_name"`
-		Path    string `json:"model_path"`
-		Version string `json:"weight_version"`
+		Served    string `json:"served_model_name"`
+		Path      string `json:"model_path"`
+		Version   string `json:"weight_version"`
+		Generates *bool  `json:"is_generation"`
 	}
 	if err := a.read(&info); err != nil {
 		return nil, nil, err
 	}
+	s.embeds.Store(info.Generates != nil && !*info.Generates)
 	if info.Served == "" {
 		info.Served = info.Path
 	}
@@ -141,7 +180,9 @@ func (s *sglang) Progress(ctx context.Context) (Progress, error) {
 	p, err := s.progress(ctx, s.lacks, s.base+"/metrics", counters{
 		steps: "sglang:realtime_tokens_total", running: "sglang:num_running_reqs", queued: "sglang:num_queue_reqs",
 		turnover: [2]string{"sglang:num_requests_total", "sglang:num_aborted_requests_total"}, // ended, and given up by their clients
-		flag:     "start it with --enable-metrics", late: true,
+		tokens:   [2]string{"sglang:generation_tokens_total", "sglang:prompt_tokens_total"}, coarse: true,
+		completed: "sglang:num_requests_total",
+		flag:      "start it with --enable-metrics", late: true,
 	})
 	if err != nil {
 		return Progress{}, err
@@ -196,28 +237,26 @@ func (s *sglang) loads(ctx context.Context) (Progress, error) {
 func (s *sglang) Canary(ctx context.Context) error {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
-	a, err := s.post(ctx, "/generate", map[string]any{
+	if s.embeds.Load() {
+		return s.Nudge(ctx)
+	}
+	err := canaryResult(s.post(ctx, "/generate", map[string]any{
 		"text": "a", "sampling_params": map[string]any{"max_new_tokens": 1, "temperature": 0},
-	})
-	if err == nil && a.status == http.StatusBadRequest {
-		a, err = s.get(ctx, "/health_generate")
+	}))
+	if errors.Is(err, ErrUnsupported) {
+		return s.Nudge(ctx)
 	}
-	if err != nil {
-		return err
-	}
-	if !a.ok() {
-		return refused(a)
-	}
-	return nil
+	return err
 }
 
 // Nudge has the server check itself.
 func (s *sglang) Nudge(ctx context.Context) error {
 	a, err := s.get(ctx, "/health_generate")
-	if err == nil && !a.ok() {
-		err = a.err()
+	if err == nil && a.status == http.StatusServiceUnavailable {
+		// The server's own timeout has expired, as it may in a long prefill.
+		return fmt.Errorf("%w: %w", context.DeadlineExceeded, a.err())
 	}
-	return err
+	return canaryResult(a, err)
 }
 
 func (s *sglang) Load(ctx context.Context, model *pb.ModelRef) error {

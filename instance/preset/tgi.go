@@ -4,6 +4,7 @@ package preset
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 
@@ -48,11 +49,16 @@ var tgiPreset = Preset{
 type tgi struct {
 	lacks
 	*client
+	record
 }
 
 func (s *tgi) Look(ctx context.Context) Look {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
+	return s.settle(s.look(ctx))
+}
+
+func (s *tgi) look(ctx context.Context) Look {
 	health, err := s.get(ctx, "/health")
 	switch {
 	case err != nil:
@@ -63,8 +69,8 @@ func (s *tgi) Look(ctx context.Context) Look {
 		return s.strange(ctx, "tgi", health)
 	}
 	info, err := s.get(ctx, "/info")
-	if err != nil {
-		return seen(pb.InstanceState_INSTANCE_STATE_READY, nil, "%s", health)
+	if err != nil || !info.ok() && !info.missing() {
+		return s.withoutModelList(info)
 	}
 	var model struct {
 		ID  string  `json:"model_id"`
@@ -100,19 +106,13 @@ func (s *tgi) Progress(ctx context.Context) (Progress, error) {
 		Running: max(found[3].count32(), uint32(min(begun-min(ended, begun), 1))),
 		Queued:  found[4].count32(),
 		// A request whose client has gone is a failure, too.
-		Turnover: found[5].count() + found[6].count() + found[7].count(),
+		Turnover:  found[5].count() + found[6].count() + found[7].count(),
+		Completed: found[6].count(),
 	}, nil
 }
 
 func (s *tgi) Canary(ctx context.Context) error {
-	a, err := s.post(ctx, "/generate", map[string]any{"inputs": "a", "parameters": map[string]any{"max_new_tokens": 1}})
-	if err != nil {
-		return err
-	}
-	if !a.ok() {
-		return refused(a)
-	}
-	return nil
+	return canaryResult(s.post(ctx, "/generate", map[string]any{"inputs": "a", "parameters": map[string]any{"max_new_tokens": 1}}))
 }
 
 func (s *tgi) Load(ctx context.Context, model *pb.ModelRef) error {
@@ -126,7 +126,7 @@ func (s *tgi) Silence(ctx context.Context) error {
 		return err
 	}
 	// The counters are the router's, not those of an engine that hangs: it would stay a standby that cannot serve.
-	if err := s.Canary(ctx); err != nil {
+	if err := s.Canary(ctx); err != nil && !errors.Is(err, ErrUnsupported) {
 		return fmt.Errorf("%w (it shows no work, and a canary failed: %w)", s.lacks.Silence(ctx), err)
 	}
 	return nil

@@ -26,8 +26,8 @@ import "context"
 var tritonPreset = Preset{
 	Name: "triton", About: "NVIDIA's Triton Inference Server",
 	Versions: "25 and 26", Source: "sources of triton-inference-server", Port: 8000,
-	Look:     "GET /v2/health/live: 503 while it stops; GET /v2/health/ready; POST /v2/repository/index",
-	Progress: "nv_inference_exec_count and nv_inference_pending_request_count of port 8002",
+	Look:     "GET /v2/health/live: 503 while it stops; GET /v2/health/ready; POST /v2/repository/index, every 30 s or when readiness changes",
+	Progress: "nv_inference_exec_count, nv_inference_request_success and nv_inference_pending_request_count of port 8002",
 	Canary:   oipPreset.Canary,
 	Load:     "POST /v2/repository/models/{model}/load and unload",
 	Settings: []Setting{
@@ -40,7 +40,7 @@ var tritonPreset = Preset{
 		"A load reaches one server only, and a restart forgets it.",
 		"Which versions a load brings is up to version_policy in the model's configuration.",
 		"If no model is configured for the instance, all have to load before it is ready at first.",
-		"A model that fails on zeros fails its canaries: try it with 'hactl preset test'.",
+		zerosTrap,
 	},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
@@ -58,7 +58,7 @@ func (s *triton) Progress(ctx context.Context) (Progress, error) {
 	if err != nil {
 		return Progress{}, err
 	}
-	found, refusal, err := s.client.metrics(ctx, page, "nv_inference_exec_count", "nv_inference_pending_request_count")
+	found, refusal, err := s.client.metrics(ctx, page, "nv_inference_exec_count", "nv_inference_pending_request_count", "nv_inference_request_success")
 	if err != nil {
 		return Progress{}, err
 	}
@@ -67,5 +67,9 @@ func (s *triton) Progress(ctx context.Context) (Progress, error) {
 	}
 	// Before a model is loaded there are none of them. A step is the end of requests here: that others take
 	// their place would say nothing more.
-	return Progress{Steps: found[0].count(), Queued: found[1].count32(), Hidden: true}, nil
+	steps := found[0]
+	if !steps.found {
+		steps = found[2]
+	}
+	return Progress{Steps: steps.count(), Queued: found[1].count32(), Completed: found[2].count(), Hidden: true}, nil
 }

@@ -35,6 +35,9 @@ import (
 //     prefix caching is off: a hang is found out after the time for a prefill then.
 //   - With data parallelism the counters of all engines are added up: one that hangs is
 //     hidden while the others work.
+//   - The Rust frontend has no counter of steps. The token counters stand in for it.
+//   - A realtime session whose client is quiet counts as a waiting request ("deferred"), and causes no step.
+//   - During elastic scaling every path returns 503 with a message. The 503 of a dead engine has no body.
 //   - The port opens when the model is loaded. Before that connections are refused.
 //   - SIGTERM aborts what is running, unless --shutdown-timeout is given.
 //   - --api-key guards /v1 only: without the key canaries fail, and all else seems well.
@@ -42,13 +45,13 @@ var vllmPreset = Preset{
 	Name: "vllm", About: "vLLM's OpenAI server",
 	Versions: "after 0.18 (V1 engine)", Source: "sources of vllm-project/vllm", Port: 8000,
 	Look:     "GET /health; GET /is_sleeping and /is_paused: warm; GET /v1/models",
-	Progress: "vllm:iteration_tokens_total_count, vllm:num_requests_running, vllm:num_requests_waiting, vllm:kv_cache_usage_perc, vllm:prefix_cache_queries_total and vllm:request_success_total of GET /metrics",
-	Canary:   "one token from POST /v1/completions",
+	Progress: "vllm:iteration_tokens_total_count (or the token counters), vllm:num_requests_running, vllm:num_requests_waiting, vllm:kv_cache_usage_perc, vllm:prefix_cache_queries_total and vllm:request_success_total of GET /metrics",
+	Canary:   openaiPreset.Canary,
 	Load:     "none but the model that it was started with",
-	Sleep:    "POST /sleep?level=1 puts the weights into the host's memory, POST /wake_up brings them back",
+	Sleep:    "POST /sleep?level=1 puts the weights into the host's memory, POST /wake_up brings them back; hanode wakes a server, but never puts one to sleep",
 	Silence:  "POST /pause?mode=abort ends all requests; when the metrics show none, POST /resume",
 	Settings: []Setting{
-		{"VLLM_SERVER_DEV_MODE=1 in its environment", "seeing that it sleeps, sleeping, and ending its work without a restart; guard the port, as anybody who reaches it can do the same"},
+		{"VLLM_SERVER_DEV_MODE=1 in its environment", "seeing that it sleeps, sleeping, and ending its work without a restart if it is not fenced at the gate; guard the port, as anybody who reaches it can do the same"},
 		{"--enable-sleep-mode", "sleeping"},
 	},
 	Traps: []string{
@@ -71,15 +74,22 @@ const vllmDevMode = "start it with VLLM_SERVER_DEV_MODE=1 in its environment, an
 type vllm struct {
 	lacks
 	*client
+	record
 }
 
 func (s *vllm) Look(ctx context.Context) Look {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
+	return s.settle(s.look(ctx))
+}
+
+func (s *vllm) look(ctx context.Context) Look {
 	health, err := s.get(ctx, "/health")
 	switch {
 	case err != nil:
 		return lost(err)
+	case health.scaling():
+		return s.scalingLook(health, s.cfg.Model)
 	case health.status == http.StatusServiceUnavailable:
 		return seen(pb.InstanceState_INSTANCE_STATE_FAILED, nil, "%s: its engine has died", health)
 	case health.status != http.StatusOK:
@@ -131,9 +141,11 @@ func (s *vllm) Progress(ctx context.Context) (Progress, error) {
 	defer cancel()
 	p, err := s.progress(ctx, s.lacks, s.base+"/metrics", counters{
 		steps: "vllm:iteration_tokens_total_count", running: "vllm:num_requests_running", queued: "vllm:num_requests_waiting",
-		reading:  "vllm:kv_cache_usage_perc",
-		turnover: [2]string{"vllm:prefix_cache_queries_total", "vllm:request_success_total"},
-		flag:     "start it without --disable-log-stats",
+		reading:   "vllm:kv_cache_usage_perc",
+		turnover:  [2]string{"vllm:prefix_cache_queries_total", "vllm:request_success_total"},
+		tokens:    [2]string{"vllm:generation_tokens_total", "vllm:prompt_tokens_total"},
+		completed: "vllm:request_success_total", waitReasons: "vllm:num_requests_waiting_by_reason",
+		flag: "start it without --disable-log-stats",
 	})
 	if err != nil || p.Running+p.Queued > 0 {
 		return p, err

@@ -45,6 +45,7 @@ sglang:realtime_tokens_total{mode="prefill_compute",tp_rank="0"} 200.0
 const llamaMetrics = `# HELP llamacpp:n_decode_total Total number of llama_decode() calls
 # TYPE llamacpp:n_decode_total counter
 llamacpp:n_decode_total 250
+llamacpp:tokens_predicted_total 90
 llamacpp:requests_processing 1
 llamacpp:requests_deferred 2
 `
@@ -60,8 +61,8 @@ tgi_request_success 6
 tgi_request_failure{err="dropped"} 2
 `
 
-func counts(steps uint64, running, queued uint32, turnover uint64) Progress {
-	return Progress{Steps: steps, Running: running, Queued: queued, Turnover: turnover}
+func counts(steps uint64, running, queued uint32, turnover, completed uint64) Progress {
+	return Progress{Steps: steps, Running: running, Queued: queued, Turnover: turnover, Completed: completed}
 }
 
 // reads is p with a gauge that moves while a prompt is read.
@@ -78,17 +79,21 @@ func TestProgress(t *testing.T) {
 		want         Progress
 		missing      string // what ErrUnsupported says to do
 	}{
-		{"all engines", "vllm", metrics(vllmMetrics), reads(counts(1500, 4, 2, 4321), 0.25), ""},
-		{"no prefix caching, so that some ends are not seen", "vllm", metrics(strings.ReplaceAll(vllmMetrics, "vllm:prefix_cache", "x")), reads(counts(1500, 4, 2, 0), 0.25), ""},
+		{"all engines", "vllm", metrics(vllmMetrics), reads(counts(1500, 4, 2, 4321, 21), 0.25), ""},
+		{"no prefix caching, so that some ends are not seen", "vllm", metrics(strings.ReplaceAll(vllmMetrics, "vllm:prefix_cache", "x")), reads(counts(1500, 4, 2, 0, 21), 0.25), ""},
+		{"Rust frontend", "vllm", metrics("vllm:generation_tokens_total 7\nvllm:prompt_tokens_total 30\nvllm:num_requests_running 2\n"), counts(37, 2, 0, 0, 0), ""},
+		{"failed requests have not completed", "vllm", metrics(vllmMetrics + `vllm:request_success_total{finished_reason="error"} 5`), reads(counts(1500, 4, 2, 4326, 21), 0.25), ""},
+		{"deferred", "vllm", metrics(vllmMetrics + `vllm:num_requests_waiting_by_reason{reason="deferred"} 1`), reads(Progress{Steps: 1500, Running: 4, Queued: 2, Turnover: 4321, Completed: 21, Parked: 1}, 0.25), ""},
 		{"no log stats", "vllm", metrics("process_cpu_seconds_total 5\n"), Progress{}, "without --disable-log-stats"},
-		{"the scheduler knows better", "sglang", kept(metrics(sglangMetrics), map[string]reply{"GET /v1/loads": ok(`{"timestamp":"","version":"0.5.9","loads":[{"dp_rank":0,"num_running_reqs":0,"num_waiting_reqs":0},{"dp_rank":1,"num_running_reqs":2,"num_waiting_reqs":1}]}`)}), counts(900, 2, 1, 36), ""},
-		{"older, no loads", "sglang", metrics(sglangMetrics), counts(900, 5, 0, 36), ""},
-		{"older, no steps", "sglang", metrics(strings.ReplaceAll(sglangMetrics, "sglang:realtime", "x")), Progress{}, "newer release"},
-		{"nothing asked yet", "sglang", metrics("sglang:num_running_reqs 1\n"), counts(0, 1, 0, 0), ""},
+		{"the scheduler knows better", "sglang", kept(metrics(sglangMetrics), map[string]reply{"GET /v1/loads": ok(`{"timestamp":"","version":"0.5.9","loads":[{"dp_rank":0,"num_running_reqs":0,"num_waiting_reqs":0},{"dp_rank":1,"num_running_reqs":2,"num_waiting_reqs":1}]}`)}), counts(900, 2, 1, 36, 34), ""},
+		{"older, no loads", "sglang", metrics(sglangMetrics), counts(900, 5, 0, 36, 34), ""},
+		{"older, no steps", "sglang", metrics(strings.ReplaceAll(sglangMetrics, "sglang:realtime", "x")), Progress{Steps: 1, Running: 5, Completed: 34, Hidden: true}, ""},
+		{"no tokens either", "sglang", metrics("sglang:num_requests_total 3\n"), Progress{}, "newer release"},
+		{"nothing asked yet", "sglang", metrics("sglang:num_running_reqs 1\n"), counts(0, 1, 0, 0, 0), ""},
 		{"no metrics", "sglang", nil, Progress{}, "--enable-metrics"},
-		{"ready", "llamacpp", metrics(llamaMetrics), counts(250, 1, 2, 0), ""},
+		{"ready", "llamacpp", metrics(llamaMetrics), counts(250, 1, 2, 0, 90), ""},
 		{"no metrics", "llamacpp", map[string]reply{"GET /metrics": says(501, `{"error":{"code":501,"message":"This server does not support metrics endpoint.","type":"not_supported_error"}}`)}, Progress{}, "--metrics"},
-		{"a long first prefill", "tgi", metrics(tgiMetrics), counts(100, 1, 4, 17), ""},
+		{"a long first prefill", "tgi", metrics(tgiMetrics), counts(100, 1, 4, 17, 6), ""},
 		{"nothing asked yet", "tgi", metrics(""), Progress{}, ""},
 		{"a backend that counts nothing", "tgi", metrics("tgi_request_count 9\ntgi_request_success 6\n"), Progress{}, "does not show its work"},
 		{"none", "ollama", nil, Progress{}, "no counters"},
@@ -112,6 +117,7 @@ func TestProgress(t *testing.T) {
 func TestProgressOnAnotherPort(t *testing.T) {
 	page := serve(t, &fake{answers: map[string]reply{"GET /m": ok(`nv_inference_exec_count{model="a",version="1"} 40
 nv_inference_request_failure{model="a",reason="OTHER",version="1"} 2
+nv_inference_request_success{model="a",version="1"} 38
 nv_inference_pending_request_count{model="a",version="1"} 3
 model_infer_request_success_total{model="a"} 5.0
 rest_server_requests_in_progress{app_name="mlserver",method="POST"} 1.0
@@ -119,7 +125,7 @@ ray_serve_deployment_request_counter_total{deployment="a"} 9.0
 ray_serve_replica_processing_queries{deployment="a"} 2.0
 `)}})
 	for name, want := range map[string]Progress{
-		"triton": {Steps: 40, Queued: 3, Hidden: true}, "mlserver": {Steps: 5, Running: 1, Hidden: true}, "rayserve": {Steps: 9, Running: 2, Aside: true},
+		"triton": {Steps: 40, Queued: 3, Completed: 38, Hidden: true}, "mlserver": {Steps: 5, Running: 1, Completed: 5, Hidden: true}, "rayserve": {Steps: 9, Running: 2, Aside: true},
 	} {
 		got, err := open(t, name, Config{Target: "http://127.0.0.1:1", Metrics: page + "/m"}).Progress(soon(t))
 		if err != nil || got != want {

@@ -8,9 +8,12 @@
 //
 //   - the engine had work and its steps stood still, for Limits.Decode, or for Limits.Prefill
 //     if a request may have come after the last step: an engine may make no step that can be
-//     counted while it reads a long prompt;
-//   - Limits.Canaries canaries in a row failed in an engine that had nothing else to do, over
-//     Limits.Unanswered at least, and no step was seen meanwhile. Where a long request may be under way that the server
+//     counted while it reads a long prompt. If the server can run a canary, one is sent before
+//     the limit is reached, and the engine is FAILED only if that does not pass;
+//   - Limits.Canaries canaries in a row got an error response, over Limits.Unanswered at least,
+//     and no other request succeeded meanwhile. Steps excuse no error;
+//   - Limits.Canaries canaries in a row timed out in an engine that had nothing else to do, over
+//     Limits.Unanswered at least, and no step for other work was seen meanwhile. Where a long request may be under way that the server
 //     does not show (preset.Progress.Hidden) they must fail for Limits.Prefill;
 //     So they must where the server shows no counters and a client waits for an answer;
 //   - the server has said so itself in Limits.Looks looks in a row, and made no step meanwhile.
@@ -23,6 +26,9 @@
 // So a full queue that moves is never FAILED, nor is a server that loads, sleeps, answers slowly
 // or does not show its counters (unless Limits.Blind is set). A server that answers nothing at all is DOWN after Limits.Looks
 // looks.
+//
+// A queue in which nothing completes, and a model that can run no canary, are warnings in the
+// reason of a READY verdict.
 //
 // Time counts as long as somebody looks: a node that was suspended, or had no processor, has
 // seen nothing, and its server may have stood still with it.

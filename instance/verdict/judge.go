@@ -36,8 +36,11 @@ type Judge struct {
 	spoke time.Duration
 	// proven is what had been watched when the engine last showed that it works.
 	proven time.Duration
+	// succeeded is what had been watched when a request or a canary last succeeded.
+	succeeded time.Duration
 
 	work
+	backlog
 	canaries
 	// failure is found, and stands until the engine has shown that it works.
 	failure failure
@@ -73,7 +76,7 @@ func (j *Judge) before(t time.Time) time.Duration { return j.watched - max(j.now
 func (j *Judge) restarted() {
 	*j = Judge{
 		limits: j.limits, now: j.now, watched: j.watched, state: pb.InstanceState_INSTANCE_STATE_DOWN,
-		canaries: canaries{due: j.watched + j.limits.CanaryEvery}, proven: j.watched,
+		canaries: canaries{due: j.watched + j.limits.CanaryEvery}, proven: j.watched, succeeded: j.watched,
 	}
 }
 
@@ -103,7 +106,7 @@ func (j *Judge) Look(now time.Time, l preset.Look) {
 	case l.State == failed:
 		j.claimed(l.Reason)
 	default:
-		j.answered(l.State, l.Reason)
+		j.answered(l)
 	}
 }
 
@@ -126,20 +129,20 @@ func (j *Judge) claimed(reason string) {
 }
 
 // answered learns how the server stands by its own word.
-func (j *Judge) answered(state pb.InstanceState, reason string) {
+func (j *Judge) answered(l preset.Look) {
 	j.heard()
 	j.claims, j.claim = 0, ""
 	if j.failure.cause == CauseSaid {
 		j.failure = failure{}
 	}
-	if works(state) != works(j.state) {
+	if works(l.State) != works(j.state) {
 		// It has loaded a model, or went to sleep: there is no stall to go on with.
 		j.failure = failure{}
 		j.alive()
 	}
-	j.state, j.said = state, reason
-	if state == pb.InstanceState_INSTANCE_STATE_READY {
-		j.said = ""
+	j.state, j.said = l.State, l.Reason
+	if l.State == pb.InstanceState_INSTANCE_STATE_READY {
+		j.said = l.Warning
 	}
 }
 
@@ -157,7 +160,8 @@ func (j *Judge) fail(c Cause, reason string) {
 
 // alive notes that the engine has shown that it works.
 func (j *Judge) alive() {
-	j.since, j.still, j.proven = j.watched, 0, j.watched
-	j.failures, j.hidden = 0, false
+	j.endStall()
+	j.proven, j.succeeded = j.watched, j.watched
+	j.failures, j.hidden, j.erred, j.timedOut = 0, false, false, false
 	j.due = j.watched + j.limits.CanaryEvery
 }

@@ -28,8 +28,8 @@ var quick = Limits{
 	Idle: 60 * time.Millisecond, Canaries: 3, CanaryEvery: 50 * time.Millisecond,
 }
 
-// Whatever is seen, an engine that made a step is not FAILED before the time has passed that
-// the cause needs, nor is one that loads, and a verdict has a reason.
+// Whatever is seen, an engine that made a step for a client is not FAILED before the time has passed
+// that the cause needs, unless canaries get errors. Nor is one that loads, and a verdict has a reason.
 func TestJudge_NeverWhileItSteps(t *testing.T) {
 	states := []pb.InstanceState{stReady, stReady, stReady, pb.InstanceState_INSTANCE_STATE_DRAINING, pb.InstanceState_INSTANCE_STATE_LOADING, pb.InstanceState_INSTANCE_STATE_WARM, stFailed}
 	patience := map[Cause]time.Duration{CauseDecode: quick.Decode, CausePrefill: quick.Prefill, CauseCanary: quick.Unanswered(), CauseSaid: 0}
@@ -48,7 +48,8 @@ func TestJudge_NeverWhileItSteps(t *testing.T) {
 func neverWhileItSteps(t *rapid.T, states []pb.InstanceState, patience map[Cause]time.Duration, found map[Cause]int) {
 	j, now := New(quick), time.Unix(1000, 0)
 	p := preset.Progress{Steps: 5}
-	var stepped, shown time.Time
+	var stepped, shown, passed time.Time
+	erred := false
 	running := false
 	// Most traces keep to a mood for a while, or nothing would ever stand still.
 	for range rapid.IntRange(1, 12).Draw(t, "moods") {
@@ -57,7 +58,7 @@ func neverWhileItSteps(t *rapid.T, states []pb.InstanceState, patience map[Cause
 		p.Running, p.Queued = rapid.SampledFrom([]uint32{0, 0, 1, 3}).Draw(t, "running"), rapid.SampledFrom([]uint32{0, 0, 2}).Draw(t, "queued")
 		every := rapid.SampledFrom([]int{0, 0, 1, 9, 25}).Draw(t, "every")
 		ends := rapid.Bool().Draw(t, "ends")
-		broken := rapid.Bool().Draw(t, "broken")
+		outcome := rapid.SampledFrom([]error{nil, errors.New("500"), context.DeadlineExceeded}).Draw(t, "outcome")
 		for i := range rapid.IntRange(1, 60).Draw(t, "ticks") {
 			gap := time.Duration(rapid.IntRange(1, 15).Draw(t, "gap")) * time.Millisecond
 			asked := now
@@ -71,7 +72,7 @@ func neverWhileItSteps(t *rapid.T, states []pb.InstanceState, patience map[Cause
 			j.Pass(now)
 			j.Look(now, preset.Look{Reach: reach, State: state, Reason: "r"})
 			if reach != preset.Refused {
-				if p.Steps != j.read.Steps {
+				if p.Steps != j.read.Steps && requests(p) > 1 {
 					stepped = now
 				}
 				j.Progress(asked, now, p, nil)
@@ -79,11 +80,11 @@ func neverWhileItSteps(t *rapid.T, states []pb.InstanceState, patience map[Cause
 			}
 			if running && rapid.Bool().Draw(t, "over") {
 				running = false
-				var err error
-				if broken {
-					err = errors.New("500")
+				j.CanaryEnded(now, outcome)
+				if outcome == nil {
+					passed = now
 				}
-				j.CanaryEnded(now, err)
+				erred = outcome != nil && (erred || !errors.Is(outcome, context.DeadlineExceeded))
 			} else if !running && j.WantsCanary() {
 				running = true
 				j.CanarySent(now)
@@ -97,7 +98,7 @@ func neverWhileItSteps(t *rapid.T, states []pb.InstanceState, patience map[Cause
 			}
 			found[v.Cause]++
 			least, known := patience[v.Cause]
-			if !known || now.Sub(stepped) < least {
+			if !known || now.Sub(passed) < least || now.Sub(stepped) < least && (v.Cause != CauseCanary || !erred) {
 				t.Fatalf("FAILED by %q %v after a step, shown %v ago: %s", v.Cause, now.Sub(stepped), now.Sub(shown), v.Reason)
 			}
 			if reach == preset.Answered && state == pb.InstanceState_INSTANCE_STATE_LOADING {
@@ -140,6 +141,27 @@ func (s *scene) reads(p preset.Progress, d time.Duration) {
 	}
 }
 
+// hangs is reads for an engine that answers no canary.
+func (s *scene) hangs(p preset.Progress, d time.Duration) {
+	s.run(d, context.DeadlineExceeded, func() preset.Progress { return p })
+}
+
+// run takes a reading in each interval, and returns how many canaries were sent. Each ends with
+// outcome: after Limits.Idle if that is a timeout, else after one reading.
+func (s *scene) run(d time.Duration, outcome error, reading func() preset.Progress) (sent int) {
+	for end := s.at.Add(d); s.at.Before(end); {
+		s.reads(reading(), quick.Interval)
+		switch {
+		case s.WantsCanary():
+			s.CanarySent(s.at)
+			sent++
+		case s.running && (!errors.Is(outcome, context.DeadlineExceeded) || s.watched-s.begun >= quick.Idle):
+			s.CanaryEnded(s.at, outcome)
+		}
+	}
+	return sent
+}
+
 func (s *scene) want(t *testing.T, state pb.InstanceState, reason string) {
 	t.Helper()
 	if v := s.Verdict(); v.State != state || !strings.Contains(v.Reason, reason) {
@@ -160,7 +182,7 @@ func TestJudge_AnotherKey(t *testing.T) {
 // A port that refuses connections is that of a new process later on: nothing of the old one counts.
 func TestJudge_Restart(t *testing.T) {
 	s, p := newScene(), preset.Progress{Steps: 9, Running: 1}
-	s.reads(p, quick.Prefill+4*quick.Interval)
+	s.hangs(p, quick.Prefill+4*quick.Interval)
 	s.want(t, stFailed, "no step")
 	s.looks(preset.Look{Reach: preset.Refused, Reason: "refused"}, 5)
 	s.want(t, stDown, "refused")
@@ -198,6 +220,7 @@ func TestJudge_Silence(t *testing.T) {
 // A reading that took long says how the engine stood when it was asked for, at best.
 func TestJudge_SlowReading(t *testing.T) {
 	s := newScene()
+	s.limits.CanaryEvery = -1 // the counters alone decide
 	p := preset.Progress{Steps: 9, Running: 1, Turnover: 2}
 	s.reads(p, 2*quick.Interval)
 	asked := s.at
@@ -249,7 +272,8 @@ func TestJudge_Canaries(t *testing.T) {
 		{"an error", broken, with(1), idle, true},
 		{"given up, and taken back", late, with(1), idle, true},
 		{"behind real work", late, with(2), idle, false},
-		{"real work is there after it", broken, with(1), with(1), false},
+		{"real work is there after it", late, with(1), with(2), false},
+		{"an error beside real work", broken, with(2), with(1), true},
 		{"success", nil, with(1), idle, false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -377,6 +401,7 @@ func TestJudge_Canaries(t *testing.T) {
 // The reason goes to the log, where each change costs a write.
 func TestJudge_ReasonsAreSteady(t *testing.T) {
 	s := newScene()
+	s.limits.CanaryEvery = -1
 	last, changes := "", 0
 	for i := range 200 {
 		s.looks(preset.Look{Reach: preset.Answered, State: stReady, Reason: fmt.Sprint("200 in ", i)}, 1)

@@ -27,7 +27,7 @@ type Limits struct {
 	Idle time.Duration
 	// Canaries in a row must fail, and for Unanswered at least.
 	Canaries int
-	// CanaryEvery is after what time without a step an idle engine is given a canary;
+	// CanaryEvery is after what time without a successful request an idle engine is given a canary;
 	// negative: never.
 	CanaryEvery time.Duration
 	// Blind: canaries are also sent to a server that does not show its work (its Progress is

@@ -4,7 +4,6 @@ package verdict
 
 import (
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/hastate/hastate/instance/preset"
@@ -62,33 +61,31 @@ func (j *Judge) learn(until time.Duration, p preset.Progress) {
 	// Only while the engine has the same requests as at its last step is none of them certain to be
 	// a prompt: one that was read beside others may be left alone when those end.
 	changed := p.Turnover != last.Turnover || p.Running != last.Running || p.Queued != last.Queued || stepped && p.Turnover == 0
+	changed = changed && (stepped || !j.onlyCanaryAdded(p))
 	j.read, j.counted, j.readAt = p, true, j.watched
 	switch {
 	case first:
 		j.alive()
-	case restarted || stepped || read:
+	case restarted || p.Completed > last.Completed:
 		j.moved()
 		j.prompt = restarted || !stepped
+	case stepped || read:
+		j.advanced(j.hasOtherWork(p))
+		j.prompt = !stepped
 	}
+	j.trackQueue(last, p)
 	j.prompt = j.prompt || first || changed
 	j.settle(until, p)
 	if requests(p) == 0 || !works(j.state) {
-		j.since, j.still, j.prompt = j.watched, 0, true
+		j.endStall()
+		j.prompt, j.bypassed = true, 0
 		if !j.tries() && j.failure.cause != CauseSaid {
 			j.failure = failure{} // without canaries nobody could find out that it works again
 		}
 		return
 	}
 	j.still = max(until-j.since, 0)
-	if j.still < j.bears() {
-		return
-	}
-	cause, what := CauseDecode, ""
-	if j.prompt {
-		cause, what = CausePrefill, ", "+overPrompt
-	}
-	j.fail(cause, fmt.Sprintf("its engine made no step for %v%s, with %d requests running and %d queued; the count stands at %d",
-		j.bears(), what, p.Running, p.Queued, p.Steps))
+	j.checkStall(p)
 }
 
 // Served learns what somebody sees who brings the server its requests. parts grows with each part of an answer that its model has made:
@@ -107,11 +104,39 @@ func (j *Judge) Served(now time.Time, parts uint64, busy bool) {
 	j.hidden = j.hidden || busy && j.running
 }
 
-// moved notes that the engine has got on with its work.
+// moved notes that the engine has produced output for a client.
 func (j *Judge) moved() {
 	j.failure, j.claims, j.foul, j.ghosts = failure{}, 0, true, 0
 	j.alive()
 }
+
+// hasOtherWork reports whether the step in a reading may have been for a client. A canary that is
+// alone in the engine accounts for one step.
+func (j *Judge) hasOtherWork(p preset.Progress) bool {
+	own := j.running && !j.beside && !j.stepTaken && j.ghosts == 0 && requests(p) == 1
+	j.stepTaken = true
+	return p.Hidden || requests(p) > 0 && !own
+}
+
+// advanced notes a step, which proves less than output: an engine may count a step that fails, or
+// whose result never reaches the client. Unless the engine may have other work, the step may be a
+// canary's own, so it does not excuse that canary. No step excuses an error response.
+func (j *Judge) advanced(otherWork bool) {
+	j.endStall()
+	if otherWork {
+		j.foul, j.ghosts = true, 0
+	}
+	probing := j.running || j.doubt != nil || j.failures > 0
+	if j.failure.cause == CauseDecode || j.failure.cause == CausePrefill {
+		j.failure = failure{}
+	}
+	if !j.erred && (otherWork || !probing) {
+		j.failure, j.claims, j.failures, j.hidden, j.proven = failure{}, 0, 0, false, j.watched
+	}
+}
+
+// endStall restarts the stall clock.
+func (j *Judge) endStall() { j.since, j.still, j.confirming = j.watched, 0, false }
 
 // stalls reports whether the engine has work that it is to get on with.
 func (j *Judge) stalls() bool { return j.counted && requests(j.read) > 0 && works(j.state) }

@@ -21,15 +21,15 @@ func TestJudge_PromptIsLeft(t *testing.T) {
 			s.reads(beside, quick.Interval)
 			beside.Steps++
 			s.reads(beside, 2*quick.Interval) // all of them may answer
-			s.reads(after, quick.Prefill-2*quick.Interval)
+			s.hangs(after, quick.Prefill-2*quick.Interval)
 			s.want(t, stReady, "")
-			s.reads(after, 4*quick.Interval)
+			s.hangs(after, 4*quick.Interval)
 			s.want(t, stFailed, "longer than a prompt may take")
 		})
 	}
 	s, p := newScene(), preset.Progress{Steps: 8, Running: 2, Turnover: 2}
 	s.reads(p, quick.Interval)
 	p.Steps++
-	s.reads(p, quick.Decode+4*quick.Interval)
+	s.hangs(p, quick.Decode+4*quick.Interval)
 	s.want(t, stFailed, "no step for 100ms, with 2 requests")
 }

@@ -25,7 +25,7 @@ const (
 	CauseDecode Cause = "decode"
 	// CausePrefill: the steps stood still for longer than a prompt may take.
 	CausePrefill Cause = "prefill"
-	// CauseCanary: canaries failed in an idle engine.
+	// CauseCanary: canaries got errors, or timed out in an idle engine.
 	CauseCanary Cause = "canary"
 	// CauseSaid: the server says so itself.
 	CauseSaid Cause = "said"
@@ -124,10 +124,16 @@ func (j *Judge) worry() string {
 			add("nothing would show that its engine hangs: %s", j.unread)
 		}
 	}
+	if j.unable != "" {
+		add("no canary: %s", j.unable)
+	}
+	if w := j.backlogWarning(); w != "" {
+		add("%s", w)
+	}
 	if j.barred != "" {
 		add("nothing would show that it hangs without a request: %s", j.barred)
 	}
-	if j.stalls() && j.still >= j.bears()/2 {
+	if j.stalls() && j.still >= j.bears()/2 && j.bypassed == 0 {
 		add("no step for half of the %v that it is given with requests under way", j.bears())
 	}
 	if j.failures > 0 {
