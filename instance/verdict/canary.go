@@ -80,7 +80,7 @@ func (j *Judge) WantsCanary() bool {
 	}
 	recheck := j.failure.cause != CauseNone && j.watched >= j.ended+j.limits.Idle
 	switch {
-	case j.fresh() && j.suspect() && (!j.confirmed() || recheck):
+	case j.unread == "" && j.suspect() && (!j.confirmed() || recheck):
 		return true
 	case j.state != pb.InstanceState_INSTANCE_STATE_READY:
 		return false

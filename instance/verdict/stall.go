@@ -27,8 +27,9 @@ type backlog struct {
 // last part of the stall limit, so it does not delay a failover.
 func (j *Judge) grace() time.Duration { return min(j.limits.Idle, j.bears()/2) }
 
-// suspect reports whether a stall has lasted long enough to send that canary.
-func (j *Judge) suspect() bool { return j.stalls() && j.still >= j.bears()-j.grace() }
+// suspect reports whether a stall has lasted long enough to send that canary. It does not wait for
+// the next reading, because a stalled engine may be slow to show its counters.
+func (j *Judge) suspect() bool { return j.stalls() && j.watched-j.since >= j.bears()-j.grace() }
 
 // confirmed reports whether a canary has failed, or gone unanswered, late in the current stall.
 func (j *Judge) confirmed() bool {

@@ -154,3 +154,19 @@ func TestJudge_ShowsWarningOfLook(t *testing.T) {
 	s.looks(preset.Look{Reach: preset.Answered, State: stReady, Warning: "cannot list its models"}, 1)
 	s.want(t, stReady, "cannot list its models")
 }
+
+// A stalled engine may be slow to show its counters. That must not delay the confirming canary.
+func TestJudge_ConfirmsBetweenReadings(t *testing.T) {
+	s := newScene()
+	s.reads(preset.Progress{Steps: 9, Running: 1}, quick.Interval)
+	for range (quick.Prefill - quick.Idle) / quick.Interval {
+		if s.WantsCanary() {
+			t.Fatal("a canary is wanted too early")
+		}
+		_, now := s.next()
+		s.Pass(now)
+	}
+	if !s.WantsCanary() {
+		t.Fatal("no canary is wanted")
+	}
+}
