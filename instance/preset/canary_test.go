@@ -5,7 +5,9 @@ package preset
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"google.golang.org/grpc/codes"
@@ -118,5 +120,31 @@ func TestOllama_LoadsEmbeddingModel(t *testing.T) {
 	}
 	if got, want := f.body("POST /api/embed"), `{"keep_alive":-1,"model":"qwen2.5:0.5b"}`; got != want {
 		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+// A num_ctx that differs from the clients' makes Ollama reload the model.
+func TestOllama_CanaryWithCappedContext(t *testing.T) {
+	for _, c := range []struct {
+		capability    string
+		listed, limit int
+		sendsContext  bool
+	}{
+		{"embedding", 512, 512, false},
+		{"embedding", 8192, 8192, false},
+		{"embedding", 256, 512, true},
+		{"completion", 2048, 2048, false},
+		{"completion", 32768, 32768, true},
+	} {
+		f := &fake{answers: map[string]reply{
+			"GET /api/ps":        ok(fmt.Sprintf(`{"models":[{"name":"m:1","digest":"aa","context_length":%d}]}`, c.listed)),
+			"POST /api/show":     ok(fmt.Sprintf(`{"capabilities":[%q],"model_info":{"general.architecture":"x","x.context_length":%d}}`, c.capability, c.limit)),
+			"POST /api/generate": ok(`{}`),
+		}}
+		s := open(t, "ollama", Config{Target: serve(t, f)})
+		err := errors.Join(s.Canary(soon(t)), s.Canary(soon(t)))
+		if body := f.body("POST /api/generate"); err != nil || strings.Contains(body, "num_ctx") != c.sendsContext || f.count("POST /api/show") != 1 {
+			t.Errorf("%+v: sent %s after %d requests for the model's details: %v", c, body, f.count("POST /api/show"), err)
+		}
 	}
 }

@@ -88,6 +88,8 @@ type ollama struct {
 	patience time.Duration
 	// told is the model that it was told to load last; nil: none yet. Others may stay in memory beside it.
 	told atomic.Pointer[string]
+	// capped caches contextCap for one model.
+	capped atomic.Pointer[contextCap]
 
 	mu sync.Mutex
 	// held are the models that have been in memory since a former look.
@@ -278,7 +280,7 @@ func (s *ollama) Canary(ctx context.Context) error {
 	}
 	return s.generate(ctx, map[string]any{
 		"model": name, "prompt": "a", "raw": true, "stream": false,
-		"options": m.options(map[string]any{"num_predict": 1, "temperature": 0}),
+		"options": s.asRequested(ctx, m).options(map[string]any{"num_predict": 1, "temperature": 0}),
 	})
 }
 
@@ -295,7 +297,7 @@ func (s *ollama) Idle(ctx context.Context) (bool, error) {
 		return false, a.err()
 	}
 	for _, m := range models {
-		if err := s.generate(ctx, map[string]any{"model": m.Name, "stream": false, "options": m.options(map[string]any{})}); err != nil {
+		if err := s.generate(ctx, map[string]any{"model": m.Name, "stream": false, "options": s.asRequested(ctx, m).options(map[string]any{})}); err != nil {
 			return false, err
 		}
 		if idle, err := s.moved(ctx, m); !idle {
@@ -363,7 +365,7 @@ func (s *ollama) Load(ctx context.Context, model *pb.ModelRef) error {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
 	name := nameOf(model)
-	as := s.again(name)
+	as := s.asRequested(ctx, s.again(name))
 	for patience := s.patience + s.reading(ctx, name); ; patience *= 2 {
 		answered, err := s.pin(ctx, as, patience)
 		if err != nil {
