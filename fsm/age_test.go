@@ -103,6 +103,52 @@ func TestExpiryOverLeaders(t *testing.T) {
 	}
 }
 
+// TestExpiryWithShortTerms: a TTL runs out although no leader lasts for a full step of the age.
+func TestExpiryWithShortTerms(t *testing.T) {
+	const tick, ttl = 500 * time.Millisecond, 30 * time.Second
+	for _, term := range []time.Duration{time.Second, 4 * time.Second, 9 * time.Second} {
+		m := newMachine(t)
+		c := &clock.Fake{}
+		x := NewExpiry(m, c)
+		must(t, m, putTTL("s", ttl))
+		// A term loses at most half of its time, and the first full step does not count.
+		const latest = 2 * (ttl + ageStepMillis*time.Millisecond)
+		for ; ; c.Advance(tick) {
+			now := time.Duration(c.Now())
+			if now%term == 0 {
+				x.Stop()
+				x.Reset(t.Context(), c.Now())
+			}
+			lead(t, m, x, c.Now())
+			_, found, _ := m.Session("g", "s")
+			if found && now > latest || !found && now < ttl {
+				t.Fatalf("terms of %v: after %v the session exists: %v", term, now, found)
+			}
+			if !found {
+				break
+			}
+		}
+	}
+}
+
+// TestAgeStepsGrowWithTenure: a stable leader writes one step every 10 s.
+func TestAgeStepsGrowWithTenure(t *testing.T) {
+	m := newMachine(t)
+	c := &clock.Fake{}
+	x := NewExpiry(m, c)
+	x.Reset(t.Context(), c.Now())
+	must(t, m, putTTL("s", time.Hour))
+	for range 300 {
+		c.Advance(time.Second)
+		if a := x.Age(c.Now()); a != nil {
+			if time.Duration(c.Now()) > time.Minute && a.GetAddMs() != ageStepMillis {
+				t.Fatalf("a step of %d ms after %v", a.GetAddMs(), time.Duration(c.Now()))
+			}
+			must(t, m, cmdAge(a.GetIfMs(), a.GetAddMs()))
+		}
+	}
+}
+
 // TestExpiryOverLeadersIsNeverEarly, whatever becomes of the steps of the age: they may
 // be applied late, more than once, and under the next leader.
 func TestExpiryOverLeadersIsNeverEarly(t *testing.T) {

@@ -20,6 +20,9 @@ const (
 	clientCheck = ClientIdle / 4
 	// expireRetry is when something due is proposed again if it is still there.
 	expireRetry = 10 * time.Second
+	// A step of the age lasts 1/tenureSteps of the leader's tenure, and at least minAgeStep.
+	tenureSteps = 4
+	minAgeStep  = 250 * time.Millisecond
 	// maxTTL keeps sums of times in range.
 	maxTTL = time.Duration(1 << 61)
 )
@@ -46,6 +49,7 @@ type Expiry struct {
 	// age of the state, and when this node has seen it become that, or began to lead.
 	age      uint64
 	since    clock.Instant
+	began    clock.Instant // when this node began to lead
 	sessions map[string]*idle
 	clients  map[uint64]*idle
 	queue    idleQueue
@@ -105,6 +109,7 @@ func (x *Expiry) reset(now clock.Instant) {
 	}
 	x.mu.Lock()
 	x.age, x.since = age, x.clock.Now()
+	x.began = x.since
 	x.mu.Unlock()
 	x.m.mu.RUnlock()
 	if err := x.trackMortals(over, now, age); err != nil {
@@ -211,15 +216,18 @@ func (x *Expiry) Next(now clock.Instant, limit int) *pb.Command {
 }
 
 // Age returns a command that moves the age of the state on; nil if the last one was not
-// long ago, or nothing could expire.
+// long ago, or nothing could expire. A leader change loses the step in progress, so a
+// new leader takes short steps: TTLs advance even if no leader lasts for a full step.
 func (x *Expiry) Age(now clock.Instant) *pb.Age {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	const step = ageStepMillis * time.Millisecond
-	if !x.on || x.stale || len(x.queue) == 0 || now.Sub(x.since) < step {
+	const longest = ageStepMillis * time.Millisecond
+	step := min(max(x.since.Sub(x.began)/tenureSteps, minAgeStep), longest)
+	elapsed := now.Sub(x.since)
+	if !x.on || x.stale || len(x.queue) == 0 || elapsed < step {
 		return nil
 	}
-	return &pb.Age{IfMs: x.age, AddMs: ageStepMillis}
+	return &pb.Age{IfMs: x.age, AddMs: uint64(min(elapsed, longest).Milliseconds())}
 }
 
 func (x *Expiry) noteSession(ev *pb.SessionEvent, now clock.Instant) {
