@@ -92,9 +92,6 @@ func (s *Services) UnaryInterceptor() grpc.UnaryServerInterceptor {
 		if err := s.checkMeant(ctx, info.FullMethod); err != nil {
 			return nil, err
 		}
-		if err := checkSize(info.FullMethod, req); err != nil {
-			return nil, hastate.ToStatus(err)
-		}
 		reply, err = handle(ctx, req)
 		if err != nil {
 			return nil, hastate.ToStatus(err)
@@ -159,10 +156,11 @@ type serverStream struct {
 func (t *serverStream) Context() context.Context { return t.ctx }
 
 func (t *serverStream) RecvMsg(m any) error {
-	if err := t.ServerStream.RecvMsg(m); err != nil {
-		return err
+	msg, ok := m.(proto.Message)
+	if !ok || strings.HasPrefix(t.method, peerPrefix) {
+		return t.ServerStream.RecvMsg(m)
 	}
-	return checkSize(t.method, m)
+	return receiveChecked(t.ServerStream.RecvMsg, msg)
 }
 
 func (t *serverStream) SendMsg(m any) error {
@@ -172,19 +170,6 @@ func (t *serverStream) SendMsg(m any) error {
 		defer t.unread.Stop()
 	}
 	return t.ServerStream.SendMsg(m)
-}
-
-// checkSize bounds the messages of the public API. The server itself must let
-// larger ones in, for Raft.
-func checkSize(method string, m any) error {
-	msg, ok := m.(proto.Message)
-	if !ok || strings.HasPrefix(method, peerPrefix) {
-		return nil
-	}
-	if n := proto.Size(msg); n > hastate.MaxMessageBytes {
-		return &hastate.LimitError{Limit: "bytes of a message", Maximum: hastate.MaxMessageBytes, Actual: uint64(n)}
-	}
-	return nil
 }
 
 // fillHeader sets the header of a reply that has the field and no header yet: a

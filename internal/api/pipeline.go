@@ -7,9 +7,10 @@ import (
 	"io"
 	"sync"
 
-	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -22,11 +23,14 @@ const (
 	maxPipelineBytes = 16 << 20
 	// resultBytes is about what the result of an operation takes, which may be ten times the operation.
 	resultBytes = 80
+	// The field numbers of PipelineRequest.items and PipelineItem.id.
+	pipelineItemsField, pipelineItemIDField = 1, 1
 )
 
-// counted takes sizes that are known: those of what came in, since the size of the whole
-// message was checked.
-var counted = proto.MarshalOptions{UseCachedSize: true}
+var (
+	pipelineItemCount  = countPlan{pipelineItemsField: {limit: limitOf("hastate.v1.PipelineRequest.items")}}
+	pipelineItemCounts = planOf((&pb.PipelineItem{}).ProtoReflect().Descriptor())
+)
 
 // pipeline is one Pipeline stream.
 type pipeline struct {
@@ -67,28 +71,65 @@ func (x *sessionServer) Pipeline(stream pb.SessionService_PipelineServer) error 
 // receive proposes what comes in; nil when the client has closed its half.
 func (p *pipeline) receive() error {
 	for {
-		msg, err := p.stream.Recv()
+		err := receiveRaw(p.stream.RecvMsg, p.startItems)
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if n := len(msg.GetItems()); n > maxPipelineItems {
-			return &hastate.LimitError{Limit: "items of a message", Maximum: maxPipelineItems, Actual: uint64(n)}
+	}
+}
+
+// startItems starts the items of an encoded PipelineRequest. It decodes one at a time, so that
+// the stream's limits bound the memory, and an item over a limit fails alone. It returns io.EOF
+// if the stream has ended meanwhile.
+func (p *pipeline) startItems(message []byte) error {
+	if err := pipelineItemCount.check(message); err != nil {
+		return err
+	}
+	var decoder wire.Decoder
+	var one pb.PipelineRequest
+	for f := range wireFields(message) {
+		if f.err != nil {
+			return undecodable(f.err)
 		}
-		for _, item := range msg.GetItems() {
-			size := counted.Size(item) + resultBytes*len(item.GetOps())
-			if !p.admit(size) {
-				return nil
+		if f.number != pipelineItemsField || f.kind != protowire.BytesType {
+			continue
+		}
+		if err := pipelineItemCounts.check(f.value); err != nil {
+			if !p.admit(resultBytes) {
+				return io.EOF
 			}
-			if item.GetGet() != nil {
-				p.get(item, size)
-			} else {
-				p.propose(item, size)
-			}
+			p.answer(pipelineItemID(f.value), resultBytes, nil, err, true)
+			continue
+		}
+		one.Items = one.Items[:0]
+		if err := decoder.PipelineRequest(f.whole, &one); err != nil {
+			return undecodable(err)
+		}
+		item := one.GetItems()[0]
+		size := len(f.value) + resultBytes*len(item.GetOps())
+		switch {
+		case !p.admit(size):
+			return io.EOF
+		case item.GetGet() != nil:
+			p.get(item, size)
+		default:
+			p.propose(item, size)
 		}
 	}
+	return nil
+}
+
+// pipelineItemID reads only the ID of an encoded PipelineItem.
+func pipelineItemID(item []byte) (id uint64) {
+	for f := range wireFields(item) {
+		if f.number == pipelineItemIDField && f.kind == protowire.VarintType {
+			id, _ = protowire.ConsumeVarint(f.value)
+		}
+	}
+	return id
 }
 
 // propose starts one item; its result comes whenever it is there.

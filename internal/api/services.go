@@ -162,10 +162,11 @@ func ServerOption() grpc.ServerOption { return encoded.ServerOption() }
 // Register adds the services to a server that was made with ServerOption and the
 // interceptors.
 func (s *Services) Register(r grpc.ServiceRegistrar) {
-	pb.RegisterGroupServiceServer(r, &groupServer{s: s})
-	pb.RegisterSessionServiceServer(r, &sessionServer{s: s})
-	pb.RegisterModelServiceServer(r, &modelServer{s: s})
-	pb.RegisterClusterServiceServer(r, &clusterServer{s: s})
+	public := checkedRegistrar{r}
+	pb.RegisterGroupServiceServer(public, &groupServer{s: s})
+	pb.RegisterSessionServiceServer(public, &sessionServer{s: s})
+	pb.RegisterModelServiceServer(public, &modelServer{s: s})
+	pb.RegisterClusterServiceServer(public, &clusterServer{s: s})
 	pb.RegisterPeerServiceServer(r, &peerServer{s: s})
 	healthpb.RegisterHealthServer(r, &healthServer{Server: s.health, s: s})
 }

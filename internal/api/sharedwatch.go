@@ -140,9 +140,6 @@ func (w *sharedWatch) run(ctx context.Context, in <-chan sharedRequest, send fun
 // request does what the client asks for. An error is that of the stream; one of a watch ends
 // that alone.
 func (w *sharedWatch) request(msg *pb.SharedWatchRequest, b *sharedBatch) error {
-	if n := len(msg.GetEnd()) + len(msg.GetBegin()) + len(msg.GetMore()); n > maxSharedEntries {
-		return &hastate.LimitError{Limit: "entries of a message", Maximum: maxSharedEntries, Actual: uint64(n)}
-	}
 	for _, id := range msg.GetEnd() {
 		if m := w.watches[id]; m != nil {
 			w.remove(m)

@@ -283,18 +283,6 @@ func TestSharedWatch_Limit(t *testing.T) {
 	}
 }
 
-// TestSharedWatch_RefusesLargeRequests: each entry may have to be answered.
-func TestSharedWatch_RefusesLargeRequests(t *testing.T) {
-	w := newSharedWatch(newRig(t, "n1").services)
-	defer w.close()
-	for _, msg := range []*pb.SharedWatchRequest{
-		{Begin: make([]*pb.SharedWatchBegin, maxSharedEntries+1)},
-		{End: make([]uint64, maxSharedEntries), More: make([]*pb.SharedWatchMore, 1)},
-	} {
-		wantIs(t, w.request(msg, newSharedBatch()), hastate.ErrLimit)
-	}
-}
-
 // TestSharedWatch_CatchesUp with all that came before it began, without waiting for more.
 func TestSharedWatch_CatchesUp(t *testing.T) {
 	r := newRig(t, "n1")

@@ -15,9 +15,9 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/encoded"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -28,16 +28,19 @@ type manyResults struct {
 	left int
 }
 
-func (m *manyResults) Recv() (*pb.PipelineRequest, error) {
+func (m *manyResults) RecvMsg(into any) error {
 	if m.left--; m.left < 0 {
 		<-m.ctx.Done()
-		return nil, m.ctx.Err()
+		return m.ctx.Err()
 	}
 	op := &pb.SessionOp{Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Id: "none"}}}
 	ops := slices.Repeat([]*pb.SessionOp{op}, hastate.MaxBatchOps)
 	msg := &pb.PipelineRequest{Items: slices.Repeat([]*pb.PipelineItem{{Id: 1, Ops: ops}}, maxPipelineItems)}
-	_ = proto.Size(msg) // as the interceptor does
-	return msg, nil
+	data, err := encoded.Codec().Marshal(msg)
+	if err != nil {
+		return err
+	}
+	return encoded.Codec().Unmarshal(data, into)
 }
 
 // silentProposer counts operations and never answers.

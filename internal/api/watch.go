@@ -36,9 +36,6 @@ type groupWatch struct {
 }
 
 func (x *groupServer) Watch(req *pb.WatchRequest, stream pb.GroupService_WatchServer) error {
-	if n := len(req.GetGroups()); n > maxWatchedGroups {
-		return &hastate.LimitError{Limit: "watched groups", Maximum: maxWatchedGroups, Actual: uint64(n)}
-	}
 	w := &groupWatch{s: x.s, stream: stream, wanted: make(map[string]bool)}
 	for _, g := range req.GetGroups() {
 		name, err := groupName(g)

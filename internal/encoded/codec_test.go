@@ -4,6 +4,7 @@ package encoded
 
 import (
 	"bytes"
+	"errors"
 	"runtime"
 	"slices"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -32,7 +34,15 @@ func through[M proto.Message](t *testing.T, m, got M) M {
 	for frame := range slices.Chunk(sent.Materialize(), 16<<10) {
 		frames = append(frames, mem.SliceBuffer(frame))
 	}
-	if err := Codec().Unmarshal(frames, got); err != nil {
+	if pipeline, ok := any(got).(*pb.PipelineRequest); ok { // as a node receives it
+		raw := Raw{Max: frames.Len()}
+		defer raw.Free()
+		pipeline.Reset()
+		err = errors.Join(Codec().Unmarshal(frames, &raw), new(wire.Decoder).PipelineRequest(raw.Bytes(), pipeline))
+	} else {
+		err = Codec().Unmarshal(frames, got)
+	}
+	if err != nil {
 		t.Fatal(err)
 	}
 	return got

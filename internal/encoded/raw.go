@@ -1,0 +1,37 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package encoded
+
+import "google.golang.org/grpc/mem"
+
+// Raw receives a message without decoding it, on a server that has ServerOption.
+type Raw struct {
+	// Max is the length of the longest message whose bytes are kept.
+	Max int
+	// Len is the length of the received message on the wire.
+	Len int
+
+	buf mem.Buffer
+}
+
+func (r *Raw) fill(data mem.BufferSlice) {
+	if r.Len = data.Len(); r.Len <= r.Max {
+		r.buf = data.MaterializeToBuffer(mem.DefaultBufferPool())
+	}
+}
+
+// Bytes returns the message, or nil if it is longer than Max. They are valid until Free.
+func (r *Raw) Bytes() []byte {
+	if r.buf == nil {
+		return nil
+	}
+	return r.buf.ReadOnlyData()
+}
+
+// Free returns the bytes to gRPC's pool.
+func (r *Raw) Free() {
+	if r.buf != nil {
+		r.buf.Free()
+		r.buf = nil
+	}
+}
