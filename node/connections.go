@@ -30,14 +30,15 @@ func maxConnections() int {
 	return int(max(min(files.Cur/4, connectionsCap), evictedShare)) //nolint:gosec // it is small
 }
 
-// evicting is the listener of the gRPC port, for one goroutine. Near its limit it closes the connections that have been silent for longest. It
-// cannot let new ones wait, as the other ports do: the next one may be that of a new leader. Those that carry appends or watches are never silent for
+// evicting is the listener of the gRPC port and of the HTTP port, for one goroutine. Near its limit it closes the connections that have been silent for longest. It
+// cannot let new ones wait, as the gate does: the next one may be a new leader or a liveness probe. Those that carry appends or watches are never silent for
 // long. One that is seldom used looks like one that was forgotten, since both answer gRPC's pings; it is opened again when it is needed.
 type evicting struct {
 	net.Listener
 	// most is at least evictedShare.
 	most int
 	log  *slog.Logger
+	port string // names the port in the log
 	// accepted may have been closed since. They are given out as they are: gRPC sets the timeouts of nothing but a *net.TCPConn.
 	accepted []*net.TCPConn
 	warned   time.Time
@@ -62,21 +63,21 @@ func (l *evicting) makeRoom() {
 		ms   uint32
 	}
 	var open []silent
-	for _, conn := range l.accepted {
+	for _, conn := range slices.Backward(l.accepted) { // the newest wins a tie
 		if ms, isOpen := silence(conn); isOpen {
 			open = append(open, silent{conn, ms})
 		}
 	}
-	slices.SortFunc(open, func(a, b silent) int { return cmp.Compare(a.ms, b.ms) })
+	slices.SortStableFunc(open, func(a, b silent) int { return cmp.Compare(a.ms, b.ms) })
 	stay := min(len(open), l.most-l.most/evictedShare)
 	l.accepted = make([]*net.TCPConn, stay, l.most)
 	for i, s := range open[:stay] {
-		l.accepted[i] = s.conn
+		l.accepted[stay-1-i] = s.conn
 	}
 	if stay < len(open) && time.Since(l.warned) >= evictionWarning {
 		l.warned = time.Now()
-		l.log.Warn("the gRPC port has too many connections, and closes the most silent ones: look for a client that does not close its own, or raise the limit of open files",
-			"open", len(open), "left", stay, "one_from", open[len(open)-1].conn.RemoteAddr().String())
+		l.log.Warn("too many connections, closing the longest idle ones: look for a client that leaks connections",
+			"port", l.port, "limit", l.most, "open", len(open), "left", stay, "one_from", open[len(open)-1].conn.RemoteAddr().String())
 	}
 	for _, s := range open[stay:] {
 		_ = s.conn.Close() // gRPC sees it as lost

@@ -35,7 +35,7 @@ func (n *Node) handler() http.Handler {
 	mux.HandleFunc("GET /readyz", n.probeReady)
 	mux.HandleFunc("GET /primary", func(w http.ResponseWriter, r *http.Request) { n.probeRole(w, r, true) })
 	mux.HandleFunc("GET /standby", func(w http.ResponseWriter, r *http.Request) { n.probeRole(w, r, false) })
-	mux.Handle("GET /metrics", promhttp.HandlerFor(n.metrics.registry, promhttp.HandlerOpts{}))
+	mux.Handle("GET /metrics", promhttp.HandlerFor(n.metrics.registry, promhttp.HandlerOpts{MaxRequestsInFlight: maxProbes}))
 	if n.cfg.PProf {
 		mux.HandleFunc("GET /debug/pprof/", pprof.Index)
 		mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
@@ -44,8 +44,8 @@ func (n *Node) handler() http.Handler {
 	return mux
 }
 
-// maxProbes is how many connections the HTTP port has at a time; others wait. Anybody may ask there, and a balancer that forgets to close its
-// own must not take the files from the log and the peers.
+// maxProbes is how many connections the HTTP port has at a time. At the limit the longest idle ones are
+// closed, so that leaked connections neither starve a probe nor use up the file descriptors.
 const maxProbes = 128
 
 func newHTTPServer(h http.Handler) *http.Server {

@@ -18,7 +18,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	"golang.org/x/net/netutil"
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
@@ -388,7 +387,7 @@ func ignoreCanceled(err, cause error) error {
 }
 
 func (n *Node) serveGRPC(context.Context) error {
-	if err := n.grpcServer.Serve(&evicting{Listener: n.listener, most: maxConnections(), log: n.log}); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
+	if err := n.grpcServer.Serve(&evicting{Listener: n.listener, most: maxConnections(), log: n.log, port: "gRPC"}); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
 		return err
 	}
 	return nil
@@ -397,7 +396,7 @@ func (n *Node) serveGRPC(context.Context) error {
 func (n *Node) serveHTTP(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() { _ = n.httpServer.Close() })
 	defer stop()
-	if err := n.httpServer.Serve(netutil.LimitListener(n.httpListener, maxProbes)); err != nil && !errors.Is(err, http.ErrServerClosed) {
+	if err := n.httpServer.Serve(&evicting{Listener: n.httpListener, most: maxProbes, log: n.log, port: "HTTP"}); err != nil && !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil

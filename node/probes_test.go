@@ -36,42 +36,45 @@ func servesHTTP(t *testing.T, n *Node) {
 	})
 }
 
-// TestHTTP_ManyConnections: who asks the HTTP port over ever new connections takes only so many files from the node.
-func TestHTTP_ManyConnections(t *testing.T) {
-	n := opensHTTP(t)
-	n.httpServer.ReadHeaderTimeout, n.httpServer.ReadTimeout = time.Minute, time.Minute // none makes room for another
-	var accepted atomic.Int32
-	n.httpServer.ConnState = func(_ net.Conn, s http.ConnState) {
-		if s == http.StateNew {
-			accepted.Add(1)
-		}
-	}
-	servesHTTP(t, n)
-	var first net.Conn
-	for range maxProbes + 20 {
-		conn, err := net.Dial("tcp", n.HTTPAddress())
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer func() { _ = conn.Close() }()
-		if first == nil {
-			first = conn
-		}
-	}
-	wait.Until(t, 10*time.Second, func() error {
-		if accepted.Load() < maxProbes {
-			return errors.New("not all have been accepted that may be")
-		}
-		return nil
-	})
-	if _, err := io.WriteString(first, "GET /livez HTTP/1.1\r\nHost: n1\r\n\r\n"); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := first.Read(make([]byte, 1)); err != nil {
-		t.Error(err)
-	}
-	if got := accepted.Load(); got > maxProbes+1 { // the first is closed with its answer
-		t.Errorf("%d connections, want %d", got, maxProbes)
+// TestHTTP_IdleConnections: connections that never finish a request neither starve a probe nor pile up.
+func TestHTTP_IdleConnections(t *testing.T) {
+	for name, sent := range map[string]string{"silent": "", "partial request": "GET /livez HTTP/1.1\r\n"} {
+		t.Run(name, func(t *testing.T) {
+			n := opensHTTP(t)
+			n.httpServer.ReadHeaderTimeout, n.httpServer.ReadTimeout = time.Hour, time.Hour // no timeout makes room
+			var open atomic.Int32
+			n.httpServer.ConnState = func(_ net.Conn, s http.ConnState) {
+				switch s {
+				case http.StateNew:
+					open.Add(1)
+				case http.StateClosed:
+					open.Add(-1)
+				}
+			}
+			servesHTTP(t, n)
+			for range 3 * maxProbes {
+				conn, err := net.Dial("tcp", n.HTTPAddress())
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer func() { _ = conn.Close() }()
+				_, _ = io.WriteString(conn, sent) // it may have been closed already
+			}
+			res, err := (&http.Client{Timeout: 20 * time.Second}).Get("http://" + n.HTTPAddress() + "/livez")
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer res.Body.Close()
+			if res.StatusCode != http.StatusOK {
+				t.Errorf("the probe got %s", res.Status)
+			}
+			wait.Until(t, 20*time.Second, func() error {
+				if open.Load() > maxProbes {
+					return errors.New("more connections are open than the limit allows")
+				}
+				return nil
+			})
+		})
 	}
 }
 
