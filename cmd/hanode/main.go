@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -21,6 +22,7 @@ import (
 	"github.com/hastate/hastate/internal/build"
 	"github.com/hastate/hastate/internal/child"
 	"github.com/hastate/hastate/internal/governor"
+	"github.com/hastate/hastate/internal/reaper"
 	"github.com/hastate/hastate/internal/unblocked"
 )
 
@@ -40,6 +42,13 @@ const (
 
 func main() {
 	if code, kept := child.Keep(os.Args); kept { // this process is between a node and its model server
+		os.Exit(code)
+	}
+	if os.Getpid() == 1 && slices.Contains(os.Args[1:], "run") {
+		code, err := reaper.Supervise(os.Args)
+		if err != nil {
+			complain(os.Stderr, err)
+		}
 		os.Exit(code)
 	}
 	experimental.SetDefaultBufferPool(&buffers{}) // before anything uses gRPC
