@@ -22,8 +22,6 @@
 // connections between the nodes. So whoever can read that traffic, or that between gates, can pass for a gate: with
 // TLS on both nobody can.
 //
-// Most requests over plaintext never meet net/http: see front and plainRequest. What follows for the others, in ServeHTTP, holds for them, too.
-//
 // A streamed completion whose primary is lost is continued by the next one if Route.Resume says so: the gate
 // that the client has reached keeps the request, has package resume read what passes, and asks again.
 package gate

@@ -26,14 +26,13 @@ import (
 
 // Gate forwards requests. It is an http.Handler; Run serves it.
 type Gate struct {
-	cfg    Config
-	log    *slog.Logger
-	pass   string
-	beside map[string]*beside
-	proxy  *httputil.ReverseProxy
-	// server has the connections that front lends, or all if there is none; lasting has those that front has given away.
-	server, lasting *http.Server
-	metrics         *metrics
+	cfg     Config
+	log     *slog.Logger
+	pass    string
+	beside  map[string]*beside
+	proxy   *httputil.ReverseProxy
+	server  *http.Server
+	metrics *metrics
 	// instances and peers carry requests to instances beside this node and to other gates.
 	instances, peers transports
 	// near and far carry small ones there.
@@ -56,8 +55,6 @@ type Gate struct {
 	mu sync.Mutex
 	// clients are the connections of clients; nil: nobody takes any yet.
 	clients *limited
-	// front takes them; nil: net/http does, or nobody yet.
-	front *front
 	// roles is closed, and replaced, when a role beside this node changes.
 	roles chan struct{}
 	// remote are the requests that other gates work on.
@@ -93,7 +90,7 @@ func New(cfg Config) (*Gate, error) {
 		Transport: g, Rewrite: g.rewrite, ErrorHandler: g.fail, ModifyResponse: sameEnd, ErrorLog: errorLog, BufferPool: &g.buffers,
 		FlushInterval: headersWithin,
 	}
-	g.server, g.lasting = g.newServer(errorLog), g.newServer(errorLog)
+	g.server = g.newServer(errorLog)
 	g.near, g.far = newQuick(instanceIdle, g.dialInstance("http/1.1")), newQuick(peerIdle, g.dialPeer("http/1.1", unconfirmed))
 	return g, nil
 }
@@ -125,11 +122,7 @@ func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	g.requests.Add(1)
 	defer func() { g.done(x, r, reply, !whole && client.Err() == nil) }()
-	f := g.refuse(r, pass)
-	if l, ok := client.Value(lentKey{}).(*lent); ok && l.back != nil {
-		f, x.retries = cmp.Or(l.failed, f), l.retries
-	}
-	if f != nil {
+	if f := g.refuse(r, pass); f != nil {
 		g.fail(reply, r, f)
 		whole = true
 		return
@@ -220,13 +213,8 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 	defer cancel()
 	clients := newLimited(l, cmp.Or(g.cfg.connections, maxConnections()))
 	l = clients
-	var f *front
-	if g.cfg.TLS == nil {
-		f = newFront(clients, &wait)
-		l = f
-	}
 	g.mu.Lock()
-	g.clients, g.front = clients, f
+	g.clients = clients
 	g.mu.Unlock()
 	wait.Go(func() {
 		tick := time.NewTicker(followed / 4)
@@ -234,19 +222,14 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 		for {
 			select {
 			case <-ctx.Done():
-				_, _ = g.server.Close(), g.lasting.Close()
+				_ = g.server.Close()
 				return
 			case now := <-tick.C:
-				g.tick(now, clients, f)
+				g.tick(now, clients)
 			}
 		}
 	})
-	base := func(net.Listener) context.Context { return ctx } // connections that were taken over, too
-	g.server.BaseContext, g.lasting.BaseContext = base, base
-	if f != nil {
-		wait.Go(func() { f.accept(ctx, g) })
-		wait.Go(func() { _ = g.lasting.Serve(f.lasting) }) // until it is closed
-	}
+	g.server.BaseContext = func(net.Listener) context.Context { return ctx } // connections that were taken over, too
 	defer g.instances.close()
 	defer g.peers.close()
 	defer g.near.close()
@@ -265,8 +248,8 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 	return nil
 }
 
-// tick does what is due now and then. f is nil if net/http takes the connections.
-func (g *Gate) tick(now time.Time, clients *limited, f *front) {
+// tick does what is due now and then.
+func (g *Gate) tick(now time.Time, clients *limited) {
 	g.abandon(now)
 	g.near.expire(now)
 	g.far.expire(now)
@@ -282,13 +265,6 @@ func (g *Gate) tick(now time.Time, clients *limited, f *front) {
 			clients.warned = now
 			g.log.Warn("the gate has nearly as many connections as it may have: those without a request are closed", "most", cap(clients.slots))
 		}
-	}
-	if f == nil {
-		return
-	}
-	f.look(now)
-	if crowded {
-		f.each((*caller).rest)
 	}
 }
 
@@ -317,23 +293,13 @@ const lastCall = 250 * time.Millisecond
 func (g *Gate) Shutdown(ctx context.Context) error {
 	g.ending.Store(true)
 	g.mu.Lock()
-	f, clients := g.front, g.clients
+	clients := g.clients
 	g.mu.Unlock()
 	if clients != nil {
 		if err := clients.Close(); err != nil {
 			g.log.Warn("the port of the gate was not closed", "err", err)
 		}
 		clients.awaitNone(ctx, cmp.Or(g.cfg.lastCall, lastCall))
-	}
-	if f != nil {
-		f.ending.Store(true)
-		g.server.SetKeepAlivesEnabled(false) // its turn comes only when all plain requests have ended
-		var wait sync.WaitGroup
-		defer wait.Wait()
-		wait.Go(func() { _ = g.lasting.Shutdown(ctx) }) // what is left of its requests then is awaited below
-		if err := f.shutdown(ctx); err != nil {
-			return err
-		}
 	}
 	// net/http does not wait for connections that were taken over, such as WebSockets.
 	if err := errors.Join(g.server.Shutdown(ctx), g.awaitNone(ctx)); err != nil {

@@ -81,14 +81,6 @@ func newLimited(l net.Listener, most int) *limited {
 
 // Accept implements net.Listener.
 func (l *limited) Accept() (net.Conn, error) {
-	conn, err := l.accept()
-	if err != nil {
-		return nil, err
-	}
-	return conn, nil
-}
-
-func (l *limited) accept() (*admitted, error) {
 	select {
 	case l.slots <- struct{}{}:
 	case <-l.closed:
@@ -169,23 +161,18 @@ func (a *admitted) Close() error {
 
 // stateChanged is told by net/http how its connections are.
 func stateChanged(conn net.Conn, state http.ConnState) {
-	idle := state == http.StateIdle
-	note := func(i *idleness) {
-		if i.end(); idle {
-			i.begin()
+	if a := admittedOf(conn); a != nil {
+		if a.idle.end(); state == http.StateIdle {
+			a.idle.begin()
 		}
 	}
+}
+
+// admittedOf returns the accepted connection below conn, or nil if another listener accepted it.
+func admittedOf(conn net.Conn) *admitted {
 	if secure, ok := conn.(*tls.Conn); ok {
 		conn = secure.NetConn()
 	}
-	switch conn := conn.(type) {
-	case *admitted:
-		note(&conn.idle)
-	case *lent:
-		if conn.back == nil {
-			note(&conn.admitted.idle)
-		} else if idle {
-			conn.over.Store(true)
-		}
-	}
+	a, _ := conn.(*admitted)
+	return a
 }

@@ -10,34 +10,32 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"strings"
+	"syscall"
 	"testing"
 )
 
 // A connection that is used is not closed to make room: its next request may be on its way.
 func TestConnections_UsedStay(t *testing.T) {
-	for name, head := range map[string]string{"plain": "", "of net/http": "Keep-Alive: 5\r\n"} {
-		t.Run(name, func(t *testing.T) {
-			w := newWorld(t)
-			n := w.add("n1", echo)
-			w.serve(n, 7)
-			v := visit(t, n)
-			for range 3 {
-				v.send("POST / HTTP/1.1\r\nHost: h\r\n" + head + "Content-Length: 1\r\n\r\nx")
-				v.receives("POST", "POST / 1")
-				until(t, n.restsOnce)
-			}
-			until(t, n.restsOnce)
-			if _, err := v.in.ReadByte(); !errors.Is(err, io.EOF) {
-				t.Errorf("it stays open without a request: %v", err)
-			}
-		})
+	w := newWorld(t)
+	n := w.add("n1", echo)
+	w.serve(n, 7)
+	v := visit(t, n)
+	for range 3 {
+		v.send(request("POST", "/", "x"))
+		v.receives("POST", "POST / 1")
+		until(t, n.restsOnce)
+	}
+	until(t, n.restsOnce)
+	if _, err := v.in.ReadByte(); !errors.Is(err, io.EOF) {
+		t.Errorf("it stays open without a request: %v", err)
 	}
 }
 
 // restsOnce does what a gate with few connections left does at each look, once there is one without a request.
 func (n *node) restsOnce() error {
 	idle := 0
-	n.callers(func(c *caller) { idle += int(c.idle.Load()) })
 	l := n.gate.clients
 	l.mu.Lock()
 	for a := range l.open {
@@ -47,7 +45,6 @@ func (n *node) restsOnce() error {
 	if idle == 0 {
 		return errors.New("no connection is idle")
 	}
-	n.callers((*caller).rest)
 	l.rest()
 	return nil
 }
@@ -155,5 +152,32 @@ func TestConnections_IdleGiveWay(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// failingListener runs out of file descriptors for its first Accept calls.
+type failingListener struct {
+	net.Listener
+	fails int
+}
+
+func (l *failingListener) Accept() (net.Conn, error) {
+	if l.fails--; l.fails >= 0 {
+		return nil, &net.OpError{Op: "accept", Err: os.NewSyscallError("accept4", syscall.EMFILE)}
+	}
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return struct{ net.Conn }{conn}, nil // a listener need not return *net.TCPConn
+}
+
+func TestRun_SurvivesAcceptErrors(t *testing.T) {
+	w := newWorld(t)
+	w.listens = func(l net.Listener) net.Listener { return &failingListener{l, 3} }
+	n := w.add("n1", echo)
+	w.serve(n, 7)
+	if got := raw(t, n, "GET / HTTP/1.0\r\n\r\n"); !strings.HasSuffix(got, "GET / 0") {
+		t.Errorf("got %q", got)
 	}
 }

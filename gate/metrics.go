@@ -65,29 +65,13 @@ func (x *exchange) label() string {
 	return x.Group
 }
 
-// figures are those of requests of a group that were answered with a code.
-type figures struct {
-	group    string
-	code     int
-	requests prometheus.Counter
-	duration prometheus.Observer
-}
-
-func (m *metrics) of(group string, code int) figures {
-	return figures{group, code, m.requests.WithLabelValues(group, strconv.Itoa(code)), m.duration.WithLabelValues(group)}
-}
-
-func (f figures) count(x *exchange) {
-	f.requests.Inc()
-	f.duration.Observe(time.Since(x.began).Seconds())
-}
-
 func (m *metrics) count(x *exchange, code int, broken bool) {
 	if x.peer {
 		return
 	}
-	m.of(x.label(), code).count(x)
 	group := x.label()
+	m.requests.WithLabelValues(group, strconv.Itoa(code)).Inc()
+	m.duration.WithLabelValues(group).Observe(time.Since(x.began).Seconds())
 	if x.retries > 0 {
 		m.retries.WithLabelValues(group).Add(float64(x.retries))
 	}

@@ -13,6 +13,7 @@ import (
 	"net/http"
 	"os"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -222,5 +223,144 @@ func TestShutdown_HTTP2(t *testing.T) {
 	_ = conn.Close()
 	if err := <-ended; err != nil {
 		t.Error(err)
+	}
+}
+
+// A client that is told that its connection ends sends its next request again on another: it must not be done here, too.
+func TestShutdown_NextRequest(t *testing.T) {
+	for _, path := range []string{"/short", "/chunks"} {
+		t.Run(path, func(t *testing.T) {
+			var calls atomic.Int64
+			begun, more := make(chan struct{}, 9), make(chan struct{})
+			w := newWorld(t)
+			n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if calls.Add(1) > 1 {
+					begun <- struct{}{}
+					<-more
+				}
+				_, _ = io.WriteString(w, "done")
+				if r.URL.Path == "/chunks" {
+					_ = http.NewResponseController(w).Flush()
+				}
+			}))
+			w.serve(n, 7)
+			v := visitAgain(t, n)
+			v.send(request("POST", path, "") + request("POST", path, ""))
+			<-begun
+			ended := make(chan error, 1)
+			go func() { ended <- n.gate.Shutdown(context.Background()) }()
+			until(t, func() error {
+				if !n.gate.ending.Load() {
+					return errors.New("it has not begun to end")
+				}
+				return nil
+			})
+			close(more)
+			if res := v.receives("POST", "done"); !res.Close {
+				t.Error("the client may send more")
+			}
+			if err := <-ended; err != nil || calls.Load() != 2 {
+				t.Errorf("%v, and the instance has got %d requests", err, calls.Load()-1)
+			}
+		})
+	}
+}
+
+// Shutdown closes what is idle, and lets what runs finish.
+func TestShutdown_IdleAndBusy(t *testing.T) {
+	begun, more := make(chan struct{}), make(chan struct{})
+	w := newWorld(t)
+	n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/" {
+			begun <- struct{}{}
+			<-more
+		}
+		_, _ = io.WriteString(w, "done")
+		if r.URL.Path == "/chunks" {
+			_ = http.NewResponseController(w).Flush()
+		}
+	}))
+	connect(t, n.gate.near, n.instance.Listener.Addr().String(), 3)
+	w.serve(n, 7)
+	idle, busy, chunks := visit(t, n), visit(t, n), visit(t, n)
+	idle.send(request("GET", "/", ""))
+	idle.receives("GET", "done")
+	busy.send(request("GET", "/long", ""))
+	chunks.send(request("GET", "/chunks", ""))
+	<-begun
+	<-begun
+	ended := make(chan error, 1)
+	go func() { ended <- n.gate.Shutdown(context.Background()) }()
+	if _, err := idle.in.ReadByte(); err == nil {
+		t.Error("an idle connection gets more")
+	}
+	select {
+	case err := <-ended:
+		t.Errorf("it did not wait: %v", err)
+	default:
+	}
+	close(more)
+	for _, v := range []*visitor{busy, chunks} {
+		if res := v.receives("GET", "done"); !res.Close {
+			t.Error("the client may send more")
+		}
+	}
+	if err := <-ended; err != nil {
+		t.Error(err)
+	}
+}
+
+// A gate that ends does not wait for the answer to a request that it was about to send.
+func TestRun_EndsBeforeRequestIsSent(t *testing.T) {
+	p, answer := newPausing(), make(chan struct{})
+	w := newWorld(t)
+	n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/long" {
+			<-answer
+		}
+		_, _ = io.WriteString(w, "done")
+	}), p.in)
+	w.serve(n, 7)
+	v := visit(t, n)
+	v.send(request("GET", "/", ""))
+	v.receives("GET", "done")
+	p.next.Store(1)
+	v.send(request("GET", "/long", ""))
+	<-p.here
+	ended := make(chan struct{})
+	go func() { n.stop(); close(ended) }()
+	if _, err := v.in.ReadByte(); err == nil {
+		t.Error("the client gets more")
+	}
+	close(p.onward)
+	select {
+	case <-ended:
+	case <-time.After(patienceOfTests):
+		t.Error("the gate waits for an answer that nobody gets")
+	}
+	close(answer)
+	<-ended
+}
+
+// A gate that ends does not wait for an instance that works on.
+func TestRun_EndsWhatRuns(t *testing.T) {
+	begun := make(chan struct{})
+	w := newWorld(t)
+	n := w.add("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		begun <- struct{}{}
+		<-r.Context().Done()
+	}))
+	connect(t, n.gate.near, n.instance.Listener.Addr().String(), 1)
+	w.serve(n, 7)
+	visit(t, n).send(request("POST", "/", ""))
+	<-begun
+	ended := make(chan struct{})
+	go func() { n.stop(); close(ended) }()
+	select {
+	case <-ended:
+	case <-time.After(patienceOfTests):
+		t.Error("it waits")
+		n.instance.CloseClientConnections()
+		<-ended
 	}
 }

@@ -203,7 +203,7 @@ func (g *Gate) newServer(errorLog *log.Logger) *http.Server {
 	// No ReadTimeout or WriteTimeout: streams may last. See patience.
 	return &http.Server{
 		Handler: g, Protocols: protocols, TLSConfig: g.cfg.TLS, ReadHeaderTimeout: l.HeaderTime, IdleTimeout: l.Idle, MaxHeaderBytes: l.HeaderBytes,
-		HTTP2: two, ConnState: stateChanged, ConnContext: withLent, ErrorLog: errorLog,
+		HTTP2: two, ConnState: stateChanged, ErrorLog: errorLog,
 	}
 }
 

@@ -172,9 +172,6 @@ func (n *node) left() string {
 	g.mu.Lock()
 	left := map[string]int64{"connections": n.open.Load(), "requests": g.requests.Load(), "held": g.held.Load(), "kept bytes": g.kept.Load(), "at other gates": int64(len(g.remote))}
 	g.mu.Unlock()
-	if f := g.front; f != nil {
-		left["connections of clients"] = int64(f.each(func(*caller) {}))
-	}
 	for _, b := range g.beside {
 		b.mu.Lock()
 		left["beside it"] += int64(len(b.running))
@@ -357,8 +354,8 @@ func until(t *testing.T, check func() error) {
 // enough connections are more than any test needs at a time.
 const enough = 8
 
-// twoSteps runs a test at the gate beside the primary, and at that of another node: with new connections, which are made by net/http's
-// way, and with free ones, for which plain requests need none of that.
+// twoSteps runs a test at the gate beside the primary and at that of another node, each with new and with
+// pooled connections.
 func twoSteps(t *testing.T, handler http.Handler, test func(t *testing.T, primary, entry *node)) {
 	t.Helper()
 	for _, step := range []struct {

@@ -120,7 +120,7 @@ func (l *line) ask(r *http.Request) (*http.Response, error) {
 	return l.hear(r, early)
 }
 
-// hear reads the headers of an answer. Those of provisional ones are for early. r is nil unless its method is HEAD.
+// hear reads the headers of an answer. Those of provisional ones are for early.
 func (l *line) hear(r *http.Request, early func(int, textproto.MIMEHeader) error) (*http.Response, error) {
 	for {
 		l.left = answerHeaders

@@ -4,10 +4,12 @@ package gate
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -15,46 +17,6 @@ import (
 
 	"golang.org/x/sys/unix"
 )
-
-// visitAgain is a client that has had an answer: there is a connection to the instance that its next request can use.
-func visitAgain(t *testing.T, n *node) *visitor {
-	t.Helper()
-	v := visit(t, n)
-	v.send(request("GET", "/first", ""))
-	if res, err := http.ReadResponse(v.in, nil); err != nil {
-		t.Fatal(err)
-	} else if _, err := io.Copy(io.Discard, res.Body); err != nil {
-		t.Fatal(err)
-	}
-	return v
-}
-
-// A request whose connection is cut before its exchange is known does not reach the instance.
-func TestForward_CutBeforeItsExchange(t *testing.T) {
-	var calls atomic.Int64
-	w := newWorld(t)
-	n := w.add("n1", tell("n1", &calls))
-	w.serve(n, 7)
-	v := visitAgain(t, n)
-	conn, err := net.Dial("tcp", n.address)
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, end := context.WithCancel(t.Context())
-	c, err := newCaller(ctx, n.gate, conn.(*net.TCPConn))
-	if err != nil {
-		t.Fatal(err)
-	}
-	c.in = append(c.in, request("POST", "/", "")...)
-	c.request.read(c.in)
-	end()
-	c.cut()
-	if _, done := c.forward(); done || calls.Load() != 1 {
-		t.Errorf("done %v, and the instance has got %d requests", done, calls.Load()-1)
-	}
-	v.send(request("POST", "/", ""))
-	v.receives("POST", "n1 epoch=7 group=default ")
-}
 
 // A client that has left gets no answer, and its request is not made again.
 func TestForward_ClientHasLeft(t *testing.T) {
@@ -215,4 +177,160 @@ func TestPeer_Unconfirmed(t *testing.T) {
 	if got := time.Duration(limit) * time.Millisecond; got != unconfirmed {
 		t.Errorf("it is given up after %v", got)
 	}
+}
+
+// A host that takes no connection, since it is lost, keeps no request when another primary has replaced it: nothing was sent there.
+func TestReplaced_WhileConnecting(t *testing.T) {
+	for _, c := range []struct {
+		name string
+		body int
+		grpc bool
+	}{{"short", 0, false}, {"long", quickBody + 1, false}, {"gRPC", 5, true}} {
+		t.Run(c.name, func(t *testing.T) {
+			w := newWorld(t)
+			n1, n2, entry := w.add("n1", tell("n1", nil)), w.add("n2", tell("n2", nil)), w.add("n3", nil)
+			w.serve(n1, 7)
+			begun := make(chan struct{}, 9)
+			lost := func(dial dialFunc) dialFunc {
+				return func(ctx context.Context, network, address string) (net.Conn, error) {
+					if !strings.HasPrefix(address, "n1:") {
+						return dial(ctx, network, address)
+					}
+					begun <- struct{}{}
+					<-ctx.Done()
+					return nil, &net.OpError{Op: "dial", Err: ctx.Err()}
+				}
+			}
+			g := entry.gate
+			g.far.dial = lost(g.far.dial)
+			for _, t := range []*http.Transport{g.peers.http1.Transport, g.peers.http2.Transport} {
+				t.DialContext = lost(t.DialContext)
+			}
+			r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/", strings.NewReader(strings.Repeat("x", c.body)))
+			if c.grpc {
+				r.ProtoMajor, r.ProtoMinor = 2, 0
+				r.Header.Set("Content-Type", "application/grpc")
+			}
+			answer, done := httptest.NewRecorder(), make(chan struct{})
+			go func() {
+				defer close(done)
+				g.ServeHTTP(answer, r)
+			}()
+			<-begun
+			w.see("n3", Primary{Node: "n1", Epoch: 7, Exists: true, Silent: true})
+			until(t, func() error {
+				g.mu.Lock()
+				defer g.mu.Unlock()
+				for _, r := range g.remote {
+					if r.lost {
+						return nil
+					}
+				}
+				return errors.New("its host is not missed")
+			})
+			w.see("n3", Primary{Node: "n2", Epoch: 8, Exists: true})
+			w.serve(n2, 8)
+			<-done
+			if text := answer.Body.String(); answer.Code != http.StatusOK || !strings.HasPrefix(text, "n2 epoch=8 group=default ") {
+				t.Errorf("%d %v: %s", answer.Code, answer.Header(), text)
+			}
+		})
+	}
+}
+
+// An instance whose lease ends while a request is on its way to it does not get that, nor does one that begins to drain. The next
+// primary does, since nothing was done.
+func TestLeaseOver_BeforeRequestIsSent(t *testing.T) {
+	for _, c := range []struct {
+		over bool
+		// last look at the lease before it is sent.
+		last int64
+	}{{true, 1}, {true, 2}, {false, 1}, {false, 2}} {
+		t.Run(fmt.Sprintf("over %v, look %d", c.over, c.last), func(t *testing.T) {
+			var calls atomic.Int64
+			p := newPausing()
+			p.old = c.over // cut is what keeps it back then
+			w := newWorld(t)
+			n := w.add("n1", tell("n1", &calls), p.in)
+			if c.last == 1 {
+				connect(t, n.gate.near, n.instance.Listener.Addr().String(), 1)
+			}
+			w.serve(n, 7)
+			v := visit(t, n)
+			p.next.Store(c.last)
+			v.send(request("POST", "/", ""))
+			<-p.here
+			n.hold(0, c.over)
+			close(p.onward)
+			until(t, func() error {
+				if n.gate.held.Load() == 0 && calls.Load() == 0 {
+					return fmt.Errorf("it does not wait")
+				}
+				return nil
+			})
+			w.serve(n, 8)
+			v.receives("POST", "n1 epoch=8 group=default ")
+		})
+	}
+}
+
+// Requests count as soon as the gate works on them.
+func TestRequests_CountedAtOnce(t *testing.T) {
+	p := newPausing()
+	w := newWorld(t)
+	n := w.add("n1", echo, p.in, func(cfg *Config) { cfg.Limits.Requests = 1 })
+	connect(t, n.gate.near, n.instance.Listener.Addr().String(), 2)
+	w.serve(n, 7)
+	first, second := visit(t, n), visit(t, n)
+	p.next.Store(1)
+	first.send(request("GET", "/1", ""))
+	<-p.here
+	second.send(request("GET", "/2", ""))
+	res, err := http.ReadResponse(second.in, nil)
+	close(p.onward)
+	if err != nil || res.StatusCode != http.StatusServiceUnavailable {
+		t.Errorf("a request too many: %v, %v", res, err)
+	}
+	first.receives("GET", "GET /1 0")
+}
+
+// A request is one, however many attempts it takes.
+func TestRequests_SecondAttempt(t *testing.T) {
+	var calls atomic.Int64
+	w := newWorld(t)
+	n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if calls.Add(1) == 1 {
+			panic(http.ErrAbortHandler)
+		}
+		echo(w, r)
+	}), func(cfg *Config) { cfg.Limits.Requests = 1 })
+	w.serve(n, 7)
+	v := visit(t, n)
+	v.send(request("GET", "/", ""))
+	v.receives("GET", "GET / 0")
+}
+
+// A small request that is still on its way is nothing that a switchover has to wait for, and it goes to the next primary.
+func TestSwitchover_HalfBody(t *testing.T) {
+	w := newWorld(t)
+	n1, n2 := w.add("n1", tell("n1", nil)), w.add("n2", tell("n2", nil))
+	w.serve(n1, 7)
+	connect(t, n1.gate.near, n1.instance.Listener.Addr().String(), 1)
+	v := visit(t, n1)
+	v.send("POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\n01234")
+	until(t, func() error {
+		if n1.gate.requests.Load() != 1 {
+			return errors.New("the request is not there yet")
+		}
+		return nil
+	})
+	n1.hold(0, false)
+	<-time.After(50 * time.Millisecond) // it may take a moment until it runs, if it does
+	if err := n1.rests(); err != nil {
+		t.Error(err)
+	}
+	n1.gate.Cut("default")
+	w.serve(n2, 8)
+	v.send("56789")
+	v.receives("POST", "n2 epoch=8 group=default 0123456789")
 }

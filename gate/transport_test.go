@@ -13,9 +13,9 @@ import (
 	"testing"
 )
 
-// A client gets the same whether net/http answers it, which makes connections to instances, or the goroutine of its connection, which
-// needs a free one. So do the metrics and the tally, and the instance sees the same.
-func TestBothWays(t *testing.T) {
+// A client gets the same response through http.Transport, which carries large uploads, as through
+// quick. The metrics and the tally agree, and the instance sees the same request.
+func TestTransports_Agree(t *testing.T) {
 	const head, chunked = "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\n", "Transfer-Encoding: chunked\r\n\r\n"
 	const events = "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n" + chunked
 	long := strings.Repeat("x", 10_000)
@@ -58,7 +58,7 @@ func TestBothWays(t *testing.T) {
 			for _, beside := range []bool{true, false} {
 				usual, plain := oneWay(t, answer, beside, false), oneWay(t, answer, beside, true)
 				if usual != plain {
-					t.Errorf("beside the instance: %v\n%.2000s\n\nbut with a free connection\n%.2000s", beside, usual, plain)
+					t.Errorf("beside the instance: %v\n%.2000s\n\nbut through quick\n%.2000s", beside, usual, plain)
 				}
 			}
 		})
@@ -69,7 +69,7 @@ func TestBothWays(t *testing.T) {
 var timestamps = regexp.MustCompile(` *created_timestamp:\{[^}]*\}`)
 
 // oneWay asks an instance two times over one connection, and tells all that is seen of it.
-func oneWay(t *testing.T, answer string, beside, free bool) string {
+func oneWay(t *testing.T, answer string, beside, small bool) string {
 	t.Helper()
 	in := newCanned(t, answer, okay)
 	n := in.before(t)
@@ -77,16 +77,14 @@ func oneWay(t *testing.T, answer string, beside, free bool) string {
 	if !beside {
 		entry = n.w.add("n2", nil)
 	}
-	if free {
-		connect(t, n.gate.near, in.address, 1)
-		if !beside {
-			connect(t, entry.gate.far, "n1", 1)
-		}
+	content := "x"
+	if !small {
+		content = strings.Repeat("x", quickBody+1)
 	}
 	var seen strings.Builder
 	v := visit(t, entry)
 	for _, path := range []string{"/1", "/2"} {
-		v.send(request("POST", path, "x"))
+		v.send(request("POST", path, content))
 		res, err := http.ReadResponse(v.in, &http.Request{Method: "POST"})
 		if err != nil {
 			fmt.Fprintln(&seen, err)
@@ -111,6 +109,6 @@ func oneWay(t *testing.T, answer string, beside, free bool) string {
 			}
 		}
 	}
-	fmt.Fprintln(&seen, n.gate.Tally("default", 7), in.requests())
+	fmt.Fprintln(&seen, n.gate.Tally("default", 7), strings.ReplaceAll(in.requests(), content, "x"))
 	return seen.String()
 }
