@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"sync"
 	"sync/atomic"
-	"time"
 )
 
 var errNotKept = errors.New("the body of the request was not kept: it is too large to be sent again")
@@ -126,23 +125,6 @@ func (b *body) whole(length int64) ([]byte, bool) {
 // broken reports whether the client has not sent all of it, or not in the right form.
 func (b *body) broken() bool { return b != nil && b.failed.Load() }
 
-// drain reads what is left, at most limit. No other attempt may follow. b is nil if there was none: then
-// src is the body.
-func (b *body) drain(src io.Reader, limit int64) {
-	if b != nil {
-		b.settle()
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		if src = b.src; b.err != nil {
-			return
-		}
-		b.err = io.EOF
-	}
-	if src != nil {
-		_, _ = io.CopyN(io.Discard, src, limit) // whoever sends it is answered as well as can be
-	}
-}
-
 // ahead reads a body that fits to its end: only then does the server notice that its client leaves.
 func (b *body) ahead(length int64) {
 	if b != nil && length > 0 && length <= b.limit && b.budget.Load()+length <= b.total {
@@ -161,14 +143,30 @@ func (b *body) gather(length int64) ([]byte, bool) {
 	return b.kept, errors.Is(b.err, io.EOF) && b.again()
 }
 
-// leave lets the server read what is left of a body until a deadline. Were an attempt still reading, it would end that, and
-// with it the deadline.
-func (b *body) leave(control *http.ResponseController, until time.Time) {
+// readMore reads and keeps the next part of the body. It reports false if no room is left for that.
+func (b *body) readMore() bool {
+	if !b.mu.TryLock() {
+		return false // an abandoned attempt is still reading
+	}
+	a := &attempt{body: b, at: b.read}
+	b.mu.Unlock()
+	room := min(bufferBytes, b.limit-a.at, b.total-b.budget.Load())
+	if room <= 0 {
+		return false
+	}
+	_, err := a.Read(make([]byte, room)) // the next attempt meets the same error
+	return err == nil
+}
+
+// leave interrupts an attempt that still reads, and lets no other start. net/http would interrupt
+// it too, but would clear the read deadline in doing so.
+func (b *body) leave(control *http.ResponseController) {
 	_ = control.SetReadDeadline(past) // a connection that is gone needs none
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.err = http.ErrBodyReadAfterClose
-	_ = control.SetReadDeadline(until)
+	if b != nil {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.err = http.ErrBodyReadAfterClose
+	}
 }
 
 func (b *body) keep(p []byte) {

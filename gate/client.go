@@ -41,11 +41,12 @@ func (p *patience) end() { p.timer.Stop() }
 type upload struct {
 	io.ReadCloser
 	x        *exchange
+	trailer  http.Header
 	patience patience
 }
 
 func newUpload(r *http.Request, control *http.ResponseController, x *exchange, limit time.Duration) *upload {
-	return &upload{ReadCloser: r.Body, x: x, patience: patience{limit: limit, lost: func() {
+	return &upload{ReadCloser: r.Body, x: x, trailer: r.Trailer, patience: patience{limit: limit, lost: func() {
 		if !x.answered.Load() {
 			x.slow.Store(true)
 			_ = control.SetReadDeadline(past) // a connection that is gone needs none
@@ -54,13 +55,18 @@ func newUpload(r *http.Request, control *http.ResponseController, x *exchange, l
 }
 
 // Read implements io.Reader.
-func (u *upload) Read(p []byte) (int, error) {
+func (u *upload) Read(p []byte) (n int, err error) {
+	defer func() {
+		if errors.Is(err, io.EOF) {
+			dropReserved(u.trailer) // net/http has just filled it
+		}
+	}()
 	u.x.goOn(true)
 	if u.x.grpc || u.x.answered.Load() {
 		return u.ReadCloser.Read(p)
 	}
 	u.patience.begin()
-	n, err := u.ReadCloser.Read(p)
+	n, err = u.ReadCloser.Read(p)
 	u.patience.end()
 	if u.x.slow.Load() {
 		return n, os.ErrDeadlineExceeded
@@ -81,28 +87,60 @@ type reply struct {
 	bytes int64
 	// length is what the headers say of it, 0 if they say nothing: the reverse proxy flushes such answers itself.
 	length int64
+	// request is the client's. closing: the connection ends after this response, possibly with unread input.
+	request *http.Request
+	closing bool
 }
 
-func newReply(ctx context.Context, w http.ResponseWriter, g *Gate) *reply {
+func newReply(w http.ResponseWriter, r *http.Request, g *Gate) *reply {
 	control := http.NewResponseController(w)
-	return &reply{ResponseWriter: w, ctx: ctx, control: control, gate: g, patience: patience{limit: g.cfg.Limits.Slow, lost: func() {
+	return &reply{ResponseWriter: w, ctx: r.Context(), request: r, control: control, gate: g, patience: patience{limit: g.cfg.Limits.Slow, lost: func() {
 		_ = control.SetWriteDeadline(past) // a connection that is gone needs none
 	}}}
 }
 
 // WriteHeader implements http.ResponseWriter.
 func (w *reply) WriteHeader(code int) {
-	if code == http.StatusContinue {
-		return // net/http sends it when the body is read, to clients that wait for it
-	}
-	if code >= http.StatusOK {
-		w.code = code
-		w.length, _ = strconv.ParseInt(w.Header().Get("Content-Length"), 10, 64)
-		if w.gate.last(exchangeOf(w.ctx)) {
-			w.Header().Set("Connection", "close")
+	h, x, old := w.Header(), exchangeOf(w.ctx), !w.request.ProtoAtLeast(1, 1)
+	if code < http.StatusOK {
+		if code != http.StatusContinue && !old { // 100 is sent when the body is read; HTTP/1.0 has no 1xx
+			dropOurs(h)
+			w.ResponseWriter.WriteHeader(code)
 		}
+		return
+	}
+	w.code = code
+	w.length, _ = strconv.ParseInt(h.Get("Content-Length"), 10, 64)
+	if _, ok := h["Content-Type"]; !ok {
+		h["Content-Type"] = nil // or net/http guesses one
+	}
+	if old {
+		h.Del("Trailer")
+	}
+	// RFC 9112, section 6.1, requires closing after Transfer-Encoding in HTTP/1.0 or together with
+	// Content-Length. net/http removes the evidence, so every request that could be one of them closes.
+	// After an unread body net/http would read the rest and the next request at once, and panic.
+	w.closing = old || len(w.request.TransferEncoding) > 0 && !w.gate.fromGate(w.request) || x.unread()
+	if w.closing || w.gate.last(x) || x.peer && !w.gate.fromGate(w.request) { // a gate that reached the wrong node must dial again
+		h.Set("Connection", "close")
 	}
 	w.ResponseWriter.WriteHeader(code)
+}
+
+// finishHTTP1 prepares the connection for what net/http does after the handler returns.
+func (w *reply) finishHTTP1(x *exchange, broken bool) {
+	_ = w.control.SetWriteDeadline(time.Now().Add(w.patience.limit)) // for the end of the response
+	if w.closing && x.unread() {
+		x.body.leave(w.control)
+	}
+	unframed := !w.request.ProtoAtLeast(1, 1) && w.length == 0 || w.Header().Get("Transfer-Encoding") == "identity"
+	switch {
+	case x.conn == nil:
+	case broken && unframed:
+		x.conn.reset()
+	case w.closing && !x.slow.Load():
+		x.conn.lingerTime.Store(int64(w.patience.limit))
+	}
 }
 
 // Write implements io.Writer.

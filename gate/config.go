@@ -3,6 +3,7 @@
 package gate
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -86,23 +87,16 @@ var DefaultLimits = Limits{
 // withDefaults fills zero fields.
 func (l Limits) withDefaults() Limits {
 	d := DefaultLimits
-	fill(&l.Requests, d.Requests)
-	fill(&l.Held, d.Held)
-	fill(&l.HoldTime, d.HoldTime)
-	fill(&l.KeptBytes, d.KeptBytes)
-	fill(&l.KeptBody, d.KeptBody)
-	fill(&l.HeaderBytes, d.HeaderBytes)
-	fill(&l.HeaderTime, d.HeaderTime)
-	fill(&l.Slow, d.Slow)
-	fill(&l.Idle, d.Idle)
+	l.Requests = cmp.Or(l.Requests, d.Requests)
+	l.Held = cmp.Or(l.Held, d.Held)
+	l.HoldTime = cmp.Or(l.HoldTime, d.HoldTime)
+	l.KeptBytes = cmp.Or(l.KeptBytes, d.KeptBytes)
+	l.KeptBody = cmp.Or(l.KeptBody, d.KeptBody)
+	l.HeaderBytes = cmp.Or(l.HeaderBytes, d.HeaderBytes)
+	l.HeaderTime = cmp.Or(l.HeaderTime, d.HeaderTime)
+	l.Slow = cmp.Or(l.Slow, d.Slow)
+	l.Idle = cmp.Or(l.Idle, d.Idle)
 	return l
-}
-
-func fill[T comparable](field *T, value T) {
-	var zero T
-	if *field == zero {
-		*field = value
-	}
 }
 
 // maxRoutes bounds the table: it is read from its beginning for each request.
@@ -168,8 +162,8 @@ type Config struct {
 	Logger    *slog.Logger
 	// connections of clients that are open at most; 0: maxConnections. Only tests have another limit.
 	connections int
-	// lastCall is the constant if it is 0. Only tests have another.
-	lastCall time.Duration
+	// lastCall and dying are the constants if they are 0. Only tests have others.
+	lastCall, dying time.Duration
 }
 
 // Cluster is what this node knows of the others. It is asked for each request and must

@@ -8,30 +8,23 @@ import (
 	"errors"
 	"net"
 	"net/http"
-	"net/http/httptrace"
 	"sync"
 	"syscall"
 )
 
-// settled is a transport for HTTP/1.1 that uses no connection again before it has seen that nothing is left in it.
+// settled is a transport that uses no HTTP/1.1 connection again before it has seen that nothing is left in it.
 //
 // http.Transport offers a connection for the next request just before it looks whether the server has sent more than
 // the last answer. Were the next request there first, it would get that as its answer: what was meant for another client.
 type settled struct{ *http.Transport }
 
-// RoundTrip implements http.RoundTripper.
-func (s settled) RoundTrip(r *http.Request) (*http.Response, error) {
-	return roundTrip(s.Transport, r, settle)
-}
-
 // settle waits until the transport, which has read an answer to its end, either waits for more, with nothing there, or has
 // closed the connection, since there is more.
-func settle(info httptrace.GotConnInfo) {
-	conn := info.Conn
+func settle(conn net.Conn) {
 	if secure, ok := conn.(*tls.Conn); ok {
 		conn = secure.NetConn() // which is not asked while a record is left
 	}
-	if w, ok := conn.(*observed); ok && info.Reused {
+	if w, ok := conn.(*observed); ok {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		for !w.closed && (!w.waiting || !w.empty()) {
@@ -63,17 +56,6 @@ func dialObserved(ctx context.Context, dialer *net.Dialer, address string) (net.
 		return nil, err
 	}
 	return w, nil
-}
-
-// unobserved is for those who look themselves whether a connection has more.
-func unobserved(dial dialFunc) dialFunc {
-	return func(ctx context.Context, network, address string) (net.Conn, error) {
-		conn, err := dial(ctx, network, address)
-		if w, ok := conn.(*observed); ok {
-			return w.Conn, err
-		}
-		return conn, err
-	}
 }
 
 // Read implements net.Conn, for one at a time.

@@ -4,13 +4,16 @@ package gate
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -87,6 +90,84 @@ func TestEarlyAnswer_RestNeverComes(t *testing.T) {
 		v.receives("POST", "ok")
 		if _, err := v.in.ReadByte(); os.IsTimeout(err) {
 			t.Errorf("after %q the gate waits on", odd)
+		}
+	}
+}
+
+// A client that sends its whole upload before it reads still gets a response that came early.
+func TestEarlyAnswer_ReachesUploader(t *testing.T) {
+	const refusal = "HTTP/1.1 401 Unauthorized\r\nConnection: close\r\nContent-Length: 9\r\n\r\nwrong key"
+	upload := strings.Repeat("x", 24<<20) // more than the sockets buffer
+	server := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		conn, buffered, err := http.NewResponseController(w).Hijack()
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		defer conn.Close() // with unread input this is a reset
+		_, _ = io.WriteString(conn, refusal)
+		if r.URL.Path == "/discards" {
+			_, _ = io.Copy(io.Discard, buffered)
+		}
+	})
+	w := newWorld(t)
+	primary := w.add("n1", server)
+	w.serve(primary, 7)
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	for _, entry := range []*node{primary, w.add("n2", nil)} {
+		for path, want := range map[string]int{"/discards": 401, "/resets": 401, ownAPI + "Refused": 400} {
+			v := visit(t, entry)
+			clients.Go(func() {
+				_, sendErr := io.Copy(v.conn, io.MultiReader(
+					strings.NewReader(fmt.Sprintf("POST %s HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n", path, len(upload))), strings.NewReader(upload)))
+				if res, err := http.ReadResponse(v.in, nil); sendErr != nil || err != nil || res.StatusCode != want {
+					t.Errorf("%s through %s: sending: %v; response: %v, %v", path, entry.id, sendErr, res, err)
+				}
+			})
+		}
+	}
+}
+
+// brokenPipe fails every write after the first, and lets reads through only after that.
+type brokenPipe struct {
+	net.Conn
+	writes int
+	failed chan struct{}
+}
+
+func (c *brokenPipe) Write(p []byte) (int, error) {
+	if c.writes++; c.writes == 1 {
+		return c.Conn.Write(p)
+	}
+	close(c.failed)
+	return 0, syscall.EPIPE
+}
+
+func (c *brokenPipe) Read(p []byte) (int, error) {
+	<-c.failed
+	return c.Conn.Read(p)
+}
+
+func TestEarlyAnswer_WinsOverWriteError(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Connection", "close")
+		w.WriteHeader(http.StatusUnauthorized)
+		_ = http.NewResponseController(w).Flush()
+	}))
+	defer server.Close()
+	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := new(net.Dialer).DialContext(ctx, network, address)
+		return &brokenPipe{Conn: conn, failed: make(chan struct{})}, err
+	}
+	for _, transport := range []http.RoundTripper{settled{newTransport(nil, time.Hour, dial)}, newQuick(time.Hour, dial)} {
+		res, err := (&http.Client{Transport: transport}).Post(server.URL, "text/plain", strings.NewReader(strings.Repeat("x", quickBody)))
+		if err != nil {
+			t.Fatalf("%T: %v", transport, err)
+		}
+		res.Body.Close()
+		if res.StatusCode != http.StatusUnauthorized {
+			t.Errorf("%T: status %d", transport, res.StatusCode)
 		}
 	}
 }

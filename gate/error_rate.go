@@ -67,7 +67,7 @@ func (x *exchange) judge(w http.Header, broken bool) {
 	if x.status == 0 || x.slow.Load() || x.wasCut() || x.body.broken() {
 		return
 	}
-	x.by.judge(broken || x.status >= http.StatusInternalServerError || x.grpc && badStatus(w))
+	x.by.judge(broken || x.status >= http.StatusInternalServerError || badStatus(w))
 }
 
 // wasCut reports whether this gate has ended the exchange.
@@ -76,6 +76,10 @@ func (x *exchange) wasCut() bool { return x.why() != nil }
 // badStatus reports whether an answer of gRPC says that its server has failed: UNKNOWN, as most say for an
 // exception, INTERNAL, UNAVAILABLE or DATA_LOSS.
 func badStatus(h http.Header) bool {
-	status := cmp.Or(h.Get("Grpc-Status"), h.Get(http.TrailerPrefix+"Grpc-Status"))
-	return slices.Contains([]string{"2", "13", "14", "15"}, status)
+	return slices.Contains([]string{"2", "13", "14", "15"}, grpcStatus(h))
+}
+
+// grpcStatus is the status in the headers or trailers of a response, empty if there is none.
+func grpcStatus(h http.Header) string {
+	return cmp.Or(h.Get("Grpc-Status"), h.Get(http.TrailerPrefix+"Grpc-Status"))
 }

@@ -3,17 +3,14 @@
 package gate
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"net/url"
 	"strconv"
 	"strings"
-	"time"
 
 	"google.golang.org/grpc/codes"
 )
@@ -32,24 +29,14 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 	case errors.Is(err, context.Canceled):
 		reply.code = codeGone
 		panic(http.ErrAbortHandler) // nobody reads an answer
+	case x.status != 0: // the reverse proxy cannot pass the response on, such as an unrequested upgrade
+		f = &failure{status: http.StatusBadGateway, started: true, reason: err.Error()}
 	default:
 		f = &failure{status: http.StatusBadRequest, reason: err.Error()}
 	}
 	x.goOn(false)
 	h := w.Header()
-	if x.slow.Load() && x.duplex != nil {
-		x.duplex()                   // the server would read the rest first
-		h.Set("Connection", "close") // or afterwards: see sameEnd
-	} else if r.ProtoMajor == 1 {
-		// The server reads a little of what the client still sends, so that it gets to the answer.
-		_ = reply.control.SetReadDeadline(time.Now().Add(g.cfg.Limits.Slow))
-	}
 	if x.peer {
-		if r.ProtoMajor == 1 && !x.expects {
-			// To the other gate a connection that is reset is a request that may have started. Over HTTP/2 only a stream is, after
-			// its answer: a stranger's body, which may never end, is not waited for.
-			x.body.drain(r.Body, g.cfg.Limits.KeptBody)
-		}
 		h.Set(headerOutcome, outcomeOf(f))
 		h.Set(headerReason, f.reason)
 		h.Set("Content-Length", "0")
@@ -118,87 +105,6 @@ func jsonLine(v any) []byte {
 		return []byte("{}\n") // strings and numbers can always be written
 	}
 	return append(line, '\n')
-}
-
-// lastWords are server-sent events that tell their reader why there are no more, before the
-// answer breaks off.
-type lastWords struct {
-	io.Reader
-	x    *exchange
-	path string
-	// why nobody continues them; empty: nobody was to.
-	why string
-	// err is how the events ended, words what is left to say.
-	err   error
-	words []byte
-	// tail is the end of what has come.
-	tail []byte
-}
-
-// lastEvent ends every stream of the OpenAI API. Who has it has all, whatever becomes of the connection that it came on.
-const lastEvent = "data: [DONE]\n\n"
-
-// next reads what is for the client: drainedEvent is not.
-func (l *lastWords) next(p []byte) (int, error) {
-	for {
-		n, err := l.Reader.Read(p)
-		l.tail = append(l.tail, p[max(0, n-len(lastEvent)):n]...)
-		l.tail = append(l.tail[:0], l.tail[max(0, len(l.tail)-len(lastEvent)):]...)
-		all := n
-		if !l.x.peer && l.drained() {
-			n = len(bytes.TrimSuffix(p[:n], []byte(drainedEvent)))
-		}
-		if n > 0 || all == 0 || err != nil {
-			return n, err
-		}
-	}
-}
-
-// drained reports whether drainedEvent has just come: as an event, not as the end of one, such as of "data: drained".
-func (l *lastWords) drained() bool { return bytes.HasSuffix(l.tail, []byte("\n\n"+drainedEvent)) }
-
-// Read implements io.Reader.
-func (l *lastWords) Read(p []byte) (int, error) {
-	if l.err == nil {
-		n, err := l.next(p)
-		switch {
-		case err == nil || errors.Is(err, io.EOF):
-			return n, err
-		case string(l.tail) == lastEvent && !l.x.peer:
-			return n, io.EOF
-		}
-		l.err, l.words = err, l.say(err)
-		return n, nil
-	}
-	n := copy(p, l.words)
-	if l.words = l.words[n:]; n > 0 {
-		return n, nil
-	}
-	return 0, l.err
-}
-
-// say makes the last words of an answer that has ended with err.
-func (l *lastWords) say(err error) []byte {
-	drained := errors.Is(l.x.why(), errDrained) || l.drained()
-	if l.x.peer { // the other gate speaks to the client
-		if drained && bytes.HasSuffix(l.tail, []byte("\n\n")) { // else it would end an event that is not whole
-			return []byte(drainedEvent)
-		}
-		return nil
-	}
-	text, why := "the answer broke off: its primary was lost", l.why
-	if drained {
-		text = "the answer broke off: " + errDrained.Error()
-	}
-	var f *failure
-	if errors.As(err, &f) {
-		why = f.reason
-	}
-	if why != "" {
-		text += ", and it was not continued: " + why
-	}
-	// An event that is not whole must not swallow them.
-	return append(append([]byte("\n\ndata: "), content(l.path, http.StatusBadGateway, text)...), '\n')
 }
 
 // grpcCode is UNAVAILABLE, on which clients try again by themselves, only if nothing was done.

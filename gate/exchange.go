@@ -35,11 +35,14 @@ type exchange struct {
 	// peer: another gate sends it, under epoch; 0: to a standby.
 	peer  bool
 	epoch uint64
-	// rewriteHost: this gate, or the one that sent the request, has Settings.RewriteHost.
+	// rewriteHost: this gate, or the one that sent the request, has Settings.RewriteHost, or the client named no host.
 	rewriteHost bool
 	// expects: the body comes only when somebody reads it.
 	expects bool
 	body    *body
+	// uploads: it is an HTTP/1 request with a body. conn is the client's connection; nil unless Run serves it over HTTP/1.
+	uploads bool
+	conn    *admitted
 
 	// completion: it may be asked for anew, as Route.Resume says. lost is how many servers in a row were lost with
 	// it without a word for the client.
@@ -56,10 +59,10 @@ type exchange struct {
 
 	began time.Time
 	// held is how long it has waited for a primary, until when it may.
-	held    time.Duration
-	until   time.Time
-	pause   time.Duration
-	retries int
+	held         time.Duration
+	until        time.Time
+	pause, dying time.Duration
+	retries      int
 	// node has answered, with status, when it was asked as by.
 	node   string
 	status int
@@ -67,8 +70,6 @@ type exchange struct {
 	by     target
 	// leave takes it out of those that run at an instance, or at other gates; nil: it is in neither.
 	leave func(*exchange)
-	// duplex lets the client go on sending while it is answered; nil: it can anyway.
-	duplex func()
 	// tell has a client that waits for it send the body; nil: it waits for nothing.
 	tell func()
 	told sync.Once
@@ -101,14 +102,21 @@ func exchangeOf(ctx context.Context) *exchange { return ctx.Value(exchangeKey{})
 
 // newExchange reads what a request says of itself. Its headers are those of a gate only if peer.
 func newExchange(r *http.Request, s *Settings, peer bool) *exchange {
-	x := &exchange{began: time.Now(), peer: peer, modelled: modelled(r.Method, r.URL.Path), expects: r.Header.Get("Expect") != "", grpc: r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc")}
+	x := &exchange{
+		began: time.Now(), peer: peer, modelled: modelled(r.Method, r.URL.Path), grpc: isGRPC(r),
+		expects: r.ProtoAtLeast(1, 1) && r.Header.Get("Expect") != "",
+	}
+	if r.ProtoMajor == 1 {
+		x.uploads = r.ContentLength != 0
+		x.conn, _ = r.Context().Value(connKey{}).(*admitted)
+	}
 	switch r.Method {
 	case http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace, http.MethodPut, http.MethodDelete:
 		x.idempotent = !x.grpc && r.Header.Get("Upgrade") == ""
 	default:
 		x.idempotent = r.Header.Get("Idempotency-Key") != "" || r.Header.Get("X-Idempotency-Key") != ""
 	}
-	x.rewriteHost = s.RewriteHost || peer && r.Header.Get(headerRewriteHost) != ""
+	x.rewriteHost = s.RewriteHost || r.Host == "" || peer && r.Header.Get(headerRewriteHost) != ""
 	if peer {
 		x.Group = r.Header.Get(headerGroup)
 		x.epoch, _ = strconv.ParseUint(r.Header.Get(headerEpoch), 10, 64)
@@ -119,6 +127,12 @@ func newExchange(r *http.Request, s *Settings, peer bool) *exchange {
 	x.completion = x.Resume != resume.Off && r.Method == http.MethodPost && resume.Completion(r.URL.Path)
 	x.named = r.Header.Get(headerGroup) != ""
 	return x
+}
+
+// isGRPC reports whether a request is gRPC, which needs HTTP/2. gRPC-Web is ordinary HTTP.
+func isGRPC(r *http.Request) bool {
+	rest, ok := strings.CutPrefix(r.Header.Get("Content-Type"), "application/grpc")
+	return ok && r.ProtoMajor == 2 && (rest == "" || rest[0] == '+' || rest[0] == ';')
 }
 
 // goOn tells a client that waits for it to send the body, or that this is never to be done. The first call counts.
@@ -153,8 +167,8 @@ func (x *exchange) take(s *resume.Stream) error {
 	return x.cut
 }
 
-// maxLost is how many servers in a row may be lost with a completion before the client gets a word of it. It may be
-// what ends them.
+// maxLost is how often in a row a request may reach a server without a response. It may be what
+// crashes them, and RFC 9110, section 9.2.2, advises against retrying a failed retry.
 const maxLost = 2
 
 // maxLosses is how many servers may be lost with one stream, however much each has added to it.
@@ -166,8 +180,8 @@ const dying = 500 * time.Millisecond
 // again notes that a server was lost with a request, and reports whether another may get it.
 func (x *exchange) again() bool {
 	x.lost++
-	x.pause = dying / 2 // hold doubles it
-	return x.completion && x.lost < maxLost
+	x.pause = x.dying / 2 // hold doubles it
+	return (x.completion || x.idempotent) && x.lost < maxLost
 }
 
 // cancel ends the attempt that is under way, and with it the exchange if its answer has begun and cannot be continued.

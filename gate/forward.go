@@ -49,7 +49,7 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 	if !x.expects && out.ContentLength <= quickBody {
 		x.body.ahead(out.ContentLength) // it is sent as a whole: until it is here no switchover has to wait for its client
 	}
-	for {
+	for started := false; ; {
 		t, f := g.choose(x)
 		if f == nil {
 			var res *http.Response
@@ -57,13 +57,16 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 				return res, nil
 			}
 		}
+		last := x.peer || f.final || f.started && !x.again() // of a request by another gate that one decides
+		started = started || f.started
+		f.started = started // the client must also hear of an earlier attempt
 		switch {
 		case out.Context().Err() != nil:
 			return nil, out.Context().Err()
 		case x.slow.Load():
 			return nil, errSlow
-		case x.peer || f.final || f.started && !x.idempotent && !x.again():
-			return nil, f // of a request by another gate that one decides
+		case last:
+			return nil, f
 		case !x.body.again():
 			f.reason += "; " + errNotKept.Error()
 			return nil, f
@@ -160,7 +163,7 @@ func (g *Gate) try(x *exchange, t target, out *http.Request) (*http.Response, *f
 func (g *Gate) request(x *exchange, t target, out *http.Request) (*http.Request, *failure) {
 	req := *out
 	req.Header = out.Header.Clone()
-	req.URL = &url.URL{Scheme: "http", Path: out.URL.Path, RawPath: out.URL.RawPath, RawQuery: out.URL.RawQuery, ForceQuery: out.URL.ForceQuery}
+	req.URL = &url.URL{Scheme: "http", Opaque: out.URL.Opaque, Path: out.URL.Path, RawPath: out.URL.RawPath, RawQuery: out.URL.RawQuery, ForceQuery: out.URL.ForceQuery}
 	if resend := x.resend; resend != nil {
 		req.ContentLength, req.TransferEncoding, req.Trailer = int64(len(resend)), nil, nil
 		req.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(resend)), nil }
@@ -222,7 +225,16 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 	}
 	if outcome := res.Header.Get(headerOutcome); t.beside == nil && outcome != "" {
 		_ = res.Body.Close() // there is none
+		if strings.Contains(res.Header.Get(headerReason), unknownGate) && !res.Close {
+			// It may be another node's gate, and release 0.1.0 keeps the connection open.
+			g.peers.close()
+			g.far.discard(func(l *line) bool { return l.host == t.node })
+		}
 		return nil, &failure{status: http.StatusBadGateway, started: outcome != notStarted, reason: res.Header.Get(headerReason)}
+	}
+	if code := res.StatusCode; code < http.StatusOK && (code != http.StatusSwitchingProtocols || req.Header.Get("Upgrade") == "") {
+		_ = res.Body.Close()
+		return nil, failed(errors.New("invalid status or unrequested protocol switch"))
 	}
 	if t.late() {
 		// This host has slept since the lease was looked at, and nobody has cut the request yet.
@@ -265,11 +277,9 @@ func (g *Gate) secure(t target) bool {
 // answered takes over an answer: no other attempt follows, unless it is a stream that others can continue.
 // Whatever is to happen to its body on the way belongs here.
 func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Response) *http.Response {
+	api := streamAPIOf(x, res) // reads the request body, so it precedes settle
 	if x.stream == nil {
 		x.body.settle()
-	}
-	if x.duplex != nil {
-		x.duplex()
 	}
 	x.goOn(res.StatusCode < http.StatusMultipleChoices) // a client that sees the answer first would never send the rest
 	if x.grpc {
@@ -285,6 +295,7 @@ func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Re
 		x.node, epoch = t.node, res.Header.Get(headerEpoch)
 	}
 	dropOurs(res.Header)
+	dropOurs(res.Trailer)
 	if t.epoch != 0 {
 		res.Header.Set(headerEpoch, epoch)
 	}
@@ -301,8 +312,8 @@ func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Re
 		}{in, both}
 		return res
 	}
-	if x.stream == nil && eventStream(res) {
-		in = &lastWords{Reader: in, x: x, path: res.Request.URL.Path, why: x.refused}
+	if x.stream == nil {
+		in = api.reportErrors(in, x)
 	}
 	res.Body = struct {
 		io.Reader

@@ -81,7 +81,7 @@ func New(cfg Config) (*Gate, error) {
 		roles: make(chan struct{}), remote: map[*exchange]remote{},
 	}
 	for _, in := range cfg.Instances {
-		g.beside[in.Group] = &beside{Instance: in, running: map[*exchange]struct{}{}}
+		g.beside[in.Group] = &beside{Instance: in, running: map[*exchange]bool{}}
 	}
 	g.metrics = newMetrics(g)
 	g.instances, g.peers = g.instanceTransports(), g.peerTransports()
@@ -114,9 +114,9 @@ func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	x.spans = beginSpans(g.cfg.Tracer, r, x)
 	client, whole := r.Context(), false
 	ctx, cancel := context.WithCancelCause(context.WithValue(client, exchangeKey{}, x))
-	x.all = cancel
+	x.all, x.dying = cancel, cmp.Or(g.cfg.dying, dying)
 	r = r.WithContext(ctx)
-	reply := newReply(ctx, w, g)
+	reply := newReply(w, r, g)
 	if r.ProtoMajor == 1 {
 		_ = reply.control.SetWriteDeadline(time.Time{}) // of the request before, see done
 	}
@@ -129,11 +129,8 @@ func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if r.ContentLength != 0 && r.Body != nil {
 		r.Body = newUpload(r, reply.control, x, g.cfg.Limits.Slow)
-		if r.ProtoMajor == 1 {
-			x.duplex = func() { _ = reply.control.EnableFullDuplex() } // every server of net/http can
-			if x.expects {
-				x.tell = func() { w.WriteHeader(http.StatusContinue) }
-			}
+		if r.ProtoMajor == 1 && x.expects {
+			x.tell = func() { w.WriteHeader(http.StatusContinue) }
 		}
 	}
 	g.proxy.ServeHTTP(reply, r) // it panics if the answer breaks off
@@ -143,17 +140,27 @@ func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // ownAPI is in the path of each call of hastate's services: an instance would obey them. What is before it may be stripped.
 const ownAPI = "/hastate.v1."
 
+// unknownGate is in the reason for refusing a wrong pass, in every release.
+const unknownGate = "does not know this gate"
+
+// fromGate reports whether a request carries this gate's pass.
+func (g *Gate) fromGate(r *http.Request) bool {
+	return subtle.ConstantTimeCompare([]byte(r.Header.Get(headerPass)), []byte(g.pass)) == 1
+}
+
 // refuse says why a request is not even looked at.
 func (g *Gate) refuse(r *http.Request, pass string) *failure {
-	if up := r.Header.Get("Upgrade"); up != "" && !strings.EqualFold(up, "websocket") {
+	if up := r.Header.Get("Upgrade"); up != "" && (!strings.EqualFold(up, "websocket") || !r.ProtoAtLeast(1, 1)) {
 		// A server may ignore the wish. One that became h2c would carry requests past this gate.
 		r.Header.Del("Upgrade")
 	}
 	switch {
-	case pass != "" && subtle.ConstantTimeCompare([]byte(pass), []byte(g.pass)) != 1:
-		return failureIf(true, "node "+g.cfg.Node+" does not know this gate: it was restarted, or the request is from a stranger")
+	case pass != "" && !g.fromGate(r):
+		return failureIf(true, "node "+g.cfg.Node+" "+unknownGate+": it was restarted, or the request is from a stranger")
 	case !httpguts.ValidHeaderFieldName(r.Method): // over HTTP/2 it could hold a whole request line
 		return &failure{status: http.StatusBadRequest, reason: "the method is malformed", final: true}
+	case strings.Contains(r.URL.RawPath, " ") || strings.Contains(r.URL.RawQuery, " "): // only HTTP/2 lets it through
+		return &failure{status: http.StatusBadRequest, reason: "the request target contains a space", final: true}
 	case strings.Contains(r.URL.Path, ownAPI):
 		return &failure{status: http.StatusBadRequest, reason: "this is the gate, for clients of model servers: hastate itself answers at the port of hanode's --listen", final: true}
 	case r.Method == http.MethodConnect:
@@ -170,10 +177,13 @@ func (g *Gate) rewrite(p *httputil.ProxyRequest) {
 	dropOurs(p.Out.Header)
 	g.cfg.forwarded(p.In, p.Out.Header, x.peer)
 	p.Out.Header.Del("Expect") // the client is told to go on when its body is read
+	dropReserved(p.In.Trailer) // the announced names; upload.Read drops the values
 	p.Out.Trailer = p.In.Trailer
+	p.Out.URL.Opaque, p.Out.URL.RawQuery = "", p.In.URL.RawQuery // the reverse proxy drops what it cannot parse
 	if x.StripPath {
 		strip(p.Out.URL, x.Path)
 	}
+	keepPath(p.Out.URL)
 }
 
 // done ends an exchange, however it went. broken: the client waits for the rest of its answer.
@@ -183,13 +193,14 @@ func (g *Gate) done(x *exchange, r *http.Request, w *reply, broken bool) {
 	x.all(nil)
 	defer g.requests.Add(-1)
 	if r.ProtoMajor == 1 {
-		// The server has yet to send what is left of the answer.
-		_ = w.control.SetWriteDeadline(time.Now().Add(g.cfg.Limits.Slow))
-		if x.body != nil && !x.body.ended.Load() && w.Header().Get("Connection") == "close" { // see sameEnd
-			x.body.leave(w.control, time.Now().Add(g.cfg.Limits.Slow))
+		w.finishHTTP1(x, broken)
+	}
+	for name := range w.Header() {
+		if trailer, ok := strings.CutPrefix(name, http.TrailerPrefix); ok && ours(trailer) {
+			delete(w.Header(), name)
 		}
 	}
-	code := cmp.Or(w.code, x.status, codeGone)
+	code := x.outcome(cmp.Or(w.code, x.status, codeGone), w.Header())
 	g.metrics.count(x, code, broken)
 	x.spans.end(x, code, broken)
 	x.judge(w.Header(), broken)
@@ -244,13 +255,16 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 	<-ctx.Done() // Shutdown lets running requests finish
 	soon, end := context.WithTimeout(context.WithoutCancel(ctx), dialTimeout)
 	defer end()
-	_ = g.awaitNone(soon) // their connections were closed: it takes moments
+	_ = awaitNone(soon, g.requests.Load) // their connections were closed: it takes moments
 	return nil
 }
 
 // tick does what is due now and then.
 func (g *Gate) tick(now time.Time, clients *limited) {
 	g.abandon(now)
+	for _, b := range g.beside {
+		b.forgetCut()
+	}
 	g.near.expire(now)
 	g.far.expire(now)
 	if now.Sub(g.silences.looked) > unconfirmed/4 {
@@ -271,11 +285,11 @@ func (g *Gate) tick(now time.Time, clients *limited) {
 // last reports whether an answer is the last one on its connection, so that another client gets that. Other gates keep theirs.
 func (g *Gate) last(x *exchange) bool { return g.ending.Load() || g.full.Load() && !x.peer }
 
-// awaitNone waits until no request is under way, or ctx ends.
-func (g *Gate) awaitNone(ctx context.Context) error {
+// awaitNone waits until count returns 0, or ctx ends.
+func awaitNone(ctx context.Context, count func() int64) error {
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
-	for g.requests.Load() > 0 {
+	for count() > 0 {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -299,10 +313,12 @@ func (g *Gate) Shutdown(ctx context.Context) error {
 		if err := clients.Close(); err != nil {
 			g.log.Warn("the port of the gate was not closed", "err", err)
 		}
-		clients.awaitNone(ctx, cmp.Or(g.cfg.lastCall, lastCall))
+		soon, cancel := context.WithTimeout(ctx, cmp.Or(g.cfg.lastCall, lastCall))
+		defer cancel()
+		_ = awaitNone(soon, func() int64 { return int64(len(clients.slots)) }) // the rest is closed below
 	}
 	// net/http does not wait for connections that were taken over, such as WebSockets.
-	if err := errors.Join(g.server.Shutdown(ctx), g.awaitNone(ctx)); err != nil {
+	if err := errors.Join(g.server.Shutdown(ctx), awaitNone(ctx, g.requests.Load)); err != nil {
 		return fmt.Errorf("wait for the requests of the gate: %w", err)
 	}
 	return nil

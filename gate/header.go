@@ -3,6 +3,7 @@
 package gate
 
 import (
+	"maps"
 	"net/http"
 	"net/netip"
 	"slices"
@@ -56,6 +57,13 @@ func dropOurs(h http.Header) {
 	}
 }
 
+// dropReserved removes the request trailers that a server could mistake for headers set by a gate.
+func dropReserved(trailer http.Header) {
+	maps.DeleteFunc(trailer, func(name string, _ []string) bool { return ours(name) || isForwarded(name) })
+}
+
+func isForwarded(name string) bool { return name == "Forwarded" || hasNamePrefix(name, "x-forwarded-") }
+
 func setEpoch(h http.Header, epoch uint64) {
 	if epoch != 0 {
 		h.Set(headerEpoch, strconv.FormatUint(epoch, 10))
@@ -63,15 +71,10 @@ func setEpoch(h http.Header, epoch uint64) {
 }
 
 // sameEnd keeps an answer that ends with its connection in that form, for clients of HTTP/1: in chunks
-// it would seem whole, wherever it broke off. After one that comes before the end of its request the connection is closed.
+// it would seem whole, wherever it broke off.
 func sameEnd(res *http.Response) error {
 	if res.ProtoMajor == 1 && res.ContentLength < 0 && len(res.TransferEncoding) == 0 {
 		res.Header.Set("Transfer-Encoding", "identity")
-	}
-	if x := exchangeOf(res.Request.Context()); x.duplex != nil && !x.body.ended.Load() {
-		// After the answer net/http reads what is left of the request, and looks for the next one at the same time. When it meets itself
-		// there it panics, in a goroutine where nobody recovers.
-		res.Header.Set("Connection", "close")
 	}
 	return nil
 }
@@ -82,7 +85,7 @@ func (s *Settings) forwarded(in *http.Request, out http.Header, peer bool) {
 	trusted := peer || s.trusts(in.RemoteAddr)
 	for name, values := range in.Header {
 		switch {
-		case name != "Forwarded" && !hasNamePrefix(name, "x-forwarded-"):
+		case !isForwarded(name):
 		case httpguts.HeaderValuesContainsToken(in.Header["Connection"], name): // hop-by-hop
 		case trusted, len(s.TrustedProxies) == 0 && name == "X-Forwarded-For":
 			out[name] = values

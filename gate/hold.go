@@ -11,6 +11,9 @@ import (
 // The time between two attempts at the same primary, which grows.
 const firstPause, lastPause = 5 * time.Millisecond, time.Second
 
+// pollClient is how often a held request with an unread body checks that its client is still there.
+const pollClient = 100 * time.Millisecond
+
 // hold keeps a request until another attempt is worth while: at another primary than the one that
 // has just failed, or at the same after a pause. The failure is what to say if that
 // takes too long.
@@ -30,7 +33,17 @@ func (g *Gate) hold(ctx context.Context, x *exchange, failed target, f *failure)
 	pause, end := time.NewTimer(x.pause), time.NewTimer(time.Until(x.until))
 	defer pause.Stop()
 	defer end.Stop()
+	var poll <-chan time.Time
+	if x.unread() {
+		ticker := time.NewTicker(pollClient)
+		defer ticker.Stop()
+		poll = ticker.C
+	}
 	for rested := false; ; {
+		if x.clientLeft() {
+			x.all(context.Canceled)
+			return context.Canceled
+		}
 		changed, roles := g.cfg.Cluster.Changed(), g.rolesChanged()
 		t, none := g.choose(x)
 		if none == nil && (rested || t != failed) {
@@ -39,6 +52,7 @@ func (g *Gate) hold(ctx context.Context, x *exchange, failed target, f *failure)
 		select {
 		case <-changed:
 		case <-roles:
+		case <-poll:
 		case <-pause.C:
 			rested = true
 		case <-end.C:

@@ -194,7 +194,7 @@ func TestRetry_OnlyWhatMayRunTwice(t *testing.T) {
 				if !c.again && (res.StatusCode != 502 || !strings.Contains(text, "may have had an effect") || calls.Load() != 1) {
 					t.Errorf("%d %q after %d calls", res.StatusCode, text, calls.Load())
 				}
-			})
+			}, retryAtOnce)
 		})
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/textproto"
+	"net/url"
 	"slices"
 	"sync"
 	"syscall"
@@ -28,10 +29,7 @@ const (
 	answerHeaders = 10 << 20
 )
 
-var (
-	errAnswerHeaders = fmt.Errorf("the headers of the answer are longer than %d bytes", answerHeaders)
-	errUnasked       = errors.New("the server changes to another protocol unasked, or answers with no status")
-)
+var errAnswerHeaders = fmt.Errorf("the headers of the answer are longer than %d bytes", answerHeaders)
 
 // quick sends small requests over HTTP/1.1 connections that have no goroutines: whoever sends a request reads its answer.
 // http.Transport has two for each, so that a body can be sent while it is answered, and to wake them costs more
@@ -61,7 +59,7 @@ type line struct {
 
 // newQuick keeps connections that carry nothing for idle.
 func newQuick(idle time.Duration, dial dialFunc) *quick {
-	return &quick{dial: unobserved(dial), idle: idle, free: map[string][]*line{}}
+	return &quick{dial: dial, idle: idle, free: map[string][]*line{}}
 }
 
 // takes reports whether a request can go this way. It waits until the body is here.
@@ -90,7 +88,7 @@ func (q *quick) RoundTrip(r *http.Request) (*http.Response, error) {
 			return nil, err
 		}
 	}
-	a := &answer{from: q, line: l, ctx: ctx, unwatch: context.AfterFunc(ctx, func() { _ = l.SetDeadline(past) })}
+	a := &answer{from: q, line: l, ctx: ctx, unwatch: context.AfterFunc(ctx, func() { _ = l.Close() })}
 	if ctx.Err() != nil {
 		// Nothing may be sent any more, such as after the end of a lease. It is as if there were no connection.
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: a.end(ctx.Err())}
@@ -110,33 +108,23 @@ func (q *quick) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // ask sends a request and reads the headers of its answer.
 func (l *line) ask(r *http.Request) (*http.Response, error) {
-	if err := errors.Join(r.Write(l.w), l.w.Flush()); err != nil {
+	// After a socket error the server may still have responded early. If not, the read fails too.
+	if err, flushErr := r.Write(l.w), l.w.Flush(); err != nil && flushErr == nil {
 		return nil, err
 	}
-	early := func(int, textproto.MIMEHeader) error { return nil }
-	if trace := httptrace.ContextClientTrace(r.Context()); trace != nil && trace.Got1xxResponse != nil {
-		early = trace.Got1xxResponse
-	}
-	return l.hear(r, early)
-}
-
-// hear reads the headers of an answer. Those of provisional ones are for early.
-func (l *line) hear(r *http.Request, early func(int, textproto.MIMEHeader) error) (*http.Response, error) {
-	for {
+	for trace := httptrace.ContextClientTrace(r.Context()); ; {
 		l.left = answerHeaders
 		res, err := http.ReadResponse(l.r, r)
 		if err != nil {
 			return nil, err
 		}
 		l.left = math.MaxInt64
-		switch {
-		case res.StatusCode == http.StatusSwitchingProtocols || res.StatusCode < http.StatusContinue:
-			return nil, errUnasked
-		case res.StatusCode >= http.StatusOK:
+		if code := res.StatusCode; code/100 != 1 || code == http.StatusSwitchingProtocols {
+			res.Close = res.Close || code < http.StatusOK // Gate.send refuses it
 			return res, nil
 		}
-		if err := early(res.StatusCode, textproto.MIMEHeader(res.Header)); err != nil {
-			return nil, err
+		if trace != nil && trace.Got1xxResponse != nil {
+			_ = trace.Got1xxResponse(res.StatusCode, textproto.MIMEHeader(res.Header)) // the reverse proxy's never fails
 		}
 	}
 }
@@ -185,6 +173,9 @@ func (q *quick) connect(ctx context.Context, host string) (*line, error) {
 	if err != nil {
 		return nil, err
 	}
+	if w, ok := conn.(*observed); ok {
+		conn = w.Conn // quiet checks for surplus itself
+	}
 	l := &line{Conn: conn, host: host}
 	l.r, l.w = bufio.NewReader(l), bufio.NewWriter(conn)
 	plain, ok := conn.(syscall.Conn)
@@ -206,25 +197,19 @@ func (q *quick) probe(ctx context.Context, host string) error {
 	}
 	defer func() { _ = l.Close() }() // it is for this alone
 	defer context.AfterFunc(ctx, func() { _ = l.SetDeadline(past) })()
-	if _, err = io.WriteString(l, "OPTIONS * HTTP/1.1\r\nHost: gate\r\nConnection: close\r\n\r\n"); err == nil {
-		_, err = l.hear(nil, func(int, textproto.MIMEHeader) error { return nil })
-	}
-	if err != nil {
+	if _, err = l.ask(&http.Request{Method: http.MethodOptions, URL: &url.URL{Opaque: "*"}, Host: "gate", Close: true}); err != nil {
 		return &net.OpError{Op: "dial", Net: "tcp", Err: err} // nothing else was sent
 	}
 	return nil
 }
 
-func (q *quick) last(host string) *line {
+func (q *quick) last(host string) (l *line) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	free := q.free[host]
-	if len(free) == 0 {
-		return nil
+	if n := len(q.free[host]); n > 0 {
+		l = q.free[host][n-1]
+		q.free[host] = slices.Delete(q.free[host], n-1, n)
 	}
-	l := free[len(free)-1]
-	free[len(free)-1] = nil
-	q.free[host] = free[:len(free)-1]
 	return l
 }
 
@@ -253,25 +238,21 @@ func (q *quick) close() {
 	q.discard(func(*line) bool { return true })
 }
 
-// discard closes free connections, without the lock: TLS says goodbye first.
+// discard closes free connections.
 func (q *quick) discard(old func(*line) bool) {
-	var gone []*line
 	q.mu.Lock()
+	defer q.mu.Unlock()
 	for host, free := range q.free {
 		q.free[host] = slices.DeleteFunc(free, func(l *line) bool {
-			if old(l) {
-				gone = append(gone, l)
-				return true
+			gone := old(l)
+			if gone {
+				_ = l.Close() // plaintext: it does not block
 			}
-			return false
+			return gone
 		})
 		if len(q.free[host]) == 0 {
 			delete(q.free, host)
 		}
-	}
-	q.mu.Unlock()
-	for _, l := range gone {
-		_ = l.Close()
 	}
 }
 
@@ -280,7 +261,7 @@ type answer struct {
 	from *quick
 	line *line
 	ctx  context.Context
-	// unwatch ends the watch for the end of ctx, which ends reads and writes.
+	// unwatch ends the watch for the end of ctx, which closes the connection even if no read is in progress.
 	unwatch func() bool
 	body    io.ReadCloser
 	// again: the server keeps the connection.

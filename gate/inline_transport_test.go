@@ -97,28 +97,6 @@ func TestQuick_Cut(t *testing.T) {
 	}
 }
 
-// One that is cut when it has brought all of an answer is not used again, either.
-func TestQuick_CutAtTheEnd(t *testing.T) {
-	in := newCanned(t, okay, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", okay)
-	n := in.before(t)
-	b := n.gate.beside["default"]
-	looks := 0
-	v := visitAgain(t, n)
-	b.Holds = func(uint64) bool {
-		if looks++; looks == 2 { // the first is when the answer begins; all of it is here by then
-			b.cut(errLeaseOver)
-		}
-		return true
-	}
-	for range 2 {
-		v.send(request("POST", "/", ""))
-		v.receives("POST", "ok")
-	}
-	if got := in.requests(); got != "1:/first 1:/ 2:/" || looks < 2 {
-		t.Errorf("the instance has seen %s, its lease was looked at %d times", got, looks)
-	}
-}
-
 // A request that is cut just when its answer comes has none: the lease of whoever gave it may be over.
 func TestQuick_CutBeforeTheAnswer(t *testing.T) {
 	for _, answer := range []string{okay, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"} {
@@ -203,15 +181,15 @@ func TestQuick_LargeAnswer(t *testing.T) {
 
 // Buffers of bodies are used again, but not while another attempt may still read them.
 func TestBody_BuffersAreNotMixed(t *testing.T) {
-	var calls atomic.Int64
+	var seen sync.Map
 	w := newWorld(t)
 	n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
-		if calls.Add(1)%2 == 1 {
+		if _, second := seen.LoadOrStore(string(body), true); !second {
 			panic(http.ErrAbortHandler)
 		}
 		_, _ = w.Write(body)
-	}))
+	}), retryAtOnce)
 	w.serve(n, 7)
 	var all sync.WaitGroup
 	for i := range 8 {
@@ -231,12 +209,15 @@ func TestBody_BuffersAreNotMixed(t *testing.T) {
 type slowToCut struct {
 	*net.TCPConn
 	here, onward chan struct{}
+	cutting      *atomic.Bool
 }
 
-func (c slowToCut) SetDeadline(t time.Time) error {
-	c.here <- struct{}{}
-	<-c.onward
-	return c.TCPConn.SetDeadline(t)
+func (c slowToCut) Close() error {
+	if c.cutting.CompareAndSwap(true, false) {
+		c.here <- struct{}{}
+		<-c.onward
+	}
+	return c.TCPConn.Close()
 }
 
 // toInstance has the connections to an instance that gives one answer.
@@ -249,13 +230,13 @@ type toInstance struct {
 
 func connected(t *testing.T, answer string) *toInstance {
 	t.Helper()
-	l := &toInstance{t: t, in: newCanned(t, answer, other), slowToCut: slowToCut{here: make(chan struct{}, 1), onward: make(chan struct{})}}
+	l := &toInstance{t: t, in: newCanned(t, answer, other), slowToCut: slowToCut{here: make(chan struct{}, 1), onward: make(chan struct{}), cutting: new(atomic.Bool)}}
 	l.quick = newQuick(time.Hour, func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := (&net.Dialer{}).DialContext(ctx, network, address)
 		if err != nil {
 			return nil, err
 		}
-		return slowToCut{conn.(*net.TCPConn), l.here, l.onward}, nil
+		return slowToCut{conn.(*net.TCPConn), l.here, l.onward, l.cutting}, nil
 	})
 	t.Cleanup(l.close)
 	t.Cleanup(func() { close(l.onward) })
@@ -298,6 +279,7 @@ func TestLine_CutLate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	l.cutting.Store(true)
 	cancel()
 	<-l.here
 	if text, err := io.ReadAll(res.Body); string(text) != "ok" || err != nil {

@@ -18,8 +18,9 @@ type beside struct {
 	parts atomic.Uint64
 
 	// mu guards all below.
-	mu      sync.Mutex
-	running map[*exchange]struct{}
+	mu sync.Mutex
+	// running is true for a request that forgetCut has seen cut.
+	running map[*exchange]bool
 	// idle is closed when running has become empty; nil if nobody waits for that.
 	idle chan struct{}
 }
@@ -38,12 +39,17 @@ func (b *beside) enter(x *exchange, epoch uint64) bool {
 func (b *beside) join(x *exchange) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.running[x] = struct{}{}
+	b.running[x] = false
 }
 
 func (b *beside) leave(x *exchange) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	b.remove(x)
+}
+
+// remove needs mu.
+func (b *beside) remove(x *exchange) {
 	delete(b.running, x)
 	if len(b.running) == 0 && b.idle != nil {
 		close(b.idle)
@@ -59,6 +65,18 @@ func (b *beside) cut(why error) int {
 		x.cancel(why)
 	}
 	return len(b.running)
+}
+
+// forgetCut stops counting requests that were already cut at the previous call. Their upstream
+// requests are canceled; only a stalled client keeps them, and that must not delay Drained.
+func (b *beside) forgetCut() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for x, seen := range b.running {
+		if b.running[x] = x.wasCut(); seen {
+			b.remove(x)
+		}
+	}
 }
 
 // count is how many requests run.

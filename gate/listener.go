@@ -23,9 +23,9 @@ type limited struct {
 	net.Listener
 	// slots has a token for each connection, and one for the next.
 	slots chan struct{}
-	// closed is closed by Close.
-	closed chan struct{}
-	close  func()
+	// listening ends at Close.
+	listening context.Context
+	close     context.CancelFunc
 	// warned is when somebody last said that it is crowded. It belongs to Gate.tick.
 	warned time.Time
 
@@ -38,6 +38,9 @@ type limited struct {
 type admitted struct {
 	net.Conn
 	leave func()
+	// listening is that of the listener. lingerTime is how long Close may linger, in nanoseconds.
+	listening  context.Context
+	lingerTime atomic.Int64
 	// idle: net/http has it, and there is no request.
 	idle idleness
 }
@@ -75,15 +78,15 @@ func maxConnections() int {
 }
 
 func newLimited(l net.Listener, most int) *limited {
-	closed := make(chan struct{})
-	return &limited{Listener: l, slots: make(chan struct{}, max(most, 1)), closed: closed, close: sync.OnceFunc(func() { close(closed) }), open: map[*admitted]struct{}{}}
+	listening, stop := context.WithCancel(context.Background())
+	return &limited{Listener: l, slots: make(chan struct{}, max(most, 1)), listening: listening, close: stop, open: map[*admitted]struct{}{}}
 }
 
 // Accept implements net.Listener.
 func (l *limited) Accept() (net.Conn, error) {
 	select {
 	case l.slots <- struct{}{}:
-	case <-l.closed:
+	case <-l.listening.Done():
 		return nil, net.ErrClosed
 	}
 	conn, err := l.Listener.Accept()
@@ -91,7 +94,7 @@ func (l *limited) Accept() (net.Conn, error) {
 		<-l.slots
 		return nil, err
 	}
-	a := &admitted{Conn: conn}
+	a := &admitted{Conn: conn, listening: l.listening}
 	a.leave = sync.OnceFunc(func() {
 		l.mu.Lock()
 		delete(l.open, a)
@@ -111,21 +114,6 @@ func (l *limited) Close() error {
 		return err
 	}
 	return nil
-}
-
-// awaitNone waits until all connections are closed, for limit at most.
-func (l *limited) awaitNone(ctx context.Context, limit time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for len(l.slots) > 0 {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return
-		}
-	}
 }
 
 // crowded reports whether fewer than a quarter of the connections are left.
@@ -156,6 +144,10 @@ func (l *limited) rest() {
 // Close implements io.Closer.
 func (a *admitted) Close() error {
 	defer a.leave()
+	if limit := a.lingerTime.Swap(0); limit > 0 {
+		a.idle.begin() // a crowded listener may close it
+		a.linger(time.Duration(limit))
+	}
 	return a.Conn.Close()
 }
 

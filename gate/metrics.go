@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc/codes"
 )
 
 // metrics are the figures of a gate. Requests that another gate has sent are counted there.
@@ -28,7 +29,7 @@ func newMetrics(g *Gate) *metrics {
 	group := []string{"group"}
 	return &metrics{
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "hastate_gate_requests_total", Help: "Requests of clients that have ended, by status code (499: the client did not wait).",
+			Name: "hastate_gate_requests_total", Help: "Requests of clients that have ended, by status code (499: the client did not wait; a gRPC status counts as its HTTP equivalent).",
 		}, []string{"group", "code"}),
 		duration: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "hastate_gate_request_seconds", Help: "Time from a request's headers to the end of its answer.",
@@ -63,6 +64,25 @@ func (x *exchange) label() string {
 		return ""
 	}
 	return x.Group
+}
+
+// httpStatusOf maps gRPC status codes to HTTP, as google/rpc/code.proto does.
+var httpStatusOf = [...]int{200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401}
+
+// outcome is the status for metrics, traces and the access log. gRPC reports failures under status 200.
+func (x *exchange) outcome(code int, h http.Header) int {
+	text := grpcStatus(h)
+	if code != http.StatusOK || text == "" {
+		return code
+	}
+	switch status, err := strconv.ParseUint(text, 10, 32); {
+	case err != nil || status >= uint64(len(httpStatusOf)):
+		return http.StatusInternalServerError
+	case x.status == 0 && codes.Code(status) == codes.Aborted: // from the gate: the server was lost
+		return http.StatusBadGateway
+	default:
+		return httpStatusOf[status]
+	}
 }
 
 func (m *metrics) count(x *exchange, code int, broken bool) {

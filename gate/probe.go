@@ -6,70 +6,55 @@ import (
 	"context"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
 // knockLasts is for how long the answer of a gate counts. A busy cluster renews its leases late, and then all requests would ask.
 const knockLasts = 100 * time.Millisecond
 
-// knocks are questions to gates of which nothing is heard: does it answer? One at a time for each, whoever wants to know.
+// knocks probes gates of which nothing is heard. Concurrent requests share one probe per gate.
 type knocks struct {
-	mu sync.Mutex
-	// last is the newest by node.
-	last map[string]*knock
+	nodes sync.Map // of *knock by node
 }
 
 type knock struct {
-	// ended is closed when all below is known.
-	ended chan struct{}
-	at    time.Time
-	err   error
-	// left: nobody knows. Who had asked did not wait for the answer.
-	left bool
+	// turn holds a token while a probe runs.
+	turn chan struct{}
+	last atomic.Pointer[probeResult]
 }
 
-func (k *knock) over() bool {
-	select {
-	case <-k.ended:
-		return true
-	default:
-		return false
-	}
+type probeResult struct {
+	at  time.Time
+	err error
 }
 
 // answered reports whether a gate has answered just now.
 func (k *knocks) answered(node string) bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	last := k.last[node]
-	return last != nil && last.over() && last.err == nil && time.Since(last.at) < knockLasts
+	state, ok := k.nodes.Load(node)
+	if !ok {
+		return false
+	}
+	last := state.(*knock).last.Load()
+	return last != nil && last.err == nil && time.Since(last.at) < knockLasts
 }
 
 // ask reports why a gate does not answer, as an error of a connection that was not made: nothing was sent to it.
 func (k *knocks) ask(ctx context.Context, node string, probe func(context.Context, string) error) error {
-	for {
-		k.mu.Lock()
-		last := k.last[node]
-		if last == nil || last.over() {
-			last = &knock{ended: make(chan struct{})}
-			if k.last == nil {
-				k.last = map[string]*knock{}
-			}
-			k.last[node] = last
-			k.mu.Unlock()
-			last.err = probe(ctx, node)
-			last.at, last.left = time.Now(), ctx.Err() != nil
-			close(last.ended)
-			return last.err
-		}
-		k.mu.Unlock()
-		select {
-		case <-last.ended:
-		case <-ctx.Done():
-			return &net.OpError{Op: "dial", Net: "tcp", Err: ctx.Err()}
-		}
-		if !last.left {
-			return last.err
-		}
+	stored, _ := k.nodes.LoadOrStore(node, &knock{turn: make(chan struct{}, 1)})
+	state, began := stored.(*knock), time.Now()
+	select {
+	case state.turn <- struct{}{}:
+		defer func() { <-state.turn }()
+	case <-ctx.Done():
+		return &net.OpError{Op: "dial", Net: "tcp", Err: ctx.Err()}
 	}
+	if last := state.last.Load(); last != nil && last.at.After(began) {
+		return last.err
+	}
+	err := probe(ctx, node)
+	if ctx.Err() == nil { // a canceled probe says nothing about the gate
+		state.last.Store(&probeResult{time.Now(), err})
+	}
+	return err
 }

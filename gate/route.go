@@ -75,14 +75,36 @@ func fitsPath(want, clean string) bool {
 	return ok && (rest == "" || rest[0] == '/')
 }
 
-// strip takes a prefix off a path, if the path as it was written has it.
+// strip takes a prefix off a path, if the path as it was written has it. The rest keeps its encoding.
 func strip(u *url.URL, prefix string) {
 	prefix = strings.TrimSuffix(prefix, "/")
 	if !fitsPath(prefix, u.Path) {
 		return
 	}
-	u.Path = cmp.Or(strings.TrimPrefix(u.Path, prefix), "/")
-	if u.RawPath != "" {
-		u.RawPath = cmp.Or(strings.TrimPrefix(u.RawPath, prefix), "/")
+	raw := cmp.Or(u.RawPath, u.EscapedPath())
+	for range len(prefix) + 1 { // and the slash after it
+		if strings.HasPrefix(raw, "%") {
+			raw = raw[len("%2F"):]
+		} else if raw != "" {
+			raw = raw[1:]
+		}
+	}
+	u.Path, u.RawPath = cmp.Or(u.Path[len(prefix):], "/"), "/"+raw
+}
+
+// keepPath makes net/http send the path as the client wrote it. It would otherwise decode and
+// re-encode all of a path that has one unusual character, which turns %2F into a slash.
+func keepPath(u *url.URL) {
+	switch {
+	case u.RawPath == "" || u.RawPath == u.EscapedPath():
+	case strings.HasPrefix(u.RawPath, "//"): // as Opaque it would be sent as an authority
+		segments := strings.Split(u.RawPath, "/")
+		for i, s := range segments {
+			s, _ = url.PathUnescape(s) // net/http has validated it
+			segments[i] = url.PathEscape(s)
+		}
+		u.RawPath = strings.Join(segments, "/")
+	default:
+		u.Opaque = u.RawPath
 	}
 }

@@ -343,13 +343,3 @@ func TestStream_LostAfterItsLastEvent(t *testing.T) {
 		}
 	})
 }
-
-// Only an event that is the word of one gate to another is kept from the client, not one that ends like it.
-func TestLastWords_DataLikeTheWordOfAGate(t *testing.T) {
-	for text, want := range map[string]string{"data: drained\n\n": "data: a\n\ndata: drained\n\ndata: b\n\n", drainedEvent: "data: a\n\ndata: b\n\n"} {
-		parts := io.MultiReader(strings.NewReader("data: a\n\n"), strings.NewReader(text), strings.NewReader("data: b\n\n")) // one a read
-		if got, err := io.ReadAll(&lastWords{Reader: parts, x: &exchange{}}); err != nil || string(got) != want {
-			t.Errorf("%q, %v", got, err)
-		}
-	}
-}

@@ -45,29 +45,23 @@ const (
 
 // transports are for HTTP/1.1, which most servers know and which costs least, and for gRPC, which needs
 // HTTP/2.
-type transports struct {
-	http1 settled
-	http2 shared
-}
+type transports struct{ http1, http2 settled }
 
-// shared is a transport for HTTP/2, whose connections carry many requests at a time.
-type shared struct{ *http.Transport }
-
-// RoundTrip implements http.RoundTripper.
-func (s shared) RoundTrip(r *http.Request) (*http.Response, error) {
-	return roundTrip(s.Transport, r, func(httptrace.GotConnInfo) {})
-}
-
-// roundTrip calls got when a request has a connection. The error of one that was cut before that is as those of connections that
-// cannot be made: nothing was sent. http.Transport returns only why it was cut.
-func roundTrip(t *http.Transport, r *http.Request, got func(httptrace.GotConnInfo)) (*http.Response, error) {
-	connected := false
+// RoundTrip reports the failure of a request of which nothing was sent as a dial error.
+func (t settled) RoundTrip(r *http.Request) (*http.Response, error) {
+	d := new(delivery)
 	trace := &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
-		connected = true
-		got(info)
+		d.connected = true
+		if d.conn, _ = info.Conn.(*upstream); d.conn != nil {
+			if info.Reused {
+				settle(d.conn.Conn)
+			}
+			d.before = d.conn.written.Load()
+			d.conn.uploading.Store(r.ContentLength != 0 && r.Header.Get("Upgrade") == "")
+		}
 	}}
-	res, err := t.RoundTrip(r.WithContext(httptrace.WithClientTrace(r.Context(), trace)))
-	if err != nil && !connected && r.Context().Err() != nil {
+	res, err := t.Transport.RoundTrip(r.WithContext(httptrace.WithClientTrace(context.WithValue(r.Context(), deliveryKey{}, d), trace)))
+	if err != nil && !d.sent() {
 		err = &net.OpError{Op: "dial", Net: "tcp", Err: err}
 	}
 	return res, err
@@ -92,16 +86,27 @@ func newTransport(two *http.HTTP2Config, idle time.Duration, dial dialFunc) *htt
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(two == nil)
 	protocols.SetUnencryptedHTTP2(two != nil)
-	return &http.Transport{
+	t := &http.Transport{
 		DialContext: dial, Protocols: protocols, HTTP2: two, DisableCompression: true, IdleConnTimeout: idle,
 		MaxIdleConnsPerHost: idleConnections, ExpectContinueTimeout: dialTimeout,
 	}
+	if two == nil {
+		t.Proxy = refuseReplay
+		t.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+			conn, err := dial(ctx, network, address)
+			if err != nil {
+				return nil, err
+			}
+			return &upstream{Conn: conn, closed: make(chan struct{})}, nil
+		}
+	}
+	return t
 }
 
 func (g *Gate) instanceTransports() transports {
 	// No pings: gRPC servers take them for an attack.
 	two := &http.HTTP2Config{MaxReceiveBufferPerStream: nearWindow}
-	return transports{settled{newTransport(nil, instanceIdle, g.dialInstance("http/1.1"))}, shared{newTransport(two, instanceIdle, g.dialInstance("h2"))}}
+	return transports{settled{newTransport(nil, instanceIdle, g.dialInstance("http/1.1"))}, settled{newTransport(two, instanceIdle, g.dialInstance("h2"))}}
 }
 
 // dialInstance speaks TLS with those instances that want it.
@@ -139,7 +144,7 @@ func handshake(ctx context.Context, conn net.Conn, cfg *tls.Config) (net.Conn, e
 // peerTransports reach other gates by the id of their node.
 func (g *Gate) peerTransports() transports {
 	two := &http.HTTP2Config{MaxReceiveBufferPerStream: farWindow, SendPingTimeout: pingAfter, PingTimeout: pingTimeout}
-	return transports{settled{newTransport(nil, peerIdle, g.dialPeer("http/1.1", 0))}, shared{newTransport(two, peerIdle, g.dialPeer("h2", unconfirmed))}}
+	return transports{settled{newTransport(nil, peerIdle, g.dialPeer("http/1.1", 0))}, settled{newTransport(two, peerIdle, g.dialPeer("h2", unconfirmed))}}
 }
 
 // dialPeer connects to other gates. What they do not confirm within limit ends the connection; 0: see silences.
@@ -203,7 +208,7 @@ func (g *Gate) newServer(errorLog *log.Logger) *http.Server {
 	// No ReadTimeout or WriteTimeout: streams may last. See patience.
 	return &http.Server{
 		Handler: g, Protocols: protocols, TLSConfig: g.cfg.TLS, ReadHeaderTimeout: l.HeaderTime, IdleTimeout: l.Idle, MaxHeaderBytes: l.HeaderBytes,
-		HTTP2: two, ConnState: stateChanged, ErrorLog: errorLog,
+		HTTP2: two, ConnState: stateChanged, ConnContext: withConn, ErrorLog: errorLog,
 	}
 }
 

@@ -188,6 +188,9 @@ func (n *node) left() string {
 func (n *node) counted(dial dialFunc) dialFunc {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := dial(ctx, network, address)
+		if w, ok := conn.(*observed); ok {
+			conn = w.Conn
+		}
 		plain, ok := conn.(*net.TCPConn)
 		if !ok {
 			return conn, err
@@ -356,7 +359,7 @@ const enough = 8
 
 // twoSteps runs a test at the gate beside the primary and at that of another node, each with new and with
 // pooled connections.
-func twoSteps(t *testing.T, handler http.Handler, test func(t *testing.T, primary, entry *node)) {
+func twoSteps(t *testing.T, handler http.Handler, test func(t *testing.T, primary, entry *node), change ...func(*Config)) {
 	t.Helper()
 	for _, step := range []struct {
 		name         string
@@ -364,13 +367,13 @@ func twoSteps(t *testing.T, handler http.Handler, test func(t *testing.T, primar
 	}{{"beside", true, false}, {"beside, at once", true, true}, {"through another gate", false, false}, {"through another gate, at once", false, true}} {
 		t.Run(step.name, func(t *testing.T) {
 			w := newWorld(t)
-			primary := w.add("n1", handler)
+			primary := w.add("n1", handler, change...)
 			entry := primary
 			if step.free {
 				connect(t, primary.gate.near, primary.instance.Listener.Addr().String(), enough)
 			}
 			if !step.beside {
-				entry = w.add("n2", nil)
+				entry = w.add("n2", nil, change...)
 				if step.free {
 					connect(t, entry.gate.far, primary.id, enough)
 				}
@@ -392,3 +395,6 @@ func connect(t *testing.T, q *quick, host string, n int) {
 		q.put(l)
 	}
 }
+
+// retryAtOnce shortens the pause before a request is sent to the same server again.
+func retryAtOnce(c *Config) { c.dying = firstPause }

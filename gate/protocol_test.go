@@ -1,0 +1,227 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strings"
+	"syscall"
+	"testing"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/status"
+)
+
+// h2cClient speaks HTTP/2 without TLS.
+func h2cClient(t *testing.T) *http.Client {
+	t.Helper()
+	client, protocols := browser(t), new(http.Protocols)
+	protocols.SetUnencryptedHTTP2(true)
+	client.Transport.(*http.Transport).Protocols = protocols
+	return client
+}
+
+func grpcClient(t *testing.T, n *node) healthpb.HealthClient {
+	t.Helper()
+	conn, err := grpc.NewClient("passthrough:///"+n.address, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close() })
+	return healthpb.NewHealthClient(conn)
+}
+
+var echoTarget = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	_, _ = io.Copy(io.Discard, r.Body)
+	_, _ = io.WriteString(w, r.RequestURI)
+})
+
+func TestTarget_Unchanged(t *testing.T) {
+	twoSteps(t, echoTarget, func(t *testing.T, _, entry *node) {
+		t.Helper()
+		v := visit(t, entry)
+		for _, target := range []string{
+			"/e?z=1&prompt=a%20cat;%20a%20dog&a=2", "/e?q=100%&b=%zz", "/e?", "/e?a|b=\"c\"+é",
+			"/org%2Fm|x", "/%41%2f", "/a/../b/./c//d", "//a//b%2F", "/é{x}", "/a;v=1",
+		} {
+			for _, size := range []int{0, quickBody + 1} { // through both transports
+				v.send(request("POST", target, strings.Repeat("x", size)))
+				v.receives("POST", target)
+			}
+		}
+		// net/http cannot send this one as it is, but its meaning stays.
+		v.send(request("GET", "//a%2Fb|c", "") + request("GET", "http://h/a%2F|?b;c", ""))
+		v.receives("GET", "//a%2Fb%7Cc")
+		v.receives("GET", "/a%2F|?b;c")
+	})
+}
+
+func TestTarget_StrippedKeepsEncoding(t *testing.T) {
+	w := newWorld(t)
+	n := w.add("n1", echoTarget, func(c *Config) { c.Routes = []Route{{Path: "/chat", StripPath: true}} })
+	w.serve(n, 7)
+	v := visit(t, n)
+	for target, want := range map[string]string{"/chat/a%2F|?b;c": "/a%2F|?b;c", "/%63hat/a%2Fb": "/a%2Fb", "/chat%2Fa": "/a", "/%63hat": "/"} {
+		v.send(request("GET", target, ""))
+		v.receives("GET", want)
+	}
+}
+
+// A space in an HTTP/2 path would split the HTTP/1.1 request line.
+func TestTarget_SpaceIsRefused(t *testing.T) {
+	in := newCanned(t, okay)
+	n := in.before(t)
+	for _, target := range []string{"/a b", "/a?b c"} {
+		res, err := h2cClient(t).Do(&http.Request{URL: &url.URL{Scheme: "http", Host: n.address, Opaque: target}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		res.Body.Close()
+		if res.StatusCode != http.StatusBadRequest {
+			t.Errorf("%q: status %d", target, res.StatusCode)
+		}
+	}
+}
+
+func TestFraming_DoubtClosesConnection(t *testing.T) {
+	twoSteps(t, echo, func(t *testing.T, _, entry *node) {
+		t.Helper()
+		for _, first := range []string{
+			"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 3\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n",
+			"POST / HTTP/1.0\r\nHost: h\r\nConnection: keep-alive\r\nTransfer-Encoding: chunked\r\n\r\n",
+		} {
+			got := raw(t, entry, first+"GET /second HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n")
+			if !strings.Contains(got, " 200 OK") || strings.Contains(got, "/second") {
+				t.Errorf("%q is answered %q", first, got)
+			}
+		}
+	})
+}
+
+func TestResponse_NothingInvented(t *testing.T) {
+	n := newCanned(t, "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\n<html>").before(t)
+	for _, client := range []*http.Client{browser(t), h2cClient(t)} {
+		res, err := client.Get("http://" + n.address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		res.Body.Close()
+		if res.StatusCode != http.StatusOK || res.Header["Content-Type"] != nil {
+			t.Errorf("%s: %d %v", res.Proto, res.StatusCode, res.Header)
+		}
+	}
+}
+
+func TestHTTP10(t *testing.T) {
+	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		w.WriteHeader(http.StatusEarlyHints)
+		w.Header().Set("Trailer", "Sum")
+		fmt.Fprintf(w, "%s|%s|%s", r.Host, r.Header.Get("Upgrade"), body)
+		w.Header().Set("Sum", "7")
+	})
+	twoSteps(t, handler, func(t *testing.T, primary, entry *node) {
+		t.Helper()
+		got := raw(t, entry, "POST / HTTP/1.0\r\nExpect: 100-continue\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 2\r\n\r\nhi")
+		head, body, _ := strings.Cut(got, "\r\n\r\n")
+		if !strings.HasPrefix(head, "HTTP/1.0 200 ") || strings.Contains(head, "Trailer") || strings.Contains(head, "Transfer-Encoding") ||
+			body != primary.instance.Listener.Addr().String()+"||hi" {
+			t.Errorf("got %q", got)
+		}
+	})
+}
+
+// HTTP/1.0 has no chunks, so a normal close would make a cut response look complete.
+func TestHTTP10_CutResponseResets(t *testing.T) {
+	v := visit(t, newCanned(t, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n"+hangUp).before(t))
+	v.send("GET / HTTP/1.0\r\n\r\n")
+	if got, err := io.ReadAll(v.in); !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("%q ends with %v", got, err)
+	}
+}
+
+func TestReservedFields_InTrailersAndHints(t *testing.T) {
+	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		w.Header().Set("X-Ha-Reason", "999")
+		w.WriteHeader(http.StatusEarlyHints)
+		w.Header().Set("Trailer", "X-Ha-Outcome")
+		fmt.Fprint(w, r.Trailer)
+		w.Header().Set("X-Ha-Outcome", "999")
+		w.Header().Set(http.TrailerPrefix+"X-Ha-Epoch", "999")
+	})
+	twoSteps(t, handler, func(t *testing.T, _, entry *node) {
+		t.Helper()
+		got := raw(t, entry, "POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\nTrailer: X-HA-Epoch, Sum\r\n\r\n"+
+			"2\r\nhi\r\n0\r\nX-HA-Epoch: 999\r\nX-HA-Group: 999\r\nX-Forwarded-For: 999\r\nSum: 7\r\n\r\n")
+		if !strings.Contains(got, "map[Sum:[7]]") || !strings.Contains(got, " 103 ") || strings.Contains(got, "999") {
+			t.Errorf("got %q", got)
+		}
+	})
+}
+
+func TestGRPCWeb_IsOrdinaryHTTP(t *testing.T) {
+	twoSteps(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Proto) }), func(t *testing.T, _, entry *node) {
+		t.Helper()
+		for kind, want := range map[string]string{
+			"application/grpc-web+proto": "HTTP/1.1", "application/grpc-web-text": "HTTP/1.1", "application/grpc+proto": "HTTP/2.0",
+		} {
+			res, err := h2cClient(t).Post("http://"+entry.address+"/pkg.Svc/M", kind, bytes.NewReader([]byte{0}))
+			if err != nil {
+				t.Fatal(err)
+			}
+			got, err := io.ReadAll(res.Body)
+			res.Body.Close()
+			if err != nil || string(got) != want {
+				t.Errorf("%s arrives over %q, want %s: %v", kind, got, want, err)
+			}
+		}
+	})
+}
+
+func TestMetrics_GRPCFailures(t *testing.T) {
+	respond := func(name, code string) http.HandlerFunc {
+		return func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", "application/grpc")
+			_, _ = w.Write(make([]byte, 5)) // an empty message
+			_ = http.NewResponseController(w).Flush()
+			w.Header().Set(name, code)
+		}
+	}
+	const trailer = http.TrailerPrefix + "Grpc-Status"
+	for name, c := range map[string]struct {
+		server  http.HandlerFunc
+		code    codes.Code
+		counted string
+	}{
+		"success":        {respond(trailer, "0"), codes.OK, "200"},
+		"server error":   {respond(trailer, "13"), codes.Internal, "500"},
+		"client error":   {respond(trailer, "3"), codes.InvalidArgument, "400"},
+		"unknown status": {respond(trailer, "99"), 99, "500"},
+		"server lost":    {func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }, codes.Aborted, "502"},
+		"no primary":     {nil, codes.Unavailable, "503"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			n := w.add("n1", c.server, func(c *Config) { c.Limits.HoldTime = 1 })
+			if c.server != nil {
+				w.serve(n, 7)
+			}
+			if _, err := grpcClient(t, n).Check(t.Context(), &healthpb.HealthCheckRequest{}); status.Code(err) != c.code {
+				t.Errorf("got %v, want %v", err, c.code)
+			}
+			n.stop() // all is counted then
+			if got, want := n.totals(t, "hastate_gate_requests_total"), "default "+c.counted+": 1"; got != want {
+				t.Errorf("counted as %q, want %q", got, want)
+			}
+		})
+	}
+}

@@ -1,0 +1,63 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"errors"
+	"net"
+	"net/http"
+	"net/url"
+	"sync"
+	"sync/atomic"
+)
+
+// upstream is an HTTP/1.1 connection of http.Transport, above TLS if there is any.
+type upstream struct {
+	net.Conn
+	// written counts bytes; uploading is set while the current request has a body.
+	written   atomic.Int64
+	uploading atomic.Bool
+	closed    chan struct{}
+	closeOnce sync.Once
+}
+
+// Write implements net.Conn. A server may respond to an upload and close without reading it.
+// http.Transport would report the write error and discard the response, so the error waits until
+// the transport has read the response, or failed to, and closes the connection.
+func (c *upstream) Write(p []byte) (int, error) {
+	n, err := c.Conn.Write(p)
+	if c.written.Add(int64(n)); err != nil && c.uploading.Load() {
+		<-c.closed
+	}
+	return n, err
+}
+
+// Close implements net.Conn.
+func (c *upstream) Close() error {
+	c.closeOnce.Do(func() { close(c.closed) })
+	return c.Conn.Close()
+}
+
+// delivery tracks one call of RoundTrip. It belongs to the goroutine of that call.
+type delivery struct {
+	connected bool
+	// conn is the latest connection, nil for HTTP/2; before is what earlier requests wrote to it.
+	conn   *upstream
+	before int64
+}
+
+type deliveryKey struct{}
+
+// sent reports whether the request may have reached the server.
+func (d *delivery) sent() bool {
+	return d.connected && (d.conn == nil || d.conn.written.Load() != d.before)
+}
+
+// refuseReplay is a Transport.Proxy that never selects a proxy. The transport calls it before each
+// of its own attempts, and would otherwise replay an idempotent request on every pooled connection.
+func refuseReplay(r *http.Request) (*url.URL, error) {
+	if d, ok := r.Context().Value(deliveryKey{}).(*delivery); ok && d.sent() {
+		return nil, errors.New("the server closed the connection without a response")
+	}
+	return nil, nil //nolint:nilnil // connect directly
+}
