@@ -50,6 +50,8 @@ type realServers struct {
 	path string
 	body func(tokens int) object
 	read func(s *spoken, line []byte) error
+	// hostHeader is the name by which clients reach the gates; empty: their address.
+	hostHeader string
 	// rate is how many tokens a server has written in a second.
 	rate float64
 }
@@ -154,7 +156,7 @@ type spoken struct {
 
 // speak asks for a text of so many tokens through the gate of a host. begun is closed at the first piece.
 func (r *realServers) speak(ctx context.Context, h *host, tokens int, begun chan<- struct{}) (s spoken) {
-	resp, err := post(ctx, "http://"+r.gates[h.id]+r.path, r.body(tokens))
+	resp, err := postToHost(ctx, "http://"+r.gates[h.id]+r.path, r.hostHeader, r.body(tokens))
 	if err != nil {
 		return spoken{err: err}
 	}

@@ -112,6 +112,11 @@ func (d dialect) serve(t *testing.T, quick bool, lines *[]string) {
 
 // post sends JSON; the answer is to be closed.
 func post(ctx context.Context, url string, body object) (*http.Response, error) {
+	return postToHost(ctx, url, "", body)
+}
+
+// postToHost is post with a Host header; empty: that of the URL.
+func postToHost(ctx context.Context, url, host string, body object) (*http.Response, error) {
 	text, err := json.Marshal(body)
 	if err != nil {
 		return nil, err
@@ -120,6 +125,7 @@ func post(ctx context.Context, url string, body object) (*http.Response, error) 
 	if err != nil {
 		return nil, err
 	}
+	r.Host = host
 	r.Header.Set("Content-Type", "application/json")
 	resp, err := http.DefaultClient.Do(r)
 	if err == nil && resp.StatusCode != http.StatusOK {
