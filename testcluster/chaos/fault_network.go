@@ -24,6 +24,7 @@ func networkFaults() []fault {
 		{kind: "late-answers-then-cut", family: family, weight: 1, alone: true, what: "all that comes to a primary is late, by almost as much as it accepts, then it is not heard any more", inject: lateAnswers},
 		{kind: "mute-leader", family: family, weight: 1, root: true, alone: true, dark: true, what: "a leader that is not heard hears its successor while it still counts as one, and is given a write", inject: muteLeader},
 		{kind: "deaf-leader", family: family, weight: 1, what: "the leader is heard and hears nothing: others have what it can never know to be committed", inject: deafLeader},
+		{kind: "shuffle-addresses", family: family, weight: 3, alone: true, dark: true, what: "nodes restart, one after the other, with each other's addresses", inject: shuffleAddresses},
 		{kind: "cut-minority", family: family, weight: 2, what: "a minority of the hosts is cut off", inject: cutting(func(_ context.Context, s *stage, d *draw) []*rig.Host {
 			return d.minority(s)
 		})},

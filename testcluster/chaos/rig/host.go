@@ -146,6 +146,27 @@ func (h *Host) Rename(id string) error {
 	return nil
 }
 
+// SwapNode exchanges the nodes of two hosts, with their ids, disks and clock rates, so that each
+// starts at the address of the other. All processes of both must be down, and their links healed.
+func (h *Host) SwapNode(other *Host) error {
+	if err := errors.Join(h.down("move"), other.down("move")); err != nil || h == other {
+		return err
+	}
+	if h.index > other.index {
+		h, other = other, h // the order of the locks
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	other.mu.Lock()
+	defer other.mu.Unlock()
+	h.id, other.id = other.id, h.id
+	h.disk, other.disk = other.disk, h.disk
+	h.data, other.data = other.data, h.data
+	h.rate, other.rate = other.rate, h.rate
+	h.starts, other.starts = other.starts, h.starts // they number the logs and records of a node
+	return nil
+}
+
 // down says what is to be done if a process is running.
 func (h *Host) down(what string) error {
 	for _, p := range h.processes() {
