@@ -1,0 +1,84 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build process
+
+package process
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hastate/hastate/internal/proc"
+)
+
+var shellBlock = regexp.MustCompile("(?ms)^```sh\n(.*?)^```$")
+
+// TestGettingStarted runs the sh blocks of docs/getting-started.md. The first section that has any
+// sets up the shell: its first block builds, and the rest are run before each later section.
+func TestGettingStarted(t *testing.T) {
+	program(t, "curl", "apt install curl")
+	page, err := os.ReadFile("../../docs/getting-started.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var titles []string
+	var sections [][]string
+	for _, section := range strings.Split(string(page), "\n## ") {
+		var blocks []string
+		for _, match := range shellBlock.FindAllStringSubmatch(section, -1) {
+			blocks = append(blocks, match[1])
+		}
+		if len(blocks) > 0 {
+			title, _, _ := strings.Cut(section, "\n")
+			titles, sections = append(titles, title), append(sections, blocks)
+		}
+	}
+	if len(sections) < 5 {
+		t.Fatalf("sections with commands: %q, want the setup and at least four more", titles)
+	}
+
+	// Build into a temporary directory instead of the checkout.
+	bin := filepath.Join(t.TempDir(), "bin")
+	build := strings.NewReplacer("$PWD/bin", bin, "bin/", bin+"/").Replace(sections[0][0])
+	path := strings.TrimSpace(runScript(t, "cd ../..\n"+build+`echo "$PATH"`, "-eu"))
+	path = path[strings.LastIndexByte(path, '\n')+1:]
+
+	for i := 1; i < len(sections); i++ {
+		t.Run(titles[i], func(t *testing.T) {
+			t.Parallel()
+			script := strings.Join(sections[0][1:], "") + strings.Join(sections[i], "")
+			// The page uses fixed ports, so each section gets a loopback address of its own.
+			pid := os.Getpid()
+			script = strings.ReplaceAll(script, "127.0.0.1", fmt.Sprintf("127.%d.%d.%d", 1+pid/256%254, pid%256, i))
+			out := runScript(t, script, "-eux", "PATH="+path, "TMPDIR="+t.TempDir())
+			if !strings.Contains(out, `"object":"text_completion"`) {
+				t.Errorf("no completion came back:\n%s", out)
+			}
+		})
+	}
+}
+
+// runScript runs a Bash script, which must succeed, and returns its output.
+func runScript(t *testing.T, script, options string, env ...string) string {
+	t.Helper()
+	const onExit = `trap 'code=$?; set +ex; [ $code = 0 ] || tail -n 5 ./*.log; kill -9 $(jobs -p) 2>/dev/null; exit $code' EXIT` + "\n"
+	var out strings.Builder
+	p := start(t, proc.Spec{
+		Name: "script", Path: program(t, "bash", "apt install bash"),
+		Args: []string{options, "-o", "pipefail", "-c", onExit + script}, Env: env, Output: &out,
+	})
+	select {
+	case <-p.Exited():
+	case <-time.After(3 * patience):
+		t.Fatalf("the script did not finish:\n%s\nstopped: %v", p.Tail(), p.Stop(patience)) // SIGTERM runs the trap
+	}
+	if p.ExitCode() != 0 {
+		t.Fatalf("exit code %d:\n%s", p.ExitCode(), out.String())
+	}
+	return out.String()
+}
