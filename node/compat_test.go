@@ -99,7 +99,37 @@ func TestCompat_HTTP(t *testing.T) {
 		code, body := httpGet(t, n.GateAddress(), path)
 		lines = append(lines, compat.JSON(t, fmt.Sprintf("gate without a primary %s %d ", path, code), body)...)
 	}
-	compat.Check(t, "http", lines)
+	compat.Check(t, "http", append(lines, gateHeaders(t, n)...))
+}
+
+// gateHeaders lists the gate's own headers in the response to a request that selects its group
+// by header.
+func gateHeaders(t *testing.T, n *Node) []string {
+	t.Helper()
+	var lines []string
+	wait.Until(t, 30*time.Second, func() error {
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+n.GateAddress(), nil)
+		if err != nil {
+			return err
+		}
+		req.Close = true
+		req.Header.Set("X-Ha-Group", "chat")
+		resp, err := http.DefaultClient.Do(req)
+		if err != nil {
+			return err
+		}
+		defer resp.Body.Close()
+		if resp.StatusCode != http.StatusOK {
+			return fmt.Errorf("request with X-Ha-Group: %s", resp.Status)
+		}
+		for name := range resp.Header {
+			if strings.HasPrefix(name, "X-Ha-") {
+				lines = append(lines, "gate response header "+name)
+			}
+		}
+		return nil
+	})
+	return lines
 }
 
 // descText matches prometheus.Desc.String, the only access to the name and labels of a metric

@@ -12,9 +12,12 @@ git archive -o "$work/source.tar" "$release"
 tar -xf "$work/source.tar" -C "$work/source"
 # With -trimpath the two trees share the build cache for unchanged packages.
 export GOFLAGS="$(go env GOFLAGS) -trimpath"
-(cd "$work/source" && "$apidiff" -m -w "$work/released" "$module")
-# apidiff leaves out internal packages, and exits 0 even if it finds incompatible changes.
-"$apidiff" -m -incompatible "$work/released" "$module" >"$work/report" 2>"$work/log" || { cat "$work/log" >&2; exit 1; }
+run() { # apidiff names each internal package that it skips: show its log only if it fails
+  "$apidiff" -m "$@" "$module" 2>"$work/log" || { grep -v '^Ignoring internal' "$work/log" >&2; exit 1; }
+}
+(cd "$work/source" && run -w "$work/released")
+# apidiff exits 0 even if it finds incompatible changes.
+run -incompatible "$work/released" >"$work/report"
 if [ -s "$work/report" ]; then
   echo "incompatible with release $release:"
   cat "$work/report"
