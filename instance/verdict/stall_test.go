@@ -26,6 +26,8 @@ func stepping(p preset.Progress, completes bool) func() preset.Progress {
 func TestJudge_AsksBeforeFailingOnCounters(t *testing.T) {
 	quiet := preset.Progress{Steps: 9, Queued: 1}
 	s := newScene()
+	s.reads(quiet, 2*quick.Prefill) // no canary has been sent yet
+	s.want(t, stReady, "")
 	for range 10 * quick.Prefill / quick.Interval {
 		s.run(quick.Interval, nil, steady(quiet))
 		s.want(t, stReady, "")
