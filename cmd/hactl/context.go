@@ -47,6 +47,9 @@ func (a *app) listContexts() error {
 	if err != nil {
 		return err
 	}
+	if _, ok := cfg.Contexts[cfg.Current]; !ok && cfg.Current != "" {
+		a.notef("warning: the current context %q does not exist: choose one with hactl context use", cfg.Current)
+	}
 	views := []contextView{}
 	for _, name := range slices.Sorted(maps.Keys(cfg.Contexts)) {
 		t := cfg.Contexts[name]

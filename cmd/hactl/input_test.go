@@ -73,3 +73,13 @@ func TestSnapshot_StandardStreams(t *testing.T) {
 		t.Errorf("an archive is written to a terminal: %v", err)
 	}
 }
+
+func TestContextList_WarnsOfUnknownCurrent(t *testing.T) {
+	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
+	if err := (config{Current: "Prod", Contexts: map[string]target{"prod": {}}}).save(); err != nil {
+		t.Fatal(err)
+	}
+	if code, _, stderr := runHere(t, nil, "context", "list"); code != exitOK || !strings.Contains(stderr, `"Prod" does not exist`) {
+		t.Errorf("exit %d, stderr %q", code, stderr)
+	}
+}

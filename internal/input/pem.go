@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"os"
 	"strings"
 )
@@ -20,6 +21,9 @@ func ReadPEM(path string) ([]byte, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
+	}
+	if len(data) == 0 {
+		return nil, fmt.Errorf("%s is empty, so it holds no PEM certificate or key", path)
 	}
 	var clean []byte
 	for line := range strings.Lines(pemRepairs.Replace(string(Text(data)))) {

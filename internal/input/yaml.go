@@ -71,12 +71,21 @@ func joinLine(errs []string) error {
 	return errors.New(strings.Join(errs, "; "))
 }
 
-var tabIndent = regexp.MustCompile(`(?m)^[ -]*\t`)
+// syntaxCauses are common causes of syntax errors that the parser's messages do not name.
+var syntaxCauses = []struct {
+	pattern *regexp.Regexp
+	text    string
+}{
+	{regexp.MustCompile(`(?m)^[ -]*\t`), "is indented with a tab, and YAML allows only spaces"},
+	{regexp.MustCompile(`(?m)^[^#\n]*\x{a0}`), "has a non-breaking space (U+00A0): replace it with a space"},
+	{regexp.MustCompile("(?m)^```"), "is a Markdown code fence: remove it"},
+}
 
-// syntaxError points out a tab in the indentation, which the parser's error does not name.
 func syntaxError(data []byte, err error) error {
-	if at := tabIndent.FindIndex(data); at != nil {
-		return fmt.Errorf("line %d is indented with a tab, and YAML allows only spaces (%w)", 1+bytes.Count(data[:at[0]], []byte("\n")), err)
+	for _, cause := range syntaxCauses {
+		if at := cause.pattern.FindIndex(data); at != nil {
+			return fmt.Errorf("line %d %s (%w)", 1+bytes.Count(data[:at[0]], []byte("\n")), cause.text, err)
+		}
 	}
 	return err
 }

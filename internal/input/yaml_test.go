@@ -61,6 +61,8 @@ func TestDecodeYAML_Refuses(t *testing.T) {
 		"name: a\nitem:\n  - name: b":               `line 2: top level: key "item" is not known`,
 		"items: [{}, {Log-Bytes: 1}]":               `items[1]: key "Log-Bytes" is not known (did you mean log_bytes?)`,
 		"wait: 30\ncount: x":                        `2h or 7d; line 2: count: invalid value "x"`,
+		"name:\u00a0a\ncount: 1":                    "line 1 has a non-breaking space",
+		"```yaml\nname: a\n```":                     "line 1 is a Markdown code fence",
 		"count: 3000000000":                         "out of range",
 		"log_bytes: 64M":                            "ambiguous",
 		"hook: /bin/demote,now":                     "does not split at commas",
