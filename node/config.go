@@ -194,14 +194,14 @@ func (c Config) Validate() error {
 		errs = append(errs, err)
 	}
 	if c.DataDir == "" {
-		add("data dir is missing: give the node a folder of its own")
+		add("data dir is missing: give the node a directory of its own")
 	}
 	errs = append(errs, c.validateAddresses()...)
 	if c.BootstrapExpect < 0 || c.BootstrapExpect > 9 {
 		add("bootstrap expect is %d: use 1, 3 or 5 (0 to join an existing cluster)", c.BootstrapExpect)
 	}
 	if c.BootstrapExpect > 0 && c.Replica {
-		add("bootstrap expect is %d and replica is set: the nodes that begin a cluster are voters", c.BootstrapExpect)
+		add("bootstrap expect is %d and replica is set: the nodes that bootstrap a cluster are voters", c.BootstrapExpect)
 	}
 	if err := c.Profile.Validate(); err != nil {
 		errs = append(errs, fmt.Errorf("profile %s: %w", c.Profile.Name, err))
@@ -213,7 +213,7 @@ func (c Config) Validate() error {
 		add("snapshot log bytes are %d: at least %d, or every few writes would compact the log", c.Snapshot.LogBytes, minLogBytes)
 	}
 	if len(c.Instances) > MaxInstances {
-		add("%d instances: at most %d can be beside one node", len(c.Instances), MaxInstances)
+		add("%d instances: one node supports at most %d", len(c.Instances), MaxInstances)
 	}
 	errs = append(errs, c.Gate.validate(c.AllowPlaintext)...)
 	errs = append(errs, c.validateFences()...)
@@ -223,7 +223,7 @@ func (c Config) Validate() error {
 			errs = append(errs, fmt.Errorf("instance %d: %w", i, err))
 		}
 		if groups[in.Group] {
-			add("instance %d: group %q has an instance beside this node already", i, in.Group)
+			add("instance %d: group %q already has an instance on this node", i, in.Group)
 		}
 		groups[in.Group] = true
 		if in.Address == "" && c.Gate.Listen != "" {
@@ -233,7 +233,7 @@ func (c Config) Validate() error {
 		switch v := in.Version; {
 		case v == nil:
 		case in.Attach.Kind == instance.KindGRPC:
-			add("instance %d: a server of kind grpc says itself which model it has: leave the version out", i)
+			add("instance %d: a server of kind grpc reports its own model: remove the version", i)
 		case v.GetName() == "" || v.GetVersion() == "":
 			add("instance %d: version %q:%q must be NAME:VERSION, as it is registered", i, v.GetName(), v.GetVersion())
 		}
@@ -284,7 +284,7 @@ func (c Config) validateAddresses() []error {
 		errs = append(errs, fmt.Errorf("listen address %q is not loopback and there is no TLS: give certificates, or allow plaintext explicitly", c.Listen))
 	}
 	if host, _, err := net.SplitHostPort(c.Listen); err == nil && c.Advertise == "" && unspecified(host) {
-		errs = append(errs, fmt.Errorf("listen address %q is every interface: say with advertise how the others reach this node", c.Listen))
+		errs = append(errs, fmt.Errorf("listen address %q is every interface: set --advertise to the address that other nodes dial", c.Listen))
 	}
 	return errs
 }

@@ -42,7 +42,7 @@ func TestConfig_Validate(t *testing.T) {
 		{"no node id", func(c *Config) { c.NodeID = "" }, []string{"node id is missing"}},
 		{"node id with a space", func(c *Config) { c.NodeID = "n 1" }, []string{`node id "n 1"`, "use letters, digits"}},
 		{"node id too long", func(c *Config) { c.NodeID = strings.Repeat("n", hastate.MaxNameBytes+1) }, []string{"129 bytes", "limit is 128"}},
-		{"no data folder", func(c *Config) { c.DataDir = "" }, []string{"data dir is missing", "a folder of its own"}},
+		{"no data folder", func(c *Config) { c.DataDir = "" }, []string{"data dir is missing", "a directory of its own"}},
 		{"listen without a port", func(c *Config) { c.Listen = "127.0.0.1" }, []string{`listen address "127.0.0.1"`, "use host:port"}},
 		{"port out of range", func(c *Config) { c.Listen = "127.0.0.1:70000" }, []string{"a number from 1 to 65535"}},
 		{"port by name", func(c *Config) { c.HTTPListen = "127.0.0.1:http" }, []string{"http listen", "a number from 1 to 65535"}},

@@ -99,8 +99,8 @@ func (a *app) root() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "hactl",
 		Short: "Operate a hastate cluster",
-		Long: `hactl shows and changes what a hastate cluster keeps: who is primary, members,
-models, sessions and snapshots. 'hactl preset test URL' looks at a model server.
+		Long: `hactl shows and changes the state of a hastate cluster: primaries, members, models,
+sessions and snapshots. 'hactl preset test URL' checks a model server.
 
 Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown.`,
 		SilenceErrors: true, SilenceUsage: true, SuggestionsMinimumDistance: 2,
@@ -121,13 +121,13 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown.`,
 	root.SetFlagErrorFunc(nearFlag)
 	f := root.PersistentFlags()
 	f.StringVarP(&a.format, "output", "o", formatTable, "output `format`: table, wide (all columns, nothing shortened), json or yaml")
-	f.DurationVar(&a.timeout, "timeout", 0, "longest time for the command (default 10s, or 1s if all nodes refuse connections; failover 1m, switchover 1m and what the group drains, snapshot restore 10m)")
-	f.BoolVarP(&a.verbose, "verbose", "v", false, "say on stderr what is tried")
-	f.StringVar(&a.contextName, "context", "", "context of the configuration file to use, before $HACTL_ENDPOINTS")
-	f.StringSliceVar(&a.target.Endpoints, "endpoints", nil, "`host:port` of nodes, comma-separated (default those of --context, $HACTL_ENDPOINTS, the current context, or "+defaultEndpoint+"). The current context says how to reach its own endpoints only: for others name it by --context, or give TLS flags")
-	f.StringVar(&a.target.TLSCA, "tls-ca", "", "`file` with the certificates to trust")
-	f.StringVar(&a.target.TLSCert, "tls-cert", "", "`file` with the own certificate")
-	f.StringVar(&a.target.TLSKey, "tls-key", "", "`file` with the key of the own certificate")
+	f.DurationVar(&a.timeout, "timeout", 0, "timeout of the command (default 10s, or 1s if all nodes refuse connections; failover 1m, switchover 1m plus the drain timeout, snapshot restore 10m)")
+	f.BoolVarP(&a.verbose, "verbose", "v", false, "log each attempt to stderr")
+	f.StringVar(&a.contextName, "context", "", "context of the config file to use; overrides $HACTL_ENDPOINTS")
+	f.StringSliceVar(&a.target.Endpoints, "endpoints", nil, "`host:port` of nodes, comma-separated (default those of --context, $HACTL_ENDPOINTS, the current context, or "+defaultEndpoint+"). The current context's TLS settings apply only to its own endpoints: for others, give --context or TLS flags")
+	f.StringVar(&a.target.TLSCA, "tls-ca", "", "PEM `file` with the CA certificates to trust")
+	f.StringVar(&a.target.TLSCert, "tls-cert", "", "PEM `file` with the client certificate")
+	f.StringVar(&a.target.TLSKey, "tls-key", "", "PEM `file` with the private key of the client certificate")
 	f.BoolVar(&a.target.Plaintext, "plaintext", false, "allow connections without TLS to other machines")
 	_ = root.RegisterFlagCompletionFunc("output", cobra.FixedCompletions(formats, cobra.ShellCompDirectiveNoFileComp))
 	root.AddCommand(
@@ -186,7 +186,7 @@ func nearFlag(cmd *cobra.Command, err error) error {
 func exactly(n int) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) != n {
-			return usagef("%d needed, %d given: %s", n, len(args), cmd.UseLine())
+			return usagef("wrong number of arguments: %d needed, %d given: %s", n, len(args), cmd.UseLine())
 		}
 		return nil
 	}
@@ -251,7 +251,7 @@ func (a *app) close() error {
 // checkEndpoint takes a host:port, or a target of gRPC with a scheme.
 func checkEndpoint(text string) error {
 	if u, err := url.Parse(text); err == nil && (u.Scheme == "http" || u.Scheme == "https") {
-		return usageError{adviceError{fmt.Errorf("endpoint %q is a URL, and nodes are named by host and port", text), "write " + cmp.Or(u.Host, "HOST:PORT") + ", with the port of hanode's --listen"}}
+		return usageError{adviceError{fmt.Errorf("endpoint %q is a URL, but host:port is expected", text), "write " + cmp.Or(u.Host, "HOST:PORT") + ", with the port of hanode's --listen"}}
 	}
 	if strings.Contains(text, "://") || strings.HasPrefix(text, "unix:") {
 		return nil
@@ -285,7 +285,7 @@ func (t target) tlsConfig() (*tls.Config, error) {
 	if t.TLSCA != "" {
 		pem, err := input.ReadPEM(t.TLSCA)
 		if err != nil {
-			return nil, fmt.Errorf("read certificates to trust: %w", err)
+			return nil, fmt.Errorf("read CA file: %w", err)
 		}
 		cfg.RootCAs = x509.NewCertPool()
 		if !cfg.RootCAs.AppendCertsFromPEM(pem) {
@@ -294,7 +294,7 @@ func (t target) tlsConfig() (*tls.Config, error) {
 	}
 	if t.TLSCert != "" || t.TLSKey != "" {
 		if t.TLSCert == "" || t.TLSKey == "" {
-			return nil, usagef("--tls-cert and --tls-key go together")
+			return nil, usagef("--tls-cert and --tls-key must be given together")
 		}
 		cert, certErr := input.ReadPEM(t.TLSCert)
 		key, keyErr := input.ReadPEM(t.TLSKey)
@@ -352,7 +352,7 @@ func (a *app) confirm(yes bool, question string) error {
 	}
 	f := a.terminal()
 	if f == nil {
-		return usageError{adviceError{fmt.Errorf("not confirmed: %s", question), "nothing was done: repeat it with --yes if you mean it"}}
+		return usageError{adviceError{fmt.Errorf("not confirmed: %s", question), "nothing was done: repeat it with --yes to confirm"}}
 	}
 	if _, err := fmt.Fprintf(a.err, "%s [y/N] ", oneLine(question)); err != nil {
 		return fmt.Errorf("ask: %w", err)

@@ -146,7 +146,7 @@ func (a *app) resolveTarget() (target, error) {
 	if name != "" {
 		base, ok := cfg.Contexts[name]
 		if !ok {
-			return target{}, adviceError{fmt.Errorf("context %q: %w", name, hastate.ErrNotFound), "see hactl context list, or make it with hactl context set"}
+			return target{}, adviceError{fmt.Errorf("context %q: %w", name, hastate.ErrNotFound), "see hactl context list, or create it with hactl context set"}
 		}
 		base.Endpoints = cleanEndpoints(base.Endpoints)
 		if a.contextName != "" || base.isFor(t.Endpoints) {
@@ -154,7 +154,7 @@ func (a *app) resolveTarget() (target, error) {
 		}
 	}
 	if len(t.Endpoints) == 0 && a.contextName != "" {
-		return target{}, adviceError{fmt.Errorf("%w: context %q has no endpoints", hastate.ErrInvalid, name), "give it some: hactl context set " + name + " --endpoints ..."}
+		return target{}, adviceError{fmt.Errorf("%w: context %q has no endpoints", hastate.ErrInvalid, name), "add them: hactl context set " + name + " --endpoints ..."}
 	}
 	if len(t.Endpoints) == 0 {
 		t.Endpoints = []string{defaultEndpoint}

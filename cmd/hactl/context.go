@@ -16,18 +16,18 @@ import (
 
 func (a *app) contextCmd() *cobra.Command {
 	list := &cobra.Command{
-		Use: "list", Short: "List the contexts of the configuration file", Args: cobra.NoArgs,
+		Use: "list", Short: "List the contexts in the config file", Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error { return a.listContexts() },
 	}
 	use := &cobra.Command{
-		Use: "use NAME", Short: "Make a context the current one", Args: exactly(1),
+		Use: "use NAME", Short: "Set the current context", Args: exactly(1),
 		ValidArgsFunction: completeContexts,
 		RunE:              func(_ *cobra.Command, args []string) error { return a.useContext(args[0]) },
 	}
 	set := &cobra.Command{
-		Use: "set NAME --endpoints ...", Short: "Make or change a context from the global flags", Args: exactly(1),
-		Long: `Make or change a context: it gets the endpoints and TLS settings that the global
-flags of this command say. The first context becomes the current one.`,
+		Use: "set NAME --endpoints ...", Short: "Create or update a context from the global flags", Args: exactly(1),
+		Long: `Create or update a context with the endpoints and TLS settings from this command's
+global flags. The first context becomes the current one.`,
 		Example: "  hactl context set prod --endpoints a:7001,b:7001 --tls-ca ca.pem --tls-cert admin.pem --tls-key admin.key",
 		RunE:    func(_ *cobra.Command, args []string) error { return a.setContext(args[0]) },
 	}
@@ -69,14 +69,14 @@ func (a *app) useContext(name string) error {
 		return err
 	}
 	if _, ok := cfg.Contexts[name]; !ok {
-		return adviceError{fmt.Errorf("context %q: %w", name, hastate.ErrNotFound), "see hactl context list, or make it with hactl context set"}
+		return adviceError{fmt.Errorf("context %q: %w", name, hastate.ErrNotFound), "see hactl context list, or create it with hactl context set"}
 	}
 	cfg.Current = name
 	if err := cfg.save(); err != nil {
 		return err
 	}
 	if os.Getenv("HACTL_ENDPOINTS") != "" {
-		_, _ = fmt.Fprintln(a.err, "HACTL_ENDPOINTS is set and goes before it: unset HACTL_ENDPOINTS") // it is only a hint
+		_, _ = fmt.Fprintln(a.err, "HACTL_ENDPOINTS is set and overrides the context: unset HACTL_ENDPOINTS") // it is only a hint
 	}
 	return a.printContext(cfg, name, "is the current one", "")
 }
@@ -100,7 +100,7 @@ func (a *app) setContext(name string) error {
 	if cfg.Contexts == nil {
 		cfg.Contexts = make(map[string]target)
 	}
-	done := "made"
+	done := "created"
 	if _, ok := cfg.Contexts[name]; ok {
 		done = "changed"
 	}

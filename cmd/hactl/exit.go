@@ -98,9 +98,9 @@ func limitInWords(e *hastate.LimitError) string {
 	case !found:
 		return e.Error()
 	case strings.HasSuffix(e.Limit, "_ms"):
-		return fmt.Sprintf("%s is %s, at most %s is possible", name, millis(e.Actual), millis(e.Maximum))
+		return fmt.Sprintf("%s is %s, the maximum is %s", name, millis(e.Actual), millis(e.Maximum))
 	}
-	return fmt.Sprintf("%s is %d, at most %d is possible", name, e.Actual, e.Maximum)
+	return fmt.Sprintf("%s is %d, the maximum is %d", name, e.Actual, e.Maximum)
 }
 
 func advice(command string, err error) string {
@@ -115,29 +115,29 @@ func advice(command string, err error) string {
 	case errors.As(err, &usage):
 		return "see " + command + " --help"
 	case errors.Is(err, hastate.ErrOutcomeUnknown):
-		return "it may have been done: look at 'hactl status' and 'hactl history' (or 'hactl session get') before you repeat it"
+		return "it may have been done: check 'hactl status' and 'hactl history' (or 'hactl session get') before you retry"
 	case errors.As(err, &notLeader) && notLeader.LeaderAddress != "":
 		return "ask the leader: --endpoints " + notLeader.LeaderAddress
 	case errors.Is(err, hastate.ErrNoLeader), errors.Is(err, hastate.ErrNotLeader):
-		return "nothing was done: wait for an election and repeat; if it stays so, check with hactl status that a majority of the voters is up"
+		return "nothing was done: wait for an election and retry; if this persists, check with hactl status that a quorum (a majority of the voters) is up"
 	case errors.Is(err, client.ErrNoPrimary):
 		return "see which instances could take over with hactl status, and what was tried with hactl history"
 	case errors.Is(err, hastate.ErrNotFound):
-		return "check the name: hactl group list, hactl member list, hactl model list and hactl session list show what there is"
+		return "check the name: hactl group list, hactl member list, hactl model list and hactl session list show what exists"
 	case errors.Is(err, hastate.ErrAlreadyExists):
-		return "choose another name or version: what exists is not changed"
+		return "choose another name or version: existing ones are immutable"
 	case errors.Is(err, hastate.ErrFenced):
 		return "stop writing with this epoch; hactl primary shows the newest"
 	case errors.Is(err, hastate.ErrConflict):
-		return "nothing was done: read the record again and decide anew"
+		return "nothing was done: read the record again, and retry if the change still applies"
 	case errors.Is(err, hastate.ErrLimit), errors.Is(err, hastate.ErrInvalid):
 		return "nothing was done: correct the value, see " + command + " --help"
 	case errors.Is(err, hastate.ErrPrecondition):
-		return "nothing was done: see hactl status for what is in the way"
+		return "nothing was done: see hactl status for the cause"
 	case errors.Is(err, hastate.ErrOtherCluster):
-		return "the endpoints are of more than one cluster: name those of one by --endpoints or --context"
+		return "the endpoints belong to more than one cluster: select one cluster with --endpoints or --context"
 	case errors.Is(err, context.Canceled):
-		return "it was interrupted: run it again when you like"
+		return "the command was interrupted: run it again"
 	}
 	return adviceByCode(err)
 }
@@ -150,12 +150,12 @@ func adviceByCode(err error) string {
 	case codes.DeadlineExceeded:
 		return "allow more time with --timeout, or try other nodes with --endpoints"
 	case codes.PermissionDenied, codes.Unauthenticated:
-		return "no node answers like that: a proxy or another program has its address; name the port of hanode's --listen itself"
+		return "hanode never sends this error, so a proxy or another program is at that address: use the port of hanode's --listen"
 	case codes.Unimplemented:
-		return "the node does not know this call: compare hactl version with the version in hactl status"
+		return "the node does not support this request: compare hactl version with the version in hactl status"
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		return "allow more time with --timeout, or try other nodes with --endpoints"
 	}
-	return "run it again with --verbose to see more"
+	return "run it again with --verbose for details"
 }

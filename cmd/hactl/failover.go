@@ -29,18 +29,18 @@ func (a *app) failoverCmd() *cobra.Command {
 		typed *pb.StatusResponse
 	)
 	cmd := &cobra.Command{
-		Use: "failover [GROUP]", Short: "Take a group from its primary and promote another instance",
-		Long: `Take a group from its primary, whatever its health, and wait until another
-instance serves. Running requests may be lost: prefer switchover while the
-primary works.
+		Use: "failover [GROUP]", Short: "Force a failover from the primary to another instance",
+		Long: `Demote the primary of a group, healthy or not, and wait until another instance
+serves. In-flight requests may be lost: use switchover while the primary works.
 
-The model server of the next primary is asked first, and nothing is changed if it does not
-answer. If it fails after that, whoever can take over does.
+The target's model server is checked first, and nothing changes if it does not
+respond. If it fails after that, any eligible instance takes over.
 
-It is about who is the primary when the command is typed, whom the question names:
-nothing is done if the group has moved on by then. With --yes there is no question: name
-that primary by --from. Without --from and --to nothing is done, not even with --force, if the
-group has failed over once within the last minute, by itself or by hand.`,
+The command applies to the primary at the time it starts, which the prompt names.
+If the primary changes meanwhile, nothing is done. --yes skips the prompt, so name
+the expected primary with --from. Without --from or --to, and even with --force,
+the command is refused if the group has had one automatic or manual failover
+within the last minute.`,
 		Example: "  hactl failover chat\n  hactl failover chat --from node1 --force --yes",
 		Args:    groupToMove, ValidArgsFunction: a.completeGroups,
 		RunE: a.onGroup(changes, func(cmd *cobra.Command, group string) error {
@@ -68,9 +68,9 @@ group has failed over once within the last minute, by itself or by hand.`,
 	}
 	a.nodeFlag(cmd, "to", &req.To, "`node` to move to (default: the best candidate)")
 	a.nodeFlag(cmd, "from", &from, "only if this `node` is the primary")
-	cmd.Flags().BoolVar(&req.Force, "force", false, "also when the group is held after too many failovers, to an instance that is not ready, and in the middle of a switchover, which it ends")
-	cmd.Flags().StringVar(&req.Reason, "reason", "", "why, for the history")
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	cmd.Flags().BoolVar(&req.Force, "force", false, "fail over even if the group is held after too many failovers, the target is not ready, or a switchover is in progress (it is aborted)")
+	cmd.Flags().StringVar(&req.Reason, "reason", "", "reason to record in the history")
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")
 	return cmd
 }
 
@@ -142,7 +142,7 @@ func (a *app) toFailOver(cmd *cobra.Command, typed *pb.StatusResponse, group, fr
 				return pb.NewGroupServiceClient(cc).GetGroup(ctx, &pb.GetGroupRequest{Group: group})
 			})
 		if err != nil {
-			return nil, fmt.Errorf("see who has group %q: %w", group, err)
+			return nil, fmt.Errorf("get primary of group %q: %w", group, err)
 		}
 		g = cmp.Or(g, resp.GetGroup())
 	}
@@ -151,7 +151,7 @@ func (a *app) toFailOver(cmd *cobra.Command, typed *pb.StatusResponse, group, fr
 	}
 	return nil, adviceError{
 		fmt.Errorf("%w: group %q is not with %s: it is with %s", hastate.ErrPrecondition, group, from, whoHas(g)),
-		"nothing was done: see hactl history " + group + " for what has moved it",
+		"nothing was done: see hactl history " + group + " for why the primary changed",
 	}
 }
 
@@ -197,7 +197,7 @@ func sinceGrant(t *pb.Transition) time.Duration {
 func movedAlready(t *pb.Transition, g *pb.Group) error {
 	return adviceError{
 		fmt.Errorf("%w: group %q has failed over %s ago (%s): it is with %s", hastate.ErrPrecondition, t.GetGroup(), sinceGrant(t), t.GetReason(), whoHas(g)),
-		fmt.Sprintf("nothing was done: if %s has to go, too, repeat it with --from %s --yes", g.GetHolder(), g.GetHolder()),
+		fmt.Sprintf("nothing was done: to fail over from %s too, repeat it with --from %s --yes", g.GetHolder(), g.GetHolder()),
 	}
 }
 
@@ -206,7 +206,7 @@ func failoverQuestion(g *pb.Group) string {
 	if g.GetHolder() == "" {
 		return fmt.Sprintf("group %q has no primary now: promote an instance?", g.GetName())
 	}
-	return fmt.Sprintf("take group %q from %s? requests under way may be lost", g.GetName(), whoHas(g))
+	return fmt.Sprintf("take group %q from %s? in-flight requests may be lost", g.GetName(), whoHas(g))
 }
 
 func whoHas(g *pb.Group) string {

@@ -40,7 +40,7 @@ func TestFailover_From(t *testing.T) {
 func TestFailover_JustAfterAnother(t *testing.T) {
 	const (
 		took       = `group "chat" has failed over `
-		advice     = "if n1 has to go, too, repeat it with --from n1 --yes"
+		advice     = "to fail over from n1 too, repeat it with --from n1 --yes"
 		done       = "kernel update"
 		byItself   = pb.TransitionKind_TRANSITION_KIND_FAILOVER
 		byHand     = pb.TransitionKind_TRANSITION_KIND_FORCED
@@ -168,7 +168,7 @@ func TestFirstStatus(t *testing.T) {
 func TestFailoverQuestion(t *testing.T) {
 	for want, g := range map[string]*pb.Group{
 		`group "chat" has no primary now: promote an instance?`: {Name: "chat", LastHolder: "n1", Epoch: 7},
-		`take group "chat" from n2, which is being promoted under epoch 8? requests under way may be lost`: {
+		`take group "chat" from n2, which is being promoted under epoch 8? in-flight requests may be lost`: {
 			Name: "chat", Phase: pb.GroupPhase_GROUP_PHASE_GRANTED, Holder: "n2", Epoch: 8,
 		},
 	} {

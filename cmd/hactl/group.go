@@ -34,7 +34,7 @@ func (a *app) groupListCmd() *cobra.Command {
 			return cmp.Or(a.print(resp, func(t table) { groupsTable(t, resp.GetGroups(), resp.GetPrimaries(), resp.GetDrains()) }), old)
 		},
 	}
-	cmd.Flags().BoolVar(&local, "local", false, "take the answer of one node, which may be old")
+	cmd.Flags().BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
 	return cmd
 }
 
@@ -54,7 +54,7 @@ func (a *app) groupShowCmd() *cobra.Command {
 			return cmp.Or(a.print(resp, func(t table) { groupTable(t, resp) }), old)
 		}),
 	}
-	cmd.Flags().BoolVar(&local, "local", false, "take the answer of one node, which may be old")
+	cmd.Flags().BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
 	return cmd
 }
 
@@ -87,10 +87,10 @@ func policyTable(t table, p *pb.GroupPolicy) {
 func (a *app) groupPauseCmd() *cobra.Command {
 	var reason string
 	cmd := &cobra.Command{
-		Use: "pause [GROUP]", Short: "Stop automatic failover of a group",
-		Long: `Stop automatic failover of a group. If its primary is lost, or its node is stopped,
-nobody takes over until 'hactl group resume'. 'hactl switchover' and 'hactl
-failover' go on working.`,
+		Use: "pause [GROUP]", Short: "Pause automatic failover of a group",
+		Long: `Pause automatic failover of a group. If its primary fails or its node is stopped,
+no standby takes over until 'hactl group resume'. 'hactl switchover' and
+'hactl failover' still work.`,
 		Args: cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
 		RunE: a.onGroup(changes, func(cmd *cobra.Command, group string) error {
 			resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
@@ -100,16 +100,16 @@ failover' go on working.`,
 			if err != nil {
 				return fmt.Errorf("pause group %q: %w", group, err)
 			}
-			return a.print(resp, func(t table) { t.line("group %s is paused: end it with hactl group resume %s", group, group) })
+			return a.print(resp, func(t table) { t.line("group %s is paused: resume it with hactl group resume %s", group, group) })
 		}),
 	}
-	cmd.Flags().StringVar(&reason, "reason", "", "why, for those who find it paused")
+	cmd.Flags().StringVar(&reason, "reason", "", "reason to show while the group is paused")
 	return cmd
 }
 
 func (a *app) groupResumeCmd() *cobra.Command {
 	return &cobra.Command{
-		Use: "resume [GROUP]", Short: "End a pause, or acknowledge that a group has failed over too often",
+		Use: "resume [GROUP]", Short: "Resume automatic failover after a pause or after too many failovers",
 		Args: cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
 		RunE: a.onGroup(changes, func(cmd *cobra.Command, group string) error {
 			resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
@@ -128,10 +128,10 @@ func (a *app) groupDeleteCmd() *cobra.Command {
 	req := &pb.DeleteGroupRequest{}
 	var yes bool
 	cmd := &cobra.Command{
-		Use: "delete GROUP", Short: "Delete a group that no node has an instance in",
-		Long: `Delete a group with its policy and history. It is refused while a node has an
-instance in it, since that would only make it anew, and until all nodes run the
-same version of hanode.`,
+		Use: "delete GROUP", Short: "Delete a group that has no instances",
+		Long: `Delete a group with its policy and history. This is refused while any node has an
+instance in the group, which would recreate it, and unless all nodes run the same
+version of hanode.`,
 		Args: exactly(1), ValidArgsFunction: a.completeGroups,
 		RunE: a.onGroup(changes, func(cmd *cobra.Command, group string) error {
 			question := fmt.Sprintf("delete group %q with its policy and history?", group)
@@ -153,6 +153,6 @@ same version of hanode.`,
 		}),
 	}
 	cmd.Flags().BoolVar(&req.Sessions, "sessions", false, "delete its sessions, too")
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")
 	return cmd
 }

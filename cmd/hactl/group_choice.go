@@ -62,7 +62,7 @@ func (a *app) onGroup(does effect, run func(cmd *cobra.Command, group string) er
 func (a *app) chosenGroup(cmd *cobra.Command, does effect, naming string) (string, error) {
 	names, err := a.groupNames(cmd)
 	if err != nil {
-		return "", fmt.Errorf("see which groups there are: %w", err)
+		return "", fmt.Errorf("list groups: %w", err)
 	}
 	if len(names) == 0 || slices.Contains(names, hastate.DefaultGroup) {
 		return hastate.DefaultGroup, nil
@@ -80,7 +80,7 @@ func (a *app) onlyGroup(does effect, names []string, naming string) (string, err
 	}
 	if does == changes {
 		if _, err := fmt.Fprintf(a.err, "group %s\n", names[0]); err != nil {
-			return "", fmt.Errorf("say which group is meant: %w", err)
+			return "", fmt.Errorf("write group name: %w", err)
 		}
 	}
 	return names[0], nil
@@ -106,7 +106,7 @@ func (a *app) allGroups(cmd *cobra.Command) (*pb.ListGroupsResponse, error) {
 func (a *app) confirmNew(cmd *cobra.Command, group string) error {
 	resp, err := a.allGroups(cmd)
 	if err != nil {
-		return fmt.Errorf("see which groups there are: %w", err)
+		return fmt.Errorf("list groups: %w", err)
 	}
 	if slices.ContainsFunc(resp.GetGroups(), func(g *pb.Group) bool { return g.GetName() == group }) {
 		return nil

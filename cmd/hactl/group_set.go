@@ -35,26 +35,26 @@ func (a *app) groupSetCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set [GROUP]", Short: "Create a group or change its policy and desired model",
 		Long: `Create a group, or change its policy and the model that its primary must have.
-What no flag names stays as it is. Without GROUP it is the default group, or the only one there is.
+Settings without a flag are unchanged. GROUP defaults to "default", or to the only group.
 
---model says what a group has, or is to begin with. A group that serves another one is moved
-by hactl rollout start, one instance after the other.`,
+--model declares the model that a group already serves or starts with. To move a
+serving group to another model, use 'hactl rollout start'.`,
 		Example: "  hactl group set chat --lease 5s --max-failovers 3 --calm 10m\n  hactl group set chat --model llama:v7",
 		Args:    cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error { return a.setGroup(cmd, args, s) },
 	}
 	f := cmd.Flags()
-	f.DurationVar(&s.ttl, "lease", 0, "length of the lease from the next grant on, at least that of the profile (0: that)")
-	f.Uint32Var(&s.maxFailovers, "max-failovers", 0, "hold automatic failover after so many without a calm period (0: never); those by hactl failover count, planned stops of the primary's node do not")
-	f.DurationVar(&s.calm, "calm", 0, "length of a calm period (0: 10m)")
-	f.Uint64Var(&s.maxLag, "max-lag", 0, "a candidate may be at most so many log entries behind (0: no limit)")
-	f.DurationVar(&s.drain, "drain", 0, "longest wait for running requests in a switchover, at most 1h (1m when the primary's node is stopped): new ones wait or are refused meanwhile (0: 10s)")
-	f.DurationVar(&s.promote, "promote-timeout", 0, "longest time for one promotion (0: 10s)")
+	f.DurationVar(&s.ttl, "lease", 0, "lease duration from the next grant on; at least the profile's (0: the profile's)")
+	f.Uint32Var(&s.maxFailovers, "max-failovers", 0, "suspend automatic failover after this many failovers without a calm period (0: never); manual failovers count, planned stops of the primary's node do not")
+	f.DurationVar(&s.calm, "calm", 0, "time without a failover that resets the count of --max-failovers (0: 10m)")
+	f.Uint64Var(&s.maxLag, "max-lag", 0, "a candidate may be at most this many log entries behind (0: no limit)")
+	f.DurationVar(&s.drain, "drain", 0, "drain timeout: how long a switchover waits for in-flight requests, at most 1h (1m when the primary's node is stopped); new requests wait or are refused meanwhile (0: 10s)")
+	f.DurationVar(&s.promote, "promote-timeout", 0, "timeout of one promotion (0: 10s)")
 	f.StringVar(&s.zone, "preferred-zone", "", "zone whose instances are preferred")
 	f.Uint32Var(&s.valueBytes, "session-value-bytes", 0, "maximum `size` of a session value (0: 64KiB; at most 512KiB)")
-	f.StringVar(&s.model, "model", "", "model that the primary must have, `NAME:VERSION`, or NAME@ALIAS: the version that the alias has now, pinned; a later change of the alias does not change it")
-	f.BoolVar(&s.clearModel, "clear-model", false, "let any model do")
-	f.BoolVar(&s.yes, "yes", false, "do not ask before a group is created beside others")
+	f.StringVar(&s.model, "model", "", "model that the primary must have, `NAME:VERSION`, or NAME@ALIAS: an alias is resolved once, and later changes to it have no effect")
+	f.BoolVar(&s.clearModel, "clear-model", false, "accept any model")
+	f.BoolVar(&s.yes, "yes", false, "do not prompt before creating an additional group")
 	return cmd
 }
 
@@ -65,9 +65,9 @@ func (a *app) setGroup(cmd *cobra.Command, args []string, s groupSettings) error
 	}
 	switch {
 	case s.model != "" && s.clearModel:
-		return usagef("--model and --clear-model exclude each other")
+		return usagef("--model and --clear-model cannot be used together")
 	case !changesPolicy && s.model == "" && !s.clearModel:
-		return usagef("group set needs at least one flag that says what to set")
+		return usagef("group set needs at least one flag with a value to set")
 	}
 	if err := s.change(cmd.Flags(), &pb.GroupPolicy{}); err != nil {
 		return err // before anything is asked for

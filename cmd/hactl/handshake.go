@@ -61,11 +61,11 @@ func checkTLS(ctx context.Context, endpoint string, secure *tls.Config) error {
 	)
 	switch {
 	case errors.As(err, &plain):
-		return tlsError{endpoint: endpoint, why: " has no TLS", advice: "leave out the TLS flags, or choose another --context; to another machine --plaintext is needed"}
+		return tlsError{endpoint: endpoint, why: " has no TLS", advice: "omit the TLS flags, or choose another --context; a remote host also needs --plaintext"}
 	case errors.As(err, &ended) && ended.Reason == x509.Expired:
-		return tlsError{endpoint, " shows a certificate that cannot be used", "put a new one in place of the files of each node: they read it without a restart", ended}
+		return tlsError{endpoint, " presents a certificate that cannot be used", "replace the certificate files on each node: they are reloaded without a restart", ended}
 	case errors.As(err, &invalid):
-		return tlsError{endpoint, " shows a certificate that --tls-ca does not vouch for", "name the authority that has signed those of the nodes, and the nodes as their certificates do", invalid.Err}
+		return tlsError{endpoint, " presents a certificate that fails verification against --tls-ca", "use the CA that signed the node certificates, and endpoint names that those certificates contain", invalid.Err}
 	}
 	return refusal(endpoint, err)
 }
@@ -76,5 +76,5 @@ func refusal(endpoint string, err error) error {
 	if !errors.As(err, &said) || said.Op != "remote error" {
 		return nil
 	}
-	return tlsError{endpoint, " refuses the certificate of hactl", "give --tls-cert and --tls-key that have not expired, and that the authority of the nodes has signed", said.Err}
+	return tlsError{endpoint, " refuses the certificate of hactl", "give --tls-cert and --tls-key with an unexpired certificate that the nodes' CA signed", said.Err}
 }

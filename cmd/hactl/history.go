@@ -21,15 +21,15 @@ func (a *app) historyCmd() *cobra.Command {
 	var local bool
 	cmd := &cobra.Command{
 		Use: "history [GROUP]", Short: "Show who was primary when, why it changed and how long it took",
-		Long: `Show who was primary when, why it changed and how long nobody served (TOOK). -o wide also
-shows the phases of that: until it was noticed, granted, promoted and announced. Nodes measure them
-while they run: since when all nodes were off is in REASON. A switchover that was cancelled has
-no number, and is forgotten when the node of its primary ends.`,
+		Long: `Show each change of the primary, its reason, and the downtime (TOOK). -o wide splits
+the downtime into detection, grant, promotion and announcement. Only time during
+which nodes were running is measured; if all were down, REASON says since when.
+A canceled switchover has no number, and is listed only until its primary's node exits.`,
 		Args: cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
 		RunE: a.onGroup(reads, func(cmd *cobra.Command, group string) error { return a.history(cmd, group, limit, local) }),
 	}
-	cmd.Flags().Uint32Var(&limit, "limit", 20, "show at most so many, newest first")
-	cmd.Flags().BoolVar(&local, "local", false, "take the answer of one node, which may be old")
+	cmd.Flags().Uint32Var(&limit, "limit", 20, "maximum number of entries, newest first")
+	cmd.Flags().BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
 	return cmd
 }
 

@@ -19,6 +19,7 @@ func TestInputForms(t *testing.T) {
 		{"model register llama:v7 --size 2GiB --digest " + strings.ToUpper(digest), "2147483648"},
 		{"group set chat --session-value-bytes 128KiB --yes -o json", "131072"},
 		{"rollout start chat llama:v7 --strategy Blue-Green -o json", "BLUE_GREEN"},
+		{"member add n4 127.0.0.1:7004/ -o json", `"127.0.0.1:7004"`},
 		{"preset show Llama.cpp", "llamacpp"},
 	} {
 		if code, stdout, stderr := runHere(t, nil, strings.Fields(test[0])...); code != exitOK || !strings.Contains(stdout, test[1]) {
@@ -80,6 +81,13 @@ func TestContextList_WarnsOfUnknownCurrent(t *testing.T) {
 		t.Fatal(err)
 	}
 	if code, _, stderr := runHere(t, nil, "context", "list"); code != exitOK || !strings.Contains(stderr, `"Prod" does not exist`) {
+		t.Errorf("exit %d, stderr %q", code, stderr)
+	}
+}
+
+func TestMemberAdd_RefusesURL(t *testing.T) {
+	code, _, stderr := runHere(t, nil, "member", "add", "n4", "http://127.0.0.1:7004", "--endpoints", newFakeNode().serve(t))
+	if code != exitFailed || !strings.Contains(stderr, "write 127.0.0.1:7004") {
 		t.Errorf("exit %d, stderr %q", code, stderr)
 	}
 }

@@ -16,16 +16,16 @@ import (
 
 func (a *app) leaderCmd() *cobra.Command {
 	show := &cobra.Command{
-		Use: "show", Short: "Show which node leads the cluster", Args: cobra.NoArgs,
+		Use: "show", Short: "Show the Raft leader", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.showLeader(cmd) },
 	}
 	var to string
 	transfer := &cobra.Command{
-		Use: "transfer", Short: "Let another node lead; it does not move any primary", Args: leaderByFlag,
+		Use: "transfer", Short: "Transfer Raft leadership to another node; primaries do not move", Args: leaderByFlag,
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.transferLeader(cmd, to) },
 	}
 	a.nodeFlag(transfer, "to", &to, "`node` to lead (default: the most up-to-date voter)")
-	return noun("leader", "Show or move the leadership of the cluster", show, transfer)
+	return noun("leader", "Show or transfer Raft leadership", show, transfer)
 }
 
 // leaderByFlag takes no words, and says where the node belongs that people name by one.

@@ -246,8 +246,8 @@ func TestReport_InWords(t *testing.T) {
 		err  error
 		want string
 	}{
-		{&hastate.LimitError{Limit: "calm_ms", Maximum: 604_800_000, Actual: 3_600_000_000}, "set group: --calm is 1000h0m0s, at most 168h0m0s is possible"},
-		{&hastate.LimitError{Limit: "max_unavailable", Maximum: 2, Actual: 3}, "set group: --max-unavailable is 3, at most 2 is possible"},
+		{&hastate.LimitError{Limit: "calm_ms", Maximum: 604_800_000, Actual: 3_600_000_000}, "set group: --calm is 1000h0m0s, the maximum is 168h0m0s"},
+		{&hastate.LimitError{Limit: "max_unavailable", Maximum: 2, Actual: 3}, "set group: --max-unavailable is 3, the maximum is 2"},
 		{&hastate.LimitError{Limit: "model versions", Maximum: 2, Actual: 3}, "set group: model versions is 3, the limit is 2"},
 		{fmt.Errorf("%w: %w", hastate.ErrPrecondition, fmt.Errorf("%w: wait", hastate.ErrPrecondition)), "set group: wait"},
 	} {

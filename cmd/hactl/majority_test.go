@@ -88,7 +88,7 @@ func TestEndpoints_Frozen(t *testing.T) {
 	defer func() { _ = frozen.Close() }()
 	address := frozen.Addr().String()
 	code, _, errs := runHere(t, nil, "status", "--timeout", "100ms", "--endpoints", address)
-	if code != exitFailed || !strings.Contains(errs, address+" accepts connections and says nothing\nnext: its process or host stands still") {
+	if code != exitFailed || !strings.Contains(errs, address+" accepts connections but does not respond\nnext: the process or host may be hung") {
 		t.Errorf("exit code %d, %s", code, errs)
 	}
 }
@@ -112,9 +112,9 @@ func TestEndpoints_Wrong(t *testing.T) {
 		endpoint, says string
 		code           int
 	}{
-		{gate.Listener.Addr().String(), " is an HTTP port, not the gRPC port of a node\nnext: name the port of hanode's --listen", exitFailed},
-		{address, address + " is an HTTP port, not the gRPC port of a node\nnext: name the port of hanode's --listen", exitFailed},
-		{web.URL + "/x", "is a URL, and nodes are named by host and port\nnext: write " + address, exitUsage},
+		{gate.Listener.Addr().String(), " is an HTTP port, not the gRPC port of a node\nnext: use the port of hanode's --listen", exitFailed},
+		{address, address + " is an HTTP port, not the gRPC port of a node\nnext: use the port of hanode's --listen", exitFailed},
+		{web.URL + "/x", "is a URL, but host:port is expected\nnext: write " + address, exitUsage},
 		{"nonsense", "is not host:port", exitUsage},
 	} {
 		for _, args := range [][]string{{"status"}, {"watch"}} {

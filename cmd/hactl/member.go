@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/input"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -22,7 +23,7 @@ func (a *app) memberCmd() *cobra.Command {
 func (a *app) memberListCmd() *cobra.Command {
 	var local bool
 	cmd := &cobra.Command{
-		Use: "list", Short: "List the nodes as the leader has them", Args: cobra.NoArgs,
+		Use: "list", Short: "List the members of the cluster", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			resp, old, err := read(a, cmd, local,
 				func(ctx context.Context, cc grpc.ClientConnInterface, level pb.ReadLevel) (*pb.ListMembersResponse, error) {
@@ -34,20 +35,24 @@ func (a *app) memberListCmd() *cobra.Command {
 			return cmp.Or(a.print(resp, func(t table) { membersTable(t, resp.GetMembers()) }), old)
 		},
 	}
-	cmd.Flags().BoolVar(&local, "local", false, "take the answer of one node, which may be old")
+	cmd.Flags().BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
 	return cmd
 }
 
 func (a *app) memberAddCmd() *cobra.Command {
 	var replica bool
 	cmd := &cobra.Command{
-		Use: "add NODE ADDRESS", Short: "Let a running, empty node join", Args: exactly(2),
-		Long: `Let a running, empty node join. It is a replica until it has caught up and then
-becomes a voter, unless --replica keeps it a replica.`,
+		Use: "add NODE ADDRESS", Short: "Add a running node that has no data", Args: exactly(2),
+		Long: `Add a running node that has no data. It joins as a replica and becomes a voter
+when it has caught up, unless --replica is given.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			address := input.Address(args[1])
+			if err := input.RefuseURL(address); err != nil {
+				return adviceError{fmt.Errorf("address %w", err), "nothing was done: use the address of the node's --advertise or --listen"}
+			}
 			resp, err := call(a, cmd, client.Once, client.DefaultTimeout,
 				func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.AddMemberResponse, error) {
-					return pb.NewClusterServiceClient(cc).AddMember(ctx, &pb.AddMemberRequest{NodeId: args[0], Address: args[1], Replica: replica})
+					return pb.NewClusterServiceClient(cc).AddMember(ctx, &pb.AddMemberRequest{NodeId: args[0], Address: address, Replica: replica})
 				})
 			if err != nil {
 				return fmt.Errorf("add member %q: %w", args[0], err)
@@ -55,14 +60,14 @@ becomes a voter, unless --replica keeps it a replica.`,
 			return a.print(resp, func(t table) { membersTable(t, []*pb.Member{resp.GetMember()}) })
 		},
 	}
-	cmd.Flags().BoolVar(&replica, "replica", false, "let it stay a replica: it does not vote")
+	cmd.Flags().BoolVar(&replica, "replica", false, "keep it a non-voting replica")
 	return cmd
 }
 
 func (a *app) memberRemoveCmd() *cobra.Command {
 	var force, yes bool
 	cmd := &cobra.Command{
-		Use: "remove NODE", Short: "Take a node out of the cluster", Args: exactly(1), ValidArgsFunction: a.completeNodes,
+		Use: "remove NODE", Short: "Remove a node from the cluster", Args: exactly(1), ValidArgsFunction: a.completeNodes,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := a.confirm(yes, fmt.Sprintf("remove member %q from the cluster?", args[0])); err != nil {
 				return err
@@ -77,8 +82,8 @@ func (a *app) memberRemoveCmd() *cobra.Command {
 			return a.print(resp, func(t table) { t.line("member %s removed", args[0]) })
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "also if the remaining voters have no healthy majority to spare")
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	cmd.Flags().BoolVar(&force, "force", false, "remove it even if that puts the quorum of the remaining voters at risk")
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")
 	return cmd
 }
 
@@ -118,7 +123,7 @@ func (a *app) memberDemoteCmd() *cobra.Command {
 			return a.print(resp, func(t table) { t.line("member %s is a replica", args[0]) })
 		},
 	}
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask if fewer nodes may fail afterwards")
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not prompt, even if the cluster tolerates fewer failures afterward")
 	return cmd
 }
 
@@ -129,7 +134,7 @@ func (a *app) confirmDemotion(cmd *cobra.Command, node string) error {
 			return pb.NewClusterServiceClient(cc).Status(ctx, &pb.StatusRequest{})
 		})
 	if err != nil {
-		return fmt.Errorf("see how many voters there are: %w", err)
+		return fmt.Errorf("count voters: %w", err)
 	}
 	left, votes := 0, false
 	for _, m := range resp.GetMembers() {

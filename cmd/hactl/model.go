@@ -139,14 +139,14 @@ func (a *app) modelRegisterCmd() *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.StringVar(&m.Ref.Digest, "digest", "", "content digest, `sha256:<hex>`")
-	f.StringVar(&m.Uri, "uri", "", "where it is fetched from")
+	f.StringVar(&m.Uri, "uri", "", "location of the model files")
 	f.StringVar(&m.Engine, "engine", "", "engine that serves it, for example vllm")
 	f.StringVar(&m.ArgsDigest, "args-digest", "", "digest of the engine's arguments")
 	f.StringVar(&m.TokenizerDigest, "tokenizer-digest", "", "digest of tokenizer and chat template")
 	f.StringToStringVar(&m.Adapters, "adapter", nil, "`name=digest` of an adapter, may be repeated")
 	f.StringToStringVar(&m.Labels, "label", nil, "`key=value`, may be repeated")
 	f.Uint64Var(&m.SizeBytes, "size", 0, "`size` of the model, such as 16GiB")
-	f.StringVar(&m.CreatedBy, "by", "", "who registers it")
+	f.StringVar(&m.CreatedBy, "by", "", "name of the person or system that registers it")
 	return cmd
 }
 
@@ -175,7 +175,7 @@ func (a *app) modelAliasCmd() *cobra.Command {
 
 func (a *app) modelRetireCmd() *cobra.Command {
 	return &cobra.Command{
-		Use: "retire NAME:VERSION", Short: "Take a version out of use; registering it again brings it back", Args: exactly(1),
+		Use: "retire NAME:VERSION", Short: "Retire a version; registering it again restores it", Args: exactly(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name, version, ok := strings.Cut(args[0], ":")
 			if !ok || name == "" || version == "" {

@@ -15,7 +15,7 @@ import (
 )
 
 func (a *app) presetCmd() *cobra.Command {
-	return noun("preset", "Show how unmodified model servers are spoken to, and try it on one",
+	return noun("preset", "List, show and test the presets for model servers",
 		a.presetListCmd(), a.presetShowCmd(), a.presetTestCmd())
 }
 
@@ -68,7 +68,7 @@ func abilitiesOf(p *preset.Preset) []string {
 
 func (a *app) presetShowCmd() *cobra.Command {
 	return &cobra.Command{
-		Use: "show NAME", Short: "Show what a preset asks a server, needs of it, and where its traps are", Args: exactly(1),
+		Use: "show NAME", Short: "Show a preset's requests, required server settings and known pitfalls", Args: exactly(1),
 		ValidArgsFunction: cobra.FixedCompletions(preset.Names(), cobra.ShellCompDirectiveNoFileComp),
 		RunE: func(_ *cobra.Command, args []string) error {
 			p, err := preset.Find(input.Keyword(args[0], preset.Names()...))
@@ -115,10 +115,10 @@ func (a *app) presetTestCmd() *cobra.Command {
 	var name string
 	var cfg preset.Config
 	cmd := &cobra.Command{
-		Use: "test URL | HOST:PORT", Short: "Try a preset on a running server: what it sees, and what is missing", Args: exactly(1),
-		Long: `test looks at a running model server as hanode does, has it make one token if it is
-ready, and says what is missing and how to turn it on. It changes nothing there.
-Without --preset it finds out which one fits.`,
+		Use: "test URL | HOST:PORT", Short: "Test a preset against a running server, and report what is missing", Args: exactly(1),
+		Long: `Probe a running model server as hanode does, request one token if it is ready, and
+report what is missing and how to enable it. Nothing on the server is changed.
+Without --preset, the preset is detected.`,
 		Example: "  hactl preset test http://127.0.0.1:8000\n  hactl preset test http://127.0.0.1:11434 --preset ollama --model qwen2.5:0.5b",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := a.within(cmd, preset.DefaultTimeout)
@@ -129,10 +129,10 @@ Without --preset it finds out which one fits.`,
 			if name == "" {
 				found, evidence, err := preset.Recognise(ctx, cfg)
 				if errors.Is(err, preset.ErrKey) {
-					return adviceError{fmt.Errorf("the server at %s does not say what it is: %w", cfg.Target, err), keyAdvice(cfg)}
+					return adviceError{fmt.Errorf("cannot identify the server at %s: %w", cfg.Target, err), keyAdvice(cfg)}
 				}
 				if err != nil {
-					return adviceError{fmt.Errorf("recognise the server at %s: %w", cfg.Target, err), "check that it runs and that this is its address, or say what it is with --preset"}
+					return adviceError{fmt.Errorf("identify the server at %s: %w", cfg.Target, err), "check that it runs and that this is its address, or name its preset with --preset"}
 				}
 				out.Preset, out.Recognised = found, evidence
 			}
@@ -149,19 +149,19 @@ Without --preset it finds out which one fits.`,
 					return adviceError{fmt.Errorf("preset %s at %s: %s: %s", out.Preset, cfg.Target, f.What, f.Text), keyAdvice(cfg)}
 				}
 				if f.Result == preset.FindingFailed {
-					return adviceError{fmt.Errorf("preset %s at %s: %s: %s", out.Preset, cfg.Target, f.What, f.Text), "see its traps with hactl preset show " + out.Preset}
+					return adviceError{fmt.Errorf("preset %s at %s: %s: %s", out.Preset, cfg.Target, f.What, f.Text), "see its known pitfalls with hactl preset show " + out.Preset}
 				}
 			}
 			return nil
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&name, "preset", "", "`name` of the preset (default: the one that fits)")
-	f.StringVar(&cfg.Model, "model", "", "`name` of the model to ask for (default: the first that the server shows)")
-	f.StringVar(&cfg.Metrics, "metrics", "", "`URL` of the server's metrics, if they are not where the preset looks")
-	f.StringVar(&cfg.CAFile, "ca", "", "`file` with the certificate of who signed the server's, or with that one itself")
-	f.StringVar(&cfg.ServerName, "server-name", "", "`name` that the server's certificate is for (default: the host of its address)")
-	f.StringVar(&cfg.KeyFile, "api-key-file", "", "`file` with the API key that the server asks for")
+	f.StringVar(&name, "preset", "", "`name` of the preset (default: detect it)")
+	f.StringVar(&cfg.Model, "model", "", "`name` of the model for the canary request (default: the first that the server lists)")
+	f.StringVar(&cfg.Metrics, "metrics", "", "`URL` of the server's metrics, if not at the preset's default path")
+	f.StringVar(&cfg.CAFile, "ca", "", "PEM `file` with the CA of the server's certificate, or that certificate itself")
+	f.StringVar(&cfg.ServerName, "server-name", "", "`name` to verify in the server's certificate (default: the host of its address)")
+	f.StringVar(&cfg.KeyFile, "api-key-file", "", "`file` with the server's API key")
 	_ = cmd.RegisterFlagCompletionFunc("preset", cobra.FixedCompletions(preset.Names(), cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }

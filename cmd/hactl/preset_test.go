@@ -61,7 +61,7 @@ func TestPresetTest_Key(t *testing.T) {
 		args []string
 		want []string
 	}{
-		{nil, []string{"does not say what it is", "GET /v1/models: 401", "next: write the server's API key into a file and give that with --api-key-file"}},
+		{nil, []string{"cannot identify the server", "GET /v1/models: 401", "next: write the server's API key into a file and give that with --api-key-file"}},
 		{[]string{"--api-key-file", file}, []string{"next: the key in " + file + " is not the server's"}},
 		{[]string{"--preset", "vllm"}, []string{"state     ok", "models    needs key", "canary    needs key", "--api-key-file"}},
 	} {

@@ -16,12 +16,12 @@ import (
 func (a *app) primaryCmd() *cobra.Command {
 	var local bool
 	cmd := &cobra.Command{
-		Use: "primary [GROUP]", Short: "Show who serves a group",
-		Long: `Show who serves a group. It exits with 1 if nobody does.`,
+		Use: "primary [GROUP]", Short: "Show the primary of a group",
+		Long: `Show the primary of a group. The exit code is 1 if no primary is serving.`,
 		Args: cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
 		RunE: a.onGroup(reads, func(cmd *cobra.Command, group string) error { return a.primary(cmd, group, local) }),
 	}
-	cmd.Flags().BoolVar(&local, "local", false, "take the answer of one node, which may be old")
+	cmd.Flags().BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
 	return cmd
 }
 
@@ -50,7 +50,7 @@ func (a *app) primary(cmd *cobra.Command, group string, local bool) error {
 	case err != nil || p.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING && phase != expired:
 		return err
 	case phase == expired:
-		return fmt.Errorf("group %q: %w: its lease has run out as far as the node asked knows", group, client.ErrNoPrimary)
+		return fmt.Errorf("group %q: %w: its lease has expired, according to the node that was asked", group, client.ErrNoPrimary)
 	default:
 		return fmt.Errorf("group %q: %w: it is %s", group, client.ErrNoPrimary, phase)
 	}

@@ -21,11 +21,11 @@ import (
 func (a *app) rolloutCmd() *cobra.Command {
 	cmd := noun("rollout", "Move a group to another model version, step by step",
 		a.rolloutStartCmd(), a.rolloutStatusCmd(),
-		a.steerCmd("pause", "Begin no further step until it is resumed", pb.RolloutOrder_ROLLOUT_ORDER_PAUSE),
-		a.steerCmd("resume", "Go on after a pause; the times allowed begin anew", pb.RolloutOrder_ROLLOUT_ORDER_RESUME),
-		a.steerCmd("abort", "Take the rollout back that is under way", pb.RolloutOrder_ROLLOUT_ORDER_ABORT),
-		a.steerCmd("rollback", "Go back to the previous version, also after the rollout is done", pb.RolloutOrder_ROLLOUT_ORDER_ROLL_BACK),
-		a.steerCmd("give-up", "End a way back that is stuck, wherever the instances are", pb.RolloutOrder_ROLLOUT_ORDER_GIVE_UP))
+		a.steerCmd("pause", "Pause the rollout before its next step", pb.RolloutOrder_ROLLOUT_ORDER_PAUSE),
+		a.steerCmd("resume", "Resume a paused rollout; its timeouts restart", pb.RolloutOrder_ROLLOUT_ORDER_RESUME),
+		a.steerCmd("abort", "Abort the rollout in progress and roll back", pb.RolloutOrder_ROLLOUT_ORDER_ABORT),
+		a.steerCmd("rollback", "Roll back to the previous version, even after the rollout is done", pb.RolloutOrder_ROLLOUT_ORDER_ROLL_BACK),
+		a.steerCmd("give-up", "Abandon a stuck rollback and leave the instances as they are", pb.RolloutOrder_ROLLOUT_ORDER_GIVE_UP))
 	return cmd
 }
 
@@ -43,18 +43,18 @@ func (a *app) rolloutStartCmd() *cobra.Command {
 	)
 	plan := &pb.RolloutPlan{}
 	cmd := &cobra.Command{
-		Use: "start GROUP NAME:VERSION | NAME@ALIAS", Short: "Begin to move a group to a model version", Args: exactly(2),
-		Long: `Begin to move a group to a registered model version. Each step must hold before the
-next begins: an instance loads the version and is ready with it. If one does not, or if
-the time is up, all go back to the previous version.
+		Use: "start GROUP NAME:VERSION | NAME@ALIAS", Short: "Start a rollout of a model version", Args: exactly(2),
+		Long: `Move a group to a registered model version. In each step, an instance must load the
+version and become ready before the next step starts. If a step fails or times out,
+all instances roll back to the previous version.
 
-rolling: the standbys one after the other, then a switchover, then the former primary.
-blue-green: all standbys at once, then a switchover; the former primary keeps the previous
-version until the bake time has passed.
+rolling: the standbys one at a time, then a switchover, then the former primary.
+blue-green: all standbys at once, then a switchover; the former primary keeps the
+previous version until the bake time has passed.
 
-A server that has one model for life is started anew by its node if that has started it
-(hanode run ... -- COMMAND {version}). For any other the rollout waits, for as long as a step
-may take, until you have started it anew and said so (--instance-version).`,
+A server that cannot change its model is restarted by its node, if the node started it
+(hanode run ... -- COMMAND {version}). Otherwise the rollout waits, up to the step
+timeout, for you to restart the server and declare its version (--instance-version).`,
 		Example:           "  hactl rollout start chat llama:v8 --bake 5m --max-errors 1% --watch\n  hactl rollout start chat llama@candidate --strategy blue-green",
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -77,12 +77,12 @@ may take, until you have started it anew and said so (--instance-version).`,
 	}
 	f := cmd.Flags()
 	f.StringVar(&strategy, "strategy", "rolling", "rolling or blue-green")
-	f.DurationVar(&bake, "bake", 0, "how long a step must hold before the next begins")
-	f.Uint32Var(&plan.MaxUnavailable, "max-unavailable", 1, "how many instances may be out at once in a rolling rollout")
-	f.DurationVar(&step, "step-timeout", 0, "longest time for one step (default 10m)")
-	f.DurationVar(&whole, "deadline", 0, "longest time for the whole way, bake times not counted (default 2h)")
-	f.StringVar(&maxErrors, "max-errors", "", "go back if the new version fails more of its clients' requests than this, such as `1%` (least: 0.1%); the gates count them during --bake")
-	f.BoolVar(&plan.AllowSessionMove, "allow-session-move", false, "also if sessions are pinned to another version")
+	f.DurationVar(&bake, "bake", 0, "how long a step must stay healthy before the next one starts")
+	f.Uint32Var(&plan.MaxUnavailable, "max-unavailable", 1, "how many instances may be unavailable at once in a rolling rollout")
+	f.DurationVar(&step, "step-timeout", 0, "timeout of one step (default 10m)")
+	f.DurationVar(&whole, "deadline", 0, "timeout of the whole rollout, excluding bake times (default 2h)")
+	f.StringVar(&maxErrors, "max-errors", "", "roll back if the new version's error rate exceeds this, such as `1%` (minimum 0.1%); the gates measure it during --bake")
+	f.BoolVar(&plan.AllowSessionMove, "allow-session-move", false, "proceed even if sessions are pinned to another version")
 	f.BoolVarP(&watch, "watch", "w", false, "show the progress until it ends")
 	_ = cmd.RegisterFlagCompletionFunc("strategy", cobra.FixedCompletions([]string{"rolling", "blue-green"}, cobra.ShellCompDirectiveNoFileComp))
 	return cmd
@@ -96,7 +96,7 @@ func permille(share string) (uint32, error) {
 	percent, found := strings.CutSuffix(share, "%")
 	n, err := strconv.ParseFloat(percent, 64)
 	if err != nil || !found || !(n >= 0.1 && n <= 100) {
-		return 0, usagef("--max-errors %q must be a share between 0.1%% and 100%%, such as 1%%", share)
+		return 0, usagef("--max-errors %q must be a percentage between 0.1%% and 100%%, such as 1%%", share)
 	}
 	return uint32(math.Round(n * 10)), nil
 }
@@ -156,10 +156,10 @@ func (a *app) steerCmd(use, short string, order pb.RolloutOrder) *cobra.Command 
 		}),
 	}
 	if order != pb.RolloutOrder_ROLLOUT_ORDER_RESUME {
-		cmd.Flags().StringVar(&req.Reason, "reason", "", "why, for others")
+		cmd.Flags().StringVar(&req.Reason, "reason", "", "reason to show in the rollout status")
 	}
 	if order == pb.RolloutOrder_ROLLOUT_ORDER_ROLL_BACK {
-		cmd.Flags().BoolVar(&req.AllowSessionMove, "allow-session-move", false, "also if the rollout is done and sessions are pinned to its version")
+		cmd.Flags().BoolVar(&req.AllowSessionMove, "allow-session-move", false, "proceed even if the rollout is done and sessions are pinned to its version")
 	}
 	if order != pb.RolloutOrder_ROLLOUT_ORDER_PAUSE {
 		cmd.Flags().BoolVarP(&watch, "watch", "w", false, "show the progress until it ends")

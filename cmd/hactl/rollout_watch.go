@@ -34,7 +34,7 @@ func (a *app) watchRollout(cmd *cobra.Command, group string, wanted pb.RolloutPh
 		return err
 	})
 	if err == nil && !ended {
-		return adviceError{fmt.Errorf("the rollout of group %q is still under way", group), "it goes on: hactl rollout status " + group + " --watch"}
+		return adviceError{fmt.Errorf("the rollout of group %q is still in progress", group), "it continues: hactl rollout status " + group + " --watch"}
 	}
 	return err
 }
@@ -50,7 +50,7 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, group string,
 		}
 		r := resp.GetRollout()
 		if r == nil {
-			return fmt.Errorf("%w: group %q has had no rollout: begin one with hactl rollout start", hastate.ErrNotFound, group)
+			return fmt.Errorf("%w: group %q has had no rollout: start one with hactl rollout start", hastate.ErrNotFound, group)
 		}
 		bakes := resp.GetBakeLeftMs() > 0
 		if line := progressLine(resp); line != last || rolloutWhy(r) != said || bakes && !baked {
@@ -71,12 +71,12 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, group string,
 			}
 		}
 		baked = bakes
-		how := "was taken back"
+		how := "was rolled back"
 		switch r.GetPhase() {
 		case wanted, pb.RolloutPhase_ROLLOUT_PHASE_DONE:
 			return nil
 		case pb.RolloutPhase_ROLLOUT_PHASE_FAILED:
-			how = "failed, and so did the way back"
+			how = "failed, and so did the rollback"
 			fallthrough
 		case pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK:
 			return adviceError{

@@ -71,8 +71,8 @@ func (s *sessionNoun) getCmd() *cobra.Command {
 			return s.print(session, func(t table) { sessionTable(t, session) })
 		},
 	}
-	cmd.Flags().BoolVar(&local, "local", false, "take the answer of one node, which may be old")
-	cmd.Flags().BoolVar(&value, "value", false, "write the bytes of the value and nothing else")
+	cmd.Flags().BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
+	cmd.Flags().BoolVar(&value, "value", false, "write only the value: exact bytes to a pipe or file, escaped on a terminal")
 	return cmd
 }
 
@@ -133,10 +133,10 @@ func (s *sessionNoun) listCmd() *cobra.Command {
 			return s.printSessions(reply, more, limit)
 		},
 	}
-	cmd.Flags().StringVar(&o.Prefix, "prefix", "", "only ids that begin with this")
-	cmd.Flags().BoolVar(&local, "local", false, "take the answer of one node, which may be old")
-	cmd.Flags().BoolVar(&values, "values", false, "with their values (json and yaml)")
-	cmd.Flags().IntVar(&limit, "limit", 100, "list at most so many; json and yaml have all unless it is given")
+	cmd.Flags().StringVar(&o.Prefix, "prefix", "", "only ids that start with this prefix")
+	cmd.Flags().BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
+	cmd.Flags().BoolVar(&values, "values", false, "include the values (json and yaml)")
+	cmd.Flags().IntVar(&limit, "limit", 100, "maximum number of sessions; json and yaml list all unless this is given")
 	return cmd
 }
 
@@ -173,9 +173,9 @@ missed: the current sessions follow.`,
 			})
 		},
 	}
-	cmd.Flags().StringVar(&prefix, "prefix", "", "only ids that begin with this")
+	cmd.Flags().StringVar(&prefix, "prefix", "", "only ids that start with this prefix")
 	cmd.Flags().Uint64Var(&after, "after", 0, "begin after this `revision` instead of with the current sessions")
-	cmd.Flags().IntVar(&count, "count", 0, "end after so many changes (0: never)")
+	cmd.Flags().IntVar(&count, "count", 0, "exit after this many changes (0: never)")
 	return cmd
 }
 

@@ -19,15 +19,15 @@ func (s *sessionNoun) deleteCmd() *cobra.Command {
 	var prefix string
 	var yes bool
 	cmd := &cobra.Command{
-		Use: "delete ID... | --prefix PREFIX", Short: "Delete sessions; one that is not there is no error",
+		Use: "delete ID... | --prefix PREFIX", Short: "Delete sessions; a missing session is not an error",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case prefix == "" && len(args) == 0:
 				return usagef("session delete needs ids or --prefix")
 			case prefix != "" && len(args) > 0:
-				return usagef("ids and --prefix exclude each other")
+				return usagef("ids and --prefix cannot be used together")
 			case (prefix != "" || len(args) > 1) && req.GetIfRevision() > 0:
-				return usagef("--if-revision goes with one id")
+				return usagef("--if-revision needs exactly one id")
 			}
 			if prefix != "" {
 				return s.deletePrefix(cmd, prefix, req.GetEpoch(), yes)
@@ -44,10 +44,10 @@ func (s *sessionNoun) deleteCmd() *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&prefix, "prefix", "", "delete all whose ids begin with this")
+	f.StringVar(&prefix, "prefix", "", "delete all sessions whose ids start with this prefix")
 	f.Uint64Var(&req.IfRevision, "if-revision", 0, "only if the session has this revision")
-	f.Uint64Var(&req.Epoch, "epoch", 0, "refuse it unless this is the group's newest epoch")
-	f.BoolVar(&yes, "yes", false, "do not ask before several are deleted")
+	f.Uint64Var(&req.Epoch, "epoch", 0, "fail unless this is the group's current epoch")
+	f.BoolVar(&yes, "yes", false, "do not prompt before deleting several sessions")
 	return cmd
 }
 

@@ -66,14 +66,14 @@ func (s *sessionNoun) putCmd() *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&req.Session.Owner, "owner", "", "who works on it")
-	f.DurationVar(&ttl, "ttl", 0, "time to live since the last write (0: for ever)")
+	f.StringVar(&req.Session.Owner, "owner", "", "owner of the session")
+	f.DurationVar(&ttl, "ttl", 0, "time to live since the last write (0: no expiry)")
 	f.StringToStringVar(&req.Session.Labels, "label", nil, "`key=value`, may be repeated")
 	f.StringToStringVar(&req.Session.Pointers, "pointer", nil, "`name=uri` of bulk state, may be repeated")
-	f.StringVar(&req.Session.ModelDigest, "model-digest", "", "digest of the model that it was begun with")
+	f.StringVar(&req.Session.ModelDigest, "model-digest", "", "digest of the model that the session started with")
 	f.StringVar(&req.Session.Adapter, "adapter", "", "adapter that it uses")
 	f.Uint64Var(&req.Session.BaseOffset, "base-offset", 0, "offset of the first byte of the value in the stream")
-	f.Uint64Var(&req.Session.Epoch, "epoch", 0, "refuse it unless this is the group's newest epoch")
+	f.Uint64Var(&req.Session.Epoch, "epoch", 0, "fail unless this is the group's current epoch")
 	f.Uint64Var(&req.IfRevision, "if-revision", 0, "only if the session has this revision")
 	f.BoolVar(&req.IfAbsent, "if-absent", false, "only if there is no such session")
 	return cmd
@@ -109,10 +109,10 @@ has now. Offset 0 also creates the session.`,
 	}
 	f := cmd.Flags()
 	f.Uint64Var(&req.Offset, "offset", 0, "where the data begins in the stream (default: its end)")
-	f.Uint64Var(&req.TrimBefore, "trim-before", 0, "forget the stream before this offset")
+	f.Uint64Var(&req.TrimBefore, "trim-before", 0, "discard the stream before this offset")
 	f.StringVar(&req.Owner, "owner", "", "new owner")
-	f.DurationVar(&ttl, "ttl", 0, "time to live if this creates the session (0: for ever)")
-	f.Uint64Var(&req.Epoch, "epoch", 0, "refuse it unless this is the group's newest epoch")
+	f.DurationVar(&ttl, "ttl", 0, "time to live if this creates the session (0: no expiry)")
+	f.Uint64Var(&req.Epoch, "epoch", 0, "fail unless this is the group's current epoch")
 	return cmd
 }
 

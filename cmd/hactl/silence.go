@@ -52,9 +52,9 @@ func (e wrongPortError) Error() string {
 type frozenError struct{ endpoints []string }
 
 func (e frozenError) Error() string {
-	verb := " accept connections and say nothing"
+	verb := " accept connections but do not respond"
 	if len(e.endpoints) == 1 {
-		verb = " accepts connections and says nothing"
+		verb = " accepts connections but does not respond"
 	}
 	return "no node answers: " + listed(e.endpoints) + verb
 }
@@ -105,12 +105,12 @@ func (a *app) unlessHopeless(ctx context.Context, leader bool, ask func(context.
 	case err == nil, errors.Is(err, hastate.ErrOutcomeUnknown):
 		return err
 	case errors.As(context.Cause(ctx), &refused):
-		return adviceError{refused, "start a node there (--timeout 1m waits for it), or name others: --endpoints, HACTL_ENDPOINTS or hactl context"}
+		return adviceError{refused, "start a node there (--timeout 1m waits for it), or use other nodes: --endpoints, HACTL_ENDPOINTS or hactl context"}
 	case errors.As(context.Cause(ctx), &wrong),
 		errors.Is(err, hastate.ErrInvalid) && errors.As(a.nobodyThere(ctx), &wrong): // a gate refuses at once what is for a node
-		return adviceError{wrong, "name the port of hanode's --listen, 7001 unless it was told otherwise: --endpoints, HACTL_ENDPOINTS or hactl context"}
+		return adviceError{wrong, "use the port of hanode's --listen (default 7001): --endpoints, HACTL_ENDPOINTS or hactl context"}
 	case errors.Is(context.Cause(ctx), context.DeadlineExceeded) && a.allFrozen():
-		return adviceError{frozenError{a.endpoints}, "its process or host stands still: look there, or name others: --endpoints, HACTL_ENDPOINTS or hactl context"}
+		return adviceError{frozenError{a.endpoints}, "the process or host may be hung or suspended: check it, or use other nodes: --endpoints, HACTL_ENDPOINTS or hactl context"}
 	case errors.As(context.Cause(ctx), &secure):
 		return adviceError{secure, secure.advice}
 	case lost != nil && (errors.Is(err, hastate.ErrNoLeader) || errors.Is(context.Cause(ctx), hastate.ErrNoLeader)):

@@ -35,26 +35,29 @@ func (a *app) snapshotCmd() *cobra.Command {
 		Long: `Save the whole state to a new file, or to standard output if FILE is "-". --timeout
 (default 10s) limits the wait for the first byte; the transfer may take 10 minutes more.
 
-When the data of a majority of the nodes is lost for good, a new cluster has to begin with what is left:
-  1. Make sure that the lost hosts are off: a model server there may still serve.
-  2. Save with --local at each node that is left (--endpoints names one), and look at the files with
-     hactl snapshot inspect: the one with the highest TERM is the newest, of several the one with the highest INDEX.
-  3. Stop hanode everywhere and move the data folders away; do not delete them.
-  4. Start it on the hosts that there are now, with their number as --bootstrap-expect.
-  5. hactl snapshot restore FILE, with the newest. Other hosts can join then, with empty folders.`,
+To recover when a majority of the nodes has permanently lost its data:
+  1. Make sure that the lost hosts are off: a model server there may still be serving.
+  2. Save with --local from each remaining node (select it with --endpoints), and compare the
+     files with 'hactl snapshot inspect'. The newest has the highest TERM, then the highest INDEX.
+  3. Stop hanode everywhere and move the data directories aside; do not delete them.
+  4. Start hanode on the remaining hosts, with their number as --bootstrap-expect.
+  5. Run 'hactl snapshot restore' with the newest file. Other hosts can then join with
+     empty data directories.`,
 		RunE: func(cmd *cobra.Command, args []string) error { return a.saveSnapshot(cmd, args[0], local) },
 	}
-	save.Flags().BoolVar(&local, "local", false, "take the state of one node, which may be old")
+	save.Flags().BoolVar(&local, "local", false, "save the state of one node without a quorum; it may be stale")
 	var yes bool
 	restore := &cobra.Command{
-		Use: "restore FILE", Short: "Replace sessions, groups and models by those of an archive", Args: exactly(1),
-		Long: `Replace the sessions, groups and models of the cluster by those of an archive.
-If FILE is "-" it is read from standard input, which needs --yes and space in $TMPDIR.
-Members and the id of the cluster stay. Every group gets a new lease: its primary is demoted, which
-cuts off what it answers, and a model server that cannot be demoted is started anew. Do it when nobody is served.`,
+		Use: "restore FILE", Short: "Replace sessions, groups and models with those of an archive", Args: exactly(1),
+		Long: `Replace the sessions, groups and models of the cluster with those of an archive.
+The members and the cluster ID are unchanged. If FILE is "-", the archive is read from
+standard input, which needs --yes and space for a copy in $TMPDIR.
+
+Every group gets a new lease. Its primary is demoted, which aborts in-flight requests,
+and a model server that cannot be demoted is restarted. Restore when there is no traffic.`,
 		RunE: func(cmd *cobra.Command, args []string) error { return a.restoreSnapshot(cmd, args[0], yes) },
 	}
-	restore.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	restore.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")
 	return noun("snapshot", "Save, restore and inspect archives of the state", save, restore, a.snapshotInspectCmd())
 }
 
@@ -70,7 +73,7 @@ func (a *app) checkDestination(path string) error {
 		return adviceError{fmt.Errorf("file %s: %w", path, hastate.ErrAlreadyExists), "choose another name: an archive is not overwritten"}
 	}
 	if dir := filepath.Dir(path); !isFolder(dir) {
-		return adviceError{fmt.Errorf("folder %s does not exist: %w", dir, hastate.ErrNotFound), "make it, or choose another file"}
+		return adviceError{fmt.Errorf("directory %s does not exist: %w", dir, hastate.ErrNotFound), "create it, or choose another file"}
 	}
 	return nil
 }
@@ -125,9 +128,9 @@ func (a *app) saveSnapshot(cmd *cobra.Command, path string, local bool) error {
 			text = unknown.Reason
 		}
 		if size == 0 {
-			text = fmt.Sprintf("no node began to send within %v: %s", begin, text)
+			text = fmt.Sprintf("no node started sending within %v: %s", begin, text)
 		} else {
-			text = "the transfer broke off: " + text
+			text = "the transfer was interrupted: " + text
 		}
 		err = adviceError{errors.New(text), leftover + ": see hactl status, and run it again"}
 	}
@@ -223,7 +226,7 @@ func spool(source io.Reader) (*os.File, error) {
 
 func (a *app) restoreSnapshot(cmd *cobra.Command, path string, yes bool) error {
 	if path == standardStream && !yes {
-		return usageError{adviceError{errors.New("not confirmed: cannot ask while standard input is the archive"), "nothing was done: repeat it with --yes if you mean it"}}
+		return usageError{adviceError{errors.New("not confirmed: cannot ask while standard input is the archive"), "nothing was done: repeat it with --yes to confirm"}}
 	}
 	source, err := a.openArchive(path)
 	if err != nil {
@@ -264,7 +267,7 @@ func (a *app) restoreSnapshot(cmd *cobra.Command, path string, yes bool) error {
 	return a.print(resp, func(t table) {
 		t.line("%d records restored", resp.GetRecords())
 		for _, group := range resp.GetEndedRollouts() {
-			t.line("the rollout of group %s has ended with it, its instances get what the group wants now: hactl rollout status %s", group, group)
+			t.line("the rollout of group %s was ended by the restore; its instances now load the group's desired model: hactl rollout status %s", group, group)
 		}
 	})
 }
@@ -275,7 +278,7 @@ func restoreQuestion(now *pb.StatusResponse, path string, archive *pb.ArchiveHea
 	for _, m := range now.GetMembers() {
 		nodes = append(nodes, m.GetNodeId()+" at "+m.GetAddress())
 	}
-	return fmt.Sprintf("replace the sessions, groups and models of cluster %s (%s; %s, revision %d) by those of %s (cluster %s, revision %d, written %s), and demote every primary, which cuts off what it answers?",
+	return fmt.Sprintf("replace the sessions, groups and models of cluster %s (%s; %s, revision %d) by those of %s (cluster %s, revision %d, written %s), and demote every primary, which aborts its in-flight requests?",
 		now.GetHeader().GetClusterId(), listed(nodes), counted(len(now.GetGroups()), "group"), now.GetHeader().GetRevision(),
 		path, archive.GetClusterId(), archive.GetRevision(), stamp(archive.GetCreatedUnixMs()))
 }

@@ -26,22 +26,22 @@ func (a *app) switchoverCmd() *cobra.Command {
 		cancel bool
 	)
 	cmd := &cobra.Command{
-		Use: "switchover [GROUP]", Short: "Move a group to another instance in a planned way, or cancel that",
-		Long: `Move a group to another instance in a planned way: the target is verified first,
-the old primary finishes its requests, new ones wait in the gates. What runs longer than the
-group drains (10 s; hactl group set --drain) is cut. If the target cannot finish, the old
-primary gets it back.
+		Use: "switchover [GROUP]", Short: "Start or cancel a planned change of the primary",
+		Long: `Move a group to another instance gracefully. The target is verified first. The old
+primary then finishes its in-flight requests while new ones wait in the gates.
+Requests that exceed the drain timeout (10s; hactl group set --drain) are aborted.
+If the target cannot take over, the old primary is restored.
 
-It goes on without hactl once the old primary finishes its requests: hactl status shows that.
---cancel ends it and lets the old primary go on, if there is a gate beside that (hanode run
---gate-listen): without one its model server is told to finish at once, and cannot be told
-otherwise. hactl failover --force cuts what is left.`,
+Once the drain has started, the switchover continues without hactl; see 'hactl status'.
+--cancel stops it and keeps the old primary. That needs a gate on the primary's node
+(hanode run --gate-listen): without one, the model server itself is told to drain,
+which cannot be undone. 'hactl failover --force' aborts the remaining requests.`,
 		Example: "  hactl switchover chat --to node2 --reason 'kernel update'\n  hactl switchover chat --at 2026-03-01T02:00:00Z\n  hactl switchover chat --cancel",
 		Args:    groupToMove, ValidArgsFunction: a.completeGroups,
 		RunE: a.onGroup(changes, func(cmd *cobra.Command, group string) error {
 			req.Group = group
 			if cancel && (at != "" || req.GetTo() != "" || req.GetReason() != "") {
-				return usagef("--cancel goes without --to, --at and --reason")
+				return usagef("--cancel cannot be used with --to, --at or --reason")
 			}
 			if cancel {
 				return a.cancelSwitchover(cmd, req.GetGroup())
@@ -50,9 +50,9 @@ otherwise. hactl failover --force cuts what is left.`,
 		}),
 	}
 	a.nodeFlag(cmd, "to", &req.To, "`node` to move to (default: the best candidate)")
-	cmd.Flags().StringVar(&at, "at", "", "`time` to begin, as 2026-03-01T02:00:00Z or as a duration from now, 90s; hactl has to run until then")
-	cmd.Flags().StringVar(&req.Reason, "reason", "", "why, for the history")
-	cmd.Flags().BoolVar(&cancel, "cancel", false, "end a switchover that is under way: its old primary goes on serving; that needs a gate beside it (hanode run --gate-listen)")
+	cmd.Flags().StringVar(&at, "at", "", "start `time`, such as 2026-03-01T02:00:00Z, or a delay such as 90s; hactl must keep running until then")
+	cmd.Flags().StringVar(&req.Reason, "reason", "", "reason to record in the history")
+	cmd.Flags().BoolVar(&cancel, "cancel", false, "cancel the switchover in progress and keep the old primary; its node needs a gate (hanode run --gate-listen)")
 	return cmd
 }
 
@@ -64,13 +64,13 @@ func (a *app) cancelSwitchover(cmd *cobra.Command, group string) error {
 	if errors.Is(err, hastate.ErrPrecondition) {
 		return adviceError{
 			fmt.Errorf("cancel the switchover of group %q: %w", group, err),
-			fmt.Sprintf("see hactl status; hactl failover %s --force ends a switchover at once, and cuts what the old primary still does", group),
+			fmt.Sprintf("see hactl status; hactl failover %s --force ends a switchover immediately and aborts the old primary's in-flight requests", group),
 		}
 	}
 	if err != nil {
 		return fmt.Errorf("cancel the switchover of group %q: %w", group, err)
 	}
-	return a.print(resp, func(t table) { t.line("the switchover of group %s is cancelled: its primary goes on", group) })
+	return a.print(resp, func(t table) { t.line("the switchover of group %s is cancelled: its primary keeps serving", group) })
 }
 
 // groupToMove takes a group, and says where the target belongs that people put behind it.
@@ -137,8 +137,8 @@ func (a *app) switchover(cmd *cobra.Command, req *pb.SwitchoverRequest, at strin
 	})
 	if (cmd.Context().Err() != nil || errors.Is(err, hastate.ErrOutcomeUnknown)) && time.Now().Before(begin) {
 		return adviceError{
-			fmt.Errorf("the switchover of group %q was to begin at %s: it broke off before, and nothing was done", req.GetGroup(), begin.Format(time.RFC3339)),
-			"run it again, and let it run until then",
+			fmt.Errorf("the switchover of group %q was scheduled for %s: it was interrupted before then, and nothing was done", req.GetGroup(), begin.Format(time.RFC3339)),
+			"run it again, and keep it running until then",
 		}
 	}
 	if err != nil {
@@ -148,15 +148,15 @@ func (a *app) switchover(cmd *cobra.Command, req *pb.SwitchoverRequest, at strin
 }
 
 // whatWasDone is what to do when a group was not moved as it was asked for.
-const whatWasDone = "see hactl status for who is primary and what is in the way, and hactl history for what was done"
+const whatWasDone = "see hactl status for the primary and the cause, and hactl history for what was done"
 
 // notMoved adds what to do next to the error of a switchover. Who stops waiting for one does not end it.
 func notMoved(ctx context.Context, group string, err error) error {
 	switch {
 	case ctx.Err() != nil:
 		return adviceError{
-			&hastate.OutcomeUnknownError{Reason: fmt.Sprintf("interrupted: a switchover of group %q that has begun goes on", group)},
-			fmt.Sprintf("see it with hactl status, end it with hactl switchover %s --cancel", group),
+			&hastate.OutcomeUnknownError{Reason: fmt.Sprintf("interrupted: if the switchover of group %q has started, it continues", group)},
+			fmt.Sprintf("check it with hactl status, cancel it with hactl switchover %s --cancel", group),
 		}
 	case errors.Is(err, hastate.ErrPrecondition):
 		return adviceError{err, whatWasDone}
@@ -195,7 +195,7 @@ func switchoverWaits(g *pb.GetGroupResponse, req *pb.SwitchoverRequest) string {
 	if req.GetAtUnixMs() != 0 { // there may be another one by then
 		primary, first = "the primary", "until "+seconds(req.GetAtUnixMs())+", then "
 	}
-	return fmt.Sprintf("%sfor %s to finish its requests: it has %v, what runs longer is cut", first, primary, drainOf(g))
+	return fmt.Sprintf("%sfor %s to finish its requests: the drain timeout is %v, then they are aborted", first, primary, drainOf(g))
 }
 
 // promotes reports whether a switchover has got as far as the promotion of its target: nobody drains any more.
@@ -214,7 +214,7 @@ func (a *app) printMove(cmd *cobra.Command, resp proto.Message, tr *pb.Transitio
 		return adviceError{
 			fmt.Errorf("%w: %s to %q ended as %s: %s", hastate.ErrPrecondition, enum("TRANSITION_KIND_", tr.GetKind()), tr.GetTo(),
 				enum("TRANSITION_OUTCOME_", tr.GetOutcome()), detail(tr)),
-			"see hactl primary and hactl status for who serves now and why the target could not",
+			"see hactl primary and hactl status for the current primary and why the target failed",
 		}
 	}
 	return nil
@@ -228,7 +228,7 @@ func (a *app) noteHeld(cmd *cobra.Command, group string) {
 	}
 	now, err := groupNow(cmd.Context(), c, group, pb.ReadLevel_READ_LEVEL_LINEARIZABLE)
 	if g := now.GetGroup(); err == nil && g.GetHeld() {
-		_, _ = fmt.Fprintf(a.err, "group %s does not fail over by itself any more: it is held after %d failovers, those by hand included; hactl group resume %s ends that\n",
+		_, _ = fmt.Fprintf(a.err, "automatic failover of group %s is suspended: it is held after %d failovers, including manual ones; run hactl group resume %s\n",
 			group, g.GetFailoversSinceCalm(), group)
 	}
 }

@@ -33,7 +33,7 @@ func TestSwitchover_SaysWhatItWaitsFor(t *testing.T) {
 	var out bytes.Buffer
 	errs := &heard{said: n.drained}
 	code := run(t.Context(), []string{"switchover", "slow", "--timeout", "20s", "--endpoints", n.serve(t)}, strings.NewReader(""), &out, errs)
-	if want := "waiting for n1 to finish its requests: it has 5s, what runs longer is cut\n"; code != 0 || errs.String() != want {
+	if want := "waiting for n1 to finish its requests: the drain timeout is 5s, then they are aborted\n"; code != 0 || errs.String() != want {
 		t.Errorf("exit %d, it said %q, not %q:\n%s", code, errs.String(), want, out.String())
 	}
 }
@@ -63,7 +63,7 @@ func TestMove_SaysThatTheGroupIsHeld(t *testing.T) {
 	addr := n.serve(t)
 	for _, args := range []string{"failover chat --force --yes", "switchover chat", "switchover chat --to bad -o json"} {
 		_, stdout, stderr := runHere(t, nil, append(strings.Fields(args), "--endpoints", addr)...)
-		if !strings.Contains(stderr, "held after 10 failovers") || !strings.Contains(stderr, "hactl group resume chat ends that\n") || strings.Contains(stdout, "resume") {
+		if !strings.Contains(stderr, "held after 10 failovers") || !strings.Contains(stderr, "run hactl group resume chat\n") || strings.Contains(stdout, "resume") {
 			t.Errorf("%s: %s%s", args, stdout, stderr)
 		}
 	}
@@ -82,10 +82,10 @@ func TestSwitchoverWaits(t *testing.T) {
 		req  *pb.SwitchoverRequest
 		want string
 	}{
-		{g, &pb.SwitchoverRequest{To: "n2"}, "for n1 to finish its requests: it has 1m30s,"},
-		{g, &pb.SwitchoverRequest{To: "n3"}, "until n3 is ready, then for n1 to finish its requests: it has 1m30s,"},
-		{g, &pb.SwitchoverRequest{To: "n3", AtUnixMs: at}, "until 2026-03-01T02:00:00Z, then for the primary to finish its requests: it has 1m30s,"},
-		{&pb.GetGroupResponse{}, &pb.SwitchoverRequest{}, "for the primary to finish its requests: it has 10s,"},
+		{g, &pb.SwitchoverRequest{To: "n2"}, "for n1 to finish its requests: the drain timeout is 1m30s,"},
+		{g, &pb.SwitchoverRequest{To: "n3"}, "until n3 is ready, then for n1 to finish its requests: the drain timeout is 1m30s,"},
+		{g, &pb.SwitchoverRequest{To: "n3", AtUnixMs: at}, "until 2026-03-01T02:00:00Z, then for the primary to finish its requests: the drain timeout is 1m30s,"},
+		{&pb.GetGroupResponse{}, &pb.SwitchoverRequest{}, "for the primary to finish its requests: the drain timeout is 10s,"},
 	} {
 		if got := switchoverWaits(tc.g, tc.req); !strings.HasPrefix(got, tc.want) {
 			t.Errorf("%v: %q, want %q", tc.req, got, tc.want)
@@ -101,7 +101,7 @@ func TestSwitchover_Interrupted(t *testing.T) {
 	var out, errs bytes.Buffer
 	n.asked = interrupt
 	code := run(ctx, []string{"switchover", "slow", "--endpoints", n.serve(t)}, strings.NewReader(""), &out, &errs)
-	if code != exitUnknown || !strings.Contains(errs.String(), "goes on\nnext: ") || !strings.Contains(errs.String(), "hactl switchover slow --cancel") {
+	if code != exitUnknown || !strings.Contains(errs.String(), "it continues\nnext: ") || !strings.Contains(errs.String(), "hactl switchover slow --cancel") {
 		t.Errorf("exit %d: %s", code, errs.String())
 	}
 }
@@ -125,7 +125,7 @@ func TestSwitchover_Cancel(t *testing.T) {
 		code int
 		want string
 	}{
-		{[]string{"chat", "--cancel"}, exitOK, "the switchover of group chat is cancelled: its primary goes on"},
+		{[]string{"chat", "--cancel"}, exitOK, "the switchover of group chat is cancelled: its primary keeps serving"},
 		{[]string{"paused", "--cancel"}, exitFailed, "hactl failover paused --force"},
 		{[]string{"--cancel", "--to", "n2"}, exitUsage, "cancel"},
 	} {

@@ -115,8 +115,8 @@ func TestTLS_SaysWhy(t *testing.T) {
 	}{
 		{secure, nil, " wants TLS\nnext: give --tls-ca, "},
 		{secure, []string{"--tls-ca", ca}, " refuses the certificate of hactl: "},
-		{secure, []string{"--tls-ca", other, "--tls-cert", cert, "--tls-key", key}, " that --tls-ca does not vouch for: "},
-		{plain, []string{"--tls-ca", ca, "--tls-cert", cert, "--tls-key", key}, " has no TLS\nnext: leave out the TLS flags"},
+		{secure, []string{"--tls-ca", other, "--tls-cert", cert, "--tls-key", key}, " that fails verification against --tls-ca: "},
+		{plain, []string{"--tls-ca", ca, "--tls-cert", cert, "--tls-key", key}, " has no TLS\nnext: omit the TLS flags"},
 		{old, []string{"--tls-ca", oldCA, "--tls-cert", cert, "--tls-key", key}, "has expired or is not yet valid"},
 	} {
 		running.Go(func() {

@@ -39,7 +39,7 @@ interrupted. With -o json each line is one JSON object.`,
 		},
 	}
 	cmd.Flags().Uint64Var(&after, "after", 0, "begin after this `revision` instead of with the current state")
-	cmd.Flags().IntVar(&count, "count", 0, "end after so many changes (0: never)")
+	cmd.Flags().IntVar(&count, "count", 0, "exit after this many changes (0: never)")
 	return cmd
 }
 
@@ -57,7 +57,7 @@ func (a *app) noteUnknown(ctx context.Context, c *client.Client, groups []string
 	}
 	for _, name := range groups {
 		if !slices.ContainsFunc(known.GetGroups(), func(g *pb.Group) bool { return g.GetName() == name }) {
-			_, _ = fmt.Fprintf(a.err, "there is no group %q yet: waiting for it, see hactl group list\n", name)
+			_, _ = fmt.Fprintf(a.err, "there is no group %q yet: waiting for it; see hactl group list\n", name)
 		}
 	}
 }

@@ -34,7 +34,7 @@ func newDemoCommand() *cobra.Command {
 				return usageError{err}
 			}
 			if o.Keep && o.JSON {
-				return usageError{errors.New("--keep and --json do not go together: --keep talks to people")}
+				return usageError{errors.New("--keep and --json do not go together: --keep prints text")}
 			}
 			if o.BasePort < 0 || o.BasePort > demo.MaxBasePort {
 				return usageError{fmt.Errorf("--base-port %d must leave room for twelve ports: use 1 to %d, or 0 for free ones", o.BasePort, demo.MaxBasePort)}
@@ -42,7 +42,7 @@ func newDemoCommand() *cobra.Command {
 			o.Faults, o.Out, o.Log = faults, cmd.OutOrStdout(), cmd.ErrOrStderr()
 			if o.Hanode == "" {
 				if o.Hanode, err = os.Executable(); err != nil {
-					return fmt.Errorf("find this program: %w: name it with --hanode", err)
+					return fmt.Errorf("find the hanode binary: %w: give its path with --hanode", err)
 				}
 			}
 			o.Hactl = "go run ./cmd/hactl"
@@ -53,14 +53,14 @@ func newDemoCommand() *cobra.Command {
 		},
 	}
 	fs := cmd.Flags()
-	fs.StringVar(&fault, "fault", fault, "what to break: kill-model, kill-host, hang-model, kill-leader, switchover, several with commas, or all")
+	fs.StringVar(&fault, "fault", fault, "faults to inject, comma-separated: kill-model, kill-host, hang-model, kill-leader, switchover; or all")
 	fs.BoolVar(&o.JSON, "json", false, "print one JSON object per fault and nothing else")
 	fs.BoolVar(&o.Keep, "keep", false, "leave the cluster running until Ctrl-C")
-	fs.StringVar(&o.Profile, "profile", o.Profile, "timeouts: fast, lan or wan")
-	fs.StringVar(&o.Hanode, "hanode", "", "hanode to start (default: this program)")
+	fs.StringVar(&o.Profile, "profile", o.Profile, "timeout profile: fast, lan or wan")
+	fs.StringVar(&o.Hanode, "hanode", "", "hanode binary to start (default: this one)")
 	fs.StringVar(&o.Textserver, "textserver", "", "model server to start (default: the one inside hanode)")
 	fs.IntVar(&o.BasePort, "base-port", 0, "first of twelve consecutive ports (default: free ones)")
-	fs.StringVar(&o.Dir, "dir", "", "where to make the scratch folder (default: the system's)")
+	fs.StringVar(&o.Dir, "dir", "", "where to create the temporary directory (default: the system's)")
 	input.Flags(fs)
 	return cmd
 }

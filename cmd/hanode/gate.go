@@ -61,12 +61,12 @@ func defaultGateOptions() gateOptions {
 }
 
 func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
-	fs.StringVar(&o.Listen, "gate-listen", o.Listen, "address for clients of the model servers: the primary answers, wherever it is; empty: none")
-	fs.StringVar(&o.Advertise, "gate-advertise", o.Advertise, "the same address as other gates reach it (default: --gate-listen)")
-	fs.StringVar(&o.TLS.Cert, "gate-tls-cert", o.TLS.Cert, "certificate that the gate shows its clients, PEM")
-	fs.StringVar(&o.TLS.Key, "gate-tls-key", o.TLS.Key, "its key, PEM")
-	fs.StringVar(&o.Group, "gate-group", o.Group, "group of requests that name none and fit no route (default: that of the only instance of this node, or else default)")
-	fs.BoolVar(&o.AccessLog, "gate-access-log", o.AccessLog, "write a line for each request through the gate")
+	fs.StringVar(&o.Listen, "gate-listen", o.Listen, "listen address of the gate, the proxy that sends client requests to the primary; empty disables it")
+	fs.StringVar(&o.Advertise, "gate-advertise", o.Advertise, "gate address that other gates dial; not 0.0.0.0 (default: --gate-listen)")
+	fs.StringVar(&o.TLS.Cert, "gate-tls-cert", o.TLS.Cert, "TLS certificate that the gate presents to clients, PEM")
+	fs.StringVar(&o.TLS.Key, "gate-tls-key", o.TLS.Key, "private key of that certificate, PEM, unencrypted")
+	fs.StringVar(&o.Group, "gate-group", o.Group, "group for requests that name none and match no route (default: the group of this node's only instance, otherwise default)")
+	fs.BoolVar(&o.AccessLog, "gate-access-log", o.AccessLog, "log each request through the gate")
 	fs.StringVar(&o.Resume, "gate-resume", o.Resume, "continue an interrupted completion stream on the next primary: same (only with temperature 0 or a seed) or any (the rest may differ); default: the stream fails")
 	fs.Var(input.ListValue(&o.TrustedProxies), "gate-trusted-proxies", "CIDR ranges or IP addresses of load balancers whose Forwarded and X-Forwarded-* headers are kept, comma-separated; if set, those headers are dropped from other clients")
 	fs.BoolVar(&o.RewriteHost, "gate-rewrite-host", o.RewriteHost, "send the model server its own address as Host instead of the client's (the ollama preset does this by itself)")
@@ -92,7 +92,7 @@ func (o gateOptions) config() (node.GateConfig, error) {
 		return c, nil
 	}
 	if o.TLS.Cert == "" || o.TLS.Key == "" {
-		return c, errors.New("tls of the gate needs both cert and key")
+		return c, errors.New("gate TLS needs both cert and key")
 	}
 	var err error
 	if c.Certificate, err = node.OpenCertificate(node.CertificateFiles{

@@ -1,39 +1,41 @@
-# Sample configuration of hanode: every key with its default. Keys that are not
-# known are refused. Order of precedence: defaults < this file < environment
-# (HANODE_NODE_ID, ...) < flags (--node-id, ...).
+# Sample configuration of hanode: every key with its default. Unknown keys are refused.
+# Precedence: defaults < this file < environment (HANODE_NODE_ID, ...) < flags (--node-id, ...).
+# Durations are written as 500ms, 30s, 2h or 7d; sizes as 65536, 64MiB or 512MB.
+# Validate a file with: hanode config check -c FILE
 
-# Unique name of this node; it never changes for a data folder. Required.
+# Unique name of this node; it cannot change for a data directory. Required.
 node_id: ""
-# Folder of this node alone. Required.
+# Data directory; it must not be shared with another node. Required.
 data_dir: ""
 
-# gRPC port: the API, and the traffic between the nodes.
+# gRPC listen address, for the API and traffic between nodes.
 listen: 127.0.0.1:7001
-# The same port as the others reach it; empty: listen.
+# gRPC address that other nodes and clients dial; not 0.0.0.0 or [::]. Empty: listen.
 advertise: ""
-# HTTP port; empty: none. /livez: the process is sound, restart it if not. /readyz: it knows a leader
-# and has caught up; no reason for a restart. /primary, /standby: the model server beside it. /metrics.
+# HTTP listen address; empty disables it. /livez: liveness; restart the process if it fails.
+# /readyz: the node knows a leader and has caught up; do not restart on failure.
+# /primary, /standby: the role of the local model server. /metrics: Prometheus metrics.
 http_listen: 127.0.0.1:7101
-# Let anybody who reaches the HTTP port take profiles of this process, at /debug/pprof/.
+# Serve profiles at /debug/pprof/ on the HTTP port, without authentication.
 pprof: false
 
-# The gate: a port for the clients of the model servers. Whichever node they ask, the
-# primary answers, and while nobody serves they wait.
+# The gate is a proxy for the clients of the model servers. The gate of any node sends requests
+# to the primary, and holds them while there is none.
 gate:
-  # Its address; empty: none.
+  # Listen address; empty disables the gate.
   listen: ""
-  # The same port as other gates reach it; empty: listen, with the host of advertise if
-  # listen is every interface.
+  # Address that other gates dial; not 0.0.0.0 or [::]. Empty: listen, with the host of the
+  # node's advertise if listen is every interface.
   advertise: ""
-  # Certificate and key that clients are shown, read again when they change; empty: plaintext,
-  # off loopback only with allow_plaintext.
+  # Certificate and key presented to clients, reloaded when they change. Empty: plaintext,
+  # which needs allow_plaintext on addresses other than loopback.
   tls:
     cert: ""
     key: ""
-  # The group of requests that name none and fit no route; empty: that of the only instance
-  # beside this node, or else "default".
+  # Group for requests that name none and match no route. Empty: the group of this node's only
+  # instance, otherwise "default".
   group: ""
-  # Write a line for each request.
+  # Log each request.
   access_log: false
   # Continue an interrupted completion stream on the next primary: same (only with temperature 0
   # or a seed) or any (the rest may differ). Empty: the stream fails. A route may set its own.
@@ -45,79 +47,78 @@ gate:
   # this by itself.
   rewrite_host: false
   limits:
-    # Requests under way, those that wait for a primary, and how long each may wait. A
-    # switchover lets running requests finish first (the group's drain, 10s).
+    # Maximum requests in flight, maximum requests waiting for a primary, and how long each may
+    # wait. A switchover first lets in-flight requests finish (the group's drain, 10s).
     requests: 16384
     held: 4096
     hold_time: 30s
-    # Bytes of request bodies that are kept for a second attempt: all together, and the most of
-    # one. Longer ones are sent once.
-    kept_bytes: 67108864
-    kept_body: 4194304
-    # Headers of a request: their size, and how long they may take.
-    header_bytes: 65536
+    # Memory for request bodies that are buffered for a retry: in total, and per request.
+    # A larger body is sent only once.
+    kept_bytes: 64MiB
+    kept_body: 4MiB
+    # Maximum size of the request headers, and the timeout for reading them.
+    header_bytes: 64KiB
     header_time: 10s
-    # How long a client may stop in the middle of sending, or take nothing of its answer. Pauses
-    # of the model server do not count.
+    # Timeout for a client that stops sending its request or reading the response. Pauses of the
+    # model server do not count.
     slow: 1m
-    # How long a connection without requests is kept.
+    # Timeout of idle connections.
     idle: 2m
-  # Which group a request is for; the first that fits counts, and without one it is the
-  # group above. A client may name its group in the header X-HA-Group. For example:
+  # Routes select the group of a request. The first match wins; without one, the group above is
+  # used. A client may also name its group in the X-HA-Group header. For example:
   #
   # routes:
   #   - host: chat.example.org   # or "*.example.org"; empty: any
-  #     path: /chat              # and all below; empty: any
+  #     path: /chat              # path prefix; empty: any
   #     group: chat
   #     strip_path: true         # the model server sees the path without /chat
-  #     standbys: false          # the requests only read: ready standbys answer them in turn
-  #     resume: same             # a streamed completion whose primary is lost goes on at the next one:
-  #                              # same (temperature 0 or a seed), any (its rest may differ); empty: it breaks off
+  #     standbys: false          # true: the requests are read-only, and go to ready standbys in turn
+  #     resume: same             # same or any, as above; empty: the gate's setting
   routes: []
 
-# If there is no cluster yet, begin one when this many nodes have found each other through
-# join. It may stay set. 0: never begin one.
+# If there is no cluster yet, bootstrap one when this many nodes have found each other through
+# join. It may stay set. 0: never bootstrap.
 bootstrap_expect: 0
-# gRPC addresses of other nodes.
+# gRPC addresses of other nodes: a list, or one comma-separated string.
 join: []
-# Join without a vote.
+# Join as a non-voting replica.
 replica: false
 
-# Timeouts, the same on every node: fast (lease 580ms), lan (1.18s), wan (4s).
+# Timeout profile, the same on every node: fast (lease 580ms), lan (1.18s), wan (4s).
 profile: lan
 
-# Serve and dial without TLS also off loopback.
+# Allow connections without TLS on addresses other than loopback.
 allow_plaintext: false
-# Mutual TLS: certificate and key of this node, and the authority that other
-# nodes and clients must be signed by. All three or none. The certificate names
-# the node id and the host of its address (subject alternative names). New files
-# are read without a restart (docs/certificates.md).
+# Mutual TLS: this node's certificate and unencrypted key, and the CA of all nodes and clients.
+# Set all three or none. The certificate needs the node ID and the host of its address as subject
+# alternative names, and must be valid for both serverAuth and clientAuth. Changed files are
+# reloaded without a restart (docs/certificates.md).
 tls:
   cert: ""
   key: ""
   ca: ""
 
-# When the Raft log is compacted.
+# Compaction of the Raft log.
 snapshot:
-  # Time between two looks.
+  # How often to check whether the log needs compaction.
   interval: 30s
-  # Entries since the last snapshot that make one worth while.
+  # Number of new entries that triggers a snapshot.
   threshold: 8192
-  # Entries kept for followers that are a little behind.
+  # Number of entries kept after a snapshot for lagging followers.
   trailing: 16384
-  # A log that is larger than this is compacted at once, down to half of it.
-  log_bytes: 536870912
+  # Log size that triggers immediate compaction to half that size.
+  log_bytes: 512MiB
 
-# How the Raft log is kept: segments (preallocated files, one fdatasync a write) or bolt
-# (a bbolt file, two). Empty: as it is in the data folder, segments in a new one. To change
-# it for a folder: hanode migrate-log.
+# Raft log storage: segments (preallocated files, one fdatasync per write) or bolt (a bbolt file,
+# two per write). Empty: what the data directory has, segments in a new one. To convert a data
+# directory, use hanode migrate-log.
 log_store: ""
 
-# Priority for the processor, -20 (first) to 19. A node needs little of it but must not wait
-# for it: on a host whose cores are all busy its primary would lose the lease. Below 0 it
-# needs root or CAP_SYS_NICE, and stays as it was started without (systemd: Nice=-10). It counts
-# for the whole host if the node leads its session, as services do. In a cgroup with processor
-# weights only those count between services: give it more (systemd: CPUWeight=1000).
+# CPU priority (nice value), -20 (highest) to 19. A node uses little CPU, but its primary can lose
+# the lease if the node has to wait for a core. Values below 0 need root or CAP_SYS_NICE; otherwise
+# the inherited value is kept (systemd: Nice=-10). The priority applies host-wide if the node is a
+# session leader, as services are. Between cgroups with CPU weights only the weights matter, so
+# raise that too (systemd: CPUWeight=1000).
 nice: -10
 
 log:
@@ -126,75 +127,75 @@ log:
   # text or json
   format: text
 
-# The model server, if hanode starts it itself: hanode run -- COMMAND ARGS does the same. It is
-# the one instance below, and needs no demote.
+# The model server, if hanode starts it; the same as hanode run -- COMMAND ARGS. There must be
+# exactly one instance below, and it needs no demote hook.
 child:
-  # Command and arguments, for example [vllm, serve, MODEL]; it stays in the foreground. One that
-  # has somebody else run the server, as docker does, is refused: it could not be ended. With
-  # {name}, {version} or {digest} in it the server is started with the model that its group
-  # wants, and anew when that changes; version of the instance is the first.
+  # Command and arguments as a list, such as [vllm, serve, MODEL]. It must stay in the foreground.
+  # A command that has a daemon run the server, such as docker, is refused, because hanode could
+  # not kill the server. {name}, {version} and {digest} are replaced with the group's desired model
+  # (at first the instance's version), and the server is restarted when that changes.
   command: []
-  # When it ends: always start it again, or never: then the node hands over and ends, too.
+  # Whether to restart it when it exits: always, or never (the node hands over and exits too).
   restart: always
-  # So many ends within a window are a crash loop: it is left alone for a window, or until
-  # hanode itself gets SIGUSR1 (the whole service would end the server, too):
+  # This many exits within the window are a crash loop. Restarts then pause for one window, or
+  # until hanode gets SIGUSR1. Signal only hanode, because the signal would kill the server:
   # kill -USR1 $(systemctl show -p MainPID --value UNIT)
   crashes: 5
   window: 10m
-  # Time that it may take to get ready, for example 2h: one whose start hangs, over a download or a
-  # device, is ended then, which counts as a crash. 0: no limit. 'hactl status' says for how long it
-  # has been starting.
+  # Startup timeout, such as 2h. A server that is not ready by then is killed, which counts as a
+  # crash. 0: no limit. 'hactl status' shows how long it has been starting.
   start_timeout: 0s
   # Time between SIGTERM and SIGKILL when the node stops.
   stop_timeout: 10s
-  # File for its output; empty: standard error.
+  # Log file for its output. Empty: standard error.
   log: ""
-  # Size at which the file is put aside; three of them are kept.
-  log_bytes: 67108864
+  # Size at which the log file is rotated; three old files are kept.
+  log_bytes: 64MiB
 
-# The model servers beside this node, at most one per group. For example:
+# The local model servers, at most one per group. For example:
 #
 # instances:
 #   - group: default
-#     kind: grpc               # grpc (InstanceService), http, tcp, or a preset for a server
-#                              # that knows nothing of hastate: vllm, sglang, triton, ...
-#     target: 127.0.0.1:9001   # host:port; for http a health URL, for most presets a base URL
-#     address: 10.0.0.5:9000   # where clients reach it
-#     interval: 500ms          # between two probes
+#     kind: grpc               # grpc (InstanceService), http, tcp, or a preset for an unmodified
+#                              # server: vllm, sglang, llamacpp, ollama, triton, ...
+#     target: 127.0.0.1:9001   # host:port; a health URL for http, a base URL for most presets
+#     address: 10.0.0.5:9000   # where clients and the gate reach it
+#     interval: 500ms          # between health probes
 #     timeout: 2s              # of one probe; 5s for presets
-#     fail_after: 3            # probes that must fail in a row
-#     promote: [/usr/local/bin/promote]   # not for grpc
-#     demote: [/usr/local/bin/demote]     # needed for http and tcp, and for presets of servers
-#                              # that cannot be told to end their work: it ends the
-#                              # server's work and leaves it a healthy standby, for example
-#                              # "systemctl stop S && systemctl start --no-block S"
+#     fail_after: 3            # consecutive failed probes after which it is down
+#     # A hook is a list of words, or one string that /bin/sh runs. Not for grpc.
+#     promote: [/usr/local/bin/promote]
+#     demote: [/usr/local/bin/demote]   # stops the server's work and leaves it a healthy standby:
+#                              # "systemctl stop S && systemctl start --no-block S". Needed for http,
+#                              # tcp and presets that cannot abort requests, unless hanode starts
+#                              # the server or the fence is gate
 #     fence: auto              # how a former primary is stopped from serving. gate: close the gate
 #                              # and keep the server running; all clients must use a gate. kill: abort
 #                              # its work, run the demote hook, or kill it. auto: gate for an inference
 #                              # preset without hooks on loopback behind this node's gate, else kill
-#     # The next three are for presets and http. If target begins with https:// the gate speaks TLS
-#     # with address, too.
-#     ca: ""                   # who has signed the server's certificate, or that one itself, PEM;
-#                              # empty: the system's. It is read at the start only
-#     server_name: ""          # whom the certificate is for; empty: the host of target
-#     api_key_file: ""         # file with the key that the server asks for (Authorization: Bearer);
-#                              # it is read again when it changes. Clients send their own.
-#     version: ""              # NAME:VERSION, as registered, that the server is started with (not for
-#                              # grpc). Only ollama, triton and grpc show which one they have; others are
-#                              # no candidates without this when their group wants a certain one.
-#     # What follows is for presets.
-#     model: ""                # that canaries ask for; empty: the first that the server shows
-#     metrics: ""              # URL of the engine's counters, if not where the preset says
-#     # For how long the engine may make no step until it has failed. A full queue that moves is
-#     # no reason, nor is a slow health URL.
+#     # The next three are for presets and http. With an https:// target, the gate also uses TLS
+#     # to reach address.
+#     ca: ""                   # CA of the server's certificate, or that certificate itself, PEM;
+#                              # empty: the system CAs
+#     server_name: ""          # name to verify in the certificate; empty: the host of target
+#     api_key_file: ""         # file with the server's API key (Authorization: Bearer), reloaded
+#                              # when it changes. Clients send their own key.
+#     version: ""              # registered NAME:VERSION that the server is started with (not for
+#                              # grpc). Only ollama, triton and grpc report their model; the others
+#                              # need this to be eligible in a group with a desired model.
+#     # The rest, except tags, is for presets.
+#     model: ""                # model for canary requests; empty: the first that the server lists
+#     metrics: ""              # URL of the server's metrics, if not at the preset's default path
+#     # How long the engine may make no progress before it counts as hung. A full queue that is
+#     # moving, or a slow health URL, is not a hang.
 #     stall:
-#       decode: 30s            # while its requests are being answered
-#       prefill: 2m            # while it may be reading a prompt, and does not show that it reads on
-#       idle: 10s              # for a canary, with nothing else to do (30s with blind)
+#       decode: 30s            # while generating tokens
+#       prefill: 2m            # while it may be processing a prompt without reporting progress
+#       idle: 10s              # on a canary request while otherwise idle (30s with blind)
 #     canary:
-#       interval: 10s          # without a sign of life, while idle; negative: never
-#       failures: 3            # that many in a row, and for failures * idle at least
-#       blind: false           # also if the server does not show whether it has work; then idle
-#                              # has to be longer than any request may wait
+#       interval: 10s          # idle time before a canary request; negative: never
+#       failures: 3            # consecutive failures, over at least failures * idle
+#       blind: false           # send canaries even if the server does not report whether it is busy;
+#                              # idle must then exceed the longest time that a request may queue
 #     tags: {no_failover: false, priority: 0, zone: ""}
 instances: []

@@ -19,14 +19,14 @@ func newMigrateLogCommand() *cobra.Command {
 	var dir, to string
 	cmd := &cobra.Command{
 		Use:   "migrate-log",
-		Short: "Rewrite the Raft log of a stopped node as another kind: bolt or segments",
-		Long: "Rewrite the Raft log of a stopped node as another kind: bolt or segments.\n\n" +
-			"The new log is written beside the old one, read again and compared, and then takes its place.\n" +
+		Short: "Convert the Raft log of a stopped node to another store: bolt or segments",
+		Long: "Convert the Raft log of a stopped node to another store: bolt or segments.\n\n" +
+			"The new log is written next to the old one and verified before it replaces the old one.\n" +
 			"If it is interrupted nothing is lost: run it again.",
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if dir == "" {
-				return usageError{errors.New("--data-dir is missing: name the data folder of the node")}
+				return usageError{errors.New("--data-dir is missing: give the node's data directory")}
 			}
 			if to = input.Keyword(to); !slices.Contains(logstore.Kinds, logstore.Kind(to)) {
 				return usageError{fmt.Errorf("--to %q is not known: use one of %q", to, logstore.Kinds)}
@@ -39,7 +39,7 @@ func newMigrateLogCommand() *cobra.Command {
 			return nil
 		},
 	}
-	cmd.Flags().StringVar(&dir, "data-dir", "", "data folder of the node, which must not run")
-	cmd.Flags().StringVar(&to, "to", "", "kind of the new log: bolt or segments")
+	cmd.Flags().StringVar(&dir, "data-dir", "", "data directory of the node, which must be stopped")
+	cmd.Flags().StringVar(&to, "to", "", "log store to convert to: bolt or segments")
 	return cmd
 }

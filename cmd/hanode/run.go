@@ -32,33 +32,34 @@ import (
 func newRunCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run [flags] [-- COMMAND [ARGS]]",
-		Short: "Run a node until it is told to stop",
-		Long: `Run a node until SIGINT, SIGTERM or SIGHUP; it then hands over primaryship and
-leadership and ends. It stays a member of the cluster: 'hactl member remove'
-takes it out. A second signal ends it at once.
+		Short: "Run a node",
+		Long: `Run a node until SIGINT, SIGTERM or SIGHUP. It then hands over the primary role and
+Raft leadership, and exits. A second signal exits immediately. The node remains
+a cluster member until 'hactl member remove'.
 
-A node with an empty data folder that finds a cluster through --join is added
-to it as a replica and becomes a voter when it has caught up, unless --replica
-is given. --bootstrap-expect counts only while there is no cluster. Voters that are gone for good
-must be removed, or they count against the majority.
+A node with an empty data directory joins the cluster that it finds through --join
+as a replica, and becomes a voter when it has caught up, unless --replica is given.
+--bootstrap-expect applies only while there is no cluster. Remove voters that are
+permanently gone: they still count toward the quorum size.
 
-With a COMMAND the node starts the model server itself, in the foreground: it
-starts it again when it has ended, ends it with all that it has started when a
-lease is lost and it does not obey, and never leaves it behind. Such a server
-needs no demote hook. With systemd use KillMode=mixed. For example:
+With a COMMAND, the node runs the model server as a foreground child process. It
+restarts the server when it exits, kills its process tree if it cannot be fenced
+otherwise, and never leaves it running. Such a server needs no demote hook. With
+systemd, use KillMode=mixed. For example:
 
   hanode run -c hanode.yaml --instance-kind vllm \
     --instance-target http://127.0.0.1:8000 \
     --instance-address 10.0.0.5:8000 -- vllm serve MODEL
 
-With {name}, {version} or {digest} in its arguments the server is started with the model
-that its group wants, so that 'hactl rollout start' can change it:
+{name}, {version} and {digest} in the arguments are replaced with the group's desired
+model, so that 'hactl rollout start' can change it:
 
   hanode run ... --instance-version llama:v7 -- \
     vllm serve /models/{name}/{version} --served-model-name llama
 
-Every flag can be set in the environment as HANODE_<FLAG> and in the file given
-with --config ('hanode config' prints a sample).`,
+Every flag can also be set as the environment variable HANODE_<FLAG>, or in the file
+given with --config. 'hanode config' prints a sample file, and 'hanode config check'
+validates one. Durations are written as 30s or 7d, sizes as 64MiB or 512MB.`,
 	}
 	return withOptions(cmd, func(cmd *cobra.Command, o options) error {
 		return runNode(cmd.Context(), o, cmd.OutOrStdout(), cmd.ErrOrStderr())
@@ -84,7 +85,7 @@ func withOptions(cmd *cobra.Command, run func(*cobra.Command, options) error) *c
 		}
 		return run(cmd, o.normalized())
 	}
-	cmd.Flags().StringVarP(&file, "config", "c", os.Getenv("HANODE_CONFIG"), "configuration file, YAML")
+	cmd.Flags().StringVarP(&file, "config", "c", os.Getenv("HANODE_CONFIG"), "config file, YAML")
 	bindFlags(cmd.Flags(), &bound, &in)
 	return cmd
 }
@@ -133,7 +134,7 @@ func runNode(ctx context.Context, o options, stdout, stderr io.Writer) error {
 		return err
 	}
 	if err := priority.Raise(o.Nice); err != nil {
-		cfg.Logger.Info("this node waits for the processor like everybody: if all cores are busy it may lose a lease; allow it CAP_SYS_NICE, or start it with a lower nice value", "error", err)
+		cfg.Logger.Info("cannot raise CPU priority; this node may lose a lease when all cores are busy: grant CAP_SYS_NICE, or start it with a lower nice value", "error", err)
 	}
 	traces, err := openTraces(ctx, &cfg)
 	if err != nil {
@@ -288,7 +289,7 @@ func checkNames(leaf *x509.Certificate, o options) error {
 			continue // it is missing, and that is said elsewhere
 		}
 		if err := leaf.VerifyHostname(name); err != nil {
-			return fmt.Errorf("tls certificate %s is not for the name %q: issue one for the names %s", o.TLS.Cert, name, strings.Join(names, " and "))
+			return fmt.Errorf("tls certificate %s is not valid for the name %q: issue one for the names %s (subject alternative names)", o.TLS.Cert, name, strings.Join(names, " and "))
 		}
 	}
 	return nil

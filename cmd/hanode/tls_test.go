@@ -51,7 +51,7 @@ func TestNodeConfig_Certificates(t *testing.T) {
 		{good, good, ""},
 		{old, good, "has expired"},
 		{good, old, ""}, // gates know each other all the same
-		{other, good, `is not for the name "n1"`},
+		{other, good, `is not valid for the name "n1"`},
 	} {
 		o := defaultOptions()
 		o.NodeID, o.Listen, o.Gate.Listen = "n1", "n1:7001", "n1:8080"

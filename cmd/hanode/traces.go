@@ -73,7 +73,7 @@ func openTraces(ctx context.Context, cfg *node.Config) (*traces, error) {
 	}
 	exporter, err := otlptrace.New(ctx, client)
 	if err != nil {
-		return nil, fmt.Errorf("open the exporter of traces: %w", err)
+		return nil, fmt.Errorf("create trace exporter: %w", err)
 	}
 	// What OTEL_SERVICE_NAME and OTEL_RESOURCE_ATTRIBUTES say counts more.
 	from, err := resource.New(ctx, resource.WithTelemetrySDK(), resource.WithAttributes(
@@ -95,7 +95,7 @@ func seldom(log *slog.Logger) otel.ErrorHandler {
 	return otel.ErrorHandlerFunc(func(err error) {
 		now, before := time.Now().UnixNano(), last.Load()
 		if (before == 0 || time.Duration(now-before) >= tracesTold) && last.CompareAndSwap(before, now) {
-			log.Warn("the traces of the gate are not taken", "error", err)
+			log.Warn("cannot export gate traces to the collector", "error", err)
 		}
 	})
 }

@@ -224,7 +224,7 @@ func hactlModels(t *testing.T, c *cluster, h hactl) {
 	one, two := "sha256:"+strings.Repeat("1", 64), "sha256:"+strings.Repeat("2", 64)
 	h.says([]string{"llama:v1", one}, "model", "register", "llama:v1", "--digest", one, "--engine", "vllm")
 	h.ok("model", "register", "llama:v1", "--digest", one, "--engine", "vllm") // again is no error
-	h.fails(1, []string{"llama:v1", "what exists is not changed"}, "model", "register", "llama:v1", "--digest", two)
+	h.fails(1, []string{"llama:v1", "existing ones are immutable"}, "model", "register", "llama:v1", "--digest", two)
 	h.ok("model", "register", "llama:v2", "--digest", two)
 	h.says([]string{"llama@champion is v1"}, "model", "alias", "llama", "champion", "v1")
 	h.says([]string{"llama@champion is v2"}, "model", "alias", "llama", "champion", "v2", "--if-version", "v1")
@@ -451,7 +451,7 @@ func hactlWithoutLeader(t *testing.T, c *cluster, h hactl) {
 	}
 	// What it remembers of a primary is not passed off as one.
 	eventually(t, "the lease to have run out", func() error {
-		if r := alone.run("primary", "--local"); r.code != 1 || !strings.Contains(r.stderr, "lease has run out") {
+		if r := alone.run("primary", "--local"); r.code != 1 || !strings.Contains(r.stderr, "lease has expired") {
 			return fmt.Errorf("%v", r)
 		}
 		return nil

@@ -69,7 +69,7 @@ func TestRollout_StartedAnew(t *testing.T) {
 	h.ok("rollout", "start", "default", "llama:v2", "--watch")
 	all("llama-v2")
 
-	h.fails(1, []string{"taken back", "exit code 3"}, "rollout", "start", "default", "llama:"+broken, "--watch")
+	h.fails(1, []string{"rolled back", "exit code 3"}, "rollout", "start", "default", "llama:"+broken, "--watch")
 	all("llama-v2")
 
 	one := c.hosts[0]
