@@ -17,6 +17,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -64,6 +65,8 @@ type app struct {
 	client *client.Client
 	// lost is what the newest look for a majority has found, nil: nothing is wrong.
 	lost atomic.Pointer[majorityError]
+	// compared guards the check that all endpoints belong to one cluster.
+	compared sync.Once
 	// started: the command line was understood and a command runs.
 	started bool
 	// patient: --timeout was given.
@@ -321,6 +324,7 @@ func (a *app) with(cmd *cobra.Command, byDefault time.Duration, fn func(ctx cont
 	if err != nil {
 		return err
 	}
+	a.compared.Do(func() { a.warnOfMixedClusters(cmd) })
 	ctx, cancel := a.within(cmd, byDefault)
 	defer cancel()
 	return a.unlessHopeless(ctx, needsLeader(cmd), func(ctx context.Context) error { return fn(ctx, c) })
