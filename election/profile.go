@@ -108,7 +108,7 @@ func (p Profile) Validate() error {
 	need(4*p.FenceMargin <= p.Lease, "fence margin %v must be at most a quarter of the lease %v", p.FenceMargin, p.Lease)
 	// From its last renewal a holder has the lease, less the clock's error and the
 	// margin, to get the next one committed. An election with an early candidacy
-	// takes about 1 heartbeat, after a split vote 2 (DESIGN section 3).
+	// takes about 1 heartbeat, after a split vote 2.
 	outage := 2*p.Heartbeat + p.Renew + p.FenceMargin
 	need(HolderTTL(p.Lease) >= outage, "lease %v, less 1 in %d for the clocks, must be at least two heartbeats %v + renew %v + fence margin %v = %v, or an election makes healthy primaries fence themselves",
 		p.Lease, RhoInverse, p.Heartbeat, p.Renew, p.FenceMargin, outage)

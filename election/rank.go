@@ -81,7 +81,7 @@ func heat(s pb.InstanceState) int {
 }
 
 // Rank returns the eligible candidates, best first, and why each other one is
-// not eligible (DESIGN section 4). The order of the argument does not matter.
+// not eligible. The order of the argument does not matter.
 func Rank(candidates []Candidate, p Preference) ([]Candidate, []Refusal) {
 	var eligible []Candidate
 	var refused []Refusal
