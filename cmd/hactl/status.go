@@ -34,6 +34,7 @@ func (a *app) status(cmd *cobra.Command) error {
 	if err != nil {
 		return err
 	}
+	resp.Problems = append(a.mixedClusters(cmd.Context(), silentAfter), resp.GetProblems()...)
 	if err := a.print(resp, func(t table) { statusTable(t, resp) }); err != nil {
 		return err
 	}
