@@ -3,7 +3,10 @@
 package holder
 
 import (
+	"strings"
+
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/eligibility"
 )
 
@@ -18,9 +21,12 @@ func (m *machine) unfenced() string {
 	if m.demoteErr == nil || !m.mustDemote() {
 		return ""
 	}
-	why := "demote failed and is retried; fix the model server or its demote hook: "
+	remedy, cause := "demote failed and is retried; fix the model server or its demote hook: ", hastate.Reason(m.demoteErr)
 	if onlyKill(m.demoteErr) {
-		why = "use --gate-listen with --instance-fence gate, set a demote hook, or start it with 'hanode run -- CMD': "
+		remedy = "use --gate-listen with --instance-fence gate, set a demote hook, or start it with 'hanode run -- CMD': "
+		if _, lacks, ok := strings.Cut(cause, preset.ErrUnsupported.Error()+": "); ok {
+			cause = lacks // what the server lacks comes last, and would not fit otherwise
+		}
 	}
-	return cut(eligibility.Unfenced + why + hastate.Reason(m.demoteErr))
+	return cut(eligibility.Unfenced + remedy + cause)
 }
