@@ -5,6 +5,7 @@ package gate
 import (
 	"errors"
 	"io"
+	"net/http"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -50,6 +51,29 @@ var apiStreams = []struct {
 		lostRPC + `"id":"a","jsonrpc":"2.0"}` + "\n\n" + lostRPC + `"id":2,"jsonrpc":"2.0"}` + "\n\n",
 	},
 	{"JSON-RPC without a request", "/mcp", "", formatOther, rpcProgress, "", lostRPC + `"jsonrpc":"2.0"}` + "\n\n"},
+}
+
+// The client gets the complete events, the error in its API's format, and an aborted response.
+func TestStreamError_Formats(t *testing.T) {
+	for _, c := range apiStreams {
+		t.Run(c.name, func(t *testing.T) {
+			twoSteps(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				_, _ = io.Copy(io.Discard, r.Body)
+				w.Header().Set("Content-Type", "text/event-stream")
+				if c.format == formatOllama {
+					w.Header().Set("Content-Type", "application/x-ndjson")
+				}
+				_, _ = io.WriteString(w, c.event+c.event[:len(c.event)-3])
+				_ = http.NewResponseController(w).Flush()
+				panic(http.ErrAbortHandler)
+			}), func(t *testing.T, _, entry *node) {
+				t.Helper()
+				if _, got, err := tryAsk(t, entry, http.MethodPost, c.path, c.request); err == nil || got != c.event+c.want {
+					t.Errorf("%v after\n%swant\n%s", err, got, c.event+c.want)
+				}
+			})
+		})
+	}
 }
 
 // relay returns what a gate forwards of a stream that arrives byte by byte and ends with end.
