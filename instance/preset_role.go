@@ -51,7 +51,7 @@ func (a *attached) promote(ctx context.Context, pr Promotion) (*pb.ModelRef, err
 	}
 	// READY is what it says itself.
 	if worked := a.worked.Swap(nil); worked == nil || time.Since(*worked) > worksOn {
-		if err := a.proof(ctx, a.server.Canary(ctx)); err != nil {
+		if err := a.verify(ctx); err != nil {
 			return nil, fmt.Errorf("%w: it says that it is READY, and a canary failed: %w", hastate.ErrPrecondition, err)
 		}
 	}
@@ -148,7 +148,7 @@ func (a *attached) demote(ctx context.Context, d Demotion, end time.Time) error 
 	err := a.server.Silence(ctx)
 	// Who has finished its work need not be killed for that, and load its model anew. The counters of an engine that
 	// hangs may not show what it has: a canary says that it does not.
-	if errors.Is(err, preset.ErrUnsupported) && drained && a.server.Canary(ctx) == nil && a.drain(ctx, end, d.Idle) {
+	if errors.Is(err, preset.ErrUnsupported) && drained && a.confirmIdle(ctx) && a.drain(ctx, end, d.Idle) {
 		return nil
 	}
 	return a.told("end its work", err)
