@@ -144,3 +144,19 @@ func TestHello_WhileTheDiskRefusesWrites(t *testing.T) {
 		t.Errorf("n2 is at %q", got)
 	}
 }
+
+// A suspension outlasts silence, and ends when a member responds and none objects.
+func TestSearch_SuspensionEnds(t *testing.T) {
+	n := inCluster(t)
+	n.setConflict(&conflict{at: endpoint{"127.0.0.1:1", "127.0.0.1:1"}, reason: "a twin"})
+	if _, err := n.search(t.Context(), true); err != nil || n.participates() {
+		t.Fatalf("resumed without a response: %v", err)
+	}
+	n.learn("n2", servePeer(t, peerThat{id: "n2"}))
+	wait.Until(t, time.Minute, func() error {
+		if _, err := n.search(t.Context(), true); err != nil || !n.participates() {
+			return fmt.Errorf("%s: %w", n.suspension(), err)
+		}
+		return nil
+	})
+}
