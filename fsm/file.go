@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate/internal/boltfile"
+	"github.com/hastate/hastate/internal/diskerr"
 )
 
 var (
@@ -220,7 +221,7 @@ func openError(path string, err error) error {
 	switch {
 	case errors.Is(err, berrors.ErrTimeout):
 		return fmt.Errorf("open state file %s: %w: is another hanode running on this data directory?", path, ErrLocked)
-	case errors.Is(err, fs.ErrPermission), errors.Is(err, fs.ErrNotExist):
+	case diskerr.FromHost(err), errors.Is(err, fs.ErrNotExist):
 		return fmt.Errorf("open state file %s: %w", path, err)
 	}
 	return fmt.Errorf("open state file %s: %w: %w: %s", path, ErrDamaged, err, adviceDamaged)
