@@ -44,7 +44,8 @@ type upgrade struct {
 }
 
 // TestUpgrade replaces the nodes of a loaded cluster one at a time. In each mix of versions,
-// every node takes a turn as the leader and as the primary, and every gate must answer.
+// every node takes a turn as the leader and as the primary, every gate must answer, and a
+// failover must succeed.
 func TestUpgrade(t *testing.T) {
 	u := &upgrade{release: buildRelease(t), gates: map[string]string{}}
 	t.Parallel() // after the build, which would starve the clusters of other tests
@@ -75,6 +76,7 @@ func TestUpgrade(t *testing.T) {
 				}
 			}
 		}
+		u.failOver(h)
 	}
 	send(t, u.writer, syscall.SIGTERM)
 	if code := ended(t, u.writer); code != 0 {
@@ -123,6 +125,18 @@ func (u *upgrade) takeOver(h *host) {
 		}
 		return nil
 	})
+}
+
+// failOver kills the primary's model server while h leads. A failover writes other log records
+// than a switchover, and the nodes on the release must apply them too.
+func (u *upgrade) failOver(h *host) {
+	u.takeOver(h)
+	_, epoch := u.serving(0)
+	kill(u.t, h.model)
+	u.serving(epoch)
+	u.startModel(h)
+	u.awaitWrites()
+	u.ready(len(u.hosts))
 }
 
 // awaitWrites waits until the old client has made progress.
