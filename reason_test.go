@@ -25,7 +25,7 @@ func TestReason(t *testing.T) {
 		{fmt.Errorf("%w: load llama:v8: %w", hastate.ErrInvalid, fmt.Errorf("%w: %w", hastate.ErrPrecondition, full)), "load llama:v8: out of memory"},
 		{fmt.Errorf("promote n2: %w", status.Error(codes.FailedPrecondition, full.Error())), "promote n2: out of memory"},
 		{
-			errors.New(`join: connection error: desc = "transport: Error while dialing: dial tcp 127.0.0.1:1: connect: connection refused"`), //nolint:misspell // gRPC spells it so
+			errors.New(`join: connection error: desc = "transport: Error while dialing: dial tcp 127.0.0.1:1: connect: connection refused"`),
 			`join: "dial tcp 127.0.0.1:1: connect: connection refused"`,
 		},
 		{errors.Join(full, full), "out of memory\nout of memory"},
