@@ -3,12 +3,45 @@
 package instance_test
 
 import (
+	"errors"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
 	fakeengine "github.com/hastate/hastate/examples/fakeengine/engine"
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/instance/preset"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
+
+func TestPreset_CanariesOff(t *testing.T) {
+	e := newEngine()
+	e.canary, e.silence = errors.New("500"), preset.ErrUnsupported
+	in, ctx := attach(t, e, func(c *instance.Config) { c.Canary.Interval = -1 }), within(t, patience)
+	_, err := in.Promote(ctx, instance.Promotion{Epoch: 5})
+	err = errors.Join(err, in.Canary(ctx), in.Load(ctx, &pb.ModelRef{Name: "n"}),
+		in.Demote(ctx, instance.Demotion{Epoch: 5, Mode: pb.DemoteMode_DEMOTE_MODE_DRAIN, Deadline: patience}))
+	if n := e.count("canary"); err != nil || n > 0 {
+		t.Fatalf("%d canaries were sent: %v", n, err)
+	}
+}
+
+func TestPreset_ModelWithoutCanary(t *testing.T) {
+	e := newEngine()
+	e.canary, e.silence = fmt.Errorf("%w: it only transcribes", preset.ErrUnsupported), preset.ErrUnsupported
+	in, ctx := attach(t, e, func(c *instance.Config) { c.Canary.Interval = time.Hour }), within(t, patience)
+	w := startWatch(t, in)
+	if _, err := in.Promote(ctx, instance.Promotion{Epoch: 5}); err != nil {
+		t.Fatal(err)
+	}
+	w.until(t, "ready with a warning", func(st instance.Status) bool {
+		return st.State == ready && strings.Contains(st.Reason, "no canary: it only transcribes")
+	})
+	if err := in.Demote(ctx, instance.Demotion{Epoch: 5, Mode: pb.DemoteMode_DEMOTE_MODE_DRAIN, Deadline: patience}); err != nil {
+		t.Fatalf("an idle server would be killed in a switchover: %v", err)
+	}
+}
 
 // Each request makes a step and then fails, while the health endpoint says that all is well.
 func TestPreset_EveryRequestFails(t *testing.T) {
