@@ -28,6 +28,8 @@ const gateVerb = "gate"
 // What is asked through the gate.
 const (
 	workSmall, workUpload, workStream, workEvents, workMemory = "small", "upload", "stream", "events", "memory"
+	// workFirstByte times short streams of one client up to their first event.
+	workFirstByte = "first-byte"
 
 	uploadMiB, streamMiB = 1, 16
 	eventsEach           = 2000
@@ -48,6 +50,7 @@ type gatePlan struct {
 	repetitions    int
 	duration, warm time.Duration
 	longMiB        int
+	tls            bool
 	hanode, dir    string
 	details        string
 	profiles       string
@@ -79,12 +82,13 @@ func parseGate(args []string, stderr io.Writer) (gatePlan, error) {
 	p := gatePlan{}
 	fs := newFlags("bench gate", stderr)
 	fronts := fs.String("fronts", strings.Join(front.Names(), ","), "what stands before the engine: nothing, the gate beside it, that of another node, others")
-	work := fs.String("work", "small,upload,stream,events,memory", "small (requests of 200 bytes), upload (1 MiB each), stream (answers in chunks), events (16 clients read server-sent events), memory (of the front during one long answer)")
+	work := fs.String("work", "small,upload,stream,events,first-byte,memory", "small (requests of 200 bytes), upload (1 MiB each), stream (answers in chunks), events (16 clients read server-sent events), first-byte (time to the first event), memory (of the front during one long answer)")
 	clients := fs.String("clients", "1,16,64", "how many clients send small requests at once, one run each")
 	fs.IntVar(&p.repetitions, "repetitions", 5, "how often all is done")
 	fs.DurationVar(&p.duration, "time", 3*time.Second, "of one run")
 	fs.DurationVar(&p.warm, "warm", 500*time.Millisecond, "before each run, not counted")
 	fs.IntVar(&p.longMiB, "long", 2048, "MiB of the long answer")
+	fs.BoolVar(&p.tls, "tls", false, "use TLS on both sides of every front")
 	fs.StringVar(&p.profiles, "cpuprofile", "", "folder for CPU profiles of the gates, one for each run")
 	if err := parseWith(fs, args, &p.hanode, &p.dir, &p.details); err != nil {
 		return p, err
@@ -96,8 +100,8 @@ func parseGate(args []string, stderr io.Writer) (gatePlan, error) {
 		p.fronts = append(p.fronts, name)
 	}
 	for name := range strings.SplitSeq(*work, ",") {
-		if !slices.Contains([]string{workSmall, workUpload, workStream, workEvents, workMemory}, name) {
-			return p, fmt.Errorf("work %q is not known: small, upload, stream, events or memory", name)
+		if !slices.Contains([]string{workSmall, workUpload, workStream, workEvents, workFirstByte, workMemory}, name) {
+			return p, fmt.Errorf("work %q is not known: small, upload, stream, events, first-byte or memory", name)
 		}
 		p.work = append(p.work, name)
 	}
@@ -130,6 +134,11 @@ func (p *gatePlan) measure(ctx context.Context) (found gateFound, err error) {
 	}
 	rig := &front.Rig{Hanode: p.hanode, Dir: dir, PProf: p.profiles != ""}
 	defer func() { err = errors.Join(err, rig.Stop()) }()
+	if found.TLS = p.tls; p.tls {
+		if err := rig.UseTLS(); err != nil {
+			return found, err
+		}
+	}
 	if err := rig.StartEngine(ctx); err != nil {
 		return found, err
 	}
@@ -181,6 +190,8 @@ func requestOf(work string) (q front.Request, units float64) {
 		return front.Stream(streamMiB << 20), streamMiB
 	case workEvents:
 		return front.Events(eventsEach), eventsEach
+	case workFirstByte:
+		return front.Completion(), 1
 	}
 	return front.Small(), 1
 }
@@ -195,7 +206,7 @@ func (p *gatePlan) one(ctx context.Context, found *gateFound, f *front.Front, wo
 	}
 	conns := make([]*front.Conn, clients)
 	for i := range conns {
-		if conns[i], err = front.Dial(ctx, f.Address); err != nil {
+		if conns[i], err = f.Dial(ctx); err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, conns[i].Close()) }()
@@ -204,6 +215,14 @@ func (p *gatePlan) one(ctx context.Context, found *gateFound, f *front.Front, wo
 	op := func(_ context.Context, client int) error { return conns[client].Ask(q) }
 	if p.warm > 0 {
 		if _, err := loop.Run(ctx, clients, p.warm, op); err != nil {
+			return err
+		}
+	}
+	var waits []time.Duration
+	if work == workFirstByte { // one client
+		op = func(context.Context, int) error {
+			err := conns[0].Ask(q)
+			waits = append(waits, conns[0].FirstByte)
 			return err
 		}
 	}
@@ -220,6 +239,10 @@ func (p *gatePlan) one(ctx context.Context, found *gateFound, f *front.Front, wo
 	if err = errors.Join(err, profiled()); err != nil {
 		return err
 	}
+	if n := len(waits); n > 0 {
+		slices.Sort(waits)
+		r.P50, r.P99, r.Max = waits[n/2], waits[n*99/100], waits[n-1]
+	}
 	run := report.NewRun(f.Name, work, repetition, r, after-before)
 	run.PerSecond *= units
 	run.CPUMicros /= units
@@ -232,7 +255,7 @@ func (p *gatePlan) one(ctx context.Context, found *gateFound, f *front.Front, wo
 
 // memory looks at that of a front while one long answer passes.
 func (p *gatePlan) memory(ctx context.Context, found *gateFound, f *front.Front) error {
-	conn, err := front.Dial(ctx, f.Address)
+	conn, err := f.Dial(ctx)
 	if err != nil {
 		return err
 	}

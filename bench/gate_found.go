@@ -16,6 +16,8 @@ import (
 
 // gateFound is all that was measured of gates and others.
 type gateFound struct {
+	// TLS: it was used on both sides of every front.
+	TLS bool `json:"tls,omitempty"`
 	// Runs count requests, MiB or events, see requestOf.
 	Runs   []report.Run `json:"runs"`
 	Memory []memory     `json:"memory,omitempty"`
@@ -100,7 +102,27 @@ func (f *gateFound) table(w io.Writer) error {
 				f.ratio(at, name, perSecond), f.ratio(at, name, p50), f.ratio(at, name, p99))
 		}
 	}
-	return t.Flush()
+	if err := t.Flush(); err != nil {
+		return err
+	}
+	f.headlines(w)
+	return nil
+}
+
+// eventsGoal is the lowest acceptable ratio of the gate's events per second to HAProxy's, with TLS.
+const eventsGoal = 0.8
+
+// headlines prints the two figures that matter most for streamed completions.
+func (f *gateFound) headlines(w io.Writer) {
+	if ratio := f.ratio(place{workEvents, eventClients}, front.Gate, perSecond); ratio > 0 && f.TLS {
+		fmt.Fprintf(w, "events per second with TLS: the gate has %.2fx of HAProxy (goal: at least %.1fx)\n", ratio, eventsGoal)
+	}
+	at := place{workFirstByte, 1}
+	for _, name := range front.Names() {
+		if name != front.Direct && f.median(at, name, p50) > 0 && f.median(at, front.Direct, p50) > 0 {
+			fmt.Fprintf(w, "time to first byte: %s adds %.0f us (p50), %.0f us (p99)\n", name, f.added(at, name, p50), f.added(at, name, p99))
+		}
+	}
 }
 
 // summary is the last line: for each front and number of clients, ratios to HAProxy and what it adds to the engine itself.
@@ -128,6 +150,10 @@ func (f *gateFound) summary() map[string]any {
 			if name != front.HAProxy {
 				put(at.work+"_rate_vs_haproxy", name, clients, f.ratio(at, name, perSecond))
 			}
+			if at.work == workFirstByte && f.median(at, front.Direct, perSecond) > 0 {
+				put("first_byte_p50_added_us", name, clients, f.added(at, name, p50))
+				put("first_byte_p99_added_us", name, clients, f.added(at, name, p99))
+			}
 			if at.work != workSmall {
 				continue
 			}
@@ -140,6 +166,9 @@ func (f *gateFound) summary() map[string]any {
 				put("small_p99_added_us", name, clients, f.added(at, name, p99))
 			}
 		}
+	}
+	if f.TLS {
+		all["tls"] = true
 	}
 	resident := map[string][]float64{}
 	for _, m := range f.Memory {

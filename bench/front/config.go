@@ -6,7 +6,11 @@ import "fmt"
 
 // haproxyConfig: one thread for each core, as HAProxy does by itself, connections to the engine are kept and shared, and
 // what comes is sent on at once.
-func haproxyConfig(listen, engine, _ string) string {
+func haproxyConfig(listen, engine, _, cert string) string {
+	if cert != "" {
+		listen += " ssl crt " + cert
+		engine += " ssl verify required ca-file " + cert + " verifyhost " + serverName
+	}
 	return fmt.Sprintf(`global
     maxconn 4096
 defaults
@@ -24,7 +28,18 @@ listen engine
 
 // nginxConfig: one worker for each core, as Debian has it, connections to the engine are kept, and nothing is gathered,
 // neither requests nor answers.
-func nginxConfig(listen, engine, dir string) string {
+func nginxConfig(listen, engine, dir, cert string) string {
+	scheme, secure := "http", ""
+	if cert != "" {
+		listen, scheme = listen+" ssl", "https"
+		secure = fmt.Sprintf(`ssl_protocols TLSv1.3;
+        ssl_certificate %[1]s;
+        ssl_certificate_key %[2]s;
+        proxy_ssl_protocols TLSv1.3;
+        proxy_ssl_verify on;
+        proxy_ssl_trusted_certificate %[1]s;
+        proxy_ssl_name %[3]s;`, cert, keyOf(cert), serverName)
+	}
 	return fmt.Sprintf(`daemon off;
 worker_processes auto;
 pid %[3]s/nginx.pid;
@@ -45,9 +60,10 @@ http {
     }
     server {
         listen %[1]s;
+        %[5]s
         client_max_body_size 0;
         location / {
-            proxy_pass http://engine;
+            proxy_pass %[4]s://engine;
             proxy_http_version 1.1;
             proxy_set_header Connection "";
             proxy_buffering off;
@@ -57,5 +73,5 @@ http {
         }
     }
 }
-`, listen, engine, dir)
+`, listen, engine, dir, scheme, secure)
 }

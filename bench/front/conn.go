@@ -6,6 +6,7 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -53,16 +54,28 @@ func Events(n int) Request {
 	return newRequest(http.MethodGet, fmt.Sprintf("%s?n=%d", eventsPath, n), nil, int64(n)*int64(len(event)))
 }
 
+// Completion is a request of 200 bytes that is answered with a short stream of events.
+func Completion() Request {
+	const n = 4
+	return newRequest(http.MethodPost, fmt.Sprintf("%s?n=%d", eventsPath, n), bytes.Repeat([]byte("x"), 200), n*int64(len(event)))
+}
+
 // Conn is a connection of one client. It belongs to one goroutine.
 type Conn struct {
 	conn net.Conn
 	r    *bufio.Reader
 	buf  []byte
+	// FirstByte is how long the last request waited for the first byte of the response body.
+	FirstByte time.Duration
 }
 
 // Dial connects to a front.
-func Dial(ctx context.Context, address string) (*Conn, error) {
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
+func (f *Front) Dial(ctx context.Context) (*Conn, error) {
+	dial := new(net.Dialer).DialContext
+	if f.client != nil {
+		dial = (&tls.Dialer{Config: f.client}).DialContext
+	}
+	conn, err := dial(ctx, "tcp", f.Address)
 	if err != nil {
 		return nil, err
 	}
@@ -75,7 +88,8 @@ func (c *Conn) Close() error { return c.conn.Close() }
 // Ask sends a request and reads the whole answer, which must be the one that is wanted. The connection is of no use after
 // an error.
 func (c *Conn) Ask(q Request) error {
-	if err := c.conn.SetDeadline(time.Now().Add(askTimeout)); err != nil {
+	began := time.Now()
+	if err := c.conn.SetDeadline(began.Add(askTimeout)); err != nil {
 		return err
 	}
 	if _, err := c.conn.Write(q.bytes); err != nil {
@@ -89,6 +103,9 @@ func (c *Conn) Ask(q Request) error {
 	for err == nil {
 		n := 0
 		n, err = res.Body.Read(c.buf)
+		if got == 0 {
+			c.FirstByte = time.Since(began)
+		}
 		if got += int64(n); res.StatusCode != http.StatusOK {
 			begin += string(c.buf[:n])
 		}

@@ -29,14 +29,18 @@ const (
 
 // EngineMain answers HTTP at an address until it fails or the process is killed.
 func EngineMain(args []string) int {
-	if len(args) != 1 {
-		fmt.Fprintln(os.Stderr, "bench engine: one argument, the address")
+	if len(args) != 1 && len(args) != 2 {
+		fmt.Fprintln(os.Stderr, "bench engine: give the address and, for TLS, a certificate file")
 		return 2
 	}
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	server := &http.Server{Addr: args[0], Handler: engine(), Protocols: protocols, ReadHeaderTimeout: time.Minute}
-	fmt.Fprintln(os.Stderr, "bench engine:", server.ListenAndServe())
+	serve := server.ListenAndServe
+	if len(args) == 2 {
+		serve = func() error { return server.ListenAndServeTLS(args[1], keyOf(args[1])) }
+	}
+	fmt.Fprintln(os.Stderr, "bench engine:", serve())
 	return 1
 }
 

@@ -6,6 +6,7 @@ package front
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"os"
@@ -57,6 +58,8 @@ type Front struct {
 	Profiles []string
 	// procs are all between the client and the engine.
 	procs []*proc.Process
+	// client is how clients speak TLS to it; nil: plaintext.
+	client *tls.Config
 }
 
 // Rig is an engine and what stands in front of it. Its owner calls Stop.
@@ -66,6 +69,9 @@ type Rig struct {
 	PProf       bool
 
 	engine string
+	// cert is the certificate file that all servers use, and client trusts it; empty: plaintext.
+	cert   string
+	client *tls.Config
 	// first is the gate beside the engine, cluster where its node is reached by others.
 	first   *Front
 	cluster string
@@ -83,8 +89,12 @@ func (r *Rig) StartEngine(ctx context.Context) error {
 		return err
 	}
 	r.engine = at[0]
-	f := &Front{Name: EngineVerb, Address: r.engine}
-	if err := r.run(f, self, EngineVerb, r.engine); err != nil {
+	f := &Front{Name: EngineVerb, Address: r.engine, client: r.client}
+	args := []string{EngineVerb, r.engine}
+	if r.cert != "" {
+		args = append(args, r.cert)
+	}
+	if err := r.run(f, self, args...); err != nil {
 		return err
 	}
 	return r.await(ctx, f)
@@ -92,20 +102,23 @@ func (r *Rig) StartEngine(ctx context.Context) error {
 
 // Start starts a front and waits until the engine answers through it.
 func (r *Rig) Start(ctx context.Context, name string) (*Front, error) {
-	f := &Front{Name: name, Address: r.engine}
+	f := &Front{Name: name, Address: r.engine, client: r.client}
 	var err error
 	switch name {
 	case Direct:
 	case Gate, TwoGates:
 		if r.first == nil {
-			r.first = &Front{Name: Gate}
-			if err = r.node(r.first, "n1", "--bootstrap-expect", "1",
-				"--instance-kind", "tcp", "--instance-target", r.engine, "--instance-address", r.engine, "--instance-demote", "/bin/true"); err != nil {
+			r.first = &Front{Name: Gate, client: r.client}
+			instance := []string{"--instance-kind", "tcp", "--instance-target", r.engine}
+			if r.cert != "" {
+				instance = []string{"--instance-kind", "http", "--instance-target", "https://" + r.engine + smallPath, "--instance-ca", r.cert, "--instance-server-name", serverName}
+			}
+			if err = r.node(r.first, "n1", append(instance, "--bootstrap-expect", "1", "--instance-address", r.engine, "--instance-demote", "/bin/true")...); err != nil {
 				return nil, err
 			}
 		}
 		if f = r.first; name == TwoGates {
-			f = &Front{Name: name}
+			f = &Front{Name: name, client: r.client}
 			err = r.node(f, "n2", "--replica", "--join", r.cluster)
 			f.Profiles, f.procs = append(f.Profiles, r.first.Profiles...), append(f.procs, r.first.procs...)
 		}
@@ -144,6 +157,9 @@ func (r *Rig) node(f *Front, id string, more ...string) error {
 	}
 	f.Address = at[1]
 	args := []string{"run", "--node-id", id, "--data-dir", filepath.Join(r.Dir, id), "--listen", at[0], "--gate-listen", at[1], "--nice", "0"}
+	if r.cert != "" {
+		args = append(args, "--gate-tls-cert", r.cert, "--gate-tls-key", keyOf(r.cert))
+	}
 	if r.PProf {
 		f.Profiles = at[2:]
 		args = append(args, "--pprof", "--http-listen", at[2])
@@ -154,7 +170,7 @@ func (r *Rig) node(f *Front, id string, more ...string) error {
 }
 
 // other starts a proxy that others have made, whose last argument is its configuration.
-func (r *Rig) other(f *Front, config func(listen, engine, dir string) string, args ...string) error {
+func (r *Rig) other(f *Front, config func(listen, engine, dir, cert string) string, args ...string) error {
 	at, err := proc.Addresses(1)
 	if err != nil {
 		return err
@@ -165,7 +181,7 @@ func (r *Rig) other(f *Front, config func(listen, engine, dir string) string, ar
 	}
 	f.Address = at[0]
 	file := filepath.Join(r.Dir, f.Name+".conf")
-	if err := os.WriteFile(file, []byte(config(f.Address, r.engine, r.Dir)), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte(config(f.Address, r.engine, r.Dir, r.cert)), 0o600); err != nil {
 		return err
 	}
 	return r.run(f, path, append(args, file)...)
@@ -187,7 +203,7 @@ func (r *Rig) await(ctx context.Context, f *Front) error {
 	look := time.NewTicker(tick)
 	defer look.Stop()
 	for {
-		conn, err := Dial(ctx, f.Address)
+		conn, err := f.Dial(ctx)
 		if err == nil {
 			err = errors.Join(conn.Ask(Small()), conn.Close())
 		}
