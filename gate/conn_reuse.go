@@ -8,6 +8,7 @@ import (
 	"errors"
 	"net"
 	"net/http"
+	"os"
 	"sync"
 	"syscall"
 )
@@ -42,6 +43,8 @@ type observed struct {
 	changed sync.Cond
 	// waiting: the socket was empty, and nothing was taken from it since.
 	waiting, closed bool
+	// paused makes Read time out at once, which TLS survives. It belongs to the reader.
+	paused bool
 }
 
 func dialObserved(ctx context.Context, dialer *net.Dialer, address string) (net.Conn, error) {
@@ -60,6 +63,9 @@ func dialObserved(ctx context.Context, dialer *net.Dialer, address string) (net.
 
 // Read implements net.Conn, for one at a time.
 func (w *observed) Read(p []byte) (int, error) {
+	if w.paused {
+		return 0, os.ErrDeadlineExceeded
+	}
 	_ = w.raw.Read(func(fd uintptr) bool { // the read below meets the same error
 		waiting := nothingIn(fd)
 		w.note(&w.waiting, waiting)

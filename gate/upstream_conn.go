@@ -3,10 +3,12 @@
 package gate
 
 import (
+	"crypto/tls"
 	"errors"
 	"net"
 	"net/http"
 	"net/url"
+	"os"
 	"sync"
 	"sync/atomic"
 )
@@ -19,6 +21,23 @@ type upstream struct {
 	uploading atomic.Bool
 	closed    chan struct{}
 	closeOnce sync.Once
+}
+
+// Read implements net.Conn. tls.Conn returns one record per call, so a burst of events would cost one
+// write to the client each. Read therefore adds the records that tls.Conn has already buffered.
+func (c *upstream) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if secure, ok := c.Conn.(*tls.Conn); ok && err == nil {
+		socket := secure.NetConn().(*observed) // see dialObserved
+		socket.paused = true
+		for more := 0; err == nil && n < len(p); n += more {
+			more, err = secure.Read(p[n:])
+		}
+		if socket.paused = false; errors.Is(err, os.ErrDeadlineExceeded) {
+			err = nil
+		}
+	}
+	return n, err
 }
 
 // Write implements net.Conn. A server may respond to an upload and close without reading it.
