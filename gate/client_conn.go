@@ -26,8 +26,8 @@ func (a *admitted) linger(limit time.Duration) {
 	if !ok || half.CloseWrite() != nil || a.SetReadDeadline(time.Now().Add(limit)) != nil {
 		return
 	}
-	defer context.AfterFunc(a.listening, func() { _ = a.SetReadDeadline(past) })()
-	_, _ = io.Copy(io.Discard, a.Conn) // it ends at EOF, a reset or the deadline
+	defer context.AfterFunc(a.listening, func() { _ = a.SetReadDeadline(time.Now().Add(lastCall)) })() // on shutdown
+	_, _ = io.Copy(io.Discard, a.Conn)                                                                 // it ends at EOF, a reset or the deadline
 }
 
 // reset aborts the connection. That is the only way to mark a response without framing as incomplete.

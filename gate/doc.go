@@ -9,9 +9,9 @@
 // this very epoch; else it refuses, and the first gate looks again. If the client has reached the
 // gate beside the primary, the first step is left out.
 //
-// While nobody serves, the first gate holds requests, within Limits. It sends a request a second time
-// only if the first attempt certainly did not start, or if its method or an Idempotency-Key says that
-// twice is as good as once.
+// While nobody serves, the first gate holds requests, within Limits. It sends a request again
+// only if the attempt certainly did not start, or, at most once, if its method or an Idempotency-Key
+// says that twice is as good as once.
 //
 // When a lease ends, the gate beside it takes nothing more under it at once and cuts what still
 // runs; in a switchover it first lets that finish, see Drained.

@@ -177,7 +177,9 @@ func (g *Gate) request(x *exchange, t target, out *http.Request) (*http.Request,
 		req.GetBody = x.body.attempt
 	}
 	req.Header.Set(headerGroup, x.Group)
-	setEpoch(req.Header, t.epoch)
+	if t.epoch != 0 {
+		req.Header.Set(headerEpoch, strconv.FormatUint(t.epoch, 10))
+	}
 	if t.beside != nil {
 		req.URL.Host = t.beside.Address
 		if x.rewriteHost || t.beside.RewriteHost {
@@ -207,8 +209,10 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 	if t.beside == nil {
 		through, small = g.peers, g.far
 	}
-	way := through.of(x)
-	if !x.grpc && !g.secure(t) && small.takes(req) {
+	var way http.RoundTripper = through.http1
+	if x.grpc {
+		way = through.http2
+	} else if !g.secure(t) && small.takes(req) {
 		way = small
 	}
 	if t.beside == nil {

@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"net/netip"
 	"slices"
-	"strconv"
 	"strings"
 
 	"golang.org/x/net/http/httpguts"
@@ -63,12 +62,6 @@ func dropReserved(trailer http.Header) {
 }
 
 func isForwarded(name string) bool { return name == "Forwarded" || hasNamePrefix(name, "x-forwarded-") }
-
-func setEpoch(h http.Header, epoch uint64) {
-	if epoch != 0 {
-		h.Set(headerEpoch, strconv.FormatUint(epoch, 10))
-	}
-}
 
 // sameEnd keeps an answer that ends with its connection in that form, for clients of HTTP/1: in chunks
 // it would seem whole, wherever it broke off.

@@ -27,19 +27,14 @@ type beside struct {
 
 // enter takes a request in under an epoch, if the lease is valid.
 func (b *beside) enter(x *exchange, epoch uint64) bool {
-	b.join(x)
+	b.mu.Lock()
+	b.running[x] = false // before the lease is checked, so that no request slips in behind a cut
+	b.mu.Unlock()
 	if now, ok := b.Lease(); ok && now == epoch {
 		return true
 	}
 	b.leave(x)
 	return false
-}
-
-// join takes a request in before the lease is looked at. It is among those that cut ends by then, so that none slips in behind.
-func (b *beside) join(x *exchange) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.running[x] = false
 }
 
 func (b *beside) leave(x *exchange) {

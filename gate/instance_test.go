@@ -83,9 +83,10 @@ func TestCut_StalledClientDoesNotDelayDrain(t *testing.T) {
 	w := newWorld(t)
 	n := w.add("n1", echo)
 	b, stalled, active := n.gate.beside["default"], new(exchange), new(exchange)
-	b.join(stalled)
+	w.serve(n, 7)
+	b.enter(stalled, 7)
 	n.gate.Cut("default")
-	b.join(active)
+	b.enter(active, 7)
 	defer b.leave(active)
 	until(t, equals("running", func() int64 { return int64(n.gate.Running("default")) }, 1))
 	if b.forgetCut(); b.count() != 1 {

@@ -67,13 +67,6 @@ func (t settled) RoundTrip(r *http.Request) (*http.Response, error) {
 	return res, err
 }
 
-func (t transports) of(x *exchange) http.RoundTripper {
-	if x.grpc {
-		return t.http2
-	}
-	return t.http1
-}
-
 func (t transports) close() {
 	t.http1.CloseIdleConnections()
 	t.http2.CloseIdleConnections()
