@@ -38,6 +38,16 @@ type llamas struct{ *realServers }
 // llamaHang is after what time a node gives up an engine that answers no question about its work: it may be in a long step.
 const llamaHang = 3 * time.Second
 
+// llamaClient describes the processes and the chat API of llama-server.
+func llamaClient(parts []string) *realServers {
+	return &realServers{
+		sign: "HASTATE_SERVER", parts: parts, path: "/v1/chat/completions", read: readLlama,
+		body: func(tokens int) object {
+			return object{"model": realModel, "messages": []object{{"role": "user", "content": "Once upon a time"}}, "max_tokens": tokens, "seed": 1, "stream": true}
+		},
+	}
+}
+
 // startLlamas starts three nodes with llama-servers that find the model in a folder.
 func startLlamas(t *testing.T, parts []string, options func(folder string) []string, args ...string) *llamas {
 	if *llamaServerPath == "" {
@@ -47,12 +57,7 @@ func startLlamas(t *testing.T, parts []string, options func(folder string) []str
 	if err := os.WriteFile(filepath.Join(folder, realModel+".gguf"), gguf.Tiny(1), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	l := &llamas{&realServers{
-		sign: "HASTATE_SERVER", parts: parts, path: "/v1/chat/completions", read: readLlama,
-		body: func(tokens int) object {
-			return object{"model": realModel, "messages": []object{{"role": "user", "content": "Once upon a time"}}, "max_tokens": tokens, "seed": 1, "stream": true}
-		},
-	}}
+	l := &llamas{llamaClient(parts)}
 	config := filepath.Join(folder, "hanode.yaml")
 	if err := os.WriteFile(config, []byte(resuming), 0o600); err != nil {
 		t.Fatal(err)

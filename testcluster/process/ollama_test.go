@@ -44,19 +44,29 @@ type ollamas struct {
 	digest string
 }
 
-// TestOllama has three nodes that have started Ollama, as it is, with a tiny model, and breaks the servers and the
-// processes that they run the model in.
-func TestOllama(t *testing.T) {
-	if *ollamaPath == "" {
-		t.Skip("it needs Ollama: use make test-ollama")
-	}
-	store := filepath.Join(t.TempDir(), "store")
-	o := &ollamas{digest: createModel(t, store), stores: map[string]string{}, realServers: &realServers{
+// ollamaClient describes the processes and the generate API of Ollama.
+func ollamaClient() *realServers {
+	return &realServers{
 		sign: "OLLAMA_HOST", parts: []string{"ollama serve", ollamaRunner}, path: "/api/generate", read: readOllama,
 		body: func(tokens int) object {
 			return object{"model": realModel + ":" + realTag, "prompt": "Once upon a time", "options": object{"num_predict": tokens, "seed": 1}}
 		},
-	}}
+	}
+}
+
+func TestOllama(t *testing.T) {
+	if *ollamaPath == "" {
+		t.Skip("it needs Ollama: use make test-ollama")
+	}
+	t.Run("faults", ollamaFaults)
+	t.Run("no restart", func(t *testing.T) { eachSetup(t, ollamaNoRestart) })
+}
+
+// ollamaFaults has three nodes that have started Ollama, as it is, with a tiny model, and breaks the servers and the
+// processes that they run the model in.
+func ollamaFaults(t *testing.T) {
+	store := filepath.Join(t.TempDir(), "store")
+	o := &ollamas{digest: createModel(t, store, gguf.Tiny(1)), stores: map[string]string{}, realServers: ollamaClient()}
 	startReal(t, o.realServers, []string{"--instance-kind", "ollama", "--instance-model", realModel + ":" + realTag, "--instance-canary-blind", "--instance-stall-prefill", (2 * realIdle).String()},
 		func(id, _ string) []string {
 			// Each server has its own copy of the models.
@@ -89,7 +99,7 @@ func environment(store string) []string {
 }
 
 // createModel has a server of its own put the model into a folder, and returns the digest that all servers will show.
-func createModel(t *testing.T, store string) string {
+func createModel(t *testing.T, store string, file []byte) string {
 	api := addresses(t, 1)[0]
 	p := start(t, proc.Spec{Name: "ollama", Path: "/usr/bin/env", Args: append(environment(store), "OLLAMA_HOST="+api, *ollamaPath, "serve")})
 	eventually(t, "Ollama", func() error {
@@ -99,7 +109,6 @@ func createModel(t *testing.T, store string) string {
 		}
 		return err
 	})
-	file := gguf.Tiny(1)
 	sum := sha256.Sum256(file)
 	blob := "sha256:" + hex.EncodeToString(sum[:])
 	resp, err := http.Post("http://"+api+"/api/blobs/"+blob, "application/octet-stream", bytes.NewReader(file)) //nolint:noctx // as above
