@@ -30,8 +30,10 @@ func (c *upstream) Read(p []byte) (int, error) {
 	if secure, ok := c.Conn.(*tls.Conn); ok && err == nil {
 		socket := secure.NetConn().(*observed) // see dialObserved
 		socket.paused = true
-		for more := 0; err == nil && n < len(p); n += more {
+		for err == nil && n < len(p) {
+			var more int
 			more, err = secure.Read(p[n:])
+			n += more
 		}
 		if socket.paused = false; errors.Is(err, os.ErrDeadlineExceeded) {
 			err = nil
