@@ -67,3 +67,16 @@ func TestSurplus_AfterLongAnswer(t *testing.T) {
 		t.Errorf("%d of 2000 have got another answer", n)
 	}
 }
+
+// llama-server closes its connection after a stream without saying so. Here its FIN comes only after the next request.
+func TestReuse_NotAfterStreamWithKeepAlive(t *testing.T) {
+	const stream = "HTTP/1.1 200 OK\r\nKeep-Alive: timeout=5, max=100\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n" +
+		"e\r\ndata: [DONE]\n\n\r\n0\r\n\r\n"
+	v := visit(t, newCanned(t, stream, hangUp).before(t))
+	for _, size := range []int{1, quickBody + 1} { // through both transports
+		for range 3 {
+			v.send(request("POST", "/", strings.Repeat("x", size)))
+			v.receives("POST", "data: [DONE]\n\n")
+		}
+	}
+}

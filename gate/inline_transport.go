@@ -97,7 +97,7 @@ func (q *quick) RoundTrip(r *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, a.end(err)
 	}
-	a.body, a.again = res.Body, !res.Close
+	a.body, a.again = res.Body, !res.Close && !closesAfter(res)
 	if res.Body == http.NoBody {
 		_ = a.end(io.EOF)
 		return res, nil

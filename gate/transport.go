@@ -53,7 +53,9 @@ func (t settled) RoundTrip(r *http.Request) (*http.Response, error) {
 	trace := &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
 		d.connected = true
 		if d.conn, _ = info.Conn.(*upstream); d.conn != nil {
-			if info.Reused {
+			if d.conn.retired.Load() {
+				_ = d.conn.Close() // nothing gets written, so the transport takes another
+			} else if info.Reused {
 				settle(d.conn.Conn)
 			}
 			d.before = d.conn.written.Load()
@@ -63,6 +65,8 @@ func (t settled) RoundTrip(r *http.Request) (*http.Response, error) {
 	res, err := t.Transport.RoundTrip(r.WithContext(httptrace.WithClientTrace(context.WithValue(r.Context(), deliveryKey{}, d), trace)))
 	if err != nil && !d.sent() {
 		err = &net.OpError{Op: "dial", Net: "tcp", Err: err}
+	} else if err == nil && d.conn != nil && closesAfter(res) {
+		d.conn.retired.Store(true)
 	}
 	return res, err
 }

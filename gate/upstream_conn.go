@@ -16,11 +16,11 @@ import (
 // upstream is an HTTP/1.1 connection of http.Transport, above TLS if there is any.
 type upstream struct {
 	net.Conn
-	// written counts bytes; uploading is set while the current request has a body.
-	written   atomic.Int64
-	uploading atomic.Bool
-	closed    chan struct{}
-	closeOnce sync.Once
+	// written counts bytes; uploading is set while the current request has a body, retired by closesAfter.
+	written            atomic.Int64
+	uploading, retired atomic.Bool
+	closed             chan struct{}
+	closeOnce          sync.Once
 }
 
 // Read implements net.Conn. tls.Conn returns one record per call, so a burst of events would cost one
@@ -58,6 +58,10 @@ func (c *upstream) Close() error {
 	c.closeOnce.Do(func() { close(c.closed) })
 	return c.Conn.Close()
 }
+
+// closesAfter reports whether a connection must not be reused although the response allows it.
+// llama-server announces Keep-Alive and closes after every stream; a POST sent just then would be lost.
+func closesAfter(res *http.Response) bool { return res.Header["Keep-Alive"] != nil && eventStream(res) }
 
 // delivery tracks one call of RoundTrip. It belongs to the goroutine of that call.
 type delivery struct {
