@@ -1,0 +1,18 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"testing"
+
+	"github.com/hastate/hastate/internal/refdoc"
+)
+
+func TestReferenceDocs(t *testing.T) {
+	t.Setenv("HANODE_CONFIG", "") // the default of --config
+	page := "# Configuration reference\n\n" +
+		"Flags override `HANODE_*` environment variables, which override the configuration file.\n" +
+		"The keys of the file come first, then the [commands and flags](#hanode).\n\n" +
+		"## Configuration file\n\n```yaml\n" + string(sample) + "```\n\n" + refdoc.Commands(newRoot())
+	refdoc.Check(t, "../../docs/reference/configuration.md", page)
+}
