@@ -130,13 +130,13 @@ func (n *Node) unusable(s *survey, r response) string {
 	if n.checkReturned(r.hello) != nil {
 		return fmt.Sprintf("a former node %s, or one with older data, runs there", r.hello.GetNodeId())
 	}
-	n.foreign.clear(r.endpoint.String())
+	n.foreign.clear(r.String())
 	// A node without a cluster is refused by none. The join list says which one is meant: a
 	// learned address may belong to another cluster by now. Its responses come first in a survey.
 	switch cluster := r.hello.GetClusterId(); {
 	case cluster == "":
 	case slices.Contains(n.cfg.Join, r.address):
-		s.joinClusters[cluster] = r.endpoint.String()
+		s.joinClusters[cluster] = r.String()
 	case len(s.joinClusters) > 0 && s.joinClusters[cluster] == "":
 		return "a node of another cluster runs there"
 	}

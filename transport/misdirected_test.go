@@ -25,6 +25,7 @@ func TestMisdirected_ResolvesAgain(t *testing.T) {
 			return a.AppendEntries("n2", "n2", heartbeatOf("n1", 5), &raft.AppendEntriesResponse{})
 		},
 		"stream of another package": func(t *testing.T, a *Transport) error {
+			t.Helper()
 			conn, err := a.Conn("n2")
 			if err != nil {
 				return err

@@ -121,7 +121,7 @@ func TestLook(t *testing.T) {
 		{"no application", "rayserve", "", kept(rayFake, map[string]reply{"GET /-/routes": ok(`{}`)}), reply{}, Answered, live, "", ""},
 
 		{"ready", "openai", "", vllmFake, reply{}, Answered, ready, "llama", "says nothing of the engine"},
-		{"asks for a key", "openai", "", map[string]reply{"GET /v1/models": says(401, `{"error":"Unauthorized"}`)}, reply{}, Silent, 0, "", "asks for a key"}, //nolint:misspell // vLLM's word
+		{"asks for a key", "openai", "", map[string]reply{"GET /v1/models": says(401, `{"error":"Unauthorized"}`)}, reply{}, Silent, 0, "", "asks for a key"},
 		{"no models", "openai", "", map[string]reply{"GET /v1/models": ok(`{"object":"list","data":[]}`)}, reply{}, Answered, live, "", ""},
 		{"no list", "openai", "", map[string]reply{"GET /v1/models": ok(`{"hello":"world"}`)}, reply{}, Silent, 0, "", ""},
 	} {

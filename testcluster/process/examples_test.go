@@ -57,7 +57,7 @@ func TestExamples_Balancers(t *testing.T) {
 
 // TestExamples_Units has systemd read each unit.
 func TestExamples_Units(t *testing.T) {
-	systemd := program(t, "systemd-analyze", "it comes with systemd") //nolint:misspell // its name
+	systemd := program(t, "systemd-analyze", "it comes with systemd")
 	for _, unit := range found(t, "*/*.service") {
 		r := runProgram(t, nil, systemd, "verify", unit)
 		for _, line := range strings.Split(r.stderr+r.stdout, "\n") {
