@@ -5,7 +5,12 @@ package node
 import (
 	"errors"
 	"fmt"
+	"net"
+	"time"
 )
+
+// minSnapshotInterval is the shortest one that hashicorp/raft accepts.
+const minSnapshotInterval = 5 * time.Millisecond
 
 // Check is Validate and the checks of Open that read files: hooks, API keys and the CAs of model
 // servers. It opens no port or connection and does not touch the data directory.
@@ -14,7 +19,10 @@ func (c Config) Check() error {
 	if err := c.Validate(); err != nil {
 		return err
 	}
-	var errs []error
+	errs := c.portClashes()
+	if c.Snapshot.Interval < minSnapshotInterval {
+		errs = append(errs, fmt.Errorf("snapshot interval is %v: use at least %v", c.Snapshot.Interval, minSnapshotInterval))
+	}
 	for i, in := range c.Instances {
 		attached, err := in.Open(in.Attach)
 		if err == nil {
@@ -28,4 +36,20 @@ func (c Config) Check() error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// portClashes finds listeners of this node that could not both be bound.
+func (c Config) portClashes() []error {
+	listeners := []struct{ name, address string }{{"listen", c.Listen}, {"http listen", c.HTTPListen}, {"gate listen", c.Gate.Listen}}
+	var errs []error
+	for i, a := range listeners {
+		for _, b := range listeners[:i] {
+			hostA, portA, _ := net.SplitHostPort(a.address) // an empty address has no port
+			hostB, portB, _ := net.SplitHostPort(b.address)
+			if portA != "" && portA != "0" && portA == portB && (hostA == hostB || unspecified(hostA) || unspecified(hostB)) {
+				errs = append(errs, fmt.Errorf("%s address %q and %s address %q use the same port: change one", b.name, b.address, a.name, a.address))
+			}
+		}
+	}
+	return errs
 }

@@ -73,6 +73,11 @@ func TestConfigCheck(t *testing.T) {
 		{[]string{"--instance-demote=true", "--instance-api-key-file=/no/such/key"}, "/no/such/key"},
 		{[]string{"--instance-demote=true", "--advertise=0.0.0.0:7001"}, "is unspecified"},
 		{[]string{"--instance-demote=true", "--nice=20"}, "nice 20"},
+		{[]string{"--instance-demote=true", "--gate-listen", taken.Addr().String()}, "use the same port"},
+		{[]string{"--instance-demote=true", "--gate-listen=127.0.0.1:7101", "--http-listen=:7101"}, "use the same port"},
+		{[]string{"--instance-demote=true", "--gate-listen=127.0.0.2:7101"}, ""},
+		{[]string{"--instance-demote=true", "--snapshot-interval=1ms"}, "snapshot interval is 1ms"},
+		{[]string{"--instance-demote=true", "--data-dir=~/data"}, "write the full path"},
 	} {
 		code, stdout, stderr := hanode(append(base, test.args...)...)
 		if test.want == "" && (code != exitOK || stdout != "configuration is valid\n" || stderr != "") ||

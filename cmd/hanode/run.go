@@ -177,6 +177,9 @@ func nodeConfig(o options, logTo io.Writer) (node.Config, error) {
 	if err != nil {
 		return node.Config{}, err
 	}
+	if _, err := os.Stat(o.DataDir); err != nil && strings.HasPrefix(o.DataDir, "~/") {
+		return node.Config{}, fmt.Errorf("data directory %q starts with ~, which only a shell expands: write the full path", o.DataDir)
+	}
 	secure, err := openTLS(o)
 	if err != nil {
 		return node.Config{}, err
