@@ -208,7 +208,7 @@ type Instance struct {
 	Address string
 	// TLS is what it shows a certificate for; nil: it speaks plaintext.
 	TLS *tls.Config
-	// RewriteHost is Settings.RewriteHost for this instance alone.
+	// RewriteHost is Settings.RewriteHost for this instance alone, except for same-origin browser requests.
 	RewriteHost bool
 	// Lease is the epoch under which it may be given requests at this moment; false: under none.
 	Lease func() (epoch uint64, ok bool)

@@ -81,6 +81,22 @@ func TestRewriteHost(t *testing.T) {
 	}
 }
 
+// TestRewriteHost_SameOrigin: with another Host the server would refuse the request as cross-origin.
+func TestRewriteHost_SameOrigin(t *testing.T) {
+	w := newWorld(t)
+	primary := w.add("n1", echoHeaders("Origin"), func(cfg *Config) { cfg.Instances[0].RewriteHost = true })
+	entry := w.add("n2", nil)
+	w.serve(primary, 7)
+	for origin, host := range map[string]string{
+		"http://" + entry.address: entry.address,
+		"http://app.example.org":  primary.instance.Listener.Addr().String(),
+	} {
+		if _, got := ask(t, entry, "GET", "/", "", "Origin", origin); got != host+"|"+origin {
+			t.Errorf("got %q, want Host %s and Origin %s", got, host, origin)
+		}
+	}
+}
+
 func TestSettings_DefaultResume(t *testing.T) {
 	s := Settings{Resume: resume.Same}
 	if got := s.route("", "h", "/").Resume; got != resume.Same {
