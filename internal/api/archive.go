@@ -62,7 +62,7 @@ func (x *clusterServer) dataConnection(stream pb.ClusterService_SaveSnapshotServ
 		return stream.Send(&pb.SaveSnapshotResponse{Ticket: ticket})
 	})
 	if err != nil {
-		x.s.cfg.Logger.Debug("an archive is sent in messages", "reason", err)
+		x.s.cfg.Logger.Debug("sending the archive over the gRPC stream", "error", err)
 		return nil, stream.Context().Err()
 	}
 	if err := stream.Send(&pb.SaveSnapshotResponse{Taken: true}); err != nil {
@@ -92,7 +92,7 @@ func (s *Services) inTime(call func() error) error {
 }
 
 func errStalled(d time.Duration) error {
-	return fmt.Errorf("%w: no part of the archive has gone through for %v: the other side stands still", hastate.ErrPrecondition, d)
+	return fmt.Errorf("%w: archive transfer stalled: no progress for %v", hastate.ErrPrecondition, d)
 }
 
 // connWriter writes to a connection, and closes it when nothing gets through.

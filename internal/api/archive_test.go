@@ -74,7 +74,7 @@ func TestArchive_Stalls(t *testing.T) {
 			case <-time.After(20 * time.Second):
 				t.Fatal("it goes on")
 			}
-			if err := result(); err == nil || !strings.Contains(err.Error(), "stands still") {
+			if err := result(); err == nil || !strings.Contains(err.Error(), "transfer stalled") {
 				t.Errorf("the caller is told %v", err)
 			}
 		})
@@ -133,7 +133,7 @@ func TestArchive_StallsOnItsWay(t *testing.T) {
 	if err := s.Send(&pb.RestoreSnapshotRequest{Chunk: []byte("begun")}); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.RecvMsg(&pb.RestoreSnapshotResponse{}); err == nil || !strings.Contains(err.Error(), "stands still") {
+	if err := s.RecvMsg(&pb.RestoreSnapshotResponse{}); err == nil || !strings.Contains(err.Error(), "transfer stalled") {
 		t.Errorf("the caller is told %v", err)
 	}
 }

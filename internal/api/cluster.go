@@ -95,16 +95,16 @@ func (s *Services) problems(st *pb.StatusResponse, there surroundings) []string 
 	case st.GetLeaderId() == "" && st.GetQuorum().GetVoters() > 0 && !lacksQuorum(st.GetQuorum()):
 		add("no leader is known to %s, although a quorum of voters is reachable: wait for the election, or check the nodes' logs", s.cfg.NodeID)
 	case st.GetLeaderId() == "":
-		add("no leader is known to %s: check that a majority of the nodes is up and reachable", s.cfg.NodeID)
+		add("no leader is known to %s: check that a quorum of the nodes is up and reachable", s.cfg.NodeID)
 	case !st.GetLeaderKnown():
-		add("%s cannot say how old its state is: no leader has confirmed it since the node started", s.cfg.NodeID)
+		add("the state of %s may be stale: no leader has confirmed it since the node started", s.cfg.NodeID)
 	}
 	out = slices.Concat(out, s.ownProblems(), there.problems)
 	for _, m := range there.members {
 		if by := there.missedBy[m.GetNodeId()]; by != "" {
-			add("member %s at %s does not answer %s: check that it runs and can be reached, or remove it", m.GetNodeId(), m.GetAddress(), by)
+			add("member %s at %s does not respond to %s: check that it is running and reachable, or remove it", m.GetNodeId(), m.GetAddress(), by)
 		} else if slices.Contains(there.silent, m.GetNodeId()) {
-			add("member %s has not said in time whether something is wrong with it: ask it by 'hactl --endpoints %s status'", m.GetNodeId(), m.GetAddress())
+			add("health query to member %s timed out: check it with 'hactl --endpoints %s status'", m.GetNodeId(), m.GetAddress())
 		}
 	}
 	for i, g := range st.GetGroups() {
@@ -151,9 +151,9 @@ func (s *Services) groupProblems(g *pb.Group, instances []*pb.Instance, q *pb.Qu
 	case g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT:
 		add(" has no primary")
 	case s.RunOut(g) && lacksQuorum(q):
-		add(": the lease of %s has run out as far as %s knows: check that a majority of the nodes is up, and ask another node", g.GetHolder(), s.cfg.NodeID)
+		add(": the lease of %s has expired according to %s: check that a quorum of the nodes is up, and query another node", g.GetHolder(), s.cfg.NodeID)
 	case s.RunOut(g):
-		add(": the lease of %s has run out as far as %s knows, and no instance has taken over", g.GetHolder(), s.cfg.NodeID)
+		add(": the lease of %s has expired according to %s, and no instance has taken over", g.GetHolder(), s.cfg.NodeID)
 	case g.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING && freshFor(g, s.sinceRenewal(g)) == 0:
 		add(": its lease has not been renewed in time")
 	}
@@ -161,20 +161,20 @@ func (s *Services) groupProblems(g *pb.Group, instances []*pb.Instance, q *pb.Qu
 		add(" is held after %d failovers: find the cause, then use 'hactl group resume %s'", g.GetFailoversSinceCalm(), g.GetName())
 	}
 	if g.GetPaused() {
-		add(" is paused: %s: 'hactl group resume %s' ends that", cmp.Or(g.GetPauseReason(), "nobody has said why"), g.GetName())
+		add(" is paused: %s: resume it with 'hactl group resume %s'", cmp.Or(g.GetPauseReason(), "no reason given"), g.GetName())
 	}
 	r, _ := s.cfg.State.Rollout(g.GetName())
 	switch r.GetPhase() {
 	case pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK:
-		add(": its rollout to %s is being taken back: %s", nameOf(r.GetTarget()), r.GetReason())
+		add(": its rollout to %s is being rolled back: %s", nameOf(r.GetTarget()), r.GetReason())
 	case pb.RolloutPhase_ROLLOUT_PHASE_FAILED:
 		if !slices.ContainsFunc(instances, func(i *pb.Instance) bool { return i.GetModel().GetDigest() != g.GetDesiredModel().GetDigest() }) {
 			break // they have got it since
 		}
-		add(": its rollout to %s could not be taken back everywhere: %s", nameOf(r.GetTarget()), r.GetReason())
+		add(": its rollout to %s could not be rolled back on every instance: %s", nameOf(r.GetTarget()), r.GetReason())
 	}
 	if r.GetPaused() {
-		add(": its rollout to %s is paused: %s: 'hactl rollout resume %s' ends that", nameOf(r.GetTarget()), cmp.Or(r.GetPauseReason(), "nobody has said why"), g.GetName())
+		add(": its rollout to %s is paused: %s: resume it with 'hactl rollout resume %s'", nameOf(r.GetTarget()), cmp.Or(r.GetPauseReason(), "no reason given"), g.GetName())
 	}
 	return append(out, instanceProblems(g, instances, r)...)
 }
@@ -195,9 +195,9 @@ func instanceProblems(g *pb.Group, instances []*pb.Instance, r *pb.Rollout) []st
 			if why := inst.GetReason(); why != "" {
 				name += ", " + why
 			}
-			next := "look at its model server and node"
+			next := "check its model server and node"
 			if step := rollout.Instance(r, inst.GetNodeId()); rollout.Active(r) && step.GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING {
-				next = fmt.Sprintf("a rollout brings it to %s, see hactl rollout status %s", nameOf(step.GetDesired()), g.GetName())
+				next = fmt.Sprintf("a rollout is updating it to %s, see hactl rollout status %s", nameOf(step.GetDesired()), g.GetName())
 			}
 			add(": the instance of %s is not ready (%s): %s", inst.GetNodeId(), name, next)
 		}
@@ -245,7 +245,7 @@ func checkAddress(v string) error {
 	}
 	host, port, err := net.SplitHostPort(v)
 	if err != nil || host == "" || port == "" || port == "0" {
-		return invalid("address %q must be host:port, as the other nodes reach it", v)
+		return invalid("address %q must be a host:port that the other nodes can reach", v)
 	}
 	return nil
 }

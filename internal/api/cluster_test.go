@@ -41,7 +41,7 @@ func TestCluster_StatusWithoutLeader(t *testing.T) {
 		t.Fatalf("status %v", res)
 	}
 	all := strings.Join(res.GetProblems(), "\n")
-	for _, want := range []string{"no leader", "no primary", "is held", "is paused: works: 'hactl group resume ", "extra"} {
+	for _, want := range []string{"no leader", "no primary", "is held", "is paused: works: resume it with 'hactl group resume ", "extra"} {
 		if !strings.Contains(all, want) {
 			t.Errorf("problems do not say %q:\n%s", want, all)
 		}
@@ -88,8 +88,8 @@ func TestCluster_StatusProblems(t *testing.T) {
 	}
 	all := problems()
 	for _, want := range []string{
-		"member n3 at h:3 does not answer", "primary n2 does not have the desired model m:2", "no standby could take over",
-		"instance of n3 is not ready (down, its node does not answer)", "n1 cannot say how old its state is",
+		"member n3 at h:3 does not respond", "primary n2 does not have the desired model m:2", "no standby could take over",
+		"instance of n3 is not ready (down, its node does not answer)", "the state of n1 may be stale",
 		"standby n1 cannot take over: it is tagged no-failover",
 	} {
 		if !strings.Contains(all, want) {
@@ -116,7 +116,7 @@ func TestCluster_StatusProblems(t *testing.T) {
 		t.Errorf("problems although all is well:\n%s", all)
 	}
 	r.clock.Advance(10 * time.Second)
-	if all := problems(); !strings.Contains(all, "group default: the lease of n2 has run out as far as n1 knows") {
+	if all := problems(); !strings.Contains(all, "group default: the lease of n2 has expired according to n1") {
 		t.Errorf("problems do not tell of the lease:\n%s", all)
 	}
 }
@@ -415,7 +415,7 @@ func TestInterceptor_Deadline(t *testing.T) {
 func TestCluster_StatusOfAPausedRollout(t *testing.T) {
 	r := newRig(t, "n1")
 	serving(r)
-	for _, c := range []struct{ why, want string }{{"lunch", "is paused: lunch: 'hactl rollout resume default'"}, {"", "is paused: nobody has said why: 'hactl rollout resume default'"}} {
+	for _, c := range []struct{ why, want string }{{"lunch", "is paused: lunch: resume it with 'hactl rollout resume default'"}, {"", "is paused: no reason given: resume it with 'hactl rollout resume default'"}} {
 		r.lock(func() {
 			r.rollout = &pb.Rollout{
 				Group: "default", Target: &pb.ModelRef{Name: "m", Version: "2"}, Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING, Paused: true, PauseReason: c.why,

@@ -23,7 +23,7 @@ const instancePatience = 2 * time.Second
 // the command is applied, the state machine sees.
 func (x *groupServer) DeleteGroup(ctx context.Context, req *pb.DeleteGroupRequest) (*pb.DeleteGroupResponse, error) {
 	if req.GetGroup() == "" {
-		return nil, invalid("group is missing: the default group is deleted by its name, too")
+		return nil, invalid("group is missing: name the group to delete, even the default group")
 	}
 	if err := checkRequestID(req.GetRequest()); err != nil {
 		return nil, err
@@ -68,9 +68,9 @@ func (s *Services) allOfOneVersion(members []*pb.Member, what string) error {
 		}
 		runs := "runs version " + m.GetVersion()
 		if m.GetVersion() == "" {
-			runs = "has not said yet which version it runs"
+			runs = "has not reported its version yet"
 		}
-		return fmt.Errorf("%w: %s %s, and %s version %s: one that does not know how to %s would stop at it: bring all nodes to one version first",
+		return fmt.Errorf("%w: %s %s, and %s runs version %s: a node that cannot %s would halt on this command: upgrade all nodes to the same version first",
 			hastate.ErrPrecondition, m.GetNodeId(), runs, s.cfg.NodeID, s.cfg.Version, what)
 	}
 	return nil
@@ -87,7 +87,7 @@ func (s *Services) leftInstances(ctx context.Context, group string, members []*p
 		}
 		switch there, err := s.hasInstance(ctx, node, group); {
 		case err != nil:
-			return nil, fmt.Errorf("%w: group %q has an instance at %s, which does not say whether it still has it: start that node, or remove it with 'hactl member remove %s'",
+			return nil, fmt.Errorf("%w: group %q has an instance at %s, which has not confirmed that the instance is gone: start that node, or remove it with 'hactl member remove %s'",
 				hastate.ErrPrecondition, group, node, node)
 		case there:
 			return nil, fmt.Errorf("%w: group %q has an instance at %s: start hanode there with another --group first", hastate.ErrPrecondition, group, node)
@@ -116,10 +116,10 @@ func (s *Services) hasInstance(ctx context.Context, node, group string) (bool, e
 // linearizable read.
 func (s *Services) unused(g *pb.Group) error {
 	if r, _ := s.cfg.State.Rollout(g.GetName()); rollout.Active(r) {
-		return fmt.Errorf("%w: a rollout of group %q is under way: end it with 'hactl rollout abort %s'", hastate.ErrPrecondition, g.GetName(), g.GetName())
+		return fmt.Errorf("%w: a rollout of group %q is in progress: abort it with 'hactl rollout abort %s'", hastate.ErrPrecondition, g.GetName(), g.GetName())
 	}
 	if wait := s.LeaseLeft(g); wait > 0 {
-		return fmt.Errorf("%w: %s may be the primary of group %q for %v yet: try again then",
+		return fmt.Errorf("%w: %s may still be the primary of group %q for %v: retry after that",
 			hastate.ErrPrecondition, g.GetHolder(), g.GetName(), (wait + time.Millisecond).Truncate(time.Millisecond))
 	}
 	return nil
@@ -134,7 +134,7 @@ func (s *Services) withoutSessions(group string, deleteThem bool) error {
 	if err != nil || len(page.Sessions) == 0 {
 		return err
 	}
-	return fmt.Errorf("%w: group %q has sessions, such as %q: say that they are to be deleted, too (--sessions)", hastate.ErrPrecondition, group, page.Sessions[0].GetId())
+	return fmt.Errorf("%w: group %q has sessions, such as %q: use --sessions to delete them too", hastate.ErrPrecondition, group, page.Sessions[0].GetId())
 }
 
 // deleteSessions goes through the sessions of a group once. Those that are written meanwhile may stay.

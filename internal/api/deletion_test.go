@@ -58,14 +58,14 @@ func TestDeleteGroup_Refused(t *testing.T) {
 	}
 	instanceAt := func(r *rig, node string) { r.instances = []*pb.Instance{{Group: "caht", NodeId: node}} }
 	for why, change := range map[string]func(*rig){
-		"(--sessions)":                      func(*rig) {},
-		"n9 may be the primary":             func(r *rig) { r.stored = r.clock.Now() },
+		"use --sessions":                    func(*rig) {},
+		"n9 may still be the primary":       func(r *rig) { r.stored = r.clock.Now() },
 		"hactl rollout abort caht":          func(r *rig) { r.rollout = &pb.Rollout{Group: "caht", Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING} },
 		"n2 runs version v0":                members("v0"),
-		"n2 has not said yet":               members(""),
+		"n2 has not reported":               members(""),
 		"has an instance at n1: start":      func(r *rig) { instanceAt(r, "n1"); r.holders = map[string]Holder{"caht": &fakeHolder{}} },
 		"hactl member remove n2":            func(r *rig) { instanceAt(r, "n2") },
-		"the default group is deleted by":   nil,
+		"even the default group":            nil,
 		"group \"nope\" does not exist: it": nil,
 		"client and seq must not be 0":      nil,
 	} {

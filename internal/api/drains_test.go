@@ -74,8 +74,8 @@ func TestCluster_StatusProblemsOfOthers(t *testing.T) {
 		}
 		problems := strings.Join(st.GetProblems(), "\n")
 		for text, want := range map[string]bool{
-			"n1: the disk hangs": true, "n2: the certificate ends": all, "member n3 has not said": all,
-			"member n4 at h:4 does not answer": true, "member n4 has not said": false, "member n5": false,
+			"n1: the disk hangs": true, "n2: the certificate ends": all, "health query to member n3 timed out": all,
+			"member n4 at h:4 does not respond": true, "health query to member n4": false, "member n5": false,
 		} {
 			if strings.Contains(problems, text) != want {
 				t.Errorf("with all nodes %v, %q %v:\n%s", all, text, want, problems)
@@ -117,7 +117,7 @@ func TestCluster_StatusNoLeaderOnce(t *testing.T) {
 // A node that was removed sees all others: that a majority must be up would send people the wrong way.
 func TestCluster_StatusRemoved(t *testing.T) {
 	r := newRig(t, "n1", func(c *Config) { c.Problems = func() []string { return []string{"it was removed"} } })
-	for answers, want := range map[bool]string{true: "no leader is known to n1", false: "no leader is known to n1: check that a majority"} {
+	for answers, want := range map[bool]string{true: "no leader is known to n1", false: "no leader is known to n1: check that a quorum"} {
 		r.lock(func() {
 			r.rstate, r.leader = raft.Candidate, ""
 			r.members = []*pb.Member{{NodeId: "n1", Reachable: true}, {NodeId: "n2", Reachable: answers}}

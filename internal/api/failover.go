@@ -90,7 +90,7 @@ func failoverProblems(st *pb.StatusResponse, g *pb.Group, instances []*pb.Instan
 	case standbys.GetEligible() == 0:
 		out = append(out, ": no standby could take over: bring up another instance that is ready, has the desired model and may fail over")
 	case voters < 3 && isVoter(st.GetMembers(), g.GetHolder()):
-		out = append(out, fmt.Sprintf(": it cannot fail over if node %s is lost: losing a voter needs at least 3 and the cluster has %d: "+
+		out = append(out, fmt.Sprintf(": cannot fail over if node %s is lost: keeping quorum requires at least 3 voters and the cluster has %d: "+
 			"add nodes, or use 'hactl member promote'", g.GetHolder(), voters))
 	}
 	return out
@@ -105,7 +105,7 @@ func (s *Services) gateProblems() []string {
 	for _, g := range s.cfg.State.Groups() {
 		_, local := s.cfg.Holders.For(g.GetName())
 		if local && slices.ContainsFunc(s.cfg.State.Instances(g.GetName()), func(in *pb.Instance) bool { return s.cfg.HasGate(in.GetNodeId()) }) {
-			out = append(out, fmt.Sprintf("it has no gate, so the other gates of group %s return 503 while it is the primary: add --gate-listen", g.GetName()))
+			out = append(out, fmt.Sprintf("the node has no gate, so the other gates of group %s return 503 while it is the primary: add --gate-listen", g.GetName()))
 		}
 	}
 	return out

@@ -53,7 +53,7 @@ func TestStatus_Quorum(t *testing.T) {
 			t.Fatal(err)
 		}
 		all := strings.Join(st.GetProblems(), "\n")
-		if st.GetQuorum().GetCanLose() != tc.canLose || strings.Contains(all, "majority") != tc.lost ||
+		if st.GetQuorum().GetCanLose() != tc.canLose || strings.Contains(all, "check that a quorum") != tc.lost ||
 			strings.Contains(all, "cannot fail over if node n2 is lost") != tc.needsMoreVoters {
 			t.Errorf("%s: %v\n%s", tc.members, st.GetQuorum(), all)
 		}

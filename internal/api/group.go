@@ -33,7 +33,7 @@ func (s *Services) group(ctx context.Context, name string, level pb.ReadLevel) (
 }
 
 func noGroup(name string) error {
-	return notFound("group %q does not exist: it is made when an instance registers in it, or with 'hactl group set %s'", name, name)
+	return notFound("group %q does not exist: it is created when an instance registers in it, or with 'hactl group set %s'", name, name)
 }
 
 func (x *groupServer) GetPrimary(ctx context.Context, req *pb.GetPrimaryRequest) (*pb.GetPrimaryResponse, error) {
@@ -77,7 +77,7 @@ func (x *groupServer) Configure(ctx context.Context, req *pb.ConfigureRequest) (
 	}
 	if ref := req.GetDesiredModel(); ref != nil {
 		if req.GetClearDesiredModel() {
-			return nil, invalid("desired_model and clear_desired_model exclude each other")
+			return nil, invalid("desired_model and clear_desired_model are mutually exclusive")
 		}
 		if err := checkModelRef(ref); err != nil {
 			return nil, err
@@ -115,7 +115,7 @@ func (x *groupServer) checkLease(group string, p *pb.GroupPolicy) error {
 	if ttl == 0 || p.GetTtlMs() == g.GetPolicy().GetTtlMs() || shortest <= ttl && ttl <= longest {
 		return nil
 	}
-	return invalid("policy: lease of %v: with profile %s it must be %v to %v, or 0 for %v: a shorter one would be lost whenever a leader is elected",
+	return invalid("policy: lease of %v: with profile %s it must be %v to %v, or 0 for %v: a shorter lease would expire during every leader election",
 		ttl, x.s.cfg.Profile.Name, shortest, longest, shortest)
 }
 
@@ -133,7 +133,7 @@ func (x *groupServer) oneByOne(ctx context.Context, group string, want *pb.Model
 	if has == nil || same(has, want) || same(g.GetDesiredModel(), want) {
 		return nil
 	}
-	return fmt.Errorf("%w: group %q serves %s, and all its standbys would load %s at once: with a wrong one there would be no standby: use 'hactl rollout start %s %s', which changes one after the other and goes back if that fails",
+	return fmt.Errorf("%w: group %q serves %s, and all its standbys would load %s at once, so a bad model would leave no standby: use 'hactl rollout start %s %s', which updates them one at a time and rolls back on failure",
 		hastate.ErrPrecondition, group, nameOf(has), nameOf(want), group, nameOf(want))
 }
 
@@ -153,7 +153,7 @@ func (x *groupServer) shown(group string, want *pb.ModelRef) error {
 	if want == nil || silent == "" {
 		return nil
 	}
-	return fmt.Errorf("%w: the model servers of group %q do not show which model they have, such as that of %s, and none could take over if %s was wanted: say with which one each was started ('hanode run --instance-version %s') and start the nodes anew, one after the other",
+	return fmt.Errorf("%w: the model servers of group %q (such as the one at %s) do not report their model, so none could take over with %s as the desired model: declare the model of each ('hanode run --instance-version %s') and restart the nodes one at a time",
 		hastate.ErrPrecondition, group, silent, nameOf(want), nameOf(want))
 }
 

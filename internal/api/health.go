@@ -182,7 +182,7 @@ func (s *Services) Ready() error {
 func (s *Services) caughtUp() error {
 	commit := s.cfg.Raft.CommitIndex()
 	if commit == 0 {
-		return errors.New("it has not heard from the leader how far the log is committed")
+		return errors.New("no commit index received from the leader yet")
 	}
 	applied, _ := s.cfg.State.Applied()
 	if applied+readyLag >= commit {
@@ -200,7 +200,7 @@ func (s *Services) caughtUp() error {
 	if applied+readyLag >= last {
 		return s.current()
 	}
-	return fmt.Errorf("it is %d log entries behind", last-applied)
+	return fmt.Errorf("%d log entries behind", last-applied)
 }
 
 // current finds a node that has applied all that it has, and does not have all.
@@ -208,5 +208,5 @@ func (s *Services) current() error {
 	if s.cfg.Current == nil || s.cfg.Current() {
 		return nil
 	}
-	return errors.New("it has not shown yet that its state is as new as the leader's")
+	return errors.New("not caught up with the leader")
 }

@@ -139,7 +139,7 @@ func (s *Services) checkMeant(ctx context.Context, method string) error {
 
 func (s *Services) panicked(method string, r any) error {
 	s.cfg.Logger.Error("call panicked", "method", method, "panic", fmt.Sprint(r), "stack", string(debug.Stack()))
-	return status.Error(codes.Internal, "internal error: the node's log has the particulars")
+	return status.Error(codes.Internal, "internal error: see the node's log for details")
 }
 
 // serverStream applies to each message what the unary interceptor applies to

@@ -46,7 +46,7 @@ func (x *modelServer) GetModel(ctx context.Context, req *pb.GetModelRequest) (*p
 		return nil, err
 	}
 	if (req.GetVersion() == "") == (req.GetAlias() == "") {
-		return nil, invalid("give one of version and alias")
+		return nil, invalid("specify exactly one of version and alias")
 	}
 	if err := x.s.cfg.Reader.Read(ctx); err != nil {
 		return nil, err

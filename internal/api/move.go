@@ -34,7 +34,7 @@ func (x *groupServer) Switchover(ctx context.Context, req *pb.SwitchoverRequest)
 		ctx, cancel = context.WithTimeout(ctx, wait+moveDeadline)
 		defer cancel()
 	} else if wait > 0 && time.Until(deadline) < wait {
-		return nil, invalid("the call waits until the time when it is to begin, and its deadline ends before: give it a longer one")
+		return nil, invalid("the request's deadline is before the scheduled start time: use a longer timeout")
 	}
 	if err := pauseUntil(ctx, wait); err != nil {
 		return nil, err
@@ -64,7 +64,7 @@ func scheduled(atUnixMilli int64, now time.Time) (time.Duration, error) {
 	case atUnixMilli < 0:
 		return 0, invalid("at_unix_ms must not be negative")
 	case wait > MaxScheduleAhead:
-		return 0, invalid("it is to begin in %v, at most %v ahead is possible", wait.Round(time.Second), MaxScheduleAhead)
+		return 0, invalid("the scheduled start is in %v, the limit is %v ahead", wait.Round(time.Second), MaxScheduleAhead)
 	}
 	return max(0, wait), nil
 }

@@ -33,7 +33,7 @@ func (p *pipeline) get(item *pb.PipelineItem, size int) {
 	group, err := groupName(r.get.GetGroup())
 	err = first(err, checkSessionID(r.get.GetId()))
 	if item.GetRequest() != nil || len(item.GetOps()) > 0 {
-		err = first(err, invalid("an item with a get has neither a request nor operations"))
+		err = first(err, invalid("an item with a get must not have a request or operations"))
 	}
 	local, wrong := wantsLocal(r.get.GetLevel())
 	if err = first(err, wrong); err != nil {

@@ -19,8 +19,8 @@ func TestInstanceProblems_Rollout(t *testing.T) {
 		phase pb.RolloutPhase
 		want  string
 	}{
-		{pb.RolloutPhase_ROLLOUT_PHASE_RUNNING, "a rollout brings it to m:2, see hactl rollout status chat"},
-		{pb.RolloutPhase_ROLLOUT_PHASE_DONE, "look at its model server and node"},
+		{pb.RolloutPhase_ROLLOUT_PHASE_RUNNING, "a rollout is updating it to m:2, see hactl rollout status chat"},
+		{pb.RolloutPhase_ROLLOUT_PHASE_DONE, "check its model server and node"},
 	} {
 		r := &pb.Rollout{Phase: tc.phase, Target: next, Previous: old, Instances: []*pb.RolloutInstance{
 			{NodeId: "n2", Desired: next, State: pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING},

@@ -32,7 +32,7 @@ func (x *modelServer) RetireModel(ctx context.Context, req *pb.RetireModelReques
 		return nil, err
 	}
 	if used := x.users(ref); len(used) > 0 {
-		return nil, fmt.Errorf("%w: version %q of model %q is used by %s: let them use another one first", hastate.ErrPrecondition, ref.GetVersion(), ref.GetName(), strings.Join(used, ", "))
+		return nil, fmt.Errorf("%w: version %q of model %q is used by %s: switch them to another version first", hastate.ErrPrecondition, ref.GetVersion(), ref.GetName(), strings.Join(used, ", "))
 	}
 	_, err := x.s.propose(ctx, &pb.Command{Request: req.GetRequest(), Op: &pb.Command_RetireModel{RetireModel: &pb.RetireModel{
 		Name: req.GetName(), Version: req.GetVersion(),
@@ -81,7 +81,7 @@ func (x *modelServer) StartRollout(ctx context.Context, req *pb.StartRolloutRequ
 		}
 	}
 	if goesBack(before) {
-		return nil, fmt.Errorf("%w: the last rollout of group %q is being taken back: wait until that has ended, or end it with 'hactl rollout give-up %s'", hastate.ErrPrecondition, name, name)
+		return nil, fmt.Errorf("%w: the last rollout of group %q is being rolled back: wait for the rollback to finish, or stop it with 'hactl rollout give-up %s'", hastate.ErrPrecondition, name, name)
 	}
 	if err := x.countable(name, req.GetPlan()); err != nil {
 		return nil, err
@@ -91,7 +91,7 @@ func (x *modelServer) StartRollout(ctx context.Context, req *pb.StartRolloutRequ
 		return nil, err
 	}
 	if n := len(x.s.cfg.State.Instances(name)); n < 2 {
-		return nil, fmt.Errorf("%w: group %q has %d instances: a rollout needs a standby that serves meanwhile", hastate.ErrPrecondition, name, n)
+		return nil, fmt.Errorf("%w: group %q has %d instances: a rollout needs a standby to serve during the update", hastate.ErrPrecondition, name, n)
 	}
 	if !req.GetPlan().GetAllowSessionMove() {
 		if err := x.nonePinned(ctx, name, target.GetRef()); err != nil {
@@ -110,7 +110,7 @@ func (x *modelServer) StartRollout(ctx context.Context, req *pb.StartRolloutRequ
 // checkTimes refuses a step that may take longer than all of them. The log takes such a plan: nodes of older versions do.
 func checkTimes(plan *pb.RolloutPlan) error {
 	if step, whole := plan.GetStepMs(), cmp.Or(plan.GetWholeMs(), hastate.DefaultRolloutMillis); step > whole {
-		return invalid("one step may take %v, and all of them together %v: allow the rollout more time (--deadline), or a step less (--step-timeout)",
+		return invalid("the step timeout (%v) exceeds the rollout deadline (%v): raise --deadline or lower --step-timeout",
 			time.Duration(step)*time.Millisecond, time.Duration(whole)*time.Millisecond)
 	}
 	return nil
@@ -122,7 +122,7 @@ func (x *modelServer) countable(group string, plan *pb.RolloutPlan) error {
 		return nil
 	}
 	if plan.GetBakeMs() == 0 {
-		return invalid("errors are counted while the new version serves: give it time for that (--bake), or leave --max-errors out")
+		return invalid("errors are counted during the bake time: set --bake, or omit --max-errors")
 	}
 	var without []string
 	for _, i := range x.s.cfg.State.Instances(group) {
@@ -133,7 +133,7 @@ func (x *modelServer) countable(group string, plan *pb.RolloutPlan) error {
 	if len(without) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w: the gates count the errors, and there is none at %s: start hanode with --gate-listen there and let clients use it, or leave --max-errors out",
+	return fmt.Errorf("%w: errors are counted by the gates, and there is no gate at %s: start hanode there with --gate-listen and send clients through it, or omit --max-errors",
 		hastate.ErrPrecondition, strings.Join(without, ", "))
 }
 
@@ -143,7 +143,7 @@ func (x *modelServer) nonePinned(ctx context.Context, group string, to *pb.Model
 	if err != nil || pinned == 0 {
 		return err
 	}
-	return fmt.Errorf("%w: %d sessions of group %q are pinned to another model than %s, and what engines keep for them is of no use there: wait until they end, or allow that they are moved (--allow-session-move)",
+	return fmt.Errorf("%w: %d sessions of group %q are pinned to a model other than %s, which cannot use their cached engine state: wait for them to finish, or use --allow-session-move",
 		hastate.ErrPrecondition, pinned, group, nameOf(to))
 }
 
@@ -153,7 +153,7 @@ func (x *modelServer) pinned(ctx context.Context, group, digest string) (int, er
 	n := 0
 	for q := (SessionQuery{Group: group, Limit: maxPage, KeysOnly: true}); ; {
 		if err := ctx.Err(); err != nil {
-			return 0, fmt.Errorf("look which sessions are pinned to a model: %w", err)
+			return 0, fmt.Errorf("check which sessions are pinned to a model: %w", err)
 		}
 		page, err := x.s.cfg.State.Sessions(q)
 		if err != nil {

@@ -36,7 +36,7 @@ func (x *modelServer) wayBack(ctx context.Context, r *pb.Rollout, steer *pb.Stee
 	case pb.RolloutOrder_ROLLOUT_ORDER_GIVE_UP:
 		steer.Order, steer.Reason = pb.RolloutOrder_ROLLOUT_ORDER_ABORT, cmp.Or(steer.GetReason(), "given up")
 		if !goesBack(r) {
-			return fmt.Errorf("%w: no rollout of group %q is being taken back: 'hactl rollout abort' begins that", hastate.ErrPrecondition, steer.GetGroup())
+			return fmt.Errorf("%w: no rollout of group %q is being rolled back: start a rollback with 'hactl rollout abort'", hastate.ErrPrecondition, steer.GetGroup())
 		}
 		return x.standbyLeft(ctx, r)
 	}
@@ -60,6 +60,6 @@ func (x *modelServer) standbyLeft(ctx context.Context, r *pb.Rollout) error {
 	if len(would) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w: no standby is ready with %s yet, and without the rollout %s would load it at once: wait until one has it, see 'hactl rollout status %s'",
+	return fmt.Errorf("%w: no standby is ready with %s yet, and without the rollout %s would load it immediately: wait until a standby has it, see 'hactl rollout status %s'",
 		hastate.ErrPrecondition, nameOf(r.GetPrevious()), strings.Join(would, " and "), r.GetGroup())
 }

@@ -68,7 +68,7 @@ func TestStartRollout_MaxErrors(t *testing.T) {
 		says  string
 	}{
 		"no time to count":      {gates: "n1 n2", want: codes.InvalidArgument, says: "--bake"},
-		"a node without a gate": {gates: "n1", bake: 1000, want: codes.FailedPrecondition, says: "none at n2: start hanode with --gate-listen"},
+		"a node without a gate": {gates: "n1", bake: 1000, want: codes.FailedPrecondition, says: "no gate at n2: start hanode there with --gate-listen"},
 		"all is there":          {gates: "n1 n2", bake: 1000},
 	} {
 		r := twoInstances(t, func(cfg *Config) { cfg.HasGate = func(id string) bool { return strings.Contains(c.gates, id) } })

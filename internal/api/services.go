@@ -218,7 +218,7 @@ func (s *Services) proposeAndWait(ctx context.Context, cmd *pb.Command, group st
 		return nil, err
 	}
 	if err := s.cfg.State.WaitApplied(ctx, res.GetIndex()); err != nil {
-		return nil, &hastate.OutcomeUnknownError{Reason: "it was done, but this node has not seen it in time"}
+		return nil, &hastate.OutcomeUnknownError{Reason: "the change was committed, but this node timed out waiting to apply it"}
 	}
 	return res, nil
 }

@@ -51,7 +51,7 @@ func sessionCommand(id *pb.RequestId, ops []*pb.SessionOp) *pb.Command {
 // result.
 func sessionResults(res *pb.Result, n int) ([]*pb.SessionOpResult, error) {
 	if got := len(res.GetSessions()); got != n {
-		return nil, invalid("the request id was used before for a request with %d operations: never use one for two requests", got)
+		return nil, invalid("the request id was already used for a request with %d operations: use a new id for each request", got)
 	}
 	return res.GetSessions(), nil
 }
@@ -198,7 +198,7 @@ func pageToken(after string) string { return base64.RawURLEncoding.EncodeToStrin
 func pageAfter(token string) (string, error) {
 	id, err := base64.RawURLEncoding.DecodeString(token)
 	if err != nil || len(id) > hastate.MaxSessionIDBytes {
-		return "", invalid("page_token is not one that a list has returned")
+		return "", invalid("page_token was not returned by a list request")
 	}
 	return string(id), nil
 }

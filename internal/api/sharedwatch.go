@@ -147,7 +147,7 @@ func (w *sharedWatch) request(msg *pb.SharedWatchRequest, b *sharedBatch) error 
 	}
 	for _, begin := range msg.GetBegin() {
 		if w.watches[begin.GetId()] != nil {
-			return invalid("begin: this stream has a watch %d already: give each an id of its own", begin.GetId())
+			return invalid("begin: this stream already has a watch %d: use a unique id for each watch", begin.GetId())
 		}
 		if err := w.begin(begin); ofOneWatch(err) {
 			b.end(begin.GetId(), err)

@@ -32,6 +32,6 @@ func (t *serverStream) whileRead(handle func() error) error {
 	case err := <-done:
 		return err
 	case <-t.unread.C:
-		return fmt.Errorf("%w: the client has read nothing of this stream for %v: read on, and ask again for what has no answer", hastate.ErrClosed, t.s.stall)
+		return fmt.Errorf("%w: the client has not read from this stream for %v: keep reading, and resend the requests that have no response", hastate.ErrClosed, t.s.stall)
 	}
 }

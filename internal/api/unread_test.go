@@ -118,7 +118,7 @@ func TestSession_StreamsOfAClientThatDoesNotRead(t *testing.T) {
 			for err == nil {
 				err = receive()
 			}
-			if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "read nothing") {
+			if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "has not read") {
 				t.Errorf("the client is told %v", err)
 			}
 		})

@@ -74,7 +74,7 @@ func groupName(v string) (string, error) {
 	if strings.ContainsFunc(v, func(r rune) bool {
 		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && r != '-' && r != '_' && r != '.'
 	}) {
-		return v, invalid("group %q: a name has only letters, digits, '-', '_' and '.'", v)
+		return v, invalid("group %q: a name may contain only letters, digits, '-', '_' and '.'", v)
 	}
 	return v, nil
 }
@@ -109,7 +109,7 @@ func checkRequestID(r *pb.RequestId) error {
 	case r.GetClient() == 0 || r.GetSeq() == 0:
 		return invalid("request: client and seq must not be 0; client comes from OpenClient, seq counts from 1")
 	case r.GetAckedBelow() > r.GetSeq():
-		return invalid("request: acked_below %d is above seq %d: a request cannot confirm itself", r.GetAckedBelow(), r.GetSeq())
+		return invalid("request: acked_below %d is above seq %d: a request cannot acknowledge itself", r.GetAckedBelow(), r.GetSeq())
 	}
 	return nil
 }
@@ -192,7 +192,7 @@ func checkPut(p *pb.PutRequest) (group string, epoch uint64, err error) {
 		err = &hastate.LimitError{Limit: "bytes of value", Maximum: hastate.MaxSessionValueBytes, Actual: uint64(n)}
 	}
 	if p.GetIfAbsent() && p.GetIfRevision() != 0 {
-		err = first(err, invalid("if_absent and if_revision exclude each other"))
+		err = first(err, invalid("if_absent and if_revision are mutually exclusive"))
 	}
 	return s.GetGroup(), s.GetEpoch(), first(err,
 		checkSessionID(s.GetId()),
@@ -219,7 +219,7 @@ func checkOps(ops []*pb.SessionOp) (group string, epoch uint64, err error) {
 		case err != nil:
 			return "", 0, err
 		case i > 0 && g != group:
-			return "", 0, invalid("operation %d is of group %q, the first of %q: a batch is of one group", i, g, group)
+			return "", 0, invalid("operation %d is for group %q, the first is for %q: a batch must use one group", i, g, group)
 		}
 		group, epoch = g, max(epoch, e)
 	}
