@@ -67,10 +67,10 @@ func appendOp(out []byte, op *pb.SessionOp, kind protowire.Number, group string)
 	switch {
 	case err != nil:
 		// It could not be sent, nor could what shares a message with it.
-		return nil, fmt.Errorf("%w: a text of the operation is not UTF-8", hastate.ErrInvalid)
+		return nil, fmt.Errorf("%w: a string in the operation is not UTF-8", hastate.ErrInvalid)
 	case len(out)-begin != size:
 		// What shares a message with it could not be read.
-		return nil, fmt.Errorf("%w: the operation was changed while it was begun", hastate.ErrInvalid)
+		return nil, fmt.Errorf("%w: the operation was modified while being submitted", hastate.ErrInvalid)
 	}
 	return append(out, addition...), nil
 }
@@ -130,10 +130,10 @@ func (s *Sessions) checkOp(op *pb.SessionOp) (kind protowire.Number, lacks strin
 	case group == "" && s.group != hastate.DefaultGroup:
 		lacks = s.group
 	case group != "" && group != s.group:
-		return 0, "", fmt.Errorf("%w: operation on group %q among the sessions of group %q", hastate.ErrInvalid, group, s.group)
+		return 0, "", fmt.Errorf("%w: operation on group %q sent to the sessions of group %q", hastate.ErrInvalid, group, s.group)
 	}
 	if request != nil {
-		return 0, "", fmt.Errorf("%w: the client numbers its requests itself: leave request unset", hastate.ErrInvalid)
+		return 0, "", fmt.Errorf("%w: the client assigns request ids: leave request unset", hastate.ErrInvalid)
 	}
 	return kind, lacks, checkSessionID(id)
 }

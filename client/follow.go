@@ -21,7 +21,7 @@ import (
 const maxSilence = 4 * time.Second
 
 // errSilent is why a stream was given up.
-var errSilent = errors.New("the node is silent")
+var errSilent = errors.New("the node stopped responding")
 
 // stopError ends follow with the error inside: the consumer wants no more.
 type stopError struct{ error }
@@ -97,7 +97,7 @@ func (c *Client) follow(ctx context.Context, what string, stream func(ctx contex
 		if refused.final(c.pool, ep, err) && (!granted || !refuses(err)) {
 			return err
 		}
-		c.log.Warn("watch broke, following on at another node", "watch", what, "endpoint", ep.addr, "error", err)
+		c.log.Warn("watch failed, resuming at another node", "watch", what, "address", ep.addr, "error", err)
 		c.pool.blame(ep, err)
 		if g.heard {
 			back.reset()

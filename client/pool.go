@@ -129,7 +129,7 @@ func (p *pool) blame(failed *endpoint, err error) bool {
 	// Only if it is still the first: others may have blamed it in the meantime.
 	if !p.closed && p.endpoints[0] == failed && len(p.endpoints) > 1 {
 		p.endpoints = append(p.endpoints[1:], failed)
-		p.log.Debug("endpoint failed, trying the next", "endpoint", failed.addr, "next", p.endpoints[0].addr, "error", err)
+		p.log.Debug("endpoint failed, trying the next", "address", failed.addr, "next", p.endpoints[0].addr, "error", err)
 	}
 	return false
 }
@@ -143,7 +143,7 @@ func (p *pool) resolveAgain(wrong *endpoint) {
 	}
 	conn, err := p.dial(wrong.addr)
 	if err != nil {
-		p.log.Debug("cannot dial an endpoint again", "endpoint", wrong.addr, "error", err)
+		p.log.Debug("cannot redial an endpoint", "address", wrong.addr, "error", err)
 		return
 	}
 	p.remove(i)
@@ -202,7 +202,7 @@ func (p *pool) forget() {
 // remove closes an endpoint. mu is held.
 func (p *pool) remove(i int) {
 	if err := p.endpoints[i].conn.Close(); err != nil {
-		p.log.Debug("closing a connection", "endpoint", p.endpoints[i].addr, "error", err)
+		p.log.Debug("closing a connection", "address", p.endpoints[i].addr, "error", err)
 	}
 	p.endpoints = slices.Delete(p.endpoints, i, i+1)
 }

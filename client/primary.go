@@ -117,9 +117,9 @@ func noPrimary(p Primary) error {
 		return fmt.Errorf("group %q: %w: node %q is being promoted", p.Group, ErrNoPrimary, p.NodeID)
 	}
 	if p.Phase == pb.GroupPhase_GROUP_PHASE_SERVING {
-		return fmt.Errorf("group %q: %w: the lease of the last one has run out", p.Group, ErrNoPrimary)
+		return fmt.Errorf("group %q: %w: the lease of the last primary has expired", p.Group, ErrNoPrimary)
 	}
-	return fmt.Errorf("group %q: %w: it is vacant", p.Group, ErrNoPrimary)
+	return fmt.Errorf("group %q: %w: the group is vacant", p.Group, ErrNoPrimary)
 }
 
 // ask asks the cluster for a primary.

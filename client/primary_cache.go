@@ -136,7 +136,7 @@ func (c *Client) unused(g *groupCache) bool {
 }
 
 // errUnused ends the watch of a cache that nobody asks.
-var errUnused = errors.New("the primary is no longer asked for")
+var errUnused = errors.New("the primary cache is idle")
 
 // observe takes in what a node said and returns the newest that is known. What is
 // older than that is dropped.

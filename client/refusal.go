@@ -42,5 +42,5 @@ func alone(ep *endpoint, err error) error {
 	if !refuses(err) {
 		return err
 	}
-	return status.Errorf(codes.Unavailable, "%s refuses what other nodes may grant: %v", ep.addr, err)
+	return status.Errorf(codes.Unavailable, "%s refused a request that other nodes may accept: %v", ep.addr, err)
 }

@@ -65,7 +65,7 @@ func (r *primaryResolver) run(ctx context.Context) {
 	defer cancel()
 	// Until a channel has heard something its RPCs wait, also those that are to fail.
 	quiet := time.AfterFunc(silenceAttempts*r.c.opts.AttemptTimeout, func() {
-		r.cc.ReportError(fmt.Errorf("group %q: %w: no node has said yet who it is", r.group, ErrNoPrimary))
+		r.cc.ReportError(fmt.Errorf("group %q: %w: no node has reported the primary yet", r.group, ErrNoPrimary))
 	})
 	defer quiet.Stop()
 	var back backoff

@@ -19,7 +19,7 @@ const (
 
 // errMoved ends a stream on which everything was answered: the next one goes to the
 // leader.
-var errMoved = errors.New("going on at the leader")
+var errMoved = errors.New("switching to the leader")
 
 // route is where the writer's stream goes: to the leader that a node has named, unless
 // that address is of no use from here, because of a firewall or another network, say.
@@ -113,7 +113,7 @@ func (w *writer) try(leader string) {
 	}
 	w.settle(leader, err == nil)
 	if err != nil && w.c.ctx.Err() == nil {
-		w.c.log.Info("the leader cannot be reached from here: other nodes go on asking it", "leader", leader, "error", err)
+		w.c.log.Info("leader unreachable from this client; sending requests through other nodes", "address", leader, "error", err)
 	}
 }
 

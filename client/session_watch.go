@@ -24,7 +24,7 @@ const (
 )
 
 // errOverrun ends a stream: what waits would have no limit.
-var errOverrun = errors.New("the node sends more events than it was given room for")
+var errOverrun = errors.New("the node sent more events than the flow control window allows")
 
 // SessionChange is one message of a session watch.
 type SessionChange struct {

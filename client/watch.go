@@ -71,7 +71,7 @@ func (c *Client) WatchPrimary(ctx context.Context, group string) (<-chan Primary
 	err = c.spawn(func() {
 		defer close(out)
 		if err := c.followPrimary(ctx, group, func(p Primary) { replace(out, p) }); err != nil && ctx.Err() == nil && c.ctx.Err() == nil {
-			c.log.Error("watch of the primary ended", "group", group, "error", err)
+			c.log.Error("watch of the primary stopped", "group", group, "error", err)
 		}
 	})
 	if err != nil {

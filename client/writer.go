@@ -199,7 +199,7 @@ func (w *writer) giveUp(it *item, cause error) {
 	}
 	err := w.c.notSent(cause, w.last)
 	if it.maybe {
-		err = fmt.Errorf("%w: %w", &hastate.OutcomeUnknownError{Reason: "no answer came in time"}, cause)
+		err = fmt.Errorf("%w: %w", &hastate.OutcomeUnknownError{Reason: "timed out waiting for a response"}, cause)
 	}
 	w.finish(it, outcome{err: err})
 	w.poke()
@@ -302,7 +302,7 @@ func (w *writer) run(ctx context.Context) {
 		w.last = alone(ep, err)
 		w.route.failed(ep.addr, answered && !refuses(err), time.Now())
 		w.mu.Unlock()
-		w.c.log.Warn("session stream broke, sending again", "endpoint", ep.addr, "error", err)
+		w.c.log.Warn("session stream failed, resending", "address", ep.addr, "error", err)
 		w.c.pool.blame(ep, err)
 		if answered {
 			back.reset()

@@ -54,7 +54,7 @@ func (w *writer) answer(it *item, r *pb.PipelineResult) error {
 	switch {
 	case err == nil && len(r.GetResults()) != it.ops:
 		w.finish(it, outcome{err: &hastate.OutcomeUnknownError{
-			Reason: fmt.Sprintf("the node answered %d operations with %d results", it.ops, len(r.GetResults())),
+			Reason: fmt.Sprintf("the node responded to %d operations with %d results", it.ops, len(r.GetResults())),
 		}})
 	case err == nil:
 		w.finish(it, outcome{results: r.GetResults()})
@@ -92,7 +92,7 @@ func (w *writer) found(it *item, r *pb.PipelineResult, err error) error {
 		return nil
 	}
 	if err == nil && r.GetGet().GetSession() == nil {
-		err = errors.New("the node answered a read without a session")
+		err = errors.New("the node responded to a read without a session")
 	}
 	w.finish(it, outcome{session: r.GetGet().GetSession(), err: err})
 	return nil
@@ -126,7 +126,7 @@ func (w *writer) expired(it *item, err error) {
 	}
 	it.reopens++
 	if it.maybeBefore {
-		w.finish(it, outcome{err: &hastate.OutcomeUnknownError{Reason: "the cluster has forgotten this writer: " + err.Error()}})
+		w.finish(it, outcome{err: &hastate.OutcomeUnknownError{Reason: "the cluster no longer knows this writer: " + err.Error()}})
 		return
 	}
 	if it.reopens > maxReopens {

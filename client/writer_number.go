@@ -89,7 +89,7 @@ func (w *writer) open(ctx context.Context, patience *time.Duration) error {
 	}
 	window := min(uint64(resp.GetWindow()), hastate.MaxClientWindow)
 	if window == 0 {
-		return fmt.Errorf("open a writer: %w: the node allows no unanswered request", hastate.ErrInvalid)
+		return fmt.Errorf("open a writer: %w: the node allows no requests in flight", hastate.ErrInvalid)
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -115,6 +115,6 @@ func (w *writer) giveBack() {
 		return err
 	})
 	if err != nil {
-		w.c.log.Debug("the writer's number was not given back", "client", gen.client, "error", err)
+		w.c.log.Debug("cannot release the writer's client id", "client", gen.client, "error", err)
 	}
 }
