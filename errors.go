@@ -64,7 +64,7 @@ type NotLeaderError struct {
 
 func (e *NotLeaderError) Error() string {
 	if e.LeaderID == "" {
-		return "no leader is known: wait for an election, or check that a majority of the nodes is up"
+		return "no leader is known: wait for an election, or check that a quorum of the nodes is up"
 	}
 	return fmt.Sprintf("not the leader: ask %s at %s", e.LeaderID, e.LeaderAddress)
 }
@@ -85,7 +85,7 @@ type FencedError struct {
 }
 
 func (e *FencedError) Error() string {
-	return fmt.Sprintf("epoch %d of group %q is over: the newest is %d, held by %q", e.Epoch, e.Group, e.NewestEpoch, e.Holder)
+	return fmt.Sprintf("epoch %d of group %q is stale: the newest is %d, held by %q", e.Epoch, e.Group, e.NewestEpoch, e.Holder)
 }
 
 // Is matches ErrFenced.
@@ -105,7 +105,7 @@ func (e *OutcomeUnknownError) Is(target error) bool { return target == ErrOutcom
 type CompactedError struct{ Oldest, Newest uint64 }
 
 func (e *CompactedError) Error() string {
-	return fmt.Sprintf("the asked revision is no longer kept (oldest %d, newest %d): list afresh and watch from there", e.Oldest, e.Newest)
+	return fmt.Sprintf("the requested revision was compacted (oldest %d, newest %d): list again and watch from there", e.Oldest, e.Newest)
 }
 
 // Is matches ErrCompacted.
@@ -142,7 +142,7 @@ func (e *ConflictError) Is(target error) bool { return target == ErrConflict }
 type ClientExpiredError struct{ Client uint64 }
 
 func (e *ClientExpiredError) Error() string {
-	return fmt.Sprintf("client %d is not known (any more): open a new one and read back before writing again", e.Client)
+	return fmt.Sprintf("client %d is unknown or expired: open a new one and read back before writing again", e.Client)
 }
 
 // Is matches ErrClientExpired.
@@ -153,7 +153,7 @@ func (e *ClientExpiredError) Is(target error) bool { return target == ErrClientE
 type OtherClusterError struct{ NodeID, ClusterID, Meant string }
 
 func (e *OtherClusterError) Error() string {
-	return fmt.Sprintf("node %q belongs to cluster %s, the call is meant for cluster %s: correct the client's endpoints; if the cluster was built anew, restart the client",
+	return fmt.Sprintf("node %q belongs to cluster %s, the call is meant for cluster %s: correct the client's endpoints; if the cluster was rebuilt, restart the client",
 		e.NodeID, e.ClusterID, e.Meant)
 }
 
@@ -352,7 +352,7 @@ func FromResult(r *pb.Result, group string, epoch uint64) error {
 	case pb.ResultCode_RESULT_CODE_CLIENT_EXPIRED:
 		return &ClientExpiredError{Client: r.GetClient()}
 	case pb.ResultCode_RESULT_CODE_ALREADY_ACKED:
-		return fmt.Errorf("%w: the request was answered before and its client has confirmed the answer", ErrInvalid)
+		return fmt.Errorf("%w: the request was already completed and its client has acknowledged the response", ErrInvalid)
 	}
 	return fmt.Errorf("%w: result code %d", ErrInvalid, r.GetCode())
 }
