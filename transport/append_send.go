@@ -52,9 +52,9 @@ func (t *Transport) AppendEntries(id raft.ServerID, _ raft.ServerAddress, args *
 
 var (
 	// errNoPeer marks an append that did not reach the peer.
-	errNoPeer = errors.New("the peer cannot be reached")
+	errNoPeer = errors.New("the peer is unreachable")
 	// errAway ends the wait for a peer.
-	errAway = errors.New("the peer could not be reached for a long time")
+	errAway = errors.New("the peer has been unreachable for too long")
 )
 
 func (p *peer) appendParts(ctx context.Context, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {

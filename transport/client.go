@@ -53,7 +53,7 @@ func (p *peer) settle(ctx context.Context, what string, sentAt clock.Instant, er
 // of some responses empty.
 func (p *peer) checkSender(r raft.WithRPCHeader) error {
 	if id := r.GetRPCHeader().ID; len(id) > 0 && raft.ServerID(id) != p.id {
-		return fmt.Errorf("%w: node %s answered in the place of node %s", hastate.ErrPrecondition, id, p.id)
+		return fmt.Errorf("%w: node %s responded instead of node %s", hastate.ErrPrecondition, id, p.id)
 	}
 	return nil
 }

@@ -27,7 +27,7 @@ func plaintext(anywhere bool) credentials.TransportCredentials {
 func (c loopbackOnly) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	// A connection without an IP address (a pipe, a Unix socket) is local.
 	if tcp, ok := conn.RemoteAddr().(*net.TCPAddr); ok && !tcp.IP.IsLoopback() {
-		return nil, nil, fmt.Errorf("refused to talk in plaintext to %s, which is not a loopback address: set up TLS, or allow plaintext", tcp)
+		return nil, nil, fmt.Errorf("refused a plaintext connection to %s, which is not a loopback address: set up TLS, or allow plaintext", tcp)
 	}
 	return c.TransportCredentials.ClientHandshake(ctx, authority, conn)
 }

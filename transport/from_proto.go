@@ -49,7 +49,7 @@ func logTypeFromProto(t pb.RaftLogType) (raft.LogType, error) {
 
 func logFromProto(l *pb.RaftLog) (*raft.Log, error) {
 	if l == nil {
-		return nil, errors.New("decode log entry: it is missing")
+		return nil, errors.New("decode log entry: the entry is missing")
 	}
 	t, err := logTypeFromProto(l.GetType())
 	if err != nil {

@@ -85,12 +85,12 @@ func (t *Transport) admit(ctx context.Context, fromLeader bool) (raft.ServerID, 
 		return "", hastate.ToStatus(fmt.Errorf("%w: the sender's or the receiver's id is missing in a Raft request", hastate.ErrInvalid))
 	}
 	if from == t.opts.ID {
-		return "", refuse("two nodes call themselves %s: give each its own id", from)
+		return "", refuse("two nodes have the id %s: give each a unique id", from)
 	}
 	if err := t.CheckIncoming(ctx); err != nil {
 		// The sender retries several times a second for as long as its address is wrong.
 		if now, last := time.Now(), t.refusalLogged.Load(); (last == nil || now.Sub(*last) > time.Minute) && t.refusalLogged.CompareAndSwap(last, &now) {
-			t.logger.Warn("refused a request", "from", from, "err", err)
+			t.logger.Warn("refused a request", "peer", from, "error", err)
 		}
 		return "", err
 	}
@@ -98,7 +98,7 @@ func (t *Transport) admit(ctx context.Context, fromLeader bool) (raft.ServerID, 
 		if err := t.opts.OnClusterID(cluster); err != nil {
 			return "", refuse("node %s does not accept cluster %s: %v", t.opts.ID, cluster, err)
 		}
-		t.logger.Info("joined the cluster of a leader", "cluster", cluster, "leader", from)
+		t.logger.Info("joined the cluster of a leader", "cluster", cluster, "peer", from)
 	}
 	t.calledBy(from)
 	return from, nil

@@ -115,7 +115,7 @@ func TestTwoNodesWithOneID(t *testing.T) {
 	m.move("n1", "n2")
 	other.move("n1", "n2") // it believes that n1 is there
 	err := double.RequestVote("n1", "n1", &raft.RequestVoteRequest{RPCHeader: header("n2"), Term: 7}, &raft.RequestVoteResponse{})
-	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "own id") {
+	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "unique id") {
 		t.Fatal(err)
 	}
 }

@@ -45,7 +45,7 @@ func (p *peer) overdue(ctx context.Context, args *raft.AppendEntriesRequest, lef
 		case <-again.C:
 		case <-ctx.Done():
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-				fail(fmt.Errorf("wait for an answer: %w within %v", errNoProgress, p.t.opts.AppendTimeout))
+				fail(fmt.Errorf("wait for a response: %w within %v", errNoProgress, p.t.opts.AppendTimeout))
 			}
 			return
 		}
@@ -73,6 +73,6 @@ func (p *peer) closeLifeless(ctx context.Context, args *raft.AppendEntriesReques
 	if !p.forget(appendConn, conn) {
 		return
 	}
-	p.t.logger.Info("a connection to the peer is dead: it is made anew", "peer", p.id)
+	p.t.logger.Info("peer connection unresponsive, reconnecting", "peer", p.id)
 	_ = conn.Close() // it is of no use any more
 }

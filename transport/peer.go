@@ -157,7 +157,7 @@ func (p *peer) answered() {
 	}
 	p.mu.Unlock()
 	if was {
-		p.t.logger.Info("peer can be reached again", "peer", p.id)
+		p.t.logger.Info("peer is reachable again", "peer", p.id)
 		p.hurry()
 	}
 }
@@ -169,7 +169,7 @@ func (p *peer) failed(err error) {
 	p.unreachable = true
 	p.mu.Unlock()
 	if !was {
-		p.t.logger.Info("peer cannot be reached", "peer", p.id, "err", err)
+		p.t.logger.Info("peer is unreachable", "peer", p.id, "error", err)
 	}
 	p.followAddress()
 }

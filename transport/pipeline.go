@@ -20,7 +20,7 @@ import (
 
 var (
 	errRejected = errors.New("the peer rejected an append of the pipeline")
-	errEnded    = errors.New("the peer has ended the pipeline")
+	errEnded    = errors.New("the peer closed the pipeline")
 )
 
 // AppendEntriesPipeline implements raft.Transport.

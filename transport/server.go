@@ -30,7 +30,7 @@ func invalid(err error) error {
 // checkHeader compares who a request says it is from with who sent it.
 func checkHeader(from raft.ServerID, r raft.WithRPCHeader) error {
 	if id := r.GetRPCHeader().ID; len(id) > 0 && raft.ServerID(id) != from {
-		return invalid(fmt.Errorf("the Raft header is of node %s, but node %s sent it", id, from))
+		return invalid(fmt.Errorf("the Raft header names node %s, but node %s sent it", id, from))
 	}
 	return nil
 }
@@ -76,7 +76,7 @@ func (t *Transport) stopping() error {
 func as[R any](answer any, err error) (R, error) {
 	r, ok := answer.(R)
 	if err == nil && !ok {
-		err = status.Errorf(codes.Internal, "raft answered with a %T", answer)
+		err = status.Errorf(codes.Internal, "raft responded with a %T", answer)
 	}
 	return r, err
 }
@@ -85,7 +85,7 @@ func as[R any](answer any, err error) (R, error) {
 func checkAppend(r *raft.AppendEntriesRequest) error {
 	for i, l := range r.Entries {
 		if want := r.PrevLogEntry + 1 + uint64(i); l.Index != want {
-			return invalid(fmt.Errorf("the append has entry %d where %d belongs", l.Index, want))
+			return invalid(fmt.Errorf("the append has entry %d, expected %d", l.Index, want))
 		}
 		if l.Type == raft.LogConfiguration {
 			if err := checkConfiguration(l.Data); err != nil {

@@ -167,16 +167,16 @@ func (r *snapshotReader) chunk() ([]byte, error) {
 	msg, err := r.part()
 	switch {
 	case errors.Is(err, io.EOF) && r.left > 0:
-		return nil, fmt.Errorf("the snapshot ends %d bytes before its announced size: %w", r.left, io.ErrUnexpectedEOF)
+		return nil, fmt.Errorf("the snapshot is truncated, %d bytes short of its announced size: %w", r.left, io.ErrUnexpectedEOF)
 	case err != nil:
 		return nil, err
 	}
 	data := msg.GetChunk()
 	switch {
 	case len(data) == 0:
-		return nil, errors.New("a part of the snapshot has no data")
+		return nil, errors.New("a snapshot chunk has no data")
 	case len(data) > MaxChunkBytes:
-		return nil, fmt.Errorf("a part of the snapshot has %d bytes, the limit is %d", len(data), MaxChunkBytes)
+		return nil, fmt.Errorf("a snapshot chunk has %d bytes, the limit is %d", len(data), MaxChunkBytes)
 	case int64(len(data)) > r.left:
 		return nil, errors.New("the snapshot is longer than announced")
 	}
@@ -193,7 +193,7 @@ func (r *snapshotReader) part() (*pb.InstallSnapshotRequest, error) {
 			if p.err == nil || errors.Is(p.err, io.EOF) {
 				return p.msg, p.err
 			}
-			return nil, fmt.Errorf("receive a part of the snapshot: %w", p.err)
+			return nil, fmt.Errorf("receive a snapshot chunk: %w", p.err)
 		case <-time.After(wait):
 		case <-r.ctx.Done():
 			return nil, status.FromContextError(r.ctx.Err()).Err()
@@ -201,7 +201,7 @@ func (r *snapshotReader) part() (*pb.InstallSnapshotRequest, error) {
 			return nil, status.Error(codes.Unavailable, "stopping")
 		}
 	}
-	return nil, status.Errorf(codes.DeadlineExceeded, "no part of the snapshot came within %v", time.Since(begun).Round(time.Millisecond))
+	return nil, status.Errorf(codes.DeadlineExceeded, "timed out after %v waiting for a snapshot chunk", time.Since(begun).Round(time.Millisecond))
 }
 
 // patience is how much longer to wait for a part, as far as is known now.

@@ -109,7 +109,7 @@ func (s *snapshotSender) open(ctx context.Context, args *raft.InstallSnapshotReq
 }
 
 // errBack is why a snapshot was not sent to a peer that can be reached now.
-var errBack = errors.New("the peer was away: it gets a new snapshot")
+var errBack = errors.New("the peer was unreachable: retrying with a new snapshot")
 
 // awaitPeer waits until a peer that was away answers, and returns why the snapshot was not sent. It lets go of that first: a state file
 // that somebody reads uses no page again, and grows by all that is written to it, for as long as the peer is away.
@@ -167,7 +167,7 @@ func (s *snapshotSender) run(stream snapshotStream, data io.Reader) (*raft.Insta
 var errNoProgress = errors.New("no progress")
 
 // errAnswered means that the peer has ended the stream: its answer says why.
-var errAnswered = errors.New("the peer has answered already")
+var errAnswered = errors.New("the peer has already responded")
 
 // sendData sends all of data, which must be as long as was announced.
 func (s *snapshotSender) sendData(stream snapshotStream, data io.Reader) error {
@@ -178,7 +178,7 @@ func (s *snapshotSender) sendData(stream snapshotStream, data io.Reader) error {
 		n, readErr := fill(data, buf)
 		if n > 0 {
 			total += int64(n)
-			stop := s.within(s.p.t.opts.SnapshotIdle, "send a part")
+			stop := s.within(s.p.t.opts.SnapshotIdle, "send a chunk")
 			err := stream.Send(&pb.InstallSnapshotRequest{Part: &pb.InstallSnapshotRequest_Chunk{Chunk: buf[:n]}})
 			stop()
 			if errors.Is(err, io.EOF) {

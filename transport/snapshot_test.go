@@ -266,7 +266,7 @@ func TestSnapshotReaderHasAnIdleTimeout(t *testing.T) {
 	}
 	select {
 	case err := <-received:
-		if err == nil || !strings.Contains(err.Error(), "no part") {
+		if err == nil || !strings.Contains(err.Error(), "waiting for a snapshot chunk") {
 			t.Errorf("the reader ended with %v", err)
 		}
 	case <-time.After(long):

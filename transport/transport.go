@@ -29,7 +29,7 @@ var (
 
 var (
 	errClosed   = fmt.Errorf("transport: %w", hastate.ErrClosed)
-	errWithheld = errors.New("withheld: this node must not lead or stand for election now")
+	errWithheld = errors.New("request withheld: this node must not lead or start an election now")
 )
 
 // ErrNotLeading ends what this node has asked its peers as a leader that it is no longer.

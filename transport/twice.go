@@ -92,7 +92,7 @@ func closeUnanswered[R any](ctx context.Context, p *peer, replies <-chan reply[R
 	if got.err == nil || !errors.Is(ctx.Err(), context.DeadlineExceeded) || !p.forget(controlConn, asked) {
 		return
 	}
-	p.t.logger.Info("a connection to the peer is dead: it is made anew", "peer", p.id)
+	p.t.logger.Info("peer connection unresponsive, reconnecting", "peer", p.id)
 	_ = asked.Close() // it is of no use any more
 }
 
