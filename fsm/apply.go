@@ -11,7 +11,7 @@ import (
 )
 
 // errUnknownCommand: there is something that this program cannot apply.
-var errUnknownCommand = errors.New("a command or field that this program does not know: it comes from a newer one, upgrade this node")
+var errUnknownCommand = errors.New("unknown command or field, written by a newer version: upgrade this node")
 
 // CheckCommand refuses a command that a state machine of this version would
 // not know completely. Proposers call it before a command gets into the log: one

@@ -175,7 +175,7 @@ func TestAnOlderPageIsNeverServed(t *testing.T) {
 			}
 			tried++
 			_, err := inspectFile(path, math.MaxInt64)
-			if err != nil && strings.Contains(err.Error(), "were written") {
+			if err != nil && strings.Contains(err.Error(), "were last written") {
 				missing++
 			}
 			if err == nil && !states[dump(t, path)] {

@@ -46,7 +46,7 @@ const (
 	mmapBytes = 1 << 40
 	fileMode  = 0o600
 
-	adviceDamaged = "stop this node, move its whole data directory away, remove the node from the cluster and let it join again; if no other node is left, restore a backup"
+	adviceDamaged = "to recover from the corruption, stop this node, move its whole data directory away, remove the node from the cluster and let it join again; if no other node is left, restore a backup"
 )
 
 var (
@@ -85,7 +85,7 @@ func (m *meta) complete(found tally) error {
 	if m.tally == found {
 		return nil
 	}
-	return fmt.Errorf("%w: it has %d records, %d were written, or they are not those that were written last", ErrDamaged, found.records, m.tally.records)
+	return fmt.Errorf("%w: its %d records do not match the %d that were last written", ErrDamaged, found.records, m.tally.records)
 }
 
 const metaMagic = "hastate1"
@@ -112,7 +112,7 @@ func decodeMeta(b []byte) (meta, error) {
 	}
 	version := binary.BigEndian.Uint32(b[len(metaMagic):])
 	if version > formatVersion {
-		return meta{}, fmt.Errorf("%w: %d, this program knows formats up to %d: start a newer version", ErrNewerFormat, version, formatVersion)
+		return meta{}, fmt.Errorf("%w: %d, this version supports formats up to %d: start a newer version", ErrNewerFormat, version, formatVersion)
 	}
 	body, sum := b[:len(b)-4], binary.BigEndian.Uint32(b[len(b)-4:])
 	if crc32.Checksum(body, castagnoli) != sum {
@@ -329,7 +329,7 @@ func inspectFile(path string, quickBytes int64) (c contents, err error) {
 		return contents{}, fmt.Errorf("open state file: %w", err)
 	}
 	if info.Size() == 0 {
-		return contents{}, openError(path, errors.New("it is empty"))
+		return contents{}, openError(path, errors.New("the file is empty"))
 	}
 	// A file that is too short faults when it is read through its mapping.
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))

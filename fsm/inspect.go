@@ -18,7 +18,7 @@ func inspect(tx *bolt.Tx, read *readBlocks) (contents, error) {
 	c := contents{counts: newCounts(), clients: map[uint64]*writer{}}
 	b := tx.Bucket(bucketMeta)
 	if b == nil {
-		return c, fmt.Errorf("%w: it is not a state file of hastate", ErrDamaged)
+		return c, fmt.Errorf("%w: not a hastate state file", ErrDamaged)
 	}
 	var err error
 	if c.meta, err = decodeMeta(b.Get(keyMeta)); err != nil {

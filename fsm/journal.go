@@ -101,7 +101,7 @@ func (p place) missing(key string) error {
 func (p place) check(all, number []byte, key string) ([]byte, error) {
 	r, _, valid := cutSession(all)
 	if !valid || string(r.key) != key || r.sum != sessionSum(number, r.key, r.rec) {
-		return nil, fmt.Errorf("%w: the record of session %q, in block %d, is not right", ErrDamaged, strings.Clone(key), p.block)
+		return nil, fmt.Errorf("%w: the record of session %q, in block %d, is corrupt", ErrDamaged, strings.Clone(key), p.block)
 	}
 	return r.rec, nil
 }
@@ -173,7 +173,7 @@ func headsBytes(tail []byte) int64 {
 // eachHead calls fn with what the last bytes of a block of some size say of its records, which is valid during the call. It checks that, and not
 // the records: unsealed does.
 func eachHead(number, tail []byte, size int64, fn func(f *foundHead)) error {
-	damaged := func() error { return fmt.Errorf("%w: block %x of the sessions is not right", ErrDamaged, number) }
+	damaged := func() error { return fmt.Errorf("%w: session block %x is corrupt", ErrDamaged, number) }
 	end := len(tail) - sumBytes - headsTrailer
 	if end < 0 || len(number) != 8 || headsBytes(tail) > int64(len(tail)) {
 		return damaged()

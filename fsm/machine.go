@@ -224,7 +224,7 @@ func Open(opts Options) (*Machine, error) {
 		return nil, err
 	}
 	if err := shrinkFile(opts.Path, found.journal.bytes, opts.shrinkBytes); err != nil {
-		opts.Logger.Warn("the state file keeps the room of what was deleted", "error", err)
+		opts.Logger.Warn("cannot reclaim free space in the state file", "error", err)
 	}
 	file, err := openToRead(opts.Path)
 	if err != nil {
@@ -308,7 +308,7 @@ func (m *Machine) halt(err error) error {
 	m.mu.Unlock()
 	m.progress.wake()
 	if first {
-		m.opts.Logger.Error("the state machine stops", "error", err)
+		m.opts.Logger.Error("state machine stopped", "error", err)
 		m.opts.Halt(err)
 	}
 	return err

@@ -212,7 +212,7 @@ func (m *Machine) endApplyTx() {
 		return
 	}
 	if err := m.applyTx.Rollback(); err != nil {
-		panic(fmt.Errorf("fsm: end the read of the state file: %w", err))
+		panic(fmt.Errorf("fsm: finish reading the state file: %w", err))
 	}
 	m.applyTx = nil
 }

@@ -119,14 +119,14 @@ func writeAside(r io.Reader, h *pb.ArchiveHeader, temp string) error {
 	}
 	f, err := os.OpenFile(temp, os.O_WRONLY|os.O_CREATE|os.O_EXCL, fileMode)
 	if err != nil {
-		return fmt.Errorf("write the state aside: %w", err)
+		return fmt.Errorf("write the state to a temporary file: %w", err)
 	}
 	n, err := io.Copy(f, r)
 	if err == nil {
 		err = f.Sync()
 	}
 	if err = errors.Join(err, f.Close()); err != nil {
-		return fmt.Errorf("write the state aside: %w", err)
+		return fmt.Errorf("write the state to a temporary file: %w", err)
 	}
 	if h != nil && uint64(n) != h.GetStateBytes() {
 		return fmt.Errorf("%w: the state has %d bytes, its header says %d", ErrDamaged, n, h.GetStateBytes())
@@ -140,7 +140,7 @@ func checkHeader(h *pb.ArchiveHeader, found meta) error {
 	case h == nil:
 		return nil
 	case h.GetClusterId() != found.clusterID:
-		return fmt.Errorf("%w: the state is of cluster %q, its header says %q", ErrDamaged, found.clusterID, h.GetClusterId())
+		return fmt.Errorf("%w: the state belongs to cluster %q, its header says %q", ErrDamaged, found.clusterID, h.GetClusterId())
 	case h.GetRevision() != found.revision:
 		return fmt.Errorf("%w: the state has revision %d, its header says %d", ErrDamaged, found.revision, h.GetRevision())
 	}
@@ -176,7 +176,7 @@ func (m *Machine) replace(db *bolt.DB, found contents, h *pb.ArchiveHeader, temp
 	old, oldStreamed := m.db, m.streamed
 	m.streamed = streamed
 	if err := m.endView(); err != nil {
-		m.opts.Logger.Warn("end the reading of the replaced state file", "error", err)
+		m.opts.Logger.Warn("cannot finish reading the replaced state file", "error", err)
 	}
 	m.adopt(db, found)
 	m.decoded.Clear()
@@ -197,7 +197,7 @@ func (m *Machine) replace(db *bolt.DB, found contents, h *pb.ArchiveHeader, temp
 	// Streams of the old state may still be under way: closing waits for them.
 	m.tasks.Go(func() {
 		if err := errors.Join(old.Close(), oldStreamed.Close()); err != nil {
-			m.opts.Logger.Warn("close the replaced state file", "error", err)
+			m.opts.Logger.Warn("cannot close the replaced state file", "error", err)
 		}
 	})
 	return nil
@@ -206,7 +206,7 @@ func (m *Machine) replace(db *bolt.DB, found contents, h *pb.ArchiveHeader, temp
 // rebaseFile makes a backup's state one of this cluster, now.
 func (m *Machine) rebaseFile(path string, h *pb.ArchiveHeader, archived meta) (err error) {
 	if applied, _ := m.Applied(); h.GetIndex() <= applied {
-		return fmt.Errorf("%w: a backup must be restored behind log entry %d, its header says %d", hastate.ErrInvalid, applied, h.GetIndex())
+		return fmt.Errorf("%w: a backup must be restored after log entry %d, its header says %d", hastate.ErrInvalid, applied, h.GetIndex())
 	}
 	db, err := openFile(path, nil)
 	if err != nil {

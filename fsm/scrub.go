@@ -51,7 +51,7 @@ func (m *Machine) scrub(end uint64, rest time.Duration) {
 		}
 		timer.Reset(scrubRest * time.Since(begun))
 	}
-	m.opts.Logger.Debug("the state file was checked")
+	m.opts.Logger.Debug("state file verified")
 }
 
 // scrubSome checks some blocks from next on, and returns the number of the block to go on with.
@@ -118,7 +118,7 @@ func suspectPath(path string) string { return path + ".suspect" }
 func (m *Machine) damaged(err error) error {
 	path := suspectPath(m.opts.Path)
 	if e := errors.Join(os.WriteFile(path, []byte(err.Error()+"\n"), fileMode), syncDir(filepath.Dir(path))); e != nil {
-		m.opts.Logger.Warn("the next start does not know that the state file is damaged", "error", e)
+		m.opts.Logger.Warn("cannot mark the state file as corrupt for the next start", "error", e)
 	}
 	return fmt.Errorf("state file %s: %w: %s", m.opts.Path, asDamage(err), adviceDamaged)
 }

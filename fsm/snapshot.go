@@ -91,7 +91,7 @@ func (s *StateStream) damaged(err error) error {
 	replaced := s.m.restores != s.restores
 	s.m.mu.RUnlock()
 	if replaced {
-		return fmt.Errorf("%w: stream the state: it was damaged, and this node has been given another one meanwhile: try again", hastate.ErrPrecondition)
+		return fmt.Errorf("%w: stream the state: the state was corrupt and has since been replaced: try again", hastate.ErrPrecondition)
 	}
 	s.m.haltOn(err)
 	return fmt.Errorf("stream the state: %w: %s", err, adviceDamaged)

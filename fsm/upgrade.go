@@ -21,7 +21,7 @@ func examineFile(path string, quickBytes int64) (contents, error) {
 		return found, err
 	}
 	if err := upgradeFile(path); err != nil {
-		return contents{}, fmt.Errorf("bring %s to format %d: %w", path, formatVersion, err)
+		return contents{}, fmt.Errorf("upgrade %s to format %d: %w", path, formatVersion, err)
 	}
 	return inspectFile(path, quickBytes)
 }

@@ -55,7 +55,7 @@ func again(file *os.File) func(string, int, os.FileMode) (*os.File, error) {
 func duplicate(file *os.File) (*os.File, error) {
 	fd, err := unix.FcntlInt(file.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
-		return nil, fmt.Errorf("open %s again: %w", file.Name(), err)
+		return nil, fmt.Errorf("reopen %s: %w", file.Name(), err)
 	}
 	return os.NewFile(uintptr(fd), file.Name()), nil
 }
@@ -88,7 +88,7 @@ func (m *Machine) writable() (*bolt.DB, error) {
 	m.tasks.Go(func() {
 		// It waits for those who read.
 		if err := errors.Join(db.Close(), kept.Rollback()); err != nil {
-			m.opts.Logger.Warn("close the state file that was read at the start", "error", err)
+			m.opts.Logger.Warn("cannot close the state file that was read at startup", "error", err)
 		}
 	})
 	return next, errors.Join(err, file.Close())
