@@ -123,7 +123,7 @@ func TestANewerFormatIsRefusedWithWords(t *testing.T) {
 	a := archive(t, 5, 2, false, "abc")
 	binary.BigEndian.PutUint32(a[len(magic):], Format+1)
 	_, err := NewReader(bytes.NewReader(a))
-	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "use a newer program") {
+	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "use a newer version") {
 		t.Fatal(err)
 	}
 }

@@ -116,13 +116,13 @@ func (s *Store) openReceived(r *record) (*Archive, error) {
 		// gives to a restore, so the state machine is at it only when it is done.
 		stream, err := s.opts.Source.BeginStream()
 		if err != nil {
-			return nil, fmt.Errorf("begin to stream the state: %w", err)
+			return nil, fmt.Errorf("start streaming the state: %w", err)
 		}
 		if stream.Index >= r.Index {
 			return s.archiveOf(r, stream)
 		}
 		if err := stream.Body.Close(); err != nil {
-			return nil, fmt.Errorf("end the stream of the state: %w", err)
+			return nil, fmt.Errorf("finish streaming the state: %w", err)
 		}
 		a.private = fmt.Errorf("%w: the backup is not restored on this node yet: try again", hastate.ErrPrecondition)
 	}
@@ -149,7 +149,7 @@ func (s *Store) openReceived(r *record) (*Archive, error) {
 func (s *Store) openLive(r *record) (*Archive, error) {
 	stream, err := s.opts.Source.BeginStream()
 	if err != nil {
-		return nil, fmt.Errorf("begin to stream the state: %w", err)
+		return nil, fmt.Errorf("start streaming the state: %w", err)
 	}
 	return s.archiveOf(r, stream)
 }
@@ -220,7 +220,7 @@ func (l *liveReader) Close() error {
 		return nil
 	}
 	if err := l.stream.Body.Close(); err != nil {
-		return fmt.Errorf("end the stream of the state: %w", err)
+		return fmt.Errorf("finish streaming the state: %w", err)
 	}
 	return nil
 }

@@ -78,7 +78,7 @@ func TestRaftRestoresABackup(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := p.raft.Restore(RestoreMeta(info, info.Header.GetClusterId(), time.Now()), bytes.NewReader(bad), 10*time.Second); err == nil || !strings.Contains(err.Error(), "damaged") {
+	if err := p.raft.Restore(RestoreMeta(info, info.Header.GetClusterId(), time.Now()), bytes.NewReader(bad), 10*time.Second); err == nil || !strings.Contains(err.Error(), "corrupt") {
 		t.Fatal(err)
 	}
 	if err := p.raft.Restore(RestoreMeta(info, info.Header.GetClusterId(), time.Now()), io.LimitReader(bytes.NewReader(backup), 40), 10*time.Second); err == nil {

@@ -29,7 +29,7 @@ type Reader struct {
 }
 
 func damaged(format string, args ...any) error {
-	return fmt.Errorf("%w: the archive is damaged: %w", hastate.ErrInvalid, fmt.Errorf(format, args...))
+	return fmt.Errorf("%w: the archive is corrupt: %w", hastate.ErrInvalid, fmt.Errorf(format, args...))
 }
 
 // NewReader reads and checks the header of an archive.
@@ -40,7 +40,7 @@ func NewReader(r io.Reader) (*Reader, error) {
 		return nil, err
 	}
 	if string(prefix[:len(magic)]) != magic {
-		return nil, fmt.Errorf("%w: this is not an archive of hastate", hastate.ErrInvalid)
+		return nil, fmt.Errorf("%w: this is not a hastate archive", hastate.ErrInvalid)
 	}
 	format := binary.BigEndian.Uint32(prefix[len(magic):])
 	length := binary.BigEndian.Uint32(prefix[len(magic)+4:])
@@ -48,7 +48,7 @@ func NewReader(r io.Reader) (*Reader, error) {
 		return nil, damaged("format %d, header of %d bytes", format, length)
 	}
 	if format > Format {
-		return nil, fmt.Errorf("%w: the archive has format %d, this program reads up to %d: use a newer program", hastate.ErrPrecondition, format, Format)
+		return nil, fmt.Errorf("%w: the archive has format %d, this version reads up to %d: use a newer version", hastate.ErrPrecondition, format, Format)
 	}
 	encoded := make([]byte, length)
 	if err := a.full(encoded, "header"); err != nil {
@@ -62,11 +62,11 @@ func NewReader(r io.Reader) (*Reader, error) {
 		return nil, damaged("decode header: %w", err)
 	}
 	if got := a.header.GetFormat(); got != format {
-		return nil, damaged("format %d and %d", format, got)
+		return nil, damaged("conflicting formats %d and %d", format, got)
 	}
 	a.left = a.header.GetStateBytes()
 	if a.left > math.MaxInt64/2 {
-		return nil, damaged("it says that the state has %d bytes", a.left)
+		return nil, damaged("invalid state size of %d bytes", a.left)
 	}
 	a.size = int64(prefixBytes) + int64(length) + 2*crcBytes + int64(a.left)
 	return a, nil
@@ -83,7 +83,7 @@ func (a *Reader) full(p []byte, what string) error {
 
 func (a *Reader) exactly(p []byte, what string) error {
 	if _, err := io.ReadFull(a.r, p); errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return damaged("it ends within its %s", what)
+		return damaged("truncated in its %s", what)
 	} else if err != nil {
 		return fmt.Errorf("read archive %s: %w", what, err)
 	}
@@ -128,7 +128,7 @@ func (a *Reader) Read(p []byte) (int, error) {
 	case err == nil, errors.Is(err, io.EOF) && a.left == 0:
 		return n, nil
 	case errors.Is(err, io.EOF):
-		a.err = damaged("it ends within its state, %d bytes are missing", a.left)
+		a.err = damaged("truncated in its state, %d bytes are missing", a.left)
 	default:
 		a.err = fmt.Errorf("read archive state: %w", err)
 	}
@@ -143,7 +143,7 @@ func (a *Reader) finish() error {
 	var p [1]byte
 	switch n, err := io.ReadFull(a.r, p[:]); {
 	case n > 0:
-		return damaged("something follows its end")
+		return damaged("unexpected data after its end")
 	case !errors.Is(err, io.EOF):
 		return fmt.Errorf("read archive: %w", err)
 	}

@@ -126,18 +126,18 @@ func (r *record) encode() ([]byte, error) {
 func decodeRecord(b []byte) (*record, error) {
 	const front = len(metaMagic) + 4
 	if len(b) < front+crcBytes || string(b[:len(metaMagic)]) != metaMagic {
-		return nil, fmt.Errorf("it is no snapshot record of hastate")
+		return nil, fmt.Errorf("not a hastate snapshot record")
 	}
 	body, sum := b[front:len(b)-crcBytes], b[len(b)-crcBytes:]
 	if n := binary.BigEndian.Uint32(b[len(metaMagic):]); int64(n) != int64(len(body)) {
-		return nil, fmt.Errorf("it has %d bytes, %d were written", len(body), n)
+		return nil, fmt.Errorf("the record has %d bytes, %d were written", len(body), n)
 	}
 	if crc32.Checksum(b[:len(b)-crcBytes], castagnoli) != binary.BigEndian.Uint32(sum) {
-		return nil, fmt.Errorf("its checksum is wrong")
+		return nil, fmt.Errorf("checksum mismatch")
 	}
 	r := &record{}
 	if err := json.Unmarshal(body, r); err != nil {
-		return nil, fmt.Errorf("decode it: %w", err)
+		return nil, fmt.Errorf("decode the record: %w", err)
 	}
 	return r, nil
 }

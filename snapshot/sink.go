@@ -56,7 +56,7 @@ func (s *Sink) Live(index uint64) error {
 		return fmt.Errorf("%w: snapshot %s has been written to and cannot be live", hastate.ErrInvalid, s.record.ID)
 	}
 	s.live, s.record.Durable = true, index
-	s.store.logger.Debug("live snapshot", "id", s.record.ID, "durable_index", index)
+	s.store.logger.Debug("live snapshot", "snapshot", s.record.ID, "durable_index", index)
 	return nil
 }
 
@@ -114,7 +114,7 @@ func (s *Sink) Cancel() error {
 		return nil
 	}
 	s.done = true
-	s.result = fmt.Errorf("snapshot %s was cancelled: %w", s.record.ID, hastate.ErrClosed)
+	s.result = fmt.Errorf("snapshot %s was canceled: %w", s.record.ID, hastate.ErrClosed)
 	return s.discard()
 }
 
@@ -142,7 +142,7 @@ func (s *Sink) Close() error {
 	err := s.finish()
 	if err != nil {
 		err = fmt.Errorf("finish snapshot %s: %w", s.record.ID, err)
-		s.store.logger.Error("snapshot not taken", "id", s.record.ID, "error", err)
+		s.store.logger.Error("snapshot failed", "snapshot", s.record.ID, "error", err)
 	}
 	s.result = err
 	return err
@@ -156,7 +156,7 @@ func (s *Sink) finish() error {
 	case s.live:
 		return s.store.publish(s.record, nil)
 	case s.file == nil:
-		return fmt.Errorf("%w: neither was it written to nor was Live called", hastate.ErrInvalid)
+		return fmt.Errorf("%w: the snapshot was not written to and Live was not called", hastate.ErrInvalid)
 	}
 	if err := s.verify(); err != nil {
 		return errors.Join(err, s.discard())
@@ -177,7 +177,7 @@ func (s *Sink) verify() error {
 	// Every node raises the index of the state it streams to that of its snapshot,
 	// so a lower one means that entries are missing in the state.
 	if !h.GetBackup() && h.GetIndex() < s.record.Index {
-		return fmt.Errorf("%w: the state goes to index %d, the snapshot to %d", hastate.ErrInvalid, h.GetIndex(), s.record.Index)
+		return fmt.Errorf("%w: the state is at index %d, the snapshot at %d", hastate.ErrInvalid, h.GetIndex(), s.record.Index)
 	}
 	size := int64(h.GetStateBytes())
 	if err := s.store.opts.Room(size); err != nil {
@@ -225,7 +225,7 @@ func (s *Store) publish(r record, data *os.File) error {
 	}
 	s.add(&r)
 	index, _ := r.reach()
-	s.logger.Info("snapshot taken", "id", r.ID, "index", r.Index, "term", r.Term, "received", r.Received, "state_index", index)
+	s.logger.Info("snapshot taken", "snapshot", r.ID, "index", r.Index, "term", r.Term, "received", r.Received, "state_index", index)
 	return nil
 }
 
@@ -244,10 +244,10 @@ func (s *Store) admit(r *record) error {
 		if r.Received && !o.Received && o.Index > reach && o.Term < r.Term {
 			// Terms rise along a log: what is here was a restore that its leader has not brought to the others. Mostly they are past it soon; not past
 			// the index of a backup of another cluster.
-			return fmt.Errorf("%w: a backup was restored here, at index %d, that the cluster did not take over, and that is at %d: if this is said again and again, %s", hastate.ErrPrecondition, o.Index, reach, hastate.AdviceLost)
+			return fmt.Errorf("%w: a backup was restored on this node at index %d, but the cluster did not adopt it and is at index %d: if this error persists, %s", hastate.ErrPrecondition, o.Index, reach, hastate.AdviceLost)
 		}
 		if r.Received && !o.Received && o.Index > reach {
-			return fmt.Errorf("%w: the state goes to index %d, this node's to %d already", hastate.ErrPrecondition, reach, o.Index)
+			return fmt.Errorf("%w: the received state is at index %d, this node is already at %d", hastate.ErrPrecondition, reach, o.Index)
 		}
 	}
 	s.order++

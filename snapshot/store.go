@@ -111,7 +111,7 @@ func Open(opts Options) (*Store, error) {
 		if err := s.announce(newest); err != nil {
 			return nil, fmt.Errorf("open snapshot store %s: %w", opts.Dir, err)
 		}
-		s.logger.Info("snapshot store opened", "dir", opts.Dir, "newest", newest.ID, "pending", newest.Received)
+		s.logger.Info("snapshot store opened", "path", opts.Dir, "newest", newest.ID, "pending", newest.Received)
 	}
 	return s, nil
 }
@@ -126,7 +126,7 @@ func (s *Store) load() error {
 		name := f.Name()
 		switch {
 		case strings.HasSuffix(name, tmpSuffix):
-			s.logger.Warn("removing an unfinished snapshot", "file", name)
+			s.logger.Warn("removing an unfinished snapshot", "path", name)
 			if err := s.dir.remove(name); err != nil {
 				return err
 			}
@@ -152,7 +152,7 @@ func (s *Store) loadRecord(name string) (*record, error) {
 		return nil, err
 	}
 	if info.Size() > maxMetaSize {
-		return nil, fmt.Errorf("it has %d bytes", info.Size())
+		return nil, fmt.Errorf("the record has %d bytes", info.Size())
 	}
 	b, err := os.ReadFile(s.dir.file(name))
 	if err != nil {
@@ -163,15 +163,15 @@ func (s *Store) loadRecord(name string) (*record, error) {
 		return nil, err
 	}
 	if r.ID+metaSuffix != name {
-		return nil, fmt.Errorf("it is that of %s", r.ID)
+		return nil, fmt.Errorf("the record belongs to snapshot %s", r.ID)
 	}
 	if r.Received {
 		info, err := os.Stat(s.dir.file(r.ID + dataSuffix))
 		if err != nil {
-			return nil, fmt.Errorf("its data: %w", err)
+			return nil, fmt.Errorf("snapshot data: %w", err)
 		}
 		if info.Size() != r.Size {
-			return nil, fmt.Errorf("its data has %d bytes, %d were written", info.Size(), r.Size)
+			return nil, fmt.Errorf("the snapshot data has %d bytes, %d were written", info.Size(), r.Size)
 		}
 	}
 	return r, nil
@@ -328,7 +328,7 @@ func (s *Store) Restored(index uint64) error {
 		if err := s.dir.remove(r.ID + dataSuffix); err != nil {
 			return fmt.Errorf("drop data of snapshot %s: %w", r.ID, err)
 		}
-		s.logger.Info("received snapshot taken over", "id", r.ID, "index", r.Index, "state_index", reach)
+		s.logger.Info("received snapshot installed", "snapshot", r.ID, "index", r.Index, "state_index", reach)
 	}
 	return nil
 }
@@ -341,7 +341,7 @@ func (s *Store) add(r *record) {
 	s.records = arrange(append(s.records, r))
 	s.mu.Unlock()
 	if err := s.trim(); err != nil {
-		s.logger.Warn("old snapshots cannot be removed", "dir", s.dir.path, "error", err)
+		s.logger.Warn("cannot remove old snapshots", "path", s.dir.path, "error", err)
 	}
 }
 
