@@ -63,5 +63,5 @@ func openBackend(opts Options, refuse func(error)) (backend, error) {
 	case Segments:
 		return openSegments(opts, refuse)
 	}
-	return nil, fmt.Errorf("%w: there is no log store of the kind %q: it is one of %q", hastate.ErrInvalid, opts.Kind, Kinds)
+	return nil, fmt.Errorf("%w: unknown log store kind %q: use one of %q", hastate.ErrInvalid, opts.Kind, Kinds)
 }

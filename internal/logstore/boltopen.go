@@ -78,7 +78,7 @@ func (o *boltFileOpener) check(f *os.File) error {
 		return damaged(o.path, err)
 	}
 	if len(o.buckets) != 2 {
-		return damaged(o.path, fmt.Errorf("it has the buckets %q alone", o.buckets))
+		return damaged(o.path, fmt.Errorf("the file has only the buckets %q", o.buckets))
 	}
 	return nil
 }
@@ -91,7 +91,7 @@ func (o *boltFileOpener) visit(bucket, key []byte) error {
 	if key == nil {
 		o.buckets = append(o.buckets, name)
 		if name != "logs" && name != "conf" {
-			return fmt.Errorf("there is a bucket %q", name)
+			return fmt.Errorf("unexpected bucket %q", name)
 		}
 	}
 	if key == nil {
@@ -99,7 +99,7 @@ func (o *boltFileOpener) visit(bucket, key []byte) error {
 	}
 	if name == "conf" {
 		if !slices.ContainsFunc(stableKeys, func(k []byte) bool { return bytes.Equal(k, key) }) {
-			return fmt.Errorf("there is a stable value %q, which is none of raft's", key)
+			return fmt.Errorf("unexpected stable value %q, which Raft does not use", key)
 		}
 		return nil
 	}
@@ -133,7 +133,7 @@ func damaged(path string, err error) error {
 	if diskerr.FromHost(err) {
 		return fmt.Errorf("cannot use the log %s: %w", path, err)
 	}
-	return fmt.Errorf("%w: the log file %s is damaged: %w; %s; if most of the other nodes are lost, too, restore a backup in a new cluster", hastate.ErrPrecondition, path, err, hastate.AdviceLost)
+	return fmt.Errorf("%w: the log file %s is corrupt: %w; %s; if a quorum of the nodes is lost, restore a backup in a new cluster", hastate.ErrPrecondition, path, err, hastate.AdviceLost)
 }
 
 // create makes a new, empty file under a temporary name and links it into place:

@@ -91,11 +91,11 @@ func TestADamagedFileIsRefusedWithWords(t *testing.T) {
 		words  string
 	}{
 		"empty":                   {func([]byte) []byte { return nil }, "the file is empty"},
-		"not bbolt":               {func([]byte) []byte { return bytes.Repeat([]byte("text\n"), 10000) }, "not of a bbolt file"},
+		"not bbolt":               {func([]byte) []byte { return bytes.Repeat([]byte("text\n"), 10000) }, "not a bbolt meta page"},
 		"shorter than a meta":     {func(d []byte) []byte { return d[:40] }, "no valid meta page"},
 		"truncated":               {func(d []byte) []byte { return d[:5*page] }, "truncated"},
 		"both meta pages flipped": {func(d []byte) []byte { d[40] ^= 1; d[page+40] ^= 1; return d }, "wrong checksum"},
-		"page id":                 {func(d []byte) []byte { d[leaf] ^= 4; return d }, "says that it is page"},
+		"page id":                 {func(d []byte) []byte { d[leaf] ^= 4; return d }, "claims to be page"},
 		"page kind":               {func(d []byte) []byte { d[leaf+8] ^= 0x20; return d }, "neither branch nor leaf"},
 		"page overflow":           {func(d []byte) []byte { d[leaf+15] = 0x7f; return d }, "beyond the last page"},
 		"entry count":             {func(d []byte) []byte { d[leaf+11] = 0xff; return d }, "outside"},
@@ -115,9 +115,9 @@ func TestADamagedFileIsRefusedWithWords(t *testing.T) {
 			d[at] ^= 0x80
 			return d
 		}, "checksum"},
-		"the name of the log":   {func(d []byte) []byte { return swapped(d, "logs", "logt") }, "there is a bucket"},
-		"the name of the votes": {func(d []byte) []byte { return swapped(d, "conf", "cong") }, "there is a bucket"},
-		"the name of the term":  {func(d []byte) []byte { return swapped(d, "CurrentTerm", "CurrentTerl") }, "none of raft's"},
+		"the name of the log":   {func(d []byte) []byte { return swapped(d, "logs", "logt") }, "unexpected bucket"},
+		"the name of the votes": {func(d []byte) []byte { return swapped(d, "conf", "cong") }, "unexpected bucket"},
+		"the name of the term":  {func(d []byte) []byte { return swapped(d, "CurrentTerm", "CurrentTerl") }, "Raft does not use"},
 		"the term": {func(d []byte) []byte {
 			at := bytes.LastIndex(d, []byte("CurrentTerm"))
 			d[at+len("CurrentTerm")+7] ^= 1

@@ -56,7 +56,7 @@ func damagedOpen(t testing.TB, path string, data []byte) (string, bool) {
 	}
 	s, err := Open(Options{Path: path, CacheBytes: 1})
 	if err != nil {
-		if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "damaged") {
+		if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "corrupt") {
 			t.Fatalf("it is not called damaged: %v", err)
 		}
 		return "", false

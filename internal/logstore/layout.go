@@ -37,7 +37,7 @@ func Find(dir string) (Kind, error) {
 			return "", err
 		}
 		if there && found != "" {
-			return "", fmt.Errorf("%w: the data folder %s has two logs, %s and %s: move the one away that this node has not written to last, or this node's whole data folder if you do not know", hastate.ErrPrecondition, dir, filepath.Base(PathIn(dir, found)), filepath.Base(PathIn(dir, kind)))
+			return "", fmt.Errorf("%w: the data directory %s has two logs, %s and %s: move away the one that this node did not write last, or the whole data directory if you do not know which", hastate.ErrPrecondition, dir, filepath.Base(PathIn(dir, found)), filepath.Base(PathIn(dir, kind)))
 		}
 		if there {
 			found = kind
@@ -47,7 +47,7 @@ func Find(dir string) (Kind, error) {
 			return "", err
 		}
 		if was {
-			return "", fmt.Errorf("%w: in the data folder %s a migration of the log was interrupted: run hanode migrate-log once more", hastate.ErrPrecondition, dir)
+			return "", fmt.Errorf("%w: a log migration was interrupted in the data directory %s: run hanode migrate-log again", hastate.ErrPrecondition, dir)
 		}
 	}
 	return found, nil
@@ -61,5 +61,5 @@ func exists(path string) (bool, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return false, nil
 	}
-	return false, fmt.Errorf("look for the log: %w", err)
+	return false, fmt.Errorf("find the log: %w", err)
 }

@@ -32,7 +32,7 @@ type Migrated struct {
 // log is deleted at the end, for a node that came back with it could vote twice.
 func Migrate(dir string, to Kind, logger *slog.Logger) (Migrated, error) {
 	if to != Bolt && to != Segments {
-		return Migrated{}, fmt.Errorf("%w: there is no log store of the kind %q: it is one of %q", hastate.ErrInvalid, to, Kinds)
+		return Migrated{}, fmt.Errorf("%w: unknown log store kind %q: use one of %q", hastate.ErrInvalid, to, Kinds)
 	}
 	from := Bolt
 	if to == Bolt {
@@ -49,7 +49,7 @@ func Migrate(dir string, to Kind, logger *slog.Logger) (Migrated, error) {
 	}
 	for _, kind := range Kinds {
 		if err := os.RemoveAll(PathIn(dir, kind) + newSuffix); err != nil {
-			return m, fmt.Errorf("remove what an earlier migration has left: %w", err)
+			return m, fmt.Errorf("remove the leftovers of an earlier migration: %w", err)
 		}
 	}
 	found, err := Find(dir)
@@ -57,15 +57,15 @@ func Migrate(dir string, to Kind, logger *slog.Logger) (Migrated, error) {
 	case err != nil:
 		return m, err
 	case found == "":
-		return m, fmt.Errorf("%w: the data folder %s has no log", hastate.ErrPrecondition, dir)
+		return m, fmt.Errorf("%w: the data directory %s has no log", hastate.ErrPrecondition, dir)
 	case found == to:
-		return m, fmt.Errorf("%w: the log of %s is of the kind %q already", hastate.ErrPrecondition, dir, to)
+		return m, fmt.Errorf("%w: the log of %s is already of kind %q", hastate.ErrPrecondition, dir, to)
 	}
 	if err := copyLog(Options{Path: old, Kind: from, Logger: logger}, Options{Path: fresh + newSuffix, Kind: to, Logger: logger}); err != nil {
 		return m, err
 	}
 	if err := errors.Join(os.Rename(old, old+oldSuffix), syncDir(dir)); err != nil {
-		return m, fmt.Errorf("put the old log aside: %w", err)
+		return m, fmt.Errorf("move the old log aside: %w", err)
 	}
 	if _, err := resume(dir); err != nil {
 		return m, err
@@ -91,7 +91,7 @@ func resume(dir string) (Kind, error) {
 		}
 		if !there {
 			if err := os.Rename(fresh+newSuffix, fresh); err != nil {
-				return "", fmt.Errorf("put the new log in its place: %w", err)
+				return "", fmt.Errorf("move the new log into place: %w", err)
 			}
 		}
 		if err := errors.Join(syncDir(dir), os.RemoveAll(old), syncDir(dir)); err != nil {
@@ -190,7 +190,7 @@ func compare(source *Store, to Options) (err error) {
 		a, errA := source.Get(key)
 		b, errB := target.Get(key)
 		if string(a) != string(b) || errors.Is(errA, errNoValue) != errors.Is(errB, errNoValue) {
-			return fmt.Errorf("the new log has another %s than the old one: nothing was changed", key)
+			return fmt.Errorf("the new log differs from the old one in %s: nothing was changed", key)
 		}
 	}
 	for _, r := range want {
@@ -200,7 +200,7 @@ func compare(source *Store, to Options) (err error) {
 				return err
 			}
 			if sum(&a, a.Extensions) != sum(&b, b.Extensions) {
-				return fmt.Errorf("entry %d of the new log is not that of the old one: nothing was changed", i)
+				return fmt.Errorf("entry %d differs between the new log and the old one: nothing was changed", i)
 			}
 		}
 	}

@@ -42,10 +42,10 @@ func seal(l *raft.Log) *raft.Log {
 // unseal checks a stored entry and takes the checksum off.
 func unseal(index uint64, l *raft.Log) error {
 	if l.Index != index {
-		return fmt.Errorf("log entry %d says that it is entry %d: the file is damaged", index, l.Index)
+		return fmt.Errorf("log entry %d claims to be entry %d: the file is corrupt", index, l.Index)
 	}
 	if len(l.Extensions) < sealBytes {
-		return fmt.Errorf("log entry %d has no checksum: the file is damaged or was not written by hastate", index)
+		return fmt.Errorf("log entry %d has no checksum: the file is corrupt or was not written by hastate", index)
 	}
 	want := binary.BigEndian.Uint32(l.Extensions)
 	extensions := l.Extensions[sealBytes:]
@@ -53,7 +53,7 @@ func unseal(index uint64, l *raft.Log) error {
 		extensions = nil
 	}
 	if got := sum(l, extensions); got != want {
-		return fmt.Errorf("log entry %d has checksum %08x, stored was %08x: the file is damaged", index, got, want)
+		return fmt.Errorf("log entry %d has checksum %08x, expected %08x: the file is corrupt", index, got, want)
 	}
 	l.Extensions = extensions
 	return nil
@@ -68,12 +68,12 @@ func sealValue(key, value []byte) []byte {
 // unsealValue checks a stable value and takes the checksum off.
 func unsealValue(key, stored []byte) ([]byte, error) {
 	if len(stored) < sealBytes {
-		return nil, fmt.Errorf("stable value %q has no checksum: the file is damaged or was not written by hastate", key)
+		return nil, fmt.Errorf("stable value %q has no checksum: the file is corrupt or was not written by hastate", key)
 	}
 	value, tail := stored[:len(stored)-sealBytes], stored[len(stored)-sealBytes:]
 	c := crc32.Update(crc32.Update(0, castagnoli, key), castagnoli, value)
 	if c != binary.BigEndian.Uint32(tail) {
-		return nil, fmt.Errorf("stable value %q does not match its checksum: the file is damaged", key)
+		return nil, fmt.Errorf("stable value %q does not match its checksum: the file is corrupt", key)
 	}
 	return value, nil
 }

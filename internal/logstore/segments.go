@@ -47,7 +47,7 @@ func (s *segments) set(values []stableValue) error {
 	names, data := make([]string, len(values)), make([][]byte, len(values))
 	for i, v := range values {
 		if len(v.key) > seglog.MaxValueBytes || len(v.value) > seglog.MaxValueBytes {
-			return fmt.Errorf("%w: a stable value of %d bytes: at most %d are possible", hastate.ErrInvalid, len(v.value), seglog.MaxValueBytes)
+			return fmt.Errorf("%w: a stable value has %d bytes, the limit is %d", hastate.ErrInvalid, len(v.value), seglog.MaxValueBytes)
 		}
 		names[i], data[i] = string(v.key), v.value
 	}

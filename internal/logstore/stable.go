@@ -67,7 +67,7 @@ func (s *Store) GetUint64(key []byte) (uint64, error) {
 		return 0, err
 	}
 	if len(value) != 8 {
-		return 0, fmt.Errorf("stable value %q of %s has %d bytes, not 8: it is no number", key, s.path, len(value))
+		return 0, fmt.Errorf("stable value %q of %s has %d bytes, not 8: not a number", key, s.path, len(value))
 	}
 	return binary.BigEndian.Uint64(value), nil
 }

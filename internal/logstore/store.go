@@ -131,7 +131,7 @@ func Open(opts Options) (*Store, error) {
 	s.stored = s.disk.stored()
 	size, err := s.disk.bytes()
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("look at the size of log %s: %w", opts.Path, err), s.disk.close())
+		return nil, errors.Join(fmt.Errorf("check the size of log %s: %w", opts.Path, err), s.disk.close())
 	}
 	s.volume.assume(s.stored, size)
 	// Read last: a time before the check would be as safe, since the lease waits

@@ -84,7 +84,7 @@ func (s *Store) commit(op string, fn func() error) (err error) {
 
 // fail records the first failure; from now on every write is refused with it.
 func (s *Store) fail(op string, cause error) error {
-	err := fmt.Errorf("log store %s stopped: %s: %w; nothing is written any more: check the disk, then start the node again", s.path, op, cause)
+	err := fmt.Errorf("log store %s stopped: %s: %w; no more writes are accepted: check the disk, then restart the node", s.path, op, cause)
 	if s.failed.CompareAndSwap(nil, &err) {
 		s.logger.Error("log store stopped", "path", s.path, "op", op, "error", cause)
 	}
@@ -164,7 +164,7 @@ func (s *Store) checkBase(logs []*raft.Log) error {
 	defer s.mu.RUnlock()
 	for _, l := range logs {
 		if l.Index <= s.base && l.Term > s.baseTerm {
-			return fmt.Errorf("%w: entry %d of term %d contradicts this node's snapshot at index %d of term %d: a backup was restored here that the cluster did not take over: %s", hastate.ErrPrecondition, l.Index, l.Term, s.base, s.baseTerm, hastate.AdviceLost)
+			return fmt.Errorf("%w: entry %d of term %d contradicts this node's snapshot at index %d of term %d: a backup was restored on this node that the cluster did not adopt: %s", hastate.ErrPrecondition, l.Index, l.Term, s.base, s.baseTerm, hastate.AdviceLost)
 		}
 	}
 	return nil
@@ -274,7 +274,7 @@ func (s *Store) ForgetDivergent(index, term uint64) error {
 		}
 	}
 	if last > 0 { // a new node has nothing to drop
-		s.logger.Warn("the log does not have the entry that a received snapshot ends with: dropping what the snapshot covers",
+		s.logger.Warn("the log lacks the last entry of a received snapshot; dropping the entries that the snapshot covers",
 			"index", index, "term", term, "last", last)
 	}
 	if err := s.DeleteRange(1, index); err != nil {
