@@ -71,7 +71,7 @@ func (l *Log) SetValues(names []string, values [][]byte) error {
 		all[name] = values[i]
 	}
 	if len(all) > MaxValues {
-		return fmt.Errorf("there would be %d named values, at most %d are possible", len(all), MaxValues)
+		return fmt.Errorf("there would be %d named values, the limit is %d", len(all), MaxValues)
 	}
 	return l.append(func(f *frame) {
 		for i, name := range names {
@@ -104,7 +104,7 @@ func (l *Log) append(build func(*frame), publish func(in *segment, position, num
 	if begins {
 		next, err := l.begin(in, build)
 		if err != nil {
-			return l.fail(fmt.Errorf("begin a segment: %w", err))
+			return l.fail(fmt.Errorf("start a segment: %w", err))
 		}
 		in = next
 	}
@@ -126,7 +126,7 @@ func (l *Log) append(build func(*frame), publish func(in *segment, position, num
 
 // fail ends all writing. Called with writing held.
 func (l *Log) fail(err error) error {
-	l.failed = fmt.Errorf("%s takes no more writes: %w", l.dir, err)
+	l.failed = fmt.Errorf("%s accepts no more writes: %w", l.dir, err)
 	return l.failed
 }
 

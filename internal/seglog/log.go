@@ -124,7 +124,7 @@ func Open(opts Options) (_ *Log, err error) {
 		l.keep = DefaultSpares
 	}
 	if l.size < minSegmentBytes || l.size > maxSegmentBytes || l.size%sectorBytes != 0 {
-		return nil, fmt.Errorf("segments of %d bytes are not possible: take a multiple of %d from %d to %d", l.size, sectorBytes, minSegmentBytes, maxSegmentBytes)
+		return nil, fmt.Errorf("invalid segment size of %d bytes: use a multiple of %d from %d to %d", l.size, sectorBytes, minSegmentBytes, maxSegmentBytes)
 	}
 	if l.logger == nil {
 		l.logger = slog.New(slog.DiscardHandler)
@@ -133,7 +133,7 @@ func Open(opts Options) (_ *Log, err error) {
 		l.damaged = func(error) {}
 	}
 	if err := create(l.dir, l.size); err != nil {
-		return nil, fmt.Errorf("make the log %s: %w", l.dir, err)
+		return nil, fmt.Errorf("create the log %s: %w", l.dir, err)
 	}
 	if l.lock, err = lockDir(l.dir); err != nil {
 		return nil, err
@@ -346,7 +346,7 @@ func (w location) read(index uint64) (*raft.Log, error) {
 	for i := range count {
 		position := w.position + first + i
 		if state, number := classify(sectorAt(sectors, i), position, w.in.number); state != written || number != w.number {
-			return nil, fmt.Errorf("sector %d is not what was written", position)
+			return nil, fmt.Errorf("sector %d differs from what was written", position)
 		}
 	}
 	payload := unframe(make([]byte, 0, int(count)*payloadBytes), sectors)[w.offset-first*payloadBytes:][:w.length]
@@ -356,7 +356,7 @@ func (w location) read(index uint64) (*raft.Log, error) {
 	}
 	entry, ok := record.(*raft.Log)
 	if !ok || length != int(w.length) || entry.Index != index {
-		return nil, errors.New("another record is there")
+		return nil, errors.New("found a different record")
 	}
 	return entry, nil
 }

@@ -17,7 +17,7 @@ func (l *Log) keepSpare() {
 		}
 		if err := l.tidy(); err != nil {
 			// The append that needs the file tries again, and says so.
-			l.logger.Warn("the log cannot make a segment ahead of time", "folder", l.dir, "error", err)
+			l.logger.Warn("cannot preallocate a log segment", "path", l.dir, "error", err)
 		}
 	}
 }
@@ -115,7 +115,7 @@ func (l *Log) makeSpare(number uint32) error {
 		made, err = createSegment(l.dir, number, l.size)
 	}
 	if err != nil {
-		return fmt.Errorf("make segment %d: %w", number, err)
+		return fmt.Errorf("create segment %d: %w", number, err)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -140,7 +140,7 @@ func (l *Log) spare(number uint32) (*segment, error) {
 	if s := l.spares[0]; s.number == number {
 		return s, nil
 	}
-	return nil, fmt.Errorf("the file that is ready is of segment %d, needed is %d", l.spares[0].number, number)
+	return nil, fmt.Errorf("the preallocated file is for segment %d, expected %d", l.spares[0].number, number)
 }
 
 func (l *Log) hasSpare() bool {

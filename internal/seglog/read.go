@@ -202,7 +202,7 @@ func (l *Log) next() error {
 	}
 	l.refused = err
 	if e := errors.Join(os.WriteFile(suspectPath(l.dir), []byte(err.Error()+"\n"), fileMode), syncDir(filepath.Dir(l.dir))); e != nil {
-		l.logger.Warn("the next start does not know that the log is damaged", "folder", l.dir, "error", e)
+		l.logger.Warn("cannot mark the log as corrupt for the next start", "path", l.dir, "error", e)
 	}
 	l.damaged(err)
 	return err
@@ -249,7 +249,7 @@ func (l *Log) check(rest time.Duration) {
 		}
 		if !more {
 			l.retire()
-			l.logger.Debug("the log was checked", "folder", l.dir)
+			l.logger.Debug("log verified", "path", l.dir)
 			return
 		}
 		rest = checkRest * time.Since(begun)

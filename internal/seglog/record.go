@@ -40,7 +40,7 @@ const (
 	noTime = math.MinInt64
 )
 
-var errShort = errors.New("a record ends too early")
+var errShort = errors.New("a record is truncated")
 
 // value is a named value.
 type value struct {
@@ -95,7 +95,7 @@ func decodeRecord(b []byte) (record any, length int, err error) {
 	case kindValue:
 		record = value{name: string(c.bytes()), data: c.bytes()}
 	default:
-		return nil, 0, fmt.Errorf("there is a record of the unknown kind %d", kind)
+		return nil, 0, fmt.Errorf("unknown record kind %d", kind)
 	}
 	if c.err != nil {
 		return nil, 0, c.err
@@ -168,14 +168,14 @@ func putHeader(f *frame, h header) {
 
 func decodeHeader(c *cursor) header {
 	if version := c.uint32(); c.err == nil && version != formatVersion {
-		c.err = fmt.Errorf("it has format %d, this program knows format %d: start the version of hanode that wrote it", version, formatVersion)
+		c.err = fmt.Errorf("the segment has format %d, this version supports format %d: start the version of hanode that wrote it", version, formatVersion)
 		return header{}
 	}
 	h := header{segment: c.uint32(), capacity: c.uint32(), before: end{sectors: c.uint32(), appends: c.uint32()}}
 	for range c.count(maxRuns) {
 		r := indexes.Run{First: c.uint64(), Last: c.uint64()}
 		if n := len(h.stored); c.err == nil && (r.First == 0 || r.Last < r.First || r.Last == math.MaxUint64 || n > 0 && r.First <= h.stored[n-1].Last+1) {
-			c.err = errors.New("a header names indexes in no order")
+			c.err = errors.New("the indexes in a header are out of order")
 		}
 		h.stored = append(h.stored, r)
 		if c.err != nil {
@@ -238,7 +238,7 @@ func (c *cursor) uint64() uint64 {
 func (c *cursor) count(limit uint32) uint32 {
 	n := c.uint32()
 	if n > limit && c.err == nil {
-		c.err = fmt.Errorf("a record says that it has %d parts, at most %d are possible", n, limit)
+		c.err = fmt.Errorf("a record claims %d parts, the limit is %d", n, limit)
 	}
 	if c.err != nil {
 		return 0

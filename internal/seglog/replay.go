@@ -78,14 +78,14 @@ func (c *contents) replay(in *segment, a found) error {
 	return eachRecord(a.body, func(record any, offset, length int) error {
 		head, isHeader := record.(header)
 		if isHeader != (a.number == 0 && offset == 0) {
-			return errors.New("a segment begins with a header and has no other")
+			return errors.New("a segment must have exactly one header, at its start")
 		}
 		switch r := record.(type) {
 		case header:
 			return c.begin(in, head)
 		case *raft.Log:
 			if r.Index == 0 || r.Index == math.MaxUint64 {
-				return fmt.Errorf("there is an entry with the index %d", r.Index)
+				return fmt.Errorf("invalid entry index %d", r.Index)
 			}
 			c.store(r.Index, location{in: in, position: a.position, number: a.number, offset: uint32(offset + lengthBytes), length: uint32(length), term: r.Term, kind: r.Type})
 		case indexes.Run:
@@ -100,10 +100,10 @@ func (c *contents) replay(in *segment, a found) error {
 // begin takes over what the log had when a segment was begun.
 func (c *contents) begin(in *segment, h header) error {
 	if h.segment != in.number {
-		return fmt.Errorf("it says that it is segment %d", h.segment)
+		return fmt.Errorf("the header claims segment %d", h.segment)
 	}
 	if in.capacity < h.capacity {
-		return fmt.Errorf("it had %d sectors, and has %d: its end is lost", h.capacity, in.capacity)
+		return fmt.Errorf("the segment is truncated: it had %d sectors and has %d", h.capacity, in.capacity)
 	}
 	for i, v := range h.values {
 		h.values[i].data = append([]byte(nil), v.data...)
@@ -116,17 +116,17 @@ func (c *contents) begin(in *segment, h header) error {
 // meets compares what a segment ends with, and how far it goes, with what the header of the next one says.
 func (c *contents) meets(held end, next header) error {
 	if next.before != held {
-		return fmt.Errorf("it says that the segment before it has %d appends in %d sectors, and there are %d in %d", next.before.appends, next.before.sectors, held.appends, held.sectors)
+		return fmt.Errorf("the header says the previous segment has %d appends in %d sectors, found %d in %d", next.before.appends, next.before.sectors, held.appends, held.sectors)
 	}
 	if !equalSets(next.stored, c.stored) {
-		return fmt.Errorf("it says that the log had the indexes %v, and it had %v", next.stored, c.stored)
+		return fmt.Errorf("the header says the log had the indexes %v, found %v", next.stored, c.stored)
 	}
 	if len(next.values) != len(c.values) {
-		return fmt.Errorf("it says that there were %d values, and there were %d", len(next.values), len(c.values))
+		return fmt.Errorf("the header says there were %d values, found %d", len(next.values), len(c.values))
 	}
 	for _, v := range next.values {
 		if string(c.values[v.name]) != string(v.data) {
-			return fmt.Errorf("it has another value of %q than the segment before it", v.name)
+			return fmt.Errorf("the value of %q differs from that in the previous segment", v.name)
 		}
 	}
 	return nil
@@ -156,5 +156,5 @@ func (c *contents) complete() error {
 			}
 		}
 	}
-	return fmt.Errorf("%w: there are entries that the log does not tell of", ErrDamaged)
+	return fmt.Errorf("%w: found entries outside the log's index range", ErrDamaged)
 }

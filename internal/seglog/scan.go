@@ -55,7 +55,7 @@ func scan(file []byte, segment uint32, visit func(found) error) (scanned, error)
 			continue
 		}
 		if number != s.appends {
-			return s, fmt.Errorf("sector %d belongs to append %d, and append %d is not whole", p, number, s.appends)
+			return s, fmt.Errorf("sector %d belongs to append %d, and append %d is incomplete", p, number, s.appends)
 		}
 		s.torn = p - s.sectors + 1
 	}
@@ -85,7 +85,7 @@ func measure(file []byte, position, segment, number uint32) (count uint32, whole
 	}
 	length := binary.BigEndian.Uint32(sectorAt(file, position))
 	if length == 0 || length > maxBody || sectorsOf(int(length)) > int(total-position) {
-		return 0, false, fmt.Errorf("append %d at sector %d says that it has %d bytes", number, position, length)
+		return 0, false, fmt.Errorf("append %d at sector %d claims %d bytes", number, position, length)
 	}
 	count, whole = uint32(sectorsOf(int(length))), true
 	for p := position + 1; p < position+count; p++ {

@@ -84,12 +84,12 @@ func TestScan_RefusesWhatNoCrashLeaves(t *testing.T) {
 			p := one()
 			clear(p.bytes[1*sectorBytes : 3*sectorBytes])
 			return []*paper{p}
-		}, "append 1 is not whole"},
+		}, "append 1 is incomplete"},
 		"half of an older append": {func() []*paper {
 			p := one()
 			clear(p.sector(2))
 			return []*paper{p}
-		}, "append 1 is not whole"},
+		}, "append 1 is incomplete"},
 		"a skipped number":   {func() []*paper { return []*paper{one().put(4, ent(3, 10))} }, "append 4 instead of 3"},
 		"a number once more": {func() []*paper { return []*paper{one().put(2, ent(3, 10))} }, "append 2 instead of 3"},
 		"a sector at another place": {func() []*paper {
@@ -114,21 +114,21 @@ func TestScan_RefusesWhatNoCrashLeaves(t *testing.T) {
 			frameSeal(s, 1, 3, p.end.sectors)
 			copy(p.sector(p.end.sectors), s)
 			return []*paper{p}
-		}, "says that it has"},
-		"no header":       {func() []*paper { return []*paper{newPaper(1).next(ent(1, 10))} }, "begins with a header"},
-		"a second header": {func() []*paper { return []*paper{one().next(head(header{segment: 1}))} }, "has no other"},
+		}, "claims"},
+		"no header":       {func() []*paper { return []*paper{newPaper(1).next(ent(1, 10))} }, "exactly one header"},
+		"a second header": {func() []*paper { return []*paper{one().next(head(header{segment: 1}))} }, "exactly one header"},
 		"a header of another segment": {func() []*paper {
 			return []*paper{newPaper(1).next(head(header{segment: 2}))}
-		}, "says that it is segment 2"},
+		}, "claims segment 2"},
 		"a file that has lost its end": {func() []*paper {
 			p := newPaper(1).next(head(header{segment: 1, capacity: minSegmentBytes / sectorBytes})).next(ent(1, 10))
 			p.bytes = p.bytes[:8*sectorBytes]
 			return []*paper{p}
-		}, "its end is lost"},
+		}, "segment is truncated"},
 		"an index of 0": {func() []*paper { return []*paper{one().next(ent(0, 10))} }, "index 0"},
 		"a kind that is not known": {func() []*paper {
 			return []*paper{one().next(func(f *frame) { f.put([]byte{99}) })}
-		}, "unknown kind 99"},
+		}, "unknown record kind 99"},
 		"a newer format": {func() []*paper {
 			p := newPaper(1).next(head(header{segment: 1}))
 			p.sector(0)[lengthBytes+1+3] = formatVersion + 1
@@ -140,7 +140,7 @@ func TestScan_RefusesWhatNoCrashLeaves(t *testing.T) {
 			q := newPaper(2).next(head(after(p, 1, 2, value{"a", []byte("x")})))
 			clear(p.sector(p.end.sectors - 1))
 			return []*paper{p, q}
-		}, "the segment before it has"},
+		}, "the previous segment has"},
 		"a header with other indexes": {func() []*paper {
 			p := one()
 			return []*paper{p, newPaper(2).next(head(after(p, 1, 3)), del(3, 3))}
@@ -148,7 +148,7 @@ func TestScan_RefusesWhatNoCrashLeaves(t *testing.T) {
 		"a header with another value": {func() []*paper {
 			p := one().next(val("a", "x"))
 			return []*paper{p, newPaper(2).next(head(after(p, 1, 2, value{"a", []byte("y")})))}
-		}, "another value"},
+		}, "differs from that in the previous segment"},
 		"a header without a value": {func() []*paper {
 			p := one().next(val("a", "x"))
 			return []*paper{p, newPaper(2).next(head(after(p, 1, 2)))}

@@ -48,13 +48,13 @@ func fileName(number uint32) string { return fmt.Sprintf("%010d%s", number, suff
 func listSegments(dir string) ([]uint32, error) {
 	files, err := os.ReadDir(dir)
 	if err != nil {
-		return nil, fmt.Errorf("read the folder of the log: %w", err)
+		return nil, fmt.Errorf("read the log directory: %w", err)
 	}
 	var numbers []uint32
 	for _, f := range files {
 		if strings.HasSuffix(f.Name(), newSuffix) {
 			if err := os.Remove(filepath.Join(dir, f.Name())); err != nil {
-				return nil, fmt.Errorf("remove what a crash has left: %w", err)
+				return nil, fmt.Errorf("remove the leftovers of a crash: %w", err)
 			}
 			continue
 		}
@@ -81,7 +81,7 @@ func openSegment(dir string, number uint32) (*segment, error) {
 	}
 	info, err := f.Stat()
 	if err == nil && (info.Size() == 0 || info.Size()%sectorBytes != 0 || info.Size() > maxSegmentBytes) {
-		err = fmt.Errorf("%s has %d bytes, which no segment has", fileName(number), info.Size())
+		err = fmt.Errorf("%s has %d bytes, which is not a valid segment size", fileName(number), info.Size())
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
@@ -171,7 +171,7 @@ func (s *segment) fill(chunk []byte, at int64) error {
 // grow makes room for an append that is larger than a segment.
 func (s *segment) grow(sectors uint32) error {
 	if int64(sectors)*sectorBytes > maxSegmentBytes {
-		return fmt.Errorf("an append of %d sectors is larger than a segment may be", sectors)
+		return fmt.Errorf("an append of %d sectors exceeds the maximum segment size", sectors)
 	}
 	if err := s.extend(int64(s.capacity)*sectorBytes, int64(sectors)*sectorBytes); err != nil {
 		return err
