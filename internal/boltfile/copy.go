@@ -40,7 +40,7 @@ func NewCopy(tx *bolt.Tx, file *os.File, bucket *bolt.Bucket, visit func(key, va
 	pageSize := tx.DB().Info().PageSize
 	metas := make(firstBytes, 0, 2*pageSize)
 	if _, err := tx.WriteTo(&metas); len(metas) < cap(metas) {
-		return nil, fmt.Errorf("make the meta pages: %w", err)
+		return nil, fmt.Errorf("build the meta pages: %w", err)
 	}
 	m, err := readMeta(bytes.NewReader(metas), tx.Size())
 	if err != nil {

@@ -130,7 +130,7 @@ func (l *leaves) begin(id uint64, head []byte) (err error) {
 		return err
 	}
 	if flags := order.Uint16(head[8:]); flags != flagLeaf || l.current.size > maxLeafBytes {
-		return fmt.Errorf("page %d, of kind %#x and %d bytes, is not the leaf that belongs there", id, flags, l.current.size)
+		return fmt.Errorf("page %d, of kind %#x and %d bytes, is not the expected leaf", id, flags, l.current.size)
 	}
 	return nil
 }

@@ -19,7 +19,7 @@ const (
 var (
 	errNoMeta = errors.New("no valid meta page")
 	// errHead: a meta page is right but for what stands before it.
-	errHead = errors.New("the head of a page is damaged")
+	errHead = errors.New("a page header is corrupt")
 )
 
 // meta is what counts of a meta page.
@@ -95,14 +95,14 @@ func metaAt(r io.ReaderAt, off int64) (meta, error) {
 		return meta{}, fmt.Errorf("meta page at %d %w", off, err)
 	}
 	if flags := order.Uint16(page[8:]); flags != flagMeta || order.Uint64(page[:]) != uint64(min(off, 1)) {
-		return m, fmt.Errorf("%w: the meta page at %d says that it is page %d of kind %#x", errHead, off, order.Uint64(page[:]), flags)
+		return m, fmt.Errorf("%w: the meta page at %d claims to be page %d of kind %#x", errHead, off, order.Uint64(page[:]), flags)
 	}
 	return m, nil
 }
 
 func decodeMeta(m []byte) (meta, error) {
 	if order.Uint32(m) != metaMagic || order.Uint32(m[4:]) != metaVersion {
-		return meta{}, errors.New("is not of a bbolt file")
+		return meta{}, errors.New("is not a bbolt meta page")
 	}
 	h := fnv.New64a()
 	_, _ = h.Write(m[:metaSize-8])
@@ -116,7 +116,7 @@ func decodeMeta(m []byte) (meta, error) {
 		txid:     order.Uint64(m[48:]),
 	}
 	if found.pageSize < 512 || found.pageSize > 1<<24 || found.pages < 3 || found.pages > 1<<48/uint64(found.pageSize) {
-		return meta{}, fmt.Errorf("says %d pages of %d bytes", found.pages, found.pageSize)
+		return meta{}, fmt.Errorf("claims %d pages of %d bytes", found.pages, found.pageSize)
 	}
 	return found, nil
 }

@@ -89,7 +89,7 @@ func (f *file) open(id uint64, head []byte) (*filePage, error) {
 		}
 	}
 	if got := order.Uint64(p.head); got != id {
-		return nil, fmt.Errorf("page %d says that it is page %d", id, got)
+		return nil, fmt.Errorf("page %d claims to be page %d", id, got)
 	}
 	run := uint64(order.Uint32(p.head[12:])) + 1
 	if id+run > f.meta.pages {

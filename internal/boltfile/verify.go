@@ -267,7 +267,7 @@ func (w *walk) leaf(p *filePage, lo, hi []byte) error {
 	// zeros; an element begins with something else.
 	rest, err := p.at(pageHeader, elementSize)
 	if err == nil && !bytes.Equal(rest, make([]byte, elementSize)) {
-		return fmt.Errorf("it counts no elements but has some")
+		return fmt.Errorf("its element count is 0 but it has elements")
 	}
 	return err
 }
