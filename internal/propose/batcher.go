@@ -377,7 +377,7 @@ func (b *Batcher) stop(inFlight *sync.WaitGroup) {
 	select {
 	case <-settled:
 	case <-timer.C:
-		b.cfg.Logger.Warn("raft has not answered entries in flight; their outcome is unknown", "waited", b.cfg.Drain)
+		b.cfg.Logger.Warn("timed out waiting for Raft entries in flight; their outcome is unknown", "timeout", b.cfg.Drain)
 		b.giveUpFlights(func(*item) bool { return true })
 	}
 }

@@ -119,7 +119,7 @@ func (l *lane) breakUp(cause error) {
 	}
 	clear(l.sent)
 	l.mu.Unlock()
-	finishAll(items, unknown("the stream to the leader %s broke: %v", l.leader, cause))
+	finishAll(items, unknown("the stream to the leader %s failed: %v", l.leader, cause))
 	l.answered()
 }
 
@@ -162,7 +162,7 @@ func readAnswer(a *pb.ForwardResponse_Item, leader raft.ServerID) (*pb.Result, e
 		// The node that was asked leads no more; who does is not known yet.
 		return nil, notBegun(errDeclined(leader, a.GetMessage()))
 	case res == nil:
-		return nil, unknown("the leader answered without a result")
+		return nil, unknown("the leader responded without a result")
 	case isQueueLimit(res):
 		return nil, &hastate.LimitError{Limit: res.GetLimit(), Maximum: res.GetLimitMaximum(), Actual: res.GetLimitActual()}
 	}

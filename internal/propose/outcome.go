@@ -20,7 +20,7 @@ var errQueueClosed = errors.New("the node is stopping")
 // leader: the command waited for longer than its caller did. No leader is named,
 // because none took it.
 func notBegun(cause error) error {
-	return fmt.Errorf("the command was not begun: %w: %w", cause, &hastate.NotLeaderError{})
+	return fmt.Errorf("the command was not submitted: %w: %w", cause, &hastate.NotLeaderError{})
 }
 
 func unknown(format string, args ...any) error {
