@@ -259,7 +259,7 @@ func (l *Leader) awaitEvidence(ctx context.Context, term uint64, t0 clock.Instan
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("no majority has confirmed this leader: %w", l.notLeader())
+			return fmt.Errorf("no quorum has confirmed this leader: %w", l.notLeader())
 		case <-answered:
 		case <-tick.C:
 		}

@@ -179,7 +179,7 @@ func (n *Node) askFor(ctx context.Context, req *pb.ReadIndexRequest, look time.D
 	}
 	conn, err := n.cfg.Peers.Conn(id)
 	if err != nil {
-		return 0, fmt.Errorf("ask %s for a read index: %w", id, err)
+		return 0, fmt.Errorf("request a read index from %s: %w", id, err)
 	}
 	var looking sync.WaitGroup
 	defer looking.Wait()
@@ -188,7 +188,7 @@ func (n *Node) askFor(ctx context.Context, req *pb.ReadIndexRequest, look time.D
 	looking.Go(func() { n.giveUp(ctx, cancel, id, look) })
 	res, err := pb.NewPeerServiceClient(conn).ReadIndex(ctx, req)
 	if err != nil {
-		return 0, fmt.Errorf("ask %s for a read index: %w", id, hastate.FromStatus(err))
+		return 0, fmt.Errorf("request a read index from %s: %w", id, hastate.FromStatus(err))
 	}
 	return res.GetIndex(), nil
 }
