@@ -60,7 +60,7 @@ func (d *Desk) Accept(ctx context.Context, tell func(ticket []byte) error) (net.
 	if d.take(id) == nil { // it came just now
 		err = errors.Join(err, (<-came).Close())
 	}
-	return nil, fmt.Errorf("wait for a connection for data: %w", err)
+	return nil, fmt.Errorf("wait for a data connection: %w", err)
 }
 
 // take returns whoever waits for a ticket, which is not valid any more; nil: nobody.
@@ -102,11 +102,11 @@ func (c deskCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	}
 	var id ticket
 	if _, err := io.ReadFull(conn, id[:]); err != nil {
-		return nil, nil, fmt.Errorf("read the ticket of a connection for data: %w", err)
+		return nil, nil, fmt.Errorf("read the ticket of a data connection: %w", err)
 	}
 	came := c.desk.take(id)
 	if came == nil {
-		return nil, nil, errors.New("a connection for data has a ticket that is not valid, or not any more")
+		return nil, nil, errors.New("the ticket of a data connection is invalid or expired")
 	}
 	came <- conn
 	return nil, nil, credentials.ErrConnDispatched

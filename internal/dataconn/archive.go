@@ -57,7 +57,7 @@ func SaveSnapshot(ctx context.Context, cc grpc.ClientConnInterface, creds creden
 		context.AfterFunc(ctx, func() { _ = conn.Close() })
 		return a, nil
 	case err == nil && next.GetTaken():
-		err = fmt.Errorf("the node sends the archive over a connection that is not there: %w", errDial)
+		err = fmt.Errorf("the node is sending the archive over a data connection that could not be opened: %w", errDial)
 	}
 	if conn != nil {
 		_ = conn.Close() // nothing was sent over it
@@ -104,7 +104,7 @@ func (a *Archive) Read(p []byte) (n int, err error) {
 		_ = a.conn.Close() // only read from
 		_, ended := a.call.Recv()
 		if errors.Is(ended, io.EOF) && !errors.Is(err, io.EOF) {
-			ended = fmt.Errorf("the connection for data broke off: %w", err)
+			ended = fmt.Errorf("the data connection failed: %w", err)
 		}
 		err = ended
 	}

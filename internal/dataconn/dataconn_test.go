@@ -147,7 +147,7 @@ func TestSaveSnapshot_BreaksOff(t *testing.T) {
 		"the connection is reset": {func(conn net.Conn) error {
 			tcp, _ := conn.(*net.TCPConn)
 			return errors.Join(tcp.SetLinger(0), tcp.Close())
-		}, "broke off"},
+		}, "data connection failed"},
 	} {
 		cc := (&node{save: c.save}).serve(t, insecure.NewCredentials(), insecure.NewCredentials())
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
