@@ -76,7 +76,7 @@ func (w *Writer) pass() {
 			w.mu.Unlock()
 		}
 		if dropped > 0 {
-			_, _ = fmt.Fprintf(w.to, "%d lines were dropped here: nobody read them in time\n", dropped)
+			_, _ = fmt.Fprintf(w.to, "%d lines were dropped here: the output was not read fast enough\n", dropped)
 		}
 		if end {
 			return

@@ -67,7 +67,7 @@ func TestWriter_NobodyReads(t *testing.T) {
 		n := 0
 		if text == line {
 			passed++
-		} else if _, err := fmt.Sscanf(text, "%d lines were dropped here: nobody read them in time\n", &n); err != nil {
+		} else if _, err := fmt.Sscanf(text, "%d lines were dropped here: the output was not read fast enough\n", &n); err != nil {
 			t.Fatalf("%q: %v", text, err)
 		}
 		dropped += n
