@@ -87,7 +87,7 @@ func (g *governor) look(now time.Time, used time.Duration, mayRest bool) {
 func processorTime() (time.Duration, error) {
 	var t unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_PROCESS_CPUTIME_ID, &t); err != nil {
-		return 0, fmt.Errorf("read the processor time: %w", err)
+		return 0, fmt.Errorf("read the CPU time: %w", err)
 	}
 	return time.Duration(t.Nano()), nil
 }
