@@ -70,7 +70,7 @@ func TestDeleteGroup_Refused(t *testing.T) {
 		"client and seq must not be 0":      nil,
 	} {
 		r := deletable(t)
-		req, is := &pb.DeleteGroupRequest{Group: "caht", Sessions: why != "(--sessions)"}, hastate.ErrPrecondition
+		req, is := &pb.DeleteGroupRequest{Group: "caht", Sessions: why != "use --sessions"}, hastate.ErrPrecondition
 		switch {
 		case change != nil:
 			r.lock(func() { change(r) })
