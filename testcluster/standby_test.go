@@ -97,7 +97,7 @@ func wantIneligible(t *testing.T, c *Cluster, cause string) {
 			waitStatus(t, m, askOthers, func(st *pb.StatusResponse) bool {
 				s := st.GetStandbys()[0]
 				return s.GetEligible() == 0 && len(s.GetIneligible()) == 2 && hasProblem(st, "no standby could take over") &&
-					hasProblem(st, "standby "+s.GetIneligible()[0].GetNodeId(), cause) && !hasProblem(st, "majority")
+					hasProblem(st, "standby "+s.GetIneligible()[0].GetNodeId(), cause) && !hasProblem(st, "check that a quorum")
 			})
 		}
 	}
@@ -191,6 +191,6 @@ func TestStandby_NoGate(t *testing.T) {
 		}
 	})
 	waitStatus(t, c.Members[0], true, func(st *pb.StatusResponse) bool {
-		return len(st.GetProblems()) == 1 && hasProblem(st, "n3: it has no gate", hastate.DefaultGroup, "--gate-listen")
+		return len(st.GetProblems()) == 1 && hasProblem(st, "n3: the node has no gate", hastate.DefaultGroup, "--gate-listen")
 	})
 }

@@ -20,7 +20,7 @@ import (
 )
 
 // waits is what hactl says when it gets no answer for a while or asks again, also on a machine that is busy.
-var waits = regexp.MustCompile(`(?m)^(waiting for |time=\S+ level=WARN msg="session stream broke, sending again" ).*\n`)
+var waits = regexp.MustCompile(`(?m)^(waiting for |time=\S+ level=WARN msg="session stream failed, resending" ).*\n`)
 
 // hactl runs the program with some flags.
 type hactl struct {
@@ -434,7 +434,7 @@ func hactlWithoutLeader(t *testing.T, c *cluster, h hactl) {
 	})
 	kill(t, c.hosts[1].node, c.hosts[2].node)
 	eventually(t, "no leader", func() error {
-		if r := alone.run("status"); r.code != 3 || !strings.Contains(r.stdout, "n1") || !strings.Contains(r.stderr, "majority") {
+		if r := alone.run("status"); r.code != 3 || !strings.Contains(r.stdout, "n1") || !strings.Contains(r.stderr, "quorum") {
 			return fmt.Errorf("%v", r)
 		}
 		return nil
