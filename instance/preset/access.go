@@ -60,7 +60,7 @@ func readKey(file string) (string, error) {
 	case len(content) <= maxKey && strings.ContainsFunc(key, func(r rune) bool { return r > '~' }):
 		return "", fmt.Errorf("%s contains a character that is not ASCII (it may be invisible): write only the key into it", file)
 	case len(content) > maxKey || strings.ContainsFunc(key, func(r rune) bool { return r <= ' ' }):
-		return "", fmt.Errorf("%s holds more than one word: write only the key into it", file) // not what it holds
+		return "", fmt.Errorf("%s contains more than one word: write only the key into it", file) // not what it holds
 	}
 	return key, nil
 }

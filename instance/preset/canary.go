@@ -98,7 +98,7 @@ func (c *client) complete(ctx context.Context, model string) error {
 		// If the list is unavailable, the request names no model. A server with one model accepts that.
 		if cards, err := c.list(limited); err == nil {
 			if len(cards) == 0 {
-				return fmt.Errorf("%w: the server has no model: load one, or say which to ask for", hastate.ErrPrecondition)
+				return fmt.Errorf("%w: the server has no model: load one, or name one with --instance-model", hastate.ErrPrecondition)
 			}
 			model = cards[0].ID
 		}

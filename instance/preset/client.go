@@ -155,10 +155,10 @@ func (c *client) ask(ctx context.Context, method, path string, body any) (*answe
 	defer func() { _ = resp.Body.Close() }() // it was read as far as it matters
 	raw, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer+1))
 	if err != nil {
-		return nil, fmt.Errorf("%s: read the answer: %w", asked, inWords(err))
+		return nil, fmt.Errorf("%s: read the response: %w", asked, inWords(err))
 	}
 	if len(raw) > maxAnswer {
-		return nil, fmt.Errorf("%s: the answer is larger than %d bytes: is this the right server?", asked, maxAnswer)
+		return nil, fmt.Errorf("%s: the response is larger than %d bytes: is this the right server?", asked, maxAnswer)
 	}
 	if resp.StatusCode >= http.StatusMultipleChoices {
 		raw = c.key.redact(raw)
@@ -208,13 +208,13 @@ func (a *answer) missing() bool {
 // read decodes the JSON of an answer.
 func (a *answer) read(into any) error {
 	if err := json.Unmarshal(a.body, into); err != nil {
-		return fmt.Errorf("%s: the answer is not the expected JSON: %w", a.asked, err)
+		return fmt.Errorf("%s: the response is not the expected JSON: %w", a.asked, err)
 	}
 	return nil
 }
 
 // asksForKey is what to do about an answer without a key, or with a wrong one.
-const asksForKey = " (it asks for a key: give a file with the right one, api_key_file)"
+const asksForKey = " (API key missing or rejected: check api_key_file)"
 
 // String is the evidence for people: "GET /health: 503 Loading model".
 func (a *answer) String() string {
@@ -225,7 +225,7 @@ func (a *answer) String() string {
 	}
 	switch {
 	case a.status >= 300 && a.status < 400:
-		said = fmt.Sprintf("it redirects to %q, which is not followed: give the address that really answers", a.header.Get("Location"))
+		said = fmt.Sprintf("redirect to %q not followed: use the final address", a.header.Get("Location"))
 	case a.locked():
 		said += asksForKey
 	}
@@ -301,7 +301,7 @@ func (c *client) strange(ctx context.Context, preset string, a *answer) Look {
 	}
 	reason := fmt.Sprintf("%s, which is not what preset %s expects", a, preset)
 	if other := c.answersLike(ctx); other != "" && other != preset {
-		reason = fmt.Sprintf("this answers like preset %s, not %s: change the preset, or the address (%s)", other, preset, a)
+		reason = fmt.Sprintf("the server responds like preset %s, not %s: change the preset or the address (%s)", other, preset, a)
 	}
 	return Look{Reach: Silent, Reason: short(reason)}
 }

@@ -30,17 +30,17 @@ import (
 //   - What it leaves in the background lives on, and there will be more of it with every look.
 //   - A command that takes longer than the time for one look has not answered.
 var execPreset = Preset{
-	Name: "exec", About: "any server that a command can look at",
+	Name: "exec", About: "any server that a command can check",
 	Versions: "resource agent API 1.1", Source: "the Open Cluster Framework",
 	Look: "exit code 0 or 8 of the command is ready, 7 is not running, 9 and others are failed",
 	Traps: []string{
-		"What the command leaves in the background lives on.",
-		"A command that takes longer than the time for one look has not answered.",
+		"Background processes that the command starts keep running.",
+		"A command that exceeds the health check timeout counts as no response.",
 	},
 	open: func(cfg Config) (Server, error) {
-		s := &monitor{lacks: "a server that a command looks at", argv: strings.Fields(cfg.Target), timeout: cfg.Timeout}
+		s := &monitor{lacks: "a server checked by a command", argv: strings.Fields(cfg.Target), timeout: cfg.Timeout}
 		if len(s.argv) == 0 {
-			return nil, fmt.Errorf("%w: the target is empty: give a command that looks at the server", hastate.ErrInvalid)
+			return nil, fmt.Errorf("%w: the target is empty: specify a command that checks the server", hastate.ErrInvalid)
 		}
 		return s, nil
 	},
@@ -113,7 +113,7 @@ func (s *monitor) run(ctx context.Context) (code int, output string, err error) 
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = outputAfter
 	if err := cmd.Start(); err != nil {
-		return 0, "", fmt.Errorf("start it: %w", err)
+		return 0, "", fmt.Errorf("start the command: %w", err)
 	}
 	_ = priority.Normal(cmd.Process.Pid) // a command at a wrong priority is better than none
 	err = leash.Wait(ctx, cmd)
@@ -126,7 +126,7 @@ func (s *monitor) run(ctx context.Context) (code int, output string, err error) 
 	var exit *exec.ExitError
 	switch {
 	case ctx.Err() != nil && code != ocfOK:
-		return 0, "", fmt.Errorf("no end in time: %w", ctx.Err())
+		return 0, "", fmt.Errorf("timed out: %w", ctx.Err())
 	case err == nil, errors.As(err, &exit) && code >= 0, errors.Is(err, exec.ErrWaitDelay):
 		return code, string(head), nil
 	}

@@ -47,7 +47,7 @@ func TestExec(t *testing.T) {
 			t.Errorf("%s: got %+v, want %q", c.text, look, c.reason)
 		}
 	}
-	if look := open(t, "exec", Config{Target: "/nowhere/look"}).Look(soon(t)); look.Reach != Silent || !strings.Contains(look.Reason, "start it") {
+	if look := open(t, "exec", Config{Target: "/nowhere/look"}).Look(soon(t)); look.Reach != Silent || !strings.Contains(look.Reason, "start the command") {
 		t.Errorf("no such command: got %+v", look)
 	}
 }
@@ -57,7 +57,7 @@ func TestExecHangsInTheKernel(t *testing.T) {
 	ended, file := make(chan struct{}), filepath.Join(t.TempDir(), "looks")
 	s := open(t, "exec", Config{Target: script(t, "echo >> "+file)})
 	s.(*monitor).hung.Store(&leash.HungError{Ended: ended})
-	if look := s.Look(soon(t)); look.Reach != Silent || !strings.Contains(look.Reason, "hangs in the kernel") {
+	if look := s.Look(soon(t)); look.Reach != Silent || !strings.Contains(look.Reason, "stuck in the kernel") {
 		t.Errorf("got %+v", look)
 	}
 	if _, err := os.Stat(file); err == nil {
@@ -73,7 +73,7 @@ func TestExecHangsInTheKernel(t *testing.T) {
 func TestExecIsKilled(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "pid")
 	s := open(t, "exec", Config{Target: script(t, fmt.Sprintf("sleep 60 & echo $! > %s; wait", file)), Timeout: time.Second})
-	if look := s.Look(t.Context()); look.Reach != Silent || !strings.Contains(look.Reason, "no end in time") {
+	if look := s.Look(t.Context()); look.Reach != Silent || !strings.Contains(look.Reason, "timed out") {
 		t.Errorf("got %+v", look)
 	}
 	raw, err := os.ReadFile(file)

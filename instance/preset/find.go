@@ -110,27 +110,27 @@ func (l lacks) no(format string, args ...any) error {
 }
 
 func (l lacks) Progress(context.Context) (Progress, error) {
-	return Progress{}, l.no("shows no counters from which the work of its engine can be seen")
+	return Progress{}, l.no("exposes no engine progress counters")
 }
 
 func (l lacks) Canary(context.Context) error {
-	return l.no("has no request that every model understands")
+	return l.no("has no canary request that works for every model")
 }
 
 func (l lacks) Load(context.Context, *pb.ModelRef) error {
-	return l.no("cannot be told to load a model: start it with the one that it is to serve")
+	return l.no("cannot load a model on request: specify the model at startup")
 }
 
 func (l lacks) Unload(context.Context, *pb.ModelRef) error {
-	return l.no("cannot be told to unload a model: stop it")
+	return l.no("cannot unload a model on request: stop the server instead")
 }
 
 func (l lacks) Sleep(context.Context) error {
-	return l.no("cannot sleep: stop it, or unload its models if it can do that")
+	return l.no("cannot sleep: stop it, or unload its models if supported")
 }
 
-func (l lacks) Wake(context.Context) error { return l.no("cannot sleep, and has nothing to wake from") }
+func (l lacks) Wake(context.Context) error { return l.no("does not support sleep or wake") }
 
 func (l lacks) Silence(context.Context) error {
-	return l.no("has no call that ends the work it has: restart it, with a demote hook or under 'hanode run -- CMD'")
+	return l.no("has no API to abort requests: restart it, with a demote hook or under 'hanode run -- CMD'")
 }

@@ -29,9 +29,9 @@ import (
 // Its trap: it says what the server says of itself. Triton's answer is its readiness, with the traps of that.
 var grpcHealthPreset = Preset{
 	Name: "grpc-health", About: "any gRPC server with the standard health service",
-	Versions: "grpc.health.v1", Source: "the protocol's description",
+	Versions: "grpc.health.v1", Source: "the protocol specification",
 	Look:  "Check: SERVING is ready; NOT_SERVING is loading before that, and failed after it. The model is the name of the service, empty for the whole server",
-	Traps: []string{"It says what the server says of itself, not whether its engine works."},
+	Traps: []string{"The health service reports the server's own view, not whether the engine works."},
 	open: func(cfg Config) (Server, error) {
 		c, err := newGRPC(cfg)
 		return &grpcHealth{lacks: "the standard health service", grpcClient: c}, err
@@ -57,9 +57,9 @@ func (s *grpcHealth) look(ctx context.Context) Look {
 	switch status.Code(err) {
 	case codes.OK:
 	case codes.NotFound:
-		return Look{Reach: Silent, Reason: asked + ": the server has no such service: give its name as the model, or leave it empty"}
+		return Look{Reach: Silent, Reason: asked + ": the server has no such service: set the model to the service name, or leave it empty"}
 	case codes.Unimplemented:
-		return Look{Reach: Silent, Reason: asked + ": the server speaks gRPC and has no health service: use preset tcp, or oip"}
+		return Look{Reach: Silent, Reason: asked + ": the server speaks gRPC but has no health service: use preset tcp, or oip"}
 	default:
 		return s.lost(ctx, err)
 	}

@@ -16,13 +16,13 @@ var httpPreset = Preset{
 	Name: "http", About: "any server with a health URL",
 	Versions: "any", Source: "HTTP",
 	Look:  "GET of the target: 200 is ready, 503 is running and not ready",
-	Traps: []string{"What the URL says is all that is known: most answer while the engine hangs."},
+	Traps: []string{"Only the URL is checked: most health URLs still respond while the engine hangs."},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
 		if c != nil {
 			c.base = cfg.Target // a slash at its end may matter
 		}
-		return &plainHTTP{lacks: "a server with a mere health URL", client: c}, err
+		return &plainHTTP{lacks: "a server with only a health URL", client: c}, err
 	},
 }
 

@@ -43,16 +43,16 @@ var llamacppPreset = Preset{
 	Look:     "GET /health: 503 while loading; GET /models: status of each model of a router; GET /props: is_sleeping",
 	Progress: "llamacpp:n_decode_total, llamacpp:tokens_predicted_total, llamacpp:requests_processing and llamacpp:requests_deferred of GET /metrics",
 	Canary:   openaiPreset.Canary,
-	Load:     "a router: POST /models/load and /models/unload; else none but the model that it was started with",
-	Sleep:    "by itself; a token from POST /v1/completions wakes it",
-	Silence:  "only if it has no work",
-	Settings: []Setting{{"--metrics", "seeing that the engine works, and that it has no work"}},
+	Load:     "a router: POST /models/load and /models/unload; otherwise only the model that the server was started with",
+	Sleep:    "automatic; a token from POST /v1/completions wakes it",
+	Silence:  "only if the server is idle",
+	Settings: []Setting{{"--metrics", "hang detection and idle detection"}},
 	Traps: []string{
-		"GET /metrics waits for the engine's step: no answer while /health answers means a long step, or a hang.",
-		"It has no call that ends its work. After SIGTERM the answers under way stand still, and it does not end while they have clients.",
-		"With --sleep-idle-seconds it unloads its model by itself, unless it has --metrics: reading those keeps it awake.",
-		"It writes a line each time its counters are read: --log-verbosity 2 leaves those out, and all else that is no warning.",
-		"A router is healthy without a model, and loads any that is asked for: start it with --no-models-autoload.",
+		"GET /metrics waits for the engine's step: a timeout while /health responds means a long step or a hang.",
+		"The server has no API to abort requests. After SIGTERM, responses in progress stall, and the server does not exit while their clients are connected.",
+		"With --sleep-idle-seconds the server unloads its model when idle, unless --metrics is set: scraping keeps it awake.",
+		"The server logs a line for every metrics scrape: --log-verbosity 2 suppresses everything below warnings.",
+		"A router is healthy without a model, and loads any requested model: start it with --no-models-autoload.",
 	},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
@@ -131,7 +131,7 @@ func (s *llamacpp) Look(ctx context.Context) Look {
 	}
 	if a, err := s.get(ctx, "/props"); err == nil && a.ok() && a.read(&props) == nil && props.Sleeping {
 		s.pages.Store(&[]string{})
-		return seen(pb.InstanceState_INSTANCE_STATE_WARM, found, "GET /props: it sleeps, as it was idle")
+		return seen(pb.InstanceState_INSTANCE_STATE_WARM, found, "GET /props: sleeping after being idle")
 	}
 	s.pages.Store(&[]string{llamaPage}) // not before it is known: others read the counters meanwhile
 	return seen(pb.InstanceState_INSTANCE_STATE_READY, found, "%s", health)
@@ -160,7 +160,7 @@ func (s *llamacpp) lookAtRouter(ctx context.Context, models []llama) Look {
 		case m.is("loaded"):
 			ready = append(ready, &pb.ModelRef{Name: m.ID})
 		case m.is("sleeping"):
-			state, reason = pb.InstanceState_INSTANCE_STATE_WARM, fmt.Sprintf("GET /models: %s sleeps", m.ID)
+			state, reason = pb.InstanceState_INSTANCE_STATE_WARM, fmt.Sprintf("GET /models: %s is sleeping", m.ID)
 		case m.is("loading") && state != pb.InstanceState_INSTANCE_STATE_WARM:
 			state, reason = pb.InstanceState_INSTANCE_STATE_LOADING, fmt.Sprintf("GET /models: %s is loading", m.ID)
 		case m.Status == nil || !m.Status.Failed || s.cfg.Model == "":
@@ -245,7 +245,7 @@ func (s *llamacpp) sing(ctx context.Context, status string) error {
 		}
 		i := slices.IndexFunc(models, func(m llama) bool { return m.Status == nil || m.is(status) })
 		if i < 0 {
-			return fmt.Errorf("%w: llama-server has no model %s: load one, or say which to ask for", hastate.ErrPrecondition, status)
+			return fmt.Errorf("%w: llama-server has no model %s: load one, or name one with --instance-model", hastate.ErrPrecondition, status)
 		}
 		name = models[i].ID
 	}
@@ -284,7 +284,7 @@ func (s *llamacpp) shift(ctx context.Context, name, path, status string) error {
 	if !a.ok() {
 		return a.err()
 	}
-	return until(ctx, fmt.Sprintf("llama-server had %s %s", status, name), func(ctx context.Context) (bool, error) {
+	return until(ctx, fmt.Sprintf("llama-server to report %s for %s", status, name), func(ctx context.Context) (bool, error) {
 		m, err := s.find(ctx, name)
 		if err == nil && m.Status != nil && m.Status.Failed && status == "loaded" {
 			err = fmt.Errorf("%w: llama-server could not load %s: see its log", hastate.ErrPrecondition, name)
@@ -302,7 +302,7 @@ func (s *llamacpp) find(ctx context.Context, name string) (llama, error) {
 		return models[i], nil
 	}
 	if len(models) == 1 && models[0].Status == nil {
-		return llama{}, s.no("serves %s and cannot be told to load %q: start it with that model, or with --alias", models[0].ID, name)
+		return llama{}, s.no("serves %s and cannot load %q on request: start it with that model, or with --alias", models[0].ID, name)
 	}
 	return llama{}, fmt.Errorf("%w: llama-server has no model %q: put it into its cache or its --models-dir", hastate.ErrPrecondition, name)
 }

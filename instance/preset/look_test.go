@@ -75,7 +75,7 @@ func TestLook(t *testing.T) {
 
 		{"ready", "sglang", "", sglangFake, reply{}, Answered, ready, "llama:v7", "GET /ready"},
 		{"ready, older", "sglang", "", map[string]reply{"GET /health": ok(""), "GET /get_model_info": ok(sglangInfo)}, reply{}, Answered, ready, "llama:v7", ""},
-		{"starting", "sglang", "", kept(sglangFake, map[string]reply{"GET /ready": not(503), "GET /health": not(503)}), reply{}, Answered, loading, "", "starts, or it stops"},
+		{"starting", "sglang", "", kept(sglangFake, map[string]reply{"GET /ready": not(503), "GET /health": not(503)}), reply{}, Answered, loading, "", "starting or stopping"},
 		{"was found ill, and works again", "sglang", "", kept(sglangFake, map[string]reply{"GET /ready": not(503)}), reply{}, Answered, ready, "llama:v7", "GET /health"},
 		{"is vllm", "sglang", "", vllmFake, reply{}, Silent, 0, "", "preset vllm, not sglang"},
 
@@ -85,7 +85,7 @@ func TestLook(t *testing.T) {
 
 		{"ready", "llamacpp", "", llamaFake, reply{}, Answered, ready, "llama", ""},
 		{"loading", "llamacpp", "", map[string]reply{}, says(503, llamaLoading), Answered, loading, "", "GET /health: 503 Loading model"},
-		{"asleep", "llamacpp", "", kept(llamaFake, map[string]reply{"GET /props": ok(`{"is_sleeping":true}`)}), reply{}, Answered, warm, "llama", "was idle"},
+		{"asleep", "llamacpp", "", kept(llamaFake, map[string]reply{"GET /props": ok(`{"is_sleeping":true}`)}), reply{}, Answered, warm, "llama", "after being idle"},
 		{"router, nothing loaded", "llamacpp", "", kept(llamaFake, map[string]reply{"GET /models": ok(`{"data":[{"id":"a","status":{"value":"unloaded"}}]}`)}), reply{}, Answered, live, "", "no model is loaded"},
 		{"router, loading", "llamacpp", "a", kept(llamaFake, map[string]reply{"GET /models": ok(`{"data":[{"id":"a","status":{"value":"loading"}},{"id":"b","status":{"value":"loaded"}}]}`)}), reply{}, Answered, loading, "", "a is loading"},
 		{"router, loaded", "llamacpp", "", kept(llamaFake, map[string]reply{"GET /models": ok(`{"data":[{"id":"a","status":{"value":"loading"}},{"id":"b","status":{"value":"loaded"}}]}`)}), reply{}, Answered, ready, "b", ""},
@@ -120,8 +120,8 @@ func TestLook(t *testing.T) {
 		{"draining", "rayserve", "", map[string]reply{"GET /-/healthz": {status: 503, body: "This node is being drained.", header: map[string]string{"Content-Type": "text/plain"}}}, reply{}, Answered, draining, "", "being drained"},
 		{"no application", "rayserve", "", kept(rayFake, map[string]reply{"GET /-/routes": ok(`{}`)}), reply{}, Answered, live, "", ""},
 
-		{"ready", "openai", "", vllmFake, reply{}, Answered, ready, "llama", "says nothing of the engine"},
-		{"asks for a key", "openai", "", map[string]reply{"GET /v1/models": says(401, `{"error":"Unauthorized"}`)}, reply{}, Silent, 0, "", "asks for a key"},
+		{"ready", "openai", "", vllmFake, reply{}, Answered, ready, "llama", "engine health is unknown"},
+		{"asks for a key", "openai", "", map[string]reply{"GET /v1/models": says(401, `{"error":"Unauthorized"}`)}, reply{}, Silent, 0, "", "API key missing or rejected"},
 		{"no models", "openai", "", map[string]reply{"GET /v1/models": ok(`{"object":"list","data":[]}`)}, reply{}, Answered, live, "", ""},
 		{"no list", "openai", "", map[string]reply{"GET /v1/models": ok(`{"hello":"world"}`)}, reply{}, Silent, 0, "", ""},
 	} {
@@ -150,7 +150,7 @@ func TestLookAtBusyEngine(t *testing.T) {
 				ctx := briefly(t)
 				name, _, _ := strings.Cut(name, " ")
 				look := offline(t, name, &fake{answers: answers}).Look(ctx)
-				if ctx.Err() != nil || look.Reach != Answered || look.State != ready || !strings.Contains(look.Reason, "works or hangs") {
+				if ctx.Err() != nil || look.Reach != Answered || look.State != ready || !strings.Contains(look.Reason, "busy or hung") {
 					t.Errorf("got %+v", look)
 				}
 			})
@@ -184,7 +184,7 @@ func TestLookAtNothing(t *testing.T) {
 				target = "http://" + target
 			}
 			look := open(t, name, Config{Target: target}).Look(soon(t))
-			if look.Reach != Refused || !strings.Contains(look.Reason, "nothing listens there") {
+			if look.Reach != Refused || !strings.Contains(look.Reason, "connection refused: check") {
 				t.Errorf("got %+v", look)
 			}
 		})

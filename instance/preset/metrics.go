@@ -27,7 +27,7 @@ const (
 )
 
 // errNoText: a page is not metrics in Prometheus' text format.
-var errNoText = errors.New("this is no page of metrics in Prometheus' text format")
+var errNoText = errors.New("the response is not in the Prometheus text format")
 
 // series is a metric that is looked for. The samples of all its labels are added up.
 type series struct {
@@ -52,7 +52,7 @@ func readMetrics(page io.Reader, want []series) error {
 			return &hastate.LimitError{Limit: "page of metrics, in bytes", Maximum: maxMetrics, Actual: maxMetrics + 1}
 		}
 		if errors.Is(err, bufio.ErrBufferFull) {
-			return fmt.Errorf("%w: it has a line of more than %d bytes", errNoText, maxLine)
+			return fmt.Errorf("%w: a line is longer than %d bytes", errNoText, maxLine)
 		}
 		if err != nil && !errors.Is(err, io.EOF) {
 			return err
@@ -85,7 +85,7 @@ func readSample(line []byte, want []series) error {
 		case '{':
 			end := endOfLabels(rest)
 			if end < 0 {
-				return fmt.Errorf("%w: the labels of %s have no end", errNoText, name)
+				return fmt.Errorf("%w: the labels of %s are not terminated", errNoText, name)
 			}
 			labels, rest = rest[:end], rest[end:]
 		case ' ', '\t':
@@ -231,7 +231,7 @@ func (c *client) progress(ctx context.Context, l lacks, page string, m counters)
 	case !m.late:
 		return Progress{}, l.no("has no metric %s: %s", m.steps, m.flag)
 	case turnover > 0: // else a busy engine would look like one that hangs
-		return Progress{}, l.no("has ended requests and has no metric %s: use a newer release", m.steps)
+		return Progress{}, l.no("has completed requests but has no metric %s: use a newer release", m.steps)
 	}
 	if !running.found && !m.late {
 		return Progress{}, l.no("has no metric %s: %s", m.running, m.flag)
@@ -242,7 +242,7 @@ func (c *client) progress(ctx context.Context, l lacks, page string, m counters)
 // noMetrics is the error for a server that answered otherwise than with its metrics.
 func (l lacks) noMetrics(refusal *answer, flag string) error {
 	if refusal.missing() {
-		return l.no("shows no metrics: %s (%s)", flag, refusal)
+		return l.no("exposes no metrics: %s (%s)", flag, refusal)
 	}
 	return refusal.err()
 }
@@ -255,7 +255,7 @@ func (c *client) besides(l lacks, usual, port int, path string) (string, error) 
 	}
 	u, err := url.Parse(c.base)
 	if err != nil || u.Port() != strconv.Itoa(usual) {
-		return "", l.no("has its metrics on another port, usually %d: give their URL", port)
+		return "", l.no("has its metrics on another port, usually %d: set the metrics URL", port)
 	}
 	u.Host = net.JoinHostPort(u.Hostname(), strconv.Itoa(port))
 	u.Path = path

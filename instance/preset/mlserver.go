@@ -20,13 +20,13 @@ var mlserverPreset = Preset{
 	Versions: "1.7", Source: "sources of SeldonIO/MLServer", Port: 8080,
 	Look:     "GET /v2/health/live and /v2/health/ready; POST /v2/repository/index",
 	Progress: "model_infer_request_success_total, model_infer_request_failure_total and rest_server_requests_in_progress of port 8082",
-	Canary:   "an inference of zeros, in the shape that the model's metadata ask for",
+	Canary:   "an inference of zeros, in the shape that the model's metadata specifies",
 	Load:     "POST /v2/repository/models/{model}/load and unload",
 	Settings: []Setting{{`inputs in model-settings.json, such as [{"name": "x", "datatype": "FP32", "shape": [-1, 4]}]`, "canaries"}},
 	Traps: []string{
-		"Running requests over gRPC are on no gauge.",
-		"Requests are counted when they end: allow a prefill (stall) as long as the longest of them takes.",
-		"It is ready with no model at all.",
+		"No gauge counts running gRPC requests.",
+		"Requests are counted on completion: set --instance-stall-prefill above the duration of the longest request.",
+		"The server reports ready even with no model loaded.",
 		zerosTrap,
 	},
 	open: func(cfg Config) (Server, error) {

@@ -26,9 +26,9 @@ import (
 //   - The protocol has no counters and no call that ends work.
 var oipPreset = Preset{
 	Name: "oip", About: "any server of the Open Inference Protocol, over HTTP or gRPC",
-	Versions: "protocol V2", Source: "the protocol's description",
+	Versions: "protocol V2", Source: "the protocol specification",
 	Look:   "health/live, health/ready and, if the server has it, the index of its repository",
-	Canary: "an inference of zeros, in the shape that the model's metadata ask for; one token from POST /v2/models/{model}/generate if it answers in pieces",
+	Canary: "an inference of zeros, in the shape that the model's metadata specifies; one token from POST /v2/models/{model}/generate if the model streams its response",
 	Load:   "load and unload of the repository extension",
 	Traps: []string{
 		"Loading and the list of models are an extension that not every server has.",
@@ -186,14 +186,14 @@ func (s *oip) Canary(ctx context.Context) error {
 		}
 	}
 	if model == "" {
-		return fmt.Errorf("%w: %s has no model that is ready: load one, or say which to ask for", hastate.ErrPrecondition, string(s.lacks))
+		return fmt.Errorf("%w: %s has no ready model: load one, or name one with --instance-model", hastate.ErrPrecondition, string(s.lacks))
 	}
 	inputs, err := s.inputs(ctx, model)
 	if err != nil {
 		return err
 	}
 	if len(inputs) == 0 {
-		return s.no("does not say what %s wants to be asked: describe its inputs in its configuration", model)
+		return s.no("does not report the inputs of %s: describe its inputs in its configuration", model)
 	}
 	return s.infer(ctx, model, inputs)
 }
@@ -205,7 +205,7 @@ func (s *oip) Load(ctx context.Context, model *pb.ModelRef) error {
 	if err := s.shift(ctx, "load", model.GetName()); err != nil {
 		return err
 	}
-	return until(ctx, fmt.Sprintf("%s had loaded %s", string(s.lacks), model.GetName()), func(ctx context.Context) (bool, error) {
+	return until(ctx, fmt.Sprintf("%s to load %s", string(s.lacks), model.GetName()), func(ctx context.Context) (bool, error) {
 		ready, _, err := s.ready(ctx, model.GetName())
 		if err != nil || !ready {
 			return false, err
@@ -244,7 +244,7 @@ func (s *oip) Unload(ctx context.Context, model *pb.ModelRef) error {
 	if err := s.shift(ctx, "unload", model.GetName()); err != nil {
 		return err
 	}
-	return until(ctx, fmt.Sprintf("%s had unloaded %s", string(s.lacks), model.GetName()), func(ctx context.Context) (bool, error) {
+	return until(ctx, fmt.Sprintf("%s to unload %s", string(s.lacks), model.GetName()), func(ctx context.Context) (bool, error) {
 		entries, err := s.index(ctx)
 		for _, e := range entries {
 			if e.Name == model.GetName() && (e.State == "READY" || e.State == "UNLOADING") {

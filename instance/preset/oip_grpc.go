@@ -49,7 +49,7 @@ func each(message []byte, f func(field protowire.Number, number uint64, value []
 	for len(message) > 0 {
 		field, kind, n := protowire.ConsumeTag(message)
 		if n < 0 {
-			return fmt.Errorf("read the answer: %w", protowire.ParseError(n))
+			return fmt.Errorf("read the response: %w", protowire.ParseError(n))
 		}
 		message = message[n:]
 		var number uint64
@@ -63,7 +63,7 @@ func each(message []byte, f func(field protowire.Number, number uint64, value []
 			n = protowire.ConsumeFieldValue(field, kind, message)
 		}
 		if n < 0 {
-			return fmt.Errorf("read the answer: %w", protowire.ParseError(n))
+			return fmt.Errorf("read the response: %w", protowire.ParseError(n))
 		}
 		f(field, number, value)
 		message = message[n:]
@@ -91,7 +91,7 @@ func (w *oipGRPC) alive(ctx context.Context) *Look {
 	var l Look
 	switch {
 	case status.Code(err) == codes.Unimplemented:
-		l = Look{Reach: Silent, Reason: w.cfg.Target + ": the server speaks gRPC and not the Open Inference Protocol: use preset grpc-health"}
+		l = Look{Reach: Silent, Reason: w.cfg.Target + ": the server speaks gRPC but not the Open Inference Protocol: use preset grpc-health"}
 	case err != nil:
 		l = w.lost(ctx, err)
 	case live:
@@ -117,7 +117,7 @@ func (w *oipGRPC) ready(ctx context.Context, model string) (bool, string, error)
 func (w *oipGRPC) index(ctx context.Context) ([]entry, error) {
 	message, err := w.call(ctx, "RepositoryIndex", nil)
 	if status.Code(err) == codes.Unimplemented {
-		return nil, w.no("has no list of its models")
+		return nil, w.no("cannot list its models")
 	}
 	if err != nil {
 		return nil, err
@@ -206,7 +206,7 @@ func (w *oipGRPC) infer(ctx context.Context, model string, inputs []tensor) erro
 		t, n, ok := t.smallest()
 		size := sizes[t.Datatype]
 		if !ok || size == 0 {
-			return w.no("has a model, %s, whose input %s (%s) is not fit for a canary: ask for another model", model, t.Name, t.Datatype)
+			return w.no("has a model, %s, whose input %s (%s) is not suitable for a canary: choose another model", model, t.Name, t.Datatype)
 		}
 		var shape []byte
 		for _, d := range t.Shape {
@@ -219,7 +219,7 @@ func (w *oipGRPC) infer(ctx context.Context, model string, inputs []tensor) erro
 	}
 	_, err := w.call(ctx, "ModelInfer", append(request, contents...))
 	if status.Code(err) == codes.Unimplemented {
-		return w.no("cannot be asked once for %s, which answers in pieces: use its HTTP port, or ask for another model (%s)", model, words(err))
+		return w.no("cannot take a unary request for %s, which streams its response: use its HTTP port, or choose another model (%s)", model, words(err))
 	}
 	return grpcCanaryResult(err)
 }

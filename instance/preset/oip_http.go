@@ -89,7 +89,7 @@ func (w *oipHTTP) index(ctx context.Context) ([]entry, error) {
 		return nil, err
 	}
 	if a.missing() {
-		return nil, w.no("has no list of its models (%s)", a)
+		return nil, w.no("cannot list its models (%s)", a)
 	}
 	if !a.ok() {
 		return nil, a.err()
@@ -123,7 +123,7 @@ func (w *oipHTTP) infer(ctx context.Context, model string, inputs []tensor) erro
 	for _, t := range inputs {
 		t, n, ok := t.smallest()
 		if !ok {
-			return w.no("has a model, %s, whose smallest input is too large for a canary: ask for another model", model)
+			return w.no("has a model, %s, whose smallest input is too large for a canary: choose another model", model)
 		}
 		zero := "0"
 		switch t.Datatype {
@@ -132,7 +132,7 @@ func (w *oipHTTP) infer(ctx context.Context, model string, inputs []tensor) erro
 		case "BYTES":
 			zero = `""`
 		case "FP16", "BF16":
-			return w.no("takes no %s as JSON, which %s wants: use preset oip with host:port of its gRPC service", t.Datatype, model)
+			return w.no("does not accept %s as JSON, which %s requires: use preset oip with host:port of its gRPC service", t.Datatype, model)
 		}
 		data := bytes.Repeat([]byte(zero+","), n)
 		data = append([]byte{'['}, data...)
@@ -170,7 +170,7 @@ func (w *oipHTTP) generate(ctx context.Context, model string) error {
 	case a.ok():
 		return nil
 	case a.missing(), a.status == http.StatusBadRequest:
-		return w.no("has a model, %s, that answers in pieces and takes no text_input: ask for another model (%s)", model, a)
+		return w.no("has a model, %s, that streams its response and takes no text_input: choose another model (%s)", model, a)
 	}
 	return canaryResult(a, nil)
 }
@@ -183,7 +183,7 @@ func (w *oipHTTP) shift(ctx context.Context, action, model string) error {
 	case unrouted(a):
 		return w.no("cannot %s models: it has no repository extension (%s)", action, a)
 	case strings.Contains(a.said(), "explicit model load / unload is not allowed"):
-		return w.no("may not %s models: start it with --model-control-mode=explicit", action)
+		return w.no("is not allowed to %s models: start it with --model-control-mode=explicit", action)
 	case !a.ok():
 		return a.err()
 	}

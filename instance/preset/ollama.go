@@ -58,13 +58,13 @@ var ollamaPreset = Preset{
 	Look:     "GET /api/ps: ready when the model is in memory, with its digest",
 	Canary:   "one token from POST /api/generate, or POST /api/embed for an embedding model",
 	Load:     "POST /api/generate without a prompt, and keep_alive -1 to load or 0 to unload; the model is NAME:VERSION",
-	Settings: []Setting{{"OLLAMA_NUM_PARALLEL=4", "canaries while others are answered: newer releases answer one request at a time"}},
+	Settings: []Setting{{"OLLAMA_NUM_PARALLEL=4", "canaries alongside other requests: newer releases serve one request at a time"}},
 	Traps: []string{
-		"SIGTERM cuts the streams that are running.",
+		"SIGTERM aborts running streams.",
 		"A model that is not pinned is unloaded after five idle minutes.",
-		"A request with another num_ctx loads the model anew: set it in the Modelfile, not in requests.",
-		"It has no metrics: only a canary shows that it works, which waits behind other requests, or an answer that flows through the gate.",
-		"Its runner can hang while it answers: only blind canaries find that out (--instance-canary-blind).",
+		"A request with another num_ctx reloads the model: set it in the Modelfile, not in requests.",
+		"Ollama has no metrics: only a canary, which queues behind other requests, or a response passing through the gate shows that it works.",
+		"The runner can hang while the API still responds: only blind canaries detect that (--instance-canary-blind).",
 	},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
@@ -193,7 +193,7 @@ func (s *ollama) state(why string, models []loaded, listed int) Look {
 	}
 	if _, ok := find(models, name); !ok {
 		if listed > len(models) {
-			why += ", which has it while it is being loaded"
+			why += ", which lists the model while it is still loading"
 		}
 		return seen(pb.InstanceState_INSTANCE_STATE_LIVE, found, "%s: %s is not in memory", why, cmp.Or(strings.TrimSuffix(name, ":latest"), "a model"))
 	}
@@ -251,7 +251,7 @@ func (s *ollama) unlisted(ctx context.Context, why error) Look {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.state("the list of models waits for one of them", s.held, len(s.held))
+	return s.state("the model list is blocked by a loading or hung model", s.held, len(s.held))
 }
 
 // options are those that a model has in memory: with others it would be loaded anew.
@@ -276,7 +276,7 @@ func (s *ollama) Canary(ctx context.Context) error {
 	m, _ := find(models, s.model())
 	name := cmp.Or(m.Name, s.model())
 	if name == "" {
-		return fmt.Errorf("%w: Ollama has no model in memory: load one, or say which to ask for", hastate.ErrPrecondition)
+		return fmt.Errorf("%w: Ollama has no model in memory: load one, or name one with --instance-model", hastate.ErrPrecondition)
 	}
 	return s.generate(ctx, map[string]any{
 		"model": name, "prompt": "a", "raw": true, "stream": false,
@@ -340,7 +340,7 @@ func (s *ollama) generate(ctx context.Context, body map[string]any) error {
 		return err
 	}
 	if a.status == http.StatusNotFound {
-		return fmt.Errorf("%w: Ollama has no model %v: get it with 'ollama pull', or name it so with 'ollama cp' (%s)", hastate.ErrPrecondition, body["model"], a)
+		return fmt.Errorf("%w: Ollama has no model %v: get it with 'ollama pull', or create that name with 'ollama cp' (%s)", hastate.ErrPrecondition, body["model"], a)
 	}
 	if a.status == http.StatusServiceUnavailable { // only of a full queue
 		return fmt.Errorf("%w: %s", ErrBusy, a)
@@ -389,7 +389,7 @@ func (s *ollama) Load(ctx context.Context, model *pb.ModelRef) error {
 		s.told.Store(&name)
 		return nil
 	}
-	return fmt.Errorf("%w: Ollama has loaded %s and does not list it: is there memory for it? (%s)", hastate.ErrPrecondition, name, a)
+	return fmt.Errorf("%w: Ollama loaded %s but does not list it: check that there is enough memory (%s)", hastate.ErrPrecondition, name, a)
 }
 
 // reading is how long it may take to read a model from a slow disk; 0: its size is not known.
@@ -448,7 +448,7 @@ func (s *ollama) Unload(ctx context.Context, model *pb.ModelRef) error {
 	if err := s.generate(ctx, map[string]any{"model": name, "keep_alive": 0, "stream": false}); err != nil {
 		return err
 	}
-	return until(ctx, "Ollama had unloaded "+name, func(ctx context.Context) (bool, error) {
+	return until(ctx, "Ollama to unload "+name, func(ctx context.Context) (bool, error) {
 		_, models, err := s.memory(ctx)
 		for _, m := range models {
 			if m.Name == name {

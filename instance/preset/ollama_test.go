@@ -51,7 +51,7 @@ func ollamaLoading(t *testing.T) {
 		defer f.mu.Unlock()
 		fn()
 	}
-	want(live, "being loaded")
+	want(live, "still loading")
 	change(func() { loads = false })
 	want(ready, "1 models in memory")
 	change(func() { loads = true })
@@ -64,7 +64,7 @@ func ollamaLoading(t *testing.T) {
 		defer cancel()
 		return s.Look(ctx)
 	}
-	if l := briefly(s); l.State != ready || !strings.Contains(l.Reason, "waits") {
+	if l := briefly(s); l.State != ready || !strings.Contains(l.Reason, "is blocked") {
 		t.Errorf("with a model that it had: %+v", l)
 	}
 	if l := briefly(offline(t, "ollama", f)); l.Reach != Answered || l.State != live {

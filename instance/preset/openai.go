@@ -25,7 +25,7 @@ var openaiPreset = Preset{
 	Look:   "GET /v1/models lists models: ready",
 	Canary: "one token from POST /v1/completions, /v1/chat/completions, /v1/embeddings or /v1/rerank, whichever the model takes",
 	Traps: []string{
-		"/v1/models is no health check: it answers while the engine hangs. Only the canary shows that.",
+		"/v1/models is not a health check: it responds while the engine hangs. Only the canary detects a hang.",
 		"A canary waits behind other requests: on a saturated server it is slow.",
 	},
 	open: func(cfg Config) (Server, error) {
@@ -66,7 +66,7 @@ func (s *openai) look(ctx context.Context) Look {
 	case len(cards) == 0:
 		return seen(pb.InstanceState_INSTANCE_STATE_LIVE, nil, "%s lists no model", a.asked)
 	}
-	return seen(pb.InstanceState_INSTANCE_STATE_READY, refs(cards), "%s lists %d models; it says nothing of the engine", a.asked, len(cards))
+	return seen(pb.InstanceState_INSTANCE_STATE_READY, refs(cards), "%s lists %d models; engine health is unknown", a.asked, len(cards))
 }
 
 func (s *openai) Canary(ctx context.Context) error { return s.complete(ctx, s.cfg.Model) }
@@ -77,7 +77,7 @@ type card struct {
 	OwnedBy string `json:"owned_by"`
 }
 
-var errNoCards = errors.New("the answer is not a list of models")
+var errNoCards = errors.New("the response is not a list of models")
 
 func readCards(a *answer) ([]card, error) {
 	var list struct{ Data *[]card }
@@ -123,7 +123,7 @@ func (c *client) cards(ctx context.Context, preset string) ([]card, error) {
 type wrongPresetError struct{ preset, other, evidence string }
 
 func (e *wrongPresetError) Error() string {
-	return fmt.Sprintf("this answers like preset %s, not %s: change the preset, or the address (%s)", e.other, e.preset, e.evidence)
+	return fmt.Sprintf("the server responds like preset %s, not %s: change the preset or the address (%s)", e.other, e.preset, e.evidence)
 }
 
 // list asks for the models.

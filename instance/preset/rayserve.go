@@ -30,13 +30,13 @@ var rayservePreset = Preset{
 	Versions: "2", Source: "sources of ray-project/ray", Port: 8000,
 	Look:     "GET /-/healthz: 503 while it drains; GET /-/routes lists the applications",
 	Progress: "ray_serve_deployment_request_counter, ray_serve_replica_processing_queries and ray_serve_deployment_queued_queries of the given metrics URL",
-	Settings: []Setting{{"--metrics-export-port of 'ray start'", "seeing that the replicas work: give the URL of that port"}},
+	Settings: []Setting{{"--metrics-export-port of 'ray start'", "hang detection: set the metrics URL to that port"}},
 	Traps: []string{
 		"/-/healthz is the proxy's health, not that of the replicas.",
-		"The metrics are up to 10 s late.",
-		"Requests are counted when they end: allow a prefill (stall) as long as the longest of them takes.",
-		"It has no canary: one that hangs with nothing to do is found by the next request.",
-		"For applications with the OpenAI API preset openai sees more: it has a canary.",
+		"The metrics lag by up to 10 s.",
+		"Requests are counted on completion: set --instance-stall-prefill above the duration of the longest request.",
+		"There is no canary: a replica that hangs while idle is detected only by the next request.",
+		"For applications with the OpenAI API, prefer preset openai, which has a canary.",
 	},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
@@ -90,7 +90,7 @@ func (s *rayserve) look(ctx context.Context) Look {
 
 func (s *rayserve) Progress(ctx context.Context) (Progress, error) {
 	if s.cfg.Metrics == "" {
-		return Progress{}, s.no("has its metrics on a port of its own: give their URL, and fix the port with 'ray start --metrics-export-port'")
+		return Progress{}, s.no("has its metrics on a separate port: set the metrics URL, and pin the port with 'ray start --metrics-export-port'")
 	}
 	// Older releases leave out the ending of the counter's name.
 	found, refusal, err := s.metrics(ctx, "", "ray_serve_deployment_request_counter_total", "ray_serve_deployment_request_counter",
@@ -99,7 +99,7 @@ func (s *rayserve) Progress(ctx context.Context) (Progress, error) {
 		return Progress{}, err
 	}
 	if refusal != nil {
-		return Progress{}, s.noMetrics(refusal, "give the right URL")
+		return Progress{}, s.noMetrics(refusal, "check the metrics URL")
 	}
 	return Progress{Steps: max(found[0].count(), found[1].count()), Running: found[2].count32(), Queued: found[3].count32(), Aside: true}, nil
 }

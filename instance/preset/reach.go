@@ -17,7 +17,7 @@ import (
 )
 
 // errRefused: nothing listens on the port, on any address of the host.
-var errRefused = errors.New("nothing listens there: is the server running, and is this its port?")
+var errRefused = errors.New("connection refused: check that the server is running and listens on this port")
 
 // maxAddresses bounds the addresses of a host name that are tried.
 const maxAddresses = 8
@@ -67,13 +67,13 @@ func inWords(err error) error {
 	)
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
-		return fmt.Errorf("no answer in time: %w", err)
+		return fmt.Errorf("request timed out: %w", err)
 	case errors.Is(err, http.ErrSchemeMismatch), errors.As(err, &record):
 		return fmt.Errorf("the server does not speak TLS on this port: use http:// (%w)", err)
 	case errors.As(err, &unknown):
-		return fmt.Errorf("the server's certificate is signed by an authority that is not trusted here: give the authority's certificate as CA file (%w)", err)
+		return fmt.Errorf("the server's certificate is signed by an untrusted CA: set the CA file to that CA's certificate (%w)", err)
 	case errors.As(err, &name):
-		return fmt.Errorf("the server's certificate is for another name: use a name that is in it, or say which it is for (server_name) (%w)", err)
+		return fmt.Errorf("the server's certificate is for another name: use a name that the certificate lists, or set server_name (%w)", err)
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		return fmt.Errorf("the server's certificate has expired, or is not valid yet: renew it, and check the clocks (%w)", err)
 	}

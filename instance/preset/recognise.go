@@ -125,7 +125,7 @@ func Recognise(ctx context.Context, cfg Config) (name, evidence string, err erro
 		return "", "", fmt.Errorf("%w: %s", ErrKey, evidence)
 	}
 	if err == nil && name == "" {
-		return "http", "it answers HTTP, and like no server that has a preset", nil
+		return "http", "the server speaks HTTP but matches no other preset", nil
 	}
 	return name, evidence, err
 }
@@ -162,5 +162,5 @@ func recognisePort(ctx context.Context, cfg Config) (name, evidence string, err 
 	if look := s.Look(ctx); look.Reach != Answered {
 		return "", "", errors.New(look.Reason)
 	}
-	return "tcp", "it accepts connections; if it speaks HTTP, give its URL with http://", nil
+	return "tcp", "the server accepts connections; if it speaks HTTP, specify its URL with http://", nil
 }

@@ -50,7 +50,7 @@ func (r *record) scalingLook(a *answer, configured string) Look {
 // withoutModelList is the Look at a healthy server whose model list is unavailable. a is the
 // response to that request, or nil if there was none.
 func (r *record) withoutModelList(a *answer) Look {
-	l := seen(pb.InstanceState_INSTANCE_STATE_READY, r.models(), "it is healthy, but does not list its models")
+	l := seen(pb.InstanceState_INSTANCE_STATE_READY, r.models(), "the server is healthy, but does not list its models")
 	l.Warning = "cannot list its models: no response"
 	if a != nil {
 		l.Warning = "cannot list its models: " + a.String()

@@ -44,20 +44,20 @@ var sglangPreset = Preset{
 	Look:     "GET /ready, or /health every 30 s in releases without it; GET /model_info",
 	Progress: "sglang:realtime_tokens_total, sglang:num_requests_total and sglang:num_aborted_requests_total of GET /metrics; running and waiting requests of GET /v1/loads",
 	Canary:   "GET /health_generate; before a promotion one token from POST /generate, if the model generates",
-	Load:     "none but the model that it was started with",
-	Sleep:    "POST /release_memory_occupation when its work is ended, POST /resume_memory_occupation",
+	Load:     "only the model that the server was started with",
+	Sleep:    "POST /release_memory_occupation after its requests are aborted, POST /resume_memory_occupation",
 	Silence:  "POST /abort_request with abort_all, until GET /v1/loads shows no request",
 	Settings: []Setting{
-		{"--enable-metrics", "seeing that the engine works"},
+		{"--enable-metrics", "hang detection"},
 		{"--enable-memory-saver", "sleeping"},
 	},
 	Traps: []string{
-		"/health_generate takes a second at least, and fails in a long prefill: allow a canary (stall idle) more than that.",
-		"sglang:generation_tokens_total moves when a request ends, not while it runs. It stands in for sglang:realtime_tokens_total in releases without that.",
-		"The gauges of running requests are up to 30 s late.",
-		"Nothing tells that it sleeps, and hanode never puts it to sleep. Do not release its memory by hand: from 0.5.10 a health check then runs on released memory.",
-		"With --admin-api-key and --api-key both have to be the same: there is one key for all that is asked here.",
-		"After SIGTERM it waits for its requests without a limit.",
+		"/health_generate takes at least a second, and fails during a long prefill: set --instance-stall-idle higher than that.",
+		"sglang:generation_tokens_total increases when a request completes, not while it runs. It stands in for sglang:realtime_tokens_total in releases without that.",
+		"The gauges of running requests lag by up to 30 s.",
+		"The server does not report that it is sleeping, and hanode never puts it to sleep. Do not release its memory by hand: from 0.5.10 a health check then runs on released memory.",
+		"With --admin-api-key and --api-key both must be the same: hanode uses one key for all requests.",
+		"After SIGTERM the server waits for its requests with no timeout.",
 	},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
@@ -126,7 +126,7 @@ func (s *sglang) look(ctx context.Context) Look {
 		s.known.Store(nil)
 		return lost(err)
 	case ready != nil && ready.status == http.StatusServiceUnavailable:
-		return seen(pb.InstanceState_INSTANCE_STATE_LOADING, nil, "%s: it starts, or it stops", ready)
+		return seen(pb.InstanceState_INSTANCE_STATE_LOADING, nil, "%s: starting or stopping", ready)
 	case ready != nil && !ready.ok():
 		return s.strange(ctx, "sglang", ready)
 	}
@@ -137,11 +137,11 @@ func (s *sglang) look(ctx context.Context) Look {
 	case ierr == nil && (info.missing() || info.status == http.StatusUnauthorized): // the key guards generation, too
 		return s.strange(ctx, "sglang", info)
 	case s.asleep.Load():
-		return seen(pb.InstanceState_INSTANCE_STATE_WARM, models, "it was told to release its memory")
+		return seen(pb.InstanceState_INSTANCE_STATE_WARM, models, "memory released on request")
 	case ierr != nil || !info.ok():
 		return s.withoutModelList(info)
 	case err != nil:
-		return seen(pb.InstanceState_INSTANCE_STATE_READY, models, "%s; the engine works or hangs: %v", info, err)
+		return seen(pb.InstanceState_INSTANCE_STATE_READY, models, "%s; the engine is busy or hung: %v", info, err)
 	}
 	return seen(pb.InstanceState_INSTANCE_STATE_READY, models, "%s", cmp.Or(ready, info))
 }
@@ -210,7 +210,7 @@ func (s *sglang) loads(ctx context.Context) (Progress, error) {
 	case err != nil:
 		return Progress{}, err
 	case a.missing():
-		return Progress{}, s.no("does not say exactly how many requests it has: use a release that has /v1/loads")
+		return Progress{}, s.no("does not report exact request counts: use a release that has /v1/loads")
 	case !a.ok():
 		return Progress{}, a.err()
 	}
@@ -320,7 +320,7 @@ func (s *sglang) order(ctx context.Context, path string, body any) error {
 		return err
 	}
 	if a.missing() {
-		return s.no("does not know %s", a.asked)
+		return s.no("does not support %s", a.asked)
 	}
 	if !a.ok() {
 		return a.err()
@@ -338,15 +338,15 @@ func (s *sglang) Silence(ctx context.Context) error {
 		return s.order(ctx, "/abort_request", map[string]any{"rid": "", "abort_all": true})
 	}, s.loads)
 	if err != nil {
-		return fmt.Errorf("end the work of SGLang: %w", err)
+		return fmt.Errorf("abort SGLang's requests: %w", err)
 	}
 	return nil
 }
 
 func (s *sglang) abilities() []ability {
 	return []ability{
-		{"sleep", "it can release its memory", s.saves},
-		{"silence", "it says exactly how many requests it has", func(ctx context.Context) error {
+		{"sleep", "the server can release its memory", s.saves},
+		{"silence", "the server reports exact request counts", func(ctx context.Context) error {
 			_, err := s.loads(ctx)
 			return err
 		}},

@@ -69,16 +69,16 @@ func TestSilence(t *testing.T) {
 		{"ends it", "sglang", map[string]reply{"POST /abort_request": ok(""), "GET /v1/loads": ok(`{"loads":[{"num_running_reqs":0,"num_waiting_reqs":0}]}`)}, ""},
 		{"cannot be verified", "sglang", map[string]reply{"POST /abort_request": ok("")}, "/v1/loads"},
 		{"idle", "llamacpp", map[string]reply{"GET /metrics": ok("llamacpp:n_decode_total 1\nllamacpp:requests_processing 0\nllamacpp:requests_deferred 0\n")}, ""},
-		{"busy", "llamacpp", map[string]reply{"GET /metrics": ok(llamaMetrics)}, "works on 1 requests, 2 wait"},
+		{"busy", "llamacpp", map[string]reply{"GET /metrics": ok(llamaMetrics)}, "1 requests running, 2 queued"},
 		{"no metrics", "llamacpp", nil, "--metrics"},
-		{"router, a request waits for its model", "llamacpp", kept(llamaFake, map[string]reply{"GET /models": ok(`{"data":[{"id":"a","status":{"value":"loading"}}]}`)}), "1 wait"},
-		{"busy", "tgi", map[string]reply{"GET /metrics": ok(tgiMetrics)}, "no call that ends"},
+		{"router, a request waits for its model", "llamacpp", kept(llamaFake, map[string]reply{"GET /models": ok(`{"data":[{"id":"a","status":{"value":"loading"}}]}`)}), "1 queued"},
+		{"busy", "tgi", map[string]reply{"GET /metrics": ok(tgiMetrics)}, "no API to abort"},
 		{"idle", "tgi", map[string]reply{"GET /metrics": ok(""), "POST /generate": ok(`{}`)}, ""},
 		{"idle, and hangs", "tgi", map[string]reply{"GET /metrics": ok(""), "POST /generate": not(500)}, "a canary failed"},
-		{"none", "ollama", nil, "no call that ends"},
-		{"none", "triton", nil, "no call that ends"},
-		{"none", "mlserver", nil, "no call that ends"},
-		{"none", "openai", nil, "no call that ends"},
+		{"none", "ollama", nil, "no API to abort"},
+		{"none", "triton", nil, "no API to abort"},
+		{"none", "mlserver", nil, "no API to abort"},
+		{"none", "openai", nil, "no API to abort"},
 	} {
 		t.Run(c.preset+"/"+c.name, func(t *testing.T) {
 			err := open(t, c.preset, Config{Target: serve(t, &fake{answers: c.answers})}).Silence(soon(t))

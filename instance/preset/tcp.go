@@ -21,7 +21,7 @@ var tcpPreset = Preset{
 	Look:  "a connection to host:port that is accepted",
 	Traps: []string{"The kernel accepts connections for a process that hangs, and even for one that is stopped."},
 	open: func(cfg Config) (Server, error) {
-		return &tcp{lacks: "a server of which only the port is known", addr: cfg.Target, timeout: cfg.Timeout}, hostPort(cfg.Target)
+		return &tcp{lacks: "a server with only a TCP check", addr: cfg.Target, timeout: cfg.Timeout}, hostPort(cfg.Target)
 	},
 }
 

@@ -31,14 +31,14 @@ var tgiPreset = Preset{
 	Look:     "GET /health; GET /info",
 	Progress: "tgi_batch_inference_success, tgi_batch_inference_count, tgi_batch_current_size, tgi_queue_size and tgi_request_count, _success and _failure of GET /metrics",
 	Canary:   "one token from POST /generate",
-	Load:     "none but the model that it was started with",
-	Silence:  "only if it has no work and answers a canary",
+	Load:     "only the model that the server was started with",
+	Silence:  "only if the server is idle and a canary succeeds",
 	Traps: []string{
-		"/health has been 503 because the queue was full: that is no reason for a restart.",
-		"Of several shards only the last one's health counts.",
-		"Its backend for TensorRT-LLM does not show its work: only blind canaries find out that it hangs (--instance-canary-blind).",
+		"/health can return 503 when the queue is full: that does not call for a restart.",
+		"With several shards, only the health of the last one is reported.",
+		"The TensorRT-LLM backend does not report progress: only blind canaries detect a hang (--instance-canary-blind).",
 		"Connections are refused until the model is loaded.",
-		"It has no call that ends its work.",
+		"The server has no API to abort requests.",
 	},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
@@ -94,10 +94,10 @@ func (s *tgi) Progress(ctx context.Context) (Progress, error) {
 		return Progress{}, err
 	}
 	if refusal != nil {
-		return Progress{}, s.noMetrics(refusal, "give their URL")
+		return Progress{}, s.noMetrics(refusal, "set the metrics URL")
 	}
 	if !found[2].found && found[6].count() > 0 { // else a busy engine would look like an idle one
-		return Progress{}, s.no("has ended requests and has no metric tgi_batch_inference_count: its backend does not show its work")
+		return Progress{}, s.no("has completed requests but has no metric tgi_batch_inference_count: its backend does not report progress")
 	}
 	// Before the first request there are none of them.
 	ended, begun := found[0].count()+found[1].count(), found[2].count()
@@ -127,7 +127,7 @@ func (s *tgi) Silence(ctx context.Context) error {
 	}
 	// The counters are the router's, not those of an engine that hangs: it would stay a standby that cannot serve.
 	if err := s.Canary(ctx); err != nil && !errors.Is(err, ErrUnsupported) {
-		return fmt.Errorf("%w (it shows no work, and a canary failed: %w)", s.lacks.Silence(ctx), err)
+		return fmt.Errorf("%w (the server reports no requests, but a canary failed: %w)", s.lacks.Silence(ctx), err)
 	}
 	return nil
 }

@@ -45,7 +45,7 @@ type authorities struct {
 func (a *authorities) read() error {
 	pem, err := input.ReadPEM(a.file)
 	if err != nil {
-		return fmt.Errorf("read the server's authorities: %w", err)
+		return fmt.Errorf("read the model server's CA file: %w", err)
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(pem) {
@@ -58,7 +58,7 @@ func (a *authorities) read() error {
 // verify is what crypto/tls does with the certificates of a server.
 func (a *authorities) verify(shown []*x509.Certificate, name string) error {
 	if len(shown) == 0 || name == "" {
-		return errors.New("the server shows no certificate, or nobody says whom it has to be for")
+		return errors.New("the server presented no certificate, or no server name is set to verify it against")
 	}
 	_ = a.read() // those before it do as well
 	between := x509.NewCertPool()

@@ -29,9 +29,9 @@ var torchservePreset = Preset{
 	Versions: "0.12", Source: "sources of pytorch/serve", Port: 8080,
 	Look: "GET /ping: as many workers as there should be",
 	Traps: []string{
-		"/ping counts workers and does not see that one hangs: use preset exec with a script that asks for a prediction.",
-		"A worker that hangs over a request is ended by TorchServe itself after default_response_timeout, 120 s.",
-		"/ping says that a worker has died when it could not be started again for 5 minutes: maxRetryTimeoutInSec in the model's configuration.",
+		"/ping counts workers and does not detect a hung one: use preset exec with a script that requests a prediction.",
+		"A worker that hangs on a request is killed by TorchServe itself after default_response_timeout, 120 s.",
+		"/ping reports a dead worker only after restarts have failed for 5 minutes: maxRetryTimeoutInSec in the model's configuration.",
 	},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
@@ -62,9 +62,9 @@ func (s *torchserve) look(ctx context.Context) Look {
 	case ping.Status == "Healthy" && a.ok():
 		return seen(pb.InstanceState_INSTANCE_STATE_READY, nil, "%s %s", a, ping.Status)
 	case ping.Status == "Unhealthy" && a.status == http.StatusInternalServerError && s.served.Load() != nil:
-		return seen(pb.InstanceState_INSTANCE_STATE_FAILED, nil, "%s: workers have died, and do not come back", a)
+		return seen(pb.InstanceState_INSTANCE_STATE_FAILED, nil, "%s: workers have died and are not restarting", a)
 	case ping.Status == "Unhealthy" && a.status == http.StatusInternalServerError:
-		return seen(pb.InstanceState_INSTANCE_STATE_LIVE, nil, "%s: it has fewer workers than it should: they start, or have died", a)
+		return seen(pb.InstanceState_INSTANCE_STATE_LIVE, nil, "%s: fewer workers than configured: some are starting or have died", a)
 	}
 	return s.strange(ctx, "torchserve", a)
 }

@@ -32,14 +32,14 @@ var tritonPreset = Preset{
 	Load:     "POST /v2/repository/models/{model}/load and unload",
 	Settings: []Setting{
 		{"--model-control-mode=explicit", "loading and unloading models"},
-		{"--allow-metrics=true (the default)", "seeing that its backends work"},
+		{"--allow-metrics=true (the default)", "hang detection"},
 	},
 	Traps: []string{
-		"Running requests are on no gauge: one that hangs alone is found by the canary only.",
-		"Batches are counted when they end: allow a prefill (stall) as long as the longest answer takes.",
-		"A load reaches one server only, and a restart forgets it.",
-		"Which versions a load brings is up to version_policy in the model's configuration.",
-		"If no model is configured for the instance, all have to load before it is ready at first.",
+		"No gauge counts running requests: only the canary detects a single hung request.",
+		"Batches are counted on completion: set --instance-stall-prefill above the duration of the longest response.",
+		"A load reaches one server only, and does not survive a restart.",
+		"version_policy in the model's configuration decides which versions are loaded.",
+		"If no model is configured for the instance, all models must load before the server first becomes ready.",
 		zerosTrap,
 	},
 	open: func(cfg Config) (Server, error) {

@@ -105,7 +105,7 @@ func TestTLS(t *testing.T) {
 		cfg  Config
 		text string
 	}{
-		{"unknown authority", Config{Target: s.URL}, "give the authority's certificate as CA file"},
+		{"unknown authority", Config{Target: s.URL}, "set the CA file to that CA's certificate"},
 		{"another name", Config{Target: "https://localhost:" + port, CAFile: ca}, "for another name"},
 		{"another address", Config{Target: s.URL, CAFile: ca, ServerName: "127.0.0.9"}, "for another name"},
 		{"no TLS", Config{Target: strings.Replace(plain, "http://", "https://", 1)}, "use http://"},
@@ -220,7 +220,7 @@ func TestWrongConfiguration(t *testing.T) {
 		{"vllm", Config{Target: "http://h:1", Timeout: -1}, hastate.ErrInvalid, "negative"},
 		{"tcp", Config{Target: "http://h:1"}, hastate.ErrInvalid, "host:port"},
 		{"grpc-health", Config{Target: "h"}, hastate.ErrInvalid, "host:port"},
-		{"exec", Config{Target: " "}, hastate.ErrInvalid, "give a command"},
+		{"exec", Config{Target: " "}, hastate.ErrInvalid, "specify a command"},
 	} {
 		s, err := Open(c.preset, c.cfg)
 		if s != nil || !errors.Is(err, c.err) || !strings.Contains(err.Error(), c.text) {

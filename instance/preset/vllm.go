@@ -47,17 +47,17 @@ var vllmPreset = Preset{
 	Look:     "GET /health; GET /is_sleeping and /is_paused: warm; GET /v1/models",
 	Progress: "vllm:iteration_tokens_total_count (or the token counters), vllm:num_requests_running, vllm:num_requests_waiting, vllm:kv_cache_usage_perc, vllm:prefix_cache_queries_total and vllm:request_success_total of GET /metrics",
 	Canary:   openaiPreset.Canary,
-	Load:     "none but the model that it was started with",
+	Load:     "only the model that the server was started with",
 	Sleep:    "POST /sleep?level=1 puts the weights into the host's memory, POST /wake_up brings them back; hanode wakes a server, but never puts one to sleep",
-	Silence:  "POST /pause?mode=abort ends all requests; when the metrics show none, POST /resume",
+	Silence:  "POST /pause?mode=abort aborts all requests; when the metrics show none, POST /resume",
 	Settings: []Setting{
-		{"VLLM_SERVER_DEV_MODE=1 in its environment", "seeing that it sleeps, sleeping, and ending its work without a restart if it is not fenced at the gate; guard the port, as anybody who reaches it can do the same"},
+		{"VLLM_SERVER_DEV_MODE=1 in its environment", "sleep, sleep detection, and aborting requests without a restart if the server is not fenced at the gate; restrict access to the port, since any client can do the same"},
 		{"--enable-sleep-mode", "sleeping"},
 	},
 	Traps: []string{
 		"/health is 200 while the engine hangs or sleeps; a request to a sleeping engine has crashed it.",
-		"While a long prompt is read in chunks only the use of the KV cache moves, and not even that if the model keeps a window of the prompt: allow a prefill more time than decoding.",
-		"Without prefix caching a hang is found out after the time for a prefill, not that for decoding.",
+		"During a chunked prefill only KV cache usage changes, and not even that if the model keeps a window of the prompt: allow a prefill more time than decoding.",
+		"Without prefix caching a hang is detected after the prefill stall timeout, not the decode stall timeout.",
 		"With data parallelism a hung engine is hidden while others work.",
 		"Without an accelerator the first part of a long prompt may take more than 30 s, and looks like a hang: raise --instance-stall-idle, or lower --max-num-batched-tokens.",
 		"Connections are refused until the model is loaded.",
@@ -69,7 +69,7 @@ var vllmPreset = Preset{
 	},
 }
 
-const vllmDevMode = "start it with VLLM_SERVER_DEV_MODE=1 in its environment, and guard its port"
+const vllmDevMode = "start it with VLLM_SERVER_DEV_MODE=1 in its environment, and restrict access to its port"
 
 type vllm struct {
 	lacks
@@ -91,7 +91,7 @@ func (s *vllm) look(ctx context.Context) Look {
 	case health.scaling():
 		return s.scalingLook(health, s.cfg.Model)
 	case health.status == http.StatusServiceUnavailable:
-		return seen(pb.InstanceState_INSTANCE_STATE_FAILED, nil, "%s: its engine has died", health)
+		return seen(pb.InstanceState_INSTANCE_STATE_FAILED, nil, "%s: the engine has died", health)
 	case health.status != http.StatusOK:
 		return s.strange(ctx, "vllm", health)
 	}
@@ -107,7 +107,7 @@ func (s *vllm) look(ctx context.Context) Look {
 		case errors.Is(err, ErrUnsupported):
 			return seen(pb.InstanceState_INSTANCE_STATE_READY, models, "%s", health)
 		case err != nil:
-			return seen(pb.InstanceState_INSTANCE_STATE_READY, models, "%s; the engine works or hangs: %v", health, err)
+			return seen(pb.InstanceState_INSTANCE_STATE_READY, models, "%s; the engine is busy or hung: %v", health, err)
 		case on:
 			return seen(pb.InstanceState_INSTANCE_STATE_WARM, models, "GET /%s: true", flag)
 		}
@@ -124,7 +124,7 @@ func (s *vllm) flag(ctx context.Context, name string) (bool, error) {
 		return false, err
 	}
 	if a.missing() {
-		return false, s.no("does not say whether it sleeps: %s", vllmDevMode)
+		return false, s.no("does not report whether it is sleeping: %s", vllmDevMode)
 	}
 	var flags map[string]bool
 	if !a.ok() {
@@ -163,7 +163,7 @@ func (s *vllm) Canary(ctx context.Context) error {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
 	if asleep, err := s.flag(ctx, "is_sleeping"); err == nil && asleep {
-		return fmt.Errorf("%w: vLLM sleeps: wake it up before it is asked", hastate.ErrPrecondition)
+		return fmt.Errorf("%w: vLLM is sleeping: wake it before sending requests", hastate.ErrPrecondition)
 	}
 	return s.complete(ctx, s.cfg.Model)
 }
@@ -186,7 +186,7 @@ func (c *client) serves(ctx context.Context, l lacks, preset string, model *pb.M
 		}
 		names = append(names, card.ID)
 	}
-	return l.no("serves %s and cannot be told to load %q: start it with that model, or with --served-model-name", strings.Join(names, ", "), model.GetName())
+	return l.no("serves %s and cannot load %q on request: start it with that model, or with --served-model-name", strings.Join(names, ", "), model.GetName())
 }
 
 func (s *vllm) Sleep(ctx context.Context) error {
@@ -197,7 +197,7 @@ func (s *vllm) Sleep(ctx context.Context) error {
 	}
 	asleep, err := s.flag(ctx, "is_sleeping")
 	if err == nil && !asleep {
-		return s.no("did not fall asleep: start it with --enable-sleep-mode")
+		return s.no("did not enter sleep mode: start it with --enable-sleep-mode")
 	}
 	return err
 }
@@ -232,7 +232,7 @@ func (s *vllm) order(ctx context.Context, path string) error {
 	case err != nil:
 		return err
 	case a.missing():
-		return s.no("does not know %s: %s", a.asked, vllmDevMode)
+		return s.no("does not support %s: %s", a.asked, vllmDevMode)
 	case !a.ok():
 		return a.err()
 	}
@@ -246,7 +246,7 @@ func (s *vllm) Silence(ctx context.Context) error {
 	defer cancel()
 	err := silence(ctx, func(ctx context.Context) error { return s.order(ctx, "/pause?mode=abort") }, s.Progress)
 	if err != nil {
-		return fmt.Errorf("end the work of vLLM: %w", err)
+		return fmt.Errorf("abort vLLM's requests: %w", err)
 	}
 	return s.order(ctx, "/resume")
 }
@@ -259,7 +259,7 @@ func (s *vllm) abilities() []ability {
 		}
 	}
 	return []ability{
-		{"sleep", "it says whether it sleeps; that it can is seen when it does: it needs --enable-sleep-mode, too", asks("is_sleeping")},
-		{"silence", "it can be paused", asks("is_paused")},
+		{"sleep", "the server reports whether it is sleeping; sleep itself was not tested and also needs --enable-sleep-mode", asks("is_sleeping")},
+		{"silence", "the server can be paused", asks("is_paused")},
 	}
 }

@@ -34,7 +34,7 @@ func until(ctx context.Context, what string, check func(context.Context) (bool, 
 		select {
 		case <-timer.C:
 		case <-ctx.Done():
-			return &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("the time was over before %s", what)}
+			return &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("timed out waiting for %s", what)}
 		}
 	}
 }
@@ -42,7 +42,7 @@ func until(ctx context.Context, what string, check func(context.Context) (bool, 
 // silence has a server end its work, again and again, until it has twice in a row none.
 func silence(ctx context.Context, end func(context.Context) error, work func(context.Context) (Progress, error)) error {
 	quiet := 0
-	return until(ctx, "the server had no work any more", func(ctx context.Context) (bool, error) {
+	return until(ctx, "the server to become idle", func(ctx context.Context) (bool, error) {
 		if err := end(ctx); err != nil {
 			return false, err
 		}
@@ -63,7 +63,7 @@ func (l lacks) idle(ctx context.Context, work func(context.Context) (Progress, e
 	return silence(ctx, func(context.Context) error { return nil }, func(ctx context.Context) (Progress, error) {
 		p, err := work(ctx)
 		if err == nil && p.Running+p.Queued > 0 {
-			err = fmt.Errorf("%w (it works on %d requests, %d wait)", l.Silence(ctx), p.Running, p.Queued)
+			err = fmt.Errorf("%w (%d requests running, %d queued)", l.Silence(ctx), p.Running, p.Queued)
 		}
 		return p, err
 	})

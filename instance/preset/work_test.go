@@ -95,11 +95,11 @@ func TestProgress(t *testing.T) {
 		{"no metrics", "llamacpp", map[string]reply{"GET /metrics": says(501, `{"error":{"code":501,"message":"This server does not support metrics endpoint.","type":"not_supported_error"}}`)}, Progress{}, "--metrics"},
 		{"a long first prefill", "tgi", metrics(tgiMetrics), counts(100, 1, 4, 17, 6), ""},
 		{"nothing asked yet", "tgi", metrics(""), Progress{}, ""},
-		{"a backend that counts nothing", "tgi", metrics("tgi_request_count 9\ntgi_request_success 6\n"), Progress{}, "does not show its work"},
-		{"none", "ollama", nil, Progress{}, "no counters"},
-		{"none", "torchserve", nil, Progress{}, "no counters"},
-		{"port unknown", "triton", nil, Progress{}, "usually 8002: give their URL"},
-		{"port unknown", "mlserver", nil, Progress{}, "usually 8082: give their URL"},
+		{"a backend that counts nothing", "tgi", metrics("tgi_request_count 9\ntgi_request_success 6\n"), Progress{}, "does not report progress"},
+		{"none", "ollama", nil, Progress{}, "no engine progress counters"},
+		{"none", "torchserve", nil, Progress{}, "no engine progress counters"},
+		{"port unknown", "triton", nil, Progress{}, "usually 8002: set the metrics URL"},
+		{"port unknown", "mlserver", nil, Progress{}, "usually 8082: set the metrics URL"},
 		{"port unknown", "rayserve", nil, Progress{}, "--metrics-export-port"},
 	} {
 		t.Run(c.preset+"/"+c.name, func(t *testing.T) {
