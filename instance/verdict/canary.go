@@ -195,7 +195,7 @@ func (j *Judge) canaryFailed(until time.Duration, err error) {
 	}
 	while := "and no request succeeded"
 	if timedOut {
-		while = "with no other work to be seen"
+		while = "with no other requests visible"
 	}
-	j.fail(CauseCanary, fmt.Sprintf("%d canaries in a row failed %s, over %v at least%s: %s", j.limits.Canaries, while, least, what, j.canaryError))
+	j.fail(CauseCanary, fmt.Sprintf("%d consecutive canaries failed %s, over at least %v%s: %s", j.limits.Canaries, while, least, what, j.canaryError))
 }

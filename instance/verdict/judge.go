@@ -124,7 +124,7 @@ func (j *Judge) claimed(reason string) {
 	}
 	j.claims++
 	if j.claims >= j.limits.Looks {
-		j.fail(CauseSaid, fmt.Sprintf("it says so itself, in %d looks in a row: %s", j.limits.Looks, reason))
+		j.fail(CauseSaid, fmt.Sprintf("the model server reported failure in %d consecutive health checks: %s", j.limits.Looks, reason))
 	}
 }
 

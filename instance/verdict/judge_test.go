@@ -183,7 +183,7 @@ func TestJudge_AnotherKey(t *testing.T) {
 func TestJudge_Restart(t *testing.T) {
 	s, p := newScene(), preset.Progress{Steps: 9, Running: 1}
 	s.hangs(p, quick.Prefill+4*quick.Interval)
-	s.want(t, stFailed, "no step")
+	s.want(t, stFailed, "no progress")
 	s.looks(preset.Look{Reach: preset.Refused, Reason: "refused"}, 5)
 	s.want(t, stDown, "refused")
 	s.looks(preset.Look{Reach: preset.Answered, State: pb.InstanceState_INSTANCE_STATE_LOADING, Reason: "503"}, 1)
@@ -196,9 +196,9 @@ func TestJudge_Silence(t *testing.T) {
 	s := newScene()
 	silent := preset.Look{Reach: preset.Silent, Reason: "no answer"}
 	s.looks(silent, quick.Looks-1)
-	s.want(t, stReady, "looks go unanswered")
+	s.want(t, stReady, "no response to health checks")
 	s.looks(silent, 1)
-	s.want(t, stDown, "3 looks in a row went unanswered: no answer")
+	s.want(t, stDown, "no response to 3 consecutive health checks: no answer")
 	if got, want := s.Verdict().Evidence.Silent, time.Duration(quick.Looks-1)*quick.Interval; got != want {
 		t.Errorf("silent for %v, want %v: from when the first look was due", got, want)
 	}
@@ -210,11 +210,11 @@ func TestJudge_Silence(t *testing.T) {
 		s.looks(silent, 1)
 		s.reads(preset.Progress{Steps: 4, Aside: true}, quick.Interval)
 	}
-	s.want(t, stDown, "3 looks in a row went unanswered: no answer")
+	s.want(t, stDown, "no response to 3 consecutive health checks: no answer")
 	s.looks(preset.Look{Reach: preset.Refused, Reason: "refused"}, 1)
 	s.want(t, stDown, "refused")
 	s.looks(preset.Look{Reach: preset.Answered}, 1) // that makes no sense
-	s.want(t, stDown, "has not answered yet")
+	s.want(t, stDown, "no response yet")
 }
 
 // A reading that took long says how the engine stood when it was asked for, at best.
@@ -231,7 +231,7 @@ func TestJudge_SlowReading(t *testing.T) {
 	s.Progress(asked, s.at, p, nil)
 	s.want(t, stReady, "")
 	s.reads(p, quick.Interval)
-	s.want(t, stFailed, "no step")
+	s.want(t, stFailed, "no progress")
 }
 
 // trial lets one canary end, with the counters as they are before, meanwhile and after.
@@ -298,7 +298,7 @@ func TestJudge_Canaries(t *testing.T) {
 		for range quick.Canaries {
 			s.trial(t, broken, idle, with(1), idle)
 		}
-		s.want(t, stFailed, "3 canaries in a row failed")
+		s.want(t, stFailed, "3 consecutive canaries failed")
 		if got, want := s.Verdict().Evidence.Silent, s.at.Sub(proven); got != want {
 			t.Fatalf("nothing has shown for %v that it works, want %v", got, want)
 		}
@@ -309,7 +309,7 @@ func TestJudge_Canaries(t *testing.T) {
 		for i := range uint32(quick.Canaries) {
 			s.trial(t, late, with(i), with(i+1), with(i+1))
 		}
-		s.want(t, stFailed, "3 canaries in a row failed")
+		s.want(t, stFailed, "3 consecutive canaries failed")
 		s.trial(t, nil, with(3), with(4), idle)
 		s.want(t, stReady, "")
 	})
@@ -349,7 +349,7 @@ func TestJudge_Canaries(t *testing.T) {
 		s.reads(idle, quick.Interval)
 		for range 3 * quick.Canaries {
 			s.trial(t, fmt.Errorf("%w: 401", preset.ErrKey), idle, idle, idle)
-			s.want(t, stReady, "nothing would show that it hangs without a request: no access: 401")
+			s.want(t, stReady, "hang detection is unavailable while idle: no access: 401")
 		}
 		s.trial(t, nil, idle, idle, idle)
 		if v := s.Verdict(); v.Reason != "" {
@@ -366,7 +366,7 @@ func TestJudge_Canaries(t *testing.T) {
 		}
 		// What it was found guilty of ends with the work.
 		s.reads(with(1), 2*quick.Prefill)
-		s.want(t, stFailed, "no step for 300ms")
+		s.want(t, stFailed, "no progress for 300ms")
 		s.reads(idle, quick.Interval)
 		s.want(t, stReady, "")
 	})
@@ -416,7 +416,7 @@ func TestJudge_ReasonsAreSteady(t *testing.T) {
 		}
 	}
 	t.Log(changes, last)
-	s.want(t, stFailed, "no step for 300ms, longer than a prompt may take")
+	s.want(t, stFailed, "no progress for 300ms, longer than a prompt may take")
 }
 
 func TestLimits_Validate(t *testing.T) {

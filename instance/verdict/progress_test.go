@@ -31,5 +31,5 @@ func TestJudge_PromptIsLeft(t *testing.T) {
 	s.reads(p, quick.Interval)
 	p.Steps++
 	s.hangs(p, quick.Decode+4*quick.Interval)
-	s.want(t, stFailed, "no step for 100ms, with 2 requests")
+	s.want(t, stFailed, "no progress for 100ms, with 2 requests")
 }

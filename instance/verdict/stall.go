@@ -52,7 +52,7 @@ func (j *Judge) checkStall(p preset.Progress) {
 	if j.prompt {
 		cause, what = CausePrefill, ", "+overPrompt
 	}
-	j.fail(cause, fmt.Sprintf("its engine made no step for %v%s, with %d requests running and %d queued; the count stands at %d",
+	j.fail(cause, fmt.Sprintf("the engine made no progress for %v%s, with %d requests running and %d queued; step counter stuck at %d",
 		j.bears(), what, p.Running, p.Queued, p.Steps))
 }
 

@@ -38,7 +38,7 @@ func TestJudge_AsksBeforeFailingOnCounters(t *testing.T) {
 		s.run(quick.Prefill-quick.Interval, outcome, steady(quiet))
 		s.want(t, stReady, "")
 		s.run(4*quick.Interval, outcome, steady(quiet))
-		s.want(t, stFailed, "no step for 300ms")
+		s.want(t, stFailed, "no progress for 300ms")
 	}
 }
 
@@ -49,7 +49,7 @@ func TestJudge_ParkedRequestsWithoutCanary(t *testing.T) {
 	s.run(3*quick.Prefill, preset.ErrUnsupported, steady(preset.Progress{Steps: 9, Queued: 1, Parked: 1}))
 	s.want(t, stReady, "no canary")
 	s.run(2*quick.Prefill, preset.ErrUnsupported, steady(preset.Progress{Steps: 9, Queued: 2, Parked: 1}))
-	s.want(t, stFailed, "no step")
+	s.want(t, stFailed, "no progress")
 }
 
 // The canary that confirms a stall shows up in the queue, where it must not pass for a new prompt.
@@ -63,7 +63,7 @@ func TestJudge_ConfirmingCanaryKeepsTheLimit(t *testing.T) {
 		}
 		return p
 	})
-	s.want(t, stFailed, "no step for 100ms")
+	s.want(t, stFailed, "no progress for 100ms")
 }
 
 func TestJudge_StepsExcuseNoError(t *testing.T) {
@@ -100,7 +100,7 @@ func TestJudge_OwnStepsAreNoSignOfLife(t *testing.T) {
 				}
 				return p
 			})
-			s.want(t, stFailed, "3 canaries in a row failed")
+			s.want(t, stFailed, "3 consecutive canaries failed")
 		})
 	}
 }

@@ -70,13 +70,13 @@ func (j *Judge) Verdict() Verdict {
 	case j.refused:
 		v.State, v.Cause, v.Reason = down, CauseRefused, j.why
 	case j.state == down: // it has never answered
-		v.Cause, v.Reason = CauseSilent, "has not answered yet"
+		v.Cause, v.Reason = CauseSilent, "no response yet"
 		if j.silent > 0 {
 			v.Reason += ": " + j.silence
 		}
 	case j.mute >= j.limits.Looks:
 		v.State, v.Cause = down, CauseSilent
-		v.Reason = fmt.Sprintf("%d looks in a row went unanswered: %s", j.limits.Looks, j.silence)
+		v.Reason = fmt.Sprintf("no response to %d consecutive health checks: %s", j.limits.Looks, j.silence)
 		v.Evidence.Silent = max(j.watched-j.spoke-j.limits.Interval, 0)
 	case j.failure.cause != CauseNone:
 		v.State, v.Cause, v.Reason = failed, j.failure.cause, j.failure.reason
@@ -108,10 +108,10 @@ func (j *Judge) worry() string {
 		add("%s", j.said)
 	}
 	if j.silent > 1 {
-		add("looks go unanswered: %s", j.silence)
+		add("no response to health checks: %s", j.silence)
 	}
 	if j.claim != "" {
-		add("it says that it has failed: %s", j.claim)
+		add("the model server reports failure: %s", j.claim)
 	}
 	if !works(j.state) {
 		return strings.Join(all, "; ")
@@ -119,9 +119,9 @@ func (j *Judge) worry() string {
 	// A single reading that fails is not worth a word.
 	if j.unread != "" && (!j.counted || j.watched-j.readAt > MinReadings*j.limits.Interval) {
 		if j.blind() {
-			add("only canaries would show that its engine hangs: %s", j.unread)
+			add("hang detection relies on canaries only: %s", j.unread)
 		} else {
-			add("nothing would show that its engine hangs: %s", j.unread)
+			add("hang detection is unavailable: %s", j.unread)
 		}
 	}
 	if j.unable != "" {
@@ -131,10 +131,10 @@ func (j *Judge) worry() string {
 		add("%s", w)
 	}
 	if j.barred != "" {
-		add("nothing would show that it hangs without a request: %s", j.barred)
+		add("hang detection is unavailable while idle: %s", j.barred)
 	}
 	if j.stalls() && j.still >= j.bears()/2 && j.bypassed == 0 {
-		add("no step for half of the %v that it is given with requests under way", j.bears())
+		add("no progress for half of the %v stall timeout, with requests in progress", j.bears())
 	}
 	if j.failures > 0 {
 		add("a canary failed: %s", j.canaryError)
