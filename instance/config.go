@@ -168,11 +168,11 @@ func (c Config) Validate() error {
 	}
 	switch c.Kind {
 	case KindGRPC:
-		need(!hooks, "kind grpc is promoted and demoted over gRPC: leave the hooks out, or use kind http or tcp")
+		need(!hooks, "kind grpc is promoted and demoted over gRPC: remove the hooks, or use kind http or tcp")
 		errs = append(errs, c.validateGRPC())
 	case KindHTTP, KindTCP:
 		need(len(c.Dial) == 0, "dial options are for kind grpc, not %s", c.Kind)
-		need(len(c.Hooks.Demote) > 0 || c.Killable, "kind %s needs a demote hook, a command that ends what the server does and leaves it a healthy standby, such as a script with 'systemctl stop S && systemctl start --no-block S': nothing else could silence it, and one that only stops it leaves no candidate; or let hanode start the server itself: hanode run ... -- COMMAND", c.Kind)
+		need(len(c.Hooks.Demote) > 0 || c.Killable, "kind %s needs a demote hook, a command that aborts the server's requests and leaves it a healthy standby, such as a script with 'systemctl stop S && systemctl start --no-block S': nothing else can fence the server, and a hook that only stops it leaves no failover candidate; or let hanode start the server itself: hanode run ... -- COMMAND", c.Kind)
 		_, err := c.address()
 		errs = append(errs, err)
 	default:
@@ -194,7 +194,7 @@ func (c Config) validateGRPC() error {
 		return err
 	}
 	if len(c.Dial) == 0 && !isLoopback(host) {
-		return fmt.Errorf("target %q is not on this machine: give transport credentials in the dial options", c.Target)
+		return fmt.Errorf("target %q is not on this machine: set transport credentials in the dial options", c.Target)
 	}
 	return nil
 }

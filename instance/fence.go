@@ -61,5 +61,5 @@ func (f Fence) validate() error {
 	case "", FenceAuto, FenceGate, FenceKill:
 		return nil
 	}
-	return fmt.Errorf("fence %q is not known: use %s, %s or %s", string(f), FenceAuto, FenceGate, FenceKill)
+	return fmt.Errorf("unknown fence %q: use %s, %s or %s", string(f), FenceAuto, FenceGate, FenceKill)
 }

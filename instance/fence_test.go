@@ -53,7 +53,7 @@ func TestResolveFence_EveryPreset(t *testing.T) {
 
 func TestFence_UnknownValue(t *testing.T) {
 	err := Config{Kind: "vllm", Target: "http://127.0.0.1:8000", Fence: "stonith"}.Validate()
-	if !errors.Is(err, hastate.ErrInvalid) || !strings.Contains(err.Error(), `fence "stonith" is not known`) {
+	if !errors.Is(err, hastate.ErrInvalid) || !strings.Contains(err.Error(), `unknown fence "stonith"`) {
 		t.Errorf("got %v", err)
 	}
 }

@@ -186,7 +186,7 @@ func (g *grpcInstance) newestReading() (reading uint64, age time.Duration, asked
 }
 
 // errUnwitnessed is why a port that refuses proves nothing.
-var errUnwitnessed = errors.New("its port refuses connections, and this node did not see it end: it may be shutting down")
+var errUnwitnessed = errors.New("the model server refuses connections, but this node did not see it exit: it may be shutting down")
 
 // gone reports whether the process certainly is gone: its port refuses connections, and
 // the one over which it was heard has ended. A connection that is breaking is waited for
@@ -205,7 +205,7 @@ func (g *grpcInstance) gone(ctx context.Context) (bool, error) {
 		select {
 		case <-live:
 		case <-timer.C:
-			return false, fmt.Errorf("its port refuses connections, and it is still heard over an older one: it is shutting down: %w", err)
+			return false, fmt.Errorf("the model server is shutting down: it refuses new connections but still responds on an existing one: %w", err)
 		case <-ctx.Done():
 			return false, ctx.Err()
 		}
@@ -232,7 +232,7 @@ func (g *grpcInstance) Load(ctx context.Context, model *pb.ModelRef) error {
 		return err
 	}
 	if !info.Has(pb.Capability_CAPABILITY_LOAD) {
-		return fmt.Errorf("%w: instance %s cannot be told to load a model: give it the model when it starts", hastate.ErrPrecondition, g.cfg.Target)
+		return fmt.Errorf("%w: instance %s cannot load a model on request: specify the model at startup", hastate.ErrPrecondition, g.cfg.Target)
 	}
 	_, err = client.Load(ctx, &pb.LoadRequest{Model: model})
 	if err == nil {

@@ -66,17 +66,17 @@ func (g *grpcInstance) afterUnknownPromote(ctx context.Context, p Promotion, cau
 func (g *grpcInstance) verify(ctx context.Context, p Promotion, answered *pb.ModelRef) (*pb.ModelRef, error) {
 	st, full, err := g.current(ctx)
 	if err != nil {
-		return nil, &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("instance %s said that it is promoted under epoch %d and then did not answer: %v", g.cfg.Target, p.Epoch, err)}
+		return nil, &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("instance %s confirmed promotion under epoch %d and then did not respond: %v", g.cfg.Target, p.Epoch, err)}
 	}
 	if full && st.Epoch > p.Epoch {
 		return nil, &hastate.FencedError{Group: p.Group, Epoch: p.Epoch, NewestEpoch: st.Epoch}
 	}
 	if full && (st.Epoch != p.Epoch || st.Role != pb.Role_ROLE_PRIMARY) {
-		return nil, fmt.Errorf("promote instance %s: %w: it said that it is promoted under epoch %d, its status says %v under epoch %d",
+		return nil, fmt.Errorf("promote instance %s: %w: the model server confirmed promotion under epoch %d, but reports %v under epoch %d",
 			g.cfg.Target, hastate.ErrPrecondition, p.Epoch, st.Role, st.Epoch)
 	}
 	if !g.serving(st, p.Epoch) {
-		return nil, fmt.Errorf("promote instance %s: %w: it said that it is promoted under epoch %d, its status says %v (%s)",
+		return nil, fmt.Errorf("promote instance %s: %w: the model server confirmed promotion under epoch %d, but reports %v (%s)",
 			g.cfg.Target, hastate.ErrPrecondition, p.Epoch, st.State, st.Reason)
 	}
 	return g.accept(p, answered, st)
@@ -122,7 +122,7 @@ func (g *grpcInstance) accept(p Promotion, answered *pb.ModelRef, st Status) (*p
 func matchModel(asked, answered *pb.ModelRef, inMemory []*pb.ModelRef) (*pb.ModelRef, error) {
 	want := asked.GetDigest()
 	wrong := func(m *pb.ModelRef) error {
-		return fmt.Errorf("%w: it serves model %q version %q digest %q, the group asks for digest %q: load that model, or change the group's",
+		return fmt.Errorf("%w: the model server serves model %q version %q digest %q, but the group requires digest %q: load that model, or change the group's model",
 			hastate.ErrPrecondition, m.GetName(), m.GetVersion(), m.GetDigest(), want)
 	}
 	if want != "" && answered != nil && answered.GetDigest() != want {

@@ -72,7 +72,7 @@ func (g *grpcInstance) feed(ctx context.Context, emit func(event) bool) {
 				return
 			}
 			broken = unheard(err)
-			g.cfg.Logger.Debug("instance: connection ended", "target", g.cfg.Target, "error", err)
+			g.cfg.Logger.Debug("instance: connection closed", "target", g.cfg.Target, "error", err)
 			if answered && pace.ended(time.Now()) {
 				continue
 			}
@@ -195,7 +195,7 @@ func (g *grpcInstance) stream(ctx context.Context, client pb.InstanceServiceClie
 				return cause
 			}
 			if errors.Is(err, io.EOF) {
-				return errors.New("the server ended the status stream")
+				return errors.New("the server closed the status stream")
 			}
 			return err
 		}
@@ -244,9 +244,9 @@ func (g *grpcInstance) health(ctx context.Context, conn *grpc.ClientConn) event 
 	case err == nil && resp.GetStatus() == healthpb.HealthCheckResponse_SERVING:
 		return ready
 	case err == nil:
-		return event{kind: unready, reason: "health service says " + resp.GetStatus().String()}
+		return event{kind: unready, reason: "health service reports " + resp.GetStatus().String()}
 	case status.Code(err) == codes.Unimplemented:
-		ready.status.Reason = "has no health service, but answers"
+		ready.status.Reason = "responds, but has no health service"
 		_, err = pb.NewInstanceServiceClient(conn).GetInfo(ctx, &pb.GetInfoRequest{})
 		if err == nil || status.Code(err) == codes.Unimplemented {
 			return ready
@@ -258,7 +258,7 @@ func (g *grpcInstance) health(ctx context.Context, conn *grpc.ClientConn) event 
 // unheard is for people why a server was not heard.
 func unheard(err error) string {
 	if errors.Is(err, context.DeadlineExceeded) || status.Code(err) == codes.DeadlineExceeded {
-		return "no answer in time"
+		return "request timed out"
 	}
 	return text(hastate.Reason(err))
 }

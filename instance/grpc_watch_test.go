@@ -95,7 +95,7 @@ func TestGRPC_WatchHung(t *testing.T) {
 	t.Run("never answers", func(t *testing.T) {
 		w := startWatch(t, open(t, instance.Config{Kind: "grpc", Target: deaf(t), Timeout: 50 * time.Millisecond}))
 		w.until(t, "down with the reason", func(st instance.Status) bool {
-			return st.State == down && !st.Gone && st.Reason == "no answer in time"
+			return st.State == down && !st.Gone && st.Reason == "request timed out"
 		})
 		for _, st := range w.statuses() {
 			if st.Gone {

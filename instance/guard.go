@@ -52,7 +52,7 @@ func (g *guard) promote(ctx context.Context, group string, epoch uint64) (hook c
 	select {
 	case g.turn <- struct{}{}:
 	case <-ctx.Done():
-		return nil, nil, fmt.Errorf("wait for the hook before: %w", ctx.Err())
+		return nil, nil, fmt.Errorf("wait for the previous hook: %w", ctx.Err())
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -108,7 +108,7 @@ func (g *guard) demote(ctx context.Context, group string, epoch uint64) (finish 
 	select {
 	case g.turn <- struct{}{}:
 	case <-ctx.Done():
-		return nil, fmt.Errorf("wait for the hook before: %w", ctx.Err())
+		return nil, fmt.Errorf("wait for the previous hook: %w", ctx.Err())
 	}
 	return func(failed error) {
 		g.mu.Lock()

@@ -124,7 +124,7 @@ func (o order) environ() []string {
 func runHook(ctx context.Context, argv []string, o order) error {
 	input, err := json.Marshal(o)
 	if err != nil {
-		return fmt.Errorf("encode order of hook: %w", err)
+		return fmt.Errorf("encode hook input: %w", err)
 	}
 	output := &tail{limit: maxHookOutput}
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...) //nolint:gosec // the operator configured it
@@ -148,7 +148,7 @@ func runHook(ctx context.Context, argv []string, o order) error {
 	}
 	code := cmd.ProcessState.ExitCode()
 	if ctx.Err() != nil && code != ocfOK {
-		return &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("%s hook was killed at its deadline: %s", o.Action, output)}
+		return &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("%s hook timed out and was killed: %s", o.Action, output)}
 	}
 	if err == nil || (errors.Is(err, exec.ErrWaitDelay) && code == ocfOK) {
 		return nil
@@ -174,11 +174,11 @@ func hookResult(action string, code int, output string) error {
 	case code == ocfNotRunning:
 		meaning = "the server is not running"
 	case code == ocfRunningMaster:
-		meaning = "the server still is the primary"
+		meaning = "the server is still the primary"
 	case code == ocfFailedMaster:
 		meaning = "the server failed as the primary"
 	case code < 0:
-		meaning = "ended by a signal"
+		meaning = "killed by a signal"
 	}
 	return &HookError{Action: action, Code: code, Meaning: meaning, Output: output}
 }

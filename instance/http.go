@@ -111,7 +111,7 @@ func (h *httpProbe) probe(ctx context.Context) event {
 		return event{kind: unready, reason: text(reason)}
 	case http.StatusUnauthorized, http.StatusForbidden:
 		if h.key.Header() != "" {
-			return event{kind: locked, reason: text(reason + ": it asks for another key (api_key_file)")}
+			return event{kind: locked, reason: text(reason + ": API key missing or rejected (check api_key_file)")}
 		}
 	}
 	return event{kind: failed, reason: text(reason)}

@@ -126,7 +126,7 @@ func isReady(state pb.InstanceState, reason string) error {
 	if state == pb.InstanceState_INSTANCE_STATE_READY {
 		return nil
 	}
-	return fmt.Errorf("%w: it is not healthy: %s", hastate.ErrPrecondition, text(reason))
+	return fmt.Errorf("%w: the model server is not healthy: %s", hastate.ErrPrecondition, text(reason))
 }
 
 func (p Promotion) checked() (Promotion, error) {
@@ -153,7 +153,7 @@ func (d Demotion) checked() (Demotion, error) {
 		d.Deadline = DefaultDemoteTimeout
 	}
 	if d.Epoch == 0 {
-		return d, fmt.Errorf("%w: a demotion needs the epoch that ends, not 0", hastate.ErrInvalid)
+		return d, fmt.Errorf("%w: a demotion needs the epoch being revoked, not 0", hastate.ErrInvalid)
 	}
 	if d.Deadline < time.Millisecond || d.Deadline.Milliseconds() > math.MaxUint32 {
 		return d, fmt.Errorf("%w: deadline %v of a demotion must be between 1ms and 49 days", hastate.ErrInvalid, d.Deadline)

@@ -34,7 +34,7 @@ func runOnLeash(ctx context.Context, cmd *exec.Cmd) error {
 	if err := l.Hold(cmd.Process.Pid); err != nil {
 		_ = cmd.Cancel()
 		ended := cmd.Wait()
-		_, _ = fmt.Fprintf(cmd.Stderr, "it could not be tied to this process: %v", err)
+		_, _ = fmt.Fprintf(cmd.Stderr, "could not tie the hook's lifetime to this process: %v", err)
 		return ended
 	}
 	return leash.Wait(ctx, cmd)

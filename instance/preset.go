@@ -79,11 +79,11 @@ func (c Config) validatePreset() error {
 	if c.Server == nil {
 		p, err := preset.Find(c.Kind)
 		if err != nil {
-			return fmt.Errorf("kind %q is not known: use grpc, http or tcp, or a preset: %s", c.Kind, strings.Join(preset.Names(), ", "))
+			return fmt.Errorf("unknown kind %q: use grpc, http or tcp, or a preset: %s", c.Kind, strings.Join(preset.Names(), ", "))
 		}
 		silences = p.Silence != ""
 		if c.Target == "" {
-			errs = append(errs, fmt.Errorf("kind %s needs a target, where the server is, such as http://127.0.0.1:8000", c.Kind))
+			errs = append(errs, fmt.Errorf("kind %s needs a target (the server's address), such as http://127.0.0.1:8000", c.Kind))
 		} else if s, err := c.openPreset(); err != nil { // it knows what it needs
 			errs = append(errs, err)
 		} else {
@@ -94,7 +94,7 @@ func (c Config) validatePreset() error {
 		errs = append(errs, fmt.Errorf("dial options are for kind grpc, not %s", c.Kind))
 	}
 	if !silences && len(c.Hooks.Demote) == 0 && !c.Killable {
-		errs = append(errs, fmt.Errorf("a server of kind %s cannot be told to end its work, as one that is no longer the primary must: put it on loopback behind this node's gate (--gate-listen), start it under this node ('hanode run -- CMD'), which can kill it, or give a demote hook that restarts it, such as a script with 'systemctl stop S && systemctl start --no-block S'", c.Kind))
+		errs = append(errs, fmt.Errorf("a server of kind %s cannot be told to end its work (abort requests) after demotion: put it on loopback behind this node's gate (--gate-listen), start it under this node ('hanode run -- CMD'), which can kill it, or give a demote hook that restarts it, such as a script with 'systemctl stop S && systemctl start --no-block S'", c.Kind))
 	}
 	return errors.Join(append(errs, c.limits().Validate())...)
 }
@@ -143,7 +143,7 @@ func (a *attached) Load(ctx context.Context, model *pb.ModelRef) error {
 	ctx, cancel = context.WithTimeout(ctx, a.limits.Unanswered())
 	defer cancel()
 	if err := a.verify(ctx); err != nil {
-		return fmt.Errorf("%w: instance %s has loaded the model, and a canary failed: %w", hastate.ErrPrecondition, a.cfg.Target, err)
+		return fmt.Errorf("%w: instance %s loaded the model, but a canary failed: %w", hastate.ErrPrecondition, a.cfg.Target, err)
 	}
 	return nil
 }
@@ -152,7 +152,7 @@ func (a *attached) Load(ctx context.Context, model *pb.ModelRef) error {
 func (a *attached) load(ctx context.Context, model *pb.ModelRef) error {
 	if model.GetName() == "" && model.GetDigest() == "" {
 		if a.cfg.Model == "" {
-			return fmt.Errorf("%w: instance %s has none in memory: say which it is to have (--instance-model, or hactl group set --model)", ErrWhichModel, a.cfg.Target)
+			return fmt.Errorf("%w: instance %s has no model in memory: specify one with --instance-model or hactl group set --model", ErrWhichModel, a.cfg.Target)
 		}
 		model = &pb.ModelRef{Name: a.cfg.Model}
 	}

@@ -52,7 +52,7 @@ func (a *attached) promote(ctx context.Context, pr Promotion) (*pb.ModelRef, err
 	// READY is what it says itself.
 	if worked := a.worked.Swap(nil); worked == nil || time.Since(*worked) > worksOn {
 		if err := a.verify(ctx); err != nil {
-			return nil, fmt.Errorf("%w: it says that it is READY, and a canary failed: %w", hastate.ErrPrecondition, err)
+			return nil, fmt.Errorf("%w: the model server reports READY, but a canary failed: %w", hastate.ErrPrecondition, err)
 		}
 	}
 	return servedOf(pr.Model, modelsOf(models))
@@ -93,7 +93,7 @@ func (a *attached) ready(ctx context.Context, model *pb.ModelRef) ([]*pb.ModelRe
 		var err error
 		switch {
 		case l.Reach == preset.Refused || l.State == pb.InstanceState_INSTANCE_STATE_FAILED || l.NeedsKey:
-			return nil, fmt.Errorf("%w: it is not healthy: %s", hastate.ErrPrecondition, text(l.Reason))
+			return nil, fmt.Errorf("%w: the model server is not healthy: %s", hastate.ErrPrecondition, text(l.Reason))
 		case l.State == pb.InstanceState_INSTANCE_STATE_READY && !lacksDigest(model, l.Models):
 			return l.Models, nil
 		case l.State == pb.InstanceState_INSTANCE_STATE_WARM:
@@ -105,7 +105,7 @@ func (a *attached) ready(ctx context.Context, model *pb.ModelRef) ([]*pb.ModelRe
 			return nil, err
 		}
 		if !pause(ctx, min(a.cfg.Interval, 100*time.Millisecond), nil) {
-			return nil, &hastate.OutcomeUnknownError{Reason: "it was not READY in time: " + text(l.Reason)}
+			return nil, &hastate.OutcomeUnknownError{Reason: "timed out waiting for the model server to be READY: " + text(l.Reason)}
 		}
 	}
 }

@@ -162,7 +162,7 @@ func TestPreset_Watch(t *testing.T) {
 		e.set(func(e *engine) {
 			e.progress, e.hung["canary"] = preset.Progress{Steps: 100, Running: 3, Queued: 1}, true
 		})
-		w.until(t, "failed", isFailed("no step for 400ms, longer than a prompt may take, with 3 requests running and 1 queued"))
+		w.until(t, "failed", isFailed("no progress for 400ms, longer than a prompt may take, with 3 requests running and 1 queued"))
 		if st, _ := w.last(); st.Cause != "prefill" || st.Still < 400*time.Millisecond || st.InFlight != 3 || st.Queued != 1 || st.Steps != 100 {
 			t.Fatalf("%+v is no evidence", st)
 		}
@@ -173,7 +173,7 @@ func TestPreset_Watch(t *testing.T) {
 		e := newEngine()
 		e.hung["canary"] = true
 		w := startWatch(t, attach(t, e, nil))
-		w.until(t, "failed", isFailed("3 canaries in a row failed"))
+		w.until(t, "failed", isFailed("3 consecutive canaries failed"))
 		e.set(func(e *engine) { e.hung["canary"] = false })
 		w.until(t, "ready again", isState(ready))
 	})
@@ -185,18 +185,18 @@ func TestPreset_Watch(t *testing.T) {
 			e.hung["look"], e.hung["canary"] = true, true
 			e.progress = preset.Progress{Steps: 100, Running: 3}
 		})
-		w.until(t, "failed", isFailed("no step"))
+		w.until(t, "failed", isFailed("no progress"))
 	})
 	t.Run("no counters", func(t *testing.T) {
 		e := newEngine()
 		e.blind = fmt.Errorf("%w: start it with --metrics", preset.ErrUnsupported)
 		w := startWatch(t, attach(t, e, nil))
 		w.until(t, "ready, and why that says little", func(st instance.Status) bool {
-			return isState(ready)(st) && strings.Contains(st.Reason, "nothing would show that its engine hangs") && strings.Contains(st.Reason, "--metrics")
+			return isState(ready)(st) && strings.Contains(st.Reason, "hang detection is unavailable") && strings.Contains(st.Reason, "--metrics")
 		})
 		e.set(func(e *engine) { e.canary = errors.New("500") })
 		w = startWatch(t, attach(t, e, func(c *instance.Config) { c.Canary.Blind = true }))
-		w.until(t, "failed by canaries", isFailed("canaries in a row failed"))
+		w.until(t, "failed by canaries", isFailed("consecutive canaries failed"))
 	})
 	t.Run("canaries that a saturated server turns away", func(t *testing.T) {
 		e := newEngine()
@@ -249,7 +249,7 @@ func TestPreset_Promote(t *testing.T) {
 		{name: "no canaries", setup: func(e *engine) { e.canary = preset.ErrUnsupported }, calls: "canary", digest: digestA},
 		{name: "refused", setup: func(e *engine) { e.look = preset.Look{Reach: preset.Refused} }, want: hastate.ErrPrecondition},
 		{name: "failed", setup: func(e *engine) { e.look.State = pb.InstanceState_INSTANCE_STATE_FAILED }, want: hastate.ErrPrecondition},
-		{name: "another key", setup: func(e *engine) { e.look = preset.Look{Reach: preset.Silent, NeedsKey: true} }, want: hastate.ErrPrecondition},
+		{name: "API key missing or rejected", setup: func(e *engine) { e.look = preset.Look{Reach: preset.Silent, NeedsKey: true} }, want: hastate.ErrPrecondition},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			e := newEngine()

@@ -133,5 +133,5 @@ func TestCanary_GivenUp(t *testing.T) {
 	if in.Canary(t.Context()) == nil {
 		t.Fatal("it passes")
 	}
-	w.until(t, "failed", isFailed("3 canaries in a row failed"))
+	w.until(t, "failed", isFailed("3 consecutive canaries failed"))
 }

@@ -47,7 +47,7 @@ func openProbed(cfg Config) (*probed, error) {
 func (p *probed) Info(context.Context) (Info, error) { return Info{Engine: p.cfg.Kind}, nil }
 
 func (p *probed) Load(context.Context, *pb.ModelRef) error {
-	return fmt.Errorf("%w: instance %s of kind %s cannot be told to load a model: give it the model when it starts", hastate.ErrPrecondition, p.cfg.Target, p.cfg.Kind)
+	return fmt.Errorf("%w: instance %s of kind %s cannot load a model on request: specify the model at startup", hastate.ErrPrecondition, p.cfg.Target, p.cfg.Kind)
 }
 
 func (p *probed) Close() error {
@@ -177,7 +177,7 @@ func (p *probed) demote(ctx context.Context, d Demotion) error {
 		if p.cfg.Fence == FenceGate {
 			return nil // the gate has canceled the server's requests and forwards no new ones
 		}
-		return fmt.Errorf("%w: there is no demote hook: end its process", preset.ErrUnsupported)
+		return fmt.Errorf("%w: there is no demote hook: the process must be killed", preset.ErrUnsupported)
 	}
 	call, cancel := reserve(ctx, min(p.cfg.Timeout, 100*time.Millisecond))
 	defer cancel()

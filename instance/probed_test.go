@@ -84,7 +84,7 @@ func TestHTTP_Watch(t *testing.T) {
 		again.code.Store(200)
 		w.until(t, "ready again", isState(ready))
 	})
-	t.Run("another key", func(t *testing.T) {
+	t.Run("API key missing or rejected", func(t *testing.T) {
 		h, key := startHealth(t, "127.0.0.1:0", 200), filepath.Join(t.TempDir(), "key")
 		if err := os.WriteFile(key, []byte("k"), 0o600); err != nil {
 			t.Fatal(err)
@@ -102,7 +102,7 @@ func TestHTTP_Watch(t *testing.T) {
 		w.until(t, "down", isState(down))
 		var suspicious int
 		for _, st := range w.statuses() {
-			if st.State == ready && strings.Contains(st.Reason, "of 3 looks failed") {
+			if st.State == ready && strings.Contains(st.Reason, "of 3 health checks failed") {
 				suspicious++
 			}
 		}
@@ -112,7 +112,7 @@ func TestHTTP_Watch(t *testing.T) {
 	})
 	t.Run("hung from the start", func(t *testing.T) {
 		w := startWatch(t, open(t, instance.Config{Kind: "http", Target: "http://" + deaf(t), Timeout: 50 * time.Millisecond, Hooks: demoted}))
-		w.until(t, "down by count", func(st instance.Status) bool { return isState(down)(st) && st.Reason != "has not answered yet" })
+		w.until(t, "down by count", func(st instance.Status) bool { return isState(down)(st) && st.Reason != "no response yet" })
 	})
 	t.Run("killed between two looks", func(t *testing.T) {
 		h := startHealth(t, "127.0.0.1:0", 200)
@@ -231,7 +231,7 @@ func TestHooks_ExitCodes(t *testing.T) {
 		{0, "", ""},
 		{1, "exit code 1 (failed): because", "exit code 1 (failed): because"},
 		{7, "not running", ""},
-		{8, "", "still is the primary"},
+		{8, "", "is still the primary"},
 		{9, "failed as the primary", "failed as the primary"},
 	} {
 		t.Run(strconv.Itoa(tc.code), func(t *testing.T) {

@@ -123,7 +123,7 @@ func (v *view) status(now time.Time) Status {
 	down := Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Gone: v.gone, Reason: v.reason}
 	if !v.known {
 		if v.reason == "" {
-			down.Reason = "has not answered yet"
+			down.Reason = "no response yet"
 		}
 		return down
 	}
@@ -131,7 +131,7 @@ func (v *view) status(now time.Time) Status {
 	if silence := v.silence; v.bySilence {
 		if silence <= silentAfter*v.interval && silence <= time.Duration(v.failAfter)*v.interval {
 			if v.reason != "" {
-				st.Reason = text("asking again: " + v.reason)
+				st.Reason = text("retrying: " + v.reason)
 			}
 			return st
 		}
@@ -144,12 +144,12 @@ func (v *view) status(now time.Time) Status {
 		return st
 	}
 	if v.failures >= v.failAfter {
-		down.Reason = text(fmt.Sprintf("%d looks in a row failed: %s", v.failures, v.reason))
+		down.Reason = text(fmt.Sprintf("%d consecutive health checks failed: %s", v.failures, v.reason))
 		down.Silent = max(v.silence-v.interval, 0)
 		return down
 	}
 	if v.failures > 0 {
-		st.Reason = text(fmt.Sprintf("%d of %d looks failed: %s", v.failures, v.failAfter, v.reason))
+		st.Reason = text(fmt.Sprintf("%d of %d health checks failed: %s", v.failures, v.failAfter, v.reason))
 	}
 	return st
 }

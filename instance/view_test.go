@@ -30,12 +30,12 @@ func TestView(t *testing.T) {
 		gone      bool
 		reason    string
 	}{
-		{name: "nothing known", want: stDown, reason: "has not answered yet"},
+		{name: "nothing known", want: stDown, reason: "no response yet"},
 		{name: "never answered", events: []event{slow}, want: stDown, reason: "slow"},
 		{name: "ready", events: []event{ready}, want: stReady},
 		{name: "one slow look", events: []event{ready, slow}, want: stReady, reason: "1 of 3"},
 		{name: "two slow looks", events: []event{ready, slow, slow}, want: stReady, reason: "2 of 3"},
-		{name: "three slow looks", events: []event{ready, slow, slow, slow}, want: stDown, reason: "3 looks"},
+		{name: "three slow looks", events: []event{ready, slow, slow, slow}, want: stDown, reason: "3 consecutive health checks"},
 		{name: "not in a row", events: []event{ready, slow, slow, ready, slow, slow}, want: stReady, reason: "2 of 3"},
 		{name: "gone at once", events: []event{ready, dead}, want: stDown, gone: true, reason: "refused"},
 		{name: "gone, then slow", events: []event{ready, dead, slow}, want: stDown, reason: "slow"},
@@ -48,10 +48,10 @@ func TestView(t *testing.T) {
 		{name: "another key after gone", events: []event{ready, dead, key}, want: stDown, reason: "401"},
 		{name: "loading again after gone", events: []event{ready, dead, no}, want: stLoading},
 		{name: "stream fresh", bySilence: true, events: []event{ready}, after: 20 * time.Millisecond, want: stReady},
-		{name: "stream broke", bySilence: true, events: []event{ready, slow, slow, slow, slow, slow}, want: stReady, reason: "asking again: slow"},
+		{name: "stream broke", bySilence: true, events: []event{ready, slow, slow, slow, slow, slow}, want: stReady, reason: "retrying: slow"},
 		{name: "stream silent", bySilence: true, events: []event{ready}, after: 31 * time.Millisecond, want: stDown, reason: "silent for 31ms"},
 		{name: "stream gone", bySilence: true, events: []event{ready, dead}, want: stDown, gone: true},
-		{name: "grpc not ready after ready", bySilence: true, events: []event{ready, no, no}, want: stReady, reason: "asking again: 503"},
+		{name: "grpc not ready after ready", bySilence: true, events: []event{ready, no, no}, want: stReady, reason: "retrying: 503"},
 		{name: "grpc not ready for long after ready", bySilence: true, events: []event{ready, no, no}, after: 31 * time.Millisecond, want: stDown, reason: "503"},
 		{name: "grpc loading", bySilence: true, events: []event{no}, want: stLoading},
 	} {
