@@ -55,7 +55,7 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 	defer cancel()
 
 	var mu sync.Mutex // guards all below, and one report at a time
-	seen := instance.Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: "it has not answered yet"}
+	seen := instance.Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: "no response yet"}
 	var life, worked uint64 // the newest, and the newest that was READY
 	var role pb.Role        // when it answered last
 	var downSince time.Time // zero: it answers, or need not
@@ -64,8 +64,8 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 	tell := func() <-chan struct{} {
 		s, changed := a.child.State()
 		if s.Life != life && life != 0 {
-			report(gone(seen, State{Phase: Gone, Reason: "it was started again"}))
-			seen = instance.Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Epoch: seen.Epoch, Reason: "it was started again"}
+			report(gone(seen, State{Phase: Gone, Reason: "the model server was restarted"}))
+			seen = instance.Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Epoch: seen.Epoch, Reason: "the model server was restarted"}
 			anew()
 		}
 		life = s.Life
@@ -86,9 +86,9 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 		case now.State == pb.InstanceState_INSTANCE_STATE_FAILED && now.Role == pb.Role_ROLE_STANDBY && worked == life:
 			// Its holder ends a primary, and has no lease to end here. One that has not worked yet may only be slow to
 			// start.
-			a.child.crashed(life, "it has failed as a standby: "+now.Reason)
+			a.child.crashed(life, "the model server failed as a standby: "+now.Reason)
 		case !downSince.IsZero() && time.Since(downSince) > patience && role == pb.Role_ROLE_STANDBY && worked == life:
-			a.child.crashed(life, "it was down as a standby for "+patience.String()+": "+now.Reason)
+			a.child.crashed(life, "the model server was down as a standby for "+patience.String()+": "+now.Reason)
 		}
 		return changed
 	}
@@ -135,7 +135,7 @@ func (a *attached) view(seen instance.Status, s State) instance.Status {
 	case Gone, Failed:
 		return gone(seen, s)
 	case Unclear:
-		seen.State, seen.Reason = pb.InstanceState_INSTANCE_STATE_DOWN, "what a former node has left of it is being ended"
+		seen.State, seen.Reason = pb.InstanceState_INSTANCE_STATE_DOWN, "killing model server processes left by a previous hanode"
 		return seen
 	case Ending:
 		seen.State, seen.Reason = pb.InstanceState_INSTANCE_STATE_DOWN, s.Reason
@@ -226,5 +226,5 @@ func (a *attached) Demote(ctx context.Context, d instance.Demotion) error {
 	if d.Mode == pb.DemoteMode_DEMOTE_MODE_DRAIN {
 		grace = d.Deadline
 	}
-	return a.child.End(ctx, grace, "it was demoted, and there is no other way")
+	return a.child.End(ctx, grace, "it cannot abort requests after demotion")
 }

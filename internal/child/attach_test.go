@@ -223,7 +223,7 @@ func TestAttach_StandbyHangs(t *testing.T) {
 	from := found.until(t, "ready", 0, isReady)
 	e.silent.Store(true)
 	from = found.until(t, "ended", from, func(st instance.Status) bool {
-		return st.Gone && strings.Contains(st.Reason, "it was down as a standby for 100ms")
+		return st.Gone && strings.Contains(st.Reason, "the model server was down as a standby for 100ms")
 	})
 	e.silent.Store(false)
 	found.until(t, "ready again", from, isReady)
@@ -238,7 +238,7 @@ func TestAttach_StartHangs(t *testing.T) {
 	e.silent.Store(true)
 	_, found := watch(t, s, instance.Config{Kind: "fake", Target: "fake", Server: e, Interval: 20 * time.Millisecond, Killable: true})
 	from := found.until(t, "ended", 0, func(st instance.Status) bool {
-		return st.Gone && strings.Contains(st.Reason, "it was not ready within 200ms")
+		return st.Gone && strings.Contains(st.Reason, "the model server was not ready within 200ms")
 	})
 	e.silent.Store(false)
 	found.until(t, "ready", from, isReady)
@@ -268,7 +268,7 @@ func TestAttach_SaysHowLongItStarts(t *testing.T) {
 	a.start.since = a.start.since.Add(-47 * time.Minute)
 	a.start.mu.Unlock()
 	from = found.until(t, "starting", from, func(st instance.Status) bool {
-		return strings.HasPrefix(st.Reason, "starting for 47 min: has not answered yet")
+		return strings.HasPrefix(st.Reason, "starting for 47 min: no response yet")
 	})
 	e.silent.Store(false)
 	found.until(t, "ready", from, func(st instance.Status) bool { return isReady(st) && !strings.Contains(st.Reason, "starting") })
@@ -356,7 +356,7 @@ func TestAttach_StandbyFails(t *testing.T) {
 		t.Fatal(err)
 	}
 	from = found.until(t, "gone as a standby", from, func(st instance.Status) bool {
-		return st.Gone && strings.Contains(st.Reason, "it has failed as a standby")
+		return st.Gone && strings.Contains(st.Reason, "the model server failed as a standby")
 	})
 	for range 3 {
 		from = found.until(t, "failed again", from, hasFailed)

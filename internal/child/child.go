@@ -92,7 +92,7 @@ type EndedError struct {
 	Reason string
 }
 
-func (e *EndedError) Error() string { return "the model server has ended: " + e.Reason }
+func (e *EndedError) Error() string { return "the model server exited: " + e.Reason }
 
 // Child is a model server. Its methods may be called by many goroutines; Run must be called once.
 type Child struct {
@@ -136,9 +136,9 @@ func New(cfg Config) (*Child, error) {
 	case len(cfg.Command) == 0 || cfg.Mark == "":
 		return nil, fmt.Errorf("%w: a model server needs a command and a mark", hastate.ErrInvalid)
 	case cfg.Crashes < 1 || cfg.Crashes > maxCrashes:
-		return nil, fmt.Errorf("%w: %d crashes must be between 1 and %d", hastate.ErrInvalid, cfg.Crashes, maxCrashes)
+		return nil, fmt.Errorf("%w: crash limit %d must be between 1 and %d", hastate.ErrInvalid, cfg.Crashes, maxCrashes)
 	case cfg.Window < time.Second || cfg.Window > maxTime:
-		return nil, fmt.Errorf("%w: window %v of crashes must be between 1s and %v", hastate.ErrInvalid, cfg.Window, maxTime)
+		return nil, fmt.Errorf("%w: crash window %v must be between 1s and %v", hastate.ErrInvalid, cfg.Window, maxTime)
 	case cfg.StopTimeout < time.Millisecond || cfg.StopTimeout > maxTime:
 		return nil, fmt.Errorf("%w: stop timeout %v must be between 1ms and %v", hastate.ErrInvalid, cfg.StopTimeout, maxTime)
 	case cfg.StartTimeout != 0 && (cfg.StartTimeout < time.Millisecond || cfg.StartTimeout > maxTime):
@@ -156,7 +156,7 @@ func New(cfg Config) (*Child, error) {
 	}
 	path, err := exec.LookPath(cfg.Command[0])
 	if err != nil {
-		return nil, fmt.Errorf("%w: model server: %w: give a program that exists and may be run", hastate.ErrInvalid, err)
+		return nil, fmt.Errorf("%w: model server: %w: check that the binary exists and is executable", hastate.ErrInvalid, err)
 	}
 	return &Child{cfg: cfg, path: path, model: cfg.Model, log: cfg.Logger, again: make(chan struct{}, 1), news: make(chan struct{})}, nil
 }
@@ -188,7 +188,7 @@ func (c *Child) Run(ctx context.Context) error {
 	if !c.clear(ctx) {
 		return nil
 	}
-	c.update(func(s *State) { s.Phase, s.Reason = Gone, "it has not been started yet" })
+	c.update(func(s *State) { s.Phase, s.Reason = Gone, "the model server has not been started yet" })
 	rules := restarts{limit: c.cfg.Crashes, window: c.cfg.Window}
 	for ctx.Err() == nil {
 		how, ordered, started := c.live(ctx)
@@ -196,7 +196,7 @@ func (c *Child) Run(ctx context.Context) error {
 			break
 		}
 		if ordered {
-			c.log.Info("the model server was ended", "how", how.Reason)
+			c.log.Info("the model server was stopped", "reason", how.Reason)
 			continue
 		}
 		if c.cfg.Once {
@@ -210,18 +210,18 @@ func (c *Child) Run(ctx context.Context) error {
 
 // rest waits between two lives.
 func (c *Child) rest(ctx context.Context, how *EndedError, wait time.Duration, loop bool) {
-	phase, reason, next := Gone, how.Reason, fmt.Sprintf("; it is started again in %v", wait.Round(time.Millisecond))
+	phase, reason, next := Gone, how.Reason, fmt.Sprintf("; restarting in %v", wait.Round(time.Millisecond))
 	if loop {
 		phase = Failed
-		advice := "look at what it prints"
+		advice := "crash loop, check the model server's logs"
 		if how.Code == 0 { // a daemon ends so and prints nothing, others after an error that they print
 			advice += ", and whether its command stays in the foreground"
 		}
 		reason = fmt.Sprintf("%s, %d times within %v: %s", how.Reason, c.cfg.Crashes, c.cfg.Window, advice)
-		next = fmt.Sprintf("; it is started again in %v, or when hanode gets SIGUSR1", wait)
+		next = fmt.Sprintf("; restarting in %v, or when hanode gets SIGUSR1", wait)
 	}
 	reason += next
-	c.log.Warn("the model server has ended", "reason", reason)
+	c.log.Warn("the model server exited", "reason", reason)
 	c.mu.Lock()
 	if c.fresh { // it was not this model that has ended
 		c.mu.Unlock()
@@ -278,17 +278,17 @@ func (c *Child) End(ctx context.Context, grace time.Duration, reason string) err
 	l := c.now
 	switch {
 	case l != nil && c.state.Phase == Running: // else it has ended by itself, which counts as such
-		c.set(func(s *State) { s.Phase, s.Ordered, s.Reason = Ending, true, "it is ended: "+reason })
+		c.set(func(s *State) { s.Phase, s.Ordered, s.Reason = Ending, true, "stopping the model server: "+reason })
 	case c.state.Phase == Unclear:
 		c.mu.Unlock()
-		return errors.New("it is not known yet whether a former node has left a model server running: wait until that is ended")
+		return errors.New("a model server left by a previous hanode may still be running: wait until it has been killed")
 	}
 	c.mu.Unlock()
 	if l == nil {
 		return nil
 	}
 	if err := l.end(ctx, grace); err != nil {
-		return fmt.Errorf("the model server was killed and has not ended yet: if it stays so, its processes hang in the kernel (state D), and the host has to be restarted: %w", err)
+		return fmt.Errorf("the model server was killed but has not exited: if this persists, its processes are stuck in the kernel (state D) and the host must be rebooted: %w", err)
 	}
 	return nil
 }
@@ -317,7 +317,7 @@ func (c *Child) clear(ctx context.Context) bool {
 			err = errors.Join(err, end(p))
 		}
 		if wait == time.Second {
-			c.log.Warn("processes of a former model server are left, and are in the way of a new one", "processes", len(left), "error", err)
+			c.log.Warn("processes of a previous model server are still running and block a new one", "processes", len(left), "error", err)
 		}
 		timer := time.NewTimer(wait)
 		select {
@@ -332,7 +332,7 @@ func (c *Child) clear(ctx context.Context) bool {
 // exitCode is what a shell makes of the way in which a process ended.
 func exitCode(s syscall.WaitStatus) (code int, text string) {
 	if !s.Exited() {
-		return 128 + int(s.Signal()), fmt.Sprintf("signal %d (%v) ended it", int(s.Signal()), s.Signal())
+		return 128 + int(s.Signal()), fmt.Sprintf("killed by signal %d (%v)", int(s.Signal()), s.Signal())
 	}
-	return s.ExitStatus(), fmt.Sprintf("it ended with exit code %d", s.ExitStatus())
+	return s.ExitStatus(), fmt.Sprintf("terminated with exit code %d", s.ExitStatus())
 }

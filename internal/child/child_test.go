@@ -153,7 +153,7 @@ func TestLease(t *testing.T) {
 func TestRun_EndsWhatTheServerLeaves(t *testing.T) {
 	s := run(t, escape+"while ! [ -s $DIR/escaped ]; do :; done; exit 0", func(c *Config) { c.Crashes = 1 })
 	escaped := pid(t, s.dir, "escaped")
-	if failed := s.phase(Failed, 1); !strings.Contains(failed.Reason, "look at what it prints, and whether its command stays in the foreground") {
+	if failed := s.phase(Failed, 1); !strings.Contains(failed.Reason, "crash loop, check the model server's logs, and whether its command stays in the foreground") {
 		t.Errorf("a daemon is %+v", failed)
 	}
 	if lives(escaped) {

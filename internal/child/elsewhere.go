@@ -32,11 +32,11 @@ func runsHere(command []string, mayEndAll bool) error {
 	name := filepath.Base(command[0])
 	switch {
 	case slices.Contains(asOthers, name) && !mayEndAll:
-		return fmt.Errorf("%w: %s runs the model server as another user, and this node may not end it when it loses its lease: "+
-			"run hanode as that user, or as root, and give the server's own command", hastate.ErrInvalid, name)
+		return fmt.Errorf("%w: %s runs the model server as another user, so this node is not permitted to kill it when the lease is lost: "+
+			"run hanode as that user, or as root, and specify the server's own command", hastate.ErrInvalid, name)
 	case slices.Contains(elsewhere, name), asUnit(command):
-		return fmt.Errorf("%w: %s does not run the model server as a process of this node, which could not end it when it loses its lease: "+
-			"run hanode beside the server in one container or on one host, as in examples/vllm/compose.yaml, and give the server's own command", hastate.ErrInvalid, name)
+		return fmt.Errorf("%w: %s does not run the model server as a process of this node, so this node cannot kill it when the lease is lost: "+
+			"run hanode beside the server in one container or on one host, as in examples/vllm/compose.yaml, and specify the server's own command", hastate.ErrInvalid, name)
 	}
 	return nil
 }

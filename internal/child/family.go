@@ -19,7 +19,7 @@ const markVariable = "HASTATE_CHILD"
 func family(pid int) ([]procfs.ProcStat, error) {
 	all, err := procfs.AllProcs()
 	if err != nil {
-		return nil, fmt.Errorf("list the processes: %w", err)
+		return nil, fmt.Errorf("list processes: %w", err)
 	}
 	children := map[int][]procfs.ProcStat{}
 	for _, p := range all {
@@ -42,7 +42,7 @@ func family(pid int) ([]procfs.ProcStat, error) {
 func marked(mark string) ([]procfs.ProcStat, error) {
 	all, err := procfs.AllProcs()
 	if err != nil {
-		return nil, fmt.Errorf("list the processes: %w", err)
+		return nil, fmt.Errorf("list processes: %w", err)
 	}
 	var found []procfs.ProcStat
 	for _, p := range all {
@@ -64,7 +64,7 @@ func end(seen procfs.ProcStat) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("get hold of process %d: %w", seen.PID, err)
+		return fmt.Errorf("open process %d: %w", seen.PID, err)
 	}
 	defer func() { _ = unix.Close(fd) }()
 	p, err := procfs.NewProc(seen.PID)

@@ -166,7 +166,7 @@ func (k *keeper) start(mark, nice, path string, argv []string) (int, error) {
 		return 0, fmt.Errorf("start %s: %w", path, err)
 	}
 	if err := k.leash.Hold(k.group); err != nil {
-		k.report("trouble", fmt.Errorf("tie it to the hanode process that guards it: %w", err)) // the death signal must do
+		k.report("trouble", fmt.Errorf("tie the model server to its hanode watchdog process: %w", err)) // the death signal must do
 	}
 	return k.group, nil
 }

@@ -46,13 +46,13 @@ func (c *Child) begin() (*life, error) {
 	}
 	theirOrders, orders, err := os.Pipe()
 	if err != nil {
-		return nil, fmt.Errorf("make a pipe: %w", err)
+		return nil, fmt.Errorf("create pipe: %w", err)
 	}
 	defer func() { _ = theirOrders.Close() }()
 	reports, theirReports, err := os.Pipe()
 	if err != nil {
 		_ = orders.Close()
-		return nil, fmt.Errorf("make a pipe: %w", err)
+		return nil, fmt.Errorf("create pipe: %w", err)
 	}
 	defer func() { _ = theirReports.Close() }()
 	cmd := exec.Command("/proc/self/exe") //nolint:gosec // it is this program
@@ -66,7 +66,7 @@ func (c *Child) begin() (*life, error) {
 	}
 	if err := cmd.Start(); err != nil {
 		_, _ = orders.Close(), reports.Close()
-		return nil, fmt.Errorf("start the hanode process that guards the model server: %w", err)
+		return nil, fmt.Errorf("start the hanode watchdog process for the model server: %w", err)
 	}
 	return &life{keeper: cmd, orders: orders, reports: reports, gone: make(chan struct{})}, nil
 }
@@ -106,7 +106,7 @@ func (c *Child) live(ctx context.Context) (how *EndedError, ordered, started boo
 	}
 	none := true
 	if l.keeper.ProcessState.ExitCode() != 0 { // 0 says that nothing is left
-		c.log.Warn("the hanode process that guards the model server has failed: what is left of the server is being ended", "error", err)
+		c.log.Warn("the hanode watchdog process failed; killing the remaining model server processes", "error", err)
 		none = c.clear(ctx)
 	}
 	_, _ = l.orders.Close(), l.reports.Close()
@@ -133,19 +133,19 @@ func (c *Child) stop(ctx context.Context, l *life) {
 	if err := c.End(ctx, c.cfg.StopTimeout, "the node is stopping"); err != nil {
 		_ = l.keeper.Process.Kill()
 		if errors.Is(err, context.DeadlineExceeded) {
-			c.log.Error("the node stops without the end of the model server", "error", err)
+			c.log.Error("the node is stopping although the model server has not exited", "error", err)
 		}
 	}
 }
 
 // follow reads the keeper's reports until it ends.
 func (c *Child) follow(l *life) *EndedError {
-	how := &EndedError{Code: 127, Reason: "the hanode process that guards it was killed"}
+	how := &EndedError{Code: 127, Reason: "the model server's hanode watchdog process was killed"}
 	for lines := bufio.NewScanner(l.reports); lines.Scan(); {
 		what, detail, _ := strings.Cut(lines.Text(), " ")
 		switch what {
 		case "started":
-			c.log.Info("the model server is started", "pid", detail, "command", c.cfg.Command[0])
+			c.log.Info("started the model server", "pid", detail, "command", c.cfg.Command[0])
 		case "ended":
 			status, _ := strconv.ParseUint(detail, 10, 32) // our own keeper has written it
 			how.Code, how.Reason = exitCode(syscall.WaitStatus(status))
@@ -155,16 +155,16 @@ func (c *Child) follow(l *life) *EndedError {
 				}
 			})
 		case "expired":
-			c.log.Error("the model server was ended by the hanode process that guards it: its lease was over, and this node has not done it in time")
+			c.log.Error("the hanode watchdog process killed the model server: the lease expired and this node did not stop the server in time")
 			c.update(func(s *State) {
 				if s.Phase == Running {
-					s.Phase, s.Ordered, s.Reason = Ending, true, "its lease was over"
+					s.Phase, s.Ordered, s.Reason = Ending, true, "the lease expired"
 				}
 			})
 		case "failed":
-			how.Reason = "it could not be started: " + detail
+			how.Reason = "the model server could not be started: " + detail
 		case "trouble":
-			c.log.Warn("trouble with the model server", "error", detail)
+			c.log.Warn("error while supervising the model server", "error", detail)
 		}
 	}
 	return how

@@ -22,13 +22,13 @@ func (c *Child) Metrics(group string) prometheus.Collector {
 	}
 	return &collector{
 		child:     c,
-		up:        desc("up", "1 if the model server that hanode has started runs."),
-		failed:    desc("failed", "1 if it is not started for a while, after a crash loop."),
-		starts:    desc("starts_total", "How often it was started."),
-		memory:    desc("resident_memory_bytes", "Resident memory of its processes; what they share counts for each."),
-		cpu:       desc("cpu_seconds_total", "Processor time of its processes, of all starts."),
-		threads:   desc("threads", "Threads of its processes."),
-		processes: desc("processes", "How many processes it has."),
+		up:        desc("up", "1 if the model server that hanode started is running."),
+		failed:    desc("failed", "1 if model server restarts are suspended after a crash loop."),
+		starts:    desc("starts_total", "Number of model server starts."),
+		memory:    desc("resident_memory_bytes", "Resident memory of the model server's processes; shared memory is counted once per process."),
+		cpu:       desc("cpu_seconds_total", "CPU time of the model server's processes, across restarts."),
+		threads:   desc("threads", "Number of threads in the model server's processes."),
+		processes: desc("processes", "Number of model server processes."),
 	}
 }
 

@@ -41,9 +41,9 @@ func fill(command []string, m *pb.ModelRef) ([]string, error) {
 		case !used:
 			continue
 		case v == "":
-			return nil, fmt.Errorf("%w: the command of the model server has %s, and the model has none", hastate.ErrPrecondition, p)
+			return nil, fmt.Errorf("%w: the model server command uses %s, but the model has no value for it", hastate.ErrPrecondition, p)
 		case strings.HasPrefix(v, "-") || odd.MatchString(v) || slices.Contains(strings.Split(v, "/"), ".."):
-			return nil, fmt.Errorf("%w: %q cannot stand for %s in the command of the model server: register the model under another name", hastate.ErrPrecondition, v, p)
+			return nil, fmt.Errorf("%w: %q cannot be substituted for %s in the model server command: register the model under another name", hastate.ErrPrecondition, v, p)
 		}
 		pairs = append(pairs, p, values[i])
 	}
@@ -74,12 +74,12 @@ func (c *Child) Use(ctx context.Context, m *pb.ModelRef) error {
 	other := c.now != nil && !same(c.state.Model, m)
 	if c.fresh && c.state.Phase == Failed { // with the former one
 		c.set(func(s *State) {
-			s.Phase, s.Reason, s.Next = Gone, fmt.Sprintf("it is started with %s:%s", m.GetName(), m.GetVersion()), ""
+			s.Phase, s.Reason, s.Next = Gone, fmt.Sprintf("starting the model server with %s:%s", m.GetName(), m.GetVersion()), ""
 		})
 	}
 	c.mu.Unlock()
 	if other {
-		if err := c.End(ctx, c.cfg.StopTimeout, fmt.Sprintf("it is to be started with %s:%s", m.GetName(), m.GetVersion())); err != nil {
+		if err := c.End(ctx, c.cfg.StopTimeout, fmt.Sprintf("restarting with %s:%s", m.GetName(), m.GetVersion())); err != nil {
 			return err
 		}
 	}
@@ -106,7 +106,7 @@ func (a *attached) Load(ctx context.Context, m *pb.ModelRef) error {
 	back, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.child.cfg.StopTimeout+killPatience)
 	defer cancel()
 	if again := a.child.Use(back, s.Model); again != nil {
-		return fmt.Errorf("start the model server with %s:%s: %w, and the former model does not come back: %w", m.GetName(), m.GetVersion(), err, again)
+		return fmt.Errorf("start the model server with %s:%s: %w, and restoring the previous model failed: %w", m.GetName(), m.GetVersion(), err, again)
 	}
 	return fmt.Errorf("start the model server with %s:%s: %w", m.GetName(), m.GetVersion(), err)
 }
@@ -130,7 +130,7 @@ func (a *attached) awaitReady(ctx context.Context, m *pb.ModelRef) error {
 	case isReadyWith(last, m):
 		return nil
 	case ctx.Err() != nil:
-		return fmt.Errorf("it is not READY: %s: %w", why, ctx.Err())
+		return fmt.Errorf("the model server is not READY: %s: %w", why, ctx.Err())
 	}
 	return fmt.Errorf("%w: %s", hastate.ErrPrecondition, why)
 }

@@ -47,7 +47,7 @@ func (b *start) lasts(s State, seen pb.InstanceState) time.Duration {
 func (a *attached) awaitStart(s State, now instance.Status) instance.Status {
 	lasts, limit := a.start.lasts(s, now.State), a.child.cfg.StartTimeout
 	if limit > 0 && lasts > limit {
-		a.child.crashed(s.Life, fmt.Sprintf("it was not ready within %v: %s", limit, now.Reason))
+		a.child.crashed(s.Life, fmt.Sprintf("the model server was not ready within %v: %s", limit, now.Reason))
 	}
 	if minutes := int(lasts.Minutes()); minutes > 0 { // each new text is written to the log of the cluster
 		now.Reason = strings.TrimSuffix(fmt.Sprintf("starting for %d min: %s", minutes, now.Reason), ": ")
