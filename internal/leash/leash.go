@@ -28,7 +28,7 @@ type Leash struct{ far, near *os.File }
 func New() (*Leash, error) {
 	far, near, err := os.Pipe()
 	if err != nil {
-		return nil, fmt.Errorf("make a pipe: %w", err)
+		return nil, fmt.Errorf("create pipe: %w", err)
 	}
 	return &Leash{far: far, near: near}, nil
 }

@@ -19,7 +19,7 @@ type HungError struct {
 }
 
 func (e *HungError) Error() string {
-	return "it was killed and does not end: it hangs in the kernel, over a disk or a device"
+	return "the process was killed but has not exited: it is stuck in the kernel on disk or device I/O"
 }
 
 // Wait is cmd.Wait for a command that is killed when ctx ends. It does not wait for one that hangs: then the error is a *HungError, and
