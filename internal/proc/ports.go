@@ -41,7 +41,7 @@ func Ports(n int) ([]int, error) {
 	var ports []int
 	for tries := 0; len(ports) < n; tries++ {
 		if tries == n+maxBlocks*blockSize { // it has been all round
-			return nil, fmt.Errorf("find %d free ports: this process has looked at %d, and others listen on them", n, tries)
+			return nil, fmt.Errorf("find %d free ports: tried %d, but other processes are listening on them", n, tries)
 		}
 		if ours.next == ours.end {
 			if err := takeBlock(); err != nil {
@@ -76,7 +76,7 @@ func takeBlock() error {
 			return nil
 		}
 	}
-	return fmt.Errorf("find a free port between %d and %d: other processes have them all: %w", firstPort, lastPort, last)
+	return fmt.Errorf("find a free port between %d and %d: all are in use: %w", firstPort, lastPort, last)
 }
 
 func (b block) name() string { return fmt.Sprintf("@hastate/ports/%d", b.first) }

@@ -59,7 +59,7 @@ func Start(spec Spec) (*Process, error) {
 	// A grandchild that keeps the pipe open must not keep Wait waiting.
 	cmd.WaitDelay = time.Second
 	if err := cmd.Start(); err != nil {
-		return nil, fmt.Errorf("start %s: %w: check that the program exists and may be run", spec.Name, err)
+		return nil, fmt.Errorf("start %s: %w: check that the binary exists and is executable", spec.Name, err)
 	}
 	go func() {
 		defer close(p.exited)
@@ -127,7 +127,7 @@ func (p *Process) Stop(timeout time.Duration) error {
 	case <-p.exited:
 		return nil
 	case <-timer.C:
-		return errors.Join(fmt.Errorf("%s did not end within %v of SIGTERM", p.Spec.Name, timeout), p.Kill())
+		return errors.Join(fmt.Errorf("%s did not exit within %v of SIGTERM", p.Spec.Name, timeout), p.Kill())
 	}
 }
 
