@@ -94,7 +94,7 @@ func (c *cluster) ports() ([]int, error) {
 		port := c.options.BasePort + i
 		l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
 		if err != nil {
-			return nil, fmt.Errorf("port %d is not free: %w: stop what uses it, or choose another --base-port", port, err)
+			return nil, fmt.Errorf("port %d is not available: %w: stop the process that uses it, or choose another --base-port", port, err)
 		}
 		_ = l.Close()
 		ports = append(ports, port)
@@ -157,7 +157,7 @@ func (c *cluster) poll(ctx context.Context, what string, check func() error) err
 		for _, h := range c.hosts {
 			for _, p := range []*proc.Process{h.node, h.model} {
 				if p != nil && !p.Running() && c.timeline.quiet() {
-					return fmt.Errorf("%s ended by itself with exit code %d", p.Spec.Name, p.ExitCode())
+					return fmt.Errorf("%s exited unexpectedly with code %d", p.Spec.Name, p.ExitCode())
 				}
 			}
 		}
@@ -172,7 +172,7 @@ func (c *cluster) poll(ctx context.Context, what string, check func() error) err
 // waitServing waits for a primary that serves under an epoch above.
 func (c *cluster) waitServing(ctx context.Context, above uint64) (client.Primary, error) {
 	var p client.Primary
-	err := c.poll(ctx, "a primary that serves", func() error {
+	err := c.poll(ctx, "a serving primary", func() error {
 		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
 		var err error
@@ -203,7 +203,7 @@ func (c *cluster) primaryHost(ctx context.Context) (*host, error) {
 	}
 	h, ok := c.host(p.NodeID)
 	if !ok {
-		return nil, fmt.Errorf("the primary is %q, which is none of ours", p.NodeID)
+		return nil, fmt.Errorf("the primary is %q, which is not a node of this demo", p.NodeID)
 	}
 	return h, nil
 }
@@ -222,9 +222,9 @@ func (c *cluster) leader(ctx context.Context) string {
 }
 
 func (c *cluster) waitLeaderNot(ctx context.Context, id string) error {
-	return c.poll(ctx, "another leader than "+id, func() error {
+	return c.poll(ctx, "a leader other than "+id, func() error {
 		if l := c.leader(ctx); l == "" || l == id {
-			return fmt.Errorf("%q leads", l)
+			return fmt.Errorf("%q is the leader", l)
 		}
 		return nil
 	})
@@ -279,7 +279,7 @@ func (c *cluster) watchLeader(ctx context.Context) {
 		}
 		if id := c.leader(ctx); id != "" && id != before {
 			before = id
-			c.timeline.add(time.Now(), "%s leads", id)
+			c.timeline.add(time.Now(), "%s is the leader", id)
 		}
 	}
 }
@@ -324,7 +324,7 @@ func (c *cluster) hints(w interface{ Write([]byte) (int, error) }) {
 		}
 	}
 	hactl := c.options.Hactl
-	fmt.Fprintf(w, "\nThe cluster is left running; Ctrl-C ends it. Three things to try:\n")
+	fmt.Fprintf(w, "\nThe cluster is left running; Ctrl-C stops it. Three things to try:\n")
 	fmt.Fprintf(w, "  export HACTL_ENDPOINTS=%s\n", strings.Join(up, ","))
 	fmt.Fprintf(w, "  %s status\n  %s history\n  %s switchover\n", hactl, hactl, hactl)
 }

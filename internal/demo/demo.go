@@ -49,7 +49,7 @@ const (
 	runTimeout = 60 * time.Second
 )
 
-var errInterrupted = errors.New("interrupted: what was started has been ended")
+var errInterrupted = errors.New("interrupted: all demo processes were stopped")
 
 // Result is what one fault showed.
 type Result struct {
@@ -77,7 +77,7 @@ func (r Result) Check() error {
 		errs = append(errs, fmt.Errorf("fault %s: %d tokens lost, %d repeated", r.Fault, r.Lost, r.Repeated))
 	}
 	if r.Fault == "kill-leader" && r.EpochAfter != r.EpochBefore {
-		errs = append(errs, fmt.Errorf("fault %s: the loss of the Raft leader moved primaryship (epoch %d to %d)", r.Fault, r.EpochBefore, r.EpochAfter))
+		errs = append(errs, fmt.Errorf("fault %s: the loss of the Raft leader caused a failover (epoch %d to %d)", r.Fault, r.EpochBefore, r.EpochAfter))
 	}
 	if r.Fault != "kill-leader" && r.EpochAfter <= r.EpochBefore {
 		errs = append(errs, fmt.Errorf("fault %s: no new epoch (%d to %d)", r.Fault, r.EpochBefore, r.EpochAfter))
@@ -89,11 +89,11 @@ func (r Result) Check() error {
 // asked to keep the last one.
 func Run(ctx context.Context, o Options) error {
 	if o.Keep && o.JSON {
-		return errors.New("keep and json do not go together: keep talks to people")
+		return errors.New("keep and json cannot be combined: keep is interactive")
 	}
 	for _, f := range o.Faults {
 		if _, ok := faults[f]; !ok {
-			return fmt.Errorf("fault %q is not known: use one of %s, or all", f, strings.Join(Faults(), ", "))
+			return fmt.Errorf("unknown fault %q: use one of %s, or all", f, strings.Join(Faults(), ", "))
 		}
 	}
 	var errs []error
@@ -113,7 +113,7 @@ func Run(ctx context.Context, o Options) error {
 func runOne(ctx context.Context, o Options, fault string, keep bool) (err error) {
 	dir, err := os.MkdirTemp(o.Dir, "hanode-demo-")
 	if err != nil {
-		return fmt.Errorf("make a scratch folder: %w", err)
+		return fmt.Errorf("create a temporary directory: %w", err)
 	}
 	c := &cluster{options: o, dir: dir, timeline: newTimeline()}
 	defer func() {
@@ -161,7 +161,7 @@ func show(ctx context.Context, c *cluster, fault string) (Result, error) {
 		return r, err
 	}
 	r.EpochBefore = before.Epoch
-	c.say("%s is primary (epoch %d), %s leads; streaming %d tokens", before.NodeID, before.Epoch, c.leader(ctx), tokens)
+	c.say("%s is primary (epoch %d), %s is the leader; streaming %d tokens", before.NodeID, before.Epoch, c.leader(ctx), tokens)
 	if err := faults[fault].prepare(ctx, c); err != nil {
 		return r, err
 	}
@@ -211,7 +211,7 @@ func ParseFaults(s string) ([]string, error) {
 	names := strings.Split(s, ",")
 	for _, n := range names {
 		if !slices.Contains(Faults(), n) {
-			return nil, fmt.Errorf("fault %q is not known: use %s, or all", n, strings.Join(Faults(), ", "))
+			return nil, fmt.Errorf("unknown fault %q: use %s, or all", n, strings.Join(Faults(), ", "))
 		}
 	}
 	return names, nil

@@ -77,7 +77,7 @@ func hangModel(ctx context.Context, c *cluster) (string, error) {
 	if resp.StatusCode/100 != 2 {
 		return "", fmt.Errorf("hang the model of %s: %s", h.id, resp.Status)
 	}
-	return "the engine of " + h.id + " hangs; its /health still says 200", nil
+	return "the engine of " + h.id + " hangs; its /health still returns 200", nil
 }
 
 // leaderElsewhere moves Raft leadership away from the primary's node.
@@ -150,5 +150,5 @@ func switchover(ctx context.Context, c *cluster) (string, error) {
 			c.say("switchover: %v", err)
 		}
 	})
-	return "planned switchover asked for", nil
+	return "planned switchover requested", nil
 }

@@ -66,14 +66,14 @@ func (s *stream) run(ctx context.Context, on func(received int) error) error {
 	for {
 		p, err := s.primary(ctx, failed)
 		if err != nil {
-			return fmt.Errorf("find the primary: %w (before: %w)", err, last)
+			return fmt.Errorf("find the primary: %w (previous error: %w)", err, last)
 		}
 		done, err := s.follow(ctx, p, on)
 		switch {
 		case done:
 			return nil
 		case ctx.Err() != nil:
-			return fmt.Errorf("the stream stopped at token %d of %d: %w (before: %w)", len(s.received), tokens, ctx.Err(), last)
+			return fmt.Errorf("the stream stopped at token %d of %d: %w (previous error: %w)", len(s.received), tokens, ctx.Err(), last)
 		case errors.As(err, new(hookError)):
 			return err
 		}
@@ -106,7 +106,7 @@ func (s *stream) primary(ctx context.Context, failed uint64) (client.Primary, er
 			return s.known, ctx.Err()
 		case p, ok := <-s.updates:
 			if !ok {
-				return s.known, errors.New("the watch ended")
+				return s.known, errors.New("the watch was closed")
 			}
 			s.known = p
 		case <-again.C:
@@ -181,7 +181,7 @@ func (s *stream) open(ctx context.Context, p client.Primary) (io.ReadCloser, err
 	if resp.StatusCode != http.StatusOK {
 		text, _ := io.ReadAll(io.LimitReader(resp.Body, 1024)) // only for the error
 		_ = resp.Body.Close()
-		err := fmt.Errorf("%s answered %s: %s", p.NodeID, resp.Status, text)
+		err := fmt.Errorf("%s responded %s: %s", p.NodeID, resp.Status, text)
 		if resp.StatusCode/100 == 4 {
 			return nil, hookError{err} // no other primary would answer otherwise
 		}
