@@ -33,7 +33,7 @@ func (s *Stream) chunk(c gjson.Result) (edits []edit, pass bool, err error) {
 			return nil, false, fmt.Errorf("%w: %.200s", ErrGivenUp, e.Get("message").String())
 		}
 		if s.later && s.silent {
-			return nil, false, fmt.Errorf("the next primary does not continue it: %.200s", e.Get("message").String())
+			return nil, false, fmt.Errorf("the next primary refused to continue the response: %.200s", e.Get("message").String())
 		}
 		s.done = true // the request itself is wrong
 		return nil, true, nil
@@ -53,7 +53,7 @@ func (s *Stream) chunk(c gjson.Result) (edits []edit, pass bool, err error) {
 		return nil, false, ErrDiffers
 	}
 	if s.restarted() {
-		return nil, false, errors.New("the next primary started a new answer instead of continuing")
+		return nil, false, errors.New("the next primary started a new response instead of continuing")
 	}
 	if s.silent {
 		// What the client has comes again: only what is new counts.
@@ -87,7 +87,7 @@ func (s *Stream) ends(reason gjson.Result) (bool, error) {
 	case "abort", "error":
 		return false, ErrGivenUp
 	default:
-		s.odd = fmt.Sprintf("its finish_reason %.40q is unknown", reason.String())
+		s.odd = fmt.Sprintf("unknown finish_reason %.40q", reason.String())
 	}
 	return false, nil
 }
@@ -100,14 +100,14 @@ func (s *Stream) checkShape(c, choice gjson.Result, ended bool) {
 	}
 	switch choices := c.Get("choices"); {
 	case choice.Get("index").Int() != 0 || choices.Get("1").Exists():
-		s.odd = "it has several answers"
+		s.odd = "the response has multiple choices"
 	case !choices.IsArray() && !c.Get("usage").IsObject(), choice.Exists() && !ended && !choice.Get(text).Exists():
-		s.odd = "its events are not in the OpenAI format" // such as those of llama.cpp's own /completions
+		s.odd = "the stream's events are not in the OpenAI format" // such as those of llama.cpp's own /completions
 	}
 	// Ollama wraps the prompt of a text completion in the model's template, and leaves it to the
 	// template whether a final assistant message is continued.
 	if !s.begun && c.Get("system_fingerprint").Str == "fp_ollama" {
-		s.asked.bound = cmp.Or(s.asked.bound, "Ollama cannot continue an answer")
+		s.asked.bound = cmp.Or(s.asked.bound, "Ollama cannot continue a response")
 	}
 }
 
@@ -174,7 +174,7 @@ func (s *Stream) texts(choice gjson.Result) (fresh bool, edits []edit) {
 		case value.Type == gjson.String:
 			text(key.Str, value)
 		case value.IsObject(), value.IsArray() && value.Get("0").Exists():
-			s.odd = "a part of its " + key.Str + " was sent"
+			s.odd = "part of the response's " + key.Str + " was sent"
 		}
 		return true
 	})

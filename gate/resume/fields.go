@@ -86,7 +86,7 @@ func checkFields(q gjson.Result) (replayOnly string, err error) {
 		switch standard, ok := defaults[name]; {
 		case value.Type == gjson.Null, ok && value.Value() == gjson.Parse(standard).Value():
 		case name == "n" || name == "best_of":
-			return "", fmt.Errorf("%s is %.20s: only a single answer can be continued", name, value.Raw)
+			return "", fmt.Errorf("%s is %.20s: only a single response can be continued", name, value.Raw)
 		case fields[name] == unsupported:
 			return "", fmt.Errorf("resumption does not support the request field %.40q", name)
 		case fields[name] == replayable:

@@ -50,17 +50,17 @@ func read(mode Mode, path string, body []byte) (request, error) {
 	}
 	prompt := q.Get("prompt")
 	if prompt.IsArray() && prompt.Get("#").Int() > 1 && prompt.Get("0").Type != gjson.Number {
-		return r, errors.New("it has several prompts: only a single answer can be continued")
+		return r, errors.New("the request has multiple prompts: only a single response can be continued")
 	}
 	temperature, seed := q.Get("temperature"), q.Get("seed")
 	// vLLM, llama.cpp and Ollama pick a random seed for -1, which llama.cpp stores as a uint32.
 	seeded := seed.Type == gjson.Number && seed.Num != -1 && seed.Num != math.MaxUint32
 	if !seeded && (temperature.Type != gjson.Number || temperature.Num != 0) {
-		r.once = "without temperature 0 or a seed another server answers something else"
+		r.once = "without temperature 0 or a seed, another server would generate a different response"
 	}
 	r.usage = q.Get("stream_options.include_usage").Bool()
 	if r.bound = cmp.Or(replayOnly, bound(q, r.chat)); mode == Same {
-		r.bound = "its route allows only the same rest"
+		r.bound = "the route allows only an identical replay"
 	}
 	return r, r.refusal()
 }
@@ -78,17 +78,17 @@ func bound(q gjson.Result, chat bool) string {
 	format, choice := q.Get("response_format"), q.Get("tool_choice")
 	switch {
 	case format.IsObject() && format.Get("type").Str != "text":
-		return "response_format binds its answer to a grammar"
+		return "response_format constrains the response to a grammar"
 	case choice.Type != gjson.Null && choice.Str != "auto" && choice.Str != "none":
-		return "tool_choice binds its answer to a grammar"
+		return "tool_choice constrains the response to a grammar"
 	case !chat && q.Get("prompt").Type != gjson.String:
-		return "its prompt is not a text"
+		return "the prompt is not a string"
 	case !chat && q.Get("max_tokens").Type != gjson.Number:
-		return "without max_tokens nobody knows how long the rest may be"
+		return "without max_tokens the remaining length is unknown"
 	case chat && !q.Get("messages").IsArray():
-		return "it has no messages"
+		return "the request has no messages"
 	case chat && q.Get("messages.@reverse.0.role").Str == "assistant":
-		return "it goes on with a message itself"
+		return "the request already continues an assistant message"
 	}
 	return ""
 }
@@ -121,7 +121,7 @@ func (r request) goOn(text string, pieces int) ([]byte, error) {
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("make the request for the rest: %w", err)
+		return nil, fmt.Errorf("build the continuation request: %w", err)
 	}
 	return json.Marshal(q)
 }

@@ -47,7 +47,7 @@ func TestNew_AllowList(t *testing.T) {
 		`"future_option":1`:               `"future_option"`,
 		`"MAX_TOKENS":5`:                  `"MAX_TOKENS"`, // Ollama ignores case
 		`"n_cmpl":2`:                      `"n_cmpl"`,
-		`"n":{}`:                          "single answer",
+		`"n":{}`:                          "single response",
 		`"n_probs":3`:                     `"n_probs"`,
 		`"use_beam_search":true`:          `"use_beam_search"`,
 		`"return_token_ids":true`:         `"return_token_ids"`,

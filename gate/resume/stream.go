@@ -110,7 +110,7 @@ func (s *Stream) Feed(p []byte) ([]byte, error) {
 	if s.silent {
 		return s.out, ErrDiffers
 	}
-	s.raw, s.odd = true, "it has events that are too long"
+	s.raw, s.odd = true, "the stream has events that are too long"
 	return append(s.out, s.partial...), nil
 }
 
@@ -135,7 +135,7 @@ func (s *Stream) event(e []byte) error {
 		if s.later {
 			return ErrDiffers
 		}
-		s.odd = "it has events that are not JSON"
+		s.odd = "the stream has events that are not JSON"
 	default:
 		edits, pass, err := s.chunk(gjson.Parse(data))
 		if err != nil || !pass {
@@ -179,7 +179,7 @@ func (s *Stream) Kept() int { return cap(s.text) }
 func (s *Stream) Forget() {
 	s.text = nil
 	if s.asked.bound == "" {
-		s.asked.bound = "its text has become too long to be kept"
+		s.asked.bound = "the response text is too long to buffer"
 	}
 }
 
@@ -217,7 +217,7 @@ func (s *Stream) Next() ([]byte, error) {
 	if text == "" {
 		return s.asked.body, nil // there is nothing to go on with: it begins anew
 	}
-	s.asked.once = "no single server has made what the client has"
+	s.asked.once = "the response so far came from more than one server"
 	s.prefixBytes, s.prefixTokens = len(s.text), pieces
 	return s.asked.goOn(text, pieces)
 }
@@ -227,15 +227,15 @@ func (s *Stream) bind() {
 	why := ""
 	switch {
 	case s.finished:
-		why = "only its usage is missing"
+		why = "only the usage event is missing"
 	case s.asked.exhausted(s.pieces):
-		why = "it has reached its token limit without a finish_reason"
+		why = "the response reached its token limit without a finish_reason"
 	case s.asked.splitsStop(s.text):
-		why = "it may have been cut inside a stop sequence"
+		why = "the response may have been cut inside a stop sequence"
 	}
 	for name := range s.tracks {
 		if name != "content" && name != "text" {
-			why = "a part of its " + name + " was sent"
+			why = "part of the response's " + name + " was sent"
 		}
 	}
 	s.asked.bound = cmp.Or(s.asked.bound, why)

@@ -313,7 +313,7 @@ func TestNext_Refuses(t *testing.T) {
 		{"sound", chatRequest, event(`{"audio":{"id":"x"}}`), "audio"},
 		{"reasoning", sampled, event(`{"reasoning_content":"hm"}`), "reasoning_content"},
 		{"reasoning that can be made again", chatRequest, event(`{"reasoning_content":"hm"}`), ""},
-		{"several answers", chatRequest, strings.Replace(event(`{"content":"a"}`), `"index":0`, `"index":1`, 1), "several answers"},
+		{"multiple choices", chatRequest, strings.Replace(event(`{"content":"a"}`), `"index":0`, `"index":1`, 1), "multiple choices"},
 		{"no JSON", chatRequest, "data: hello\n\n", "not JSON"},
 		{"an event without an end", chatRequest, "data: {" + strings.Repeat(" ", maxEvent), "too long"},
 		{"a text without an end", sampled, strings.Repeat(event(`{"content":"`+strings.Repeat("x", 1<<16)+`"}`), 65), "too long"},
