@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 )
 
-var errNotKept = errors.New("the body of the request was not kept: it is too large to be sent again")
+var errNotKept = errors.New("the request body is too large to buffer for a retry")
 
 // body is the body of a request, kept as it is read, so that another attempt can send it from its
 // beginning. Nothing waits for it: the first attempt streams.

@@ -13,7 +13,7 @@ import (
 )
 
 // errSlow: the client has sent nothing of its body for too long.
-var errSlow = errors.New("the rest of the request did not come")
+var errSlow = errors.New("timed out reading the request body")
 
 // past is a deadline that ends what is under way.
 var past = time.Unix(1, 0)

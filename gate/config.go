@@ -111,24 +111,24 @@ func (s Settings) Validate() error {
 		"header bytes": int64(l.HeaderBytes), "header time": int64(l.HeaderTime), "slow": int64(l.Slow), "idle": int64(l.Idle),
 	} {
 		if value < 0 {
-			errs = append(errs, fmt.Errorf("gate: %s is less than 0: leave it out for the default", name))
+			errs = append(errs, fmt.Errorf("gate: %s is negative: omit it to use the default", name))
 		}
 	}
 	if len(s.Routes) > maxRoutes {
-		errs = append(errs, fmt.Errorf("gate: %d routes: at most %d are possible", len(s.Routes), maxRoutes))
+		errs = append(errs, fmt.Errorf("gate: %d routes: at most %d are allowed", len(s.Routes), maxRoutes))
 	}
 	for i, r := range s.Routes {
 		if r.Path != "" && !strings.HasPrefix(r.Path, "/") {
-			errs = append(errs, fmt.Errorf("gate: path %q of route %d does not begin with /: write it as clients ask for it", r.Path, i))
+			errs = append(errs, fmt.Errorf("gate: path %q of route %d must begin with /: write it as clients request it", r.Path, i))
 		}
 		if r.Host != "" && strings.ContainsAny(r.Host, ":/ ") {
-			errs = append(errs, fmt.Errorf("gate: host %q of route %d is no name: leave out scheme, port and path", r.Host, i))
+			errs = append(errs, fmt.Errorf("gate: host %q of route %d is not a host name: omit the scheme, port and path", r.Host, i))
 		}
 		if r.StripPath && strings.Trim(r.Path, "/") == "" {
-			errs = append(errs, fmt.Errorf("gate: route %d is to strip its path and has none: give it one", i))
+			errs = append(errs, fmt.Errorf("gate: route %d strips its path prefix but has no path: set one", i))
 		}
 		if !r.Resume.Valid() {
-			errs = append(errs, fmt.Errorf("gate: resume %q of route %d is not known: write %s or %s, or leave it out", r.Resume, i, resume.Same, resume.Any))
+			errs = append(errs, fmt.Errorf("gate: unknown resume mode %q in route %d: use %s or %s, or leave it out", r.Resume, i, resume.Same, resume.Any))
 		}
 		if len(r.Group) > hastate.MaxNameBytes {
 			errs = append(errs, fmt.Errorf("gate: group of route %d is longer than %d bytes", i, hastate.MaxNameBytes))
@@ -146,7 +146,7 @@ func (s Settings) Validate() error {
 		errs = append(errs, fmt.Errorf("gate: group is longer than %d bytes", hastate.MaxNameBytes))
 	}
 	if s.TLS != nil && len(s.TLS.Certificates) == 0 {
-		errs = append(errs, errors.New("gate: TLS without a certificate: give certificate and key"))
+		errs = append(errs, errors.New("gate: TLS without a certificate: specify a certificate and key"))
 	}
 	return errors.Join(errs...)
 }

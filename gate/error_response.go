@@ -61,15 +61,15 @@ func outcomeOf(f *failure) string {
 // writeFailure speaks as the servers do that the client expects: gRPC, the OpenAI API, or
 // plain JSON as most others.
 func writeFailure(w http.ResponseWriter, r *http.Request, x *exchange, f *failure) {
-	text := fmt.Sprintf("no answer from the primary of group %q: %s", x.Group, f.reason)
+	text := fmt.Sprintf("no response from the primary of group %q: %s", x.Group, f.reason)
 	if f.status < http.StatusInternalServerError {
 		text = fmt.Sprintf("group %q: %s", x.Group, f.reason) // the client's doing, not the primary's
 	}
 	switch {
 	case f.started:
-		text += ": the request may have had an effect, repeat it only if that does no harm"
+		text += ": the request may have had an effect, retry only if it is idempotent"
 	case f.status == http.StatusServiceUnavailable:
-		text += ": nothing was done, try again"
+		text += ": the request was not processed, try again"
 	}
 	h := w.Header()
 	if x.grpc {

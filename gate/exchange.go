@@ -16,9 +16,9 @@ import (
 )
 
 var (
-	errLeaseOver = errors.New("the lease of the primary is over")
-	errDrained   = errors.New("a planned change of the primary waits no longer for it")
-	errReplaced  = errors.New("another primary has replaced the one that worked on the request")
+	errLeaseOver = errors.New("the primary's lease expired")
+	errDrained   = errors.New("switchover drain timeout exceeded")
+	errReplaced  = errors.New("the primary changed while the request was in progress")
 )
 
 // exchange is one request and its answer.

@@ -85,7 +85,7 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 func (g *Gate) choose(x *exchange) (target, *failure) {
 	if x.Standbys && x.retries == 0 {
 		if t, ok := g.standby(x); ok || x.peer {
-			return t, failureIf(!ok, "the instance beside node "+g.cfg.Node+" is not ready")
+			return t, failureIf(!ok, "the model server of node "+g.cfg.Node+" is not ready")
 		}
 	}
 	b, p := g.beside[x.Group], g.cfg.Cluster.Primary(x.Group)
@@ -105,7 +105,7 @@ func (g *Gate) choose(x *exchange) (target, *failure) {
 	case !p.Exists && b == nil: // it may be that of a cluster that has just begun
 		return target{}, failureIf(true, "no node has a model server of this group (a request may name its group in X-HA-Group)")
 	case p.Node == "" || p.Node == g.cfg.Node:
-		return target{}, failureIf(true, "nobody serves the group")
+		return target{}, failureIf(true, "the group has no serving primary")
 	}
 	return target{node: p.Node, epoch: p.Epoch, silent: p.Silent && !g.knocks.answered(p.Node)}, nil
 }
@@ -134,7 +134,7 @@ func (g *Gate) try(x *exchange, t target, out *http.Request) (*http.Response, *f
 	if t.beside != nil && t.epoch != 0 {
 		if !t.beside.enter(x, t.epoch) {
 			x.end()
-			return nil, failureIf(true, "the lease of the primary has just ended")
+			return nil, failureIf(true, "the primary's lease has just expired")
 		}
 		x.leave = t.beside.leave
 	}
@@ -148,7 +148,7 @@ func (g *Gate) try(x *exchange, t target, out *http.Request) (*http.Response, *f
 		}
 	}
 	if x.body.broken() {
-		f = &failure{status: http.StatusBadRequest, started: f.started, final: true, reason: "the body of the request broke off, or is malformed"}
+		f = &failure{status: http.StatusBadRequest, started: f.started, final: true, reason: "the request body is truncated or malformed"}
 	} else if cut := context.Cause(ctx); cut != nil {
 		f.reason = cut.Error()
 	} else if f.started && !x.slow.Load() {
@@ -400,7 +400,7 @@ func eventStream(res *http.Response) bool {
 // failed says what an error of a transport means. Only one of the connection being made proves that nothing was
 // sent; the transport has repeated by itself what it knows to be unsent.
 func failed(err error) *failure {
-	f := &failure{status: http.StatusBadGateway, started: true, reason: "the connection to the primary broke", cause: err}
+	f := &failure{status: http.StatusBadGateway, started: true, reason: "the connection to the primary was lost", cause: err}
 	var op *net.OpError
 	if errors.As(err, &op) && op.Op == "dial" {
 		f.started, f.reason = false, "the primary cannot be reached"

@@ -70,7 +70,7 @@ func New(cfg Config) (*Gate, error) {
 		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, err)
 	}
 	if cfg.Node == "" || cfg.Cluster == nil {
-		return nil, fmt.Errorf("%w: a gate needs the id of its node and what that knows of the cluster", hastate.ErrInvalid)
+		return nil, fmt.Errorf("%w: a gate needs a node ID and a view of the cluster", hastate.ErrInvalid)
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
@@ -156,17 +156,17 @@ func (g *Gate) refuse(r *http.Request, pass string) *failure {
 	}
 	switch {
 	case pass != "" && !g.fromGate(r):
-		return failureIf(true, "node "+g.cfg.Node+" "+unknownGate+": it was restarted, or the request is from a stranger")
+		return failureIf(true, "node "+g.cfg.Node+" "+unknownGate+": it was restarted, or the request is not from a cluster member")
 	case !httpguts.ValidHeaderFieldName(r.Method): // over HTTP/2 it could hold a whole request line
 		return &failure{status: http.StatusBadRequest, reason: "the method is malformed", final: true}
 	case strings.Contains(r.URL.RawPath, " ") || strings.Contains(r.URL.RawQuery, " "): // only HTTP/2 lets it through
 		return &failure{status: http.StatusBadRequest, reason: "the request target contains a space", final: true}
 	case strings.Contains(r.URL.Path, ownAPI):
-		return &failure{status: http.StatusBadRequest, reason: "this is the gate, for clients of model servers: hastate itself answers at the port of hanode's --listen", final: true}
+		return &failure{status: http.StatusBadRequest, reason: "this port is the gate, for model server clients: the hastate API is at hanode's --listen address", final: true}
 	case r.Method == http.MethodConnect:
-		return &failure{status: http.StatusMethodNotAllowed, reason: "CONNECT is for another kind of proxy"}
+		return &failure{status: http.StatusMethodNotAllowed, reason: "the gate does not support CONNECT"}
 	case g.requests.Load() > int64(g.cfg.Limits.Requests):
-		return failureIf(true, "too many requests are under way at this node")
+		return failureIf(true, "too many requests in progress at this node")
 	}
 	return nil
 }
@@ -277,7 +277,7 @@ func (g *Gate) tick(now time.Time, clients *limited) {
 		clients.rest()
 		if now.Sub(clients.warned) > warnEvery {
 			clients.warned = now
-			g.log.Warn("the gate has nearly as many connections as it may have: those without a request are closed", "most", cap(clients.slots))
+			g.log.Warn("the gate is near its connection limit; closing idle connections", "limit", cap(clients.slots))
 		}
 	}
 }
@@ -311,7 +311,7 @@ func (g *Gate) Shutdown(ctx context.Context) error {
 	g.mu.Unlock()
 	if clients != nil {
 		if err := clients.Close(); err != nil {
-			g.log.Warn("the port of the gate was not closed", "err", err)
+			g.log.Warn("failed to close the gate's listener", "error", err)
 		}
 		soon, cancel := context.WithTimeout(ctx, cmp.Or(g.cfg.lastCall, lastCall))
 		defer cancel()
@@ -319,7 +319,7 @@ func (g *Gate) Shutdown(ctx context.Context) error {
 	}
 	// net/http does not wait for connections that were taken over, such as WebSockets.
 	if err := errors.Join(g.server.Shutdown(ctx), awaitNone(ctx, g.requests.Load)); err != nil {
-		return fmt.Errorf("wait for the requests of the gate: %w", err)
+		return fmt.Errorf("wait for the gate's requests to finish: %w", err)
 	}
 	return nil
 }

@@ -21,7 +21,7 @@ func (g *Gate) hold(ctx context.Context, x *exchange, failed target, f *failure)
 	limits := g.cfg.Limits
 	defer g.held.Add(-1)
 	if g.held.Add(1) > int64(limits.Held) {
-		return &failure{status: http.StatusServiceUnavailable, started: f.started, reason: f.reason + ", and too many requests wait already"}
+		return &failure{status: http.StatusServiceUnavailable, started: f.started, reason: f.reason + ", and too many requests are already waiting"}
 	}
 	defer x.spans.hold(f).End()
 	began := time.Now()
@@ -56,7 +56,7 @@ func (g *Gate) hold(ctx context.Context, x *exchange, failed target, f *failure)
 		case <-pause.C:
 			rested = true
 		case <-end.C:
-			return &failure{status: http.StatusServiceUnavailable, started: f.started, reason: f.reason + ", and that has not changed for " + limits.HoldTime.String()}
+			return &failure{status: http.StatusServiceUnavailable, started: f.started, reason: f.reason + "; timed out after waiting " + limits.HoldTime.String()}
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}

@@ -70,10 +70,10 @@ func TestGate_IsNotTheAPI(t *testing.T) {
 	defer conn.Close()
 	for _, method := range []string{"/hastate.v1.InstanceService/Demote", "/hastate.v1.ClusterService/Status", "/chat/hastate.v1.InstanceService/Demote"} {
 		err := conn.Invoke(t.Context(), method, &healthpb.HealthCheckRequest{}, &healthpb.HealthCheckResponse{})
-		if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "this is the gate") {
+		if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "this port is the gate") {
 			t.Errorf("%s: %v", method, err)
 		}
-		if res, text := ask(t, n, http.MethodPost, method, ""); res.StatusCode != http.StatusBadRequest || !strings.Contains(text, "this is the gate") {
+		if res, text := ask(t, n, http.MethodPost, method, ""); res.StatusCode != http.StatusBadRequest || !strings.Contains(text, "this port is the gate") {
 			t.Errorf("%s over HTTP/1.1: %d %s", method, res.StatusCode, text)
 		}
 	}
@@ -100,14 +100,14 @@ func TestHold_Limits(t *testing.T) {
 	})
 	res, text := ask(t, n, "POST", "/v2/models/m/infer", "")
 	var plain struct{ Error string }
-	if err := json.Unmarshal([]byte(text), &plain); err != nil || res.StatusCode != 503 || res.Header.Get("Retry-After") == "" || !strings.Contains(plain.Error, "too many requests wait") {
+	if err := json.Unmarshal([]byte(text), &plain); err != nil || res.StatusCode != 503 || res.Header.Get("Retry-After") == "" || !strings.Contains(plain.Error, "too many requests are already waiting") {
 		t.Errorf("beyond the count: %d %v %q, %v", res.StatusCode, res.Header, text, err)
 	}
 	got := <-first
 	var openAI struct {
 		Error struct{ Message, Type, Code string }
 	}
-	if body, ok := strings.CutPrefix(got, "5031"); !ok || json.Unmarshal([]byte(body), &openAI) != nil || !strings.Contains(openAI.Error.Message, "nothing was done, try again") || openAI.Error.Type != "server_error" {
+	if body, ok := strings.CutPrefix(got, "5031"); !ok || json.Unmarshal([]byte(body), &openAI) != nil || !strings.Contains(openAI.Error.Message, "the request was not processed, try again") || openAI.Error.Type != "server_error" {
 		t.Errorf("beyond the time: %q", got)
 	}
 	conn, err := grpc.NewClient("passthrough:///"+n.address, grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -116,7 +116,7 @@ func TestHold_Limits(t *testing.T) {
 	}
 	defer conn.Close()
 	_, err = healthpb.NewHealthClient(conn).Check(t.Context(), &healthpb.HealthCheckRequest{})
-	if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), `no answer from the primary of group "default"`) {
+	if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), `no response from the primary of group "default"`) {
 		t.Errorf("gRPC: %v", err)
 	}
 	if res, text := ask(t, n, "GET", "/", "", "X-HA-Group", "nobody"); res.StatusCode != 503 {
@@ -308,7 +308,7 @@ func TestRequests_Limit(t *testing.T) {
 	n := w.add("n1", stream(nil), func(c *Config) { c.Limits.Requests = 1 })
 	w.serve(n, 7)
 	open(t, n)
-	if res, text := ask(t, n, "POST", "/", ""); res.StatusCode != 503 || !strings.Contains(text, "too many requests are under way") {
+	if res, text := ask(t, n, "POST", "/", ""); res.StatusCode != 503 || !strings.Contains(text, "too many requests in progress") {
 		t.Errorf("%d %q", res.StatusCode, text)
 	}
 }

@@ -29,7 +29,7 @@ const (
 	answerHeaders = 10 << 20
 )
 
-var errAnswerHeaders = fmt.Errorf("the headers of the answer are longer than %d bytes", answerHeaders)
+var errAnswerHeaders = fmt.Errorf("the response headers are longer than %d bytes", answerHeaders)
 
 // quick sends small requests over HTTP/1.1 connections that have no goroutines: whoever sends a request reads its answer.
 // http.Transport has two for each, so that a body can be sent while it is answered, and to wake them costs more

@@ -104,7 +104,7 @@ func (g *Gate) RoleChanged(group string, over bool) {
 	}
 	if over {
 		if n := b.cut(errLeaseOver); n > 0 {
-			g.log.Warn("the lease is over: running requests are cut", "group", group, "requests", n)
+			g.log.Warn("lease expired; aborting running requests", "group", group, "requests", n)
 		}
 	}
 	g.mu.Lock()
@@ -118,7 +118,7 @@ func (g *Gate) RoleChanged(group string, over bool) {
 func (g *Gate) Cut(group string) {
 	if b := g.beside[group]; b != nil {
 		if n := b.cut(errDrained); n > 0 {
-			g.log.Warn("the group has drained for as long as it may: running requests are cut", "group", group, "requests", n)
+			g.log.Warn("drain timeout exceeded; aborting running requests", "group", group, "requests", n)
 		}
 	}
 }

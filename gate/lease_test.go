@@ -175,7 +175,7 @@ func TestDrainIsOver_SaysWhatItWas(t *testing.T) {
 		primary.w.serve(nil, 8) // the lease ends soon after
 		text, err := io.ReadAll(res.Body)
 		got := string(text)
-		if err == nil || strings.Count(got, "data: {") != 1 || !strings.Contains(got, "broke off: "+errDrained.Error()+`"`) || strings.Contains(got, drainedEvent) {
+		if err == nil || strings.Count(got, "data: {") != 1 || !strings.Contains(got, "stream aborted: "+errDrained.Error()+`"`) || strings.Contains(got, drainedEvent) {
 			t.Errorf("%v, %q", err, got[max(0, len(got)-300):])
 		}
 	})
@@ -214,7 +214,7 @@ func TestLeaseOver_WhileSuspended(t *testing.T) {
 			}()
 			<-begun
 			lapse()
-			if text := <-got; !strings.Contains(text, "the lease of the primary is over") || strings.Contains(text, "stale") {
+			if text := <-got; !strings.Contains(text, "the primary's lease expired") || strings.Contains(text, "stale") {
 				t.Errorf("the client got %q", text)
 			}
 			primary.w.serve(primary, epoch)

@@ -29,25 +29,25 @@ func newMetrics(g *Gate) *metrics {
 	group := []string{"group"}
 	return &metrics{
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "hastate_gate_requests_total", Help: "Requests of clients that have ended, by status code (499: the client did not wait; a gRPC status counts as its HTTP equivalent).",
+			Name: "hastate_gate_requests_total", Help: "Completed client requests, by status code (499: the client disconnected; a gRPC status counts as its HTTP equivalent).",
 		}, []string{"group", "code"}),
 		duration: prometheus.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "hastate_gate_request_seconds", Help: "Time from a request's headers to the end of its answer.",
+			Name: "hastate_gate_request_seconds", Help: "Time from a request's headers to the end of its response.",
 			Buckets: []float64{.001, .005, .025, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300},
 		}, group),
 		retries: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "hastate_gate_retries_total", Help: "Attempts after the first.",
+			Name: "hastate_gate_retries_total", Help: "Request retries (attempts after the first).",
 		}, group),
 		broken: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "hastate_gate_broken_total", Help: "Answers that broke off while the client waited for the rest.",
+			Name: "hastate_gate_broken_total", Help: "Responses aborted while the client was waiting for the rest.",
 		}, group),
 		resumes: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "hastate_gate_resumes_total", Help: "Streams of routes with resume that have lost a primary: resumed by the next, refused, or failed.",
+			Name: "hastate_gate_resumes_total", Help: "Streams on routes with resume that lost their primary: resumed by the next primary, refused, or failed.",
 		}, []string{"group", "result"}),
 		current: []prometheus.Collector{
-			gauge("hastate_gate_requests", "Requests under way, those of other gates included.", g.requests.Load),
-			gauge("hastate_gate_held_requests", "Requests that wait for a primary.", g.held.Load),
-			gauge("hastate_gate_kept_bytes", "Bytes of bodies that are kept for a second attempt.", g.kept.Load),
+			gauge("hastate_gate_requests", "Requests in progress, including those forwarded by other gates.", g.requests.Load),
+			gauge("hastate_gate_held_requests", "Requests waiting for a primary.", g.held.Load),
+			gauge("hastate_gate_kept_bytes", "Bytes of request bodies buffered for a retry.", g.kept.Load),
 		},
 	}
 }

@@ -25,7 +25,7 @@ func (g *Gate) streamOf(x *exchange, res *http.Response) (*resume.Stream, *failu
 	fits := res.StatusCode == http.StatusOK && eventStream(res)
 	switch {
 	case x.stream != nil && !fits:
-		text := "the next primary answers " + strconv.Itoa(res.StatusCode)
+		text := "the next primary responded with status " + strconv.Itoa(res.StatusCode)
 		wait := res.StatusCode >= http.StatusInternalServerError || res.StatusCode == http.StatusTooManyRequests
 		return nil, &failure{status: http.StatusBadGateway, final: !wait, reason: text}
 	case x.stream != nil || !x.completion || !fits:
@@ -33,7 +33,7 @@ func (g *Gate) streamOf(x *exchange, res *http.Response) (*resume.Stream, *failu
 	}
 	request, ok := x.body.whole(res.Request.ContentLength)
 	if !ok {
-		x.refused = "the request was not kept (kept_body and kept_bytes in gate.limits)"
+		x.refused = "the request was not buffered (see kept_body and kept_bytes in gate.limits)"
 		return nil, nil
 	}
 	s, err := resume.New(x.Resume, res.Request.URL.Path, request)
@@ -119,7 +119,7 @@ func (c *continued) goOn(lost error) error {
 		x.lost = 0
 	}
 	if x.losses >= maxLosses || !fresh && !x.again() {
-		return c.failed(errors.New("one server after the other was lost with it: " + lost.Error()))
+		return c.failed(errors.New("too many model servers failed while serving this request: " + lost.Error()))
 	}
 	body, err := x.stream.Next()
 	if err != nil {

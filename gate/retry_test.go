@@ -86,10 +86,10 @@ func TestHold_ClientLeftDuringUpload(t *testing.T) {
 	const head = "POST / HTTP/1.1\r\nHost: h\r\n"
 	large := strings.Repeat("x", 3<<20)
 	for name, text := range map[string]string{
-		"chunked":       head + "Transfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n",
-		"large chunked": head + fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", len(large), large),
-		"expect":        head + "Expect: 100-continue\r\nContent-Length: 2\r\n\r\n",
-		"not kept":      head + "Content-Length: 9000000\r\n\r\nx",
+		"chunked":             head + "Transfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n",
+		"large chunked":       head + fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", len(large), large),
+		"expect":              head + "Expect: 100-continue\r\nContent-Length: 2\r\n\r\n",
+		"too large to buffer": head + "Content-Length: 9000000\r\n\r\nx",
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := newWorld(t).add("n1", echo, func(c *Config) { c.Limits.HoldTime = time.Hour })

@@ -91,15 +91,15 @@ func TestStrip(t *testing.T) {
 
 func TestSettings_Validate(t *testing.T) {
 	for want, s := range map[string]Settings{
-		"hold time is less than 0":    {Limits: Limits{HoldTime: -time.Second}},
-		"does not begin with /":       {Routes: []Route{{Path: "chat"}}},
-		"leave out scheme":            {Routes: []Route{{Host: "http://h"}}},
-		"is to strip its path":        {Routes: []Route{{StripPath: true}}},
-		"write same or any":           {Routes: []Route{{Resume: "always"}}},
-		"at most 1000":                {Routes: make([]Route, 1001)},
-		"TLS without a certificate":   {TLS: &tls.Config{}},
-		"group of route 0 is longer":  {Routes: []Route{{Group: strings.Repeat("g", 200)}}},
-		"kept body is less than 0: l": {Limits: Limits{KeptBody: -1}},
+		"hold time is negative":      {Limits: Limits{HoldTime: -time.Second}},
+		"must begin with /":          {Routes: []Route{{Path: "chat"}}},
+		"omit the scheme":            {Routes: []Route{{Host: "http://h"}}},
+		"strips its path prefix":     {Routes: []Route{{StripPath: true}}},
+		"use same or any":            {Routes: []Route{{Resume: "always"}}},
+		"at most 1000":               {Routes: make([]Route, 1001)},
+		"TLS without a certificate":  {TLS: &tls.Config{}},
+		"group of route 0 is longer": {Routes: []Route{{Group: strings.Repeat("g", 200)}}},
+		"kept body is negative: o":   {Limits: Limits{KeptBody: -1}},
 	} {
 		if err := s.Validate(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)

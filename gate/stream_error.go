@@ -259,16 +259,16 @@ func (s *streamReader) finish(err error) error {
 
 // reason explains to the client why its stream ended with err.
 func (s *streamReader) reason(err error, drained bool) string {
-	text, why := "the answer broke off: its primary was lost", s.x.refused
+	text, why := "stream aborted: the primary was lost", s.x.refused
 	if drained {
-		text = "the answer broke off: " + errDrained.Error()
+		text = "stream aborted: " + errDrained.Error()
 	}
 	var f *failure
 	if errors.As(err, &f) {
 		why = f.reason
 	}
 	if why != "" {
-		text += ", and it was not continued: " + why
+		text += "; not resumed: " + why
 	}
 	return text
 }

@@ -140,7 +140,7 @@ func (s *spans) end(x *exchange, code int, broken bool) {
 	}
 	switch {
 	case broken:
-		s.request.SetStatus(codes.Error, "the answer broke off")
+		s.request.SetStatus(codes.Error, "response aborted")
 	case code >= http.StatusInternalServerError:
 		s.request.SetStatus(codes.Error, "")
 	}

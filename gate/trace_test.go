@@ -118,7 +118,7 @@ func TestTrace_Held(t *testing.T) {
 	<-done
 	all := ended(t, spans, 3)
 	wait, request := all[0], all[2]
-	if wait.Name() != "wait for a primary" || attributes(wait)[attrReason] != "nobody serves the group" {
+	if wait.Name() != "wait for a primary" || attributes(wait)[attrReason] != "the group has no serving primary" {
 		t.Errorf("the first span is %s %v", wait.Name(), attributes(wait))
 	}
 	if held := attributes(request)[attrHeld]; held == "" || held == "0" {

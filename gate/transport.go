@@ -157,11 +157,11 @@ func (g *Gate) dialPeer(protocol string, limit time.Duration) dialFunc {
 	return func(ctx context.Context, network, node string) (net.Conn, error) {
 		node, _, err := net.SplitHostPort(node)
 		if err != nil {
-			return nil, fmt.Errorf("address of a gate: %w", err)
+			return nil, fmt.Errorf("peer gate address: %w", err)
 		}
 		peer, ok := g.cfg.Cluster.Peer(node)
 		if !ok {
-			return nil, &net.OpError{Op: "dial", Net: network, Err: errors.New("the gate is not known")}
+			return nil, &net.OpError{Op: "dial", Net: network, Err: errors.New("unknown peer gate")}
 		}
 		conn, err := dialObserved(ctx, dialer, peer.Address)
 		if w, ok := conn.(*observed); ok && limit == 0 {
@@ -186,7 +186,7 @@ func pinned(certificate, protocol string) *tls.Config {
 					return nil
 				}
 			}
-			return errors.New("it shows another certificate than its node has told")
+			return errors.New("the peer gate's certificate differs from the one its node advertised")
 		},
 	}
 }

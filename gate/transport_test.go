@@ -135,7 +135,7 @@ func TestPeer_WrongGateIsRedialed(t *testing.T) {
 	old := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		w.Header().Set(headerOutcome, notStarted)
-		w.Header().Set(headerReason, "node n3 does not know this gate: it was restarted, or the request is from a stranger")
+		w.Header().Set(headerReason, "node n3 does not know this gate: it was restarted, or the request is not from a cluster member")
 		w.WriteHeader(http.StatusServiceUnavailable)
 	}))
 	old.Config.Protocols = new(http.Protocols)
