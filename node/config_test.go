@@ -59,7 +59,7 @@ func TestConfig_Validate(t *testing.T) {
 		{"instance URL behind a gate", func(c *Config) { c.Gate.Listen, c.Instances[0].Address = "127.0.0.1:0", "http://host" }, []string{"instance 0: address", "is a URL"}},
 		{"gate without a port", func(c *Config) { c.Gate.Listen = "127.0.0.1" }, []string{"gate listen address", "use host:port"}},
 		{"gate in plaintext beyond this machine", func(c *Config) { c.Gate.Listen = "10.0.0.1:80" }, []string{"gate listen", "give the gate a certificate"}},
-		{"gate with limits below 0", func(c *Config) { c.Gate.Listen, c.Gate.Limits.Held = "127.0.0.1:0", -1 }, []string{"held is less than 0"}},
+		{"gate with limits below 0", func(c *Config) { c.Gate.Listen, c.Gate.Limits.Held = "127.0.0.1:0", -1 }, []string{"held is negative"}},
 		{"join without a port", func(c *Config) { c.Join = []string{"host"} }, []string{`join address "host"`, "use host:port"}},
 		{"join of a very long address", func(c *Config) { c.Join = []string{strings.Repeat("h", 2000) + ":1"} }, []string{"longer than"}},
 		{"too many founders", func(c *Config) { c.BootstrapExpect = 10 }, []string{"bootstrap expect is 10", "use 1, 3 or 5"}},

@@ -102,7 +102,7 @@ func TestFailover_CanariesWait(t *testing.T) {
 	if err := e.SetFault(fake.Fault{Hang: fake.HangEngine}); err != nil {
 		t.Fatal(err)
 	}
-	if next, reason := moved(); next == first || !strings.Contains(reason, "canaries in a row failed") {
+	if next, reason := moved(); next == first || !strings.Contains(reason, "consecutive canaries failed") {
 		t.Errorf("%s serves: %s", next.ID, reason)
 	}
 }

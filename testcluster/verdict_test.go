@@ -122,7 +122,7 @@ func TestFailover_NotOneAfterTheOther(t *testing.T) {
 	t.Parallel()
 	c, engines := withEngines(t, 100*time.Millisecond, instance.Stall{Prefill: time.Second})
 	for range tries {
-		first, second, next, _ := hangs(t, c, engines, "no step for 1s")
+		first, second, next, _ := hangs(t, c, engines, "no progress for 1s")
 		engines[second.ID].set(true)
 		spared := true
 		wait.Until(t, Patience, func() error {
@@ -145,7 +145,7 @@ func TestFailover_NotOneAfterTheOther(t *testing.T) {
 			c.WaitReady()
 			continue
 		}
-		if !spared || third == second || !strings.Contains(tr.GetReason(), "no step for 1s") {
+		if !spared || third == second || !strings.Contains(tr.GetReason(), "no progress for 1s") {
 			t.Errorf("%s serves, the one before was spared: %v: %v", third.ID, spared, tr)
 		}
 		return
@@ -181,8 +181,8 @@ func TestFailover_EngineHangs(t *testing.T) {
 			return nil
 		})
 		stays(t, c, primary, epoch)
-		first, second, _, took := hangs(t, c, engines, "no step for 2s")
-		wantReason(t, second, first, "no step for 2s")
+		first, second, _, took := hangs(t, c, engines, "no progress for 2s")
+		wantReason(t, second, first, "no progress for 2s")
 		engines[first.ID].set(false)
 		if fastest == 0 || took < fastest {
 			fastest = took

@@ -103,7 +103,7 @@ func TestPresetTest(t *testing.T) {
 	if code, out, text = hactl(t, "preset", "test", s.URL, "--preset", "sglang"); code != exitFailed || !strings.Contains(text, "preset vllm, not sglang") {
 		t.Errorf("code %d:\n%s%s", code, out, text)
 	}
-	if code, _, text = hactl(t, "preset", "test", "http://127.0.0.1:1"); code != exitFailed || !strings.Contains(text, "nothing listens there") {
+	if code, _, text = hactl(t, "preset", "test", "http://127.0.0.1:1"); code != exitFailed || !strings.Contains(text, "connection refused: check") {
 		t.Errorf("code %d: %s", code, text)
 	}
 }

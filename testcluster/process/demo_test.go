@@ -139,10 +139,10 @@ func TestDemo_Refuses(t *testing.T) {
 		args  []string
 		texts []string
 	}{
-		"port in use":      {[]string{"--base-port", strconv.Itoa(min(port, demo.MaxBasePort))}, []string{"is not free", "choose another --base-port"}},
-		"no model server":  {[]string{"--textserver", "/no/such/server"}, []string{"/no/such/server", "check that the program exists"}},
-		"no hanode":        {[]string{"--hanode", "/no/such/hanode"}, []string{"/no/such/hanode", "check that the program exists"}},
-		"no scratch place": {[]string{"--dir", "/no/such/folder"}, []string{"/no/such/folder", "scratch folder"}},
+		"port in use":      {[]string{"--base-port", strconv.Itoa(min(port, demo.MaxBasePort))}, []string{"is not available", "choose another --base-port"}},
+		"no model server":  {[]string{"--textserver", "/no/such/server"}, []string{"/no/such/server", "check that the binary exists"}},
+		"no hanode":        {[]string{"--hanode", "/no/such/hanode"}, []string{"/no/such/hanode", "check that the binary exists"}},
+		"no scratch place": {[]string{"--dir", "/no/such/folder"}, []string{"/no/such/folder", "temporary directory"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScene(t)
@@ -162,7 +162,7 @@ func TestDemo_Refuses(t *testing.T) {
 	t.Run("a program that ends", func(t *testing.T) {
 		s := newScene(t)
 		r := runProgram(t, []string{s.env}, hanodePath, "demo", "--dir", s.dir, "--hanode", "/bin/true")
-		if r.code != exitFailed || !strings.Contains(r.stderr, "ended by itself with exit code 0") {
+		if r.code != exitFailed || !strings.Contains(r.stderr, "exited unexpectedly with code 0") {
 			t.Errorf("%v", r)
 		}
 	})
@@ -172,9 +172,9 @@ func TestDemo_Refuses(t *testing.T) {
 func TestDemo_Keep(t *testing.T) {
 	s := newScene(t)
 	p := s.start("--fault", "kill-model", "--keep")
-	logs(t, p.Tail, "Ctrl-C ends it")
+	logs(t, p.Tail, "Ctrl-C stops it")
 	logs(t, p.Tail, "switchover\n")
-	_, hints, _ := strings.Cut(p.Tail(), "Ctrl-C ends it")
+	_, hints, _ := strings.Cut(p.Tail(), "Ctrl-C stops it")
 	var commands []string
 	for line := range strings.Lines(hints) {
 		if strings.HasPrefix(line, "  ") {
