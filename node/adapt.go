@@ -199,7 +199,7 @@ func (n *Node) notLeader() error {
 // unknown outcome: part of the order may have been carried out.
 func (n *Node) endedBy(err error) error {
 	if errors.Is(err, hastate.ErrClosed) {
-		return &hastate.OutcomeUnknownError{Reason: "this node stopped leading in the middle of it"}
+		return &hastate.OutcomeUnknownError{Reason: "this node lost leadership while the request was in progress"}
 	}
 	return err
 }

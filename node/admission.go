@@ -107,7 +107,7 @@ func (n *Node) checkAdmitted(method string) error {
 	if !strings.HasPrefix(method, raftServicePrefix) || n.admission.is() {
 		return nil
 	}
-	return status.Error(codes.Unavailable, fmt.Sprintf("node %s has no data and has not been taken in yet", n.cfg.NodeID))
+	return status.Error(codes.Unavailable, fmt.Sprintf("node %s has no data and has not been admitted to a cluster yet", n.cfg.NodeID))
 }
 
 func (n *Node) admitUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {

@@ -55,7 +55,7 @@ const spareShare, spareBytes = 20, 256 << 20
 func (n *Node) spare() error {
 	var disk unix.Statfs_t
 	if err := unix.Statfs(n.cfg.DataDir, &disk); err != nil {
-		return fmt.Errorf("see how much room there is in %s: %w", n.cfg.DataDir, err)
+		return fmt.Errorf("check free disk space in %s: %w", n.cfg.DataDir, err)
 	}
 	return n.room(int64(min(disk.Blocks*blockBytes(&disk)/spareShare, spareBytes))) //nolint:gosec // limited
 }
@@ -76,7 +76,7 @@ func (a archives) Save(_ context.Context, w io.Writer) (err error) {
 		}
 		defer func() {
 			if err := end(); err != nil {
-				a.n.log.Warn("remove the copy of the state", "err", err)
+				a.n.log.Warn("cannot remove the temporary copy of the state", "error", err)
 			}
 		}()
 		m = survivor
@@ -105,17 +105,17 @@ func (a archives) Restore(ctx context.Context, r io.Reader) (records uint64, err
 		return 0, n.notLeader()
 	}
 	if !n.restoring.TryLock() {
-		return 0, fmt.Errorf("%w: another archive is being restored: wait for its end", hastate.ErrPrecondition)
+		return 0, fmt.Errorf("%w: another restore is in progress: wait for it to finish", hastate.ErrPrecondition)
 	}
 	defer n.restoring.Unlock()
 	path := filepath.Join(n.cfg.DataDir, uploadFile)
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
-		return 0, fmt.Errorf("store the archive aside: %w", err)
+		return 0, fmt.Errorf("write the archive to a temporary file: %w", err)
 	}
 	defer func() { err = errors.Join(err, f.Close(), os.Remove(path)) }()
 	if _, err := io.Copy(&spacious{to: f, room: a.room}, r); err != nil {
-		return 0, fmt.Errorf("store the archive aside: %w", err)
+		return 0, fmt.Errorf("write the archive to a temporary file: %w", err)
 	}
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return 0, fmt.Errorf("read the archive: %w", err)
@@ -125,7 +125,7 @@ func (a archives) Restore(ctx context.Context, r io.Reader) (records uint64, err
 		return 0, fmt.Errorf("%w: the archive cannot be used, nothing was changed: %w", hastate.ErrInvalid, err)
 	}
 	if !info.Header.GetBackup() {
-		return 0, fmt.Errorf("%w: this archive was made for a transfer between nodes: use one of 'hactl snapshot save'", hastate.ErrInvalid)
+		return 0, fmt.Errorf("%w: this archive is for transfers between nodes: use one from 'hactl snapshot save'", hastate.ErrInvalid)
 	}
 	if err := a.rehearse(f, info); err != nil {
 		return 0, err
@@ -162,10 +162,10 @@ func (a archives) room(size int64) error {
 func (n *Node) room(size int64) error {
 	var disk unix.Statfs_t
 	if err := unix.Statfs(n.cfg.DataDir, &disk); err != nil {
-		return fmt.Errorf("see how much room there is in %s: %w", n.cfg.DataDir, err)
+		return fmt.Errorf("check free disk space in %s: %w", n.cfg.DataDir, err)
 	}
 	if free, need := spaceLeft(&disk), uint64(size); free < need { //nolint:gosec // not negative
-		return fmt.Errorf("%w: %s at node %s has %d MiB free, and %d are needed: make room, nothing was changed",
+		return fmt.Errorf("%w: %s on node %s has %d MiB free, and %d are needed: free up disk space, nothing was changed",
 			hastate.ErrPrecondition, n.cfg.DataDir, n.cfg.NodeID, free>>20, need>>20+1)
 	}
 	return nil
@@ -232,12 +232,12 @@ func (a archives) rehearse(f *os.File, info snapshot.Info) error {
 	}
 	switch {
 	case errors.Is(err, fsm.ErrNewerFormat):
-		return fmt.Errorf("%w: the archive is of a later version of hastate than node %s: nothing was changed", hastate.ErrInvalid, a.n.cfg.NodeID)
+		return fmt.Errorf("%w: the archive is from a newer version of hastate than node %s runs: nothing was changed", hastate.ErrInvalid, a.n.cfg.NodeID)
 	case errors.Is(err, fsm.ErrDamaged):
-		a.n.log.Warn("the state in an archive is damaged", "error", err) // that says what to do with a node
-		return fmt.Errorf("%w: the state in the archive is damaged: nothing was changed", hastate.ErrInvalid)
+		a.n.log.Warn("the state in an archive is corrupt", "error", err) // that says what to do with a node
+		return fmt.Errorf("%w: the state in the archive is corrupt: nothing was changed", hastate.ErrInvalid)
 	case err != nil:
-		return fmt.Errorf("try the archive aside, nothing was changed: %w", err)
+		return fmt.Errorf("test restore of the archive failed, nothing was changed: %w", err)
 	}
 	return nil
 }

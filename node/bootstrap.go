@@ -26,21 +26,21 @@ func (n *Node) bootstrap(answers map[string]*pb.HelloResponse, trouble string) (
 			continue // it waits to join, it does not begin
 		}
 		if int(a.GetBootstrapExpect()) != n.cfg.BootstrapExpect {
-			return "", fmt.Errorf("%w: node %s expects %d nodes, this one %d: give all the same number", hastate.ErrPrecondition, id, a.GetBootstrapExpect(), n.cfg.BootstrapExpect)
+			return "", fmt.Errorf("%w: node %s expects %d nodes, this one %d: give all nodes the same --bootstrap-expect", hastate.ErrPrecondition, id, a.GetBootstrapExpect(), n.cfg.BootstrapExpect)
 		}
 		ids = append(ids, id)
 	}
 	slices.Sort(ids)
 	if len(ids) > n.cfg.BootstrapExpect {
-		return "", fmt.Errorf("%w: %d nodes (%s) want to begin a cluster of %d: start the others with join alone", hastate.ErrPrecondition, len(ids), strings.Join(ids, ", "), n.cfg.BootstrapExpect)
+		return "", fmt.Errorf("%w: %d nodes (%s) are trying to bootstrap a cluster of %d: start the extra nodes with --join and without --bootstrap-expect", hastate.ErrPrecondition, len(ids), strings.Join(ids, ", "), n.cfg.BootstrapExpect)
 	}
 	if len(ids) < n.cfg.BootstrapExpect {
-		return fmt.Sprintf("%d of %d expected nodes have been seen: %s%s", len(ids), n.cfg.BootstrapExpect, strings.Join(ids, ", "), trouble), nil
+		return fmt.Sprintf("%d of %d expected nodes discovered: %s%s", len(ids), n.cfg.BootstrapExpect, strings.Join(ids, ", "), trouble), nil
 	}
 	for id, a := range answers {
 		for _, other := range ids {
 			if _, knows := a.GetKnown()[other]; !knows && a.GetBootstrapExpect() > 0 {
-				return fmt.Sprintf("node %s does not know node %s yet", id, other), nil
+				return fmt.Sprintf("node %s has not discovered node %s yet", id, other), nil
 			}
 		}
 	}
@@ -48,12 +48,12 @@ func (n *Node) bootstrap(answers map[string]*pb.HelloResponse, trouble string) (
 		for other := range a.GetKnown() {
 			if _, answered := answers[other]; !answered && other != n.cfg.NodeID {
 				// It may begin a cluster with some of the same nodes.
-				return fmt.Sprintf("node %s knows node %s too, which does not answer here%s", id, other, trouble), nil
+				return fmt.Sprintf("node %s also discovered node %s, which does not respond to this node%s", id, other, trouble), nil
 			}
 		}
 	}
 	if ids[0] != n.cfg.NodeID {
-		return "waiting for node " + ids[0] + " to begin the cluster", nil
+		return "waiting for node " + ids[0] + " to bootstrap the cluster", nil
 	}
 	return "", n.begin(ids)
 }
@@ -63,7 +63,7 @@ func (n *Node) begin(ids []string) error {
 	if n.identity.ClusterID() == "" {
 		var raw [8]byte
 		if _, err := rand.Read(raw[:]); err != nil {
-			return fmt.Errorf("make a cluster id: %w", err)
+			return fmt.Errorf("generate a cluster id: %w", err)
 		}
 		if err := n.identity.Pin(hex.EncodeToString(raw[:])); err != nil {
 			return err
@@ -74,9 +74,9 @@ func (n *Node) begin(ids []string) error {
 		configuration.Servers = append(configuration.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
 	}
 	if err := n.raft.BootstrapCluster(configuration).Error(); err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
-		return fmt.Errorf("begin the cluster: %w", err)
+		return fmt.Errorf("bootstrap the cluster: %w", err)
 	}
 	n.admission.admit()
-	n.log.Info("began a new cluster", "cluster", n.identity.ClusterID(), "voters", ids)
+	n.log.Info("bootstrapped a new cluster", "cluster", n.identity.ClusterID(), "voters", ids)
 	return nil
 }

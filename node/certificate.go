@@ -109,14 +109,14 @@ func (c *credential) parse(files CertificateFiles) error {
 	}
 	roots := x509.NewCertPool()
 	if files.CA != "" && !roots.AppendCertsFromPEM(c.ca) {
-		return fmt.Errorf("tls CA file %s holds no PEM certificate", files.CA)
+		return fmt.Errorf("tls CA file %s contains no PEM certificate", files.CA)
 	}
 	now := time.Now()
 	if begin := c.pair.Leaf.NotBefore; now.Before(begin) {
 		return fmt.Errorf("tls certificate %s is not valid before %s", files.Cert, begin.UTC().Format(time.RFC3339))
 	}
 	if c.until = validUntil(c.pair, roots, now); !now.Before(c.until) && !files.EvenExpired {
-		return fmt.Errorf("tls certificate %s or its CA has expired on %s: issue a new one", files.Cert, c.until.UTC().Format(time.RFC3339))
+		return fmt.Errorf("tls certificate %s or its CA expired on %s: issue a new one", files.Cert, c.until.UTC().Format(time.RFC3339))
 	}
 	c.rejection = rejection(files, c.pair, roots, now)
 	own := []tls.Certificate{c.pair}
@@ -252,7 +252,7 @@ func (r renewed) Info() credentials.ProtocolInfo { return r.c.now.Load().mutual.
 func (r renewed) Clone() credentials.TransportCredentials { return r }
 
 func (r renewed) OverrideServerName(string) error {
-	return errors.New("the name is that of the node, or of its host")
+	return errors.New("the TLS server name cannot be overridden: it is the node ID or the host name")
 }
 
 // followCertificates reads the files of the certificates again, now and then.
@@ -292,12 +292,12 @@ func (n *Node) renewCertificates(told map[*Certificate]string) {
 		switch {
 		case err != nil && told[c] != err.Error():
 			told[c] = err.Error()
-			n.log.Warn("the former tls certificate stays in use", "error", err)
+			n.log.Warn("cannot reload the tls certificate; the previous one stays in use", "error", err)
 		case err == nil:
 			delete(told, c)
 		}
 		if news {
-			n.log.Info("new tls certificate", "file", c.files.Cert, "until", c.now.Load().until)
+			n.log.Info("loaded a new tls certificate", "path", c.files.Cert, "until", c.now.Load().until)
 			if why := c.now.Load().rejection; why != "" {
 				n.log.Warn(why)
 			}

@@ -192,7 +192,7 @@ func TestCertificate_IsRenewed(t *testing.T) {
 		said.Reset()
 		damage()
 		uses(1)
-		if got := strings.Count(said.String(), "the former tls certificate stays in use"); got != 1 {
+		if got := strings.Count(said.String(), "the previous one stays in use"); got != 1 {
 			t.Errorf("%s: it is said %d times: %s", name, got, said.String())
 		}
 	}
@@ -249,7 +249,7 @@ func TestCertificate_Ends(t *testing.T) {
 		writes(t, files.CA, ca.certPEM())
 		c, err := OpenCertificate(files, nil)
 		if test.refused {
-			if !errors.Is(err, hastate.ErrInvalid) || !strings.Contains(err.Error(), "has expired on") {
+			if !errors.Is(err, hastate.ErrInvalid) || !strings.Contains(err.Error(), "CA expired on") {
 				t.Errorf("%+v: %v", test, err)
 			}
 			gate := files

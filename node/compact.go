@@ -35,7 +35,7 @@ func (n *Node) compact(ctx context.Context) error {
 		n.lookForFolder()
 		if n.fromStart.Swap(false) {
 			if err := n.compactTo(1); err != nil && ctx.Err() == nil {
-				n.log.Warn("compact the log for a node that has another one", "err", err)
+				n.log.Warn("cannot compact the log for a peer whose log has diverged", "error", err)
 			}
 		}
 		limit := n.cfg.Snapshot.LogBytes
@@ -48,7 +48,7 @@ func (n *Node) compact(ctx context.Context) error {
 			continue
 		}
 		if err := n.compactTo(n.logs.Below(n.cfg.Snapshot.LogBytes / 2)); err != nil && ctx.Err() == nil {
-			n.log.Warn("compact the log", "bytes", n.logs.Bytes(), "err", err)
+			n.log.Warn("log compaction failed", "bytes", n.logs.Bytes(), "error", err)
 		}
 	}
 }
@@ -66,8 +66,8 @@ func (n *Node) problemOfFolder() string {
 	if !n.folderMissing.Load() {
 		return ""
 	}
-	return fmt.Sprintf("its data folder %s was removed or moved while it ran, and all that it has is lost when it ends: put the folder back if it was moved. "+
-		"If not, 'hactl snapshot save FILE' first, then 'hactl member remove %s', and start it anew with an empty folder", n.cfg.DataDir, n.cfg.NodeID)
+	return fmt.Sprintf("its data directory %s was removed or moved while the node was running, and its data will be lost when the node exits: if the directory was moved, move it back. "+
+		"Otherwise run 'hactl snapshot save FILE', then 'hactl member remove %s', and restart the node with an empty directory", n.cfg.DataDir, n.cfg.NodeID)
 }
 
 // compactTo takes a snapshot and removes the log up to an index, as Raft does: nothing that the snapshot does not have.

@@ -194,7 +194,7 @@ func (c Config) Validate() error {
 		errs = append(errs, err)
 	}
 	if c.DataDir == "" {
-		add("data dir is missing: give the node a directory of its own")
+		add("data dir is missing: give the node its own directory")
 	}
 	errs = append(errs, c.validateAddresses()...)
 	if c.BootstrapExpect < 0 || c.BootstrapExpect > 9 {
@@ -207,10 +207,10 @@ func (c Config) Validate() error {
 		errs = append(errs, fmt.Errorf("profile %s: %w", c.Profile.Name, err))
 	}
 	if c.LogStore != "" && !slices.Contains(logstore.Kinds, c.LogStore) {
-		add("log store %q is not known: use one of %q, or leave it out", c.LogStore, logstore.Kinds)
+		add("unknown log store %q: use one of %q, or leave it unset", c.LogStore, logstore.Kinds)
 	}
 	if c.Snapshot.LogBytes < minLogBytes {
-		add("snapshot log bytes are %d: at least %d, or every few writes would compact the log", c.Snapshot.LogBytes, minLogBytes)
+		add("snapshot log bytes is %d: use at least %d, or the log would be compacted every few writes", c.Snapshot.LogBytes, minLogBytes)
 	}
 	if len(c.Instances) > MaxInstances {
 		add("%d instances: one node supports at most %d", len(c.Instances), MaxInstances)
@@ -227,7 +227,7 @@ func (c Config) Validate() error {
 		}
 		groups[in.Group] = true
 		if in.Address == "" && c.Gate.Listen != "" {
-			add("instance %d has no address: the gate sends the requests of clients there", i)
+			add("instance %d has no address: the gate needs one to forward client requests", i)
 		}
 		errs = append(errs, in.validateAddresses(i, c.Gate.Listen != "")...)
 		switch v := in.Version; {
@@ -281,10 +281,10 @@ func (c Config) validateAddresses() []error {
 		check("join", j, false)
 	}
 	if host, _, err := net.SplitHostPort(c.Listen); err == nil && c.ServerTLS == nil && !c.AllowPlaintext && !loopback(host) {
-		errs = append(errs, fmt.Errorf("listen address %q is not loopback and there is no TLS: give certificates, or allow plaintext explicitly", c.Listen))
+		errs = append(errs, fmt.Errorf("listen address %q is not loopback and there is no TLS: configure certificates, or allow plaintext explicitly", c.Listen))
 	}
 	if host, _, err := net.SplitHostPort(c.Listen); err == nil && c.Advertise == "" && unspecified(host) {
-		errs = append(errs, fmt.Errorf("listen address %q is every interface: set --advertise to the address that other nodes dial", c.Listen))
+		errs = append(errs, fmt.Errorf("listen address %q is a wildcard (every interface): set --advertise to the address that other nodes dial", c.Listen))
 	}
 	return errs
 }
@@ -326,7 +326,7 @@ func validName(what, s string) error {
 		switch {
 		case r >= 'a' && r <= 'z', r >= 'A' && r <= 'Z', r >= '0' && r <= '9', r == '-', r == '_', r == '.':
 		default:
-			return fmt.Errorf("%s %q has %q: use letters, digits, '-', '_' and '.'", what, s, r)
+			return fmt.Errorf("%s %q contains %q: use letters, digits, '-', '_' and '.'", what, s, r)
 		}
 	}
 	return nil

@@ -51,7 +51,7 @@ func (e *existingClusters) first() (node, cluster string) {
 func (n *Node) whyNotBootstrap() string {
 	if node, cluster := n.existing.first(); node != "" {
 		return fmt.Sprintf("not bootstrapping: node %.64q belongs to the existing cluster %.64q, which does not respond now; "+
-			"if that cluster is gone for good, restart this node", node, cluster)
+			"if that cluster is permanently gone, restart this node", node, cluster)
 	}
 	if n.identity.Admission(n.cfg.NodeID) > 0 {
 		return fmt.Sprintf("not bootstrapping: this node was admitted to the existing cluster %s, which does not respond now", n.identity.ClusterID())

@@ -57,13 +57,13 @@ func TestFolder_BelongsToOneNode(t *testing.T) {
 	dir := t.TempDir()
 	n := opens(t, single(dir))
 	// A second process is kept out as long as the first one runs, and only then.
-	refused(t, single(dir), "in use by another process", "give this node its own folder")
+	refused(t, single(dir), "in use by another process", "give this node its own directory")
 	closes(t, n)
 	closes(t, opens(t, single(dir)))
 
 	other := single(dir)
 	other.NodeID = "n2"
-	refused(t, other, `belongs to node "n1", not "n2"`, "use its own folder")
+	refused(t, other, `belongs to node "n1", not "n2"`, "use this node's own directory")
 
 	path := filepath.Join(dir, "node.json")
 	good, err := os.ReadFile(path)
@@ -71,10 +71,10 @@ func TestFolder_BelongsToOneNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, test := range map[string]struct{ content, say string }{
-		"empty":        {"", "is damaged"},
-		"cut off":      {string(good[:len(good)/2]), "is damaged"},
-		"not JSON":     {"\x00\x01", "is damaged"},
-		"newer format": {strings.Replace(string(good), `"format": 2`, `"format": 99`, 1), "this program knows up to 2: run a newer hanode"},
+		"empty":        {"", "is corrupt"},
+		"cut off":      {string(good[:len(good)/2]), "is corrupt"},
+		"not JSON":     {"\x00\x01", "is corrupt"},
+		"newer format": {strings.Replace(string(good), `"format": 2`, `"format": 99`, 1), "this version supports up to 2: run a newer hanode"},
 	} {
 		if err := os.WriteFile(path, []byte(test.content), 0o600); err != nil {
 			t.Fatal(err)
@@ -93,8 +93,8 @@ func TestFolder_CannotBeUsed(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	refused(t, single(file), "make data folder")
-	refused(t, single(filepath.Join(file, "below")), "make data folder")
+	refused(t, single(file), "create data directory")
+	refused(t, single(filepath.Join(file, "below")), "create data directory")
 }
 
 // A port in use is an error of Open, and what was taken before it is given back.
@@ -247,7 +247,7 @@ func TestFolder_MovedWhileItRuns(t *testing.T) {
 		n.lookForFolder()
 	}
 	shown := func() bool {
-		return strings.Contains(strings.Join(n.Problems(), "\n"), "was removed or moved while it ran")
+		return strings.Contains(strings.Join(n.Problems(), "\n"), "was removed or moved while the node was running")
 	}
 	n.lookForFolder()
 	if shown() {

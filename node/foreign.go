@@ -99,7 +99,7 @@ func (n *Node) noteForeignAt(e endpoint, cluster string) {
 			fix = fmt.Sprintf("if %s lost its disk and bootstrapped that cluster, stop it now, as it may serve a second primary; otherwise start %s elsewhere, or remove the member", id, id)
 		}
 	}
-	n.noteForeign(e.String(), fmt.Sprintf("%s, %s, answers as a node of another cluster (%.64q) and is ignored: %s", e, what, cluster, fix))
+	n.noteForeign(e.String(), fmt.Sprintf("%s, %s, responds as a node of another cluster (%.64q) and is ignored: %s", e, what, cluster, fix))
 }
 
 // noteForeignCaller reports that another cluster expects one of its nodes at this node's address.
@@ -110,6 +110,6 @@ func (n *Node) noteForeignCaller(g greeting) {
 
 func (n *Node) noteForeign(key, problem string) {
 	if n.foreign.note(key, problem, n.cfg.Clock.Now()) {
-		n.log.Warn("found a node of another cluster; this node carries on", "problem", problem)
+		n.log.Warn("found a node of another cluster; this node keeps running", "problem", problem)
 	}
 }

@@ -91,8 +91,8 @@ func (n *Node) missGroups(ctx context.Context, every time.Duration) error {
 		}
 		for _, group := range n.gate.Groups() {
 			if len(n.machine.Instances(group)) == 0 {
-				n.log.Warn("the gate leads requests to a group of which no node has a model server: they wait, and get 503. "+
-					"Start one with --group, or say with --gate-group or gate.routes whom they are for", "group", group)
+				n.log.Warn("the gate routes requests to a group that has no model server on any node: they wait, then get 503. "+
+					"Start one with --group, or select another group with --gate-group or gate.routes", "group", group)
 			}
 		}
 		return nil
@@ -265,7 +265,7 @@ func (n *Node) learnGate(hello *pb.HelloRequest) {
 		return
 	}
 	if err := checkAddress("gate", g.GetAddress(), false); err != nil {
-		n.log.Warn("the gate of another node is not used", "member", hello.GetNodeId(), "err", err)
+		n.log.Warn("cannot use the gate of a peer", "peer", hello.GetNodeId(), "error", err)
 		return
 	}
 	if n.gates.learn(hello.GetNodeId(), gate.Peer{Address: g.GetAddress(), Pass: g.GetPass(), Certificate: string(g.GetCertificateSha256())}) {

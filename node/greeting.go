@@ -52,7 +52,7 @@ func (n *Node) warnUnsaved(err error) {
 func (n *Node) checkReplaced(g greeting) error {
 	cluster, id := n.identity.ClusterID(), g.GetNodeId()
 	if newest := n.identity.Admission(id); cluster != "" && g.GetClusterId() == cluster && g.GetAdmission() < newest {
-		return fmt.Errorf("%w: node id %q is in use by another node, which was taken in after this one had been removed: stop this one; to add its host again, start a node with a new id and a new --data-dir", hastate.ErrAlreadyExists, id)
+		return fmt.Errorf("%w: node id %q is in use by another node, which was admitted after this one was removed: stop this one; to add its host again, start a node with a new id and a new --data-dir", hastate.ErrAlreadyExists, id)
 	}
 	return nil
 }
@@ -69,7 +69,7 @@ func (n *Node) checkReturned(g greeting) error {
 	n.mu.Unlock()
 	restarted := before.boot != g.GetBootId() && before.admission == g.GetAdmission() && g.GetClusterId() != ""
 	if found := g.GetFoundIndex(); restarted && found > 0 && found < before.applied {
-		return fmt.Errorf("%w: node %q had applied log entry %d, and was started with data up to %d, as an older copy does: start it with its current data directory; if that is lost, replace the member", hastate.ErrAlreadyExists, g.GetNodeId(), before.applied, found)
+		return fmt.Errorf("%w: node %q had applied log entry %d, but was started with data only up to %d, probably an older copy: start it with its current data directory; if that is lost, replace the member", hastate.ErrAlreadyExists, g.GetNodeId(), before.applied, found)
 	}
 	return nil
 }
@@ -110,7 +110,7 @@ func contains(servers []raft.Server, id string) bool {
 func (n *Node) learn(id, address string) bool {
 	news, err := n.identity.Learn(id, address)
 	if errors.Is(err, errManyAddresses) {
-		n.full.Do(func() { n.log.Warn("the address of a node is not remembered", "err", err) })
+		n.full.Do(func() { n.log.Warn("cannot record the address of a peer", "error", err) })
 		return false
 	}
 	n.warnUnsaved(err)
@@ -140,7 +140,7 @@ func (n *Node) forgetStrangers() bool {
 			continue
 		}
 		n.forget(id)
-		n.log.Info("forgot a node that is no member", "member", id)
+		n.log.Info("forgot a node that is not a member", "peer", id)
 	}
 	return true
 }

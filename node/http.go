@@ -64,7 +64,7 @@ func (n *Node) probeLive(w http.ResponseWriter, _ *http.Request) {
 	p := n.newProbe()
 	p.OK, p.Reason = true, "running"
 	if d := n.logs.Stalled(); d > n.cfg.Profile.Stall {
-		p.OK, p.Reason = false, "a write to the log has hung for "+d.Round(time.Millisecond).String()
+		p.OK, p.Reason = false, "a Raft log write has been stalled for "+d.Round(time.Millisecond).String()
 	}
 	writeProbe(w, p)
 }
@@ -87,7 +87,7 @@ func (n *Node) probeRole(w http.ResponseWriter, r *http.Request, primary bool) {
 	}
 	h, ok := n.holders[p.Group]
 	if !ok {
-		p.Reason = "no instance of this group is beside this node"
+		p.Reason = "this node has no instance of this group"
 		writeProbe(w, p)
 		return
 	}
@@ -100,20 +100,20 @@ func (n *Node) probeRole(w http.ResponseWriter, r *http.Request, primary bool) {
 	ready := s.Status.State == pb.InstanceState_INSTANCE_STATE_READY
 	switch {
 	case serves:
-		p.OK, p.Reason = primary, "it is the primary"
+		p.OK, p.Reason = primary, "this instance is the primary"
 	case !s.Known:
-		p.Reason = "the model server has not answered yet"
+		p.Reason = "the model server has not responded yet"
 	case primary:
-		p.Reason = "it is not the primary (" + s.Phase + ")"
+		p.Reason = "this instance is not the primary (" + s.Phase + ")"
 	case n.knowsNoLeader():
-		p.Reason = "no leader is known: this node could not be told to take over"
+		p.Reason = "no leader is known: this node cannot be promoted"
 	case s.Stopping:
 		p.Reason = "the node is stopping"
 	case !ready:
 		p.Reason = "the model server is " + stateWord(s.Status.State) + ": " + s.Status.Reason
 	default:
 		why := n.ineligible(r.Context(), p.Group, h)
-		p.OK, p.Reason = why == "", cmp.Or(why, "it is a ready standby")
+		p.OK, p.Reason = why == "", cmp.Or(why, "this instance is a ready standby")
 	}
 	writeProbe(w, p)
 }

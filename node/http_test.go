@@ -79,10 +79,10 @@ func TestHTTP_Probes(t *testing.T) {
 		t.Fatalf("livez: %+v", got)
 	}
 	probe(t, m, "/readyz", true, "ready")
-	if got := probe(t, m, "/primary", true, "it is the primary"); got.Epoch != epoch || got.Role != "PRIMARY" || got.Group != "default" {
+	if got := probe(t, m, "/primary", true, "this instance is the primary"); got.Epoch != epoch || got.Role != "PRIMARY" || got.Group != "default" {
 		t.Fatalf("primary: %+v", got)
 	}
-	probe(t, m, "/standby", false, "it is the primary")
+	probe(t, m, "/standby", false, "this instance is the primary")
 	probe(t, m, "/primary?group=other", false, "no instance of this group")
 
 	code, metrics := get(t, m, "/metrics")
@@ -100,7 +100,7 @@ func TestHTTP_Probes(t *testing.T) {
 
 	// The instance fails: neither primary nor standby, with the reason.
 	m.Instance.SetState(pb.InstanceState_INSTANCE_STATE_FAILED)
-	probe(t, m, "/primary", false, "it is not the primary")
+	probe(t, m, "/primary", false, "this instance is not the primary")
 	probe(t, m, "/standby", false, "failed")
 	probe(t, m, "/readyz", true, "ready")
 	if code, metrics := get(t, m, "/metrics"); code != http.StatusOK || !strings.Contains(metrics, "\n"+`hastate_primary{group="default"} 0`+"\n") ||
@@ -108,7 +108,7 @@ func TestHTTP_Probes(t *testing.T) {
 		t.Error("the metrics do not show a failed instance as such, or show it as primary")
 	}
 	m.Instance.SetState(pb.InstanceState_INSTANCE_STATE_READY)
-	probe(t, m, "/primary", true, "it is the primary")
+	probe(t, m, "/primary", true, "this instance is the primary")
 
 	// Nothing else is served, and nothing but GET.
 	if code, _ := get(t, m, "/"); code != http.StatusNotFound {

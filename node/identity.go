@@ -61,13 +61,13 @@ func openIdentity(dir, nodeID string) (*identity, error) {
 		Format int `json:"format"`
 	}
 	if err := json.Unmarshal(data, &newer); err == nil && newer.Format > identityFormat {
-		return nil, fmt.Errorf("data folder %s has format %d by its node.json, this program knows up to %d: run a newer hanode", dir, newer.Format, identityFormat)
+		return nil, fmt.Errorf("data directory %s has format %d according to node.json, but this version supports up to %d: run a newer hanode", dir, newer.Format, identityFormat)
 	}
 	if err := id.decode(data); err != nil {
-		return nil, fmt.Errorf("identity %s is damaged: %w: restore the file, or remove the node from the cluster, empty the folder and join again", id.path, err)
+		return nil, fmt.Errorf("identity file %s is corrupt: %w: restore the file, or remove the node from the cluster, empty the directory and join again", id.path, err)
 	}
 	if id.saved.NodeID != nodeID {
-		return nil, fmt.Errorf("data folder %s belongs to node %q, not %q: use its own folder, or correct the node id", dir, id.saved.NodeID, nodeID)
+		return nil, fmt.Errorf("data directory %s belongs to node %q, not %q: use this node's own directory, or correct the node id", dir, id.saved.NodeID, nodeID)
 	}
 	if id.saved.Addresses == nil {
 		id.saved.Addresses = map[string]string{}
@@ -87,10 +87,10 @@ func (id *identity) decode(data []byte) error {
 		return err
 	}
 	if _, err := dec.Token(); !errors.Is(err, io.EOF) {
-		return errors.New("there is something behind its end")
+		return errors.New("unexpected data after the JSON object")
 	}
 	if id.saved.Format < 1 || id.saved.Format > identityFormat {
-		return fmt.Errorf("its format is %d", id.saved.Format)
+		return fmt.Errorf("invalid format %d", id.saved.Format)
 	}
 	id.saved.Format = identityFormat
 	return nil
@@ -192,7 +192,7 @@ func (id *identity) Addresses() map[string]string {
 const maxAddresses = 256
 
 // errManyAddresses: there is no room for another node.
-var errManyAddresses = fmt.Errorf("%d nodes are known, and no more are remembered", maxAddresses)
+var errManyAddresses = fmt.Errorf("the limit of %d known nodes is reached", maxAddresses)
 
 // Learn remembers where a node is and reports whether that is news.
 func (id *identity) Learn(node, address string) (bool, error) {
@@ -253,10 +253,10 @@ func writeFileSynced(path string, data []byte) error {
 	}
 	dir, err := os.Open(filepath.Dir(path))
 	if err != nil {
-		return fmt.Errorf("sync folder of %s: %w", path, err)
+		return fmt.Errorf("sync directory of %s: %w", path, err)
 	}
 	if err := errors.Join(dir.Sync(), dir.Close()); err != nil {
-		return fmt.Errorf("sync folder of %s: %w", path, err)
+		return fmt.Errorf("sync directory of %s: %w", path, err)
 	}
 	return nil
 }

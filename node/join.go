@@ -58,15 +58,15 @@ func (n *Node) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloRespon
 	if req.GetNodeId() == n.cfg.NodeID && req.GetBootId() != n.bootID {
 		if req.GetAdmission() > n.identity.Admission(n.cfg.NodeID) {
 			// This one was removed, and will hear of it. It must not end the other.
-			return nil, status.Errorf(codes.Unavailable, "at %s runs an older node with the id %q, which was removed: stop it", n.advertise, n.cfg.NodeID)
+			return nil, status.Errorf(codes.Unavailable, "the node at %s is an older node with the id %q, which was removed: stop it", n.advertise, n.cfg.NodeID)
 		}
 		if n.conflict.Load() != nil {
 			// This one has yielded. It must not suspend the other too.
-			return nil, status.Errorf(codes.Unavailable, "at %s runs a suspended node with the id %q: stop it", n.advertise, n.cfg.NodeID)
+			return nil, status.Errorf(codes.Unavailable, "the node at %s is a suspended node with the id %q: stop it", n.advertise, n.cfg.NodeID)
 		}
 		if n.identity.ClusterID() == "" && req.GetClusterId() != "" {
 			// This one is new, and has a copy of the other's settings.
-			return nil, status.Errorf(codes.Unavailable, "at %s runs a new node with the id %q, which is taken: stop it", n.advertise, n.cfg.NodeID)
+			return nil, status.Errorf(codes.Unavailable, "the node at %s is a new node with the id %q, which is already in use: stop it", n.advertise, n.cfg.NodeID)
 		}
 		return nil, fmt.Errorf("%w: node id %q is in use by a running node at %s: give this one its own id, or stop the other", hastate.ErrAlreadyExists, n.cfg.NodeID, n.advertise)
 	}
@@ -176,7 +176,7 @@ func (n *Node) enterOnce(ctx context.Context, round int) (string, error) {
 		if n.cfg.BootstrapExpect > 0 && n.admission.is() && round < founderPatience {
 			// One of those that begin together has done so, with this node among the
 			// voters: the leader will call.
-			return "waiting for the leader of the new cluster to call", nil
+			return "waiting to be contacted by the leader of the new cluster", nil
 		}
 		return n.joinExisting(ctx, a)
 	}
@@ -187,9 +187,9 @@ func (n *Node) enterOnce(ctx context.Context, round int) (string, error) {
 		return n.bootstrap(answers, trouble)
 	}
 	if len(n.cfg.Join) == 0 {
-		return "", fmt.Errorf("%w: data folder %s is empty and there is nobody to join: give join addresses, or bootstrap-expect to begin a new cluster", hastate.ErrPrecondition, n.cfg.DataDir)
+		return "", fmt.Errorf("%w: data directory %s is empty and there is no cluster to join: set --join, or --bootstrap-expect to bootstrap a new cluster", hastate.ErrPrecondition, n.cfg.DataDir)
 	}
-	return "no node of a cluster answered at the join addresses" + trouble, nil
+	return "no cluster member responded at the join addresses" + trouble, nil
 }
 
 // joinExisting asks a cluster that a node of it was found of to take this one in.
@@ -202,18 +202,18 @@ func (n *Node) joinExisting(ctx context.Context, seen *pb.HelloResponse) (string
 	switch status.Code(err) {
 	case codes.OK:
 		if reply.GetClusterId() == "" {
-			return "the cluster is just beginning", nil
+			return "the cluster is still bootstrapping", nil
 		}
 		if n.identity.Admitted() {
 			// It is one of those that began the cluster, and stays admitted until the leader has called, which pins it: it
 			// may have to be started again first, with another address.
-			return "waiting for the leader to call", nil
+			return "waiting to be contacted by the leader", nil
 		}
 		if err := n.identity.Join(reply.GetClusterId(), reply.GetAdmission()); err != nil {
 			return "", err
 		}
 		n.admission.admit()
-		return "waiting for the leader to call", nil
+		return "waiting to be contacted by the leader", nil
 	case codes.AlreadyExists, codes.FailedPrecondition, codes.InvalidArgument:
 		if isNotLeader(err) {
 			return "the cluster has no leader", nil

@@ -304,7 +304,7 @@ func TestProblems_OtherProfile(t *testing.T) {
 func TestProblems_DiskHangs(t *testing.T) {
 	n := opens(t, Config{NodeID: "n1", DataDir: t.TempDir(), Listen: "127.0.0.1:0", BootstrapExpect: 3})
 	n.applier.since.Store(1)
-	if got := strings.Join(n.Problems(), "; "); !strings.Contains(got, "a write to its data folder hangs") {
+	if got := strings.Join(n.Problems(), "; "); !strings.Contains(got, "a write to its data directory is stalled") {
 		t.Errorf("problems %q", got)
 	}
 }

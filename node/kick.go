@@ -63,12 +63,12 @@ func (n *Node) fireElectionTimer(heartbeat time.Duration) {
 	rc := n.raft.ReloadableConfig()
 	rc.HeartbeatTimeout, rc.ElectionTimeout = heartbeat+time.Nanosecond, heartbeat+time.Nanosecond
 	if err := n.raft.ReloadConfig(rc); err != nil {
-		n.log.Error("raise heartbeat timeout", "err", err)
+		n.log.Error("cannot raise the heartbeat timeout", "error", err)
 		return
 	}
 	rc.HeartbeatTimeout, rc.ElectionTimeout = heartbeat, heartbeat
 	if err := n.raft.ReloadConfig(rc); err != nil {
-		n.log.Error("lower heartbeat timeout", "err", err)
+		n.log.Error("cannot lower the heartbeat timeout", "error", err)
 	}
 }
 

@@ -37,7 +37,7 @@ func (n *Node) followLeadership(ctx context.Context) error {
 		}
 		if n.leadership.leads.Load() && ctx.Err() == nil && n.raft.State() == raft.Leader {
 			// Leading still, but the term ended for another reason: begin anew.
-			n.log.Warn("leadership restarts", "term", term)
+			n.log.Warn("restarting leader tasks", "term", term)
 			n.leadership.poke()
 		}
 	}
@@ -63,7 +63,7 @@ func (n *Node) leadTerm(ctx context.Context) (uint64, error) {
 	}
 	err := n.runAsLeader(ctx, term)
 	if err != nil && ctx.Err() == nil {
-		n.log.Error("leader's duties ended", "term", term, "err", err)
+		n.log.Error("leader tasks stopped", "term", term, "error", err)
 		timer := time.NewTimer(n.cfg.Profile.Heartbeat)
 		defer timer.Stop()
 		select {
@@ -136,7 +136,7 @@ func (n *Node) ensureCluster(ctx context.Context) error {
 		}
 	}
 	if mine := n.identity.ClusterID(); mine != n.machine.ClusterID() && ctx.Err() == nil {
-		return fmt.Errorf("cluster id on disk is %q, in the log %q: this data folder is a mixture of two clusters", mine, n.machine.ClusterID())
+		return fmt.Errorf("cluster id is %q on disk but %q in the log: this data directory mixes files of two clusters", mine, n.machine.ClusterID())
 	}
 	<-ctx.Done()
 	return nil
@@ -170,7 +170,7 @@ func (n *Node) expire(ctx context.Context) error {
 func (n *Node) proposeExpiry(ctx context.Context, cmd *pb.Command) bool {
 	_, err := n.proposer.Propose(ctx, cmd)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, hastate.ErrNotLeader) && !errors.Is(err, hastate.ErrNoLeader) {
-		n.log.Warn("expire", "err", err)
+		n.log.Warn("cannot propose an expiry; will retry", "error", err)
 	}
 	return err == nil
 }

@@ -22,7 +22,7 @@ import (
 var ErrServerEnded = errors.New("the model server has ended")
 
 // errNobodyLeft: see awaitHopeless. Who ends a hand-over for that has said so.
-var errNobodyLeft = errors.New("nobody is there to hand over to")
+var errNobodyLeft = errors.New("no node is available for a handover")
 
 // leave hands over what this node has: first primaryship, while it can still
 // drain and the cluster is whole, then leadership.
@@ -30,13 +30,13 @@ func (n *Node) leave(cause error) {
 	limited, cancel := context.WithTimeout(context.Background(), n.leaveTimeout())
 	defer cancel()
 	ctx, end := context.WithCancelCause(limited)
-	n.log.Info("stopping: primaryship and leadership are handed over; the node stays a member", "why", cause)
+	n.log.Info("stopping: handing over the primary role and leadership; the node stays a member", "reason", cause)
 	var watch sync.WaitGroup
 	defer watch.Wait()
 	defer end(nil)
 	watch.Go(func() {
 		if n.awaitHopeless(ctx) {
-			n.log.Info("nothing is handed over: no leader is known, as when all nodes stop, and the leases of this node are over")
+			n.log.Info("skipping the handover: no leader is known (normal when all nodes stop) and this node's leases have expired")
 			end(errNobodyLeft)
 		}
 	})
@@ -49,17 +49,17 @@ func (n *Node) leave(cause error) {
 		// What is left of the time belongs to the requests through the gate.
 		soon, end := context.WithTimeout(ctx, handoffTime/2)
 		if _, err := n.members.Transfer(soon, ""); err != nil {
-			n.log.Info("leadership was not handed over: the nodes that are left elect a leader", "err", err)
+			n.log.Info("leadership transfer failed: the remaining nodes will elect a leader", "error", err)
 		}
 		end()
 	}
 	if n.gate != nil {
 		if err := n.gate.Shutdown(ctx); err != nil {
-			n.log.Warn("requests through the gate of this node are cut", "err", err)
+			n.log.Warn("aborting in-flight requests through this node's gate", "error", err)
 		}
 	}
 	if ctx.Err() == nil {
-		n.log.Info("handed over")
+		n.log.Info("handover finished")
 	}
 }
 
@@ -104,7 +104,7 @@ func (n *Node) handOff(ctx context.Context, drain func(group string) time.Durati
 	for group, h := range n.holders {
 		g.Go(func() {
 			if err := h.Handoff(ctx, drain(group), reason); err != nil && !errors.Is(context.Cause(ctx), errNobodyLeft) {
-				n.log.Warn("primaryship was not handed over: another node takes over when the lease has run out", "group", group, "err", err)
+				n.log.Warn("primary handover failed: another node will take over when the lease expires", "group", group, "error", err)
 			}
 		})
 	}

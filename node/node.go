@@ -169,7 +169,7 @@ func Open(cfg Config) (*Node, error) {
 	}
 	var boot [8]byte
 	if _, err := rand.Read(boot[:]); err != nil {
-		return nil, fmt.Errorf("make a boot id: %w", err)
+		return nil, fmt.Errorf("generate a boot id: %w", err)
 	}
 	n := &Node{
 		cfg: cfg, log: cfg.Logger, bootID: hex.EncodeToString(boot[:]), started: time.Now(),
@@ -208,7 +208,7 @@ func (n *Node) fail(err error) {
 func (n *Node) bind() error {
 	var err error
 	if n.listener, err = net.Listen("tcp", n.cfg.Listen); err != nil {
-		return fmt.Errorf("bind the gRPC port: %w: choose another listen address, or stop what uses it", err)
+		return fmt.Errorf("bind the gRPC port: %w: choose another listen address, or stop the process that uses the port", err)
 	}
 	n.advertise = n.cfg.Advertise
 	if n.advertise == "" {
@@ -216,12 +216,12 @@ func (n *Node) bind() error {
 	}
 	if n.cfg.HTTPListen != "" {
 		if n.httpListener, err = net.Listen("tcp", n.cfg.HTTPListen); err != nil {
-			return fmt.Errorf("bind the HTTP port: %w: choose another http listen address, or stop what uses it", err)
+			return fmt.Errorf("bind the HTTP port: %w: choose another http listen address, or stop the process that uses the port", err)
 		}
 	}
 	if n.cfg.Gate.Listen != "" {
 		if n.gateListener, err = net.Listen("tcp", n.cfg.Gate.Listen); err != nil {
-			return fmt.Errorf("bind the port of the gate: %w: choose another gate listen address, or stop what uses it", err)
+			return fmt.Errorf("bind the port of the gate: %w: choose another gate listen address, or stop the process that uses the port", err)
 		}
 	}
 	return nil
@@ -289,10 +289,10 @@ func (n *Node) Ready() (bool, string) {
 		if why := n.problemOfJoin(); why != "" {
 			return false, why
 		}
-		return false, "no leader is known: wait for an election, or check that a majority of the nodes is up"
+		return false, "no leader is known: wait for an election, or check that a quorum (majority) of the voters is up"
 	}
 	if !n.serving() {
-		return false, "the disk of the log hangs"
+		return false, "the Raft log disk is stalled"
 	}
 	// raft's own index counts entries without a command too.
 	applied := n.raft.AppliedIndex()
@@ -301,7 +301,7 @@ func (n *Node) Ready() (bool, string) {
 	}
 	// Both indexes are of what has got here: a node that lacks a gigabyte of the log, or waits for a snapshot, has applied all of that.
 	if !n.shownNew() {
-		return false, "catching up: it has not shown yet that its state is as new as the leader's"
+		return false, "catching up: this node has not confirmed that its state is as recent as the leader's"
 	}
 	return true, "ready"
 }
@@ -336,7 +336,7 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	if n.gate != nil {
 		start("serve the gate", func(ctx context.Context) error { return n.gate.Run(ctx, n.gateListener) })
-		start("groups of the gate", func(ctx context.Context) error { return n.missGroups(ctx, missEvery) })
+		start("check the gate's groups", func(ctx context.Context) error { return n.missGroups(ctx, missEvery) })
 	}
 	start("notifications", n.watchLeadership)
 	start("leadership", n.followLeadership)

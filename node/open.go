@@ -48,7 +48,7 @@ func (n *Node) openData() error {
 	}
 	for _, left := range []string{uploadFile, survivorFile} {
 		if err := os.Remove(filepath.Join(dir, left)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("remove what a restore or a backup left behind: %w", err)
+			return fmt.Errorf("remove temporary files of a restore or backup: %w", err)
 		}
 	}
 	if err := n.openLog(); err != nil {
@@ -81,7 +81,7 @@ func (n *Node) openData() error {
 	}
 	if err := n.noteState(); err != nil {
 		// On a full disk, say: the log can still be compacted.
-		n.log.Warn("the start takes longer: the state cannot be noted as a snapshot", "err", err)
+		n.log.Warn("startup will be slower: cannot register the state as a snapshot", "error", err)
 	}
 	return nil
 }
@@ -115,7 +115,7 @@ func (n *Node) noteState() error {
 	}
 	live, isLive := sink.(interface{ Live(index uint64) error })
 	if !isLive {
-		return errors.Join(errors.New("the snapshot store keeps no live snapshots"), sink.Cancel())
+		return errors.Join(errors.New("the snapshot store does not support live snapshots"), sink.Cancel())
 	}
 	if err := live.Live(index); err != nil {
 		return errors.Join(err, sink.Cancel())
@@ -136,12 +136,12 @@ func (n *Node) openLog() error {
 		if _, err := os.Stat(filepath.Join(dir, stateFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		} else if err == nil {
-			return fmt.Errorf("%w: data folder %s: there is a state file %s, but neither %s nor %s: the log is missing, and with it what this node has voted: %s",
+			return fmt.Errorf("%w: data directory %s: there is a state file %s, but neither %s nor %s: the log is missing, including this node's votes: %s",
 				hastate.ErrPrecondition, dir, stateFile, filepath.Base(logstore.PathIn(dir, logstore.Bolt)), filepath.Base(logstore.PathIn(dir, logstore.Segments)), adviceLost)
 		}
 		kind = cmp.Or(wanted, DefaultLogStore)
 	case wanted != "" && wanted != kind:
-		return fmt.Errorf("%w: the data folder %s has a log of the kind %q, and the configuration says %q: run hanode migrate-log --data-dir %s --to %s first, or leave the kind out", hastate.ErrPrecondition, dir, kind, wanted, dir, wanted)
+		return fmt.Errorf("%w: data directory %s has a log store of kind %q, but the configuration says %q: run hanode migrate-log --data-dir %s --to %s first, or leave the log store unset", hastate.ErrPrecondition, dir, kind, wanted, dir, wanted)
 	}
 	n.logs, err = logstore.Open(logstore.Options{
 		Path: logstore.PathIn(dir, kind), Kind: kind, Clock: n.cfg.Clock, Logger: n.log, Fault: n.cfg.Faults.Log, Halt: n.fail,
@@ -162,7 +162,7 @@ func (n *Node) openRaft() error {
 	}
 	n.applier = &applier{Machine: n.machine, snapshots: n.snapshots, clock: n.cfg.Clock, committed: n.transport.Committed}
 	if n.hadState, err = raft.HasExistingState(n.logs, n.logs, n.snapshots); err != nil {
-		return fmt.Errorf("look for earlier state: %w", err)
+		return fmt.Errorf("check for existing state: %w", err)
 	}
 	if n.hadState || n.identity.Admitted() {
 		n.admission.admit()

@@ -232,7 +232,7 @@ func (n *Node) canLead(ctx context.Context, id raft.ServerID) error {
 		}
 		// Its former process may have ended while the question was on its way.
 		if status.Code(err) != codes.Unavailable || ctx.Err() != nil {
-			return fmt.Errorf("it does not answer: %w", hastate.FromStatus(err))
+			return fmt.Errorf("the node does not respond: %w", hastate.FromStatus(err))
 		}
 		select {
 		case <-again.C:
@@ -240,7 +240,7 @@ func (n *Node) canLead(ctx context.Context, id raft.ServerID) error {
 		}
 	}
 	if err := n.transport.AwaitFollower(ctx, id, n.raft.CommitIndex()); err != nil {
-		return fmt.Errorf("it does not follow with all of the log yet: %w", err)
+		return fmt.Errorf("the node has not caught up with the log yet: %w", err)
 	}
 	return nil
 }
@@ -254,7 +254,7 @@ func (n *Node) learnRecord(recorded map[string]string, m *pb.Member, atStart boo
 	stale := known && (atStart || recorded[id] == address)
 	recorded[id] = address
 	if !stale && n.learn(id, address) {
-		n.log.Info("member address", "member", id, "address", address)
+		n.log.Info("member address", "peer", id, "address", address)
 	}
 }
 

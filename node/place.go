@@ -51,7 +51,7 @@ func (n *Node) openPlace() error {
 	case err == nil && n.hadState && here != "" && string(before) == here:
 		return nil
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
-		return fmt.Errorf("read beside which model servers the node ran: %w", err)
+		return fmt.Errorf("read the record of this node's previous host and model servers: %w", err)
 	}
 	n.moved = true
 	if !n.hadState && here != "" { // nobody had a lease with this folder, but maybe a lost node with this id
@@ -79,7 +79,7 @@ func (n *Node) notePlace(ctx context.Context) error {
 		}
 	}
 	if err := writeFileSynced(filepath.Join(n.cfg.DataDir, placeFile), []byte(here)); err != nil {
-		n.log.Warn("after the next start the lease of this node has to run out before another takes over", "err", err)
+		n.log.Warn("cannot record this node's host: after the next restart, failover will wait for this node's lease to expire", "error", err)
 	}
 	return nil
 }

@@ -25,7 +25,7 @@ func (n *Node) Problems() []string {
 	}
 	// That no leader is known, or that the node is behind, the status says by itself.
 	if !n.serving() {
-		lines = append(lines, "a write to its data folder hangs: look at the disk")
+		lines = append(lines, "a write to its data directory is stalled: check the disk")
 	}
 	if why := n.problemOfFolder(); why != "" {
 		lines = append(lines, why)
@@ -48,8 +48,8 @@ func (n *Node) problemOfGate() string {
 	}
 	at := n.gateAdvertise()
 	if onlyHere(at) && !onlyHere(n.advertise) {
-		return fmt.Sprintf("gates of other hosts do not reach its gate at %s, nor their clients the primary if that is here: "+
-			"give --gate-listen an address of this host, or --gate-advertise", at)
+		return fmt.Sprintf("gates on other hosts cannot reach its gate at %s, so their clients cannot reach a primary on this node: "+
+			"set --gate-listen to an address of this host, or set --gate-advertise", at)
 	}
 	return ""
 }

@@ -59,10 +59,10 @@ func (n *Node) letLead(ctx context.Context, to string) bool {
 	ctx, cancel := context.WithTimeout(ctx, member.DefaultTimeout)
 	defer cancel()
 	if _, err := n.members.Transfer(ctx, to); err != nil {
-		n.log.Debug("no other node leads for a group without a primary yet", "to", to, "err", err)
+		n.log.Debug("a group has no primary, and leadership could not be transferred yet", "to", to, "error", err)
 		return false
 	}
-	n.log.Info("another node leads now: a group has no primary, and that node reaches an instance which this one does not", "leader", to)
+	n.log.Info("transferred leadership: a group has no primary, and the new leader can reach an instance that this node cannot", "leader", to)
 	return true
 }
 

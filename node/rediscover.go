@@ -43,7 +43,7 @@ func (n *Node) setConflict(c *conflict) {
 	case c != nil && before == nil:
 		n.log.Error("node ID conflict: this node stops voting and serving until it is resolved, and keeps its data", "reported_by", c.at.String(), "reason", c.reason)
 	case c == nil && before != nil:
-		n.log.Info("node ID conflict resolved: this node takes part again")
+		n.log.Info("node ID conflict resolved: this node resumes voting and serving")
 	}
 }
 

@@ -69,7 +69,7 @@ func (r *registered) Watch(ctx context.Context, report func(instance.Status)) er
 		case pb.InstanceState_INSTANCE_STATE_READY, pb.InstanceState_INSTANCE_STATE_WARM, pb.InstanceState_INSTANCE_STATE_DRAINING:
 			s.Model = r.known(s.Model)
 			if r.started != nil && s.Model.GetDigest() == "" {
-				s.Reason = strings.TrimSuffix(fmt.Sprintf("%s:%s, which it was started with, is not registered: hactl model register; %s",
+				s.Reason = strings.TrimSuffix(fmt.Sprintf("the model server was started with %s:%s, which is not registered: run hactl model register; %s",
 					r.started.GetName(), r.started.GetVersion(), s.Reason), "; ")
 			}
 		}

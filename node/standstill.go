@@ -39,7 +39,7 @@ func (n *Node) stoodStill(interval time.Duration) bool {
 		s.longest = max(s.longest, late)
 	}
 	if s.untold > 0 && (s.told == 0 || now.Sub(s.told) >= tellStandstills) {
-		n.log.Warn("this node stood still: its host was suspended, or had no core for it; others take it for one that is down meanwhile",
+		n.log.Warn("process paused (host suspended or CPU starvation); peers may consider this node down",
 			"longest", s.longest.Round(time.Millisecond), "times", s.untold)
 		s.told, s.untold, s.longest = now, 0, 0
 	}

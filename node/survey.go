@@ -205,7 +205,7 @@ func (n *Node) helloAt(ctx context.Context, e endpoint) response {
 func (n *Node) dialEndpoint(e endpoint) (*grpc.ClientConn, error) {
 	opts := n.cfg.dialOptions()
 	if host, _, err := net.SplitHostPort(e.address); opts == nil && !n.cfg.AllowPlaintext && (err != nil || !loopback(host)) {
-		return nil, fmt.Errorf("%w: %s is not loopback and there is no TLS: give certificates, or allow plaintext explicitly", hastate.ErrInvalid, e.address)
+		return nil, fmt.Errorf("%w: %s is not loopback and there is no TLS: configure certificates, or allow plaintext explicitly", hastate.ErrInvalid, e.address)
 	}
 	if opts == nil {
 		opts = []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())}

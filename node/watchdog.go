@@ -22,7 +22,7 @@ type StalledError struct {
 }
 
 func (e *StalledError) Error() string {
-	return fmt.Sprintf("%s has hung for %v: the process must end so that another node can lead; look at the disk", e.What, e.For.Round(time.Millisecond))
+	return fmt.Sprintf("%s has been stalled for %v: the process must exit so that another node can lead; check the disk", e.What, e.For.Round(time.Millisecond))
 }
 
 // serving says whether this node may still send heartbeats and ask for votes. It
@@ -62,7 +62,7 @@ func (n *Node) shownNew() bool {
 }
 
 // reasonStalled is why this node's instances are no candidates.
-const reasonStalled = "a write to the log of its node hangs"
+const reasonStalled = "a Raft log write is stalled on its node"
 
 // watchdog returns a *StalledError when a log write, or the state machine, makes
 // no progress for Profile.Stall.
@@ -78,14 +78,14 @@ func (n *Node) watchdog(ctx context.Context) error {
 			n.reportSlow()
 		}
 		if d := n.logs.Stalled(); log.seen(d > n.cfg.Profile.Stall) {
-			return &StalledError{What: "a write to the log", For: d}
+			return &StalledError{What: "a Raft log write", For: d}
 		}
 		if d := n.applier.stalled(); apply.seen(d > n.applyStall()) {
 			return &StalledError{What: "the state machine", For: d}
 		}
 		// raft#696: it would refuse every write for as long as it leads.
 		if d := n.batcher.TransferStuck(); transfer.seen(d > max(n.cfg.Profile.Stall, 2*n.cfg.Profile.Heartbeat)) {
-			return &StalledError{What: "a leadership transfer that raft does not end", For: d}
+			return &StalledError{What: "a Raft leadership transfer", For: d}
 		}
 		return nil
 	})
@@ -131,7 +131,7 @@ func (n *Node) reportSlow() {
 	if !n.slow.now {
 		n.slow.now = true
 		n.slow.count.Add(1)
-		n.log.Warn("a write to the log is slow: this node sends no heartbeats until it is done, so that another may lead", "for", d.Round(time.Millisecond))
+		n.log.Warn("slow Raft log write: this node sends no heartbeats until the write completes, so that another node can become leader", "duration", d.Round(time.Millisecond))
 	}
 }
 
@@ -146,5 +146,5 @@ func (n *Node) fence(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 2*n.cfg.Profile.FenceMargin+time.Second)
 	defer cancel()
 	atOnce := func(string) time.Duration { return 0 } // the state may hang, too: it is not read
-	n.handOff(ctx, atOnce, "the disk of the log hangs")
+	n.handOff(ctx, atOnce, "the Raft log disk is stalled")
 }

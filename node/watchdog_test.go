@@ -40,7 +40,7 @@ func TestStoodStill(t *testing.T) {
 			t.Fatalf("look %d was late", i)
 		}
 	}
-	if text := said.String(); strings.Count(text, "stood still") != 2 || !strings.Contains(text, "longest=300ms times=1\n") {
+	if text := said.String(); strings.Count(text, "process paused") != 2 || !strings.Contains(text, "longest=300ms times=1\n") {
 		t.Errorf("the log says %s", text)
 	}
 }
