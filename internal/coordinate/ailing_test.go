@@ -53,8 +53,8 @@ func TestFailover_FrozenWhileReady(t *testing.T) {
 		}
 		return nil
 	})
-	want := "lease expired: the instance of n1 was ready when it was last seen, and its node was giving up the lease: " +
-		"the instance has counted its lease to the end: no repeated Promote reached it"
+	want := "lease expired: the instance of n1 was ready when last seen, and its node was releasing the lease: " +
+		"the instance's lease timer expired: no Promote renewal reached the instance"
 	if got := cl.newest().GetReason(); got != want {
 		t.Errorf("the history says %q", got)
 	}

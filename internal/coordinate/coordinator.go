@@ -171,7 +171,7 @@ func (c *Coordinator) Run(ctx context.Context) error {
 	c.mu.Lock()
 	if c.started {
 		c.mu.Unlock()
-		return errors.New("the coordinator runs, or ran, already")
+		return errors.New("the coordinator was already started")
 	}
 	c.started, c.ctx, c.born = true, ctx, c.cfg.Clock.Now()
 	c.mu.Unlock()
@@ -314,15 +314,15 @@ func (c *Coordinator) elected(s *standing, g *pb.Group, err error) {
 	case errors.Is(err, errMoved), errors.Is(err, context.Canceled):
 		s.nextTry = 0
 		if errors.Is(err, errMoved) {
-			c.log.Debug("somebody was faster", "group", g.GetName(), "why", err)
+			c.log.Debug("the group changed concurrently", "group", g.GetName(), "error", err)
 		}
 	default:
 		if none := (*noneError)(nil); s.alarmed {
 			// It was said.
 		} else if errors.As(err, &none) {
-			c.log.Warn("the group has no primary and no candidate takes it", "group", g.GetName(), "why", err)
+			c.log.Warn("the group has no primary and no candidate can take over", "group", g.GetName(), "error", err)
 		} else {
-			c.log.Info("the group has no primary yet: its grant could not be committed", "group", g.GetName(), "why", err)
+			c.log.Info("the group has no primary yet: its grant could not be committed", "group", g.GetName(), "error", err)
 		}
 		s.alarmed = true
 		s.nextTry = now.Add(retryAfter(s.tries))
@@ -387,7 +387,7 @@ func (c *Coordinator) calm(ctx context.Context, g *pb.Group) {
 		err = hastate.FromResult(res, g.GetName(), g.GetEpoch())
 	}
 	if err != nil {
-		c.log.Debug("the count of failovers was not reset", "group", g.GetName(), "why", err)
+		c.log.Debug("cannot reset the failover count", "group", g.GetName(), "error", err)
 		// Not at once again, whatever the reason.
 		pause(ctx, firstRetry)
 	}

@@ -20,14 +20,14 @@ import (
 )
 
 // errMoved: the group's record is not the one that was looked at any more.
-var errMoved = errors.New("the group has changed meanwhile")
+var errMoved = errors.New("the group changed concurrently")
 
 // noneError: nobody can or wants to be primary.
 type noneError struct{ refusals []election.Refusal }
 
 func (e *noneError) Error() string {
 	if len(e.refusals) == 0 {
-		return "no node with an instance in the group answers"
+		return "no node with an instance in the group responds"
 	}
 	var parts []string
 	for _, r := range e.refusals {
@@ -136,9 +136,9 @@ func (c *Coordinator) elect(ctx context.Context, g *pb.Group, ch choice) (uint64
 func onlyLast(g *pb.Group) string {
 	why := "automatic failover is paused"
 	if g.GetHeld() {
-		why = "the group is held after repeated failovers: look why"
+		why = "the group is held after repeated failovers (investigate the cause)"
 	}
-	return fmt.Sprintf("%s, so that only %s may have it again: resume the group, or use failover --force", why, election.LastHolder(g))
+	return fmt.Sprintf("%s, so only %s may become primary again: resume the group, or use failover --force", why, election.LastHolder(g))
 }
 
 // awaitLease waits until the group may be granted and returns it as it is then.
@@ -192,14 +192,14 @@ func (c *Coordinator) grant(ctx context.Context, g *pb.Group, ch choice, d elect
 	if (g.GetPaused() || g.GetHeld()) && kind == pb.TransitionKind_TRANSITION_KIND_FAILOVER || g.GetPaused() && kind == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER {
 		// The state machine takes no automatic failover now; an order led to this one, or nobody has served.
 		if kind = pb.TransitionKind_TRANSITION_KIND_FORCED; ch.want == election.WantNone {
-			reason += "; the group is held, but it had not served since it was granted"
+			reason += "; the group is held, but the last holder never served after its grant"
 		}
 	}
 	// A pause changes neither epoch nor last_renew. The state machine refuses a failover that was decided before one, but neither
 	// what follows a planned stop nor a forced one: it would differ from those of older nodes.
 	latest, _ := c.cfg.State.Group(g.GetName())
 	if ch.want == election.WantNone && kind != pb.TransitionKind_TRANSITION_KIND_REGRANT && (latest.GetPaused() || latest.GetHeld() && !g.GetHeld()) {
-		return 0, fmt.Errorf("%w: it was paused or held meanwhile", errMoved)
+		return 0, fmt.Errorf("%w: the group is now paused or held", errMoved)
 	}
 	now := c.cfg.Clock.Now()
 	reason += c.outage(g, detect+now.Sub(since), time.Now())
@@ -280,7 +280,7 @@ func (c *Coordinator) tell(ctx context.Context, was *pb.Group, to string, number
 		return err
 	})
 	if err != nil {
-		c.log.Debug("the new holder was not told of its grant, it finds it in its log", "group", g.GetName(), "holder", to, "error", err)
+		c.log.Debug("cannot notify the new holder of its grant; it will find the grant in its log", "group", g.GetName(), "peer", to, "error", err)
 	}
 }
 
@@ -297,7 +297,7 @@ func (c *Coordinator) rank(g *pb.Group, candidates []election.Candidate, ch choi
 	if ch.only != "" { // why the others are not the one that was asked for is no news
 		refusals = slices.DeleteFunc(refusals, func(r election.Refusal) bool { return r.NodeID != ch.only })
 		if len(ranked)+len(refusals) == 0 {
-			refusals = []election.Refusal{{NodeID: ch.only, Reason: "its node does not answer"}}
+			refusals = []election.Refusal{{NodeID: ch.only, Reason: "its node does not respond"}}
 		}
 	}
 	ranked = election.PutLast(ranked, ch.last)
@@ -339,9 +339,9 @@ func (c *Coordinator) nominate(ctx context.Context, g *pb.Group, cand election.C
 	err := call(ctx, timeout, ask)
 	switch {
 	case err != nil:
-		return 0, fmt.Errorf("it does not answer the nomination: %w", err)
+		return 0, fmt.Errorf("no response to the nomination: %w", err)
 	case !r.GetConsent():
-		return 0, fmt.Errorf("it refuses: %s", r.GetReason())
+		return 0, fmt.Errorf("nomination refused: %s", r.GetReason())
 	}
 	return req.GetNomination(), nil
 }

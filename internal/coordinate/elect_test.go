@@ -37,7 +37,7 @@ func TestFirstPrimaryAndFailovers(t *testing.T) {
 	lost, _ := cl.log.Group("g")
 	cl.isolate("n2", true)
 	g := cl.serves("n3")
-	if tr := cl.newest(); tr.GetReason() != "lease expired: the node of n2 does not answer" || tr.GetDetectMs() < uint64(slow().Lease.Milliseconds()) {
+	if tr := cl.newest(); tr.GetReason() != "lease expired: node n2 does not respond" || tr.GetDetectMs() < uint64(slow().Lease.Milliseconds()) {
 		t.Fatalf("transition %v", tr)
 	}
 	if cl.log.StoredAt(g.GetEpoch()) <= cl.log.StoredAt(lost.GetLastRenew()).Add(slow().Lease) {

@@ -17,11 +17,11 @@ func TestWhyExpired(t *testing.T) {
 		{NodeID: "n5", State: pb.InstanceState_INSTANCE_STATE_READY, AilingSince: 1, Reason: "no answer"},
 	}
 	for holder, want := range map[string]string{
-		"n1": ": the node of n1 answers, and its instance was ready when it was last seen",
+		"n1": ": node n1 responds, and its instance was ready when last seen",
 		"n2": ": the instance of n2 is not ready: silent for 2s",
 		"n3": ": the instance of n3 is not ready",
-		"n4": ": the node of n4 does not answer",
-		"n5": ": the instance of n5 was ready when it was last seen, and its node was giving up the lease: no answer",
+		"n4": ": node n4 does not respond",
+		"n5": ": the instance of n5 was ready when last seen, and its node was releasing the lease: no answer",
 	} {
 		if got := whyExpired(holder, all); got != want {
 			t.Errorf("of %s it says %q, want %q", holder, got, want)

@@ -70,16 +70,16 @@ func (c *Coordinator) failover(ctx context.Context, o *order, g *pb.Group, req *
 			// Best effort: it makes the holder release sooner.
 			r, err := c.cfg.Peers.Fence(fenceCtx, g.GetHolder(), &pb.FenceRequest{Group: name, Epoch: g.GetEpoch(), Reason: ch.reason})
 			if err != nil || !r.GetFenced() {
-				c.log.Info("the holder did not give up, its lease runs out", "group", name, "holder", g.GetHolder(), "why", r.GetReason(), "error", err)
+				c.log.Info("the holder did not release its lease; waiting for the lease to expire", "group", name, "peer", g.GetHolder(), "reason", r.GetReason(), "error", err)
 			}
 		})
 	}
 	t, err := c.settle(ctx, g, ch)
 	switch {
 	case err == nil && req.GetTo() != "" && t.GetTo() != req.GetTo():
-		return nil, fmt.Errorf("%w: failover of group %q to %s was not done, another has taken over (%s): %s", hastate.ErrPrecondition, name, req.GetTo(), t.GetReason(), c.whereNow(name))
+		return nil, fmt.Errorf("%w: failover of group %q to %s was not done, another instance took over (%s): %s", hastate.ErrPrecondition, name, req.GetTo(), t.GetReason(), c.whereNow(name))
 	case err == nil && ch.never != "" && t.GetTo() == ch.never:
-		return nil, fmt.Errorf("%w: failover of group %q was not done, nobody else could take over and serve: %s", hastate.ErrPrecondition, name, c.whereNow(name))
+		return nil, fmt.Errorf("%w: failover of group %q was not done, no other instance could take over and serve: %s", hastate.ErrPrecondition, name, c.whereNow(name))
 	case err == nil:
 		return t, nil
 	case ctx.Err() != nil:
@@ -87,7 +87,7 @@ func (c *Coordinator) failover(ctx context.Context, o *order, g *pb.Group, req *
 	case errors.Is(err, errMoved):
 		return nil, fmt.Errorf("%w: failover of group %q: %w; %s", hastate.ErrPrecondition, name, err, c.whereNow(name))
 	}
-	return nil, fmt.Errorf("%w: failover of group %q: the former primary's lease was ended, but no other could take over: %w; %s", hastate.ErrPrecondition, name, err, c.whereNow(name))
+	return nil, fmt.Errorf("%w: failover of group %q: the former primary's lease was ended, but no other instance could take over: %w; %s", hastate.ErrPrecondition, name, err, c.whereNow(name))
 }
 
 // stillMeant refuses a failover that was asked for when the group had another epoch: whoever holds it now is not who was to go. What
@@ -96,7 +96,7 @@ func (c *Coordinator) stillMeant(g *pb.Group, req *pb.FailoverRequest) error {
 	if req.IfEpoch == nil || req.GetIfEpoch() == g.GetEpoch() {
 		return nil
 	}
-	return fmt.Errorf("%w: group %q has moved on since epoch %d, which was to end: nothing was done, %s",
+	return fmt.Errorf("%w: group %q is already past epoch %d, which this failover targeted: nothing was done, %s",
 		hastate.ErrPrecondition, g.GetName(), req.GetIfEpoch(), c.whereNow(g.GetName()))
 }
 
@@ -118,11 +118,11 @@ func (c *Coordinator) replacement(ctx context.Context, g *pb.Group, req *pb.Fail
 	vacant := g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT
 	switch {
 	case g.GetHeld() && !req.GetForce():
-		return ch, fmt.Errorf("%w: group %q is held after repeated failovers: look why, then resume it, or use --force", hastate.ErrPrecondition, name)
+		return ch, fmt.Errorf("%w: group %q is held after repeated failovers: investigate the cause, then resume the group, or use --force", hastate.ErrPrecondition, name)
 	case vacant, alone && req.GetForce():
 		ch.never = "" // whoever held it has nothing to be taken from, or there is nobody else
 	case holder == req.GetTo():
-		return ch, fmt.Errorf("%w: %s is the primary of group %q already: name another node", hastate.ErrPrecondition, holder, name)
+		return ch, fmt.Errorf("%w: %s is already the primary of group %q: name another node", hastate.ErrPrecondition, holder, name)
 	}
 	candidates := c.canvass(ctx, name)
 	next, refusals := c.able(ctx, g, candidates, ch)
@@ -130,14 +130,14 @@ func (c *Coordinator) replacement(ctx context.Context, g *pb.Group, req *pb.Fail
 		ch.first = next
 		return ch, nil
 	}
-	who, advice := "no instance can", "--force also takes one that is warm or live"
+	who, advice := "no instance can", "--force also accepts a warm or live instance"
 	if req.GetForce() {
-		advice = "bring one up first"
+		advice = "start an instance first"
 	}
 	if others := ch; req.GetTo() != "" {
 		who, others.only = req.GetTo()+" cannot", ""
 		if next, _ := c.able(ctx, g, candidates, others); next != "" {
-			advice = next + " is ready to: name it, or leave out --to"
+			advice = next + " is ready: name it with --to, or omit --to"
 		}
 	}
 	return ch, fmt.Errorf("%w: %s take over group %q, nothing was changed (%s): %w", hastate.ErrPrecondition, who, name, advice, &noneError{refusals: refusals})
@@ -177,14 +177,14 @@ func (c *Coordinator) able(ctx context.Context, g *pb.Group, candidates []electi
 func (c *Coordinator) unfit(ctx context.Context, g *pb.Group, cand election.Candidate, force bool) string {
 	switch {
 	case cand.State != pb.InstanceState_INSTANCE_STATE_READY && !force:
-		return "it is not ready"
+		return "the instance is not ready"
 	case cand.NodeID == g.GetHolder():
 		return ""
 	}
 	now, ok := c.canvassOne(ctx, g.GetName(), cand.NodeID, probe{answer: probeTime - c.lead()})
 	switch {
 	case !ok:
-		return "it does not answer any more"
+		return "the node no longer responds"
 	case now.State == pb.InstanceState_INSTANCE_STATE_DOWN:
 		return notReadyNow + now.Reason
 	}
@@ -215,15 +215,15 @@ func (c *Coordinator) revoke(ctx context.Context, g *pb.Group, reason string) er
 func whyExpired(holder string, candidates []election.Candidate) string {
 	i := slices.IndexFunc(candidates, func(cand election.Candidate) bool { return cand.NodeID == holder })
 	if i < 0 {
-		return fmt.Sprintf(": the node of %s does not answer", holder)
+		return fmt.Sprintf(": node %s does not respond", holder)
 	}
 	switch cand := candidates[i]; {
 	case cand.State != pb.InstanceState_INSTANCE_STATE_READY:
 		return strings.TrimSuffix(fmt.Sprintf(": the instance of %s is not ready: %s", holder, cand.Reason), ": ")
 	case cand.AilingSince != 0 && cand.Reason != "": // it is not silent yet, or the log does not know
-		return fmt.Sprintf(": the instance of %s was ready when it was last seen, and its node was giving up the lease: %s", holder, cand.Reason)
+		return fmt.Sprintf(": the instance of %s was ready when last seen, and its node was releasing the lease: %s", holder, cand.Reason)
 	}
-	return fmt.Sprintf(": the node of %s answers, and its instance was ready when it was last seen", holder)
+	return fmt.Sprintf(": node %s responds, and its instance was ready when last seen", holder)
 }
 
 // ailingSince is when the trouble of a holder began that gives up its lease, 0 if it did not say so.

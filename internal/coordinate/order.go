@@ -82,7 +82,7 @@ func (c *Coordinator) carryOut(ctx context.Context, group, what string, fn func(
 	case end := <-done:
 		return end.t, end.err
 	default:
-		return nil, &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("the %s of group %q goes on, but its caller stopped waiting (%v)", what, group, ctx.Err())}
+		return nil, &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("the %s of group %q is still in progress, but its caller stopped waiting (%v)", what, group, ctx.Err())}
 	}
 }
 
@@ -100,11 +100,11 @@ func (c *Coordinator) begin(group, what string, fn func(context.Context, *order)
 	}
 	s := c.standing(group)
 	if s.order != nil {
-		wait := "wait until it ends"
+		wait := "wait for it to finish"
 		if s.order.what == switchingOver {
-			wait += fmt.Sprintf(", or end it with 'hactl switchover %s --cancel' or 'hactl failover %s --force'", group, group)
+			wait += fmt.Sprintf(", or abort it with 'hactl switchover %s --cancel' or 'hactl failover %s --force'", group, group)
 		}
-		return nil, fmt.Errorf("%w: a %s of group %q is under way: %s", hastate.ErrPrecondition, s.order.what, group, wait)
+		return nil, fmt.Errorf("%w: a %s of group %q is in progress: %s", hastate.ErrPrecondition, s.order.what, group, wait)
 	}
 	ctx, cancel := context.WithCancelCause(c.ctx)
 	o := &order{what: what, group: group, cancel: cancel, ended: make(chan struct{})}
@@ -146,11 +146,11 @@ func (c *Coordinator) lost(o *order, err error) error {
 	if o.stage.Load() != stageCommitted {
 		return &hastate.NotLeaderError{}
 	}
-	return &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("leadership moved during the %s of group %q (%v): the new leader finds a primary", o.what, o.group, err)}
+	return &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("leadership changed during the %s of group %q (%v): the new leader will choose a primary", o.what, o.group, err)}
 }
 
 // errNotServed: the new holder gave up before it served, or lost its lease.
-var errNotServed = errors.New("it did not get to serve")
+var errNotServed = errors.New("the new primary never started serving")
 
 // awaitServing waits until epoch serves and returns its transition. The limit is
 // for a holder that neither serves nor gives up.
@@ -163,7 +163,7 @@ func (c *Coordinator) awaitServing(ctx context.Context, g *pb.Group, epoch uint6
 		switch {
 		case now.GetEpoch() < epoch: // not applied here yet
 		case now.GetEpoch() > epoch:
-			return nil, fmt.Errorf("%w: epoch %d was granted to %s meanwhile", errNotServed, now.GetEpoch(), now.GetHolder())
+			return nil, fmt.Errorf("%w: epoch %d was granted to %s in the meantime", errNotServed, now.GetEpoch(), now.GetHolder())
 		case now.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING:
 			return c.transition(now), nil
 		case now.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT:
@@ -171,7 +171,7 @@ func (c *Coordinator) awaitServing(ctx context.Context, g *pb.Group, epoch uint6
 		default:
 			// Its holder may have stopped: then the lease runs out without a word.
 			if c.decide(now, 0, election.WantNone).Left == 0 {
-				return nil, fmt.Errorf("%w: its lease ran out", errNotServed)
+				return nil, fmt.Errorf("%w: its lease expired", errNotServed)
 			}
 		}
 		if err := waitFor(ctx, changed, c.cfg.Profile.Renew); err != nil {
@@ -248,7 +248,7 @@ func (c *Coordinator) whereNow(group string) string {
 	case pb.GroupPhase_GROUP_PHASE_GRANTED:
 		return fmt.Sprintf("%s is being promoted under epoch %d", g.GetHolder(), g.GetEpoch())
 	}
-	return "nobody is primary now, the leader keeps trying"
+	return "there is no primary now, the leader keeps trying"
 }
 
 func groupName(name string) string {

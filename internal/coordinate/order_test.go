@@ -89,7 +89,7 @@ func TestSwitchoverRefused_TargetSilent(t *testing.T) {
 	cl.serves("n1")
 	cl.isolate("n2", true)
 	_, err := cl.c.Switchover(context.Background(), &pb.SwitchoverRequest{Group: "g", To: "n2"})
-	if err == nil || !strings.HasSuffix(err.Error(), "nothing was changed: n2: its node does not answer") {
+	if err == nil || !strings.HasSuffix(err.Error(), "nothing was changed: n2: its node does not respond") {
 		t.Error(err)
 	}
 }
@@ -101,7 +101,7 @@ func TestSwitchover_TargetProbed(t *testing.T) {
 	before := cl.serves("n1")
 	cl.server("n2").FailProbe(errors.New("no answer"))
 	_, err := cl.c.Switchover(t.Context(), &pb.SwitchoverRequest{Group: "g", To: "n2"})
-	if !errors.Is(err, hastate.ErrPrecondition) || !strings.HasSuffix(err.Error(), "nothing was changed: n2: its model server was asked just now: no answer") {
+	if !errors.Is(err, hastate.ErrPrecondition) || !strings.HasSuffix(err.Error(), "nothing was changed: n2: its model server failed a fresh health check: no answer") {
 		t.Errorf("to n2: %v", err)
 	}
 	if g := cl.serves("n1"); g.GetEpoch() != before.GetEpoch() {
@@ -227,7 +227,7 @@ func TestSwitchoverWithAHolderThatHangs(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	_, err := cl.c.Switchover(ctx, &pb.SwitchoverRequest{Group: "g", To: "n2"})
-	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "it has run out") {
+	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "before its lease expired") {
 		t.Fatalf("error %v", err)
 	}
 	if g := cl.serves("n2"); g.GetEpoch() <= before.GetEpoch() {
@@ -252,7 +252,7 @@ func TestSwitchoverWhoseAnswerIsLost(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	_, err := cl.c.Switchover(ctx, &pb.SwitchoverRequest{Group: "g", To: "n2"})
-	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "its answer did not get here") {
+	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "its response was lost") {
 		t.Fatalf("error %v", err)
 	}
 	cl.serves("n2")

@@ -33,7 +33,7 @@ func TestFailoverAfterAnOutage(t *testing.T) {
 			}
 			cl.isolate("n1", true)
 			cl.serves("n2")
-			if got := cl.newest().GetReason(); got != "lease expired: the node of n1 does not answer"+c.want {
+			if got := cl.newest().GetReason(); got != "lease expired: node n1 does not respond"+c.want {
 				t.Errorf("%q", strings.TrimPrefix(got, "lease expired"))
 			}
 		})

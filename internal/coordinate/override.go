@@ -19,8 +19,8 @@ const switchingOver = "switchover"
 
 // Why an order was ended by another.
 var (
-	errCancelled  = fmt.Errorf("%w: an operator has cancelled it, nothing was changed", hastate.ErrPrecondition)
-	errOverridden = fmt.Errorf("%w: a forced failover has taken its place", hastate.ErrPrecondition)
+	errCancelled  = fmt.Errorf("%w: an operator canceled the switchover, nothing was changed", hastate.ErrPrecondition)
+	errOverridden = fmt.Errorf("%w: superseded by a forced failover", hastate.ErrPrecondition)
 )
 
 // cancelTimeout is for the answer of a holder whether it goes on.
@@ -41,7 +41,7 @@ func (c *Coordinator) underWay(group string) *order {
 func (c *Coordinator) CancelSwitchover(ctx context.Context, group string) error {
 	group = groupName(group)
 	if r, _ := c.cfg.State.Rollout(group); rollout.Active(r) && !r.GetPaused() {
-		return fmt.Errorf("%w: a rollout moves group %q, and would do so again: 'hactl rollout pause %s' first", hastate.ErrPrecondition, group, group)
+		return fmt.Errorf("%w: a rollout is switching over group %q and would retry: run 'hactl rollout pause %s' first", hastate.ErrPrecondition, group, group)
 	}
 	o := c.underWay(group)
 	if o != nil && o.stage.CompareAndSwap(0, stageAbandoned) {
@@ -53,7 +53,7 @@ func (c *Coordinator) CancelSwitchover(ctx context.Context, group string) error 
 	case !ok:
 		return fmt.Errorf("%w: group %q", hastate.ErrNotFound, group)
 	case g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING:
-		return fmt.Errorf("%w: no primary of group %q drains: %s", hastate.ErrPrecondition, group, c.whereNow(group))
+		return fmt.Errorf("%w: no primary of group %q is draining: %s", hastate.ErrPrecondition, group, c.whereNow(group))
 	}
 	var r *pb.CancelDrainResponse
 	err := c.call(ctx, cancelTimeout, func(ctx context.Context) (err error) {
@@ -62,7 +62,7 @@ func (c *Coordinator) CancelSwitchover(ctx context.Context, group string) error 
 	})
 	switch {
 	case err != nil:
-		return fmt.Errorf("cancel the switchover of group %q: %s does not say whether it goes on: %w", group, g.GetHolder(), err)
+		return fmt.Errorf("cancel the switchover of group %q: %s did not confirm whether it is still primary: %w", group, g.GetHolder(), err)
 	case !r.GetServes():
 		return fmt.Errorf("%w: there is nothing to cancel in group %q, or it is too late: %s", hastate.ErrPrecondition, group, r.GetReason())
 	}
@@ -79,7 +79,7 @@ func (o *order) wait(ctx context.Context) error {
 	case <-o.ended:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("wait for the end of the %s of group %q: %w", o.what, o.group, ctx.Err())
+		return fmt.Errorf("wait for the %s of group %q to finish: %w", o.what, o.group, ctx.Err())
 	}
 }
 
@@ -100,9 +100,9 @@ func (o overridden) noted(reason string) string {
 	case o.was == nil:
 		return reason
 	case o.move.to == "":
-		return cut(fmt.Sprintf("%s; it has ended a switchover (%s)", reason, o.move.reason))
+		return cut(fmt.Sprintf("%s; aborted a switchover (%s)", reason, o.move.reason))
 	}
-	return cut(fmt.Sprintf("%s; it has ended a switchover to %s (%s)", reason, o.move.to, o.move.reason))
+	return cut(fmt.Sprintf("%s; aborted a switchover to %s (%s)", reason, o.move.to, o.move.reason))
 }
 
 // override ends a switchover for a forced failover, if somebody can take over.

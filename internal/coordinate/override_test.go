@@ -51,7 +51,7 @@ func TestSwitchoverCancelled(t *testing.T) {
 		if err := cl.c.CancelSwitchover(t.Context(), "g"); err != nil {
 			t.Fatal(err)
 		}
-		if err := <-ended; err == nil || !changes && !strings.Contains(err.Error(), "an operator has cancelled") {
+		if err := <-ended; err == nil || !changes && !strings.Contains(err.Error(), "an operator canceled") {
 			t.Errorf("the switchover ended with %v", err)
 		}
 		if g := cl.serves("n1"); g.GetEpoch() != before.GetEpoch() {
@@ -149,7 +149,7 @@ func TestForcedFailoverEndsASwitchover(t *testing.T) {
 	if err != nil || tr.GetTo() != "n3" || tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_FORCED {
 		t.Fatalf("%v, %v: the target of the switchover was ready", tr, err)
 	}
-	if want := "operator: failover; it has ended a switchover to n3 (operator: kernel)"; tr.GetReason() != want {
+	if want := "operator: failover; aborted a switchover to n3 (operator: kernel)"; tr.GetReason() != want {
 		t.Errorf("in the history: %q", tr.GetReason())
 	}
 	if err := <-ended; !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "forced failover") {
@@ -294,7 +294,7 @@ func TestFailoverOfAnEpochThatIsOver(t *testing.T) {
 			t.Errorf("force %v: %v, want %q", force, err, text)
 		}
 	}
-	refused(true, "has moved on since epoch")
+	refused(true, "is already past epoch")
 	close(goOn)
 	if err := <-ended; err != nil {
 		t.Errorf("the switchover ended with %v", err)
@@ -323,12 +323,12 @@ func TestSwitchoverCancelledWhenThereIsNone(t *testing.T) {
 		t.Errorf("of no group: %v", err)
 	}
 	cl.isolate("n1", true)
-	if err := cl.c.CancelSwitchover(t.Context(), "g"); err == nil || errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "n1 does not say") {
+	if err := cl.c.CancelSwitchover(t.Context(), "g"); err == nil || errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "n1 did not confirm") {
 		t.Errorf("of a primary that cannot be asked: %v", err)
 	}
 	cl.isolate("n1", false)
 	cl.log.Change("g", func(g *pb.Group) { g.Phase, g.Holder, g.LastHolder, g.Paused = vacant, "", "n9", true })
-	if err := cl.c.CancelSwitchover(t.Context(), "g"); !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "nobody is primary now") {
+	if err := cl.c.CancelSwitchover(t.Context(), "g"); !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "there is no primary now") {
 		t.Errorf("of a group without a primary: %v", err)
 	}
 }

@@ -79,7 +79,7 @@ func (c *Coordinator) relieve(g *pb.Group, asleep sleeper) {
 		v.Ranked, _ = c.rank(g, c.canvass(ctx, g.GetName()), choice{never: g.GetHolder()})
 		v.Now = c.cfg.Clock.Now()
 		if to := election.Relieve(v); to != "" {
-			what := "the primary sleeps: "
+			what := "the primary is asleep: "
 			if v.Primary.State == pb.InstanceState_INSTANCE_STATE_LIVE {
 				what = "the primary has no model: "
 			}
@@ -108,10 +108,10 @@ func (c *Coordinator) replaceSleeper(g *pb.Group, m move) {
 	c.mu.Unlock()
 	_, err := c.begin(g.GetName(), switchingOver, func(ctx context.Context, o *order) {
 		if _, err := c.switchover(ctx, o, g, m); err != nil && ctx.Err() == nil {
-			c.log.Warn("the primary cannot serve, and no other takes over", "group", g.GetName(), "primary", g.GetHolder(), "why", err)
+			c.log.Warn("the primary cannot serve, and no standby can take over", "group", g.GetName(), "primary", g.GetHolder(), "error", err)
 		}
 	}, func() {})
 	if err != nil {
-		c.log.Debug("the primary cannot serve, and something else is under way", "group", g.GetName(), "why", err)
+		c.log.Debug("the primary cannot serve, and another operation is in progress", "group", g.GetName(), "error", err)
 	}
 }

@@ -26,7 +26,7 @@ func TestSleepingPrimary(t *testing.T) {
 	cl.server("n1").Set(func(s *holder.Status) { s.State, s.Reason = asleep, "GET /is_sleeping: true" })
 	cl.serves("n3")
 	tr := cl.newest()
-	if tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_SWITCHOVER || tr.GetReason() != "the primary sleeps: GET /is_sleeping: true" || tr.GetDetectedBy() != "leader" {
+	if tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_SWITCHOVER || tr.GetReason() != "the primary is asleep: GET /is_sleeping: true" || tr.GetDetectedBy() != "leader" {
 		t.Errorf("history says %v", tr)
 	}
 	if !slices.ContainsFunc(cl.server("n1").Calls(), func(c string) bool { return strings.Contains(c, "DRAIN") }) {
@@ -44,7 +44,7 @@ func TestPrimaryWithoutAModel(t *testing.T) {
 	cl.server("n1").Set(set(pb.InstanceState_INSTANCE_STATE_LIVE))
 	cl.serves("n2")
 	tr := cl.newest()
-	if tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_SWITCHOVER || tr.GetReason() != "the primary has no model: it cannot load its model: CUDA error: device lost" {
+	if tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_SWITCHOVER || tr.GetReason() != "the primary has no model: the model server cannot load its model: CUDA error: device lost" {
 		t.Errorf("history says %v", tr)
 	}
 }

@@ -98,9 +98,9 @@ func TestRolloutMove(t *testing.T) {
 		reason, from string
 	}{
 		{running, "", "operator: rollout to m:2", "operator"},
-		{back, "n2 failed 11 of 1000 requests", "rollout to m:2 taken back: n2 failed 11 of 1000 requests", "n1"},
-		{back, "operator: aborted", "operator: rollout to m:2 taken back: aborted", "operator"},
-		{back, "operator", "operator: rollout to m:2 taken back", "operator"},
+		{back, "n2 failed 11 of 1000 requests", "rollout to m:2 rolled back: n2 failed 11 of 1000 requests", "n1"},
+		{back, "operator: aborted", "operator: rollout to m:2 rolled back: aborted", "operator"},
+		{back, "operator", "operator: rollout to m:2 rolled back", "operator"},
 	} {
 		m := c.rolloutMove(&pb.Rollout{Phase: r.phase, Reason: r.why, Target: &pb.ModelRef{Name: "m", Version: "2"}}, "n3")
 		if (m != move{to: "n3", reason: r.reason, by: r.from}) {

@@ -77,7 +77,7 @@ func (c *Coordinator) rollOut(ctx context.Context, group string) {
 		if d.Step == rollout.Wait {
 			if d.Reason != said {
 				said = d.Reason
-				c.log.Debug("the rollout waits", "group", group, "why", said)
+				c.log.Debug("the rollout is waiting", "group", group, "reason", said)
 			}
 			pause(ctx, stepLook)
 			continue
@@ -85,7 +85,7 @@ func (c *Coordinator) rollOut(ctx context.Context, group string) {
 		err := c.advance(ctx, v, d)
 		seen.stepped(r, d, err, c.cfg.Clock.Now())
 		if err != nil && ctx.Err() == nil {
-			c.log.Debug("a step of the rollout was not done", "group", group, "step", d.Step, "instance", d.Node, "why", err)
+			c.log.Debug("rollout step failed", "group", group, "step", d.Step, "peer", d.Node, "error", err)
 			pause(ctx, stepLook)
 		}
 	}
@@ -137,7 +137,7 @@ func (c *Coordinator) traffic(ctx context.Context, r *pb.Rollout, g *pb.Group) r
 		return err
 	})
 	if err != nil {
-		c.log.Debug("the errors of a rollout are not known", "group", g.GetName(), "primary", g.GetHolder(), "error", err)
+		c.log.Debug("cannot get the error count for the rollout", "group", g.GetName(), "primary", g.GetHolder(), "error", err)
 	}
 	return rollout.Traffic{Requests: answer.GetRequests(), Failed: answer.GetFailed()}
 }
@@ -175,7 +175,7 @@ func (c *Coordinator) rolloutMove(r *pb.Rollout, to string) move {
 	if r.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_RUNNING {
 		why, ordered = "", true
 	} else {
-		m.reason += " taken back"
+		m.reason += " rolled back"
 	}
 	if ordered {
 		m.reason, m.by = byOperator+": "+m.reason, byOperator
@@ -202,13 +202,13 @@ func (c *Coordinator) noteStep(ctx context.Context, r *pb.Rollout, d rollout.Dec
 		err = hastate.FromResult(res, r.GetGroup(), 0)
 	}
 	if err != nil {
-		return fmt.Errorf("note a step of the rollout: %w", err)
+		return fmt.Errorf("record a rollout step: %w", err)
 	}
 	level := c.log.Info
 	if d.Step == rollout.GoBack || d.Step == rollout.GiveUp {
 		level = c.log.Warn
 	}
-	level("rollout", "group", r.GetGroup(), "step", d.Step, "node", d.Node, "model", modelText(rollout.Goal(r)), "why", d.Reason)
+	level("rollout", "group", r.GetGroup(), "step", d.Step, "peer", d.Node, "model", modelText(rollout.Goal(r)), "reason", d.Reason)
 	return nil
 }
 

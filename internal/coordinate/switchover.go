@@ -22,7 +22,7 @@ import (
 const probeTime = time.Second
 
 // notReadyNow begins the reason of a candidate that looked ready.
-const notReadyNow = "its model server was asked just now: "
+const notReadyNow = "its model server failed a fresh health check: "
 
 // byOperator is who noticed, in the history of an ordered transition.
 const byOperator = "operator"
@@ -57,7 +57,7 @@ func (c *Coordinator) switchover(ctx context.Context, o *order, g *pb.Group, m m
 	case g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING:
 		return nil, fmt.Errorf("%w: group %q has no serving primary to switch from (%s): wait, or use failover", hastate.ErrPrecondition, name, c.whereNow(name))
 	case m.to == from:
-		return nil, fmt.Errorf("%w: %s is the primary of group %q already", hastate.ErrPrecondition, from, name)
+		return nil, fmt.Errorf("%w: %s is already the primary of group %q", hastate.ErrPrecondition, from, name)
 	}
 	ranked, consent, err := c.warmWhileServed(ctx, g, m.to)
 	if err != nil {
@@ -83,7 +83,7 @@ func (c *Coordinator) switchover(ctx context.Context, o *order, g *pb.Group, m m
 		}
 	}
 	if err == nil {
-		return nil, fmt.Errorf("%w: switchover of group %q to %s was not done, it did not consent any more: %s", hastate.ErrPrecondition, name, target, c.whereNow(name))
+		return nil, fmt.Errorf("%w: switchover of group %q to %s was not done, the target withdrew its consent: %s", hastate.ErrPrecondition, name, target, c.whereNow(name))
 	}
 	// Never to nobody: back to the former primary, or to whoever can.
 	now, _ := c.cfg.State.Group(name)
@@ -92,7 +92,7 @@ func (c *Coordinator) switchover(ctx context.Context, o *order, g *pb.Group, m m
 		reason: cut(fmt.Sprintf("switchover to %s failed: %s", target, hastate.Reason(err))), by: m.by,
 	})
 	if again != nil && !errors.Is(again, errMoved) {
-		c.log.Warn("no primary after a switchover that failed", "group", name, "why", again)
+		c.log.Warn("no primary after a failed switchover", "group", name, "error", again)
 	}
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
@@ -134,7 +134,7 @@ func (c *Coordinator) warmWhileServed(ctx context.Context, g *pb.Group, to strin
 	cancel()
 	watching.Wait()
 	if err != nil && lost {
-		err = fmt.Errorf("%w: %s has lost group %q before another was ready: this was no switchover, %s", hastate.ErrPrecondition, g.GetHolder(), g.GetName(), whatFollows(g))
+		err = fmt.Errorf("%w: %s lost group %q before a standby was ready: no switchover took place, %s", hastate.ErrPrecondition, g.GetHolder(), g.GetName(), whatFollows(g))
 	}
 	return ranked, given, err
 }
@@ -168,13 +168,13 @@ func (c *Coordinator) warm(ctx context.Context, g *pb.Group, to string) ([]elect
 		now, ok := c.canvassOne(ctx, name, cand.NodeID, probe{answer: probeTime, canary: promoteTimeout(g)})
 		switch {
 		case !ok:
-			refusals = append(refusals, election.Refusal{NodeID: cand.NodeID, Reason: "it does not answer any more"})
+			refusals = append(refusals, election.Refusal{NodeID: cand.NodeID, Reason: "the node no longer responds"})
 			continue
 		case now.State == pb.InstanceState_INSTANCE_STATE_DOWN:
 			refusals = append(refusals, election.Refusal{NodeID: cand.NodeID, Reason: notReadyNow + now.Reason})
 			continue
 		case now.State != pb.InstanceState_INSTANCE_STATE_READY:
-			refusals = append(refusals, election.Refusal{NodeID: cand.NodeID, Reason: "it cannot be made ready beforehand: wake it yourself, or use failover --force"})
+			refusals = append(refusals, election.Refusal{NodeID: cand.NodeID, Reason: "the instance cannot be made ready in advance: wake it manually, or use failover --force"})
 			continue
 		}
 		fit, why := c.rank(g, []election.Candidate{now}, choice{only: to})
@@ -218,16 +218,16 @@ func (c *Coordinator) fence(ctx context.Context, o *order, g *pb.Group, reason, 
 	case ctx.Err() != nil:
 		return "", ctx.Err()
 	case err != nil && lapsed:
-		return "", fmt.Errorf("%w: %s did not give up group %q while its lease ran, and it has run out: this was no switchover, %s", hastate.ErrPrecondition, g.GetHolder(), g.GetName(), whatFollows(g))
+		return "", fmt.Errorf("%w: %s did not release group %q before its lease expired: no switchover took place, %s", hastate.ErrPrecondition, g.GetHolder(), g.GetName(), whatFollows(g))
 	case err != nil && over:
-		return "", fmt.Errorf("%w: %s has given up group %q, and its answer did not get here: this was no switchover, %s", hastate.ErrPrecondition, g.GetHolder(), g.GetName(), whatFollows(g))
+		return "", fmt.Errorf("%w: %s released group %q, but its response was lost: no switchover took place, %s", hastate.ErrPrecondition, g.GetHolder(), g.GetName(), whatFollows(g))
 	case err != nil:
 		return "", &hastate.OutcomeUnknownError{Reason: fmt.Sprintf(
-			"%s did not answer the request to give up group %q (%v): nothing was changed as far as is known, and if it did give up it releases the group itself; %s",
+			"%s did not respond to the request to release group %q (%v): nothing was changed as far as is known; if that node did step down, it will release the group itself; %s",
 			g.GetHolder(), g.GetName(), err, c.whereNow(g.GetName()))}
 	case !r.GetFenced():
 		c.noteDrain(g.GetName(), 0)
-		return "", fmt.Errorf("%w: %s did not give up group %q, nothing was changed: %s", hastate.ErrPrecondition, g.GetHolder(), g.GetName(), r.GetReason())
+		return "", fmt.Errorf("%w: %s did not release group %q, nothing was changed: %s", hastate.ErrPrecondition, g.GetHolder(), g.GetName(), r.GetReason())
 	}
 	return r.GetReason(), nil
 }
@@ -237,7 +237,7 @@ func whatFollows(g *pb.Group) string {
 	if g.GetPaused() || g.GetHeld() {
 		return onlyLast(g)
 	}
-	return "another takes over"
+	return "another instance will take over"
 }
 
 // lapses waits until the lease of g has run out, and reports false if ctx ended or

@@ -23,7 +23,7 @@ func TestFailover_TargetProbed(t *testing.T) {
 		cl.server("n2").FailProbe(errors.New("no answer"))
 		_, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g", To: "n2", Force: force})
 		if !errors.Is(err, hastate.ErrPrecondition) || !strings.HasSuffix(err.Error(),
-			`n2 cannot take over group "g", nothing was changed (n3 is ready to: name it, or leave out --to): n2: its model server was asked just now: no answer`) {
+			`n2 cannot take over group "g", nothing was changed (n3 is ready: name it with --to, or omit --to): n2: its model server failed a fresh health check: no answer`) {
 			t.Errorf("to n2: %v", err)
 		}
 		if g := cl.serves("n1"); g.GetEpoch() != before.GetEpoch() || g.GetRevoked() {
@@ -47,7 +47,7 @@ func TestFailover_TargetFailsLater(t *testing.T) {
 		tried     int
 	}{
 		"its promotion fails":         {promote: func(context.Context) error { return errors.New("out of memory") }, why: "out of memory", tried: 1},
-		"it does not consent anymore": {withdraws: true, why: "n2 could not take over: it does not answer the nomination: withdrawn"},
+		"it does not consent anymore": {withdraws: true, why: "n2 could not take over: no response to the nomination: withdrawn"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cl := newCluster(t, "n1", "n2", "n3")
@@ -85,7 +85,7 @@ func TestFailover_NobodyElse(t *testing.T) {
 	cl.serves("n1")
 	cl.server("n2").On(func(context.Context) error { return errors.New("out of memory") }, nil, nil)
 	_, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g"})
-	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "nobody else could") || !strings.Contains(err.Error(), "n1 is primary") {
+	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "no other instance could") || !strings.Contains(err.Error(), "n1 is primary") {
 		t.Errorf("it says %v", err)
 	}
 	cl.serves("n1")
@@ -142,7 +142,7 @@ func TestSwitchover_PrimaryLostMeanwhile(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	_, err := cl.c.Switchover(ctx, &pb.SwitchoverRequest{Group: "g", To: "n3"})
-	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "n1 has lost group") {
+	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "n1 lost group") {
 		t.Errorf("it says %v", err)
 	}
 	cl.serves("n2")
