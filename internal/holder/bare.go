@@ -40,7 +40,7 @@ func (e evUnable) apply(m *machine, _ clock.Instant) {
 		return
 	}
 	before := m.hold.unable
-	if m.hold.unable = "it cannot load its model: " + e.why; m.hold.unable == before {
+	if m.hold.unable = "the model server cannot load its model: " + e.why; m.hold.unable == before {
 		return // it is tried again and again while no other takes over
 	}
 	m.warnf("epoch %d: the primary has no model, and %s", e.epoch, m.hold.unable)
@@ -104,7 +104,7 @@ func (l *loop) loadBare(ctx context.Context, epoch uint64) bool {
 	}
 }
 
-var errTooLong = errors.New("it takes too long")
+var errTooLong = errors.New("model load timeout")
 
 // provesUnable reports whether a load has failed for a reason that lies with the server, and not as it waits behind requests.
 func provesUnable(err error) bool {
@@ -115,7 +115,7 @@ func provesUnable(err error) bool {
 
 func (l *loop) loadOnce(ctx context.Context, epoch uint64) error {
 	limit := bareLoad * l.cfg.BareAfter
-	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%w: it is not there after %v", errTooLong, limit))
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%w: not loaded after %v", errTooLong, limit))
 	defer cancel()
 	select {
 	case l.loading <- struct{}{}:

@@ -20,7 +20,7 @@ func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.Canvas
 		trouble = probe(ctx, limit, h.cfg.Instance.Probe)
 		if limit = time.Duration(req.GetCanaryMs()) * time.Millisecond; limit != 0 && trouble == "" {
 			if trouble = probe(ctx, limit, h.cfg.Instance.Canary); trouble != "" {
-				trouble = "it says that it is ready, and a canary failed: " + trouble
+				trouble = "the model server reports ready, but a canary failed: " + trouble
 			}
 		}
 	}
@@ -29,7 +29,7 @@ func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.Canvas
 	reason := cmp.Or(s.Unable, s.Lacks, s.Status.Reason)
 	switch {
 	case !s.Known:
-		reason = "it has not reported yet"
+		reason = "no health report yet"
 	case trouble != "":
 		s.Status.State, reason = pb.InstanceState_INSTANCE_STATE_DOWN, trouble
 	case s.Stopping && (s.Status.State == pb.InstanceState_INSTANCE_STATE_LIVE || s.Status.State == pb.InstanceState_INSTANCE_STATE_WARM):
@@ -61,7 +61,7 @@ func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.Canvas
 // Reasons for which a node refuses a nomination.
 const (
 	reasonStopping = "the node is stopping"
-	reasonBackoff  = "it backs off after a failed promotion"
+	reasonBackoff  = "the node backs off after a failed promotion"
 )
 
 // unwilling is why the instance should not be nominated whatever its state, or empty.
@@ -88,7 +88,7 @@ func probe(ctx context.Context, limit time.Duration, ask func(context.Context) e
 	case err == nil:
 		return ""
 	case ctx.Err() != nil:
-		return fmt.Sprintf("it has not answered in %v", limit)
+		return fmt.Sprintf("no response within %v", limit)
 	}
 	return hastate.Reason(err)
 }

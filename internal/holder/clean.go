@@ -77,14 +77,14 @@ func (m *machine) cleaned(now clock.Instant, e evDemoted) {
 	switch {
 	case e.err == nil:
 		c.needed, c.tries = false, 0
-		m.logf("the instance is a standby: nothing was held here")
+		m.logf("starting as standby (no previous lease)")
 		return
 	case refused && newest > c.epoch:
 		c.epoch = newest
 	default:
 		m.demoteErr = e.err
 		if c.tries == 0 && m.status.State != pb.InstanceState_INSTANCE_STATE_DOWN {
-			m.warnf("the instance cannot be made a standby, it is no candidate until it can: %v", e.err)
+			m.warnf("cannot demote the instance to standby; it is ineligible until demotion succeeds: %v", e.err)
 		}
 		c.at = now.Add(retryAfter(c.tries, firstRetry, lastRetry))
 		c.tries++
@@ -93,7 +93,7 @@ func (m *machine) cleaned(now clock.Instant, e evDemoted) {
 			c.call, c.killing, c.soiled = m.calls, true, false
 			m.do(actKill{
 				epoch: c.epoch, call: c.call, timeout: max(m.hold.margin, time.Second),
-				reason: "it may serve under an epoch that is over, and does not become a standby",
+				reason: "the instance may still serve under an old epoch and cannot be demoted to standby",
 			})
 		}
 	}
@@ -107,6 +107,6 @@ func (m *machine) cleanKilled(now clock.Instant, err error) {
 		c.needed, c.tries = c.soiled, 0
 		return
 	}
-	m.warnf("the instance could not be killed, it is no candidate until it can: %v", err)
+	m.warnf("cannot kill the model server; it is ineligible until that succeeds: %v", err)
 	c.at = now.Add(retryAfter(c.tries, firstRetry, lastRetry))
 }

@@ -21,7 +21,7 @@ func (m *machine) drain(now clock.Instant, limit time.Duration, reason, to strin
 	m.phase = phaseDraining
 	f.since, f.reason, f.begun, f.end, f.to = min(f.since, now), reason, now, now.Add(limit), to
 	m.setRole(RoleDraining)
-	m.logf("epoch %d: the instance drains, at most %v: %s", m.lease.Epoch(), limit, reason)
+	m.logf("epoch %d: draining the instance for at most %v: %s", m.lease.Epoch(), limit, reason)
 	if !m.gated {
 		m.finish(now)
 		return
@@ -57,22 +57,22 @@ func (e evCancelDrain) apply(m *machine, now clock.Instant) {
 	}
 	switch {
 	case m.phase != phaseDraining || e.epoch != m.lease.Epoch():
-		no("%s does not drain under epoch %d", m.node, e.epoch)
+		no("%s is not draining under epoch %d", m.node, e.epoch)
 	case m.stopping:
 		no("the node is stopping")
 	case now >= m.lease.FenceAt(m.hold.margin):
-		no("its lease ends")
+		no("the primary's lease is expiring")
 	case !f.waiting && !m.gated:
-		no("%s has no gate (--gate-listen), so that its model server was told to finish its work at once", m.node)
+		no("%s has no gate (--gate-listen), so its model server was told to drain immediately", m.node)
 	case !f.waiting:
-		no("the requests of %s have ended, and its model server is told so", m.node)
+		no("the requests on %s have finished, and its model server is already being told to drain", m.node)
 	default:
 		for _, id := range f.waiters {
 			m.do(actAnswer{id: id, response: &pb.FenceResponse{Reason: reasonCancelled}})
 		}
 		m.do(actAnswer{id: e.id, response: &pb.CancelDrainResponse{Serves: true}})
 		m.do(actStopWaiting{})
-		m.logf("epoch %d goes on: %s", m.lease.Epoch(), reasonCancelled)
+		m.logf("epoch %d continues: %s", m.lease.Epoch(), reasonCancelled)
 		m.fence, m.phase = freshFence(), phaseServing
 		m.hold.serving = false
 		if !m.hold.served {
@@ -82,7 +82,7 @@ func (e evCancelDrain) apply(m *machine, now clock.Instant) {
 	}
 }
 
-const reasonCancelled = "an operator has cancelled the switchover"
+const reasonCancelled = "an operator canceled the switchover"
 
 // maxCancelled is how many cancelled switchovers a holder remembers.
 const maxCancelled = 10

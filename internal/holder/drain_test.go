@@ -167,9 +167,9 @@ func TestMachineCannotCancel(t *testing.T) {
 		gated      bool
 		before     func(s *script)
 	}{
-		{"it serves", "does not drain under epoch 5", true, func(*script) {}},
+		{"it serves", "is not draining under epoch 5", true, func(*script) {}},
 		{"no gate", "has no gate", false, func(s *script) { s.do(100*ms, fence) }},
-		{"told", "the requests of n1 have ended", true, func(s *script) {
+		{"told", "the requests on n1 have finished", true, func(s *script) {
 			s.do(100*ms, fence)
 			s.do(110*ms, evIdle{call: s.m.fence.call, idle: true})
 		}},

@@ -18,7 +18,7 @@ type event interface {
 }
 
 // errLapsed: the lease had run out when the loop was about to call Promote.
-var errLapsed = errors.New("the lease has run out")
+var errLapsed = errors.New("the lease has expired")
 
 // outcome is how a proposal ended.
 type outcome int

@@ -40,9 +40,9 @@ func (m *machine) abort(now clock.Instant, reason string, release bool) {
 	}
 	m.ended = f.reason
 	if drained {
-		m.logf("epoch %d ends: %s", m.lease.Epoch(), f.reason)
+		m.logf("epoch %d is ending: %s", m.lease.Epoch(), f.reason)
 	} else {
-		m.warnf("epoch %d ends: %s", m.lease.Epoch(), f.reason)
+		m.warnf("epoch %d is ending: %s", m.lease.Epoch(), f.reason)
 	}
 	if !h.touched || m.gone(now) {
 		m.silenced(now)
@@ -110,7 +110,7 @@ func (m *machine) tickFencing(now clock.Instant) {
 		if m.gateFences {
 			m.warnf("epoch %d: killing the failed model server", m.lease.Epoch())
 		} else {
-			m.warnf("epoch %d: the instance does not obey Demote: kill it", m.lease.Epoch())
+			m.warnf("epoch %d: demote failed; killing the model server", m.lease.Epoch())
 		}
 		m.do(actKill{epoch: m.lease.Epoch(), reason: f.reason, timeout: max(m.hold.margin, time.Second)})
 	}
@@ -161,7 +161,7 @@ func (e evDemoted) apply(m *machine, now clock.Instant) {
 			f.demoteAt = now.Add(retryAfter(f.tries, firstRetry, lastRetry))
 			f.tries++
 			if f.tries == 1 {
-				m.warnf("epoch %d: Demote failed: %v", e.epoch, e.err)
+				m.warnf("epoch %d: demote failed: %v", e.epoch, e.err)
 			}
 			if m.mayKill() && (f.sick || onlyKill(e.err)) {
 				f.killAt = min(f.killAt, now)
@@ -192,7 +192,7 @@ func (e evKilled) apply(m *machine, now clock.Instant) {
 		m.silenced(now)
 		return
 	}
-	m.warnf("epoch %d: the instance could not be killed: %v", e.epoch, e.err)
+	m.warnf("epoch %d: cannot kill the model server: %v", e.epoch, e.err)
 	f.tries++
 	f.killAt = now.Add(retryAfter(f.tries, firstRetry, lastRetry))
 }
@@ -275,9 +275,9 @@ func (e evFence) apply(m *machine, now clock.Instant) {
 	case epoch != 0 && epoch == m.silent:
 		m.do(actAnswer{id: e.id, response: &pb.FenceResponse{Fenced: true}})
 	case epoch == 0 || epoch != m.lease.Epoch() || m.phase == phaseIdle:
-		no("epoch %d is not held here, the newest that was is %d", epoch, m.lease.Epoch())
+		no("this node does not hold epoch %d; its latest epoch is %d", epoch, m.lease.Epoch())
 	case len(f.waiters) >= maxWaiters:
-		no("%d requests to fence epoch %d wait already", len(f.waiters), epoch)
+		no("%d requests to fence epoch %d are already waiting", len(f.waiters), epoch)
 	default:
 		f.waiters = append(f.waiters, e.id)
 		reason := e.req.GetReason()
@@ -301,7 +301,7 @@ func (e evFence) apply(m *machine, now clock.Instant) {
 func (e evForgone) apply(m *machine, _ clock.Instant) {
 	if i := slices.Index(m.fence.waiters, e.id); i >= 0 {
 		m.fence.waiters = slices.Delete(m.fence.waiters, i, i+1)
-		m.do(actAnswer{id: e.id, response: &pb.FenceResponse{Reason: "nobody waits"}})
+		m.do(actAnswer{id: e.id, response: &pb.FenceResponse{Reason: "the caller stopped waiting"}})
 	}
 }
 

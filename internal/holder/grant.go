@@ -33,17 +33,17 @@ func (m *machine) refusal(now clock.Instant, req *pb.NominateRequest) string {
 	case m.stopping:
 		return reasonStopping
 	case req.GetEpoch() < newest:
-		return fmt.Sprintf("epoch %d is known here, the leader sees %d", newest, req.GetEpoch())
+		return fmt.Sprintf("the node already knows epoch %d, but the leader sees %d", newest, req.GetEpoch())
 	case m.held():
-		return fmt.Sprintf("it holds epoch %d", m.lease.Epoch())
+		return fmt.Sprintf("the node holds epoch %d", m.lease.Epoch())
 	case m.unfenced() != "":
 		return m.unfenced()
 	case m.phase == phaseFencing:
-		return fmt.Sprintf("its instance still has to be silenced after epoch %d", m.lease.Epoch())
+		return fmt.Sprintf("its instance still has to be fenced after epoch %d", m.lease.Epoch())
 	case m.unclean(req.GetEpoch()):
 		return reasonUnclean
 	case !m.known:
-		return "its instance has not reported yet"
+		return "no health report from its instance yet"
 	case state == pb.InstanceState_INSTANCE_STATE_READY:
 	case state != pb.InstanceState_INSTANCE_STATE_WARM && state != pb.InstanceState_INSTANCE_STATE_LIVE:
 		return fmt.Sprintf("its instance is %s: %s", stateName(state), m.status.Reason)
@@ -144,7 +144,7 @@ func (m *machine) reconsider(now clock.Instant) {
 	i := slices.IndexFunc(m.consents, func(c consent) bool { return c.number == g.GetNomination() })
 	if i < 0 && m.moved {
 		m.over = g.GetEpoch()
-		m.warnf("epoch %d was granted to a process of this node that may have run on another host: its lease has to run out", m.over)
+		m.warnf("epoch %d was granted to an earlier process of this node that may have run on another host: waiting for its lease to expire", m.over)
 		return
 	}
 	if i < 0 || g.GetNomination() == 0 {
@@ -163,7 +163,7 @@ func (m *machine) reconsider(now clock.Instant) {
 	case g.GetRevoked():
 		m.abort(now, revokedReason(g), true)
 	case now >= m.lease.FenceAt(m.hold.margin):
-		m.abort(now, "the grant came too late", true)
+		m.abort(now, "the grant arrived too late", true)
 	case m.stopping:
 		m.abort(now, "the node is stopping", true)
 	case m.trouble() != "":
@@ -187,7 +187,7 @@ func (m *machine) promote(q clock.Instant) {
 	}
 	m.setRole(RoleStandby)
 	m.do(actPromote{lease: m.lease, margin: h.margin, model: h.asked, timeout: timeout})
-	m.logf("epoch %d is granted: promote the instance", m.lease.Epoch()) // clients wait for the other
+	m.logf("epoch %d granted: promoting the instance", m.lease.Epoch()) // clients wait for the other
 }
 
 // apply goes on after Promote.
@@ -229,11 +229,11 @@ func (m *machine) firstPromoted(now clock.Instant, e evPromoted) {
 	h := &m.hold
 	err := e.err
 	if errors.Is(err, errLapsed) {
-		m.abort(now, "the lease had run out before the instance could be promoted", true)
+		m.abort(now, "the lease expired before the instance could be promoted", true)
 		return
 	}
 	if want := h.asked.GetDigest(); err == nil && want != "" && e.model.GetDigest() != want && !h.forced {
-		err = fmt.Errorf("it serves model %q, the group wants %q", e.model.GetDigest(), want)
+		err = fmt.Errorf("the instance serves model %q, the group wants %q", e.model.GetDigest(), want)
 	}
 	if err != nil {
 		m.backOff(now)

@@ -335,7 +335,7 @@ func (h *Holder) prepare(ctx context.Context, req *pb.NominateRequest) error {
 	select {
 	case h.loading <- struct{}{}:
 	case <-ctx.Done():
-		return fmt.Errorf("%w: it still loads a model", ctx.Err())
+		return fmt.Errorf("%w: the instance is still loading a model", ctx.Err())
 	case <-h.exit:
 		return hastate.ErrClosed
 	}
@@ -349,7 +349,7 @@ func (h *Holder) prepare(ctx context.Context, req *pb.NominateRequest) error {
 	case err := <-ready:
 		return err
 	case <-ctx.Done():
-		return fmt.Errorf("%w: it goes on loading a model", ctx.Err())
+		return fmt.Errorf("%w: the model load continues in the background", ctx.Err())
 	}
 }
 

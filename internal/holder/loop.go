@@ -62,7 +62,7 @@ func (evReported) apply(*machine, clock.Instant) {}
 // its goroutines and returns ctx's error.
 func (h *Holder) Run(ctx context.Context) error {
 	if !h.started.CompareAndSwap(false, true) {
-		return errors.New("the holder runs, or ran, already")
+		return errors.New("the holder was already started")
 	}
 	calls, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	h.ctx = calls
@@ -105,9 +105,9 @@ func (l *loop) run(ctx context.Context) {
 			l.step(evStop{})
 		case <-deadline:
 			if l.cfg.Clock.Now() < l.m.lease.ValidUntil() {
-				l.log.Warn("stopped before the lease was given back: it runs out", "epoch", l.m.lease.Epoch())
+				l.log.Warn("stopped before the lease was released: the lease will expire", "epoch", l.m.lease.Epoch())
 			} else {
-				l.log.Info("stopped with a lease that has run out: it could not be given back", "epoch", l.m.lease.Epoch())
+				l.log.Info("stopped with an expired lease that could not be released", "epoch", l.m.lease.Epoch())
 			}
 			l.publishRole(Role{Epoch: l.role.Epoch}, l.m.lease)
 			return
@@ -287,7 +287,7 @@ func (l *loop) act(a action) {
 			return evReleased{epoch: a.cmd.GetEpoch(), outcome: outcomeOf(res, err)}
 		})
 	default:
-		panic(fmt.Sprintf("holder: no way to do %T", a))
+		panic(fmt.Sprintf("holder: unhandled action %T", a))
 	}
 }
 
@@ -365,9 +365,9 @@ func (l *loop) watch(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		l.log.Warn("the watch of the instance ended", "error", err)
+		l.log.Warn("the instance's status watch stopped", "error", err)
 		if tries >= 2 {
-			l.tell(ctx, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: cut("it cannot be watched: " + hastate.Reason(err))}})
+			l.tell(ctx, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: cut("cannot watch the instance: " + hastate.Reason(err))}})
 		}
 		if !pause(ctx, retryAfter(tries, firstRetry, lastRetry)) {
 			return
@@ -405,7 +405,7 @@ func (l *loop) tellInfo(ctx context.Context) bool {
 	defer cancel()
 	info, err := l.cfg.Instance.Info(ctx)
 	if err != nil {
-		l.log.Debug("the instance does not say what it is", "error", err)
+		l.log.Debug("cannot get the instance's description", "error", err)
 		return false
 	}
 	return l.tell(ctx, evInfo{info: info})

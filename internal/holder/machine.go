@@ -283,7 +283,7 @@ func (m *machine) tickHeld(now clock.Instant) {
 	}
 	if now >= h.countsUntil {
 		m.fence.sick = true
-		m.abort(now, "the instance has counted its lease to the end: no repeated Promote reached it", true)
+		m.abort(now, "the instance's lease timer expired: no Promote renewal reached the instance", true)
 		return
 	}
 	if now >= h.serveAt && !h.serving {

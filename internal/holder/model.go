@@ -118,7 +118,7 @@ func (l *loop) keepModel(ctx context.Context) {
 			tries = 0
 			continue
 		}
-		l.log.Warn("the instance does not get the model that it should have", "model", want.GetDigest(), "error", err)
+		l.log.Warn("cannot load the desired model", "model", want.GetDigest(), "error", err)
 		l.tell(ctx, evLoadFailed{digest: want.GetDigest(), why: hastate.Reason(err)})
 		// A rollout waits for whoever has to start it anew, as long as its steps may take.
 		if !errors.Is(err, instance.ErrRestart) && l.refuse(ctx, want, err) {
@@ -132,7 +132,7 @@ func (l *loop) keepModel(ctx context.Context) {
 }
 
 // errOther: the instance should not have that model any more, or has other things to do.
-var errOther = errors.New("something else is wanted of the instance")
+var errOther = errors.New("the instance no longer needs this model, or is busy")
 
 // bring loads a model and waits until the instance is ready with it.
 func (l *loop) bring(ctx context.Context, want *pb.ModelRef) error {
@@ -151,7 +151,7 @@ func (l *loop) bring(ctx context.Context, want *pb.ModelRef) error {
 	if l.toLoad(l.Status()).GetDigest() != want.GetDigest() {
 		return errOther // whoever had the turn before has done it
 	}
-	l.log.Info("the instance loads a model", "model", want.GetDigest(), "version", want.GetVersion())
+	l.log.Info("loading a model", "model", want.GetDigest(), "version", want.GetVersion())
 	stays := func(s Snapshot) bool {
 		return s.Wanted.GetDigest() == want.GetDigest() && s.Phase == phaseIdle.String() && !s.Stopping
 	}
@@ -199,14 +199,14 @@ func (h *Holder) makeReady() error {
 	}
 	if err != nil {
 		if !errors.Is(err, errOther) { // maybe nobody waits any more
-			h.log.Warn("the instance was nominated, and could not be made ready", "model", want.GetDigest(), "error", err)
+			h.log.Warn("the instance was nominated but could not be made ready", "model", want.GetDigest(), "error", err)
 		}
 		return err
 	}
 	ctx, cancel = context.WithTimeout(h.ctx, settleTime)
 	defer cancel()
 	if !h.until(ctx, func(now Snapshot) bool { s = now; return !h.preparable(s) }) {
-		return fmt.Errorf("it was loaded but is %s: %w", stateName(s.Status.State), ctx.Err())
+		return fmt.Errorf("the model was loaded, but the instance is %s: %w", stateName(s.Status.State), ctx.Err())
 	}
 	return nil
 }
@@ -222,7 +222,7 @@ func (l *loop) settled(want *pb.ModelRef, stays func(Snapshot) bool) error {
 	})
 	switch {
 	case !ended:
-		return fmt.Errorf("%w: it was loaded, but is %s with model %q after %v", hastate.ErrPrecondition,
+		return fmt.Errorf("%w: the model was loaded, but the instance is %s with model %q after %v", hastate.ErrPrecondition,
 			stateName(last.Status.State), cmp.Or(last.Status.Model.GetDigest(), "unknown"), settleTime)
 	case !stays(last):
 		return errOther

@@ -34,7 +34,7 @@ func (l *loop) promote(a actPromote) {
 			ev.err = err
 			return ev
 		case lease <= age: // by that reading the lease is over
-			ev.err = fmt.Errorf("its clock could not be read in time: the newest reading is %v old, %v are left of the lease", age.Round(time.Millisecond), left.Round(time.Millisecond))
+			ev.err = fmt.Errorf("cannot read the instance's clock in time: the latest reading is %v old, and the lease has %v left", age.Round(time.Millisecond), left.Round(time.Millisecond))
 			return ev
 		}
 		ev.model, ev.err = l.cfg.Instance.Promote(ctx, Promotion{Group: l.cfg.Group, Epoch: ev.epoch, Lease: lease, Clock: reading, Model: a.model})

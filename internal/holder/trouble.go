@@ -121,7 +121,7 @@ func (m *machine) ailing() time.Duration {
 // spareTime is how much longer an instance may stand still that is spared: twice as long again as by default.
 const spareTime = 4 * time.Minute
 
-var reasonSpared = fmt.Sprintf("it may read the prompt that the primary before it was ended over, and gets %v more, or until 'hactl group resume'", spareTime)
+var reasonSpared = fmt.Sprintf("the model server may be processing the prompt that stalled the previous primary, and gets %v more, or until 'hactl group resume'", spareTime)
 
 // tickSpared ends an instance that was spared for long enough: two engines may hang in a row, too.
 func (m *machine) tickSpared(now clock.Instant) {
@@ -131,10 +131,10 @@ func (m *machine) tickSpared(now clock.Instant) {
 		h.spareEnd = never
 	case h.spareEnd == never:
 		h.spareEnd = now.Add(spareTime)
-		m.warnf("epoch %d goes on: %s: %s", m.lease.Epoch(), reasonSpared, m.status.Reason)
+		m.warnf("epoch %d continues: %s: %s", m.lease.Epoch(), reasonSpared, m.status.Reason)
 	case now >= h.spareEnd:
 		m.fence.sick = true
-		m.abort(now, fmt.Sprintf("the instance has failed, and was given %v more: %s", spareTime, m.status.Reason), true)
+		m.abort(now, fmt.Sprintf("the instance has failed, even after a grace period of %v: %s", spareTime, m.status.Reason), true)
 	}
 }
 
@@ -158,5 +158,5 @@ func (m *machine) stuckLoading(now clock.Instant) string {
 	if now < m.loadingEnd() {
 		return ""
 	}
-	return "the instance does not become ready after its promotion"
+	return "the instance did not become ready after its promotion"
 }
