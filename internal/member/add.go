@@ -24,13 +24,13 @@ func (m *Membership) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinRes
 	err := m.change(ctx, func(ctx context.Context, p *plan) error {
 		// A new cluster's first leader has yet to write it: the answer pins the node.
 		if cluster = m.cfg.State.ClusterID(); cluster == "" {
-			return later("the cluster has just begun and has no id yet: try again")
+			return later("the cluster is still bootstrapping and has no id yet: try again")
 		}
 		if s, ok := p.server(raft.ServerID(req.GetNodeId())); ok {
 			return m.comeBack(ctx, p, s, req)
 		}
 		if !req.GetEmpty() {
-			return refuse("node %s has data and is not a member of this cluster (it was removed, or is of another one): stop it; "+
+			return refuse("node %s has data and is not a member of this cluster (it was removed, or belongs to another cluster): stop it; "+
 				"to add its host again, start a node with a new --data-dir", req.GetNodeId())
 		}
 		return m.takeIn(ctx, p, req.GetNodeId(), req.GetAddress(), req.GetReplica(), req.GetVersion())
@@ -70,7 +70,7 @@ func (m *Membership) Add(ctx context.Context, id, address string, replica bool) 
 			return one, nil
 		}
 	}
-	return nil, &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("%s was added and is not a member any more", id)}
+	return nil, &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("%s was added but is no longer a member", id)}
 }
 
 // comeBack is a member that asks to join.
@@ -82,7 +82,7 @@ func (m *Membership) comeBack(ctx context.Context, p *plan, s raft.Server, req *
 	if req.GetEmpty() && s.Suffrage == raft.Voter {
 		// What it has forgotten, a majority may rely on. One that begins the cluster
 		// with others and has no data yet knows that, and does not call itself empty.
-		return refuse("node %s is a voter and comes back without its data: remove it first (hactl member remove %s), then let it join", s.ID, s.ID)
+		return refuse("node %s is a voter and has returned without its data: remove it first (hactl member remove %s), then let it join", s.ID, s.ID)
 	}
 	if req.GetEmpty() {
 		if err := m.mayInherit(string(s.ID)); err != nil {
@@ -92,7 +92,7 @@ func (m *Membership) comeBack(ctx context.Context, p *plan, s raft.Server, req *
 	if rec == nil || rec.GetAddress() == req.GetAddress() {
 		return nil
 	}
-	m.cfg.Logger.Info("member has moved", "member", s.ID, "from", rec.GetAddress(), "to", req.GetAddress())
+	m.cfg.Logger.Info("member has moved", "peer", s.ID, "from", rec.GetAddress(), "to", req.GetAddress())
 	return m.record(ctx, &pb.Member{
 		NodeId: rec.GetNodeId(), Address: req.GetAddress(), Role: rec.GetRole(), PromoteWhenCaughtUp: rec.GetPromoteWhenCaughtUp(),
 		Version: cmp.Or(req.GetVersion(), rec.GetVersion()),
@@ -149,7 +149,7 @@ func (m *Membership) takeIn(ctx context.Context, p *plan, id, address string, re
 	if err != nil {
 		return fmt.Errorf("add %s: %w", id, err)
 	}
-	m.cfg.Logger.Info("member added", "member", id, "address", address, "stays_replica", replica)
+	m.cfg.Logger.Info("member added", "peer", id, "address", address, "stays_replica", replica)
 	return nil
 }
 
@@ -161,7 +161,7 @@ func (m *Membership) mayInherit(id string) error {
 			continue
 		}
 		if left := m.cfg.LeaseLeft(g); left > 0 {
-			return later("a former node %s may be the primary of group %s for %v yet: wait until then, or give this one an id of its own",
+			return later("a former node %s may still be the primary of group %s for %v: wait until then, or give this node a different id",
 				id, g.GetName(), (left + time.Millisecond).Truncate(time.Millisecond))
 		}
 	}
@@ -172,12 +172,12 @@ func (m *Membership) mayInherit(id string) error {
 func (m *Membership) inspect(ctx context.Context, id, address string) error {
 	hello, err := m.cfg.Greet(ctx, address)
 	if err != nil {
-		return later("nobody answers at %s, where node %s is said to be: start it there, or correct its address: %v", address, id, err)
+		return later("no response at %s, the address given for node %s: start the node there, or correct its address: %v", address, id, err)
 	}
 	own := m.cfg.State.ClusterID()
 	switch other := hello.GetClusterId(); {
 	case hello.GetNodeId() != id:
-		return refuse("at %s is node %s, not %s: correct the address or the id", address, hello.GetNodeId(), id)
+		return refuse("the node at %s is %s, not %s: correct the address or the id", address, hello.GetNodeId(), id)
 	case other != "" && other != own:
 		return refuse("node %s belongs to cluster %s, this is cluster %s: check the address; to add that host, start a node with a new --data-dir there", id, other, own)
 	case hello.GetHasState():

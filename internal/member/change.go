@@ -51,7 +51,7 @@ func (m *Membership) change(ctx context.Context, fn func(context.Context, *plan)
 	select {
 	case m.changing <- struct{}{}:
 	case <-ctx.Done():
-		return later("another change of the membership is under way: try again when it is done")
+		return later("another membership change is in progress: try again when it is done")
 	}
 	defer func() { <-m.changing }()
 	conf, index := m.cfg.State.Configuration()
@@ -148,7 +148,7 @@ func (m *Membership) behind(id raft.ServerID) bool {
 // wait for it for ever, and with it everything else.
 func (m *Membership) canCommit(voters []raft.ServerID) error {
 	if margin, healthy := m.margin(voters); margin < 0 {
-		return later("only %d of the %d voters that there would be answer and have caught up, %d are needed: bring the others back first", healthy, len(voters), len(voters)/2+1)
+		return later("no quorum after this change: only %d of the %d resulting voters respond and have caught up, %d are needed: bring the others back first", healthy, len(voters), len(voters)/2+1)
 	}
 	return nil
 }
@@ -168,7 +168,7 @@ func (m *Membership) commit(ctx context.Context, begin func(timeout time.Duratio
 	case err := <-done:
 		return m.outcome(err)
 	case <-ctx.Done():
-		return &hastate.OutcomeUnknownError{Reason: "the change of the membership was begun and is not confirmed"}
+		return &hastate.OutcomeUnknownError{Reason: "the membership change was started but is not confirmed"}
 	}
 }
 
@@ -180,7 +180,7 @@ func (m *Membership) outcome(err error) error {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrEnqueueTimeout):
 		return m.notLeader()
 	case errors.Is(err, raft.ErrLeadershipTransferInProgress):
-		return later("leadership is being handed over: try again")
+		return later("a leadership transfer is in progress: try again")
 	}
 	return &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("change the membership: %v", err)}
 }

@@ -101,8 +101,8 @@ func TestAdd_Refusals(t *testing.T) {
 	w.at["far:1"] = &pb.HelloResponse{NodeId: "n5", ClusterId: "c2", HasState: true}
 	w.at["old:1"] = &pb.HelloResponse{NodeId: "n6", ClusterId: "c1", HasState: true}
 	for _, c := range []struct{ id, address, say string }{
-		{"n7", "n4:1", "is node n4, not n7"},
-		{"n7", "nowhere:1", "nobody answers"},
+		{"n7", "n4:1", "is n4, not n7"},
+		{"n7", "nowhere:1", "no response at"},
 		{"n5", "far:1", "belongs to cluster c2"},
 		{"n6", "old:1", "a new --data-dir"},
 		{"n7", "n2:1", "is the address of member n2"},

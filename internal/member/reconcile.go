@@ -32,7 +32,7 @@ func (m *Membership) Reconcile(ctx context.Context) error {
 			err := m.pass(ctx)
 			if text := describe(err); text != told {
 				if told = text; text != "" && ctx.Err() == nil {
-					m.cfg.Logger.Warn("membership is not as it should be", "err", text)
+					m.cfg.Logger.Warn("cannot reconcile the membership", "error", text)
 				}
 			}
 		}

@@ -33,9 +33,9 @@ func (m *Membership) Remove(ctx context.Context, id string, force bool) error {
 		if err != nil {
 			return fmt.Errorf("remove %s: %w", id, err)
 		}
-		m.cfg.Logger.Info("member removed", "member", id)
+		m.cfg.Logger.Info("member removed", "peer", id)
 		if err := m.clearUp(ctx, s.ID); err != nil {
-			m.cfg.Logger.Warn("records of a removed member are left; they will be removed", "member", id, "err", err)
+			m.cfg.Logger.Warn("cannot delete the records of a removed member yet; will retry", "peer", id, "error", err)
 		}
 		return nil
 	})
@@ -71,7 +71,7 @@ func (m *Membership) mayLoseVoter(p *plan, id raft.ServerID, force bool) error {
 	before, _ := m.margin(p.voters("", ""))
 	after, _ := m.margin(rest)
 	if !force && after < 1 && after < before {
-		return refuse("without %s there are %d voters, of which none may fail: add another first, or use --force", id, len(rest))
+		return refuse("without %s there are %d voters, and one failure would lose quorum: add another first, or use --force", id, len(rest))
 	}
 	return nil
 }
@@ -85,7 +85,7 @@ func (m *Membership) clearUp(ctx context.Context, id raft.ServerID) error {
 		err := m.propose(ctx, &pb.Command{Op: &pb.Command_RemoveInstance{RemoveInstance: &pb.RemoveInstance{Group: inst.GetGroup(), NodeId: inst.GetNodeId()}}})
 		if err != nil {
 			// A holder's instance stays until its lease is over.
-			m.cfg.Logger.Info("instance of a removed member stays", "member", id, "group", inst.GetGroup(), "err", err)
+			m.cfg.Logger.Info("the instance record of a removed member stays until its lease expires", "peer", id, "group", inst.GetGroup(), "error", err)
 		}
 	}
 	return m.forget(ctx, id)
@@ -110,7 +110,7 @@ func (m *Membership) promote(ctx context.Context, p *plan, s raft.Server) error 
 	commit := m.cfg.Raft.CommitIndex()
 	switch {
 	case !ok || seen.Age > seenFor || !m.reachable(s.ID):
-		return later("replica %s does not answer: it must be reachable to become a voter", s.ID)
+		return later("replica %s does not respond: it must be reachable to become a voter", s.ID)
 	case seen.Applied+m.cfg.CatchUp < commit:
 		return later("replica %s is %d log entries behind, %d are allowed: wait until it has caught up", s.ID, commit-seen.Applied, m.cfg.CatchUp)
 	}
@@ -123,7 +123,7 @@ func (m *Membership) promote(ctx context.Context, p *plan, s raft.Server) error 
 	if err != nil {
 		return fmt.Errorf("promote %s: %w", s.ID, err)
 	}
-	m.cfg.Logger.Info("replica promoted to voter", "member", s.ID)
+	m.cfg.Logger.Info("replica promoted to voter", "peer", s.ID)
 	rec := p.records[s.ID]
 	return m.record(ctx, &pb.Member{
 		NodeId: string(s.ID), Address: cmp.Or(rec.GetAddress(), m.cfg.Address(s.ID)), Role: pb.MemberRole_MEMBER_ROLE_VOTER,
@@ -154,7 +154,7 @@ func (m *Membership) Demote(ctx context.Context, id string) error {
 		if err != nil {
 			return fmt.Errorf("demote %s: %w", id, err)
 		}
-		m.cfg.Logger.Info("voter demoted to replica", "member", id)
+		m.cfg.Logger.Info("voter demoted to replica", "peer", id)
 		rec := p.records[s.ID]
 		return m.record(ctx, &pb.Member{
 			NodeId: id, Address: cmp.Or(rec.GetAddress(), m.cfg.Address(s.ID)), Role: pb.MemberRole_MEMBER_ROLE_REPLICA, Version: rec.GetVersion(),
@@ -180,7 +180,7 @@ func (m *Membership) stepAside(ctx context.Context, id string, may func(*plan, r
 		return err
 	}
 	if _, err := m.Transfer(ctx, ""); err != nil {
-		return fmt.Errorf("%s leads, and could not hand leadership over: %w", id, err)
+		return fmt.Errorf("%s is the leader and could not transfer leadership: %w", id, err)
 	}
 	return m.notLeader()
 }

@@ -77,7 +77,7 @@ func (m *Membership) Transfer(ctx context.Context, to string) (string, error) {
 			}
 			break
 		}
-		m.cfg.Logger.Info("leadership was not handed over", "to", leader, "err", err)
+		m.cfg.Logger.Info("leadership transfer failed", "to", leader, "error", err)
 	}
 	return "", last
 }
@@ -92,7 +92,7 @@ func (m *Membership) target(ctx context.Context, p *plan, to, failed raft.Server
 		case s.Suffrage != raft.Voter:
 			return raft.Server{}, refuse("%s is a replica and cannot lead: promote it first", to)
 		case !m.awaitAnswer(ctx, to):
-			return raft.Server{}, later("%s does not answer: leadership can only go to a node that does", to)
+			return raft.Server{}, later("%s does not respond: leadership can only be transferred to a reachable node", to)
 		}
 		return s, nil
 	}
@@ -108,7 +108,7 @@ func (m *Membership) target(ctx context.Context, p *plan, to, failed raft.Server
 		}
 	}
 	if best.ID == "" {
-		return raft.Server{}, later("no other voter answers: leadership can go to nobody")
+		return raft.Server{}, later("cannot transfer leadership: no other voter responds")
 	}
 	return best, nil
 }
@@ -135,7 +135,7 @@ func (m *Membership) awaitAnswer(ctx context.Context, id raft.ServerID) bool {
 // this node leads: the watchdog ends the node then.
 func (m *Membership) hand(ctx context.Context, to raft.Server) error {
 	if left, failed := m.resting(); left > 0 {
-		return later("another handover has just failed: %v", failed)
+		return later("another leadership transfer just failed: %v", failed)
 	}
 	ready, cancel := context.WithTimeout(ctx, readyTime*m.cfg.Heartbeat)
 	defer cancel()
@@ -155,17 +155,17 @@ func (m *Membership) hand(ctx context.Context, to raft.Server) error {
 			err = nil // it may have taken its time
 		case "":
 		default: // it may have lost the election that it was to win
-			err = cmp.Or(err, fmt.Errorf("%s leads", leader))
+			err = cmp.Or(err, fmt.Errorf("%s is the leader", leader))
 		}
 		m.note(err)
 		if err != nil {
-			return fmt.Errorf("hand leadership to %s: %w", to.ID, later("%v", err))
+			return fmt.Errorf("transfer leadership to %s: %w", to.ID, later("%v", err))
 		}
 	case <-ctx.Done():
 		m.note(ctx.Err())
 		return &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("leadership was offered to %s, which has not taken it yet", to.ID)}
 	}
-	m.cfg.Logger.Info("leadership handed over", "to", to.ID)
+	m.cfg.Logger.Info("leadership transferred", "to", to.ID)
 	return nil
 }
 
@@ -196,12 +196,12 @@ func (m *Membership) rest(ctx context.Context) error {
 			return nil
 		}
 		if end, _ := ctx.Deadline(); time.Until(end) <= left {
-			return later("the last handover has failed (%v): the next can be tried in %v", failed, left.Round(100*time.Millisecond)+100*time.Millisecond)
+			return later("the last leadership transfer failed (%v): try again in %v", failed, left.Round(100*time.Millisecond)+100*time.Millisecond)
 		}
 		select {
 		case <-time.After(min(left, m.cfg.Heartbeat)):
 		case <-ctx.Done():
-			return later("the last handover has failed: %v", failed)
+			return later("the last leadership transfer failed: %v", failed)
 		}
 	}
 	return nil

@@ -75,7 +75,7 @@ func TestTransfer_HasALimit(t *testing.T) {
 	defer cancel()
 	_, err = m.Transfer(ctx, "n2")
 	wantIs(t, err, hastate.ErrPrecondition)
-	if w.story() != "" || !strings.Contains(err.Error(), "can be tried in") {
+	if w.story() != "" || !strings.Contains(err.Error(), "try again in") {
 		t.Fatalf("did %q: %v", w.story(), err)
 	}
 	// Another call may have waited for its turn while the last one failed.
