@@ -115,11 +115,11 @@ func Decide(v GroupView) Decision {
 	if v.Want != WantForced && (g.GetPaused() || g.GetHeld() && !v.Unserved && !stopped) {
 		d.OnlyLastHolder, d.Kind = true, pb.TransitionKind_TRANSITION_KIND_REGRANT
 		if LastHolder(g) == "" {
-			return Decision{Wait: UntilChange, Reason: stopReason(g) + ", and nobody held it before"}
+			return Decision{Wait: UntilChange, Reason: stopReason(g) + ", and it has no previous primary"}
 		}
 	}
 	if back := v.NextTry.Sub(v.Now); back > 0 {
-		return Decision{Wait: back, Reason: "backs off: no candidate was found"}
+		return Decision{Wait: back, Reason: "backing off: no candidate was found"}
 	}
 	return d
 }
@@ -133,7 +133,7 @@ func whileHeldByLease(v GroupView, wait time.Duration) Decision {
 	case ok:
 		wait = min(wait, calm)
 	}
-	return Decision{Wait: wait, Reason: "the lease runs"}
+	return Decision{Wait: wait, Reason: "the lease is still valid"}
 }
 
 // calmWait is how long until the count of failovers may be reset. ok is false if

@@ -46,7 +46,7 @@ func never(v *GroupView) {
 }
 
 func TestDecide(t *testing.T) {
-	runs := Decision{Wait: 15*time.Millisecond + 1, Left: 15*time.Millisecond + 1, Reason: "the lease runs"}
+	runs := Decision{Wait: 15*time.Millisecond + 1, Left: 15*time.Millisecond + 1, Reason: "the lease is still valid"}
 	for _, c := range []struct {
 		name   string
 		change func(*GroupView)
@@ -63,7 +63,7 @@ func TestDecide(t *testing.T) {
 		{"released", left, Decision{Do: Elect, Kind: failover, Reason: "process exited"}},
 		{"released, no reason", func(v *GroupView) { left(v); v.Group.ReleaseReason = "" }, Decision{Do: Elect, Kind: failover, Reason: "vacant"}},
 		{"never held", never, Decision{Do: Elect, Kind: initial, Reason: "first primary"}},
-		{"back-off", func(v *GroupView) { left(v); v.NextTry = v.Now + 7 }, Decision{Wait: 7, Reason: "backs off: no candidate was found"}},
+		{"back-off", func(v *GroupView) { left(v); v.NextTry = v.Now + 7 }, Decision{Wait: 7, Reason: "backing off: no candidate was found"}},
 		{"back-off over", func(v *GroupView) { left(v); v.NextTry = v.Now }, Decision{Do: Elect, Kind: failover, Reason: "process exited"}},
 
 		{"paused", func(v *GroupView) { lost(v); v.Group.Paused = true }, Decision{Do: Elect, OnlyLastHolder: true, Kind: regrant, Reason: "lease expired"}},
@@ -71,10 +71,10 @@ func TestDecide(t *testing.T) {
 		{"held, and not served since", func(v *GroupView) { left(v); v.Group.Held, v.Unserved = true, true }, Decision{Do: Elect, Kind: failover, Reason: "process exited"}},
 		{"paused, and not served since", func(v *GroupView) { left(v); v.Group.Held, v.Group.Paused, v.Unserved = true, true, true }, Decision{Do: Elect, OnlyLastHolder: true, Kind: regrant, Reason: "process exited"}},
 		{"paused, the lease runs", func(v *GroupView) { v.Group.Paused = true }, runs},
-		{"paused, back-off", func(v *GroupView) { left(v); v.Group.Paused = true; v.NextTry = v.Now + 7 }, Decision{Wait: 7, Reason: "backs off: no candidate was found"}},
-		{"paused, never held", func(v *GroupView) { never(v); v.Group.Paused, v.Group.PauseReason = true, "upgrade" }, Decision{Wait: UntilChange, Reason: "paused: upgrade, and nobody held it before"}},
-		{"paused without a reason, never held", func(v *GroupView) { never(v); v.Group.Paused = true }, Decision{Wait: UntilChange, Reason: "paused, and nobody held it before"}},
-		{"held, never held before", func(v *GroupView) { never(v); v.Group.Held = true }, Decision{Wait: UntilChange, Reason: "held after repeated failovers, and nobody held it before"}},
+		{"paused, back-off", func(v *GroupView) { left(v); v.Group.Paused = true; v.NextTry = v.Now + 7 }, Decision{Wait: 7, Reason: "backing off: no candidate was found"}},
+		{"paused, never held", func(v *GroupView) { never(v); v.Group.Paused, v.Group.PauseReason = true, "upgrade" }, Decision{Wait: UntilChange, Reason: "paused: upgrade, and it has no previous primary"}},
+		{"paused without a reason, never held", func(v *GroupView) { never(v); v.Group.Paused = true }, Decision{Wait: UntilChange, Reason: "paused, and it has no previous primary"}},
+		{"held, never held before", func(v *GroupView) { never(v); v.Group.Held = true }, Decision{Wait: UntilChange, Reason: "held after repeated failovers, and it has no previous primary"}},
 
 		{"ordered, the lease runs", func(v *GroupView) { v.Want = WantForced }, runs},
 		{"ordered", func(v *GroupView) { left(v); v.Want = WantFailover }, Decision{Do: Elect, Kind: forced, Reason: "ordered by an operator"}},
@@ -93,7 +93,7 @@ func TestDecide(t *testing.T) {
 
 func TestDecide_Calm(t *testing.T) {
 	// The lease is fresh, so that calm is all that is waited for below 1015 ms.
-	runs := Decision{Wait: 1015*time.Millisecond + 1, Reason: "the lease runs"}
+	runs := Decision{Wait: 1015*time.Millisecond + 1, Reason: "the lease is still valid"}
 	for _, c := range []struct {
 		name   string
 		since  time.Duration
@@ -102,8 +102,8 @@ func TestDecide_Calm(t *testing.T) {
 	}{
 		{"long ago", time.Hour, func(*pb.Group) {}, Decision{Do: ProposeCalm, Reason: "no failover for a calm period"}},
 		{"just over", time.Minute + 1, func(*pb.Group) {}, Decision{Do: ProposeCalm, Reason: "no failover for a calm period"}},
-		{"exactly", time.Minute, func(*pb.Group) {}, Decision{Wait: 1, Reason: "the lease runs"}},
-		{"soon", time.Minute - 100, func(*pb.Group) {}, Decision{Wait: 101, Reason: "the lease runs"}},
+		{"exactly", time.Minute, func(*pb.Group) {}, Decision{Wait: 1, Reason: "the lease is still valid"}},
+		{"soon", time.Minute - 100, func(*pb.Group) {}, Decision{Wait: 101, Reason: "the lease is still valid"}},
 		{"after the lease", time.Second, func(*pb.Group) {}, runs},
 		{"nothing to reset", time.Hour, func(g *pb.Group) { g.FailoversSinceCalm = 0 }, runs},
 		{"no calm period", time.Hour, func(g *pb.Group) { g.Policy.CalmMs = 0 }, runs},

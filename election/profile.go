@@ -71,7 +71,7 @@ func ProfileByName(name string) (Profile, error) {
 			return p, nil
 		}
 	}
-	return Profile{}, fmt.Errorf("profile %q is not known: use fast, lan or wan", name)
+	return Profile{}, fmt.Errorf("unknown profile %q: use fast, lan or wan", name)
 }
 
 // longest is the longest duration that any field may have; sums and multiples
@@ -98,7 +98,7 @@ func (p Profile) Validate() error {
 	need(p.LeaderLease >= 5*time.Millisecond, "leader lease %v must be at least %v", p.LeaderLease, 5*time.Millisecond)
 	need(p.LeaderLease <= p.Heartbeat, "leader lease %v must be at most the heartbeat %v", p.LeaderLease, p.Heartbeat)
 	need(p.Quiet >= time.Millisecond, "quiet %v must be at least %v", p.Quiet, time.Millisecond)
-	need(5*p.Quiet <= 2*p.LeaderLease, "quiet %v must be at most two fifths of the leader lease %v, or one lost message ends it", p.Quiet, p.LeaderLease)
+	need(5*p.Quiet <= 2*p.LeaderLease, "quiet %v must be at most two fifths of the leader lease %v, or one lost message expires the lease", p.Quiet, p.LeaderLease)
 	need(p.Commit >= time.Millisecond, "commit %v must be at least %v", p.Commit, time.Millisecond)
 	need(4*p.Commit <= p.Heartbeat, "commit %v must be at most a quarter of the heartbeat %v", p.Commit, p.Heartbeat)
 	need(p.Lease >= 100*time.Millisecond, "lease %v must be at least %v", p.Lease, 100*time.Millisecond)
@@ -110,7 +110,7 @@ func (p Profile) Validate() error {
 	// margin, to get the next one committed. An election with an early candidacy
 	// takes about 1 heartbeat, after a split vote 2.
 	outage := 2*p.Heartbeat + p.Renew + p.FenceMargin
-	need(HolderTTL(p.Lease) >= outage, "lease %v, less 1 in %d for the clocks, must be at least two heartbeats %v + renew %v + fence margin %v = %v, or an election makes healthy primaries fence themselves",
+	need(HolderTTL(p.Lease) >= outage, "lease %v, less 1 part in %d for clock drift, must be at least two heartbeats %v + renew %v + fence margin %v = %v, or an election makes healthy primaries fence themselves",
 		p.Lease, RhoInverse, p.Heartbeat, p.Renew, p.FenceMargin, outage)
 	need(p.Stall >= p.Heartbeat, "stall %v must be at least the heartbeat %v", p.Stall, p.Heartbeat)
 	need(p.GrantSlack >= time.Millisecond, "grant slack %v must be at least %v", p.GrantSlack, time.Millisecond)

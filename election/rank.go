@@ -36,7 +36,7 @@ type Candidate struct {
 
 // WhyUnwilling explains a candidate that is Unwilling.
 func (c Candidate) WhyUnwilling() string {
-	return cmp.Or(c.UnwillingReason, "it is stopping, or backs off after a failed promotion")
+	return cmp.Or(c.UnwillingReason, "the node is stopping, or backs off after a failed promotion")
 }
 
 // Preference is what the group asks of a candidate.
@@ -145,19 +145,19 @@ func NotServed(history []*pb.Transition) []string {
 func refusal(c Candidate, p Preference) string {
 	switch {
 	case p.Only != "" && c.NodeID != p.Only:
-		return "another node was asked for"
+		return "another node was requested"
 	case heat(c.State) == 0 && c.Reason == "":
-		return "it is " + stateName(c.State)
+		return "the instance is " + stateName(c.State)
 	case heat(c.State) == 0:
-		return fmt.Sprintf("it is %s: %s", stateName(c.State), c.Reason)
+		return fmt.Sprintf("the instance is %s: %s", stateName(c.State), c.Reason)
 	case !p.wantsModel(c) && !slices.Contains(p.OtherDigests, c.ModelDigest) && !p.Force:
-		return fmt.Sprintf("it has model %q, the group wants %q: load that model, or change it with 'hactl group set --model'", c.ModelDigest, p.DesiredDigest)
+		return fmt.Sprintf("the instance has model %q, the group wants %q: load that model, or change it with 'hactl group set --model'", c.ModelDigest, p.DesiredDigest)
 	case p.lags(c) && !p.Force:
-		return fmt.Sprintf("it is %d entries behind, %d are allowed: check its disk and network, or raise 'hactl group set --max-lag'", p.NewestIndex-c.AppliedIndex, p.MaxLag)
+		return fmt.Sprintf("the node is %d entries behind, %d are allowed: check its disk and network, or raise 'hactl group set --max-lag'", p.NewestIndex-c.AppliedIndex, p.MaxLag)
 	case c.Unwilling && !p.Force:
 		return c.WhyUnwilling()
 	case c.Tags.GetNoFailover() && p.Only == "" && !p.Force:
-		return "it is tagged no-failover: restart its node without --no-failover, or name it with --to"
+		return "the instance is tagged no-failover: restart its node without --no-failover, or name it with --to"
 	}
 	return ""
 }

@@ -75,22 +75,22 @@ func TestRank_Refusals(t *testing.T) {
 		reason string
 		forced bool // taken with Force
 	}{
-		{"down", Candidate{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: "nothing listens"}, Preference{}, "it is down: nothing listens", false},
-		{"loading, no reason", Candidate{State: pb.InstanceState_INSTANCE_STATE_LOADING}, Preference{}, "it is loading", false},
-		{"draining", Candidate{State: pb.InstanceState_INSTANCE_STATE_DRAINING}, Preference{}, "it is draining", false},
-		{"failed", Candidate{State: pb.InstanceState_INSTANCE_STATE_FAILED, Reason: "hung"}, Preference{}, "it is failed: hung", false},
-		{"unspecified", Candidate{}, Preference{}, "it is unspecified", false},
-		{"a state of a newer version", Candidate{State: 99}, Preference{}, "it is 99", false},
-		{"another model", Candidate{State: ready, ModelDigest: "x"}, Preference{DesiredDigest: "d"}, `it has model "x", the group wants "d": load that model, or change it with 'hactl group set --model'`, true},
-		{"behind", Candidate{State: ready, AppliedIndex: 89}, Preference{NewestIndex: 100, MaxLag: 10}, "it is 11 entries behind, 10 are allowed: check its disk and network, or raise 'hactl group set --max-lag'", true},
+		{"down", Candidate{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: "nothing listens"}, Preference{}, "the instance is down: nothing listens", false},
+		{"loading, no reason", Candidate{State: pb.InstanceState_INSTANCE_STATE_LOADING}, Preference{}, "the instance is loading", false},
+		{"draining", Candidate{State: pb.InstanceState_INSTANCE_STATE_DRAINING}, Preference{}, "the instance is draining", false},
+		{"failed", Candidate{State: pb.InstanceState_INSTANCE_STATE_FAILED, Reason: "hung"}, Preference{}, "the instance is failed: hung", false},
+		{"unspecified", Candidate{}, Preference{}, "the instance is unspecified", false},
+		{"a state of a newer version", Candidate{State: 99}, Preference{}, "the instance is 99", false},
+		{"another model", Candidate{State: ready, ModelDigest: "x"}, Preference{DesiredDigest: "d"}, `the instance has model "x", the group wants "d": load that model, or change it with 'hactl group set --model'`, true},
+		{"behind", Candidate{State: ready, AppliedIndex: 89}, Preference{NewestIndex: 100, MaxLag: 10}, "the node is 11 entries behind, 10 are allowed: check its disk and network, or raise 'hactl group set --max-lag'", true},
 		{"behind, a huge limit does not overflow", Candidate{State: ready, AppliedIndex: 1}, Preference{NewestIndex: 100, MaxLag: math.MaxUint64}, "", true},
 		{"ahead of what is known", Candidate{State: ready, AppliedIndex: 101}, Preference{NewestIndex: 100, MaxLag: 10}, "", true},
 		{"no limit", Candidate{State: ready}, Preference{NewestIndex: 100}, "", true},
-		{"unwilling", Candidate{State: ready, Unwilling: true}, Preference{}, "it is stopping, or backs off after a failed promotion", true},
-		{"tagged", Candidate{State: ready, Tags: noFailover}, Preference{}, "it is tagged no-failover: restart its node without --no-failover, or name it with --to", true},
+		{"unwilling", Candidate{State: ready, Unwilling: true}, Preference{}, "the node is stopping, or backs off after a failed promotion", true},
+		{"tagged", Candidate{State: ready, Tags: noFailover}, Preference{}, "the instance is tagged no-failover: restart its node without --no-failover, or name it with --to", true},
 		{"unwilling, with a reason", Candidate{State: ready, Unwilling: true, UnwillingReason: "demote failed"}, Preference{}, "demote failed", true},
 		{"tagged, but named", Candidate{State: ready, Tags: noFailover, NodeID: "n"}, Preference{Only: "n"}, "", true},
-		{"another was named", Candidate{State: ready}, Preference{Only: "n"}, "another node was asked for", false},
+		{"another was named", Candidate{State: ready}, Preference{Only: "n"}, "another node was requested", false},
 		{"live is enough", Candidate{State: live}, Preference{}, "", true},
 	} {
 		for _, force := range []bool{false, true} {
