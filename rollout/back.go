@@ -76,7 +76,7 @@ func (l *look) move() Decision {
 		return wait("no standby can take over with the model: %s", why)
 	}
 	if left := l.pause() - l.InEpoch; slices.Contains(l.Tried, to) && left > 0 {
-		return wait("%s could not take over, which is tried again in %v", to, left.Round(time.Second))
+		return wait("%s could not take over; retrying in %v", to, left.Round(time.Second))
 	}
 	return Decision{Step: Switch, Node: to}
 }
@@ -88,7 +88,7 @@ func (l *look) successor() (node, why string) {
 	for _, c := range ranked {
 		switch {
 		case !hot(c) || c.Unwilling:
-			refused = append(refused, election.Refusal{NodeID: c.NodeID, Reason: "it is " + said(c)})
+			refused = append(refused, election.Refusal{NodeID: c.NodeID, Reason: "the instance is " + said(c)})
 		case slices.Contains(l.Tried, c.NodeID):
 			tried = append(tried, c.NodeID)
 		default:
@@ -104,7 +104,7 @@ func (l *look) successor() (node, why string) {
 	for _, r := range refused {
 		parts = append(parts, r.NodeID+": "+r.Reason)
 	}
-	return "", cmp.Or(strings.Join(parts, "; "), "there is none")
+	return "", cmp.Or(strings.Join(parts, "; "), "there is no standby")
 }
 
 // pause is how long after a failed step on the way back it is tried again. Each try takes a standby, or the primary, from the group for

@@ -68,7 +68,7 @@ func TestNext_NobodyServes(t *testing.T) {
 			t.Fatalf("at once: %v", d)
 		}
 		w.now += 15 * time.Second
-		if d := rollout.Next(w.view()); (d.Step == rollout.GoBack) == hosts || !hosts && d.Reason != "nobody serves, and n2 is down" {
+		if d := rollout.Next(w.view()); (d.Step == rollout.GoBack) == hosts || !hosts && d.Reason != "no primary is serving, and n2 is down" {
 			t.Errorf("hosts started anew: %v, then %v", hosts, d)
 		}
 	}

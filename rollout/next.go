@@ -71,7 +71,7 @@ func Next(v View) Decision {
 	case !Active(r):
 		return wait("the rollout has ended")
 	case r.GetPaused():
-		return wait("it is paused")
+		return wait("the rollout is paused")
 	}
 	l := lookAt(v)
 	if why := l.overdue(); why != "" {
@@ -84,7 +84,7 @@ func Next(v View) Decision {
 	}
 	d := l.next()
 	if limit := millis(r.GetPlan().GetStepMs()) + l.bake(); l.forth && l.stands(d) && v.InStep > limit {
-		return l.stop(fmt.Sprintf("no step for %v: %s", limit, d.Reason))
+		return l.stop(fmt.Sprintf("no progress for %v: %s", limit, d.Reason))
 	}
 	return d
 }
@@ -149,7 +149,7 @@ func (l *look) overdue() string {
 	if l.InPhase <= limit {
 		return ""
 	}
-	return fmt.Sprintf("it did not end within %v", limit)
+	return fmt.Sprintf("timeout: the rollout did not finish within %v", limit)
 }
 
 // broken says what speaks against the target.
@@ -161,19 +161,19 @@ func (l *look) broken() string {
 	}
 	if t, limit := l.Traffic, uint64(l.Rollout.GetPlan().GetMaxErrorPermille()); limit > 0 &&
 		l.primary != nil && l.primary.ModelDigest == l.goal && t.Failed*1000 > limit*max(t.Requests, enoughRequests) {
-		return fmt.Sprintf("%s failed %d of %d requests, %d of 1000 are allowed", l.primary.NodeID, t.Failed, t.Requests, limit)
+		return fmt.Sprintf("%s failed %d of %d requests, the limit is %d per 1000", l.primary.NodeID, t.Failed, t.Requests, limit)
 	}
 	for _, c := range l.standbys {
 		if l.inHand(c) && c.State == pb.InstanceState_INSTANCE_STATE_FAILED { // DOWN may be a restart with the model
-			return fmt.Sprintf("%s was told to get the model and is %s", c.NodeID, said(c))
+			return fmt.Sprintf("%s was told to load the model and is %s", c.NodeID, said(c))
 		}
 	}
-	why := "%s did not last the bake time, it is %s"
+	why := "%s failed during the bake time and is %s"
 	if l.InStep >= l.bake() {
 		if l.Unserved < failoverTime {
 			return ""
 		}
-		why = "nobody serves, and %s is %s"
+		why = "no primary is serving, and %s is %s"
 	}
 	for _, c := range l.Instances {
 		passed := Instance(l.Rollout, c.NodeID).GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_PASSED
@@ -196,7 +196,7 @@ func (l *look) next() Decision {
 		if d, some := l.rescue(); some {
 			return d
 		}
-		return wait("the group has no serving primary that answers")
+		return wait("the group has no serving primary that responds")
 	}
 	if !l.forth && l.primary.ModelDigest != l.goal {
 		// Back to what is known to work first, if somebody has it still.
@@ -205,7 +205,7 @@ func (l *look) next() Decision {
 		}
 	}
 	if left := l.baking(); left > 0 {
-		return wait("it bakes for another %v", left.Round(time.Second))
+		return wait("baking for another %v", left.Round(time.Second))
 	}
 	d, some := l.standby()
 	moved := l.primary.ModelDigest == l.goal
@@ -282,10 +282,10 @@ func (l *look) standby() (Decision, bool) {
 			// Its node brings it there when it is back: it must not keep the others.
 		case !l.forth && l.inHand(c) && gone(c):
 			hands++
-			busy = c.NodeID + " is being started anew with the model"
+			busy = c.NodeID + " is restarting with the model"
 		case l.inHand(c):
 			hands++
-			busy = because(c.NodeID+" gets the model", c.Reason)
+			busy = because(c.NodeID+" is loading the model", c.Reason)
 		case hot(c) && c.ModelDigest == l.goal, l.forth && gone(c):
 			// Done, or left out: it gets what the group wants when it comes back.
 		case told && i.GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_FAILED:
@@ -294,12 +294,12 @@ func (l *look) standby() (Decision, bool) {
 			waiting = append(waiting, c)
 		default:
 			hands++ // it passed and was started anew: its node brings it there again
-			busy = because(c.NodeID+" had the model and gets it again", c.Reason)
+			busy = because(c.NodeID+" is reloading the model", c.Reason)
 		}
 	}
 	if len(waiting) == 0 && len(resting) > 0 && (hands == 0 || l.late()) {
 		if l.InStep < l.pause() {
-			return wait("%s is told again in a moment", resting[0].NodeID), true
+			return wait("retrying the model load on %s shortly", resting[0].NodeID), true
 		}
 		return Decision{Step: Take, Node: resting[0].NodeID}, true
 	}
@@ -375,7 +375,7 @@ func because(text, why string) string {
 // said is the state of an instance for people.
 func said(c election.Candidate) string {
 	if c.State == pb.InstanceState_INSTANCE_STATE_UNSPECIFIED {
-		return "not answering"
+		return "not responding"
 	}
 	return because(strings.ToLower(strings.TrimPrefix(c.State.String(), "INSTANCE_STATE_")), c.Reason)
 }

@@ -206,7 +206,7 @@ func TestNext_BackWhileStartedAnew(t *testing.T) {
 		w.step()
 		w.servers["n2"].state = stateDown
 		w.now += 59 * time.Second
-		if d, more := w.step(); more || !strings.Contains(d.Reason, "n2 is being started anew") {
+		if d, more := w.step(); more || !strings.Contains(d.Reason, "n2 is restarting") {
 			t.Fatalf("n2 is down and has to get the previous version: %v after %v", d, w.steps)
 		}
 		if comes {

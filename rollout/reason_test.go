@@ -23,10 +23,10 @@ func TestNext_Reasons(t *testing.T) {
 		others []election.Candidate
 		want   string
 	}{
-		{loading, []election.Candidate{instance("n2", oldDigest, anew), instance("n3", oldDigest, "")}, "n2 gets the model: " + anew},
-		{passed, []election.Candidate{instance("n2", oldDigest, anew), instance("n3", oldDigest, "")}, "n2 had the model and gets it again: " + anew},
-		{passed, []election.Candidate{instance("n2", oldDigest, "")}, "n2 had the model and gets it again"},
-		{passed, nil, "no standby can take over with the model: there is none"},
+		{loading, []election.Candidate{instance("n2", oldDigest, anew), instance("n3", oldDigest, "")}, "n2 is loading the model: " + anew},
+		{passed, []election.Candidate{instance("n2", oldDigest, anew), instance("n3", oldDigest, "")}, "n2 is reloading the model: " + anew},
+		{passed, []election.Candidate{instance("n2", oldDigest, "")}, "n2 is reloading the model"},
+		{passed, nil, "no standby can take over with the model: there is no standby"},
 	} {
 		d := rollout.Next(rollout.View{
 			Rollout: &pb.Rollout{
@@ -37,7 +37,7 @@ func TestNext_Reasons(t *testing.T) {
 			Instances: append(c.others, instance("n1", oldDigest, "")),
 			InStep:    2 * time.Minute,
 		})
-		if want := "no step for 1m0s: " + c.want; d.Step != rollout.GoBack || d.Reason != want {
+		if want := "no progress for 1m0s: " + c.want; d.Step != rollout.GoBack || d.Reason != want {
 			t.Errorf("%v %q, want %q", d.Step, d.Reason, want)
 		}
 	}
