@@ -82,7 +82,7 @@ func (m *Membership) comeBack(ctx context.Context, p *plan, s raft.Server, req *
 	if req.GetEmpty() && s.Suffrage == raft.Voter {
 		// What it has forgotten, a majority may rely on. One that begins the cluster
 		// with others and has no data yet knows that, and does not call itself empty.
-		return refuse("node %s is a voter and has returned without its data: remove it first (hactl member remove %s), then let it join", s.ID, s.ID)
+		return refuse("node %s is a voter and comes back without its data: remove it first (hactl member remove %s), then let it join", s.ID, s.ID)
 	}
 	if req.GetEmpty() {
 		if err := m.mayInherit(string(s.ID)); err != nil {
