@@ -55,7 +55,7 @@ func TestHandover_ToANodeThatWasJustStarted(t *testing.T) {
 	log.mu.Lock()
 	defer log.mu.Unlock()
 	for line := range strings.Lines(log.text.String()) {
-		if strings.Contains(line, "leadership was not handed over") && !strings.Contains(line, "not ready to lead") {
+		if strings.Contains(line, "leadership transfer failed") && !strings.Contains(line, "not ready to lead") {
 			t.Error(line)
 		}
 	}

@@ -113,7 +113,7 @@ func olderLog(t *testing.T, kind logstore.Kind, before func(*node.Node) error) {
 	if err := errors.Join(os.Rename(log, newest), os.Rename(older, log)); err != nil {
 		t.Fatal(err)
 	}
-	if err := victim.TryStart(); !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "the log "+filepath.Base(log)) || !strings.Contains(err.Error(), "the log is older than the rest") {
+	if err := victim.TryStart(); !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "the log "+filepath.Base(log)) || !strings.Contains(err.Error(), "is older than the other files") {
 		t.Fatalf("started with an older log: %v", err)
 	}
 	if err := errors.Join(os.RemoveAll(log), os.Rename(newest, log)); err != nil {
@@ -193,7 +193,7 @@ func TestLostData_AnOlderFolder(t *testing.T) {
 		t.Fatal(err)
 	}
 	victim.Start()
-	notReady(t, victim, "as an older copy does")
+	notReady(t, victim, "probably an older copy")
 	// It stays up, and takes no part in Raft: the leader loses it.
 	wait.Until(t, Patience, func() error {
 		if _, known := victim.Node().Leader(); known != "" {

@@ -146,7 +146,7 @@ func reasons(c *Cluster, epoch uint64) []string {
 // order, or a model server that was not heard, of those that have not been touched.
 func tooBusy(reasons []string) bool {
 	return slices.ContainsFunc(reasons, func(r string) bool {
-		return strings.Contains(r, "lease") || strings.Contains(r, "silent for") || strings.Contains(r, "the group has changed meanwhile")
+		return strings.Contains(r, "lease") || strings.Contains(r, "silent for") || strings.Contains(r, "the group changed concurrently")
 	})
 }
 

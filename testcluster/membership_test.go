@@ -239,7 +239,7 @@ func TestMember_FounderWithAWrongAddress(t *testing.T) {
 		}
 	}})
 	lost := c.Member("n3")
-	notReady(t, lost, "waiting for the leader to call") // it has asked to be taken in
+	notReady(t, lost, "waiting to be contacted by the leader") // it has asked to be taken in
 	lost.Stop()
 	lost.Config().Advertise = ""
 	lost.Start()
@@ -277,7 +277,7 @@ func TestMember_AnOldHostOfAnIDThatWasGivenAway(t *testing.T) {
 	old.Stop()
 	fresh.Stop()
 	old.Start()
-	notReady(t, old, "was taken in after this one had been removed")
+	notReady(t, old, "was admitted after this one was removed")
 	reports(t, old, "suspended")
 	stays()
 	old.Stop()
@@ -298,12 +298,12 @@ func TestMember_Refusals(t *testing.T) {
 	nowhere := c.Prepare("n5", "")
 	nowhere.Config().Join = nil
 	nowhere.Start()
-	ends(t, nowhere, "give join addresses")
+	ends(t, nowhere, "set --join")
 
 	wrong := c.Prepare("n6", "")
 	wrong.Config().Join = []string{newAddress(t)}
 	wrong.Start()
-	notReady(t, wrong, "no node of a cluster answered at the join addresses ("+wrong.Config().Join[0])
+	notReady(t, wrong, "no cluster member responded at the join addresses ("+wrong.Config().Join[0])
 	wrong.Stop()
 
 	// A node that belongs elsewhere.

@@ -296,7 +296,7 @@ func TestRollout_TooManyErrors(t *testing.T) {
 	if now, _ := c.WaitPrimary(0); now != first && !tooBusy(why) {
 		t.Errorf("%s is the primary, not %s, which had the previous version all the time: %q", now.ID, first.ID, why)
 	}
-	if all := strings.Join(why, "\n"); !strings.Contains(all, "rollout to llama:2 taken back: ") && !tooBusy(why) {
+	if all := strings.Join(why, "\n"); !strings.Contains(all, "rollout to llama:2 rolled back: ") && !tooBusy(why) {
 		t.Errorf("no operator has taken it back, and the history says\n%s", all)
 	}
 	if code := ask(); code != http.StatusOK {

@@ -130,7 +130,7 @@ func TestFailover_NotOneAfterTheOther(t *testing.T) {
 				spared = false
 				return nil
 			}
-			return recordSays(second, second, "it may read the prompt that the primary before it was ended over")
+			return recordSays(second, second, "may be processing the prompt that stalled the previous primary")
 		})
 		engines[first.ID].set(false)
 		if spared {

@@ -16,7 +16,7 @@ func TestHistory_Cancelled(t *testing.T) {
 		Transitions: []*pb.Transition{{Number: 3, Epoch: 30}, {Number: 2, Epoch: 20, Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING}, {Number: 1, Epoch: 10}},
 		Cancelled: []*pb.Transition{{
 			Epoch: 20, From: "n1", To: "n2", Kind: pb.TransitionKind_TRANSITION_KIND_SWITCHOVER, Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_CANCELLED,
-			EndedUnixMs: 1_700_000_000_000, GrantMs: 42_000, Reason: "operator: kernel", Detail: "an operator has cancelled the switchover",
+			EndedUnixMs: 1_700_000_000_000, GrantMs: 42_000, Reason: "operator: kernel", Detail: "an operator canceled the switchover",
 		}},
 	}
 	var out bytes.Buffer
@@ -25,7 +25,7 @@ func TestHistory_Cancelled(t *testing.T) {
 		t.Fatal(err)
 	}
 	lines := strings.Split(out.String(), "\n")
-	want := "- 2023-11-14T22:13:20.000Z switchover cancelled n1 n2 20 42s operator: kernel; an operator has cancelled the switchover"
+	want := "- 2023-11-14T22:13:20.000Z switchover cancelled n1 n2 20 42s operator: kernel; an operator canceled the switchover"
 	if got := strings.Join(strings.Fields(lines[2]), " "); got != want || !strings.HasPrefix(lines[1], "3 ") || !strings.HasPrefix(lines[3], "2 ") {
 		t.Errorf("%s", out.String())
 	}

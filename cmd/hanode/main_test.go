@@ -122,7 +122,7 @@ func TestFlags(t *testing.T) {
 func TestRun_WithoutHTTP(t *testing.T) {
 	// It is up, and then finds that there is nobody to join.
 	_, stdout, stderr := hanode("run", "--node-id", "n1", "--data-dir", t.TempDir(), "--listen", "127.0.0.1:0", "--http-listen", "")
-	if !strings.Contains(stdout, ", HTTP none, ") || !strings.Contains(stderr, "nobody to join") {
+	if !strings.Contains(stdout, ", HTTP none, ") || !strings.Contains(stderr, "no cluster to join") {
 		t.Errorf("stdout %q, stderr %q", stdout, stderr)
 	}
 }

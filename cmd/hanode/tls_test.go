@@ -49,7 +49,7 @@ func TestNodeConfig_Certificates(t *testing.T) {
 	good, old, other := selfSigned(t, "n1", now.Add(time.Hour)), selfSigned(t, "n1", now.Add(-time.Hour)), selfSigned(t, "n2", now.Add(time.Hour))
 	for _, test := range []struct{ node, gate, want string }{
 		{good, good, ""},
-		{old, good, "has expired"},
+		{old, good, "expired on"},
 		{good, old, ""}, // gates know each other all the same
 		{other, good, `is not valid for the name "n1"`},
 	} {

@@ -90,7 +90,7 @@ func TestCluster_StatusProblems(t *testing.T) {
 	for _, want := range []string{
 		"member n3 at h:3 does not respond", "primary n2 does not have the desired model m:2", "no standby could take over",
 		"instance of n3 is not ready (down, its node does not answer)", "the state of n1 may be stale",
-		"standby n1 cannot take over: it is tagged no-failover",
+		"standby n1 cannot take over: the instance is tagged no-failover",
 	} {
 		if !strings.Contains(all, want) {
 			t.Errorf("problems do not say %q:\n%s", want, all)

@@ -67,11 +67,11 @@ func TestStandbys_Causes(t *testing.T) {
 	instances := []*pb.Instance{{NodeId: "n1", State: ready}, {NodeId: "n2", State: ready}}
 	s := &Services{cfg: Config{State: newRig(t, "n1").world}}
 	for cause, change := range map[string]func(*pb.CanvassResponse){
-		"":                        func(*pb.CanvassResponse) {},
-		`it has model "old"`:      func(r *pb.CanvassResponse) { r.ModelDigest = "old" },
-		"it is 11 entries behind": func(r *pb.CanvassResponse) { r.AppliedIndex = 89 },
-		"it is tagged":            func(r *pb.CanvassResponse) { r.Tags = &pb.InstanceTags{NoFailover: true} },
-		"it backs off":            func(r *pb.CanvassResponse) { r.Unwilling, r.UnwillingReason = true, "it backs off" },
+		"":                              func(*pb.CanvassResponse) {},
+		`the instance has model "old"`:  func(r *pb.CanvassResponse) { r.ModelDigest = "old" },
+		"the node is 11 entries behind": func(r *pb.CanvassResponse) { r.AppliedIndex = 89 },
+		"the instance is tagged":        func(r *pb.CanvassResponse) { r.Tags = &pb.InstanceTags{NoFailover: true} },
+		"it backs off":                  func(r *pb.CanvassResponse) { r.Unwilling, r.UnwillingReason = true, "it backs off" },
 	} {
 		r := &pb.CanvassResponse{Present: true, State: ready, ModelDigest: "new", AppliedIndex: 100}
 		change(r)

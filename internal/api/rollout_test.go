@@ -225,7 +225,7 @@ func TestGetRollout_WaitsFor(t *testing.T) {
 		r.instances[0].Model = versionOf("2")
 		r.history = []*pb.Transition{{To: "n2", Epoch: 4, Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED}}
 	})
-	if got := look(); got != "n2 could not take over, which is tried again in 5s" {
+	if got := look(); got != "n2 could not take over; retrying in 5s" {
 		t.Errorf("on the way back it waits for %q", got)
 	}
 }

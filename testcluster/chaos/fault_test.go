@@ -178,7 +178,7 @@ func TestDamage_OfSegments(t *testing.T) {
 // TestExits: only the reason that a fault gives excuses an end, and nothing excuses
 // a crash.
 func TestExits(t *testing.T) {
-	const stall = "hanode: watchdog: a write to the log has hung for 5s: the process must end so that another node can lead; look at the disk"
+	const stall = "hanode: watchdog: a Raft log write has been stalled for 5s: the process must exit so that another node can lead; check the disk"
 	for _, c := range []struct {
 		kind, tail string
 		code       int
@@ -189,7 +189,7 @@ func TestExits(t *testing.T) {
 		{"disk-stall", stall, 2, false},
 		{"disk-stall", "panic: boom\n" + stall, 1, false},
 		{"disk-stall", stall + "\ngoroutine 7 [running]:", 1, false},
-		{"disk-stall", "level=WARN msg=\"a write to the log has hung for 5s\"", 1, false},
+		{"disk-stall", "level=WARN msg=\"a Raft log write has been stalled for 5s\"", 1, false},
 		{"disk-full", "hanode: log store /x/raft.db stopped: store: no space left on device", 1, true},
 		{"disk-full", stall, 1, false},
 		{"lost-disk", "hanode: join: precondition failed: join at h1:1: node n1 is a voter and comes back without its data: remove it first", 1, true},

@@ -140,7 +140,7 @@ func TestRun_RefusesUsage(t *testing.T) {
 		"bad profile":       {args: node("n", "x", "--profile", "slow"), texts: []string{`profile "slow"`, "use fast, lan or wan"}},
 		"bad log level":     {args: node("n", "x", "--log-level", "loud"), texts: []string{`"loud"`, "use debug, info, warn or error"}},
 		"bad log format":    {args: node("n", "x", "--log-format", "xml"), texts: []string{`"xml"`, "use text or json"}},
-		"not loopback":      {args: node("n", "x", "--listen", "0.0.0.0:7001", "--advertise", "10.0.0.1:7001"), texts: []string{"not loopback", "no TLS", "give certificates"}},
+		"not loopback":      {args: node("n", "x", "--listen", "0.0.0.0:7001", "--advertise", "10.0.0.1:7001"), texts: []string{"not loopback", "no TLS", "configure certificates"}},
 		"no advertise":      {args: node("n", "x", "--listen", "0.0.0.0:7001", "--allow-plaintext"), texts: []string{"every interface", "advertise"}},
 		"half TLS":          {args: node("n", "x", "--tls-cert", "c.pem"), texts: []string{"tls needs all of cert, key and ca"}},
 		"no certificate":    {args: node("n", "x", "--tls-cert", "/no/c.pem", "--tls-key", "/no/k.pem", "--tls-ca", "/no/ca.pem"), texts: []string{"load tls certificate", "/no/c.pem"}},
@@ -184,11 +184,11 @@ func TestRun_RefusesNeighbours(t *testing.T) {
 	}{
 		"gRPC port":       {node("two", t.TempDir(), "--listen", port, "--bootstrap-expect", "1"), []string{port, "gRPC", "in use", "choose another listen address"}},
 		"HTTP port":       {node("two", t.TempDir(), "--http-listen", port, "--bootstrap-expect", "1"), []string{port, "HTTP", "in use", "choose another http listen address"}},
-		"data folder":     {node("one", s.dir, "--bootstrap-expect", "1"), []string{s.dir, fmt.Sprintf("pid %d", s.proc.Pid()), "its own folder"}},
+		"data folder":     {node("one", s.dir, "--bootstrap-expect", "1"), []string{s.dir, fmt.Sprintf("pid %d", s.proc.Pid()), "own directory"}},
 		"data folder, id": {node("two", s.dir, "--bootstrap-expect", "1"), []string{s.dir, "in use"}},
 		"node id":         {node("one", t.TempDir(), "--join", s.grpc), []string{`"one"`, "in use by a running node", s.grpc, "its own id"}},
-		"nobody to join":  {node("two", t.TempDir()), []string{"nobody to join", "give join addresses", "bootstrap-expect"}},
-		"folder is file":  {node("two", file), []string{"data folder", file}},
+		"nobody to join":  {node("two", t.TempDir()), []string{"no cluster to join", "set --join", "bootstrap-expect"}},
+		"folder is file":  {node("two", file), []string{"data directory", file}},
 	} {
 		t.Run(name, func(t *testing.T) { refused(t, nil, test.args, exitFailed, test.texts...) })
 	}
@@ -248,9 +248,9 @@ func TestRun_RefusesFolder(t *testing.T) {
 		id     string
 		texts  []string
 	}{
-		"other node id":       {id: "two", texts: []string{`belongs to node "one"`, "its own folder"}},
+		"other node id":       {id: "two", texts: []string{`belongs to node "one"`, "own directory"}},
 		"newer format":        {change: replace("node.json", `"format": `, `"format": 99`), texts: []string{"node.json", "format 99", "run a newer hanode"}},
-		"no identity":         {change: write("node.json", "{"), texts: []string{"node.json", "damaged", "join again"}},
+		"no identity":         {change: write("node.json", "{"), texts: []string{"node.json", "corrupt", "join again"}},
 		"newer state":         {change: newerState, texts: []string{"state.db", "newer", "start a newer version"}},
 		"log cut off":         {change: truncate("raft.db", 20000), texts: []string{"raft.db", "damaged", "truncated", "join again"}},
 		"log empty":           {change: truncate("raft.db", 0), texts: []string{"raft.db", "damaged", "empty"}},
@@ -260,8 +260,8 @@ func TestRun_RefusesFolder(t *testing.T) {
 		"state empty":         {change: truncate("state.db", 0), texts: []string{"state.db", "damaged", "empty"}},
 		"state with a flip":   {change: flip("state.db", "hastate1"), texts: []string{"state.db", "damaged"}},
 		"state of something":  {change: write("state.db", strings.Repeat("no database ", 1000)), texts: []string{"state.db", "damaged"}},
-		"state without a log": {change: remove("raft.db"), texts: []string{"raft.db", "the log is missing", "put the file back", "join again"}},
-		"log without a state": {change: remove("state.db"), texts: []string{"state.db", "missing", "put the file back", "join again"}},
+		"state without a log": {change: remove("raft.db"), texts: []string{"raft.db", "the log is missing", "restore the file", "join again"}},
+		"log without a state": {change: remove("state.db"), texts: []string{"state.db", "missing", "restore the file", "join again"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()

@@ -252,7 +252,7 @@ func hactlMoves(t *testing.T, c *cluster, h hactl) {
 	}
 	c.over(from, epoch)
 	h.fails(1, []string{to.id}, "switchover", "--to", to.id)
-	h.fails(1, []string{"nothing to cancel", to.id + " does not drain"}, "switchover", "--cancel")
+	h.fails(1, []string{"nothing to cancel", to.id + " is not draining"}, "switchover", "--cancel")
 	h.fails(1, []string{`"nosuch" has no instance`, "name one of n1, n2, n3"}, "switchover", "--to", "nosuch")
 	h.fails(1, []string{`"nosuch" has no instance`}, "failover", "--to", "nosuch", "--yes")
 	h.fails(2, []string{"not confirmed", "--yes"}, "failover")

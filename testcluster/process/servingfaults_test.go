@@ -158,7 +158,7 @@ func (s *servers) sleepPrimary(t *testing.T) string {
 	s.putToSleep(t, h)
 	next, _ := s.primary(t, s.but(h)[0], epoch)
 	reason := s.ended(t, epoch)
-	if next == h || !strings.Contains(reason, "the primary sleeps") {
+	if next == h || !strings.Contains(reason, "the primary is asleep") {
 		t.Errorf("%s serves after %s was put to sleep: %s", next.id, h.id, reason)
 	}
 	return "replaced by one that is awake\t" + reason
@@ -185,7 +185,7 @@ func (s *servers) losePrimarysModel(t *testing.T) string {
 	defer breaks(false)
 	next, _ := s.primary(t, standby, epoch)
 	reason := s.ended(t, epoch)
-	if next == h || !strings.Contains(reason, "it cannot load its model") {
+	if next == h || !strings.Contains(reason, "cannot load its model") {
 		t.Errorf("%s serves after %s had lost its model: %s", next.id, h.id, reason)
 	}
 	return "replaced by one that has its model\t" + reason

@@ -125,7 +125,7 @@ func stopAll(t *testing.T, c *cluster) {
 	send(t, last.node, syscall.SIGTERM)
 	stopped(t, last)
 	_, end, _ := strings.Cut(last.node.Tail(), "stopping: ")
-	if !strings.Contains(end, "nothing is handed over: no leader is known") || strings.Contains(end, "context canceled") {
+	if !strings.Contains(end, "skipping the handover: no leader is known") || strings.Contains(end, "context canceled") {
 		t.Errorf("the log of the last node does not say what was the case:\n%s", end)
 	}
 }
@@ -147,7 +147,7 @@ func secondSignal(t *testing.T, c *cluster) {
 	h, epoch := c.serves()
 	answer := c.ask(h, 4000) // takes at least four seconds
 	send(t, h.node, syscall.SIGTERM)
-	logs(t, h.node.Tail, "drains")
+	logs(t, h.node.Tail, "draining the instance")
 	send(t, h.node, syscall.SIGTERM)
 	if code := ended(t, h.node); code != -1 {
 		t.Fatalf("exit code %d, but a second signal ends it at once:\n%s", code, h.node.Tail())

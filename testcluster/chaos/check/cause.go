@@ -20,11 +20,11 @@ const (
 // What is said where the model server was lost, the node, or the way to the other
 // nodes, and what is said of an order.
 var (
-	modelLost = regexp.MustCompile(`process is gone|instance is down|instance has failed|was restarted|lost its epoch|refuses the epoch|does not become READY|counted its lease`)
+	modelLost = regexp.MustCompile(`process is gone|instance is down|instance has failed|was restarted|lost its epoch|refuses the epoch|does not become READY|lease timer expired`)
 	// One that is mute does not obey Demote either: then its lease runs out.
-	modelMute = regexp.MustCompile(`instance is down|instance has failed|silent|counted its lease|does not become READY|` + leaseExpired)
+	modelMute = regexp.MustCompile(`instance is down|instance has failed|silent|lease timer expired|does not become READY|` + leaseExpired)
 	nodeLost  = regexp.MustCompile(leaseExpired + `|the node was restarted|could not be renewed|not renewed by the log|refused by the log`)
-	wayLost   = regexp.MustCompile(nodeLost.String() + `|counted its lease`)
+	wayLost   = regexp.MustCompile(nodeLost.String() + `|lease timer expired`)
 	hostMute  = regexp.MustCompile(wayLost.String() + `|` + modelMute.String())
 	anOrder   = regexp.MustCompile(`^operator: |^switchover to .* (was not done|failed)|by an operator|request of the leader`)
 )
