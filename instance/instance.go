@@ -15,10 +15,10 @@ import (
 
 // ErrRestart is a model server that can be given another model only by whoever starts it. It matches
 // hastate.ErrPrecondition.
-var ErrRestart = fmt.Errorf("%w: the model server has to be started anew", hastate.ErrPrecondition)
+var ErrRestart = fmt.Errorf("%w: the model server must be restarted", hastate.ErrPrecondition)
 
 // ErrWhichModel is a load of a model that nobody has named. It matches hastate.ErrPrecondition.
-var ErrWhichModel = fmt.Errorf("%w: it is not known which model to load", hastate.ErrPrecondition)
+var ErrWhichModel = fmt.Errorf("%w: no model to load is configured", hastate.ErrPrecondition)
 
 // Instance is a model server as its node sees it.
 type Instance interface {

@@ -33,7 +33,7 @@ var (
 )
 
 // ErrNotLeading ends what this node has asked its peers as a leader that it is no longer.
-var ErrNotLeading = errors.New("this node does not lead in the term of the request any more")
+var ErrNotLeading = errors.New("this node is no longer the leader of the request's term")
 
 // Transport is the raft.Transport of a node, and its connections to its peers.
 type Transport struct {

@@ -77,7 +77,8 @@ gate:
   routes: []
 
 # If there is no cluster yet, bootstrap one when this many nodes have found each other through
-# join. It may stay set. 0: never bootstrap.
+# join. Remove it once the cluster exists, so that wiped nodes cannot start a second one.
+# 0: never bootstrap.
 bootstrap_expect: 0
 # gRPC addresses of other nodes: a list, or one comma-separated string.
 join: []

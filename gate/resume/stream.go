@@ -18,9 +18,9 @@ import (
 // What Feed says of a server.
 var (
 	// ErrGivenUp: it has ended its answer by itself before that was whole. Another may do better.
-	ErrGivenUp = errors.New("the primary has given it up")
+	ErrGivenUp = errors.New("the primary aborted the request")
 	// ErrDiffers: it does not answer what the client already has. There is no way on.
-	ErrDiffers = errors.New("the next primary makes another answer than the lost one: what the client has cannot be continued")
+	ErrDiffers = errors.New("the next primary generated a different response, so the stream cannot be continued")
 )
 
 const (

@@ -13,7 +13,7 @@ import (
 )
 
 // ErrBusy is a canary that a saturated server has turned away. It says nothing of the server's health.
-var ErrBusy = errors.New("the model server has too much to do")
+var ErrBusy = errors.New("the model server is overloaded")
 
 // ErrKey is a server that asks for an API key, or for another one. It says nothing of the server's health.
 var ErrKey = errors.New("no access")

@@ -183,7 +183,7 @@ func TestRolloutWaitsForARestart(t *testing.T) {
 	// Whoever looks meanwhile sees what it waits for.
 	told := func() bool {
 		return slices.ContainsFunc(l.Commands(), func(cmd *pb.Command) bool {
-			return cmd.GetReportInstance().GetInstance().GetReason() == "the model server has to be started anew: with m:2"
+			return cmd.GetReportInstance().GetInstance().GetReason() == "the model server must be restarted: with m:2"
 		})
 	}
 	s.On(nil, nil, func() error {
