@@ -38,16 +38,16 @@ func (e *majorityError) Error() string {
 	if len(e.missing) == 1 {
 		verb = "does not answer"
 	}
-	return fmt.Sprintf("no leader, as there is no majority: of %d voters %s %s %s", e.voters, listed(e.missing), verb, e.node)
+	return fmt.Sprintf("no leader, because the quorum is lost: of %d voters %s %s %s", e.voters, listed(e.missing), verb, e.node)
 }
 
 // forGood is where to read on when a majority will never come back.
-const forGood = "If their data is lost for good, see hactl snapshot save --help"
+const forGood = "If their data is permanently lost, see hactl snapshot save --help"
 
 func (e *majorityError) Unwrap() error { return hastate.ErrNoLeader }
 
 func (e *majorityError) advice() string {
-	return "start " + listed(e.missing) + ", or mend the network between the nodes (--timeout 1m waits for that); hactl status shows what is left. " + forGood
+	return "start " + listed(e.missing) + ", or fix the network between the nodes (--timeout 1m waits for that); hactl status shows the remaining nodes. " + forGood
 }
 
 // listed are names as people list them.
@@ -152,7 +152,7 @@ func read[R any](a *app, cmd *cobra.Command, local bool, rpc func(context.Contex
 	if failed != nil {
 		return resp, nil, err
 	}
-	return known, adviceError{fmt.Errorf("this is what one node knows, it may be old: %w", lost), lost.advice()}, nil
+	return known, adviceError{fmt.Errorf("this is one node's view and may be stale: %w", lost), lost.advice()}, nil
 }
 
 // hints is what people are told of all that the client logs while it tries on: once a minute that no leader is known, or that the
@@ -174,7 +174,7 @@ func (h hints) Handle(_ context.Context, r slog.Record) error {
 		case errors.Is(err, hastate.ErrNoLeader):
 			hint = "waiting for a leader: none is known (hactl status says what is missing)"
 		case errors.Is(err, hastate.ErrOtherCluster):
-			hint = "waiting for the cluster that this began with: a node belongs to another one by now. If it was built anew, run this again"
+			hint = "waiting for the original cluster: a node now belongs to another one. If the cluster was rebuilt, run this command again"
 		}
 		return hint == ""
 	})

@@ -38,7 +38,7 @@ func TestMajority_Lost(t *testing.T) {
 		running.Go(func() {
 			var out, errs bytes.Buffer
 			code := run(t.Context(), append(strings.Fields(c.args), "--endpoints", addr), strings.NewReader(""), &out, &errs)
-			if text := errs.String(); code != exitNoLeader || !strings.Contains(text, "there is no majority: of 3 voters n2 and n3 do not answer n1\nnext: "+c.next+"start n2 and n3") {
+			if text := errs.String(); code != exitNoLeader || !strings.Contains(text, "the quorum is lost: of 3 voters n2 and n3 do not answer n1\nnext: "+c.next+"start n2 and n3") {
 				t.Errorf("%s: exit code %d, %s", c.args, code, text)
 			}
 			if !strings.Contains(out.String(), c.shows) || c.shows == "" && out.Len() > 0 {
@@ -56,7 +56,7 @@ func TestMajority_Lost(t *testing.T) {
 
 // Who is told to start nodes has to know what to do if they are lost for good. A node that was removed misses none.
 func TestStatus_WhatNext(t *testing.T) {
-	for alone, want := range map[bool]string{true: "start the nodes that do not answer", false: "do what the problems say"} {
+	for alone, want := range map[bool]string{true: "start the nodes that do not answer", false: "fix the problems listed"} {
 		n := newFakeNode()
 		n.leaderless, n.alone = true, alone
 		code, _, errs := runHere(t, nil, "status", "--endpoints", n.serve(t))
@@ -128,7 +128,7 @@ func TestEndpoints_Wrong(t *testing.T) {
 // The client says of each attempt what has become of it: people are told once that they wait.
 func TestHints(t *testing.T) {
 	for want, err := range map[string]error{
-		"": errors.New("connection refused"), "waiting for a leader": &hastate.NotLeaderError{}, "waiting for the cluster": &hastate.OtherClusterError{},
+		"": errors.New("connection refused"), "waiting for a leader": &hastate.NotLeaderError{}, "waiting for the original cluster": &hastate.OtherClusterError{},
 	} {
 		var out bytes.Buffer
 		a := &app{err: &out}

@@ -137,7 +137,7 @@ func (a *app) tellThen(ctx context.Context, what func(context.Context) string) (
 		}
 		text := what(ctx)
 		if lost := a.lost.Load(); lost != nil {
-			text = "for a majority of the nodes: " + listed(lost.missing) + " cannot be reached"
+			text = "for a quorum: " + listed(lost.missing) + " cannot be reached"
 		}
 		if ctx.Err() == nil {
 			a.notef("waiting %s", text)

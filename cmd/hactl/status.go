@@ -39,9 +39,9 @@ func (a *app) status(cmd *cobra.Command) error {
 		return err
 	}
 	if resp.GetLeaderId() == "" {
-		next := "do what the problems say; just after a start or a fault wait for an election"
+		next := "fix the problems listed; right after a start or a failure, wait for the election"
 		if lacksMajority(resp) != nil {
-			next = "start the nodes that do not answer, or mend the network between them. " + forGood
+			next = "start the nodes that do not answer, or fix the network between them. " + forGood
 		}
 		return adviceError{&hastate.NotLeaderError{}, next}
 	}
@@ -160,13 +160,13 @@ func groupsTable(t table, groups []*pb.Group, primaries []*pb.Primary, drains []
 		case g.GetPaused():
 			automatic, why = "paused", g.GetPauseReason()
 		case g.GetHeld():
-			automatic, why = "held", "it has failed over too often: find out why, then hactl group resume "+g.GetName()
+			automatic, why = "held", "too many failovers: find the cause, then run hactl group resume "+g.GetName()
 		}
 		phase, holder := enum("GROUP_PHASE_", g.GetPhase()), g.GetHolder()
 		i := slices.IndexFunc(primaries, func(p *pb.Primary) bool { return p.GetGroup() == g.GetName() })
 		if i >= 0 && phaseNow(primaries[i]) == expired { // older nodes list none
 			phase, holder = expired, ""
-			why = strings.TrimSuffix("the lease of "+g.GetHolder()+" has run out as far as the node asked knows; "+why, "; ")
+			why = strings.TrimSuffix("the lease of "+g.GetHolder()+" has expired, according to the queried node; "+why, "; ")
 		}
 		for _, d := range drains {
 			if d.GetGroup() == g.GetName() && d.GetNodeId() == holder {

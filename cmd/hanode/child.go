@@ -104,7 +104,7 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 	}
 	mark, err := filepath.Abs(o.DataDir)
 	if err != nil {
-		return nil, fmt.Errorf("find the data folder: %w", err)
+		return nil, fmt.Errorf("resolve the data directory: %w", err)
 	}
 	s := &server{group: cmp.Or(in.Group, hastate.DefaultGroup), log: cfg.Logger}
 	to, prefix := io.Writer(os.Stderr), c.Command[0]
@@ -164,7 +164,7 @@ func serve(ctx context.Context, n *node.Node, s *server) error {
 	defer end()
 	if want := n.Wanted(s.group); want != nil {
 		if err := s.Use(ctx, want); err != nil {
-			s.log.Warn("the model server is not started with the model that its group wants", "error", err)
+			s.log.Warn("cannot start the model server with its group's desired model", "error", err)
 		}
 	}
 	var tasks sync.WaitGroup

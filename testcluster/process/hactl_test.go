@@ -439,7 +439,7 @@ func hactlWithoutLeader(t *testing.T, c *cluster, h hactl) {
 		}
 		return nil
 	})
-	alone.fails(3, []string{"no leader", "majority"}, "primary")
+	alone.fails(3, []string{"no leader", "quorum"}, "primary")
 	alone.fails(3, []string{"nothing was done"}, "switchover")
 	alone.fails(3, []string{"no leader", "nothing was done"}, "session", "put", "x", "y")
 	alone.ok("session", "get", "local", "--local", "--value")
