@@ -23,7 +23,7 @@ import (
 
 var (
 	// ErrDamaged: the state file cannot be used. It is never repaired in place.
-	ErrDamaged = errors.New("state file is damaged")
+	ErrDamaged = errors.New("state file is corrupt")
 	// ErrNewerFormat: the state file was written by a newer program.
 	ErrNewerFormat = errors.New("state file has a newer format")
 	// ErrLocked: another process has the state file open.

@@ -35,7 +35,7 @@ const (
 
 var (
 	// ErrDamaged: the files cannot be trusted. They are never repaired.
-	ErrDamaged = errors.New("the log is damaged")
+	ErrDamaged = errors.New("the log is corrupt")
 	// ErrLocked: another process has the log open.
 	ErrLocked = errors.New("the log is in use by another process")
 	// ErrClosed: Close was called.

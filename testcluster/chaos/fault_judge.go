@@ -62,7 +62,7 @@ func refusedJoin(tail string, code int) bool {
 
 // refusedData: it refuses the files that it finds, or what it reads from them later.
 func refusedData(tail string, code int) bool {
-	return said(tail, code, "is damaged", "is corrupt", "data folder ", "data directory ", "unexpected EOF") || refusedJoin(tail, code)
+	return said(tail, code, "is corrupt", "data folder ", "data directory ", "unexpected EOF") || refusedJoin(tail, code)
 }
 
 // errLate: the cluster took all the time that it had, and gave no answer.

@@ -193,7 +193,7 @@ func TestExits(t *testing.T) {
 		{"disk-full", "hanode: log store /x/raft.db stopped: store: no space left on device", 1, true},
 		{"disk-full", stall, 1, false},
 		{"lost-disk", "hanode: join: precondition failed: join at h1:1: node n1 is a voter and comes back without its data: remove it first", 1, true},
-		{"torn-log", "hanode: precondition failed: the log file raft.db is damaged: no valid meta page", 1, true},
+		{"torn-log", "hanode: precondition failed: the log file raft.db is corrupt: no valid meta page", 1, true},
 		{"flip-bits", "hanode: nothing known", 1, false},
 		{"flip-bits", "fatal error: fault", 2, false},
 		{"model-crash-on-promote", "", 3, true},

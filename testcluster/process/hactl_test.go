@@ -417,8 +417,8 @@ func hactlSnapshots(t *testing.T, c *cluster, h hactl) {
 	if err := os.WriteFile(damaged, data, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	h.fails(1, []string{"damaged", "do not use this file"}, "snapshot", "inspect", damaged)
-	h.fails(1, []string{"damaged"}, "snapshot", "restore", damaged, "--yes")
+	h.fails(1, []string{"is corrupt", "do not use this file"}, "snapshot", "inspect", damaged)
+	h.fails(1, []string{"is corrupt"}, "snapshot", "restore", damaged, "--yes")
 }
 
 // hactlWithoutLeader: two of three nodes are gone.
