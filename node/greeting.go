@@ -122,6 +122,7 @@ func (n *Node) forget(id string) {
 	// An append that waits for it would wait for a long time.
 	n.transport.Disconnect(raft.ServerAddress(id))
 	n.gates.forget(id)
+	n.silences.Delete(id)
 	n.mu.Lock()
 	delete(n.progress, id)
 	n.mu.Unlock()

@@ -98,6 +98,9 @@ type Node struct {
 	// gate is nil if there is none; gates are those of the others.
 	gate  *gate.Gate
 	gates gates
+	// routes and silences are diagnostics for status.
+	routes   routeResults
+	silences silences
 	// greetings are due each greetEvery, and when greet, which has room for one, has something: see exchange.
 	greetEvery time.Duration
 	greet      chan struct{}
@@ -337,6 +340,7 @@ func (n *Node) Run(ctx context.Context) error {
 	if n.gate != nil {
 		start("serve the gate", func(ctx context.Context) error { return n.gate.Run(ctx, n.gateListener) })
 		start("check the gate's groups", func(ctx context.Context) error { return n.missGroups(ctx, missEvery) })
+		start("check the gate's routes", n.recheckRoutes)
 	}
 	start("notifications", n.watchLeadership)
 	start("leadership", n.followLeadership)

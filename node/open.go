@@ -220,6 +220,7 @@ func (n *Node) openServices() error {
 		Reader: n.reads, Raft: n.raft, Log: n.logs, Peers: n.transport, Groups: groups{n}, Membership: membership{n.members, n},
 		Snapshots: archives{n}, DataConnections: &n.dataConnections, Greeter: n, Holders: holders{n}, Clock: n.cfg.Clock, Address: n.addressOf,
 		InTouch: n.inTouch, Current: n.shownNew, Problems: n.Problems, OtherProfiles: n.otherProfiles,
+		CheckRoutes: n.checkRoutes, Ineligible: n.unusableStandby, SilenceCause: n.silenceCause, Suspended: func() bool { return n.suspension() != "" },
 		HasGate: n.hasGate, ClientIdle: fsm.ClientIdle, Logger: n.log,
 	}); err != nil {
 		return err

@@ -198,6 +198,7 @@ func (n *Node) exchangeWith(ctx context.Context, id string) {
 		return
 	}
 	reply, err := client.Hello(ctx, n.helloToMember(), grpc.WaitForReady(true)) // it may have just started
+	defer n.diagnoseSilence(ctx, id, reply, err)
 	if err != nil {
 		return // unreachable, or it refuses us and says so in its own log
 	}

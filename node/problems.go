@@ -23,6 +23,7 @@ func (n *Node) Problems() []string {
 	if why := n.problemOfGate(); why != "" {
 		lines = append(lines, why)
 	}
+	lines = slices.Concat(lines, n.routeProblems(), n.promotionProblems())
 	// That no leader is known, or that the node is behind, the status says by itself.
 	if !n.serving() {
 		lines = append(lines, "a write to its data directory is stalled: check the disk")

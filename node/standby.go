@@ -4,8 +4,12 @@ package node
 
 import (
 	"context"
+	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/api"
 	"github.com/hastate/hastate/internal/eligibility"
 	"github.com/hastate/hastate/internal/holder"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -24,9 +28,35 @@ func (n *Node) ineligible(ctx context.Context, group string, h *holder.Holder) s
 	if len(refusals) > 0 {
 		return refusals[0].Reason
 	}
+	ctx, cancel := context.WithTimeout(ctx, api.RouteCheckTimeout)
+	defer cancel()
+	if r, ok := n.instanceRoute(group); ok {
+		n.checkRoute(ctx, r)
+	}
+	return n.unusableStandby(group)
+}
+
+// unusableStandby is what status and /standby hold against the local instance of a group beyond
+// the election's rule, or empty. Elections do not use it.
+func (n *Node) unusableStandby(group string) string {
 	// A node with stale state may not know what the group requires.
 	if ready, why := n.Ready(); !ready {
 		return why
 	}
+	if r, ok := n.instanceRoute(group); ok && n.routes.get(r).failure != "" {
+		return fmt.Sprintf("its gate cannot connect to its model server at %s: fix --instance-address", r.address)
+	}
 	return ""
+}
+
+// promotionProblems names the local instances whose last promotion failed. They remain candidates.
+func (n *Node) promotionProblems() []string {
+	var lines []string
+	for _, group := range slices.Sorted(maps.Keys(n.holders)) {
+		if cause := n.holders[group].Status().PromoteError; cause != "" {
+			lines = append(lines, fmt.Sprintf("its last promotion in group %s failed (%s): fix the promote hook or the model server, "+
+				"then run 'hactl switchover %s --to %s' or restart the model server", group, cause, group, n.cfg.NodeID))
+		}
+	}
+	return lines
 }

@@ -205,6 +205,16 @@ func TestLostData_AnOlderFolder(t *testing.T) {
 	if _, err := pb.NewRaftServiceClient(dial(t, victim)).RequestVote(within(t), vote); err == nil || !strings.Contains(err.Error(), "suspended") {
 		t.Fatalf("a request for its vote: %v", err)
 	}
+	for _, m := range []*Member{leader, victim} {
+		cluster := pb.NewClusterServiceClient(dial(t, m))
+		wait.Until(t, Patience, func() error {
+			st, err := cluster.Status(within(t), &pb.StatusRequest{AskOthers: true})
+			if err == nil && (st.GetQuorum().GetReachable() != 2 || !hasProblem(st, victim.ID, "suspended")) {
+				err = fmt.Errorf("at %s: problems %q, quorum %v", m.ID, st.GetProblems(), st.GetQuorum())
+			}
+			return err
+		})
+	}
 	victim.Stop()
 	if err := errors.Join(os.RemoveAll(folder), os.Rename(newest, folder)); err != nil {
 		t.Fatal(err)

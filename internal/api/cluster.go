@@ -38,7 +38,7 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 	newest, _ := s.cfg.State.Applied()
 	newest = eligibility.NewestIndex(there.members, newest)
 	if req.GetAskOthers() {
-		there = s.around(ctx) // first: it may take a while
+		there = s.around(ctx, true) // first: it may take a while
 	}
 	before := s.freshness()
 	applied, _ := s.cfg.State.Applied()
@@ -57,10 +57,14 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 		Quorum:       s.quorumOf(there.members),
 	}
 	there.candidates[s.cfg.NodeID] = s.ownCandidates(ctx)
-	for _, g := range res.GetGroups() {
-		res.Standbys = append(res.Standbys, s.standbys(g, instancesOf(g.GetName(), res.GetInstances()), there.candidates, newest))
-	}
 	s.nameLeader(res)
+	for _, g := range res.GetGroups() {
+		standbys := s.standbys(g, instancesOf(g.GetName(), res.GetInstances()), there.candidates, newest)
+		if res.GetLeaderId() == "" {
+			standbys = withoutLeader(standbys)
+		}
+		res.Standbys = append(res.Standbys, standbys)
+	}
 	res.Primaries = s.primariesOf(res.GetGroups())
 	if req.GetWithHash() {
 		// It walks the whole state: one at a time.
@@ -101,7 +105,9 @@ func (s *Services) problems(st *pb.StatusResponse, there surroundings) []string 
 	}
 	out = slices.Concat(out, s.ownProblems(), there.problems)
 	for _, m := range there.members {
-		if by := there.missedBy[m.GetNodeId()]; by != "" {
+		if by, cause := there.missedBy[m.GetNodeId()], s.cfg.SilenceCause(m.GetNodeId()); by != "" && cause != "" {
+			add("member %s at %s does not answer %s: %s", m.GetNodeId(), m.GetAddress(), by, cause)
+		} else if by != "" {
 			add("member %s at %s does not respond to %s: check that it is running and reachable, or remove it", m.GetNodeId(), m.GetAddress(), by)
 		} else if slices.Contains(there.silent, m.GetNodeId()) {
 			add("health query to member %s timed out: check it with 'hactl --endpoints %s status'", m.GetNodeId(), m.GetAddress())

@@ -21,12 +21,12 @@ const peerPatience = 250 * time.Millisecond
 
 // drains asks all nodes that can be reached what only they know: which of their primaries drain, which drains were taken back, and what is
 // wrong with them. silent are those that have not answered before ctx ends.
-func (s *Services) drains(ctx context.Context, members []*pb.Member) (all *pb.DrainsResponse, candidates canvasses, silent []string) {
+func (s *Services) drains(ctx context.Context, members []*pb.Member, req *pb.DrainsRequest) (all *pb.DrainsResponse, candidates canvasses, silent []string) {
 	others := slices.DeleteFunc(slices.Clone(members), func(m *pb.Member) bool { return m.GetNodeId() == s.cfg.NodeID || !m.GetReachable() })
 	answers := make([]*pb.DrainsResponse, len(others))
 	var asking sync.WaitGroup
 	for i, m := range others {
-		asking.Go(func() { answers[i] = s.drainsOf(ctx, m.GetNodeId()) })
+		asking.Go(func() { answers[i] = s.drainsOf(ctx, m.GetNodeId(), req) })
 	}
 	asking.Wait()
 	all, candidates = s.cfg.Holders.Drains(), canvasses{}
@@ -44,12 +44,12 @@ func (s *Services) drains(ctx context.Context, members []*pb.Member) (all *pb.Dr
 }
 
 // drainsOf asks one node, nil if it does not answer.
-func (s *Services) drainsOf(ctx context.Context, node string) *pb.DrainsResponse {
+func (s *Services) drainsOf(ctx context.Context, node string, req *pb.DrainsRequest) *pb.DrainsResponse {
 	conn, err := s.cfg.Peers.Conn(raft.ServerID(node))
 	if err != nil {
 		return nil
 	}
-	resp, err := pb.NewPeerServiceClient(conn).Drains(ctx, &pb.DrainsRequest{})
+	resp, err := pb.NewPeerServiceClient(conn).Drains(ctx, req)
 	if status.Code(err) == codes.Unimplemented {
 		return &pb.DrainsResponse{} // an older node: an upgrade goes on when no problem is shown
 	}
@@ -64,7 +64,7 @@ func (s *Services) drainsOf(ctx context.Context, node string) *pb.DrainsResponse
 func (s *Services) cancelled(ctx context.Context, group string, members []*pb.Member) []*pb.Transition {
 	ctx, cancel := context.WithTimeout(ctx, peerPatience)
 	defer cancel()
-	known, _, _ := s.drains(ctx, members)
+	known, _, _ := s.drains(ctx, members, &pb.DrainsRequest{})
 	all := slices.DeleteFunc(known.GetCancelled(), func(t *pb.Transition) bool { return t.GetGroup() != group })
 	slices.SortStableFunc(all, func(a, b *pb.Transition) int {
 		return cmp.Or(cmp.Compare(b.GetEpoch(), a.GetEpoch()), cmp.Compare(b.GetEndedUnixMs(), a.GetEndedUnixMs()))

@@ -21,6 +21,9 @@ func (s *Services) ownCandidates(ctx context.Context) map[string]*pb.CanvassResp
 	for _, g := range s.cfg.State.Groups() {
 		if h, ok := s.cfg.Holders.For(g.GetName()); ok {
 			if r, err := h.Canvass(ctx, &pb.CanvassRequest{Group: g.GetName()}); err == nil && r.GetPresent() {
+				if why := s.cfg.Ineligible(g.GetName()); why != "" && !r.GetUnwilling() {
+					r.Unwilling, r.UnwillingReason = true, why
+				}
 				own[g.GetName()] = r
 			}
 		}
@@ -61,7 +64,7 @@ func (s *Services) quorumOf(members []*pb.Member) *pb.Quorum {
 	for _, m := range members {
 		if m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER {
 			q.Voters++
-			if m.GetReachable() || m.GetNodeId() == s.cfg.NodeID {
+			if self := m.GetNodeId() == s.cfg.NodeID; self && !s.cfg.Suspended() || !self && m.GetReachable() {
 				q.Reachable++
 			}
 		}
@@ -77,9 +80,13 @@ func lacksQuorum(q *pb.Quorum) bool { return q.GetVoters() > 0 && q.GetReachable
 // failoverProblems is what would keep a group from failing over. Each line follows the group's name.
 func failoverProblems(st *pb.StatusResponse, g *pb.Group, instances []*pb.Instance, standbys *pb.Standbys) []string {
 	var out []string
+	leaderless := slices.ContainsFunc(standbys.GetIneligible(), lacksLeader)
+	if leaderless {
+		out = append(out, ": no standby can take over while "+noLeaderReason)
+	}
 	for _, no := range standbys.GetIneligible() {
 		// An instance that is not ready has its own line.
-		if slices.ContainsFunc(instances, func(in *pb.Instance) bool {
+		if !leaderless && slices.ContainsFunc(instances, func(in *pb.Instance) bool {
 			return in.GetNodeId() == no.GetNodeId() && in.GetState() == pb.InstanceState_INSTANCE_STATE_READY
 		}) {
 			out = append(out, fmt.Sprintf(": standby %s cannot take over: %s", no.GetNodeId(), no.GetReason()))
@@ -87,7 +94,7 @@ func failoverProblems(st *pb.StatusResponse, g *pb.Group, instances []*pb.Instan
 	}
 	switch voters := st.GetQuorum().GetVoters(); {
 	case g.GetHolder() == "" || len(instances) == 0:
-	case standbys.GetEligible() == 0:
+	case standbys.GetEligible() == 0 && !leaderless:
 		out = append(out, ": no standby could take over: bring up another instance that is ready, has the desired model and may fail over")
 	case voters < 3 && isVoter(st.GetMembers(), g.GetHolder()):
 		out = append(out, fmt.Sprintf(": cannot fail over if node %s is lost: keeping quorum requires at least 3 voters and the cluster has %d: "+

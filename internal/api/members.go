@@ -79,7 +79,7 @@ func (s *Services) known() surroundings {
 }
 
 // around asks the other nodes: who answers, which primaries drain, and what is wrong there. It takes peerPatience at most.
-func (s *Services) around(ctx context.Context) surroundings {
+func (s *Services) around(ctx context.Context, checkRoutes bool) surroundings {
 	ctx, cancel := context.WithTimeout(ctx, peerPatience)
 	defer cancel()
 	var (
@@ -87,13 +87,17 @@ func (s *Services) around(ctx context.Context) surroundings {
 		there  surroundings
 	)
 	asking.Go(func() {
-		all, candidates, silent := s.drains(ctx, s.cfg.Membership.Members())
+		all, candidates, silent := s.drains(ctx, s.cfg.Membership.Members(), &pb.DrainsRequest{CheckRoutes: checkRoutes})
 		there.candidates = candidates
 		there.drains, there.problems, there.silent = all.GetDrains(), all.GetProblems(), silent
 	})
+	if checkRoutes {
+		asking.Go(func() { s.checkRoutes(ctx) })
+	}
 	members, missedBy := s.members(ctx)
 	asking.Wait()
 	there.members, there.missedBy = members, missedBy
+	s.missUnreachable(&there)
 	return there
 }
 
@@ -102,6 +106,6 @@ func (s *Services) aroundAt(ctx context.Context, level pb.ReadLevel) ([]*pb.Memb
 	if level == pb.ReadLevel_READ_LEVEL_LOCAL {
 		return s.cfg.Membership.Members(), s.cfg.Holders.Drains().GetDrains()
 	}
-	there := s.around(ctx)
+	there := s.around(ctx, false)
 	return there.members, there.drains
 }

@@ -36,3 +36,14 @@ func TestCluster_MissedByTheLeader(t *testing.T) {
 		t.Errorf("group %v, %v", one, err)
 	}
 }
+
+// With lagging DNS another node responds at the leader's address, and may miss the leader.
+func TestCluster_LeaderDoesNotMissItself(t *testing.T) {
+	other, asked := newRig(t, "n3"), newRig(t, "n2")
+	asked.follow(other, "n1")
+	asked.lock(func() { asked.members = membersLike("VVV") })
+	other.lock(func() { other.members = membersLike("vVV") })
+	if _, missedBy := asked.services.members(t.Context()); len(missedBy) > 0 {
+		t.Errorf("missed by %v", missedBy)
+	}
+}

@@ -101,7 +101,10 @@ func (x *peerServer) CancelDrain(ctx context.Context, req *pb.CancelDrainRequest
 	return h.CancelDrain(ctx, req)
 }
 
-func (x *peerServer) Drains(ctx context.Context, _ *pb.DrainsRequest) (*pb.DrainsResponse, error) {
+func (x *peerServer) Drains(ctx context.Context, req *pb.DrainsRequest) (*pb.DrainsResponse, error) {
+	if req.GetCheckRoutes() {
+		x.s.checkRoutes(ctx)
+	}
 	all := x.s.cfg.Holders.Drains()
 	all.Problems, all.Candidates = x.s.ownProblems(), x.s.ownCandidates(ctx)
 	return all, nil

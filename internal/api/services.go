@@ -73,6 +73,16 @@ type Config struct {
 	Current func() bool
 	// Problems is what is wrong with this node, which the Status of all nodes tells; nil: nothing.
 	Problems func() []string
+	// CheckRoutes tests the connections that this node's gate needs, and so updates Problems and Ineligible. It
+	// returns when its context ends, at the latest; nil: there are none.
+	CheckRoutes func(context.Context)
+	// Ineligible is why the local instance of a group is no usable standby although a canvass does not say so,
+	// or empty. It is for Status alone; nil: always empty.
+	Ineligible func(group string) string
+	// Suspended reports whether this node takes no part in Raft; nil: never.
+	Suspended func() bool
+	// SilenceCause is the last known cause, with its remedy, of a member not answering; empty or nil: none is known.
+	SilenceCause func(nodeID string) string
 	// OtherProfiles names the nodes that have other timeouts than this one, for its own Status; nil: none.
 	OtherProfiles func() []string
 	// HasGate says whether a node has a gate, which counts the requests that its instance fails;
@@ -113,6 +123,7 @@ func (c *Config) complete() error {
 	if c.Problems == nil {
 		c.Problems = func() []string { return nil }
 	}
+	c.completeDiagnostics()
 	if c.OtherProfiles == nil {
 		c.OtherProfiles = func() []string { return nil }
 	}

@@ -74,7 +74,7 @@ func (s Snapshot) unwilling(now clock.Instant) string {
 	case s.Unable != "":
 		return s.Unable
 	case now < s.UnwillingUntil:
-		return reasonBackoff
+		return backoffReason(s.BackoffCause)
 	}
 	return ""
 }

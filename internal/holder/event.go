@@ -86,6 +86,8 @@ type (
 		touch bool
 		// until is the end of the lease that the instance was told.
 		until clock.Instant
+		// late: too little of the lease was left to call the instance.
+		late bool
 	}
 	// evDemoted: the Demote call number call has returned.
 	evDemoted struct {

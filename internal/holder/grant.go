@@ -51,7 +51,7 @@ func (m *machine) refusal(now clock.Instant, req *pb.NominateRequest) string {
 		return fmt.Sprintf("its instance is %s, not ready", stateName(state))
 	}
 	if now < m.unwillingUntil && !forced {
-		return reasonBackoff
+		return backoffReason(m.backoffCause)
 	}
 	return ""
 }
@@ -236,12 +236,14 @@ func (m *machine) firstPromoted(now clock.Instant, e evPromoted) {
 		err = fmt.Errorf("the instance serves model %q, the group wants %q", e.model.GetDigest(), want)
 	}
 	if err != nil {
-		m.backOff(now)
+		m.backOff(now, hastate.Reason(err))
+		m.notePromoteError(now, e, err)
 		m.fence.promoteFailed = true
 		m.abort(now, "promotion failed: "+hastate.Reason(err), true)
 		return
 	}
 	m.failures, m.ownFailures, m.unwillingUntil = 0, 0, 0
+	m.promoteErr = ""
 	m.phase = phaseServing
 	m.clean.needed = false // what it served under before, it does not any more
 	h.promoted, h.promotedAt, h.promoteMS = e.model, now, clock.Millis(now.Sub(h.took))
@@ -254,7 +256,8 @@ func (m *machine) firstPromoted(now clock.Instant, e evPromoted) {
 }
 
 // backOff lets others be tried after a failed promotion.
-func (m *machine) backOff(now clock.Instant) {
+func (m *machine) backOff(now clock.Instant, cause string) {
+	m.backoffCause = cause
 	m.unwillingUntil = now.Add(retryAfter(m.failures, firstBackoff, lastBackoff))
 	m.failures++
 	m.ownFailures++

@@ -101,6 +101,8 @@ type machine struct {
 	// failures counts failed promotions since one succeeded, ownFailures those of them since the instance was down last.
 	failures, ownFailures int
 	unwillingUntil        clock.Instant
+	// backoffCause is the failure that started the back-off. promoteErr: see Snapshot.PromoteError.
+	backoffCause, promoteErr string
 
 	// lease is the current one; the zero Lease when idle and before the first.
 	lease election.Lease

@@ -34,6 +34,7 @@ func (l *loop) promote(a actPromote) {
 			ev.err = err
 			return ev
 		case lease <= age: // by that reading the lease is over
+			ev.late = true
 			ev.err = fmt.Errorf("cannot read the instance's clock in time: the latest reading is %v old, and the lease has %v left", age.Round(time.Millisecond), left.Round(time.Millisecond))
 			return ev
 		}

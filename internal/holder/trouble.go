@@ -32,7 +32,7 @@ func (e evStatus) apply(m *machine, now clock.Instant) {
 		}
 		if why := m.trouble(); why != "" {
 			if m.phase == phasePromoting {
-				m.backOff(now) // that it is down may be known before the call has failed
+				m.backOff(now, why) // that it is down may be known before the call has failed
 			}
 			m.fence.sick = true
 			m.abort(now, why, len(m.fence.waiters) == 0) // who waits for the end of a drain hands over sooner than it is released
@@ -51,6 +51,7 @@ func (m *machine) comeBack(now clock.Instant) {
 		m.unwillingUntil = min(m.unwillingUntil, now.Add(firstBackoff))
 	}
 	m.ownFailures, m.demoteErr = 0, nil
+	m.promoteErr = ""
 	m.clean.at, m.clean.tries = min(m.clean.at, now), 0
 	if m.phase == phaseFencing && !m.fence.demoting {
 		m.fence.demoteAt = min(m.fence.demoteAt, now)

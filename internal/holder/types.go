@@ -134,6 +134,10 @@ type Snapshot struct {
 	Unfenced string
 	// UnwillingUntil is the end of the back-off after failed promotions.
 	UnwillingUntil clock.Instant
+	// BackoffCause is the failure that started that back-off.
+	BackoffCause string
+	// PromoteError is the last promotion failure that the instance caused, until a promotion succeeds or the instance restarts.
+	PromoteError string
 	// PromisedUntil is until when a grant may come that this node has consented to.
 	PromisedUntil clock.Instant
 	// Reason is why the last lease ended, for people.

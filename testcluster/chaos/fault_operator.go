@@ -79,7 +79,7 @@ func backingOff(err error) bool {
 		return false
 	}
 	for refusal := range strings.SplitSeq(refusals, "; ") {
-		if !strings.HasSuffix(refusal, "backs off after a failed promotion") {
+		if !strings.Contains(refusal+": ", "backs off after a failed promotion: ") { // its error may follow
 			return false
 		}
 	}

@@ -415,7 +415,8 @@ func TestRepeatable(t *testing.T) {
 	const off = "it is stopping, or backs off after a failed promotion"
 	refused := func(text string) error { return fmt.Errorf("%w: %s", hastate.ErrPrecondition, text) }
 	for text, want := range map[string]bool{
-		before + "n1: " + off: true,
+		before + "n1: " + off:                     true,
+		before + "n1: " + off + ": out of memory": true,
 		before + "n1: " + off + "; n2: it refuses: it backs off after a failed promotion": true,
 		before + "n1: " + off + "; n2: it does not answer":                                false,
 		before + "n1: it does not answer; n2: " + off:                                     false,

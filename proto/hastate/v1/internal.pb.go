@@ -2554,7 +2554,9 @@ func (x *CancelDrainResponse) GetReason() string {
 }
 
 type DrainsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Test the connections that the node's gate needs before reporting problems.
+	CheckRoutes   bool `protobuf:"varint,1,opt,name=check_routes,json=checkRoutes,proto3" json:"check_routes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2587,6 +2589,13 @@ func (x *DrainsRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use DrainsRequest.ProtoReflect.Descriptor instead.
 func (*DrainsRequest) Descriptor() ([]byte, []int) {
 	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *DrainsRequest) GetCheckRoutes() bool {
+	if x != nil {
+		return x.CheckRoutes
+	}
+	return false
 }
 
 type DrainsResponse struct {
@@ -3002,8 +3011,9 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\"E\n" +
 	"\x13CancelDrainResponse\x12\x16\n" +
 	"\x06serves\x18\x01 \x01(\bR\x06serves\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x0f\n" +
-	"\rDrainsRequest\"\xb5\x02\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"2\n" +
+	"\rDrainsRequest\x12!\n" +
+	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\"\xb5\x02\n" +
 	"\x0eDrainsResponse\x12)\n" +
 	"\x06drains\x18\x01 \x03(\v2\x11.hastate.v1.DrainR\x06drains\x124\n" +
 	"\tcancelled\x18\x02 \x03(\v2\x16.hastate.v1.TransitionR\tcancelled\x12\x1a\n" +

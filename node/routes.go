@@ -1,0 +1,185 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package node
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/hastate/hastate/internal/aligned"
+	"github.com/hastate/hastate/internal/clock"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+const (
+	// routeTimeout bounds each step of a check. It is how long the gate waits for a connection.
+	routeTimeout = 2 * time.Second
+	// routeInterval is the time between checks of a route that is not known to work.
+	routeInterval = 2 * time.Second
+)
+
+// route is a connection that the gate of this node needs: to a local instance, or to the gate of
+// another node that has one. Routes are checked for status and /standby only, never for elections.
+type route struct{ node, group, address string }
+
+// routeResult is the outcome of checking a route. The zero value means that nothing is known.
+type routeResult struct {
+	works   bool
+	failure string
+}
+
+type routeResults struct {
+	mu   sync.Mutex
+	last map[route]routeResult // guarded by mu
+}
+
+func (rs *routeResults) get(r route) routeResult {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	return rs.last[r]
+}
+
+// update changes the result of a route.
+func (rs *routeResults) update(r route, change func(*routeResult)) {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	if rs.last == nil {
+		rs.last = map[route]routeResult{}
+	}
+	result := rs.last[r]
+	change(&result)
+	rs.last[r] = result
+}
+
+// keep forgets all other routes.
+func (rs *routeResults) keep(routes []route) {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	maps.DeleteFunc(rs.last, func(r route, _ routeResult) bool { return !slices.Contains(routes, r) })
+}
+
+// instanceRoute is the route to the local instance of a group, if there is a gate and the instance is ready.
+func (n *Node) instanceRoute(group string) (route, bool) {
+	i := slices.IndexFunc(n.cfg.Instances, func(in InstanceConfig) bool { return in.Group == group })
+	if n.gate == nil || i < 0 || n.holders[group].Status().Status.State != pb.InstanceState_INSTANCE_STATE_READY {
+		return route{}, false
+	}
+	return route{n.cfg.NodeID, group, n.cfg.Instances[i].Address}, true
+}
+
+// neededRoutes are the routes that should work now, with at most one for each other node.
+func (n *Node) neededRoutes() []route {
+	if n.gate == nil {
+		return nil
+	}
+	var routes []route
+	seen := map[string]bool{n.cfg.NodeID: true}
+	for _, g := range n.machine.Groups() {
+		if r, ok := n.instanceRoute(g.GetName()); ok {
+			routes = append(routes, r)
+		}
+		for _, in := range n.machine.Instances(g.GetName()) {
+			id := in.GetNodeId()
+			if peer, ok := n.gates.find(id); ok && !seen[id] && n.members.Answers(raft.ServerID(id)) {
+				seen[id], routes = true, append(routes, route{id, g.GetName(), peer.Address})
+			}
+		}
+	}
+	return routes
+}
+
+// checkRoutes checks all routes until ctx ends.
+func (n *Node) checkRoutes(ctx context.Context) { n.checkEach(ctx, n.neededRoutes()) }
+
+func (n *Node) checkEach(ctx context.Context, routes []route) {
+	var checks sync.WaitGroup
+	for _, r := range routes {
+		checks.Go(func() { n.checkRoute(ctx, r) })
+	}
+	checks.Wait()
+}
+
+// recheckRoutes checks the routes that are not known to work, until ctx ends. A status request
+// cannot wait long enough to tell a slow network from an address that drops packets.
+func (n *Node) recheckRoutes(ctx context.Context) error {
+	tick := time.NewTimer(aligned.In(routeInterval))
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-tick.C:
+		}
+		routes := n.neededRoutes()
+		n.routes.keep(routes)
+		n.checkEach(ctx, slices.DeleteFunc(routes, func(r route) bool { return n.routes.get(r).works }))
+		tick.Reset(aligned.In(routeInterval))
+	}
+}
+
+// checkRoute records a failure only if connecting fails both before and after the other end has
+// shown that it is up, so that a restart is not taken for a wrong address.
+func (n *Node) checkRoute(ctx context.Context, r route) {
+	err := connect(ctx, r.address)
+	up := err != nil && n.isUp(ctx, r)
+	if up {
+		err = connect(ctx, r.address)
+	}
+	deadline, limited := ctx.Deadline() // a dial can time out just before ctx does
+	interrupted := ctx.Err() != nil || limited && !time.Now().Before(deadline)
+	n.routes.update(r, func(result *routeResult) {
+		result.works = err == nil
+		switch {
+		case err != nil && interrupted: // inconclusive: the last finding stands
+		case err != nil && up:
+			result.failure = err.Error()
+		default:
+			result.failure = ""
+		}
+	})
+}
+
+// isUp reports whether the other end of a route should accept connections now.
+func (n *Node) isUp(ctx context.Context, r route) bool {
+	ctx, cancel := context.WithTimeout(ctx, routeTimeout)
+	defer cancel()
+	if r.node == n.cfg.NodeID {
+		local := n.holders[r.group].Canvass(ctx, &pb.CanvassRequest{ProbeMs: uint32(routeTimeout / time.Millisecond)})
+		return local.GetState() == pb.InstanceState_INSTANCE_STATE_READY
+	}
+	// A stopping node is unwilling, and closes its gate first. A new process may not have announced its gate yet.
+	remote, err := n.peers.Canvass(ctx, r.node, &pb.CanvassRequest{Group: r.group})
+	return err == nil && !remote.GetUnwilling() && remote.GetRunningMs() > clock.Millis(exchangeInterval)
+}
+
+func connect(ctx context.Context, address string) error {
+	conn, err := (&net.Dialer{Timeout: routeTimeout}).DialContext(ctx, "tcp", address)
+	if err == nil {
+		_ = conn.Close() // nothing was sent
+	}
+	return err
+}
+
+// routeProblems has a line for each route whose last check failed.
+func (n *Node) routeProblems() []string {
+	var lines []string
+	for _, r := range n.neededRoutes() {
+		switch failure := n.routes.get(r).failure; {
+		case failure == "":
+		case r.node == n.cfg.NodeID:
+			lines = append(lines, fmt.Sprintf("its gate cannot connect to the ready model server of group %s at %s (%s), so clients get 503 while it is the primary: "+
+				"set --instance-address to where the server listens", r.group, r.address, failure))
+		default:
+			lines = append(lines, fmt.Sprintf("its gate cannot connect to the gate of %s at %s (%s), so its clients get 503 while %s is the primary: "+
+				"fix --gate-advertise or --gate-listen on %s, or the firewall", r.node, r.address, failure, r.node, r.node))
+		}
+	}
+	return lines
+}
