@@ -31,7 +31,7 @@ func (s *Services) members(ctx context.Context) (members []*pb.Member, missedBy 
 	for i, m := range members {
 		there, known := seen[m.GetNodeId()]
 		switch {
-		case m.GetNodeId() == s.cfg.NodeID:
+		case m.GetNodeId() == s.cfg.NodeID, m.GetNodeId() == string(leader): // only another node at its address would miss the leader
 		case !m.GetReachable(): // missed here, too
 		case known && !there.GetReachable():
 			missedBy[m.GetNodeId()] = string(leader)
