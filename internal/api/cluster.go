@@ -106,7 +106,7 @@ func (s *Services) problems(st *pb.StatusResponse, there surroundings) []string 
 	out = slices.Concat(out, s.ownProblems(), there.problems)
 	for _, m := range there.members {
 		if by, cause := there.missedBy[m.GetNodeId()], s.cfg.SilenceCause(m.GetNodeId()); by != "" && cause != "" {
-			add("member %s at %s does not answer %s: %s", m.GetNodeId(), m.GetAddress(), by, cause)
+			add("member %s at %s does not respond to %s: %s", m.GetNodeId(), m.GetAddress(), by, cause)
 		} else if by != "" {
 			add("member %s at %s does not respond to %s: check that it is running and reachable, or remove it", m.GetNodeId(), m.GetAddress(), by)
 		} else if slices.Contains(there.silent, m.GetNodeId()) {

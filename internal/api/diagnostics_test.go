@@ -48,7 +48,7 @@ func TestStatus_SilenceCause(t *testing.T) {
 	st, problems := statusOfThree(t, "n2", func(c *Config) {
 		c.SilenceCause = func(id string) string { return map[string]string{"n3": "bad certificate"}[id] }
 	})
-	if !strings.Contains(problems, "does not answer n1: bad certificate") || st.GetQuorum().GetReachable() != 2 || st.GetStandbys()[0].GetEligible() != 1 {
+	if !strings.Contains(problems, "does not respond to n1: bad certificate") || st.GetQuorum().GetReachable() != 2 || st.GetStandbys()[0].GetEligible() != 1 {
 		t.Errorf("%v, %v\n%s", st.GetQuorum(), st.GetStandbys(), problems)
 	}
 }
