@@ -31,6 +31,12 @@ type attached struct {
 	abandoned atomic.Uint32
 	// unsupported is the error of a canary that the model could not take, until Watch picks it up.
 	unsupported atomic.Pointer[error]
+	// preparedAt is when a Load found nothing to load; nil after the next Load or promotion.
+	preparedAt atomic.Pointer[time.Time]
+	// probing counts the canaries in flight, other than those of Watch.
+	probing atomic.Int32
+	// activity is what Watch last saw of the work for clients.
+	activity atomic.Pointer[verdict.Activity]
 }
 
 // worksOn is for how long a canary that has passed stands for another: a promotion follows it at once, unless the old primary has
@@ -133,6 +139,12 @@ func (a *attached) Load(ctx context.Context, model *pb.ModelRef) error {
 	ctx, cancel := withDeadline(ctx, DefaultLoadTimeout)
 	defer cancel()
 	l := a.look(ctx)
+	if a.guard.mark(Status{}).Role != pb.Role_ROLE_PRIMARY && a.nothingToLoad(ctx, l, model) {
+		now := time.Now()
+		a.preparedAt.Store(&now)
+		return nil
+	}
+	a.preparedAt.Store(nil)
 	if l.State == pb.InstanceState_INSTANCE_STATE_WARM && !lacksDigest(model, l.Models) {
 		return a.told("wake up", a.server.Wake(ctx))
 	}
@@ -180,30 +192,31 @@ func (a *attached) look(ctx context.Context) preset.Look {
 // Probe implements Instance.
 func (a *attached) Probe(ctx context.Context) error {
 	l := a.look(ctx)
+	if a.prepared(l.State) {
+		return nil
+	}
 	return isReady(l.State, l.Reason)
 }
 
 // Canary implements Instance.
 func (a *attached) Canary(ctx context.Context) error {
-	if a.canariesOff() {
+	if a.canariesOff() || a.preparedAt.Load() != nil && a.prepared(a.look(ctx).State) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, a.limits.Idle)
 	defer cancel()
-	err := preset.Nudge(ctx, a.server)
+	// A switchover must not leave a working primary for a busy server that may be hung.
+	err := a.unlessBusy(ctx, true, func(ctx context.Context) error { return preset.Nudge(ctx, a.server) })
 	if _, asleep := a.server.(preset.Nudger); err == nil && !asleep {
 		now := time.Now()
 		a.worked.Store(&now)
 	}
-	return a.proof(ctx, err)
+	return a.proof(err)
 }
 
 // proof is the error of a canary if it proves that the server cannot serve: one without canaries, or with too much to do for one, has
-// no better word to give than that it is READY. ctx is that of the canary.
-func (a *attached) proof(ctx context.Context, err error) error {
-	if err != nil && ctx.Err() != nil {
-		a.abandoned.Add(1)
-	}
+// no better word to give than that it is READY.
+func (a *attached) proof(err error) error {
 	if errors.Is(err, preset.ErrUnsupported) && a.hasCanary() {
 		a.unsupported.Store(&err)
 	}

@@ -5,8 +5,11 @@ package instance
 import (
 	"context"
 	"errors"
+	"sync"
+	"time"
 
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/instance/verdict"
 )
 
 // canariesOff reports whether the operator has turned canaries off.
@@ -23,7 +26,51 @@ func (a *attached) verify(ctx context.Context) error {
 	if a.canariesOff() {
 		return nil
 	}
-	return a.proof(ctx, a.server.Canary(ctx))
+	return a.proof(a.unlessBusy(ctx, false, a.server.Canary))
+}
+
+// unlessBusy runs a canary, and returns preset.ErrBusy instead of a timeout if the canary waits
+// behind the work of clients. With needSteps the engine must also be seen to make progress.
+func (a *attached) unlessBusy(ctx context.Context, needSteps bool, canary func(context.Context) error) error {
+	a.probing.Add(1)
+	defer a.probing.Add(-1)
+	call, cancel := context.WithCancelCause(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		if a.awaitBusy(call, needSteps) {
+			cancel(preset.ErrBusy)
+		}
+	})
+	err := canary(call)
+	abandoned := err != nil && call.Err() != nil
+	cancel(nil)
+	wg.Wait()
+	if abandoned {
+		a.abandoned.Add(1)
+	}
+	now := a.activity.Load()
+	if abandoned && errors.Is(context.Cause(call), preset.ErrBusy) ||
+		!abandoned && !needSteps && errors.Is(err, context.DeadlineExceeded) && now != nil && now.Busy { // the server's own timeout
+		return preset.ErrBusy
+	}
+	return err
+}
+
+// awaitBusy waits until the server is busy, and makes steps or (without needSteps) has used half of
+// the time that ctx has left. It allows two intervals for an error response, and returns false if
+// ctx ends.
+func (a *attached) awaitBusy(ctx context.Context, needSteps bool) bool {
+	end, _ := ctx.Deadline() // every canary has one
+	half := time.Now().Add(time.Until(end) / 2)
+	var last *verdict.Activity
+	for pause(ctx, a.cfg.Interval, nil) {
+		now := a.activity.Load()
+		if now != nil && last != nil && now.Busy && (now.Advances > last.Advances || !needSteps && !time.Now().Before(half)) {
+			return true
+		}
+		last = now
+	}
+	return false
 }
 
 // confirmIdle checks a server whose counters show no work, because a hung engine may show none
@@ -33,5 +80,5 @@ func (a *attached) confirmIdle(ctx context.Context) bool {
 		return true
 	}
 	err := a.server.Canary(ctx)
-	return err == nil || errors.Is(err, preset.ErrUnsupported)
+	return err == nil || errors.Is(err, preset.ErrUnsupported) || a.nothingToLoad(ctx, a.look(ctx), nil)
 }

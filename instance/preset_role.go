@@ -27,6 +27,7 @@ func (a *attached) Promote(ctx context.Context, pr Promotion) (*pb.ModelRef, err
 		return nil, fmt.Errorf("promote instance %s: %w", a.cfg.Target, err)
 	}
 	served, err := a.promote(order, pr)
+	a.preparedAt.Store(nil)
 	if over := finish(err); over != nil {
 		err = over
 	}
@@ -45,9 +46,12 @@ func (a *attached) promote(ctx context.Context, pr Promotion) (*pb.ModelRef, err
 			return nil, err
 		}
 	}
-	models, err := a.ready(ctx, pr.Model)
+	l, err := a.ready(ctx, pr.Model)
 	if err != nil {
 		return nil, err
+	}
+	if l.State == pb.InstanceState_INSTANCE_STATE_LIVE {
+		return servedOf(pr.Model, nil) // with nothing to load there is no canary
 	}
 	// READY is what it says itself.
 	if worked := a.worked.Swap(nil); worked == nil || time.Since(*worked) > worksOn {
@@ -55,7 +59,7 @@ func (a *attached) promote(ctx context.Context, pr Promotion) (*pb.ModelRef, err
 			return nil, fmt.Errorf("%w: the model server reports READY, but a canary failed: %w", hastate.ErrPrecondition, err)
 		}
 	}
-	return servedOf(pr.Model, modelsOf(models))
+	return servedOf(pr.Model, modelsOf(l.Models))
 }
 
 // servedOf finds the model that is served. A server that shows no digests is not asked for one:
@@ -76,9 +80,9 @@ func servedOf(asked *pb.ModelRef, models []*pb.ModelRef) (*pb.ModelRef, error) {
 	return first, nil
 }
 
-// ready waits until the server is READY with the asked model, and returns those that it has. It
+// ready waits until the server is READY with the asked model, or has nothing to load, and returns that look. It
 // is woken, or told to load, once.
-func (a *attached) ready(ctx context.Context, model *pb.ModelRef) ([]*pb.ModelRef, error) {
+func (a *attached) ready(ctx context.Context, model *pb.ModelRef) (preset.Look, error) {
 	told := false
 	once := func(order func(context.Context) error) error {
 		if told {
@@ -93,19 +97,19 @@ func (a *attached) ready(ctx context.Context, model *pb.ModelRef) ([]*pb.ModelRe
 		var err error
 		switch {
 		case l.Reach == preset.Refused || l.State == pb.InstanceState_INSTANCE_STATE_FAILED || l.NeedsKey:
-			return nil, fmt.Errorf("%w: the model server is not healthy: %s", hastate.ErrPrecondition, text(l.Reason))
-		case l.State == pb.InstanceState_INSTANCE_STATE_READY && !lacksDigest(model, l.Models):
-			return l.Models, nil
+			return l, fmt.Errorf("%w: the model server is not healthy: %s", hastate.ErrPrecondition, text(l.Reason))
+		case l.State == pb.InstanceState_INSTANCE_STATE_READY && !lacksDigest(model, l.Models), a.nothingToLoad(ctx, l, model):
+			return l, nil
 		case l.State == pb.InstanceState_INSTANCE_STATE_WARM:
 			err = once(func(ctx context.Context) error { return a.told("wake up", a.server.Wake(ctx)) })
 		case l.State == pb.InstanceState_INSTANCE_STATE_LIVE, l.State == pb.InstanceState_INSTANCE_STATE_READY:
 			err = once(func(ctx context.Context) error { return a.load(ctx, model) })
 		}
 		if err != nil {
-			return nil, err
+			return l, err
 		}
 		if !pause(ctx, min(a.cfg.Interval, 100*time.Millisecond), nil) {
-			return nil, &hastate.OutcomeUnknownError{Reason: "timed out waiting for the model server to be READY: " + text(l.Reason)}
+			return l, &hastate.OutcomeUnknownError{Reason: "timed out waiting for the model server to be READY: " + text(l.Reason)}
 		}
 	}
 }

@@ -34,6 +34,7 @@ type watching struct {
 func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	w := &watching{attached: a, judge: verdict.New(a.limits), learnt: make(chan func(time.Time))}
+	defer a.activity.Store(nil)
 	defer w.wg.Wait()
 	defer cancel()
 	w.wg.Go(func() { w.repeat(ctx, w.lookOnce) })
@@ -54,7 +55,10 @@ func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 			w.judge.Pass(time.Now())
 			due = true
 		}
+		probing := w.probing.Load() // first, so that a canary that is abandoned now is in one of the two counts
 		w.judge.Abandoned(w.abandoned.Swap(0))
+		activity := w.judge.Activity(int(probing))
+		w.activity.Store(&activity)
 		if err := w.unsupported.Swap(nil); err != nil {
 			w.judge.CanaryUnsupported(*err)
 		}
@@ -86,6 +90,9 @@ func (w *watching) status() Status {
 	st := Status{
 		State: v.State, Cause: string(v.Cause), Reason: text(v.Reason),
 		InFlight: v.Evidence.Running, Queued: v.Evidence.Queued, Steps: v.Evidence.Steps, Still: v.Evidence.Still, Silent: v.Evidence.Silent,
+	}
+	if w.prepared(v.State) {
+		st.State, st.Reason = pb.InstanceState_INSTANCE_STATE_READY, "no model is in memory; the server loads one on demand"
 	}
 	if v.State != pb.InstanceState_INSTANCE_STATE_DOWN {
 		st.Models = w.models

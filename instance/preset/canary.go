@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // mentions reports whether the server's error message contains one of the lowercase phrases.
@@ -136,7 +137,32 @@ func (c *client) tryRoutes(ctx context.Context, model string) error {
 	}
 	cards, err := c.list(ctx)
 	if err == nil && !slices.ContainsFunc(cards, func(m card) bool { return m.ID == model }) {
-		return refusal.err() // the server does not have this model
+		if model != c.cfg.Model || model == "" || len(cards) == 0 {
+			return refusal.err() // the server has lost its model
+		}
+		return fmt.Errorf("%w: %s", ErrUnsupported, wrongModel(model, cards, func(m card) string { return m.ID }))
 	}
 	return fmt.Errorf("%w: the model accepts no completion, embedding or rerank request: %s", ErrUnsupported, refusal)
+}
+
+// wrongModel describes a configured model that is not among a server's models. It returns "" if
+// there is no such mismatch. A restart would not fix one, so it must not count as a failure.
+func wrongModel[M any](configured string, models []M, name func(M) string) string {
+	var names []string
+	for _, m := range models {
+		names = append(names, name(m))
+	}
+	if configured == "" || len(names) == 0 || slices.Contains(names, configured) {
+		return ""
+	}
+	slices.Sort(names)
+	return fmt.Sprintf("--instance-model is %q, but the server has %s", configured, short(strings.Join(slices.Compact(names), ", ")))
+}
+
+// noting adds a note, unless it is empty, to the reason of a server that has not loaded its model.
+func (l Look) noting(note string) Look {
+	if note != "" && l.State == pb.InstanceState_INSTANCE_STATE_LIVE {
+		l.Reason += "; " + note
+	}
+	return l
 }

@@ -148,3 +148,35 @@ func TestOllama_CanaryWithCappedContext(t *testing.T) {
 		}
 	}
 }
+
+func TestLoadsOnDemand(t *testing.T) {
+	type replies = map[string]reply
+	router := replies{"GET /models": ok(`{"data":[{"id":"a","status":{"value":"unloaded"}}]}`)}
+	for _, c := range []struct {
+		preset  string
+		answers replies
+		want    bool
+	}{
+		{"ollama", replies{"GET /api/tags": ok(`{"models":[{"name":"a:1"}]}`)}, true},
+		{"ollama", replies{"GET /api/tags": ok(`{"models":[]}`)}, false},
+		{"llamacpp", kept(router, replies{"GET /props": ok(`{"models_autoload":true}`)}), true},
+		{"llamacpp", kept(router, replies{"GET /props": ok(`{"models_autoload":false}`)}), false},
+	} {
+		s, is := open(t, c.preset, Config{Target: serve(t, &fake{answers: c.answers})}).(OnDemandLoader)
+		if !is || s.LoadsOnDemand(soon(t)) != c.want {
+			t.Errorf("%s with %v: want %v", c.preset, c.answers, c.want)
+		}
+	}
+}
+
+func TestLook_WrongModelName(t *testing.T) {
+	for name, answers := range map[string]map[string]reply{
+		"ollama":   kept(ollamaFake, map[string]reply{"GET /api/tags": ok(`{"models":[{"name":"a:1"}]}`)}),
+		"llamacpp": kept(llamaFake, map[string]reply{"GET /models": ok(`{"data":[{"id":"a:1","status":{"value":"unloaded"}}]}`)}),
+	} {
+		l := open(t, name, Config{Target: serve(t, &fake{answers: answers}), Model: "b:1"}).Look(soon(t))
+		if !strings.Contains(l.Reason, `--instance-model is "b:1", but the server has a:1`) {
+			t.Errorf("%s: %+v", name, l)
+		}
+	}
+}

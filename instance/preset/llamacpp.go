@@ -123,7 +123,7 @@ func (s *llamacpp) Look(ctx context.Context) Look {
 		return s.strange(ctx, "llamacpp", health)
 	}
 	if len(models) == 0 || models[0].Status != nil {
-		return s.lookAtRouter(ctx, models)
+		return s.lookAtRouter(ctx, models).noting(wrongModel(s.cfg.Model, models, func(m llama) string { return m.ID }))
 	}
 	found := []*pb.ModelRef{{Name: models[0].ID}}
 	var props struct {
@@ -319,4 +319,16 @@ func (s *llamacpp) Silence(ctx context.Context) error {
 		}
 		return p, err
 	})
+}
+
+// LoadsOnDemand implements OnDemandLoader. A router does, unless it runs with --no-models-autoload.
+func (s *llamacpp) LoadsOnDemand(ctx context.Context) bool {
+	var props struct {
+		Autoload bool `json:"models_autoload"`
+	}
+	if a, err := s.get(ctx, "/props"); err != nil || !a.ok() || a.read(&props) != nil || !props.Autoload {
+		return false
+	}
+	models, err := s.models(ctx)
+	return err == nil && len(models) > 0
 }

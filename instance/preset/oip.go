@@ -108,7 +108,7 @@ func (s *oip) Look(ctx context.Context) Look {
 	index := s.cachedIndex(ctx, ready)
 	// An index that could not be refreshed must not hide a model that has become ready since.
 	listed := index.listed && (index.err == nil || s.firstReady(index.entries) != "")
-	l := s.judge(ready, evidence, index.entries, listed)
+	l := s.judge(ready, evidence, index.entries, listed).noting(wrongModel(s.model, index.entries, func(e entry) string { return e.Name }))
 	if index.err != nil && !errors.Is(index.err, ErrUnsupported) {
 		l.Warning = short("cannot list its models: " + strings.TrimSuffix(hastate.Reason(index.err), asksForKey))
 		if ready && !listed && s.model != "" {

@@ -90,6 +90,8 @@ type ollama struct {
 	told atomic.Pointer[string]
 	// capped caches contextCap for one model.
 	capped atomic.Pointer[contextCap]
+	// store caches the list of pulled models.
+	store atomic.Pointer[storeList]
 
 	mu sync.Mutex
 	// held are the models that have been in memory since a former look.
@@ -177,7 +179,11 @@ func (s *ollama) Look(ctx context.Context) Look {
 	if !a.ok() {
 		return s.strange(ctx, "ollama", a)
 	}
-	return s.state(a.asked, s.settled(ctx, models), len(models))
+	l := s.state(a.asked, s.settled(ctx, models), len(models))
+	if l.State != pb.InstanceState_INSTANCE_STATE_LIVE || s.cfg.Model == "" || s.told.Load() != nil {
+		return l
+	}
+	return l.noting(wrongModel(s.model(), s.recentlyStored(ctx), func(m stored) string { return m.Name }))
 }
 
 // state is how the server stands with some models in memory, out of those that it lists.
@@ -394,16 +400,7 @@ func (s *ollama) Load(ctx context.Context, model *pb.ModelRef) error {
 
 // reading is how long it may take to read a model from a slow disk; 0: its size is not known.
 func (s *ollama) reading(ctx context.Context, name string) time.Duration {
-	var list struct {
-		Models []struct {
-			Name string
-			Size int64
-		}
-	}
-	if a, err := s.get(ctx, "/api/tags"); err != nil || !a.ok() || a.read(&list) != nil {
-		return 0
-	}
-	for _, m := range list.Models {
+	for _, m := range s.stored(ctx) {
 		if m.Name == name {
 			return time.Duration(min(max(m.Size, 0)/loadRate, longestRead)) * time.Second
 		}

@@ -52,6 +52,12 @@ type Idler interface {
 	Idle(ctx context.Context) (bool, error)
 }
 
+// OnDemandLoader is a Server that may load a model when a request names it.
+type OnDemandLoader interface {
+	// LoadsOnDemand reports whether the server does that, and has a model to load.
+	LoadsOnDemand(ctx context.Context) bool
+}
+
 // Nudger is a Server whose engine may sleep without a sign of it, and would not survive a Canary then.
 type Nudger interface {
 	// Nudge is a canary that does such an engine no harm. It may take longer than Canary, and succeeds while the

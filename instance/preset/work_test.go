@@ -199,7 +199,7 @@ func TestCanary(t *testing.T) {
 		{"embeddings", "vllm", "e", map[string]reply{"POST /v1/embeddings": ok(`{}`)}, "POST /v1/embeddings", `{"input":"a","model":"e"}`, nil},
 		{"engine error", "vllm", "m", map[string]reply{"POST /v1/completions": says(500, `{"error":{"message":"EngineCore encountered an issue.","type":"InternalServerError","code":500}}`)}, "POST /v1/completions", "", hastate.ErrPrecondition},
 		{"only hears", "vllm", "", kept(vllmFake, map[string]reply{"POST /v1/completions": says(400, `{"error":{"message":"The model does not support Completions API","code":400}}`)}), "POST /v1/embeddings", "", ErrUnsupported},
-		{"not that model", "vllm", "other", kept(vllmFake, map[string]reply{"POST /v1/completions": not(404)}), "POST /v1/completions", "", hastate.ErrPrecondition},
+		{"not that model", "vllm", "other", kept(vllmFake, map[string]reply{"POST /v1/completions": not(404)}), "POST /v1/completions", "", ErrUnsupported},
 		{"saturated", "tgi", "", map[string]reply{"POST /generate": says(429, `{"error":"Model is overloaded","error_type":"overloaded"}`)}, "POST /generate", "", ErrBusy},
 		{"token", "sglang", "", map[string]reply{"POST /generate": ok(`{}`)}, "POST /generate", "", nil},
 		{"no generation", "sglang", "", map[string]reply{"POST /generate": not(400), "GET /health_generate": ok("")}, "GET /health_generate", "", nil},

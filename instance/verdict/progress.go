@@ -26,6 +26,10 @@ type work struct {
 	prompt bool
 	// parts is the newest count of Served.
 	parts uint64
+	// advances counts the readings that showed a step, or a part of a prompt read.
+	advances uint64
+	// offered is set if a gate has waited for a response since the engine last showed no work.
+	offered bool
 }
 
 // requests are those that the engine has.
@@ -73,6 +77,10 @@ func (j *Judge) learn(until time.Duration, p preset.Progress) {
 		j.advanced(j.hasOtherWork(p))
 		j.prompt = !stepped
 	}
+	if stepped || read {
+		j.advances++
+	}
+	j.offered = j.offered && requests(p) > 0
 	j.trackQueue(last, p)
 	j.prompt = j.prompt || first || changed
 	j.settle(until, p)
@@ -94,7 +102,7 @@ func (j *Judge) learn(until time.Duration, p preset.Progress) {
 func (j *Judge) Served(now time.Time, parts uint64, busy bool) {
 	j.Pass(now)
 	more := parts != j.parts
-	j.parts = parts
+	j.parts, j.offered = parts, j.offered || busy
 	if !j.uncounted && !j.read.Hidden {
 		return
 	}
