@@ -10,6 +10,10 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
+// ReasonOnDemand is in the reason of an instance that is READY without a model. Unlike a server
+// that never reports its model, it will report the one that it loads.
+const ReasonOnDemand = "no model is in memory; the server loads one on demand"
+
 // preparedFor is how long a prepared server counts as READY if no promotion follows. It has to
 // outlast the drain of the old primary.
 const preparedFor = 5 * time.Minute

@@ -92,7 +92,7 @@ func (w *watching) status() Status {
 		InFlight: v.Evidence.Running, Queued: v.Evidence.Queued, Steps: v.Evidence.Steps, Still: v.Evidence.Still, Silent: v.Evidence.Silent,
 	}
 	if w.prepared(v.State) {
-		st.State, st.Reason = pb.InstanceState_INSTANCE_STATE_READY, "no model is in memory; the server loads one on demand"
+		st.State, st.Reason = pb.InstanceState_INSTANCE_STATE_READY, ReasonOnDemand
 	}
 	if v.State != pb.InstanceState_INSTANCE_STATE_DOWN {
 		st.Models = w.models

@@ -7,8 +7,10 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/instance"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -146,7 +148,7 @@ func (x *groupServer) shown(group string, want *pb.ModelRef) error {
 		if has.GetDigest() != "" || registered { // the node beside it has not looked yet if it was registered just now
 			return nil
 		}
-		if i.GetState() == pb.InstanceState_INSTANCE_STATE_READY {
+		if i.GetState() == pb.InstanceState_INSTANCE_STATE_READY && !strings.Contains(i.GetReason(), instance.ReasonOnDemand) {
 			silent = i.GetNodeId()
 		}
 	}

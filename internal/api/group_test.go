@@ -16,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/instance"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -247,17 +248,19 @@ func TestConfigure_ModelThatNobodyShows(t *testing.T) {
 		shows      *pb.ModelRef
 		registered bool
 		want       codes.Code
+		reason     string
 	}{
 		{state: ready, want: codes.FailedPrecondition},
 		{state: ready, shows: started, want: codes.FailedPrecondition},
 		{state: ready, shows: started, registered: true, want: codes.OK}, // just now: it will
-		{state: live, want: codes.OK},                                    // it may load that yet
+		{state: ready, reason: instance.ReasonOnDemand, want: codes.OK},
+		{state: live, want: codes.OK}, // it may load that yet
 	} {
 		state, want := c.state, c.want
 		r := newRig(t, "n1")
 		r.lock(func() {
 			r.groups["default"] = &pb.Group{Name: "default"}
-			r.instances = []*pb.Instance{{Group: "default", NodeId: "n1", State: state, Model: c.shows}}
+			r.instances = []*pb.Instance{{Group: "default", NodeId: "n1", State: state, Model: c.shows, Reason: c.reason}}
 			if c.registered {
 				r.models = []*pb.ModelVersion{{Ref: versionOf("1")}}
 			}
