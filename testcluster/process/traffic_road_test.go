@@ -39,12 +39,17 @@ func newRoad(t *testing.T, preset, config string) *road {
 	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	model := ""
+	if preset == "ollama" {
+		// Without it the first primary is promoted with no model, and reports whichever a client loads.
+		model = "llama:1"
+	}
 	r.cluster = newCluster(t, options{profile: *trafficProfile, nodeArgs: func(id string) []string {
 		at := addresses(t, 3)
 		r.engines[id] = engine{api: at[0], control: at[1]}
 		r.gates[id], r.journals[id] = at[2], filepath.Join(dir, id+".begun")
 		return []string{
-			"--config", file, "--gate-listen", at[2], "--log-level", "warn",
+			"--config", file, "--gate-listen", at[2], "--log-level", "warn", "--instance-model=" + model,
 			"--instance-kind", preset, "--instance-target", "http://" + at[0], "--instance-address", at[0], "--instance-interval", "250ms",
 			"--", enginePath, "-dialect", preset, "-http", at[0], "-control", at[1], "-models", "llama:1,llama:2", "-journal", r.journals[id],
 			"-slots", "4096", "-queue", "60000", "-prefill-per-token", "0", "-tokens-per-second", fmt.Sprint(*trafficSpeed), "-hurry", "20",
