@@ -1,0 +1,58 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package retry
+
+import (
+	"context"
+	"errors"
+	"math"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestBackoff_DoublesUpToMax(t *testing.T) {
+	b := Backoff{First: 10, Max: 55}
+	for range 2 {
+		for i, want := range []time.Duration{10, 20, 40, 55, 55} {
+			if got := b.Next(); got != want {
+				t.Fatalf("delay %d is %d, want %d", i, got, want)
+			}
+		}
+		b.Reset()
+	}
+	if got := Delay(math.MaxInt, time.Second, math.MaxInt64/2); got != math.MaxInt64/2 {
+		t.Errorf("after countless failures: %v", got)
+	}
+}
+
+func TestBackoff_JitterStaysInTheUpperHalf(t *testing.T) {
+	b, seen := Backoff{First: time.Second, Max: time.Second, Jitter: true}, map[time.Duration]bool{}
+	for range 100 {
+		d := b.Next()
+		if seen[d] = true; d < time.Second/2 || d > time.Second {
+			t.Fatalf("delay %v", d)
+		}
+	}
+	if len(seen) == 1 {
+		t.Error("no jitter")
+	}
+}
+
+func TestSleep(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+		start, wake := time.Now(), make(chan struct{})
+		close(wake)
+		if err := SleepOrWake(ctx, time.Second, wake); err != nil || time.Since(start) != 0 {
+			t.Errorf("woken: %v after %v", err, time.Since(start))
+		}
+		if err := Sleep(ctx, time.Second); err != nil || time.Since(start) != time.Second {
+			t.Errorf("slept: %v after %v", err, time.Since(start))
+		}
+		if err := Sleep(ctx, time.Hour); !errors.Is(err, context.DeadlineExceeded) || time.Since(start) != 3*time.Second {
+			t.Errorf("canceled: %v after %v", err, time.Since(start))
+		}
+	})
+}
