@@ -1,0 +1,100 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package auth
+
+import (
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+)
+
+// Principal is a caller's identity. The zero value is a caller without a certificate.
+type Principal struct {
+	// Name is the certificate's common name, or else its first DNS name.
+	Name string
+	Role Role
+	// Groups limits an App to these groups, sorted. Empty means all groups.
+	Groups []string
+	// CertID identifies the certificate for revocation.
+	CertID string
+
+	cert *x509.Certificate
+}
+
+// FromCertificate returns the principal of a certificate, which it does not verify. A malformed,
+// unknown or repeated role is an error, and the caller must then be denied. With an error, only
+// Name and CertID are set.
+func FromCertificate(cert *x509.Certificate) (Principal, error) {
+	p := Principal{Name: cert.Subject.CommonName, CertID: CertID(cert)}
+	if p.Name == "" && len(cert.DNSNames) > 0 {
+		p.Name = cert.DNSNames[0]
+	}
+	role, groups, err := parseURIs(cert.URIs)
+	if err != nil {
+		return p, err
+	}
+	p.Role, p.Groups, p.cert = role, groups, cert
+	return p, nil
+}
+
+func parseURIs(uris []*url.URL) (role Role, groups []string, err error) {
+	for _, u := range uris {
+		if u.Scheme != uriScheme { // net/url has made it lowercase
+			continue
+		}
+		value, ok := strings.CutPrefix(u.Path, "/")
+		if !ok || value == "" || u.Host != roleHost && u.Host != groupHost || u.User != nil || u.RawQuery != "" || u.ForceQuery || u.Fragment != "" {
+			return NoRole, nil, fmt.Errorf("malformed URI %q: use hastate://role/ROLE or hastate://group/NAME", u)
+		}
+		if u.Host == groupHost {
+			groups = append(groups, value)
+			continue
+		}
+		if role != NoRole {
+			return NoRole, nil, errors.New("more than one role")
+		}
+		if role, err = ParseRole(value); err != nil {
+			return NoRole, nil, err
+		}
+	}
+	if len(groups) > 0 && role != App {
+		return NoRole, nil, errors.New("only the role app can be limited to groups")
+	}
+	slices.Sort(groups)
+	return role, slices.Compact(groups), nil
+}
+
+// certIDBytes is the length of a certificate ID before hex encoding.
+const certIDBytes = 16
+
+// CertID returns the ID by which a certificate is revoked: 32 hex digits of the SHA-256 of its
+// signed part. The usual fingerprint would not do: it covers the signature, and a holder can
+// change an ECDSA signature without making it invalid.
+func CertID(cert *x509.Certificate) string {
+	sum := sha256.Sum256(cert.RawTBSCertificate)
+	return hex.EncodeToString(sum[:certIDBytes])
+}
+
+// CheckCertID returns an error unless id has the form that CertID returns.
+func CheckCertID(id string) error {
+	if raw, err := hex.DecodeString(id); err != nil || len(raw) != certIDBytes || id != strings.ToLower(id) {
+		return fmt.Errorf("a certificate ID is %d lowercase hex digits", 2*certIDBytes)
+	}
+	return nil
+}
+
+// NamesNode reports whether the certificate is valid for a node ID. It applies the rule by which
+// peers verify that node as a server, so wildcards match.
+func (p Principal) NamesNode(id string) bool {
+	return p.cert != nil && id != "" && p.cert.VerifyHostname(id) == nil
+}
+
+// InGroup reports whether the principal's group limit, if it has one, includes group.
+func (p Principal) InGroup(group string) bool {
+	return len(p.Groups) == 0 || slices.Contains(p.Groups, group)
+}
