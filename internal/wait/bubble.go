@@ -1,0 +1,36 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package wait
+
+import (
+	"time"
+
+	"github.com/hastate/hastate/internal/clock"
+)
+
+// bubbleStart is the time at which every testing/synctest bubble starts.
+var bubbleStart = time.Date(2000, time.January, 1, 0, 0, 0, 0, time.UTC)
+
+// Elapse lets d pass on the fake clock of a testing/synctest bubble, which takes no real time.
+// It panics outside a bubble, where it would be a sleep.
+func Elapse(d time.Duration) {
+	mustBeInBubble()
+	time.Sleep(d) //nolint:forbidigo // fake time
+}
+
+// BubbleClock is a clock.Clock that follows the fake clock of a testing/synctest bubble, as clock.Boot does not.
+// It reads one hour when the bubble starts, and panics outside a bubble.
+type BubbleClock struct{}
+
+// Now implements clock.Clock.
+func (BubbleClock) Now() clock.Instant {
+	mustBeInBubble()
+	return clock.Instant(time.Hour + time.Since(bubbleStart))
+}
+
+// mustBeInBubble relies on the fake clock having no monotonic reading, which Round(0) strips from a real time.
+func mustBeInBubble() {
+	if now := time.Now(); now != now.Round(0) { //nolint:staticcheck // Equal ignores the difference
+		panic("wait: not inside synctest.Test")
+	}
+}
