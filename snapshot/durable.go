@@ -4,10 +4,11 @@ package snapshot
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"github.com/hastate/hastate/internal/fsutil"
 )
 
 // The steps that a Fault sees.
@@ -119,14 +120,4 @@ func (d folder) drop(records, data []string) error {
 }
 
 // sync makes the names in the folder durable.
-func (d folder) sync() error {
-	f, err := os.Open(d.path)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = f.Close() }() // only synced
-	if err := f.Sync(); err != nil {
-		return fmt.Errorf("sync directory %s: %w", d.path, err)
-	}
-	return nil
-}
+func (d folder) sync() error { return fsutil.SyncDir(d.path) }

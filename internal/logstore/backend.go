@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/indexes"
+	"github.com/hastate/hastate/internal/indexset"
 )
 
 // Kind is how a log is kept on disk.
@@ -35,7 +35,7 @@ type stableValue struct{ key, value []byte }
 // method returns, and any error of one is final. Reads may run beside everything.
 type backend interface {
 	// stored are the indexes that were there at open.
-	stored() indexes.Set
+	stored() indexset.Set
 	// bytes is about what those entries take.
 	bytes() (int64, error)
 	// store puts entries; gaps and overwrites are allowed.

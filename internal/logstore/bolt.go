@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
-	"github.com/hastate/hastate/internal/indexes"
+	"github.com/hastate/hastate/internal/indexset"
 )
 
 // deleteChunk is how many indexes one transaction of bbolt removes. Between two of
@@ -24,10 +24,10 @@ const deleteChunk = 512
 type bolt struct {
 	db    *raftboltdb.BoltStore
 	path  string
-	found indexes.Set
+	found indexset.Set
 }
 
-func (b *bolt) stored() indexes.Set             { return b.found }
+func (b *bolt) stored() indexset.Set            { return b.found }
 func (b *bolt) remove(first, last uint64) error { return b.db.DeleteRange(first, last) }
 func (b *bolt) chunk() uint64                   { return deleteChunk }
 func (b *bolt) close() error                    { return b.db.Close() }

@@ -22,7 +22,8 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/boltfile"
 	"github.com/hastate/hastate/internal/diskerr"
-	"github.com/hastate/hastate/internal/indexes"
+	"github.com/hastate/hastate/internal/fsutil"
+	"github.com/hastate/hastate/internal/indexset"
 )
 
 const (
@@ -44,7 +45,7 @@ type boltFileOpener struct {
 	path    string
 	file    *os.File
 	buckets []string
-	found   indexes.Set
+	found   indexset.Set
 }
 
 func (o *boltFileOpener) open(path string, flag int, mode os.FileMode) (*os.File, error) {
@@ -110,7 +111,7 @@ func (o *boltFileOpener) visit(bucket, key []byte) error {
 	if n := len(o.found); n > 0 && o.found[n-1].Last+1 == index {
 		o.found[n-1].Last = index
 	} else {
-		o.found = append(o.found, indexes.Run{First: index, Last: index})
+		o.found = append(o.found, indexset.Run{First: index, Last: index})
 	}
 	return nil
 }
@@ -161,19 +162,7 @@ func create(path string) error {
 	if err := os.Remove(fresh); err != nil {
 		return fmt.Errorf("create log file: %w", err)
 	}
-	return syncDir(filepath.Dir(path))
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return fmt.Errorf("sync directory: %w", err)
-	}
-	defer func() { _ = d.Close() }() // only synced
-	if err := d.Sync(); err != nil {
-		return fmt.Errorf("sync directory %s: %w", dir, err)
-	}
-	return nil
+	return fsutil.SyncDir(filepath.Dir(path))
 }
 
 // openBolt opens or makes the file, takes its lock and checks it.

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/fsutil"
 )
 
 const (
@@ -64,7 +65,7 @@ func Migrate(dir string, to Kind, logger *slog.Logger) (Migrated, error) {
 	if err := copyLog(Options{Path: old, Kind: from, Logger: logger}, Options{Path: fresh + newSuffix, Kind: to, Logger: logger}); err != nil {
 		return m, err
 	}
-	if err := errors.Join(os.Rename(old, old+oldSuffix), syncDir(dir)); err != nil {
+	if err := errors.Join(os.Rename(old, old+oldSuffix), fsutil.SyncDir(dir)); err != nil {
 		return m, fmt.Errorf("move the old log aside: %w", err)
 	}
 	if _, err := resume(dir); err != nil {
@@ -94,7 +95,7 @@ func resume(dir string) (Kind, error) {
 				return "", fmt.Errorf("move the new log into place: %w", err)
 			}
 		}
-		if err := errors.Join(syncDir(dir), os.RemoveAll(old), syncDir(dir)); err != nil {
+		if err := errors.Join(fsutil.SyncDir(dir), os.RemoveAll(old), fsutil.SyncDir(dir)); err != nil {
 			return "", fmt.Errorf("finish the migration: %w", err)
 		}
 		return to, nil

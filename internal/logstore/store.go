@@ -14,7 +14,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/indexes"
+	"github.com/hastate/hastate/internal/indexset"
 )
 
 // DefaultCacheBytes bounds the cache of the newest entries.
@@ -83,7 +83,7 @@ type Store struct {
 
 	mu sync.RWMutex
 	// stored are the indexes on disk. Guarded by mu.
-	stored indexes.Set
+	stored indexset.Set
 	// times knows when entries were stored. Guarded by mu.
 	times times
 	// tail caches the newest entries. Guarded by mu.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/indexes"
+	"github.com/hastate/hastate/internal/indexset"
 )
 
 // Store makes entries durable, all or none. One that the log has already takes the place
@@ -51,7 +51,7 @@ func (l *Log) Delete(first, last uint64) error {
 	if lo > hi {
 		return nil
 	}
-	err := l.append(func(f *frame) { putDelete(f, indexes.Run{First: lo, Last: hi}) },
+	err := l.append(func(f *frame) { putDelete(f, indexset.Run{First: lo, Last: hi}) },
 		func(*segment, uint32, uint32) { l.contents.remove(lo, hi) })
 	if err == nil {
 		l.retire()

@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/indexes"
+	"github.com/hastate/hastate/internal/indexset"
 )
 
 // FuzzRecord: a record of any bytes is an error or is read whole, and what is read and
@@ -23,10 +23,10 @@ func FuzzRecord(f *testing.F) {
 		f.Add(unframe(nil, fr.buf)[lengthBytes:fr.n])
 	}
 	add(func(fr *frame) { putEntry(fr, randomEntry(rand.New(rand.NewPCG(1, 1)), 7)) })
-	add(func(fr *frame) { putDelete(fr, indexes.Run{First: 3, Last: 9}) })
+	add(func(fr *frame) { putDelete(fr, indexset.Run{First: 3, Last: 9}) })
 	add(func(fr *frame) { putValue(fr, value{"CurrentTerm", []byte("12345678")}) })
 	add(func(fr *frame) {
-		putHeader(fr, header{segment: 3, capacity: 9, before: end{7, 2}, stored: indexes.Set{{First: 1, Last: 2}, {First: 5, Last: 9}}, values: []value{{"a", []byte("b")}}})
+		putHeader(fr, header{segment: 3, capacity: 9, before: end{7, 2}, stored: indexset.Set{{First: 1, Last: 2}, {First: 5, Last: 9}}, values: []value{{"a", []byte("b")}}})
 	})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		record, n, err := decodeRecord(b)
@@ -40,7 +40,7 @@ func FuzzRecord(f *testing.F) {
 			putHeader(&fr, r)
 		case *raft.Log:
 			putEntry(&fr, r)
-		case indexes.Run:
+		case indexset.Run:
 			putDelete(&fr, r)
 		case value:
 			putValue(&fr, r)

@@ -18,7 +18,8 @@ import (
 	"github.com/hashicorp/raft"
 	"golang.org/x/sys/unix"
 
-	"github.com/hastate/hastate/internal/indexes"
+	"github.com/hastate/hastate/internal/fsutil"
+	"github.com/hastate/hastate/internal/indexset"
 )
 
 const (
@@ -195,7 +196,7 @@ func create(dir string, size int64) error {
 	if err := os.Rename(fresh, dir); err != nil {
 		return err
 	}
-	return syncDir(filepath.Dir(dir))
+	return fsutil.SyncDir(filepath.Dir(dir))
 }
 
 func lockDir(dir string) (*os.File, error) {
@@ -248,7 +249,7 @@ func (l *Log) release() error {
 }
 
 // Stored returns the indexes that the log has.
-func (l *Log) Stored() indexes.Set {
+func (l *Log) Stored() indexset.Set {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return slices.Clone(l.contents.stored)

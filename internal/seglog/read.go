@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/diskerr"
+	"github.com/hastate/hastate/internal/fsutil"
 )
 
 const (
@@ -201,7 +202,7 @@ func (l *Log) next() error {
 		return ErrClosed // and its files with it
 	}
 	l.refused = err
-	if e := errors.Join(os.WriteFile(suspectPath(l.dir), []byte(err.Error()+"\n"), fileMode), syncDir(filepath.Dir(l.dir))); e != nil {
+	if e := errors.Join(os.WriteFile(suspectPath(l.dir), []byte(err.Error()+"\n"), fileMode), fsutil.SyncDir(filepath.Dir(l.dir))); e != nil {
 		l.logger.Warn("cannot mark the log as corrupt for the next start", "path", l.dir, "error", e)
 	}
 	l.damaged(err)

@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/indexes"
+	"github.com/hastate/hastate/internal/indexset"
 )
 
 // formatVersion is that of the segments. Those of a newer one are refused.
@@ -56,7 +56,7 @@ type header struct {
 	// before is how far the segment before it goes; zero in the first one of all.
 	before end
 	// stored are the indexes that the log had when the segment was begun.
-	stored indexes.Set
+	stored indexset.Set
 	values []value
 }
 
@@ -91,7 +91,7 @@ func decodeRecord(b []byte) (record any, length int, err error) {
 	case kindEntry:
 		record = decodeEntry(&c)
 	case kindDelete:
-		record = indexes.Run{First: c.uint64(), Last: c.uint64()}
+		record = indexset.Run{First: c.uint64(), Last: c.uint64()}
 	case kindValue:
 		record = value{name: string(c.bytes()), data: c.bytes()}
 	default:
@@ -134,7 +134,7 @@ func decodeEntry(c *cursor) *raft.Log {
 	return l
 }
 
-func putDelete(f *frame, r indexes.Run) {
+func putDelete(f *frame, r indexset.Run) {
 	b := binary.BigEndian.AppendUint64([]byte{kindDelete}, r.First)
 	f.put(binary.BigEndian.AppendUint64(b, r.Last))
 }
@@ -173,7 +173,7 @@ func decodeHeader(c *cursor) header {
 	}
 	h := header{segment: c.uint32(), capacity: c.uint32(), before: end{sectors: c.uint32(), appends: c.uint32()}}
 	for range c.count(maxRuns) {
-		r := indexes.Run{First: c.uint64(), Last: c.uint64()}
+		r := indexset.Run{First: c.uint64(), Last: c.uint64()}
 		if n := len(h.stored); c.err == nil && (r.First == 0 || r.Last < r.First || r.Last == math.MaxUint64 || n > 0 && r.First <= h.stored[n-1].Last+1) {
 			c.err = errors.New("the indexes in a header are out of order")
 		}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/indexes"
+	"github.com/hastate/hastate/internal/indexset"
 )
 
 // location is where an entry lies.
@@ -25,7 +25,7 @@ type location struct {
 
 // contents are what the appends add up to.
 type contents struct {
-	stored indexes.Set
+	stored indexset.Set
 	at     map[uint64]location
 	// values by name; their order in headers is that of the names.
 	values map[string][]byte
@@ -88,7 +88,7 @@ func (c *contents) replay(in *segment, a found) error {
 				return fmt.Errorf("invalid entry index %d", r.Index)
 			}
 			c.store(r.Index, location{in: in, position: a.position, number: a.number, offset: uint32(offset + lengthBytes), length: uint32(length), term: r.Term, kind: r.Type})
-		case indexes.Run:
+		case indexset.Run:
 			c.remove(r.First, r.Last)
 		case value:
 			c.values[r.name] = append([]byte(nil), r.data...)
@@ -109,7 +109,7 @@ func (c *contents) begin(in *segment, h header) error {
 		h.values[i].data = append([]byte(nil), v.data...)
 		c.values[v.name] = h.values[i].data
 	}
-	c.stored, c.head = append(indexes.Set(nil), h.stored...), h
+	c.stored, c.head = append(indexset.Set(nil), h.stored...), h
 	return nil
 }
 
@@ -132,7 +132,7 @@ func (c *contents) meets(held end, next header) error {
 	return nil
 }
 
-func equalSets(a, b indexes.Set) bool {
+func equalSets(a, b indexset.Set) bool {
 	if len(a) != len(b) {
 		return false
 	}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/indexes"
+	"github.com/hastate/hastate/internal/indexset"
 )
 
 // paper is a segment's file that is written by hand.
@@ -46,7 +46,7 @@ func (p *paper) sector(n uint32) []byte { return sectorAt(p.bytes, n) }
 
 func head(h header) func(*frame) { return func(f *frame) { putHeader(f, h) } }
 func del(first, last uint64) func(*frame) {
-	return func(f *frame) { putDelete(f, indexes.Run{First: first, Last: last}) }
+	return func(f *frame) { putDelete(f, indexset.Run{First: first, Last: last}) }
 }
 
 func val(name, data string) func(*frame) {
@@ -74,7 +74,7 @@ func openPapers(t *testing.T, atOnce int64, papers ...*paper) (*Log, error) {
 func TestScan_RefusesWhatNoCrashLeaves(t *testing.T) {
 	one := func() *paper { return newPaper(1).next(head(header{segment: 1})).next(ent(1, 900)).next(ent(2, 10)) }
 	after := func(p *paper, first, last uint64, values ...value) header {
-		return header{segment: p.segment + 1, before: p.end, stored: indexes.Set{{First: first, Last: last}}, values: values}
+		return header{segment: p.segment + 1, before: p.end, stored: indexset.Set{{First: first, Last: last}}, values: values}
 	}
 	for name, c := range map[string]struct {
 		files func() []*paper

@@ -13,6 +13,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/hastate/hastate/internal/fsutil"
 )
 
 const (
@@ -126,7 +128,7 @@ func createSegment(dir string, number uint32, size int64) (s *segment, err error
 	if err := os.Rename(path+newSuffix, path); err != nil {
 		return nil, err
 	}
-	if err := syncDir(dir); err != nil {
+	if err := fsutil.SyncDir(dir); err != nil {
 		return nil, err
 	}
 	return s, nil
@@ -250,7 +252,7 @@ func (s *segment) recycle(dir string, number uint32) (*segment, error) {
 	if err := os.Rename(filepath.Join(dir, fileName(s.number)), filepath.Join(dir, fileName(number))); err != nil {
 		return nil, err
 	}
-	if err := syncDir(dir); err != nil {
+	if err := fsutil.SyncDir(dir); err != nil {
 		return nil, err
 	}
 	return &segment{number: number, file: s.file, direct: s.direct, capacity: s.capacity}, nil
@@ -264,13 +266,5 @@ func (s *segment) remove(dir string) error {
 	if err := s.close(); err != nil {
 		return err
 	}
-	return syncDir(dir)
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return fsutil.SyncDir(dir)
 }

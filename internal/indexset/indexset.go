@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package indexes is a set of log indexes that consists of few runs.
-package indexes
+// Package indexset is a set of log indexes that consists of few runs.
+package indexset
 
 import "slices"
 
