@@ -62,7 +62,7 @@ func (c *Client) call(ctx context.Context, kind Kind, fn func(ctx context.Contex
 // within it although there is a leader: all are slow then, and an attempt that is cut off and
 // made again would have to wait behind all others once more.
 func (c *Client) callWithin(ctx context.Context, kind Kind, patience *time.Duration, fn func(ctx context.Context, cc grpc.ClientConnInterface) error) error {
-	var back backoff
+	back := newBackoff()
 	var last error
 	slow := true // all endpoints of this round
 	redirects := 0
@@ -97,7 +97,7 @@ func (c *Client) callWithin(ctx context.Context, kind Kind, patience *time.Durat
 			continue
 		}
 		redirects = 0
-		if back.wait(ctx) != nil {
+		if back.Wait(ctx) != nil {
 			return c.gaveUp(ctx, attempt, last, err)
 		}
 		if slow && !c.leaderless.Load() {

@@ -60,7 +60,7 @@ func (g *guard) recv(receive func() error) error {
 // endpoint and no waiting can mend. Once an endpoint has sent something, refusals are no such
 // errors: what was granted before may be granted again, and nobody would begin the watch anew.
 func (c *Client) follow(ctx context.Context, what string, stream func(ctx context.Context, cc grpc.ClientConnInterface, g *guard) error) error {
-	var back backoff
+	back := newBackoff()
 	first, silence := c.opts.AttemptTimeout, silenceAttempts*c.opts.AttemptTimeout
 	refused, granted := make(refusals), false
 	for {
@@ -100,10 +100,10 @@ func (c *Client) follow(ctx context.Context, what string, stream func(ctx contex
 		c.log.Warn("watch failed, resuming at another node", "watch", what, "address", ep.addr, "error", err)
 		c.pool.blame(ep, err)
 		if g.heard {
-			back.reset()
+			back.Reset()
 			first = c.opts.AttemptTimeout
 		}
-		if back.wait(ctx) != nil {
+		if back.Wait(ctx) != nil {
 			return context.Cause(ctx)
 		}
 	}

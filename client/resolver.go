@@ -68,7 +68,7 @@ func (r *primaryResolver) run(ctx context.Context) {
 		r.cc.ReportError(fmt.Errorf("group %q: %w: no node has reported the primary yet", r.group, ErrNoPrimary))
 	})
 	defer quiet.Stop()
-	var back backoff
+	back := newBackoff()
 	for {
 		err := r.c.followPrimary(ctx, r.group, func(p Primary) {
 			quiet.Stop()
@@ -80,7 +80,7 @@ func (r *primaryResolver) run(ctx context.Context) {
 		// It was refused, or the client was closed before the channel. The error is given as a
 		// text: gRPC would end with its status also RPCs that wait.
 		r.cc.ReportError(fmt.Errorf("follow the primary of group %q: %s", r.group, err.Error()))
-		if back.wait(ctx) != nil {
+		if back.Wait(ctx) != nil {
 			return
 		}
 	}

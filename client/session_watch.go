@@ -12,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -104,7 +105,7 @@ type sessionWatch struct {
 	// resting: it begins anew a little later. back grows until it has got past the current
 	// sessions: else a node that cannot keep up would list them again and again.
 	resting bool
-	back    backoff
+	back    retry.Backoff
 	// waiting are the bytes of events that came and were not handled. open are those that the
 	// node may still send.
 	waiting, open int64
@@ -117,7 +118,7 @@ type waitingChange struct {
 }
 
 func newSessionWatch(group, prefix string, after uint64) *sessionWatch {
-	return &sessionWatch{group: group, prefix: prefix, after: after, told: after > 0, news: make(chan struct{}, 1)}
+	return &sessionWatch{group: group, prefix: prefix, after: after, told: after > 0, back: newBackoff(), news: make(chan struct{}, 1)}
 }
 
 // follow calls on with what comes, until that or the watch ends. room is called when there is
@@ -220,7 +221,7 @@ func (w *sessionWatch) anew() (delay time.Duration) {
 	w.after = 0
 	w.again()
 	w.resting = true
-	return w.back.delay()
+	return w.back.Next()
 }
 
 func (w *sessionWatch) rested() {
@@ -284,7 +285,7 @@ func (w *sessionWatch) tell(n *pb.SharedWatchNotice) error {
 		w.add(waitingChange{SessionChange: SessionChange{Revision: complete}})
 	}
 	if w.after = complete; complete > 0 {
-		w.back.reset()
+		w.back.Reset()
 	}
 	return nil
 }

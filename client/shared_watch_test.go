@@ -136,10 +136,10 @@ func TestSharedWatches_CompactedRests(t *testing.T) {
 			return nil
 		})
 	}
-	if w.back.next < 8*backoffFirst {
-		t.Errorf("after 5 times it rests for %v", w.back.next)
+	if next := w.back.Next(); next < 8*w.back.First {
+		t.Errorf("after 5 times it rests for %v", next)
 	}
-	if err := w.tell(&pb.SharedWatchNotice{Revision: 9}); err != nil || w.back.next != 0 {
-		t.Errorf("past the current sessions it rests for %v, %v", w.back.next, err)
+	if err := w.tell(&pb.SharedWatchNotice{Revision: 9}); err != nil || w.back != newBackoff() {
+		t.Errorf("past the current sessions it rests for %v, %v", w.back, err)
 	}
 }

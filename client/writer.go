@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -98,7 +99,7 @@ type item struct {
 	maybe, maybeBefore bool
 	over               bool // an outcome was given
 	reopens            int
-	back               backoff // between attempts that found a full queue
+	back               retry.Backoff // between attempts that found a full queue
 }
 
 type outcome struct {
@@ -269,7 +270,7 @@ func (w *writer) run(ctx context.Context) {
 	var numbering sync.WaitGroup
 	numbering.Go(func() { w.number(ctx) })
 	defer numbering.Wait()
-	var back backoff
+	back := newBackoff()
 	patience := w.c.opts.AttemptTimeout
 	refused := make(refusals)
 	for w.waitQueue(ctx) {
@@ -282,7 +283,7 @@ func (w *writer) run(ctx context.Context) {
 			return
 		}
 		if errors.Is(err, errMoved) {
-			back.reset()
+			back.Reset()
 			patience = w.c.opts.AttemptTimeout
 			continue
 		}
@@ -305,14 +306,14 @@ func (w *writer) run(ctx context.Context) {
 		w.c.log.Warn("session stream failed, resending", "address", ep.addr, "error", err)
 		w.c.pool.blame(ep, err)
 		if answered {
-			back.reset()
+			back.Reset()
 			patience = w.c.opts.AttemptTimeout
 		} else if errors.Is(err, errSilent) {
 			// All nodes are slow rather than one hung: sending everything again and
 			// again would make them slower.
 			patience = min(2*patience, maxPatience*w.c.opts.AttemptTimeout)
 		}
-		if back.wait(ctx) != nil {
+		if back.Wait(ctx) != nil {
 			return
 		}
 	}

@@ -3,6 +3,7 @@
 package client
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -144,7 +145,8 @@ func (w *writer) expired(it *item, err error) {
 func (w *writer) later(it *item) {
 	w.unsend(it)
 	w.resting[it] = struct{}{}
-	time.AfterFunc(it.back.delay(), func() {
+	it.back = cmp.Or(it.back, newBackoff())
+	time.AfterFunc(it.back.Next(), func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		if _, ok := w.resting[it]; ok {

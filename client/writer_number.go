@@ -41,7 +41,7 @@ func (g *generation) answered(seq uint64) {
 // number gets a new generation whenever writes wait for one, until ctx ends. Reads, and
 // the stream, go on meanwhile.
 func (w *writer) number(ctx context.Context) {
-	var back backoff
+	back := newBackoff()
 	patience := w.c.opts.AttemptTimeout
 	for {
 		select {
@@ -58,11 +58,11 @@ func (w *writer) number(ctx context.Context) {
 		err := w.open(ctx, &patience)
 		switch {
 		case err == nil:
-			back.reset()
+			back.Reset()
 			patience = w.c.opts.AttemptTimeout
 		case lasting(err), refuses(err): // of all nodes
 			w.failUnnumbered(err)
-		case back.wait(ctx) != nil:
+		case back.Wait(ctx) != nil:
 			return
 		}
 		w.poke() // what still waits asks again

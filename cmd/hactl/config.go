@@ -14,6 +14,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/fsutil"
 	"github.com/hastate/hastate/internal/input"
 )
 
@@ -118,7 +119,7 @@ func (c config) save() error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return fmt.Errorf("write the configuration file: %w", err)
 	}
-	if err := writeFile(path, func(w io.Writer) error {
+	if err := fsutil.Replace(path, func(w io.Writer) error {
 		_, err := w.Write(raw)
 		return err
 	}); err != nil {
@@ -178,29 +179,4 @@ func cleanEndpoints(items []string) []string {
 		return []string{""} // refused later; the default endpoint may be another cluster
 	}
 	return endpoints
-}
-
-// writeFile makes a new file beside path, has it filled, syncs it and puts it in place. If
-// fill fails nothing is left of it.
-func writeFile(path string, fill func(io.Writer) error) (err error) {
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*")
-	if err != nil {
-		return err
-	}
-	defer func() {
-		if err != nil {
-			_ = f.Close()
-			_ = os.Remove(f.Name())
-		}
-	}()
-	if err := fill(f); err != nil {
-		return err
-	}
-	if err := f.Sync(); err != nil {
-		return err
-	}
-	if err := f.Close(); err != nil {
-		return err
-	}
-	return os.Rename(f.Name(), path)
 }

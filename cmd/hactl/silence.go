@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 )
 
 // After silentAfter without an answer hactl looks whether a node is there at all, which takes half of that at most, and
@@ -77,7 +78,7 @@ func (a *app) unlessHopeless(ctx context.Context, leader bool, ask func(context.
 	var looking sync.WaitGroup
 	looking.Go(func() {
 		wait := silentAfter
-		for look := 0; pause(ctx, wait); look++ {
+		for look := 0; retry.Sleep(ctx, wait) == nil; look++ {
 			wait = lookEvery
 			var (
 				why     error
@@ -132,7 +133,7 @@ func (a *app) tellThen(ctx context.Context, what func(context.Context) string) (
 	ctx, cancel := context.WithCancel(ctx)
 	var telling sync.WaitGroup
 	telling.Go(func() {
-		if !pause(ctx, toldAfter) {
+		if retry.Sleep(ctx, toldAfter) != nil {
 			return
 		}
 		text := what(ctx)
@@ -146,18 +147,6 @@ func (a *app) tellThen(ctx context.Context, what func(context.Context) string) (
 	return func() {
 		cancel()
 		telling.Wait()
-	}
-}
-
-// pause waits for d, and reports false if ctx ends before.
-func pause(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/dataconn"
+	"github.com/hastate/hastate/internal/fsutil"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -82,7 +83,7 @@ func (a *app) saveSnapshot(cmd *cobra.Command, path string, local bool) error {
 	if err := a.checkDestination(path); err != nil {
 		return err
 	}
-	write, leftover := func(fill func(io.Writer) error) error { return writeFile(path, fill) }, "no file was written"
+	write, leftover := func(fill func(io.Writer) error) error { return fsutil.Replace(path, fill) }, "no file was written"
 	if path == standardStream {
 		write, leftover = func(fill func(io.Writer) error) error { return fill(a.raw) }, "discard the output"
 		a.out = a.err // the summary must not follow the archive

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -36,8 +37,8 @@ func (x *groupServer) Switchover(ctx context.Context, req *pb.SwitchoverRequest)
 	} else if wait > 0 && time.Until(deadline) < wait {
 		return nil, invalid("the request's deadline is before the scheduled start time: use a longer timeout")
 	}
-	if err := pauseUntil(ctx, wait); err != nil {
-		return nil, err
+	if retry.Sleep(ctx, wait) != nil {
+		return nil, context.Cause(ctx)
 	}
 	return atLeader(ctx, x.s, func(ctx context.Context) (*pb.SwitchoverResponse, error) {
 		if _, _, err := x.s.group(ctx, name, pb.ReadLevel_READ_LEVEL_UNSPECIFIED); err != nil {
@@ -67,20 +68,6 @@ func scheduled(atUnixMilli int64, now time.Time) (time.Duration, error) {
 		return 0, invalid("the scheduled start is in %v, the limit is %v ahead", wait.Round(time.Second), MaxScheduleAhead)
 	}
 	return max(0, wait), nil
-}
-
-func pauseUntil(ctx context.Context, wait time.Duration) error {
-	if wait == 0 {
-		return nil
-	}
-	timer := time.NewTimer(wait)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
 }
 
 func (x *groupServer) CancelSwitchover(ctx context.Context, req *pb.CancelSwitchoverRequest) (*pb.CancelSwitchoverResponse, error) {

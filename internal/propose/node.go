@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"math/rand/v2"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -14,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -119,7 +119,7 @@ func (n *Node) Propose(ctx context.Context, cmd *pb.Command) (*pb.Result, error)
 	ctx, cancel := withDeadline(ctx, n.cfg.Timeout)
 	defer cancel()
 	var uncertain error
-	pause := retryMin
+	backoff := retry.Backoff{First: retryMin, Max: retryMax, Jitter: true}
 	for {
 		res, err := n.ProposeOnce(ctx, cmd)
 		switch {
@@ -134,10 +134,9 @@ func (n *Node) Propose(ctx context.Context, cmd *pb.Command) (*pb.Result, error)
 		case !IsNotLeader(err):
 			return nil, firstOf(uncertain, err)
 		}
-		if !sleep(ctx, pause/2+rand.N(pause/2)) {
+		if backoff.Wait(ctx) != nil {
 			return nil, firstOf(uncertain, err)
 		}
-		pause = min(2*pause, retryMax)
 	}
 }
 
@@ -146,18 +145,6 @@ func firstOf(a, b error) error {
 		return a
 	}
 	return b
-}
-
-// sleep waits for d; false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-timer.C:
-		return true
-	}
 }
 
 // ProposeOnce is one attempt: for commands that are harmless to repeat, whose

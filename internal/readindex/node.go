@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -14,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -118,7 +118,7 @@ func (n *Node) ReadWithin(ctx context.Context, patience time.Duration) error {
 
 // read asks until asking ends, and waits for the state until ctx does.
 func (n *Node) read(ctx, asking context.Context) error {
-	pause := retryMin
+	backoff := retry.Backoff{First: retryMin, Max: retryMax, Jitter: true}
 	for {
 		asOf := n.now() // before it is asked: the answer covers what came before
 		index, err := n.index(asking)
@@ -128,14 +128,9 @@ func (n *Node) read(ctx, asking context.Context) error {
 		if asking.Err() != nil {
 			return fmt.Errorf("linearizable read: %w: %w", context.Cause(asking), n.notLeader())
 		}
-		timer := time.NewTimer(pause/2 + rand.N(pause/2))
-		select {
-		case <-asking.Done():
-			timer.Stop()
+		if backoff.Wait(asking) != nil {
 			return fmt.Errorf("linearizable read: %w", err)
-		case <-timer.C:
 		}
-		pause = min(2*pause, retryMax)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 )
 
 const (
@@ -83,21 +84,8 @@ func (r *rounds) run(ctx context.Context, find func(context.Context) (uint64, er
 		now.index, now.err = find(ctx)
 		close(now.done)
 		if now.shared >= busyRound {
-			pause(ctx, busyPause-time.Since(begun))
+			_ = retry.Sleep(ctx, busyPause-time.Since(begun))
 		}
-	}
-}
-
-// pause waits for d, or until ctx ends.
-func pause(ctx context.Context, d time.Duration) {
-	if d <= 0 {
-		return
-	}
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
 	}
 }
 
