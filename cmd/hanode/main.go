@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/experimental"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/build"
@@ -51,7 +50,6 @@ func main() {
 		}
 		os.Exit(code)
 	}
-	experimental.SetDefaultBufferPool(&buffers{}) // before anything uses gRPC
 	governor.PaceCollector()
 	stderr := unblocked.New(os.Stderr, logMemory)
 	code := run(os.Args[1:], os.Stdout, stderr)
