@@ -28,6 +28,10 @@ type Settings struct {
 	Routes []Route
 	// Resume is the mode for requests that match no route, and for routes that set none.
 	Resume resume.Mode
+	// Warm is Route.Warm for the default route: requests that match no route. Routes do not inherit it.
+	Warm bool
+	// Warming bounds the warming of all routes.
+	Warming Warming
 	// TrustedProxies are the load balancers whose Forwarded and X-Forwarded-* headers are kept.
 	// If any are listed, those headers are dropped from all other clients.
 	TrustedProxies []netip.Prefix
@@ -56,6 +60,20 @@ type Route struct {
 	Standbys bool
 	// Resume says how a streamed completion of the OpenAI API goes on when its primary is lost.
 	Resume resume.Mode
+	// Warm sends the prompts that the primary has served to its likely successor, to fill that
+	// standby's prefix cache.
+	Warm bool
+}
+
+// Warming bounds the warming of standbys. Zero fields use the defaults.
+type Warming struct {
+	// MinBytes is the size of the smallest request worth sending. The default is 2 KiB.
+	MinBytes int64
+	// QueueBytes and Queue bound the size and number of waiting prompts. The defaults are 32 MiB and 256.
+	QueueBytes int64
+	Queue      int
+	// Concurrency is how many warming requests run at once. The default is 1.
+	Concurrency int
 }
 
 // Limits bound what clients can make a gate do. Zero fields are those of DefaultLimits.
@@ -109,6 +127,8 @@ func (s Settings) Validate() error {
 	for name, value := range map[string]int64{
 		"requests": int64(l.Requests), "held": int64(l.Held), "hold time": int64(l.HoldTime), "kept bytes": l.KeptBytes, "kept body": l.KeptBody,
 		"header bytes": int64(l.HeaderBytes), "header time": int64(l.HeaderTime), "slow": int64(l.Slow), "idle": int64(l.Idle),
+		"warming min bytes": s.Warming.MinBytes, "warming queue bytes": s.Warming.QueueBytes, "warming queue": int64(s.Warming.Queue),
+		"warming concurrency": int64(s.Warming.Concurrency),
 	} {
 		if value < 0 {
 			errs = append(errs, fmt.Errorf("gate: %s is negative: omit it to use the default", name))
@@ -129,6 +149,9 @@ func (s Settings) Validate() error {
 		}
 		if !r.Resume.Valid() {
 			errs = append(errs, fmt.Errorf("gate: unknown resume mode %q in route %d: use %s or %s, or leave it out", r.Resume, i, resume.Same, resume.Any))
+		}
+		if r.Standbys && r.Warm {
+			errs = append(errs, fmt.Errorf("gate: route %d has both standbys and warm: warming needs requests that the primary serves", i))
 		}
 		if len(r.Group) > hastate.MaxNameBytes {
 			errs = append(errs, fmt.Errorf("gate: group of route %d is longer than %d bytes", i, hastate.MaxNameBytes))
@@ -160,6 +183,9 @@ type Config struct {
 	// Instances are those beside this node, at most one per group.
 	Instances []Instance
 	Logger    *slog.Logger
+	// Candidates returns the ready standbys of a group that could replace its primary and have the same
+	// model, best first. It must not block. If it is nil, Cluster.Standbys is used.
+	Candidates func(group string) []string
 	// connections of clients that are open at most; 0: maxConnections. Only tests have another limit.
 	connections int
 	// lastCall and dying are the constants if they are 0. Only tests have others.

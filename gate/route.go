@@ -41,7 +41,7 @@ func (g *Gate) Groups() []string {
 // group's routes it then is the first that fits.
 func (s *Settings) route(named, host, asked string) Route {
 	if len(s.Routes) == 0 {
-		return Route{Group: cmp.Or(named, s.Group), Resume: s.Resume}
+		return s.defaultRoute(named)
 	}
 	host, clean := hostOf(host), path.Clean("/"+asked)
 	for _, t := range s.Routes {
@@ -50,7 +50,25 @@ func (s *Settings) route(named, host, asked string) Route {
 			return t
 		}
 	}
-	return Route{Group: cmp.Or(named, s.Group), Resume: s.Resume}
+	return s.defaultRoute(named)
+}
+
+// defaultRoute is the route of a request that matches none. A client that names another group does
+// not get the options that were chosen for Settings.Group.
+func (s *Settings) defaultRoute(named string) Route {
+	r := Route{Group: cmp.Or(named, s.Group), Resume: s.Resume}
+	if r.Group == s.Group {
+		r.Warm = s.Warm
+	}
+	return r
+}
+
+// candidates returns the standbys that may serve in place of a group's primary, best first.
+func (g *Gate) candidates(group string) []string {
+	if g.cfg.Candidates == nil {
+		return g.cfg.Cluster.Standbys(group)
+	}
+	return g.cfg.Candidates(group)
 }
 
 // hostOf is the name in a Host header, in lower case.

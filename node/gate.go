@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/eligibility"
 	"github.com/hastate/hastate/internal/holder"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -49,7 +50,7 @@ func (n *Node) openGate() error {
 	if n.gateListener == nil {
 		return nil
 	}
-	cfg := gate.Config{Settings: n.cfg.Gate.Settings, Node: n.cfg.NodeID, Cluster: groupsSeen{n}, Logger: n.log}
+	cfg := gate.Config{Settings: n.cfg.Gate.Settings, Node: n.cfg.NodeID, Cluster: groupsSeen{n}, Logger: n.log, Candidates: groupsSeen{n}.candidates}
 	for _, in := range n.cfg.Instances {
 		n.log.Info("fencing mode", "group", in.Group, "fence", in.Attach.Fence)
 		secure, err := in.Attach.TLS()
@@ -179,6 +180,14 @@ func (s groupsSeen) Standbys(group string) []string {
 		}
 	}
 	return ready
+}
+
+// candidates implements gate.Config.Candidates.
+func (s groupsSeen) candidates(group string) []string {
+	g, _ := s.n.machine.Group(group)
+	r, _ := s.n.machine.Rollout(group)
+	ready := s.Standbys(group)
+	return slices.DeleteFunc(eligibility.Substitutes(g, r, s.n.machine.Instances(group)), func(id string) bool { return !slices.Contains(ready, id) })
 }
 
 // Peer implements gate.Cluster.

@@ -22,6 +22,8 @@ type gateOptions struct {
 	Group          string           `yaml:"group"`
 	AccessLog      bool             `yaml:"access_log"`
 	Resume         string           `yaml:"resume"`
+	Warm           bool             `yaml:"warm"`
+	Warming        warmingOptions   `yaml:"warming"`
 	TrustedProxies []string         `yaml:"trusted_proxies" input:"list"`
 	RewriteHost    bool             `yaml:"rewrite_host"`
 	Limits         gateLimitOptions `yaml:"limits"`
@@ -46,6 +48,14 @@ type gateLimitOptions struct {
 	Idle        time.Duration `yaml:"idle"`
 }
 
+// warmingOptions are gate.Warming.
+type warmingOptions struct {
+	MinBytes    int64 `yaml:"min_bytes"`
+	QueueBytes  int64 `yaml:"queue_bytes"`
+	Queue       int   `yaml:"queue"`
+	Concurrency int   `yaml:"concurrency"`
+}
+
 // routeOptions are a gate.Route.
 type routeOptions struct {
 	Host      string      `yaml:"host"`
@@ -54,6 +64,7 @@ type routeOptions struct {
 	StripPath bool        `yaml:"strip_path"`
 	Standbys  bool        `yaml:"standbys"`
 	Resume    resume.Mode `yaml:"resume"`
+	Warm      bool        `yaml:"warm"`
 }
 
 func defaultGateOptions() gateOptions {
@@ -68,6 +79,7 @@ func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
 	fs.StringVar(&o.Group, "gate-group", o.Group, "group for requests that name none and match no route (default: the group of this node's only instance, otherwise default)")
 	fs.BoolVar(&o.AccessLog, "gate-access-log", o.AccessLog, "log each request through the gate")
 	fs.StringVar(&o.Resume, "gate-resume", o.Resume, "continue an interrupted completion stream on the next primary: same (only with temperature 0 or a seed) or any (the rest may differ); default: the stream fails")
+	fs.BoolVar(&o.Warm, "gate-warm", o.Warm, "send the long prompts that the primary has served to its likely successor, to keep that standby's prefix cache warm (default route)")
 	fs.Var(input.ListValue(&o.TrustedProxies), "gate-trusted-proxies", "CIDR ranges or IP addresses of load balancers whose Forwarded and X-Forwarded-* headers are kept, comma-separated; if set, those headers are dropped from other clients")
 	fs.BoolVar(&o.RewriteHost, "gate-rewrite-host", o.RewriteHost, "send the model server its own address as Host instead of the client's (the ollama preset does this by itself)")
 	fs.DurationVar(&o.Limits.HoldTime, "gate-hold-time", o.Limits.HoldTime, "how long a request may wait for a primary")
@@ -78,6 +90,7 @@ func (o gateOptions) config() (node.GateConfig, error) {
 	c := node.GateConfig{Listen: o.Listen, Advertise: o.Advertise}
 	c.Group, c.AccessLog, c.Limits = o.Group, o.AccessLog, gate.Limits(o.Limits)
 	c.Resume, c.RewriteHost = resume.Mode(o.Resume), o.RewriteHost
+	c.Warm, c.Warming = o.Warm, gate.Warming(o.Warming)
 	for _, text := range o.TrustedProxies {
 		prefix, err := input.Prefix(text)
 		if err != nil {

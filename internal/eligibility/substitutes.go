@@ -1,0 +1,35 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package eligibility
+
+import (
+	"cmp"
+
+	"github.com/hastate/hastate/election"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// Substitutes returns the nodes whose instances may serve requests in place of a group's primary,
+// best first. They are ready, could take over, and have the model of the current or last primary.
+// r is the group's newest rollout, or nil.
+func Substitutes(g *pb.Group, r *pb.Rollout, instances []*pb.Instance) []string {
+	primary, digest := cmp.Or(g.GetHolder(), g.GetLastHolder()), ""
+	for _, in := range instances {
+		if in.GetNodeId() == primary {
+			digest = in.GetModel().GetDigest()
+		}
+	}
+	var candidates []election.Candidate
+	for _, in := range instances {
+		serving := in.GetNodeId() == g.GetHolder() && g.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING
+		if !serving && in.GetState() == pb.InstanceState_INSTANCE_STATE_READY && (digest == "" || digest == in.GetModel().GetDigest()) {
+			candidates = append(candidates, FromRecord(in, 0))
+		}
+	}
+	ranked, _ := election.Rank(candidates, Preference(g, r, 0))
+	nodes := make([]string, len(ranked))
+	for i, c := range ranked {
+		nodes[i] = c.NodeID
+	}
+	return nodes
+}
