@@ -75,6 +75,194 @@ func (MemberRole) EnumDescriptor() ([]byte, []int) {
 	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{0}
 }
 
+type UpgradeClusterRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Check the members, but change nothing.
+	DryRun bool `protobuf:"varint,1,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// If set, fail unless this is the level that the cluster would have afterward.
+	Level         uint32 `protobuf:"varint,2,opt,name=level,proto3" json:"level,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpgradeClusterRequest) Reset() {
+	*x = UpgradeClusterRequest{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpgradeClusterRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpgradeClusterRequest) ProtoMessage() {}
+
+func (x *UpgradeClusterRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpgradeClusterRequest.ProtoReflect.Descriptor instead.
+func (*UpgradeClusterRequest) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *UpgradeClusterRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *UpgradeClusterRequest) GetLevel() uint32 {
+	if x != nil {
+		return x.Level
+	}
+	return 0
+}
+
+type UpgradeClusterResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *ReplyHeader           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// The level before the call. It equals level if there was nothing to do.
+	PreviousLevel uint32 `protobuf:"varint,2,opt,name=previous_level,json=previousLevel,proto3" json:"previous_level,omitempty"`
+	// The level after the call; in a dry run, the level that the cluster would have.
+	Level         uint32 `protobuf:"varint,3,opt,name=level,proto3" json:"level,omitempty"`
+	DryRun        bool   `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpgradeClusterResponse) Reset() {
+	*x = UpgradeClusterResponse{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpgradeClusterResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpgradeClusterResponse) ProtoMessage() {}
+
+func (x *UpgradeClusterResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpgradeClusterResponse.ProtoReflect.Descriptor instead.
+func (*UpgradeClusterResponse) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *UpgradeClusterResponse) GetHeader() *ReplyHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *UpgradeClusterResponse) GetPreviousLevel() uint32 {
+	if x != nil {
+		return x.PreviousLevel
+	}
+	return 0
+}
+
+func (x *UpgradeClusterResponse) GetLevel() uint32 {
+	if x != nil {
+		return x.Level
+	}
+	return 0
+}
+
+func (x *UpgradeClusterResponse) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+// FeatureLevels are the feature levels as the answering node knows them. Level 1 is release 0.1.0.
+type FeatureLevels struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The cluster's level; 0 if the node is not in a cluster yet.
+	Cluster uint32 `protobuf:"varint,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	// The highest level that each member supports, by node ID. Members that have not been heard from are missing.
+	Members map[string]uint32 `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	// The level that all members support, if that is above the cluster's; otherwise 0.
+	Available     uint32 `protobuf:"varint,3,opt,name=available,proto3" json:"available,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FeatureLevels) Reset() {
+	*x = FeatureLevels{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FeatureLevels) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FeatureLevels) ProtoMessage() {}
+
+func (x *FeatureLevels) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FeatureLevels.ProtoReflect.Descriptor instead.
+func (*FeatureLevels) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *FeatureLevels) GetCluster() uint32 {
+	if x != nil {
+		return x.Cluster
+	}
+	return 0
+}
+
+func (x *FeatureLevels) GetMembers() map[string]uint32 {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+func (x *FeatureLevels) GetAvailable() uint32 {
+	if x != nil {
+		return x.Available
+	}
+	return 0
+}
+
 // Member is one node of the cluster.
 type Member struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -99,7 +287,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[0]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -111,7 +299,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[0]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -124,7 +312,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{0}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Member) GetNodeId() string {
@@ -206,7 +394,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[1]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -218,7 +406,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[1]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -231,7 +419,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{1}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *StatusRequest) GetWithHash() bool {
@@ -288,14 +476,16 @@ type StatusResponse struct {
 	// Unset from nodes that are older than this field.
 	Quorum *Quorum `protobuf:"bytes,21,opt,name=quorum,proto3" json:"quorum,omitempty"`
 	// One for each group. Lag and back-off of other nodes are only known with ask_others.
-	Standbys      []*Standbys `protobuf:"bytes,22,rep,name=standbys,proto3" json:"standbys,omitempty"`
+	Standbys []*Standbys `protobuf:"bytes,22,rep,name=standbys,proto3" json:"standbys,omitempty"`
+	// Unset from 0.1.0 nodes.
+	FeatureLevels *FeatureLevels `protobuf:"bytes,23,opt,name=feature_levels,json=featureLevels,proto3" json:"feature_levels,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[2]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -307,7 +497,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[2]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -320,7 +510,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{2}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *StatusResponse) GetHeader() *ReplyHeader {
@@ -477,6 +667,13 @@ func (x *StatusResponse) GetStandbys() []*Standbys {
 	return nil
 }
 
+func (x *StatusResponse) GetFeatureLevels() *FeatureLevels {
+	if x != nil {
+		return x.FeatureLevels
+	}
+	return nil
+}
+
 // Quorum is how many voters there are, as the answering node sees them.
 type Quorum struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -491,7 +688,7 @@ type Quorum struct {
 
 func (x *Quorum) Reset() {
 	*x = Quorum{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[3]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -503,7 +700,7 @@ func (x *Quorum) String() string {
 func (*Quorum) ProtoMessage() {}
 
 func (x *Quorum) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[3]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -516,7 +713,7 @@ func (x *Quorum) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quorum.ProtoReflect.Descriptor instead.
 func (*Quorum) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Quorum) GetVoters() uint32 {
@@ -555,7 +752,7 @@ type Standbys struct {
 
 func (x *Standbys) Reset() {
 	*x = Standbys{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[4]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -567,7 +764,7 @@ func (x *Standbys) String() string {
 func (*Standbys) ProtoMessage() {}
 
 func (x *Standbys) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[4]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -580,7 +777,7 @@ func (x *Standbys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standbys.ProtoReflect.Descriptor instead.
 func (*Standbys) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Standbys) GetGroup() string {
@@ -623,7 +820,7 @@ type IneligibleStandby struct {
 
 func (x *IneligibleStandby) Reset() {
 	*x = IneligibleStandby{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[5]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -635,7 +832,7 @@ func (x *IneligibleStandby) String() string {
 func (*IneligibleStandby) ProtoMessage() {}
 
 func (x *IneligibleStandby) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[5]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -648,7 +845,7 @@ func (x *IneligibleStandby) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IneligibleStandby.ProtoReflect.Descriptor instead.
 func (*IneligibleStandby) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *IneligibleStandby) GetNodeId() string {
@@ -675,7 +872,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -687,7 +884,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -700,7 +897,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListMembersRequest) GetLevel() ReadLevel {
@@ -720,7 +917,7 @@ type ListMembersResponse struct {
 
 func (x *ListMembersResponse) Reset() {
 	*x = ListMembersResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -732,7 +929,7 @@ func (x *ListMembersResponse) String() string {
 func (*ListMembersResponse) ProtoMessage() {}
 
 func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -745,7 +942,7 @@ func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersResponse.ProtoReflect.Descriptor instead.
 func (*ListMembersResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListMembersResponse) GetHeader() *ReplyHeader {
@@ -774,7 +971,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -786,7 +983,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -799,7 +996,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *AddMemberRequest) GetNodeId() string {
@@ -833,7 +1030,7 @@ type AddMemberResponse struct {
 
 func (x *AddMemberResponse) Reset() {
 	*x = AddMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -845,7 +1042,7 @@ func (x *AddMemberResponse) String() string {
 func (*AddMemberResponse) ProtoMessage() {}
 
 func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -858,7 +1055,7 @@ func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberResponse.ProtoReflect.Descriptor instead.
 func (*AddMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AddMemberResponse) GetHeader() *ReplyHeader {
@@ -886,7 +1083,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -898,7 +1095,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -911,7 +1108,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RemoveMemberRequest) GetNodeId() string {
@@ -937,7 +1134,7 @@ type RemoveMemberResponse struct {
 
 func (x *RemoveMemberResponse) Reset() {
 	*x = RemoveMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -949,7 +1146,7 @@ func (x *RemoveMemberResponse) String() string {
 func (*RemoveMemberResponse) ProtoMessage() {}
 
 func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -962,7 +1159,7 @@ func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
 func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RemoveMemberResponse) GetHeader() *ReplyHeader {
@@ -981,7 +1178,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -993,7 +1190,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1006,7 +1203,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PromoteMemberRequest) GetNodeId() string {
@@ -1025,7 +1222,7 @@ type PromoteMemberResponse struct {
 
 func (x *PromoteMemberResponse) Reset() {
 	*x = PromoteMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1037,7 +1234,7 @@ func (x *PromoteMemberResponse) String() string {
 func (*PromoteMemberResponse) ProtoMessage() {}
 
 func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1050,7 +1247,7 @@ func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*PromoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PromoteMemberResponse) GetHeader() *ReplyHeader {
@@ -1069,7 +1266,7 @@ type DemoteMemberRequest struct {
 
 func (x *DemoteMemberRequest) Reset() {
 	*x = DemoteMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1081,7 +1278,7 @@ func (x *DemoteMemberRequest) String() string {
 func (*DemoteMemberRequest) ProtoMessage() {}
 
 func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1094,7 +1291,7 @@ func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*DemoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DemoteMemberRequest) GetNodeId() string {
@@ -1113,7 +1310,7 @@ type DemoteMemberResponse struct {
 
 func (x *DemoteMemberResponse) Reset() {
 	*x = DemoteMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1125,7 +1322,7 @@ func (x *DemoteMemberResponse) String() string {
 func (*DemoteMemberResponse) ProtoMessage() {}
 
 func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1138,7 +1335,7 @@ func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*DemoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DemoteMemberResponse) GetHeader() *ReplyHeader {
@@ -1158,7 +1355,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1170,7 +1367,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1183,7 +1380,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TransferLeadershipRequest) GetTo() string {
@@ -1203,7 +1400,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1215,7 +1412,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1228,7 +1425,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TransferLeadershipResponse) GetHeader() *ReplyHeader {
@@ -1257,7 +1454,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1269,7 +1466,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1282,7 +1479,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SaveSnapshotRequest) GetLevel() ReadLevel {
@@ -1314,7 +1511,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1326,7 +1523,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1339,7 +1536,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SaveSnapshotResponse) GetChunk() []byte {
@@ -1373,7 +1570,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1385,7 +1582,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1398,7 +1595,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RestoreSnapshotRequest) GetChunk() []byte {
@@ -1422,7 +1619,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1434,7 +1631,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1447,7 +1644,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RestoreSnapshotResponse) GetHeader() *ReplyHeader {
@@ -1476,7 +1673,22 @@ var File_hastate_v1_cluster_proto protoreflect.FileDescriptor
 const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x18hastate/v1/cluster.proto\x12\n" +
-	"hastate.v1\x1a\x17hastate/v1/common.proto\x1a\x16hastate/v1/group.proto\"\xb9\x02\n" +
+	"hastate.v1\x1a\x17hastate/v1/common.proto\x1a\x16hastate/v1/group.proto\"F\n" +
+	"\x15UpgradeClusterRequest\x12\x17\n" +
+	"\adry_run\x18\x01 \x01(\bR\x06dryRun\x12\x14\n" +
+	"\x05level\x18\x02 \x01(\rR\x05level\"\x9f\x01\n" +
+	"\x16UpgradeClusterResponse\x12/\n" +
+	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12%\n" +
+	"\x0eprevious_level\x18\x02 \x01(\rR\rpreviousLevel\x12\x14\n" +
+	"\x05level\x18\x03 \x01(\rR\x05level\x12\x17\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"\xc5\x01\n" +
+	"\rFeatureLevels\x12\x18\n" +
+	"\acluster\x18\x01 \x01(\rR\acluster\x12@\n" +
+	"\amembers\x18\x02 \x03(\v2&.hastate.v1.FeatureLevels.MembersEntryR\amembers\x12\x1c\n" +
+	"\tavailable\x18\x03 \x01(\rR\tavailable\x1a:\n" +
+	"\fMembersEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\xb9\x02\n" +
 	"\x06Member\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12*\n" +
@@ -1492,7 +1704,7 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"ask_others\x18\x02 \x01(\bR\taskOthers\x12\x1f\n" +
 	"\vonly_leader\x18\x03 \x01(\bR\n" +
-	"onlyLeader\"\xd5\x06\n" +
+	"onlyLeader\"\x97\a\n" +
 	"\x0eStatusResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -1519,7 +1731,8 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\fleader_known\x18\x13 \x01(\bR\vleaderKnown\x12)\n" +
 	"\x06drains\x18\x14 \x03(\v2\x11.hastate.v1.DrainR\x06drains\x12*\n" +
 	"\x06quorum\x18\x15 \x01(\v2\x12.hastate.v1.QuorumR\x06quorum\x120\n" +
-	"\bstandbys\x18\x16 \x03(\v2\x14.hastate.v1.StandbysR\bstandbys\"Y\n" +
+	"\bstandbys\x18\x16 \x03(\v2\x14.hastate.v1.StandbysR\bstandbys\x12@\n" +
+	"\x0efeature_levels\x18\x17 \x01(\v2\x19.hastate.v1.FeatureLevelsR\rfeatureLevels\"Y\n" +
 	"\x06Quorum\x12\x16\n" +
 	"\x06voters\x18\x01 \x01(\rR\x06voters\x12\x1c\n" +
 	"\treachable\x18\x02 \x01(\rR\treachable\x12\x19\n" +
@@ -1591,7 +1804,9 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\fDemoteMember\x12\x1f.hastate.v1.DemoteMemberRequest\x1a .hastate.v1.DemoteMemberResponse\x12c\n" +
 	"\x12TransferLeadership\x12%.hastate.v1.TransferLeadershipRequest\x1a&.hastate.v1.TransferLeadershipResponse\x12S\n" +
 	"\fSaveSnapshot\x12\x1f.hastate.v1.SaveSnapshotRequest\x1a .hastate.v1.SaveSnapshotResponse0\x01\x12\\\n" +
-	"\x0fRestoreSnapshot\x12\".hastate.v1.RestoreSnapshotRequest\x1a#.hastate.v1.RestoreSnapshotResponse(\x01B7Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1b\x06proto3"
+	"\x0fRestoreSnapshot\x12\".hastate.v1.RestoreSnapshotRequest\x1a#.hastate.v1.RestoreSnapshotResponse(\x012i\n" +
+	"\x0eFeatureService\x12W\n" +
+	"\x0eUpgradeCluster\x12!.hastate.v1.UpgradeClusterRequest\x1a\".hastate.v1.UpgradeClusterResponseB7Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1b\x06proto3"
 
 var (
 	file_hastate_v1_cluster_proto_rawDescOnce sync.Once
@@ -1606,83 +1821,92 @@ func file_hastate_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_hastate_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                    // 0: hastate.v1.MemberRole
-	(*Member)(nil),                     // 1: hastate.v1.Member
-	(*StatusRequest)(nil),              // 2: hastate.v1.StatusRequest
-	(*StatusResponse)(nil),             // 3: hastate.v1.StatusResponse
-	(*Quorum)(nil),                     // 4: hastate.v1.Quorum
-	(*Standbys)(nil),                   // 5: hastate.v1.Standbys
-	(*IneligibleStandby)(nil),          // 6: hastate.v1.IneligibleStandby
-	(*ListMembersRequest)(nil),         // 7: hastate.v1.ListMembersRequest
-	(*ListMembersResponse)(nil),        // 8: hastate.v1.ListMembersResponse
-	(*AddMemberRequest)(nil),           // 9: hastate.v1.AddMemberRequest
-	(*AddMemberResponse)(nil),          // 10: hastate.v1.AddMemberResponse
-	(*RemoveMemberRequest)(nil),        // 11: hastate.v1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),       // 12: hastate.v1.RemoveMemberResponse
-	(*PromoteMemberRequest)(nil),       // 13: hastate.v1.PromoteMemberRequest
-	(*PromoteMemberResponse)(nil),      // 14: hastate.v1.PromoteMemberResponse
-	(*DemoteMemberRequest)(nil),        // 15: hastate.v1.DemoteMemberRequest
-	(*DemoteMemberResponse)(nil),       // 16: hastate.v1.DemoteMemberResponse
-	(*TransferLeadershipRequest)(nil),  // 17: hastate.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 18: hastate.v1.TransferLeadershipResponse
-	(*SaveSnapshotRequest)(nil),        // 19: hastate.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 20: hastate.v1.SaveSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 21: hastate.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 22: hastate.v1.RestoreSnapshotResponse
-	(*ReplyHeader)(nil),                // 23: hastate.v1.ReplyHeader
-	(*Group)(nil),                      // 24: hastate.v1.Group
-	(*Instance)(nil),                   // 25: hastate.v1.Instance
-	(*Primary)(nil),                    // 26: hastate.v1.Primary
-	(*Drain)(nil),                      // 27: hastate.v1.Drain
-	(ReadLevel)(0),                     // 28: hastate.v1.ReadLevel
+	(*UpgradeClusterRequest)(nil),      // 1: hastate.v1.UpgradeClusterRequest
+	(*UpgradeClusterResponse)(nil),     // 2: hastate.v1.UpgradeClusterResponse
+	(*FeatureLevels)(nil),              // 3: hastate.v1.FeatureLevels
+	(*Member)(nil),                     // 4: hastate.v1.Member
+	(*StatusRequest)(nil),              // 5: hastate.v1.StatusRequest
+	(*StatusResponse)(nil),             // 6: hastate.v1.StatusResponse
+	(*Quorum)(nil),                     // 7: hastate.v1.Quorum
+	(*Standbys)(nil),                   // 8: hastate.v1.Standbys
+	(*IneligibleStandby)(nil),          // 9: hastate.v1.IneligibleStandby
+	(*ListMembersRequest)(nil),         // 10: hastate.v1.ListMembersRequest
+	(*ListMembersResponse)(nil),        // 11: hastate.v1.ListMembersResponse
+	(*AddMemberRequest)(nil),           // 12: hastate.v1.AddMemberRequest
+	(*AddMemberResponse)(nil),          // 13: hastate.v1.AddMemberResponse
+	(*RemoveMemberRequest)(nil),        // 14: hastate.v1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),       // 15: hastate.v1.RemoveMemberResponse
+	(*PromoteMemberRequest)(nil),       // 16: hastate.v1.PromoteMemberRequest
+	(*PromoteMemberResponse)(nil),      // 17: hastate.v1.PromoteMemberResponse
+	(*DemoteMemberRequest)(nil),        // 18: hastate.v1.DemoteMemberRequest
+	(*DemoteMemberResponse)(nil),       // 19: hastate.v1.DemoteMemberResponse
+	(*TransferLeadershipRequest)(nil),  // 20: hastate.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 21: hastate.v1.TransferLeadershipResponse
+	(*SaveSnapshotRequest)(nil),        // 22: hastate.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 23: hastate.v1.SaveSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 24: hastate.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 25: hastate.v1.RestoreSnapshotResponse
+	nil,                                // 26: hastate.v1.FeatureLevels.MembersEntry
+	(*ReplyHeader)(nil),                // 27: hastate.v1.ReplyHeader
+	(*Group)(nil),                      // 28: hastate.v1.Group
+	(*Instance)(nil),                   // 29: hastate.v1.Instance
+	(*Primary)(nil),                    // 30: hastate.v1.Primary
+	(*Drain)(nil),                      // 31: hastate.v1.Drain
+	(ReadLevel)(0),                     // 32: hastate.v1.ReadLevel
 }
 var file_hastate_v1_cluster_proto_depIdxs = []int32{
-	0,  // 0: hastate.v1.Member.role:type_name -> hastate.v1.MemberRole
-	23, // 1: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
-	1,  // 2: hastate.v1.StatusResponse.members:type_name -> hastate.v1.Member
-	24, // 3: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
-	25, // 4: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
-	26, // 5: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
-	27, // 6: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
-	4,  // 7: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
-	5,  // 8: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
-	6,  // 9: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
-	28, // 10: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
-	23, // 11: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
-	1,  // 12: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
-	23, // 13: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	1,  // 14: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
-	23, // 15: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	23, // 16: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	23, // 17: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	23, // 18: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
-	28, // 19: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
-	23, // 20: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
-	2,  // 21: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
-	7,  // 22: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
-	9,  // 23: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
-	11, // 24: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
-	13, // 25: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
-	15, // 26: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
-	17, // 27: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
-	19, // 28: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
-	21, // 29: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
-	3,  // 30: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
-	8,  // 31: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
-	10, // 32: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
-	12, // 33: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
-	14, // 34: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
-	16, // 35: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
-	18, // 36: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
-	20, // 37: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
-	22, // 38: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
-	30, // [30:39] is the sub-list for method output_type
-	21, // [21:30] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	27, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
+	26, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
+	0,  // 2: hastate.v1.Member.role:type_name -> hastate.v1.MemberRole
+	27, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 4: hastate.v1.StatusResponse.members:type_name -> hastate.v1.Member
+	28, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
+	29, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
+	30, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
+	31, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
+	7,  // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
+	8,  // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
+	3,  // 11: hastate.v1.StatusResponse.feature_levels:type_name -> hastate.v1.FeatureLevels
+	9,  // 12: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
+	32, // 13: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
+	27, // 14: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 15: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
+	27, // 16: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 17: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
+	27, // 18: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	27, // 19: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	27, // 20: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	27, // 21: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
+	32, // 22: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
+	27, // 23: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
+	5,  // 24: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
+	10, // 25: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
+	12, // 26: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
+	14, // 27: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
+	16, // 28: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
+	18, // 29: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
+	20, // 30: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
+	22, // 31: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
+	24, // 32: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
+	1,  // 33: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
+	6,  // 34: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
+	11, // 35: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
+	13, // 36: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
+	15, // 37: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
+	17, // 38: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
+	19, // 39: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
+	21, // 40: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
+	23, // 41: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
+	25, // 42: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
+	2,  // 43: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
+	34, // [34:44] is the sub-list for method output_type
+	24, // [24:34] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_cluster_proto_init() }
@@ -1698,9 +1922,9 @@ func file_hastate_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_cluster_proto_rawDesc), len(file_hastate_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   22,
+			NumMessages:   26,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_hastate_v1_cluster_proto_goTypes,
 		DependencyIndexes: file_hastate_v1_cluster_proto_depIdxs,

@@ -1230,9 +1230,13 @@ type HelloRequest struct {
 	// The name of its profile, empty if it is older than this field.
 	Profile string `protobuf:"bytes,10,opt,name=profile,proto3" json:"profile,omitempty"`
 	// Where its log ended when it was started, or its state, if that went further. 0 if it had none, or is older than this field.
-	FoundIndex    uint64 `protobuf:"varint,11,opt,name=found_index,json=foundIndex,proto3" json:"found_index,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	FoundIndex uint64 `protobuf:"varint,11,opt,name=found_index,json=foundIndex,proto3" json:"found_index,omitempty"`
+	// The highest feature level that it supports; 0 means 1.
+	FeatureLevel uint32 `protobuf:"varint,12,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
+	// Its certificate has the node role. A new cluster enforces roles if that is true of all founders.
+	RoleCertificate bool `protobuf:"varint,13,opt,name=role_certificate,json=roleCertificate,proto3" json:"role_certificate,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *HelloRequest) Reset() {
@@ -1342,6 +1346,20 @@ func (x *HelloRequest) GetFoundIndex() uint64 {
 	return 0
 }
 
+func (x *HelloRequest) GetFeatureLevel() uint32 {
+	if x != nil {
+		return x.FeatureLevel
+	}
+	return 0
+}
+
+func (x *HelloRequest) GetRoleCertificate() bool {
+	if x != nil {
+		return x.RoleCertificate
+	}
+	return false
+}
+
 // Gate is how another node reaches the gate of this one.
 type Gate struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -1419,12 +1437,15 @@ type HelloResponse struct {
 	Version       string `protobuf:"bytes,9,opt,name=version,proto3" json:"version,omitempty"`
 	AppliedIndex  uint64 `protobuf:"varint,10,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	// Nodes that it knows: id to address.
-	Known         map[string]string `protobuf:"bytes,11,rep,name=known,proto3" json:"known,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Admission     uint64            `protobuf:"varint,12,opt,name=admission,proto3" json:"admission,omitempty"`
-	Profile       string            `protobuf:"bytes,13,opt,name=profile,proto3" json:"profile,omitempty"`
-	FoundIndex    uint64            `protobuf:"varint,14,opt,name=found_index,json=foundIndex,proto3" json:"found_index,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Known      map[string]string `protobuf:"bytes,11,rep,name=known,proto3" json:"known,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Admission  uint64            `protobuf:"varint,12,opt,name=admission,proto3" json:"admission,omitempty"`
+	Profile    string            `protobuf:"bytes,13,opt,name=profile,proto3" json:"profile,omitempty"`
+	FoundIndex uint64            `protobuf:"varint,14,opt,name=found_index,json=foundIndex,proto3" json:"found_index,omitempty"`
+	// As in HelloRequest.
+	FeatureLevel    uint32 `protobuf:"varint,15,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
+	RoleCertificate bool   `protobuf:"varint,16,opt,name=role_certificate,json=roleCertificate,proto3" json:"role_certificate,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *HelloResponse) Reset() {
@@ -1555,15 +1576,31 @@ func (x *HelloResponse) GetFoundIndex() uint64 {
 	return 0
 }
 
+func (x *HelloResponse) GetFeatureLevel() uint32 {
+	if x != nil {
+		return x.FeatureLevel
+	}
+	return 0
+}
+
+func (x *HelloResponse) GetRoleCertificate() bool {
+	if x != nil {
+		return x.RoleCertificate
+	}
+	return false
+}
+
 type JoinRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	NodeId  string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	Address string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
 	Replica bool                   `protobuf:"varint,3,opt,name=replica,proto3" json:"replica,omitempty"`
 	// The caller has no data, and may have had some.
-	Empty         bool   `protobuf:"varint,4,opt,name=empty,proto3" json:"empty,omitempty"`
-	Version       string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
-	Admission     uint64 `protobuf:"varint,6,opt,name=admission,proto3" json:"admission,omitempty"`
+	Empty     bool   `protobuf:"varint,4,opt,name=empty,proto3" json:"empty,omitempty"`
+	Version   string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
+	Admission uint64 `protobuf:"varint,6,opt,name=admission,proto3" json:"admission,omitempty"`
+	// As in HelloRequest.
+	FeatureLevel  uint32 `protobuf:"varint,7,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1636,6 +1673,13 @@ func (x *JoinRequest) GetVersion() string {
 func (x *JoinRequest) GetAdmission() uint64 {
 	if x != nil {
 		return x.Admission
+	}
+	return 0
+}
+
+func (x *JoinRequest) GetFeatureLevel() uint32 {
+	if x != nil {
+		return x.FeatureLevel
 	}
 	return 0
 }
@@ -2888,7 +2932,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x17InstallSnapshotResponse\x12.\n" +
 	"\x06header\x18\x01 \x01(\v2\x16.hastate.v1.RaftHeaderR\x06header\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x18\n" +
-	"\asuccess\x18\x03 \x01(\bR\asuccess\"\xe2\x02\n" +
+	"\asuccess\x18\x03 \x01(\bR\asuccess\"\xb2\x03\n" +
 	"\fHelloRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x1d\n" +
@@ -2903,11 +2947,13 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\aprofile\x18\n" +
 	" \x01(\tR\aprofile\x12\x1f\n" +
 	"\vfound_index\x18\v \x01(\x04R\n" +
-	"foundIndex\"c\n" +
+	"foundIndex\x12#\n" +
+	"\rfeature_level\x18\f \x01(\rR\ffeatureLevel\x12)\n" +
+	"\x10role_certificate\x18\r \x01(\bR\x0froleCertificate\"c\n" +
 	"\x04Gate\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04pass\x18\x02 \x01(\tR\x04pass\x12-\n" +
-	"\x12certificate_sha256\x18\x03 \x01(\fR\x11certificateSha256\"\x94\x04\n" +
+	"\x12certificate_sha256\x18\x03 \x01(\fR\x11certificateSha256\"\xe4\x04\n" +
 	"\rHelloResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x1d\n" +
@@ -2925,18 +2971,21 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\tadmission\x18\f \x01(\x04R\tadmission\x12\x18\n" +
 	"\aprofile\x18\r \x01(\tR\aprofile\x12\x1f\n" +
 	"\vfound_index\x18\x0e \x01(\x04R\n" +
-	"foundIndex\x1a8\n" +
+	"foundIndex\x12#\n" +
+	"\rfeature_level\x18\x0f \x01(\rR\ffeatureLevel\x12)\n" +
+	"\x10role_certificate\x18\x10 \x01(\bR\x0froleCertificate\x1a8\n" +
 	"\n" +
 	"KnownEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa8\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xcd\x01\n" +
 	"\vJoinRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +
 	"\areplica\x18\x03 \x01(\bR\areplica\x12\x14\n" +
 	"\x05empty\x18\x04 \x01(\bR\x05empty\x12\x18\n" +
 	"\aversion\x18\x05 \x01(\tR\aversion\x12\x1c\n" +
-	"\tadmission\x18\x06 \x01(\x04R\tadmission\"K\n" +
+	"\tadmission\x18\x06 \x01(\x04R\tadmission\x12#\n" +
+	"\rfeature_level\x18\a \x01(\rR\ffeatureLevel\"K\n" +
 	"\fJoinResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1c\n" +
