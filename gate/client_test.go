@@ -82,7 +82,7 @@ func TestSlow(t *testing.T) {
 			for range 3 {
 				_, _ = io.WriteString(w, "x")
 				_ = http.NewResponseController(w).Flush()
-				<-time.After(200 * time.Millisecond)
+				time.Sleep(200 * time.Millisecond) //nolint:forbidigo // a slow server on a real socket
 			}
 		case "/endless":
 			for {

@@ -325,7 +325,7 @@ func TestSwitchover_HalfBody(t *testing.T) {
 		return nil
 	})
 	n1.hold(0, false)
-	<-time.After(50 * time.Millisecond) // it may take a moment until it runs, if it does
+	time.Sleep(50 * time.Millisecond) //nolint:forbidigo // a request that must not be sent gives no signal; a longer pause cannot fail the test
 	if err := n1.rests(); err != nil {
 		t.Error(err)
 	}

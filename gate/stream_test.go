@@ -228,7 +228,7 @@ func TestGRPC_ClientTakesNothing(t *testing.T) {
 		})
 		for last := int64(-1); last != sent.Load(); { // a busy machine may stop too soon, which does no harm
 			last = sent.Load()
-			<-time.After(50 * time.Millisecond) // that nothing more comes has no sign
+			time.Sleep(50 * time.Millisecond) //nolint:forbidigo // full kernel buffers give no signal
 		}
 		if sent.Load() >= answer {
 			t.Errorf("the gate has taken %d bytes", answer)
@@ -282,7 +282,7 @@ func TestGRPC_ServerReadsNothing(t *testing.T) {
 		})
 		for last := int64(-1); last != taken.Load() || last < nearWindow; { // until nobody takes any more; a busy machine may stop too soon
 			last = taken.Load()
-			<-time.After(50 * time.Millisecond)
+			time.Sleep(50 * time.Millisecond) //nolint:forbidigo // full kernel buffers give no signal
 		}
 		res, err := call("/", strings.NewReader("12345"))
 		if err != nil {
