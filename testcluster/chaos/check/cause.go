@@ -20,9 +20,9 @@ const (
 // What is said where the model server was lost, the node, or the way to the other
 // nodes, and what is said of an order.
 var (
-	modelLost = regexp.MustCompile(`process is gone|instance is down|instance has failed|was restarted|lost its epoch|refuses the epoch|does not become READY|lease timer expired`)
+	modelLost = regexp.MustCompile(`process is gone|instance is down|instance has failed|was restarted|lost its epoch|refuses the epoch|did not become ready|lease timer expired`)
 	// One that is mute does not obey Demote either: then its lease runs out.
-	modelMute = regexp.MustCompile(`instance is down|instance has failed|silent|lease timer expired|does not become READY|` + leaseExpired)
+	modelMute = regexp.MustCompile(`instance is down|instance has failed|silent|lease timer expired|did not become ready|` + leaseExpired)
 	nodeLost  = regexp.MustCompile(leaseExpired + `|the node was restarted|could not be renewed|not renewed by the log|refused by the log`)
 	wayLost   = regexp.MustCompile(nodeLost.String() + `|lease timer expired`)
 	hostMute  = regexp.MustCompile(wayLost.String() + `|` + modelMute.String())
