@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"errors"
 	"os"
+	"os/signal"
 	"reflect"
 	"strings"
 	"syscall"
@@ -137,6 +138,13 @@ func (f onWrite) Write(p []byte) (int, error) {
 
 // A closed terminal, or somebody who wants certificates to be read again, takes no primary away without a word.
 func TestRun_Hangup(t *testing.T) {
+	// Under nohup the test inherits an ignored SIGHUP, which run respects. Notify clears that state, and Stop does not restore it.
+	unignore := make(chan os.Signal, 1)
+	signal.Notify(unignore, syscall.SIGHUP)
+	signal.Stop(unignore)
+	if signal.Ignored(syscall.SIGHUP) {
+		t.Fatal("SIGHUP is still ignored, so the node would never stop")
+	}
 	hangup := func() {
 		if err := syscall.Kill(os.Getpid(), syscall.SIGHUP); err != nil {
 			t.Error(err)
