@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -71,7 +72,7 @@ func (in *Instance) start(address string) {
 		if try == 100 {
 			in.tb.Fatalf("start instance: %v", err)
 		}
-		<-time.After(10 * time.Millisecond)
+		_ = retry.Sleep(context.Background(), 10*time.Millisecond) // cannot fail
 	}
 	server, done := grpc.NewServer(), make(chan struct{})
 	pb.RegisterInstanceServiceServer(server, in)

@@ -217,15 +217,3 @@ func names(hosts []*rig.Host) string {
 	}
 	return strings.Join(ids, ", ")
 }
-
-// sleep waits, or until ctx ends.
-func sleep(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}

@@ -5,6 +5,8 @@ package main
 import (
 	"context"
 	"time"
+
+	"github.com/hastate/hastate/internal/retry"
 )
 
 // shuffleAddresses restarts two or more nodes at each other's addresses, one after the other, as
@@ -27,7 +29,7 @@ func shuffleAddresses(_ context.Context, s *stage, d *draw) (broken, error) {
 			if err := s.startHost(h); err != nil {
 				return err
 			}
-			if err := sleep(ctx, time.Duration(d.Float64()*float64(d.lease))); err != nil {
+			if err := retry.Sleep(ctx, time.Duration(d.Float64()*float64(d.lease))); err != nil {
 				return err
 			}
 		}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
 
@@ -38,18 +39,18 @@ func lateAnswers(ctx context.Context, s *stage, d *draw) (broken, error) {
 		if err := s.between(others, these, rig.Policy{Delay: late * time.Duration(i+1) / lateSteps}); err != nil {
 			return b, err
 		}
-		if err := sleep(ctx, d.lease/8); err != nil {
+		if err := retry.Sleep(ctx, d.lease/8); err != nil {
 			return b, err
 		}
 	}
 	b.then = func(ctx context.Context) error {
-		if err := sleep(ctx, d.lease/2+time.Duration(d.Float64()*float64(d.lease)/2)); err != nil {
+		if err := retry.Sleep(ctx, d.lease/2+time.Duration(d.Float64()*float64(d.lease)/2)); err != nil {
 			return err
 		}
 		if err := s.between(these, others, rig.Policy{Cut: true}); err != nil {
 			return err
 		}
-		return sleep(ctx, 5*d.lease/2)
+		return retry.Sleep(ctx, 5*d.lease/2)
 	}
 	return b, nil
 }

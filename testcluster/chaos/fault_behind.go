@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
 
@@ -34,7 +35,7 @@ func lostDiskBehind(ctx context.Context, s *stage, d *draw) (broken, error) {
 	if err := s.both(these, others, rig.Policy{Cut: true}); err != nil {
 		return b, err
 	}
-	if err := sleep(ctx, away); err != nil {
+	if err := retry.Sleep(ctx, away); err != nil {
 		return b, err
 	}
 	b.lost = s.held(ctx, append(slices.Clone(gone), empty)...)
@@ -46,7 +47,7 @@ func lostDiskBehind(ctx context.Context, s *stage, d *draw) (broken, error) {
 	}
 	b.then = func(ctx context.Context) error {
 		// Long enough for an election, and for writes that nobody should take.
-		errs := []error{sleep(ctx, 3*d.lease)}
+		errs := []error{retry.Sleep(ctx, 3*d.lease)}
 		for _, h := range gone {
 			errs = append(errs, s.startHost(h))
 		}

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
 
@@ -107,7 +108,7 @@ func powerCutBehind(ctx context.Context, s *stage, d *draw) (broken, error) {
 			return b, err
 		}
 	}
-	if err := sleep(ctx, hang); err != nil {
+	if err := retry.Sleep(ctx, hang); err != nil {
 		return b, err
 	}
 	if _, err := powerCut(s, "", s.members...); err != nil {

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
@@ -59,7 +60,7 @@ func lateGrant(ctx context.Context, s *stage, d *draw) (broken, error) {
 	}
 	b.then = func(ctx context.Context) error {
 		late := s.lateBehind(ctx, group, epochs[group], old, first, next)
-		return errors.Join(late, old.Control(ctx, []byte(`{"hold":""}`)), sleep(ctx, d.lease))
+		return errors.Join(late, old.Control(ctx, []byte(`{"hold":""}`)), retry.Sleep(ctx, d.lease))
 	}
 	b.lost = []string{group}
 	return b, old.Model(group).Kill()
@@ -73,7 +74,7 @@ func (s *stage) lateBehind(ctx context.Context, group string, epoch uint64, old,
 		return err
 	}
 	// Its coordinator decides meanwhile; nothing outside shows when it has.
-	if err := sleep(ctx, 2*lookEvery); err != nil {
+	if err := retry.Sleep(ctx, 2*lookEvery); err != nil {
 		return err
 	}
 	if err := s.transfer(ctx, next); err != nil {

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
 
@@ -27,13 +28,13 @@ func latePromote(ctx context.Context, s *stage, d *draw) (broken, error) {
 	b := broken{what: fmt.Sprintf("the model server of %s at %s is stopped with orders in its socket, and its node killed", group, h.NodeID()), lost: s.held(ctx, h), spared: s.elsewhere(ctx, h)}
 	server := h.Model(group)
 	b.then = func(ctx context.Context) error {
-		if err := sleep(ctx, time.Duration(early*float64(d.lease))); err != nil {
+		if err := retry.Sleep(ctx, time.Duration(early*float64(d.lease))); err != nil {
 			return err
 		}
 		if err := s.kill(true, false, h); err != nil {
 			return err
 		}
-		if err := sleep(ctx, time.Duration(late*float64(d.lease))); err != nil {
+		if err := retry.Sleep(ctx, time.Duration(late*float64(d.lease))); err != nil {
 			return err
 		}
 		if err := server.Signal(syscall.SIGCONT); err != nil {
@@ -51,7 +52,7 @@ func (s *stage) askFormer(ctx context.Context, h *rig.Host, group string, patien
 	bound, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	url := "http://" + h.ModelAddress(group) + "/generate"
-	err := askWhile(func() bool { return sleep(bound, lookEvery) == nil }, func() error { return askOnce(bound, s.web, url) })
+	err := askWhile(func() bool { return retry.Sleep(bound, lookEvery) == nil }, func() error { return askOnce(bound, s.web, url) })
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}

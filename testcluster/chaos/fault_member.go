@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
@@ -53,7 +54,7 @@ func addRemove(ctx context.Context, s *stage, d *draw) (broken, error) {
 		err := s.waitVoter(ctx, h)
 		var gone error
 		for range 10 { // it may be in the way of another fault
-			if gone = s.removed(ctx, h.NodeID()); gone == nil || sleep(ctx, 200*time.Millisecond) != nil {
+			if gone = s.removed(ctx, h.NodeID()); gone == nil || retry.Sleep(ctx, 200*time.Millisecond) != nil {
 				break
 			}
 		}
@@ -179,7 +180,7 @@ func snapshotInstall(ctx context.Context, s *stage, d *draw) (broken, error) {
 		return b, err
 	}
 	b.then = func(ctx context.Context) error {
-		if err := sleep(ctx, 2*d.lease); err != nil {
+		if err := retry.Sleep(ctx, 2*d.lease); err != nil {
 			return err
 		}
 		if d.IntN(2) == 0 {

@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
@@ -86,7 +87,7 @@ func (s *stage) muteOnce(ctx context.Context, d *draw, write *pb.ConfigureReques
 		if err := s.between(late, these, rig.Policy{Delay: delay * time.Duration(i+1) / muteSteps}); err != nil {
 			return false, err
 		}
-		if err := sleep(ctx, d.lease/30); err != nil {
+		if err := retry.Sleep(ctx, d.lease/30); err != nil {
 			return false, err
 		}
 	}
@@ -142,7 +143,7 @@ func (s *stage) awaitSuccessor(ctx context.Context, inside *grpc.ClientConn, suc
 		if st.GetLeaderId() == successor.NodeID() {
 			return nil
 		}
-		if err := sleep(ctx, time.Millisecond); err != nil {
+		if err := retry.Sleep(ctx, time.Millisecond); err != nil {
 			return err
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
 
@@ -192,7 +193,7 @@ func flap(ctx context.Context, s *stage, d *draw) (broken, error) {
 			if err := s.between(others, these, p); err != nil {
 				return err
 			}
-			if err := sleep(ctx, time.Duration(50+d.IntN(400))*time.Millisecond); err != nil {
+			if err := retry.Sleep(ctx, time.Duration(50+d.IntN(400))*time.Millisecond); err != nil {
 				return err
 			}
 		}

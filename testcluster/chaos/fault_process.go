@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
 
@@ -64,7 +65,7 @@ func crashLoop(ctx context.Context, s *stage, d *draw) (broken, error) {
 			if err := s.startNode(h); err != nil {
 				return err
 			}
-			if err := sleep(ctx, time.Duration(50+d.IntN(600))*time.Millisecond); err != nil {
+			if err := retry.Sleep(ctx, time.Duration(50+d.IntN(600))*time.Millisecond); err != nil {
 				return err
 			}
 		}
@@ -133,7 +134,7 @@ func clockRate(off float64) func(context.Context, *stage, *draw) (broken, error)
 			if err := s.kill(true, false, slow); err != nil {
 				return err
 			}
-			return sleep(ctx, time.Duration(math.Round(2.5*float64(d.lease))))
+			return retry.Sleep(ctx, time.Duration(math.Round(2.5*float64(d.lease))))
 		}
 		return b, nil
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/testcluster/chaos/load"
 	"github.com/hastate/hastate/testcluster/chaos/mutant"
@@ -215,7 +216,7 @@ func (r *run) round(ctx context.Context) error {
 	var picked []fault
 	if len(r.faults) == 0 { // a run without faults
 		f.Kind, f.What = "none", "nothing is broken"
-		if err := sleep(ctx, min(10*time.Second, r.o.duration-time.Since(r.began))); err != nil {
+		if err := retry.Sleep(ctx, min(10*time.Second, r.o.duration-time.Since(r.began))); err != nil {
 			return err
 		}
 	} else {
@@ -274,7 +275,7 @@ func (r *run) breakAll(ctx context.Context, d *draw, picked []fault, f *record.F
 	if len(picked) == 1 {
 		f.Spared = r.spared(picked[0], all[0])
 	}
-	_ = sleep(ctx, hold-clock.Boot{}.Now().Sub(f.Began)) // ended by ctx: so is all
+	_ = retry.Sleep(ctx, hold-clock.Boot{}.Now().Sub(f.Began)) // ended by ctx: so is all
 	for i, b := range slices.Backward(all) {
 		if b.then == nil {
 			continue

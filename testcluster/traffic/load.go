@@ -12,6 +12,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/hastate/hastate/internal/retry"
 )
 
 const (
@@ -71,10 +73,7 @@ func Start(ctx context.Context, cfg Config, phase string) *Load {
 				if l.ask(ctx, &cfg.Long[choice.IntN(len(cfg.Long))]) {
 					continue
 				}
-				select { // whoever got no answer does not ask again at once
-				case <-time.After(afterFailure):
-				case <-sending.Done():
-				}
+				_ = retry.Sleep(sending, afterFailure) // whoever got no answer does not ask again at once
 			}
 		})
 	}

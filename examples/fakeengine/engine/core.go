@@ -172,18 +172,3 @@ func (c *core) sync(ctx context.Context) error {
 		return c.fault.Hang == "" && (!busy || c.sched.sum.steps()+c.sched.sum.Parts > before)
 	})
 }
-
-// pause waits for a time or for the end of ctx.
-func pause(ctx context.Context, d time.Duration) error {
-	if d <= 0 {
-		return context.Cause(ctx)
-	}
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-}

@@ -11,6 +11,8 @@ import (
 	"net/http"
 	"slices"
 	"time"
+
+	"github.com/hastate/hastate/internal/retry"
 )
 
 // What a port is for.
@@ -88,7 +90,7 @@ func (e *Engine) front(name string, next http.Handler) http.Handler {
 		aside := name == metricsPort && e.dialect.aside
 		err := e.core.until(r.Context(), func() bool { return aside || e.core.fault.Hang != HangAll })
 		if err == nil {
-			err = pause(r.Context(), time.Duration(e.Fault().Latency))
+			err = retry.Sleep(r.Context(), time.Duration(e.Fault().Latency))
 		}
 		if err == nil {
 			next.ServeHTTP(w, r)

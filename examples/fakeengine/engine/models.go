@@ -6,6 +6,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"github.com/hastate/hastate/internal/retry"
 )
 
 // place is where a model is.
@@ -55,8 +57,9 @@ func (e *Engine) load(ctx context.Context, name string) error {
 	}
 	var f Fault
 	e.core.locked(func() { f = e.core.fault }) // it tells that the model is coming, which the condition cannot
-	err = pause(ctx, time.Duration(f.LoadTime))
-	if err == nil {
+	if retry.Sleep(ctx, time.Duration(f.LoadTime)) != nil {
+		err = context.Cause(ctx)
+	} else {
 		err = e.core.until(ctx, func() bool { return e.core.fault.Hang == "" })
 	}
 	e.core.locked(func() {

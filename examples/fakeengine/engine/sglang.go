@@ -10,6 +10,8 @@ import (
 	"net/http"
 	"strings"
 	"time"
+
+	"github.com/hastate/hastate/internal/retry"
 )
 
 // SGLang, as of 0.5.
@@ -140,7 +142,7 @@ func (e *Engine) serveHealthGenerate(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	if pause(r.Context(), e.hurried(sglangTick)) == nil {
+	if retry.Sleep(r.Context(), e.hurried(sglangTick)) == nil {
 		e.ill.Store(false)
 		w.WriteHeader(http.StatusOK)
 	}

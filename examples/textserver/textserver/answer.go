@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 )
 
 const (
@@ -144,7 +145,7 @@ func (a *answer) generate(ctx context.Context, out chan<- string) error {
 		if err := a.s.fault.wait(a.client); err != nil {
 			return err
 		}
-		if d := a.s.cfg.TokenDelay; d > 0 && !sleep(ctx, d) {
+		if d := a.s.cfg.TokenDelay; d > 0 && retry.Sleep(ctx, d) != nil {
 			return context.Cause(ctx)
 		}
 		if err := a.s.role.valid(a.term); err != nil {

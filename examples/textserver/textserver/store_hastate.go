@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -20,6 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -150,7 +150,7 @@ func (s *HastateStore) Append(ctx context.Context, a Append) (uint64, error) {
 		}
 		// An earlier attempt may have been applied: the offset makes the same
 		// append under a new number a success then.
-		if !sleep(ctx, minRetry) {
+		if retry.Sleep(ctx, minRetry) != nil {
 			return 0, &hastate.OutcomeUnknownError{Reason: err.Error()}
 		}
 	}
@@ -238,7 +238,7 @@ func (s *HastateStore) leave(client uint64) {
 // retry calls until a node gives an answer that another node would give too, or
 // ctx ends: then the outcome is unknown.
 func (s *HastateStore) retry(ctx context.Context, call func(context.Context, pb.SessionServiceClient) error) error {
-	wait := minRetry
+	delays := retry.Backoff{First: minRetry, Max: maxRetry, Jitter: true}
 	for {
 		at := s.at.Load()
 		attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
@@ -253,10 +253,9 @@ func (s *HastateStore) retry(ctx context.Context, call func(context.Context, pb.
 		}
 		s.log.Debug("textserver: ask another node", "error", err)
 		s.at.CompareAndSwap(at, at+1)
-		if !sleep(ctx, wait/2+rand.N(wait/2)) { //nolint:gosec // jitter
+		if delays.Wait(ctx) != nil {
 			return &hastate.OutcomeUnknownError{Reason: err.Error()}
 		}
-		wait = min(2*wait, maxRetry)
 	}
 }
 
@@ -270,16 +269,4 @@ func transient(err error) bool {
 		return true
 	}
 	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
-}
-
-// sleep waits and reports whether ctx still runs.
-func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return ctx.Err() == nil
-	case <-ctx.Done():
-		return false
-	}
 }

@@ -17,6 +17,8 @@ import (
 	"os"
 	"sync"
 	"time"
+
+	"github.com/hastate/hastate/internal/retry"
 )
 
 // Limits of one exchange.
@@ -98,7 +100,7 @@ func (s *Server[T]) accept() {
 		}
 		if err != nil { // no file descriptors, for example
 			<-s.slots
-			<-time.After(acceptPause)
+			_ = retry.Sleep(context.Background(), acceptPause) // cannot fail
 			continue
 		}
 		if !s.keep(conn) {

@@ -11,6 +11,8 @@ import (
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/hastate/hastate/internal/retry"
 )
 
 // The first and the longest wait before a message that was lost in a stream is sent
@@ -69,8 +71,8 @@ func (n *network) Before(ctx context.Context, _, to raft.ServerID, _ string) err
 	if delay <= 0 {
 		return nil
 	}
-	if err := pause(ctx, delay); err != nil {
-		return err
+	if retry.Sleep(ctx, delay) != nil {
+		return ended(ctx)
 	}
 	return n.pass(ctx, to)
 }
@@ -98,26 +100,15 @@ func (n *network) resend(ctx context.Context, to raft.ServerID) error {
 	if _, ok := ctx.Deadline(); ok {
 		return nil
 	}
-	for wait := firstResend; ; wait = min(2*wait, lastResend) {
+	backoff := retry.Backoff{First: firstResend, Max: lastResend}
+	for {
 		l, _ := n.link(to)
 		if !lost(l) {
 			return nil
 		}
-		if err := pause(ctx, wait); err != nil {
-			return err
+		if backoff.Wait(ctx) != nil {
+			return ended(ctx)
 		}
-	}
-}
-
-// pause lets a message wait.
-func pause(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ended(ctx)
 	}
 }
 

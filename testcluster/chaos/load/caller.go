@@ -15,6 +15,7 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/testcluster/chaos/record"
 )
 
@@ -89,14 +90,14 @@ func (c *caller) follow(ctx context.Context) {
 				c.mu.Unlock()
 			}
 		}
-		after(ctx, retryEvery)
+		_ = retry.Sleep(ctx, retryEvery) // the loop checks ctx
 	}
 }
 
 // stray asks any server, one after the other.
 func (c *caller) stray(ctx context.Context) {
 	servers, rng := c.l.o.Servers[c.group], c.l.rng(-len(c.group))
-	for len(servers) > 0 && after(ctx, c.l.o.CallEvery) {
+	for len(servers) > 0 && retry.Sleep(ctx, c.l.o.CallEvery) == nil {
 		_, _ = c.askAt(ctx, servers[rng.IntN(len(servers))]) // most are not the primary
 	}
 }
@@ -178,16 +179,4 @@ func (l *Load) Gap(group string, from, until clock.Instant) (time.Duration, erro
 		longest = max(longest, ends[i].Sub(ends[i-1]))
 	}
 	return longest, nil
-}
-
-// after waits; false: ctx has ended.
-func after(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

@@ -3,6 +3,7 @@
 package load
 
 import (
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/testcluster/chaos/record"
 )
@@ -27,7 +28,7 @@ func (l *Load) watchGroups(c cluster) {
 			w.on(resp)
 			return nil
 		})
-		after(l.ctx, retryEvery)
+		_ = retry.Sleep(l.ctx, retryEvery) // the loop checks ctx
 	}
 }
 

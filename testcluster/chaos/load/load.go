@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/testcluster/chaos/record"
 )
@@ -150,15 +151,15 @@ func (l *Load) rng(id int) *rand.Rand { return rand.New(rand.NewPCG(l.o.Seed, ui
 
 // pause waits; false: it is time to end.
 func (l *Load) pause(d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-l.quit:
-	case <-l.ctx.Done():
+	if retry.SleepOrWake(l.ctx, d, l.quit) != nil {
+		return false
 	}
-	return false
+	select {
+	case <-l.quit:
+		return false
+	default:
+		return true
+	}
 }
 
 // note records an operation.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/testcluster/chaos/record"
 )
 
@@ -78,7 +79,7 @@ func (w *watcher) run() {
 			continue
 		}
 		// It is not for a watch to end by itself, but clients survive it.
-		if !after(w.l.ctx, retryEvery) {
+		if retry.Sleep(w.l.ctx, retryEvery) != nil {
 			return
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/testcluster/chaos/record"
 )
@@ -197,14 +198,7 @@ func (s *server) trouble(ctx context.Context) error {
 	case PromoteRefuse:
 		return errors.New("out of memory, as it was told")
 	case PromoteSlow:
-		timer := time.NewTimer(time.Duration(f.SlowMS) * time.Millisecond)
-		defer timer.Stop()
-		select {
-		case <-timer.C: // whether ctx has ended or not
-			return nil
-		case <-s.life.Done():
-			return s.life.Err()
-		}
+		return retry.Sleep(s.life, time.Duration(f.SlowMS)*time.Millisecond) // whether ctx has ended or not
 	}
 	return nil
 }
