@@ -746,6 +746,9 @@ type Standbys struct {
 	// Sorted by node ID, as is ineligible.
 	EligibleNodes []string             `protobuf:"bytes,3,rep,name=eligible_nodes,json=eligibleNodes,proto3" json:"eligible_nodes,omitempty"`
 	Ineligible    []*IneligibleStandby `protobuf:"bytes,4,rep,name=ineligible,proto3" json:"ineligible,omitempty"`
+	// The standby mode, "sleep" or "cold", by node ID, also of the primary. Hot instances are omitted. The mode of
+	// another node is only known with ask_others.
+	Modes         map[string]string `protobuf:"bytes,5,rep,name=modes,proto3" json:"modes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -804,6 +807,13 @@ func (x *Standbys) GetEligibleNodes() []string {
 func (x *Standbys) GetIneligible() []*IneligibleStandby {
 	if x != nil {
 		return x.Ineligible
+	}
+	return nil
+}
+
+func (x *Standbys) GetModes() map[string]string {
+	if x != nil {
+		return x.Modes
 	}
 	return nil
 }
@@ -1736,14 +1746,19 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\x06Quorum\x12\x16\n" +
 	"\x06voters\x18\x01 \x01(\rR\x06voters\x12\x1c\n" +
 	"\treachable\x18\x02 \x01(\rR\treachable\x12\x19\n" +
-	"\bcan_lose\x18\x03 \x01(\rR\acanLose\"\xa2\x01\n" +
+	"\bcan_lose\x18\x03 \x01(\rR\acanLose\"\x93\x02\n" +
 	"\bStandbys\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1a\n" +
 	"\beligible\x18\x02 \x01(\rR\beligible\x12%\n" +
 	"\x0eeligible_nodes\x18\x03 \x03(\tR\religibleNodes\x12=\n" +
 	"\n" +
 	"ineligible\x18\x04 \x03(\v2\x1d.hastate.v1.IneligibleStandbyR\n" +
-	"ineligible\"D\n" +
+	"ineligible\x125\n" +
+	"\x05modes\x18\x05 \x03(\v2\x1f.hastate.v1.Standbys.ModesEntryR\x05modes\x1a8\n" +
+	"\n" +
+	"ModesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"D\n" +
 	"\x11IneligibleStandby\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"A\n" +
@@ -1821,7 +1836,7 @@ func file_hastate_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_hastate_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                    // 0: hastate.v1.MemberRole
 	(*UpgradeClusterRequest)(nil),      // 1: hastate.v1.UpgradeClusterRequest
@@ -1850,63 +1865,65 @@ var file_hastate_v1_cluster_proto_goTypes = []any{
 	(*RestoreSnapshotRequest)(nil),     // 24: hastate.v1.RestoreSnapshotRequest
 	(*RestoreSnapshotResponse)(nil),    // 25: hastate.v1.RestoreSnapshotResponse
 	nil,                                // 26: hastate.v1.FeatureLevels.MembersEntry
-	(*ReplyHeader)(nil),                // 27: hastate.v1.ReplyHeader
-	(*Group)(nil),                      // 28: hastate.v1.Group
-	(*Instance)(nil),                   // 29: hastate.v1.Instance
-	(*Primary)(nil),                    // 30: hastate.v1.Primary
-	(*Drain)(nil),                      // 31: hastate.v1.Drain
-	(ReadLevel)(0),                     // 32: hastate.v1.ReadLevel
+	nil,                                // 27: hastate.v1.Standbys.ModesEntry
+	(*ReplyHeader)(nil),                // 28: hastate.v1.ReplyHeader
+	(*Group)(nil),                      // 29: hastate.v1.Group
+	(*Instance)(nil),                   // 30: hastate.v1.Instance
+	(*Primary)(nil),                    // 31: hastate.v1.Primary
+	(*Drain)(nil),                      // 32: hastate.v1.Drain
+	(ReadLevel)(0),                     // 33: hastate.v1.ReadLevel
 }
 var file_hastate_v1_cluster_proto_depIdxs = []int32{
-	27, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
+	28, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
 	26, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
 	0,  // 2: hastate.v1.Member.role:type_name -> hastate.v1.MemberRole
-	27, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
+	28, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 4: hastate.v1.StatusResponse.members:type_name -> hastate.v1.Member
-	28, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
-	29, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
-	30, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
-	31, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
+	29, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
+	30, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
+	31, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
+	32, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
 	7,  // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
 	8,  // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
 	3,  // 11: hastate.v1.StatusResponse.feature_levels:type_name -> hastate.v1.FeatureLevels
 	9,  // 12: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
-	32, // 13: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
-	27, // 14: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 15: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
-	27, // 16: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 17: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
-	27, // 18: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	27, // 19: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	27, // 20: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	27, // 21: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
-	32, // 22: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
-	27, // 23: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
-	5,  // 24: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
-	10, // 25: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
-	12, // 26: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
-	14, // 27: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
-	16, // 28: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
-	18, // 29: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
-	20, // 30: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
-	22, // 31: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
-	24, // 32: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
-	1,  // 33: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
-	6,  // 34: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
-	11, // 35: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
-	13, // 36: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
-	15, // 37: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
-	17, // 38: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
-	19, // 39: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
-	21, // 40: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
-	23, // 41: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
-	25, // 42: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
-	2,  // 43: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
-	34, // [34:44] is the sub-list for method output_type
-	24, // [24:34] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	27, // 13: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
+	33, // 14: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
+	28, // 15: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 16: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
+	28, // 17: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 18: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
+	28, // 19: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	28, // 20: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	28, // 21: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	28, // 22: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
+	33, // 23: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
+	28, // 24: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
+	5,  // 25: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
+	10, // 26: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
+	12, // 27: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
+	14, // 28: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
+	16, // 29: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
+	18, // 30: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
+	20, // 31: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
+	22, // 32: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
+	24, // 33: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
+	1,  // 34: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
+	6,  // 35: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
+	11, // 36: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
+	13, // 37: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
+	15, // 38: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
+	17, // 39: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
+	19, // 40: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
+	21, // 41: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
+	23, // 42: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
+	25, // 43: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
+	2,  // 44: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
+	35, // [35:45] is the sub-list for method output_type
+	25, // [25:35] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_cluster_proto_init() }
@@ -1922,7 +1939,7 @@ func file_hastate_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_cluster_proto_rawDesc), len(file_hastate_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   26,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -2012,8 +2012,14 @@ type CanvassResponse struct {
 	RunningMs uint64 `protobuf:"varint,12,opt,name=running_ms,json=runningMs,proto3" json:"running_ms,omitempty"`
 	// Why it is unwilling, and the remedy. Empty from nodes that are older than this field.
 	UnwillingReason string `protobuf:"bytes,13,opt,name=unwilling_reason,json=unwillingReason,proto3" json:"unwilling_reason,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The node's --instance-standby: "sleep" or "cold". Empty means hot.
+	StandbyMode string `protobuf:"bytes,14,opt,name=standby_mode,json=standbyMode,proto3" json:"standby_mode,omitempty"`
+	// A sleeping or cold standby is being woken for a nomination. Its state is WARM until it is ready.
+	Waking bool `protobuf:"varint,15,opt,name=waking,proto3" json:"waking,omitempty"`
+	// How long ago a gate last warmed the instance's prefix cache, at least 1; 0: it is not warmed.
+	WarmedMs      uint64 `protobuf:"varint,16,opt,name=warmed_ms,json=warmedMs,proto3" json:"warmed_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CanvassResponse) Reset() {
@@ -2137,6 +2143,27 @@ func (x *CanvassResponse) GetUnwillingReason() string {
 	return ""
 }
 
+func (x *CanvassResponse) GetStandbyMode() string {
+	if x != nil {
+		return x.StandbyMode
+	}
+	return ""
+}
+
+func (x *CanvassResponse) GetWaking() bool {
+	if x != nil {
+		return x.Waking
+	}
+	return false
+}
+
+func (x *CanvassResponse) GetWarmedMs() uint64 {
+	if x != nil {
+		return x.WarmedMs
+	}
+	return 0
+}
+
 type NominateRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
@@ -2148,7 +2175,9 @@ type NominateRequest struct {
 	// Also if the instance is not READY.
 	Force bool `protobuf:"varint,5,opt,name=force,proto3" json:"force,omitempty"`
 	// Bring the instance to READY first, if it is WARM or LIVE.
-	Prepare       bool `protobuf:"varint,6,opt,name=prepare,proto3" json:"prepare,omitempty"`
+	Prepare bool `protobuf:"varint,6,opt,name=prepare,proto3" json:"prepare,omitempty"`
+	// The leader no longer needs a standby that it woke. The nomination is 0, so that older nodes refuse it.
+	Withdraw      bool `protobuf:"varint,7,opt,name=withdraw,proto3" json:"withdraw,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2225,11 +2254,20 @@ func (x *NominateRequest) GetPrepare() bool {
 	return false
 }
 
+func (x *NominateRequest) GetWithdraw() bool {
+	if x != nil {
+		return x.Withdraw
+	}
+	return false
+}
+
 type NominateResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Consent bool                   `protobuf:"varint,1,opt,name=consent,proto3" json:"consent,omitempty"`
 	// Why not.
-	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	// No consent yet: a sleeping or cold standby is still waking, and the leader should ask again.
+	Waking        bool `protobuf:"varint,3,opt,name=waking,proto3" json:"waking,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2276,6 +2314,13 @@ func (x *NominateResponse) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *NominateResponse) GetWaking() bool {
+	if x != nil {
+		return x.Waking
+	}
+	return false
 }
 
 type GrantedRequest struct {
@@ -3014,7 +3059,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\vcount_since\x18\x02 \x01(\x04R\n" +
 	"countSince\x12\x19\n" +
 	"\bprobe_ms\x18\x03 \x01(\rR\aprobeMs\x12\x1b\n" +
-	"\tcanary_ms\x18\x04 \x01(\rR\bcanaryMs\"\xb7\x03\n" +
+	"\tcanary_ms\x18\x04 \x01(\rR\bcanaryMs\"\x8f\x04\n" +
 	"\x0fCanvassResponse\x12\x18\n" +
 	"\apresent\x18\x01 \x01(\bR\apresent\x12/\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x19.hastate.v1.InstanceStateR\x05state\x12\x16\n" +
@@ -3030,7 +3075,10 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\tailing_ms\x18\v \x01(\x04R\bailingMs\x12\x1d\n" +
 	"\n" +
 	"running_ms\x18\f \x01(\x04R\trunningMs\x12)\n" +
-	"\x10unwilling_reason\x18\r \x01(\tR\x0funwillingReason\"\xa4\x01\n" +
+	"\x10unwilling_reason\x18\r \x01(\tR\x0funwillingReason\x12!\n" +
+	"\fstandby_mode\x18\x0e \x01(\tR\vstandbyMode\x12\x16\n" +
+	"\x06waking\x18\x0f \x01(\bR\x06waking\x12\x1b\n" +
+	"\twarmed_ms\x18\x10 \x01(\x04R\bwarmedMs\"\xc0\x01\n" +
 	"\x0fNominateRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1e\n" +
 	"\n" +
@@ -3039,10 +3087,12 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x06ttl_ms\x18\x03 \x01(\rR\x05ttlMs\x12\x14\n" +
 	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\x12\x14\n" +
 	"\x05force\x18\x05 \x01(\bR\x05force\x12\x18\n" +
-	"\aprepare\x18\x06 \x01(\bR\aprepare\"D\n" +
+	"\aprepare\x18\x06 \x01(\bR\aprepare\x12\x1a\n" +
+	"\bwithdraw\x18\a \x01(\bR\bwithdraw\"\\\n" +
 	"\x10NominateResponse\x12\x18\n" +
 	"\aconsent\x18\x01 \x01(\bR\aconsent\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"9\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x16\n" +
+	"\x06waking\x18\x03 \x01(\bR\x06waking\"9\n" +
 	"\x0eGrantedRequest\x12'\n" +
 	"\x05group\x18\x01 \x01(\v2\x11.hastate.v1.GroupR\x05group\"\x11\n" +
 	"\x0fGrantedResponse\"}\n" +
