@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -77,7 +78,7 @@ func (g *grpcInstance) feed(ctx context.Context, emit func(event) bool) {
 				continue
 			}
 		}
-		if !pause(ctx, pace.next(), nil) {
+		if retry.Sleep(ctx, pace.next()) != nil {
 			return
 		}
 	}
@@ -203,7 +204,7 @@ func (g *grpcInstance) stream(ctx context.Context, client pb.InstanceServiceClie
 		g.heardClock(msg.GetClockUs())
 		st := statusOf(msg)
 		g.hear(st)
-		if !emit(event{kind: heard, status: st}) || time.Since(last) < statusGap && !pause(ctx, statusGap, nil) {
+		if !emit(event{kind: heard, status: st}) || time.Since(last) < statusGap && retry.Sleep(ctx, statusGap) != nil {
 			return ctx.Err()
 		}
 		last = time.Now()

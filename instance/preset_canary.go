@@ -10,6 +10,7 @@ import (
 
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/instance/verdict"
+	"github.com/hastate/hastate/internal/retry"
 )
 
 // canariesOff reports whether the operator has turned canaries off.
@@ -63,7 +64,7 @@ func (a *attached) awaitBusy(ctx context.Context, needSteps bool) bool {
 	end, _ := ctx.Deadline() // every canary has one
 	half := time.Now().Add(time.Until(end) / 2)
 	var last *verdict.Activity
-	for pause(ctx, a.cfg.Interval, nil) {
+	for retry.Sleep(ctx, a.cfg.Interval) == nil {
 		now := a.activity.Load()
 		if now != nil && last != nil && now.Busy && (now.Advances > last.Advances || !needSteps && !time.Now().Before(half)) {
 			return true

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -108,7 +109,7 @@ func (a *attached) ready(ctx context.Context, model *pb.ModelRef) (preset.Look, 
 		if err != nil {
 			return l, err
 		}
-		if !pause(ctx, min(a.cfg.Interval, 100*time.Millisecond), nil) {
+		if retry.Sleep(ctx, min(a.cfg.Interval, 100*time.Millisecond)) != nil {
 			return l, &hastate.OutcomeUnknownError{Reason: "timed out waiting for the model server to be READY: " + text(l.Reason)}
 		}
 	}
@@ -167,7 +168,7 @@ func (a *attached) drain(ctx context.Context, end time.Time, idle bool) bool {
 		if a.idle(ctx, idle) {
 			return true
 		}
-		if !pause(ctx, min(a.cfg.Interval, 50*time.Millisecond), nil) {
+		if retry.Sleep(ctx, min(a.cfg.Interval, 50*time.Millisecond)) != nil {
 			return false
 		}
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/instance/verdict"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -108,7 +109,7 @@ func (w *watching) repeat(ctx context.Context, fn func(ctx context.Context)) {
 	for {
 		begun := time.Now()
 		fn(ctx)
-		if !pause(ctx, max(w.cfg.Interval-time.Since(begun), 0), nil) {
+		if retry.Sleep(ctx, max(w.cfg.Interval-time.Since(begun), 0)) != nil {
 			return
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -85,7 +86,7 @@ func (p *probed) feed(ctx context.Context, emit func(event) bool) {
 		if e.kind != heard {
 			wake = nil
 		}
-		if !pause(ctx, first, nil) || !pause(ctx, p.cfg.Interval-first, wake) {
+		if retry.Sleep(ctx, first) != nil || retry.SleepOrWake(ctx, p.cfg.Interval-first, wake) != nil {
 			return
 		}
 	}

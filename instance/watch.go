@@ -43,15 +43,3 @@ func watch(ctx context.Context, v *view, report func(Status), feed func(ctx cont
 		report(v.status(time.Now()))
 	}
 }
-
-// pause waits for d and reports whether ctx still runs. wake ends it early.
-func pause(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-wake:
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
-}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 )
 
 const (
@@ -23,17 +24,12 @@ const (
 
 // until repeats a check until it is true, fails, or ctx ends. what is what is waited for.
 func until(ctx context.Context, what string, check func(context.Context) (bool, error)) error {
-	timer := time.NewTimer(pollEvery)
-	defer timer.Stop()
 	for {
 		done, err := check(ctx)
 		if done || err != nil && ctx.Err() == nil {
 			return err
 		}
-		timer.Reset(pollEvery)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
+		if retry.Sleep(ctx, pollEvery) != nil {
 			return &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("timed out waiting for %s", what)}
 		}
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -233,13 +234,7 @@ func (c *Child) rest(ctx context.Context, how *EndedError, wait time.Duration, l
 	}
 	c.set(func(s *State) { s.Phase, s.Reason, s.Next = phase, reason, next })
 	c.mu.Unlock()
-	timer := time.NewTimer(wait)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-c.again:
-	case <-ctx.Done():
-	}
+	_ = retry.SleepOrWake(ctx, wait, c.again)
 }
 
 // Again starts a server that waits for its next start at once.
@@ -308,7 +303,8 @@ func (c *Child) crashed(life uint64, reason string) {
 // clear ends what a former node, or a keeper that was killed, has left. It reports whether none of
 // it is there any more; if not, ctx has ended.
 func (c *Child) clear(ctx context.Context) bool {
-	for wait := time.Millisecond; ; wait = min(2*wait, time.Second) {
+	for tries := 0; ; tries++ {
+		wait := retry.Delay(tries, time.Millisecond, time.Second)
 		left, err := marked(c.cfg.Mark)
 		if err == nil && len(left) == 0 {
 			return true
@@ -319,11 +315,7 @@ func (c *Child) clear(ctx context.Context) bool {
 		if wait == time.Second {
 			c.log.Warn("processes of a previous model server are still running and block a new one", "processes", len(left), "error", err)
 		}
-		timer := time.NewTimer(wait)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if retry.Sleep(ctx, wait) != nil {
 			return false
 		}
 	}

@@ -21,6 +21,7 @@ import (
 
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/leash"
+	"github.com/hastate/hastate/internal/retry"
 )
 
 const (
@@ -226,7 +227,8 @@ func (k *keeper) signal(s syscall.Signal) {
 func (k *keeper) endAll() {
 	k.ending.Do(func() {
 		told := false
-		for wait := time.Millisecond; ; wait = min(2*wait, lastRound) {
+		for tries := 0; ; tries++ {
+			wait := retry.Delay(tries, time.Millisecond, lastRound)
 			k.signal(syscall.SIGKILL) // the quickest way for most
 			relatives, err := family(os.Getpid())
 			for _, r := range relatives {

@@ -5,6 +5,8 @@ package child
 import (
 	"slices"
 	"time"
+
+	"github.com/hastate/hastate/internal/retry"
 )
 
 // The back-off between two starts.
@@ -32,9 +34,6 @@ func (r *restarts) ended(now time.Time, random float64) (wait time.Duration, loo
 		r.ends = nil
 		return r.window, true
 	}
-	wait = firstWait
-	for range len(r.ends) - 1 {
-		wait = min(2*wait, lastWait)
-	}
+	wait = retry.Delay(len(r.ends)-1, firstWait, lastWait)
 	return wait/2 + time.Duration(random*float64(wait/2)), false
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/aligned"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -389,7 +390,7 @@ func (c *Coordinator) calm(ctx context.Context, g *pb.Group) {
 	if err != nil {
 		c.log.Debug("cannot reset the failover count", "group", g.GetName(), "error", err)
 		// Not at once again, whatever the reason.
-		pause(ctx, firstRetry)
+		_ = retry.Sleep(ctx, firstRetry)
 	}
 }
 
@@ -401,24 +402,4 @@ func (c *Coordinator) wake() {
 }
 
 // retryAfter is a back-off that doubles from firstRetry to lastRetry.
-func retryAfter(tries int) time.Duration {
-	d := firstRetry
-	for range tries {
-		if d *= 2; d >= lastRetry {
-			return lastRetry
-		}
-	}
-	return d
-}
-
-// pause waits and reports whether ctx goes on.
-func pause(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
+func retryAfter(tries int) time.Duration { return retry.Delay(tries, firstRetry, lastRetry) }

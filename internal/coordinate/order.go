@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -223,7 +224,7 @@ func (c *Coordinator) settle(ctx context.Context, g *pb.Group, ch choice) (*pb.T
 		case (ch.only != "" || tries >= triesWithout) && errors.As(err, &none):
 			ch = ch.after(err)
 		}
-		if !pause(ctx, retryAfter(tries)) {
+		if retry.Sleep(ctx, retryAfter(tries)) != nil {
 			return nil, err
 		}
 		var ok bool

@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -43,7 +44,7 @@ func (c *Coordinator) ask(ctx context.Context, g *pb.Group, cand election.Candid
 // just been granted the group in vain has had its turn: it would keep the other from it.
 func (c *Coordinator) awaitBetter(ctx context.Context, g *pb.Group, than election.Candidate, ch choice) (string, uint64) {
 	out := append(election.NotServed(c.cfg.State.History(g.GetName(), 10)), than.NodeID)
-	for tries := 0; pause(ctx, retryAfter(tries)); tries++ {
+	for tries := 0; retry.Sleep(ctx, retryAfter(tries)) == nil; tries++ {
 		others := slices.DeleteFunc(c.canvass(ctx, g.GetName()), func(cand election.Candidate) bool { return slices.Contains(out, cand.NodeID) })
 		ranked, _ := c.rank(g, append(others, than), ch)
 		for _, cand := range election.ReadyBefore(ranked, than.NodeID) {

@@ -13,6 +13,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/aligned"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -79,14 +80,14 @@ func (c *Coordinator) rollOut(ctx context.Context, group string) {
 				said = d.Reason
 				c.log.Debug("the rollout is waiting", "group", group, "reason", said)
 			}
-			pause(ctx, stepLook)
+			_ = retry.Sleep(ctx, stepLook)
 			continue
 		}
 		err := c.advance(ctx, v, d)
 		seen.stepped(r, d, err, c.cfg.Clock.Now())
 		if err != nil && ctx.Err() == nil {
 			c.log.Debug("rollout step failed", "group", group, "step", d.Step, "peer", d.Node, "error", err)
-			pause(ctx, stepLook)
+			_ = retry.Sleep(ctx, stepLook)
 		}
 	}
 }
@@ -161,7 +162,7 @@ func (c *Coordinator) advance(ctx context.Context, v rollout.View, d rollout.Dec
 		return t.GetTo() == d.Node && t.GetEpoch() > v.Group.GetEpoch() && t.GetOutcome() == pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED
 	})
 	if r, _ = c.cfg.State.Rollout(r.GetGroup()); !tried || r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_RUNNING {
-		pause(ctx, firstRetry) // whatever has become of the group, the target was not tried, or there is no other way
+		_ = retry.Sleep(ctx, firstRetry) // whatever has become of the group, the target was not tried, or there is no other way
 		return err
 	}
 	// It was granted and could not serve with the target.

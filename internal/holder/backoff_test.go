@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -68,7 +69,7 @@ func TestMachineBackOff_EndsEachTime(t *testing.T) {
 	now := time.Duration(0)
 	for n := range 7 {
 		f.fails(now, true)
-		now += retryAfter(n, firstBackoff, lastBackoff)
+		now += retry.Delay(n, firstBackoff, lastBackoff)
 		if f.consents(now - ms) {
 			t.Fatalf("after %d failures it is tried again too soon", n+1)
 		}

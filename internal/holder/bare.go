@@ -13,6 +13,7 @@ import (
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -73,7 +74,7 @@ func (l *loop) tryBare(ctx context.Context) {
 		over := l.until(limited, func(s Snapshot) bool { return !bare(s) })
 		cancel()
 		if !over && l.replaceable() && l.loadBare(ctx, l.Status().Epoch) {
-			pause(ctx, bareRest)
+			_ = retry.Sleep(ctx, bareRest)
 		}
 	}
 }
@@ -98,7 +99,7 @@ func (l *loop) loadBare(ctx context.Context, epoch uint64) bool {
 			l.tell(ctx, evUnable{epoch: epoch, why: hastate.Reason(err)})
 			return false
 		}
-		if !pause(ctx, firstLoadRetry) {
+		if retry.Sleep(ctx, firstLoadRetry) != nil {
 			return false
 		}
 	}

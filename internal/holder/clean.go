@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -86,7 +87,7 @@ func (m *machine) cleaned(now clock.Instant, e evDemoted) {
 		if c.tries == 0 && m.status.State != pb.InstanceState_INSTANCE_STATE_DOWN {
 			m.warnf("cannot demote the instance to standby; it is ineligible until demotion succeeds: %v", e.err)
 		}
-		c.at = now.Add(retryAfter(c.tries, firstRetry, lastRetry))
+		c.at = now.Add(retry.Delay(c.tries, firstRetry, lastRetry))
 		c.tries++
 		if m.canKill && !m.gateFences && (c.tries >= cleanTries || onlyKill(e.err)) {
 			m.calls++
@@ -108,5 +109,5 @@ func (m *machine) cleanKilled(now clock.Instant, err error) {
 		return
 	}
 	m.warnf("cannot kill the model server; it is ineligible until that succeeds: %v", err)
-	c.at = now.Add(retryAfter(c.tries, firstRetry, lastRetry))
+	c.at = now.Add(retry.Delay(c.tries, firstRetry, lastRetry))
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -158,7 +159,7 @@ func (e evDemoted) apply(m *machine, now clock.Instant) {
 		switch {
 		case e.err != nil:
 			m.demoteErr = e.err
-			f.demoteAt = now.Add(retryAfter(f.tries, firstRetry, lastRetry))
+			f.demoteAt = now.Add(retry.Delay(f.tries, firstRetry, lastRetry))
 			f.tries++
 			if f.tries == 1 {
 				m.warnf("epoch %d: demote failed: %v", e.epoch, e.err)
@@ -194,7 +195,7 @@ func (e evKilled) apply(m *machine, now clock.Instant) {
 	}
 	m.warnf("epoch %d: cannot kill the model server: %v", e.epoch, e.err)
 	f.tries++
-	f.killAt = now.Add(retryAfter(f.tries, firstRetry, lastRetry))
+	f.killAt = now.Add(retry.Delay(f.tries, firstRetry, lastRetry))
 }
 
 // silenced: the lease is over and the instance does nothing under its epoch.
@@ -252,7 +253,7 @@ func (e evReleased) apply(m *machine, now clock.Instant) {
 		return
 	}
 	f.tries++
-	f.releaseAt = now.Add(retryAfter(f.tries, firstRetry, lastRetry))
+	f.releaseAt = now.Add(retry.Delay(f.tries, firstRetry, lastRetry))
 }
 
 // toIdle: the log knows that the epoch is over.

@@ -13,6 +13,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -258,7 +259,7 @@ func (m *machine) firstPromoted(now clock.Instant, e evPromoted) {
 // backOff lets others be tried after a failed promotion.
 func (m *machine) backOff(now clock.Instant, cause string) {
 	m.backoffCause = cause
-	m.unwillingUntil = now.Add(retryAfter(m.failures, firstBackoff, lastBackoff))
+	m.unwillingUntil = now.Add(retry.Delay(m.failures, firstBackoff, lastBackoff))
 	m.failures++
 	m.ownFailures++
 }
@@ -315,7 +316,7 @@ func (e evServed) apply(m *machine, now clock.Instant) {
 	case e.outcome == refused:
 		m.abort(now, fmt.Sprintf("epoch %d is refused by the log", e.epoch), e.newest == e.epoch)
 	default:
-		h.serveAt = now.Add(retryAfter(h.serveTries, firstRetry, h.renew))
+		h.serveAt = now.Add(retry.Delay(h.serveTries, firstRetry, h.renew))
 		h.serveTries++
 	}
 }

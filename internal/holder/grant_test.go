@@ -12,6 +12,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -37,7 +38,7 @@ func TestMachinePromotion(t *testing.T) {
 	})
 	t.Run("back-off doubles and ends at 30s", func(t *testing.T) {
 		for n, want := range []time.Duration{time.Second, 2 * time.Second, 4 * time.Second, 8 * time.Second, 16 * time.Second, 30 * time.Second, 30 * time.Second} {
-			if got := retryAfter(n, firstBackoff, lastBackoff); got != want {
+			if got := retry.Delay(n, firstBackoff, lastBackoff); got != want {
 				t.Errorf("after %d failures: %v, want %v", n, got, want)
 			}
 		}

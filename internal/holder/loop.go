@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/aligned"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -370,7 +371,7 @@ func (l *loop) watch(ctx context.Context) {
 		if tries >= 2 {
 			l.tell(ctx, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: cut("cannot watch the instance: " + hastate.Reason(err))}})
 		}
-		if !pause(ctx, retryAfter(tries, firstRetry, lastRetry)) {
+		if retry.Sleep(ctx, retry.Delay(tries, firstRetry, lastRetry)) != nil {
 			return
 		}
 	}
@@ -387,7 +388,7 @@ func (l *loop) inform(ctx context.Context) {
 		}
 		if up = now; up && !asked {
 			if asked = l.tellInfo(ctx); !asked {
-				if !pause(ctx, retryAfter(tries, firstRetry, lastRetry)) {
+				if retry.Sleep(ctx, retry.Delay(tries, firstRetry, lastRetry)) != nil {
 					return
 				}
 				tries++
@@ -410,16 +411,4 @@ func (l *loop) tellInfo(ctx context.Context) bool {
 		return false
 	}
 	return l.tell(ctx, evInfo{info: info})
-}
-
-// pause waits and reports whether ctx goes on.
-func pause(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

@@ -364,14 +364,3 @@ func (m *machine) logf(format string, args ...any) {
 func (m *machine) warnf(format string, args ...any) {
 	m.do(actLog{warn: true, text: fmt.Sprintf(format, args...)})
 }
-
-// retryAfter is a back-off that doubles from first to last.
-func retryAfter(tries int, first, last time.Duration) time.Duration {
-	d := first
-	for range tries {
-		if d *= 2; d >= last {
-			return last
-		}
-	}
-	return d
-}

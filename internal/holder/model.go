@@ -12,6 +12,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -124,7 +125,7 @@ func (l *loop) keepModel(ctx context.Context) {
 		if !errors.Is(err, instance.ErrRestart) && l.refuse(ctx, want, err) {
 			continue
 		}
-		limited, cancel := context.WithTimeout(ctx, retryAfter(tries, firstLoadRetry, lastLoadRetry))
+		limited, cancel := context.WithTimeout(ctx, retry.Delay(tries, firstLoadRetry, lastLoadRetry))
 		l.until(limited, func(s Snapshot) bool { return s.Wanted.GetDigest() != want.GetDigest() }) // whatever becomes of the instance
 		cancel()
 		tries++
@@ -262,7 +263,7 @@ func (l *loop) refuse(ctx context.Context, want *pb.ModelRef, why error) bool {
 		if err == nil { // applied, or refused because nobody waits any more
 			break
 		}
-		if !pause(ctx, retryAfter(tries, firstRetry, lastRetry)) {
+		if retry.Sleep(ctx, retry.Delay(tries, firstRetry, lastRetry)) != nil {
 			break
 		}
 	}

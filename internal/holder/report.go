@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -92,7 +93,7 @@ func (r *reporter) due(now clock.Instant) *pb.Instance {
 func (r *reporter) done(now clock.Instant, ok bool) {
 	if !ok {
 		r.sent = nil
-		r.notBefore = now.Add(retryAfter(r.tries, firstRetry, lastRetry))
+		r.notBefore = now.Add(retry.Delay(r.tries, firstRetry, lastRetry))
 		r.tries++
 		return
 	}
