@@ -9,7 +9,7 @@ import (
 	"sync"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/leash"
+	"github.com/hastate/hastate/internal/procgroup"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -35,7 +35,7 @@ func newGuard() *guard { return &guard{turn: make(chan struct{}, 1)} }
 // pass gives the turn to the next hook when the one before, which ended with err, is dead. One that hangs in the kernel may take for
 // ever: there is no other one meanwhile, which would hang there, too.
 func (g *guard) pass(err error) {
-	var hung *leash.HungError
+	var hung *procgroup.HungError
 	if !errors.As(err, &hung) {
 		<-g.turn
 		return

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/hastate/hastate/internal/leash"
+	"github.com/hastate/hastate/internal/procgroup"
 )
 
 // TestGuard_HookHangs: a hook that no signal ends holds up no call, and nobody starts another one beside it.
@@ -16,7 +16,7 @@ func TestGuard_HookHangs(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := finish(fmt.Errorf("promote hook: %w", &leash.HungError{Ended: ended})); err != nil {
+	if err := finish(fmt.Errorf("promote hook: %w", &procgroup.HungError{Ended: ended})); err != nil {
 		t.Fatal(err)
 	}
 	if len(g.turn) == 0 {

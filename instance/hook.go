@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/leash"
 	"github.com/hastate/hastate/internal/priority"
+	"github.com/hastate/hastate/internal/procgroup"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -113,7 +113,7 @@ func (o order) environ() []string {
 }
 
 // runHook runs a command in a process group of its own and kills the group when
-// ctx ends; that is an unknown outcome. One that hangs in the kernel and does not even end then is a *leash.HungError. The command gets the order as JSON on
+// ctx ends; that is an unknown outcome. One that hangs in the kernel and does not even end then is a *procgroup.HungError. The command gets the order as JSON on
 // its standard input and as HANODE_ variables. Exit code 0 is success; so is 8
 // (already the primary) for a promotion and 7 (not running) for a demotion.
 // What a hook leaves running in the background lives on.
@@ -133,13 +133,13 @@ func runHook(ctx context.Context, argv []string, o order) error {
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = hookPipes
 	if o.Action == "promote" {
-		err = runOnLeash(ctx, cmd)
+		err = runInGroup(ctx, cmd)
 	} else {
 		if err = start(cmd); err == nil {
-			err = leash.Wait(ctx, cmd)
+			err = procgroup.Wait(ctx, cmd)
 		}
 	}
-	var hung *leash.HungError
+	var hung *procgroup.HungError
 	if errors.As(err, &hung) {
 		return fmt.Errorf("%w: %w", &hastate.OutcomeUnknownError{Reason: o.Action + " hook"}, err)
 	}

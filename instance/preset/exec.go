@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/leash"
 	"github.com/hastate/hastate/internal/priority"
+	"github.com/hastate/hastate/internal/procgroup"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -67,7 +67,7 @@ type monitor struct {
 	argv    []string
 	timeout time.Duration
 	// hung is a command that has not ended when it was killed; nil: none has.
-	hung atomic.Pointer[leash.HungError]
+	hung atomic.Pointer[procgroup.HungError]
 }
 
 func (s *monitor) Close() error { return nil }
@@ -116,8 +116,8 @@ func (s *monitor) run(ctx context.Context) (code int, output string, err error) 
 		return 0, "", fmt.Errorf("start the command: %w", err)
 	}
 	_ = priority.Normal(cmd.Process.Pid) // a command at a wrong priority is better than none
-	err = leash.Wait(ctx, cmd)
-	var hung *leash.HungError
+	err = procgroup.Wait(ctx, cmd)
+	var hung *procgroup.HungError
 	if errors.As(err, &hung) {
 		s.hung.Store(hung)
 		return 0, "", err

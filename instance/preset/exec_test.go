@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/leash"
+	"github.com/hastate/hastate/internal/procgroup"
 	"github.com/hastate/hastate/internal/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -56,7 +56,7 @@ func TestExec(t *testing.T) {
 func TestExecHangsInTheKernel(t *testing.T) {
 	ended, file := make(chan struct{}), filepath.Join(t.TempDir(), "looks")
 	s := open(t, "exec", Config{Target: script(t, "echo >> "+file)})
-	s.(*monitor).hung.Store(&leash.HungError{Ended: ended})
+	s.(*monitor).hung.Store(&procgroup.HungError{Ended: ended})
 	if look := s.Look(soon(t)); look.Reach != Silent || !strings.Contains(look.Reason, "stuck in the kernel") {
 		t.Errorf("got %+v", look)
 	}

@@ -19,7 +19,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/leash"
+	"github.com/hastate/hastate/internal/procgroup"
 	"github.com/hastate/hastate/internal/unblocked"
 	"github.com/hastate/hastate/internal/wait"
 )
@@ -244,7 +244,7 @@ func TestRun_WhoseParentsAreKilled(t *testing.T) {
 func tied(t *testing.T, server int) {
 	t.Helper()
 	wait.Until(t, patience, func() error {
-		info, err := os.ReadFile(fmt.Sprintf("/proc/%d/fdinfo/%d", server, leash.FD))
+		info, err := os.ReadFile(fmt.Sprintf("/proc/%d/fdinfo/%d", server, procgroup.FD))
 		if err != nil {
 			return err
 		}

@@ -19,7 +19,7 @@
 //   - the node hangs, or is stopped: the keeper knows when the lease ends and ends the server then. It is not told
 //     of the lease if the gate is the fence: then the server keeps running.
 //   - the keeper: the kernel kills the server (death signal) and its process group (see package
-//     leash); the node finds the rest by a variable in their environment.
+//     procgroup); the node finds the rest by a variable in their environment.
 //   - node and keeper at once: as before, and the next node looks for the variable before it starts
 //     a server.
 //

@@ -20,7 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/leash"
+	"github.com/hastate/hastate/internal/procgroup"
 	"github.com/hastate/hastate/internal/retry"
 )
 
@@ -65,8 +65,8 @@ type keeper struct {
 	reports *os.File
 	// ending begins to end everything.
 	ending sync.Once
-	// leash is held as long as this process lives.
-	leash *leash.Leash
+	// killPipe is held as long as this process lives.
+	killPipe *procgroup.KillPipe
 	// until is the end of the lease, 0 for none; leased has a token when there is one after none.
 	until  atomic.Int64
 	leased chan struct{}
@@ -138,17 +138,17 @@ func (k *keeper) start(mark, nice, path string, argv []string) (int, error) {
 	if err != nil {
 		return 0, fmt.Errorf("priority: %w", err)
 	}
-	if k.leash, err = leash.New(); err != nil {
+	if k.killPipe, err = procgroup.NewKillPipe(); err != nil {
 		return 0, err
 	}
 	files := []uintptr{0, 1, 2}
-	for len(files) < leash.FD {
+	for len(files) < procgroup.FD {
 		files = append(files, closed)
 	}
 	attr := &syscall.ProcAttr{
 		// Python's setproctitle writes its titles over the environment, and the mark with it, unless it is
 		// told not to.
-		Env: append(os.Environ(), markVariable+"="+mark, "SPT_NOENV=1"), Files: append(files, k.leash.Far().Fd()),
+		Env: append(os.Environ(), markVariable+"="+mark, "SPT_NOENV=1"), Files: append(files, k.killPipe.Far().Fd()),
 		// In a session of its own it has the processor like any other service: that of the node comes first.
 		Sys: &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL},
 	}
@@ -166,7 +166,7 @@ func (k *keeper) start(mark, nice, path string, argv []string) (int, error) {
 	if err := <-started; err != nil {
 		return 0, fmt.Errorf("start %s: %w", path, err)
 	}
-	if err := k.leash.Hold(k.group); err != nil {
+	if err := k.killPipe.Hold(k.group); err != nil {
 		k.report("trouble", fmt.Errorf("tie the model server to its hanode watchdog process: %w", err)) // the death signal must do
 	}
 	return k.group, nil

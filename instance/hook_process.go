@@ -10,24 +10,24 @@ import (
 	"runtime"
 	"syscall"
 
-	"github.com/hastate/hastate/internal/leash"
+	"github.com/hastate/hastate/internal/procgroup"
 )
 
-// runOnLeash runs a command that leads a process group of its own. It ends, with all that
+// runInGroup runs a command that leads a process group of its own. It ends, with all that
 // it has started, when this process does. It is killed when ctx ends.
-func runOnLeash(ctx context.Context, cmd *exec.Cmd) error {
+func runInGroup(ctx context.Context, cmd *exec.Cmd) error {
 	// Until the kernel has its order the death signal must do. It is that of the
 	// thread, which must not end before the hook.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
-	l, err := leash.New()
+	l, err := procgroup.NewKillPipe()
 	if err != nil {
 		return err
 	}
 	defer l.Release()
-	cmd.ExtraFiles = make([]*os.File, leash.FD-2)
-	cmd.ExtraFiles[leash.FD-3] = l.Far()
+	cmd.ExtraFiles = make([]*os.File, procgroup.FD-2)
+	cmd.ExtraFiles[procgroup.FD-3] = l.Far()
 	if err := start(cmd); err != nil {
 		return err
 	}
@@ -37,5 +37,5 @@ func runOnLeash(ctx context.Context, cmd *exec.Cmd) error {
 		_, _ = fmt.Fprintf(cmd.Stderr, "could not tie the hook's lifetime to this process: %v", err)
 		return ended
 	}
-	return leash.Wait(ctx, cmd)
+	return procgroup.Wait(ctx, cmd)
 }

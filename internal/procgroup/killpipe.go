@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package leash ends a group of processes when the process that started it ends, however
+// Package procgroup ends a group of processes when the process that started it ends, however
 // it does.
-package leash
+package procgroup
 
 import (
 	"errors"
@@ -13,32 +13,32 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// FD is the leash in a process that is on it: beyond the digits that scripts use themselves.
+// FD is the descriptor of the KillPipe in the process: beyond the digits that scripts use themselves.
 const FD = 10
 
-// Leash is a pipe: a process inherits the end for reading, for which the kernel has the
+// KillPipe is a pipe: a process inherits the end for reading, for which the kernel has the
 // order to kill the process's group once nobody can write any more.
 //
 // The death signal of a parent does not do that: it reaches only the process itself and
 // not, for example, the curl that it waits for. Until Hold it must do, though: start the
 // process with one.
-type Leash struct{ far, near *os.File }
+type KillPipe struct{ far, near *os.File }
 
-// New makes a leash; its owner calls Release.
-func New() (*Leash, error) {
+// NewKillPipe makes the pipe; its owner calls Release.
+func NewKillPipe() (*KillPipe, error) {
 	far, near, err := os.Pipe()
 	if err != nil {
 		return nil, fmt.Errorf("create pipe: %w", err)
 	}
-	return &Leash{far: far, near: near}, nil
+	return &KillPipe{far: far, near: near}, nil
 }
 
 // Far is the end that the process inherits as FD.
-func (l *Leash) Far() *os.File { return l.far }
+func (l *KillPipe) Far() *os.File { return l.far }
 
 // Hold gives the kernel its order. The leader of the group must have been started, and
 // not have been waited for: its group exists.
-func (l *Leash) Hold(group int) error {
+func (l *KillPipe) Hold(group int) error {
 	return errors.Join(
 		l.set(unix.F_SETSIG, int(syscall.SIGKILL)),
 		l.set(unix.F_SETOWN, -group),
@@ -46,13 +46,13 @@ func (l *Leash) Hold(group int) error {
 }
 
 // Release takes the order back: what is left running lives on.
-func (l *Leash) Release() {
+func (l *KillPipe) Release() {
 	_ = l.set(unix.F_SETFL, 0)
 	_ = l.far.Close()
 	_ = l.near.Close()
 }
 
-func (l *Leash) set(what, value int) error {
+func (l *KillPipe) set(what, value int) error {
 	if _, err := unix.FcntlInt(l.far.Fd(), what, value); err != nil {
 		return fmt.Errorf("fcntl %d: %w", what, err)
 	}
