@@ -86,12 +86,14 @@ func (g *grpcInstance) feed(ctx context.Context, emit func(event) bool) {
 
 // pace is that of the attempts to connect.
 type pace struct {
-	interval, retry time.Duration
+	backoff retry.Backoff
 	// fresh is when the pauses last began anew.
 	fresh time.Time
 }
 
-func newPace(interval time.Duration) *pace { return &pace{interval: interval, retry: minRetry} }
+func newPace(interval time.Duration) *pace {
+	return &pace{backoff: retry.Backoff{First: minRetry, Max: min(maxRetry, max(interval, minRetry))}}
+}
 
 // ended is told of a connection over which the server has answered. Most likely it was killed just now: the
 // next look comes without a pause, and others soon after it, because its port may accept for a moment longer.
@@ -100,16 +102,13 @@ func (p *pace) ended(now time.Time) (atOnce bool) {
 	if now.Sub(p.fresh) < maxRetry {
 		return false
 	}
-	p.fresh, p.retry = now, minRetry
+	p.fresh = now
+	p.backoff.Reset()
 	return true
 }
 
 // next is the pause before the next attempt.
-func (p *pace) next() time.Duration {
-	now := p.retry
-	p.retry = min(2*p.retry, maxRetry, max(p.interval, minRetry))
-	return now
-}
+func (p *pace) next() time.Duration { return p.backoff.Next() }
 
 // absent is what a port that refuses connections says, err: that the process is gone,
 // if Watch has seen it end.
