@@ -141,9 +141,8 @@ func TestLease(t *testing.T) {
 	}
 	s.phase(Running, 2)
 	s.Lease(clock.Boot{}.Now().Add(2 * time.Second))
-	s.Lease(0) // it is silent
-	timer := time.NewTimer(2100 * time.Millisecond)
-	<-timer.C
+	s.Lease(0)                          // it is silent
+	time.Sleep(2100 * time.Millisecond) //nolint:forbidigo // the keeper is another process: its lease must really expire
 	if st, _ := s.State(); st.Life != 2 || st.Phase != Running {
 		t.Errorf("without a lease it is %+v", st)
 	}
