@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/hastate/hastate/internal/feature"
 	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -20,7 +21,12 @@ func CheckCommand(cmd *pb.Command) error {
 	if !hasOps(cmd) || !knownCommand(cmd) {
 		return errUnknownCommand
 	}
-	return nil
+	return checkSupported(cmd)
+}
+
+// checkSupported refuses a command that sets a feature level that this version lacks.
+func checkSupported(cmd *pb.Command) error {
+	return feature.CheckSupported(max(cmd.GetRaiseFeatureLevel().GetLevel(), cmd.GetInitCluster().GetFeatureLevel()), "the cluster")
 }
 
 // hasOps reports whether a command, and each of its operations on sessions, says what is to be done.
@@ -47,6 +53,9 @@ func decodeEntry(d *wire.Decoder, data []byte) (*pb.Entry, error) {
 	for i, cmd := range entry.GetCommands() {
 		if !hasOps(cmd) || !d.AllKnown() && !knownCommand(cmd) {
 			return nil, fmt.Errorf("decode command %d: %w", i, errUnknownCommand)
+		}
+		if err := checkSupported(cmd); err != nil {
+			return nil, err
 		}
 	}
 	return entry, nil
@@ -143,6 +152,28 @@ func (s *state) runRegistry(e env, cmd *pb.Command) *pb.Result {
 		return s.setMember(e, op.SetMember)
 	case *pb.Command_DeleteMember:
 		return s.deleteMember(e, op.DeleteMember)
+	}
+	return s.runSettings(e, cmd)
+}
+
+func (s *state) runSettings(e env, cmd *pb.Command) *pb.Result {
+	if raise := cmd.GetRaiseFeatureLevel(); raise != nil {
+		return s.raiseFeatureLevel(raise.GetLevel())
+	}
+	if err := feature.Require(featureLevel(s.settings), feature.Level2, "this command"); err != nil {
+		return &pb.Result{Code: pb.ResultCode_RESULT_CODE_PRECONDITION, Message: err.Error()}
+	}
+	switch op := cmd.GetOp().(type) {
+	case *pb.Command_SetAuthEnforced:
+		return s.updateSettings(func(c *pb.ClusterSettings) { c.AuthEnforced = op.SetAuthEnforced.GetEnforced() })
+	case *pb.Command_RevokeCertificate:
+		return s.revokeCertificate(e, op.RevokeCertificate.GetCertificate())
+	case *pb.Command_UnrevokeCertificate:
+		return s.unrevokeCertificate(op.UnrevokeCertificate.GetId())
+	case *pb.Command_AppendAudit:
+		return s.appendAudit(e, op.AppendAudit.GetEntries())
+	case *pb.Command_EraseDeleted:
+		return s.updateSettings(func(c *pb.ClusterSettings) { c.EraseBefore = e.index })
 	}
 	panic(fmt.Sprintf("fsm: command %T passed decodeEntry but is not applied", cmd.GetOp()))
 }

@@ -23,6 +23,8 @@ type rebase struct {
 	// meta of the state that is being made: applied is the log index of the
 	// restore.
 	meta meta
+	// settings of the state that is being made; nil at feature level 1.
+	settings *pb.ClusterSettings
 	// wall is when the backup was written, for the history.
 	wall int64
 }
@@ -46,6 +48,9 @@ func (r *rebase) run() error {
 			return err
 		}
 	}
+	if err := r.cluster(); err != nil {
+		return err
+	}
 	if err := r.groups(); err != nil {
 		return err
 	}
@@ -57,6 +62,27 @@ func (r *rebase) run() error {
 		return fmt.Errorf("count the records: %w", err)
 	}
 	return r.tx.Bucket(bucketMeta).Put(keyMeta, r.meta.encode())
+}
+
+// cluster replaces the backup's settings and audit trail with the live ones, so that a restore
+// cannot lower the feature level, undo a revocation or hide what happened since the backup.
+func (r *rebase) cluster() error {
+	name := bucketNames[tableCluster]
+	if r.tx.Bucket(name) != nil {
+		if err := r.tx.DeleteBucket(name); err != nil {
+			return fmt.Errorf("delete bucket %s: %w", name, err)
+		}
+	}
+	if r.settings == nil {
+		return nil
+	}
+	if _, err := r.tx.CreateBucket(name); err != nil {
+		return fmt.Errorf("create bucket %s: %w", name, err)
+	}
+	if err := r.copyLive(tableCluster, ""); err != nil {
+		return err
+	}
+	return r.put(tableCluster, settingsKey, settingsRecord(r.settings))
 }
 
 func (r *rebase) empty(bucket []byte) error {

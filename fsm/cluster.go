@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -24,7 +25,13 @@ func (s *state) initCluster(e env, c *pb.InitCluster) *pb.Result {
 	s.clusterID = c.GetClusterId()
 	s.next()
 	s.change(e, Event{})
-	return ok()
+	if c.GetFeatureLevel() < feature.Level2 {
+		return ok()
+	}
+	return s.updateSettings(func(next *pb.ClusterSettings) {
+		next.FeatureLevel = max(next.GetFeatureLevel(), c.GetFeatureLevel())
+		next.AuthEnforced = next.GetAuthEnforced() || c.GetEnforceRoles()
+	})
 }
 
 func (s *state) member(node string) *pb.Member {

@@ -19,6 +19,7 @@ import (
 
 	"github.com/hastate/hastate/internal/boltfile"
 	"github.com/hastate/hastate/internal/diskerr"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 var (
@@ -31,7 +32,10 @@ var (
 )
 
 const (
-	// formatVersion is that of the state file. Files of a newer one are refused.
+	// newestVersion is the format of a state file from feature level 2 on: it adds the cluster table.
+	// Files of a newer format are refused.
+	newestVersion = 8
+	// formatVersion is the format at feature level 1. Older files are upgraded to it.
 	// Those of format 1 have no tally, and those before format 3 no age. Sessions stood under
 	// their keys before format 4, and each under a number of its own in that. Blocks have no heads
 	// in format 5, and formats before 7 know no rollouts.
@@ -52,7 +56,7 @@ const (
 var (
 	bucketNames = [tableCount][]byte{
 		[]byte("sessions"), []byte("groups"), []byte("instances"), []byte("history"),
-		[]byte("models"), []byte("aliases"), []byte("members"), []byte("rollouts"),
+		[]byte("models"), []byte("aliases"), []byte("members"), []byte("rollouts"), []byte("cluster"),
 	}
 	bucketClients = []byte("clients")
 	bucketMeta    = []byte("meta")
@@ -60,6 +64,17 @@ var (
 
 	castagnoli = crc32.MakeTable(crc32.Castagnoli)
 )
+
+// baseBuckets are the buckets of the tables that a file of formatVersion has.
+func baseBuckets() [][]byte { return bucketNames[:tableCluster:tableCluster] }
+
+// versionFor is the format of a file that holds a state with these settings.
+func versionFor(settings *pb.ClusterSettings) uint32 {
+	if settings == nil {
+		return formatVersion
+	}
+	return newestVersion
+}
 
 // meta is the record that makes the other records of the file a state.
 type meta struct {
@@ -76,7 +91,7 @@ type meta struct {
 	// nextBlock is the number of the first block of sessions that does not count: a flush
 	// that did not end has left it.
 	nextBlock uint64
-	// version is the format that the file had.
+	// version is the format of the file. encode writes at least formatVersion.
 	version uint32
 }
 
@@ -93,7 +108,7 @@ const metaMagic = "hastate1"
 // encode writes magic, version, the fields and a checksum over all of it.
 func (m *meta) encode() []byte {
 	b := []byte(metaMagic)
-	b = binary.BigEndian.AppendUint32(b, formatVersion)
+	b = binary.BigEndian.AppendUint32(b, max(m.version, formatVersion))
 	for _, v := range []uint64{m.applied, m.term, m.revision, m.configurationIndex, m.tally.records, m.tally.sum, m.age, m.nextBlock} {
 		b = binary.BigEndian.AppendUint64(b, v)
 	}
@@ -111,8 +126,8 @@ func decodeMeta(b []byte) (meta, error) {
 		return meta{}, fmt.Errorf("%w: there is no meta record", ErrDamaged)
 	}
 	version := binary.BigEndian.Uint32(b[len(metaMagic):])
-	if version > formatVersion {
-		return meta{}, fmt.Errorf("%w: %d, this version supports formats up to %d: start a newer version", ErrNewerFormat, version, formatVersion)
+	if version > newestVersion {
+		return meta{}, fmt.Errorf("%w: %d, this version supports formats up to %d: start a newer version", ErrNewerFormat, version, newestVersion)
 	}
 	body, sum := b[:len(b)-4], binary.BigEndian.Uint32(b[len(b)-4:])
 	if crc32.Checksum(body, castagnoli) != sum {
@@ -161,6 +176,7 @@ type contents struct {
 	counts        counts
 	clients       map[uint64]*writer
 	answeredBytes int
+	settings      *pb.ClusterSettings
 	// index is nil if the file has an older format.
 	index   *index
 	journal journal
@@ -241,7 +257,7 @@ func newPath(path string) string { return path + ".new" }
 func makeFile(path string, fill func(*bolt.DB) error) error {
 	return buildFile(path, func(db *bolt.DB) error {
 		err := db.Update(func(tx *bolt.Tx) error {
-			for _, name := range append(bucketNames[:], bucketClients, bucketMeta) {
+			for _, name := range append(baseBuckets(), bucketClients, bucketMeta) {
 				if _, err := tx.CreateBucket(name); err != nil {
 					return fmt.Errorf("create bucket %s: %w", name, err)
 				}

@@ -89,7 +89,7 @@ func TestOpenRefusesNewerFormat(t *testing.T) {
 	}
 	err = db.Update(func(tx *bolt.Tx) error {
 		b := (&meta{applied: 1}).encode()
-		binary.BigEndian.PutUint32(b[len(metaMagic):], formatVersion+1)
+		binary.BigEndian.PutUint32(b[len(metaMagic):], newestVersion+1)
 		binary.BigEndian.PutUint32(b[len(b)-4:], crc32.Checksum(b[:len(b)-4], castagnoli))
 		return tx.Bucket(bucketMeta).Put(keyMeta, b)
 	})

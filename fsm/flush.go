@@ -33,7 +33,7 @@ const maxIdle, idleEntries = 15, 1000
 func (m *Machine) isIdle() bool {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return m.state.revision == m.flushedRevision && m.applied-m.flushed < idleEntries
+	return m.state.revision == m.flushedRevision && m.applied-m.flushed < idleEntries && len(m.active.tables[tableCluster].byKey) == 0
 }
 
 // runFlusher writes the changes to the file when there are many, and from time
@@ -192,7 +192,7 @@ func (m *Machine) seal() (*batch, error) {
 		clients: make(map[uint64][]byte, len(m.state.changedClients)),
 		meta: meta{
 			applied: m.applied, term: m.term, revision: m.state.revision, age: m.state.age, clusterID: m.state.clusterID,
-			configuration: m.configuration, configurationIndex: m.configurationIndex, tally: m.tally,
+			configuration: m.configuration, configurationIndex: m.configurationIndex, tally: m.tally, version: versionFor(m.state.settings),
 		},
 	}
 	*b.journal = *m.journal
@@ -292,11 +292,13 @@ func (b *batch) putRest(tx *bolt.Tx, w *journalWriter, slack int64) error {
 	}
 	b.meta.nextBlock = b.journal.next
 	for t, c := range b.layer.tables {
-		if table(t) == tableSessions {
+		if table(t) == tableSessions || len(c.byKey) == 0 {
 			continue
 		}
-		bucket := tx.Bucket(bucketNames[t])
-		var err error
+		bucket, err := tx.CreateBucketIfNotExists(bucketNames[t]) // The first write creates the cluster table.
+		if err != nil {
+			return err
+		}
 		c.ordered().Ascend(func(key string) bool {
 			err = putRecord(&b.meta.tally, bucket, table(t), key, c.byKey[key].rec)
 			return err == nil

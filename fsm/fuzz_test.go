@@ -168,7 +168,7 @@ func FuzzMeta(f *testing.F) {
 			return
 		}
 		again, err := decodeMeta(m.encode())
-		m.version = formatVersion // it is written in the newest one
+		m.version = max(m.version, formatVersion) // older formats are upgraded
 		if err != nil || !reflect.DeepEqual(again, m) {
 			t.Fatalf("%+v was read back as %+v, %v", m, again, err)
 		}

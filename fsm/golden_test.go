@@ -85,6 +85,16 @@ func goldenCommands() map[string]*pb.Command {
 		"init_cluster":  initCluster("c1"),
 		"set_member":    setMember("n1"),
 		"delete_member": {Op: &pb.Command_DeleteMember{DeleteMember: &pb.DeleteMember{NodeId: "n1"}}},
+
+		"init_cluster at level 2": {Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{ClusterId: "c1", FeatureLevel: 2, EnforceRoles: true}}},
+		"raise_feature_level":     raiseLevel(2),
+		"set_auth_enforced":       enforce(true),
+		"revoke_certificate":      revokeCert("ab"),
+		"unrevoke_certificate":    unrevokeCert("ab"),
+		"append_audit": audit(&pb.AuditEntry{
+			Number: 1, UnixMs: 2, Who: "w", Role: "r", From: "f", Node: "n", Action: "a", Target: "t", Outcome: "o",
+		}),
+		"erase_deleted": eraseDeleted(),
 	}
 }
 

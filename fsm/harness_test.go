@@ -252,3 +252,28 @@ func setMember(id string) *pb.Command {
 }
 
 func deletion(group, id string) *pb.DeleteRequest { return &pb.DeleteRequest{Group: group, Id: id} }
+
+func raiseLevel(level uint32) *pb.Command {
+	return &pb.Command{Op: &pb.Command_RaiseFeatureLevel{RaiseFeatureLevel: &pb.RaiseFeatureLevel{Level: level}}}
+}
+
+func enforce(on bool) *pb.Command {
+	return &pb.Command{Op: &pb.Command_SetAuthEnforced{SetAuthEnforced: &pb.SetAuthEnforced{Enforced: on}}}
+}
+
+func revokeCert(id string) *pb.Command {
+	cert := &pb.RevokedCertificate{Id: id, Name: "app", RevokedBy: "admin"}
+	return &pb.Command{Op: &pb.Command_RevokeCertificate{RevokeCertificate: &pb.RevokeCertificate{Certificate: cert}}}
+}
+
+func unrevokeCert(id string) *pb.Command {
+	return &pb.Command{Op: &pb.Command_UnrevokeCertificate{UnrevokeCertificate: &pb.UnrevokeCertificate{Id: id}}}
+}
+
+func audit(entries ...*pb.AuditEntry) *pb.Command {
+	return &pb.Command{Op: &pb.Command_AppendAudit{AppendAudit: &pb.AppendAudit{Entries: entries}}}
+}
+
+func eraseDeleted() *pb.Command {
+	return &pb.Command{Op: &pb.Command_EraseDeleted{EraseDeleted: &pb.EraseDeleted{}}}
+}

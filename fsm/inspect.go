@@ -9,6 +9,9 @@ import (
 
 	bolt "go.etcd.io/bbolt"
 	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/hastate/hastate/internal/feature"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // inspect goes through a whole state file, checks the order of the keys, every checksum
@@ -26,7 +29,8 @@ func inspect(tx *bolt.Tx, read *readBlocks) (contents, error) {
 	}
 	var found tally
 	for t, name := range bucketNames {
-		if table(t) == tableSessions && c.meta.version >= headsVersion || table(t) == tableRollouts && c.meta.version < rolloutsVersion {
+		if table(t) == tableSessions && c.meta.version >= headsVersion || table(t) == tableRollouts && c.meta.version < rolloutsVersion ||
+			table(t) == tableCluster && c.meta.version < newestVersion {
 			continue
 		}
 		err := eachKey(tx, name, func(k, v []byte) error {
@@ -68,6 +72,15 @@ func inspect(tx *bolt.Tx, read *readBlocks) (contents, error) {
 	})
 	if err != nil {
 		return c, err
+	}
+	rec, err := inFile(tx, tableCluster, settingsKey)
+	if err != nil {
+		return c, err
+	}
+	stored, _ := rec.(*pb.ClusterRecord)
+	c.settings = stored.GetSettings()
+	if err := feature.CheckSupported(featureLevel(c.settings), "the state"); err != nil {
+		return c, fmt.Errorf("%w: %w", ErrNewerFormat, err)
 	}
 	if c.meta.version < 2 {
 		c.meta.tally = found

@@ -21,6 +21,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/wire"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // Defaults of Options.
@@ -172,6 +173,8 @@ type Machine struct {
 
 	// reached is applied and term for those who cannot wait for mu.
 	reached atomic.Pointer[position]
+	// settings is state.settings for readers that take no lock.
+	settings atomic.Pointer[pb.ClusterSettings]
 	// members is what Members has read last.
 	members atomic.Pointer[listedMembers]
 	// decoded has the groups and instances that were read from the file, by recordKey: each question for a primary needs them. It is added to
@@ -183,8 +186,9 @@ type Machine struct {
 	fileView atomic.Pointer[fileView]
 	viewing  sync.Mutex
 
-	changed  broadcast // A group, instance or member changed, or was renewed.
-	progress broadcast // applied, flushed or failed changed.
+	changed         broadcast // A group, instance or member changed, or was renewed.
+	progress        broadcast // applied, flushed or failed changed.
+	settingsChanged broadcast
 	// changedIn is for those who wait for one group.
 	changedIn groupChanges
 }
@@ -267,6 +271,8 @@ func (m *Machine) adopt(db *bolt.DB, c contents) {
 	m.state.clusterID, m.state.revision, m.state.age = c.meta.clusterID, c.meta.revision, c.meta.age
 	m.state.counts, m.state.index = c.counts, c.index
 	m.state.clients, m.state.answeredBytes = c.clients, c.answeredBytes
+	m.state.settings = c.settings
+	m.publishSettings()
 	m.reach(c.meta.applied, c.meta.term)
 	m.flushed, m.flushedRevision = c.meta.applied, c.meta.revision
 	m.configuration, m.configurationIndex = c.meta.configuration, c.meta.configurationIndex

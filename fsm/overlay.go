@@ -175,7 +175,9 @@ func (v *view) ascend(t table, from string, fn func(key string, load func() (pro
 	for _, l := range v.layers {
 		sources = append(sources, &layerSource{byKey: l.tables[t].byKey, keys: l.tables[t].ordered()})
 	}
-	sources = append(sources, &fileSource{t: t, cursor: v.tx.Bucket(bucketNames[t]).Cursor()})
+	if bucket := v.tx.Bucket(bucketNames[t]); bucket != nil || t != tableCluster {
+		sources = append(sources, &fileSource{t: t, cursor: bucket.Cursor()})
+	}
 	for _, s := range sources {
 		s.seek(from)
 	}

@@ -19,7 +19,7 @@ var shellFiles = []string{
 	"ahead.go", "backup.go", "changed.go", "expiry.go", "feed.go", "file.go", "fileview.go", "flush.go", "hash.go",
 	"index.go", "inspect.go", "journal.go", "journal_sweep.go", "journal_write.go", "known.go", "list.go", "machine.go",
 	"order.go", "overlay.go", "pages.go", "quick.go", "raft.go", "read.go", "restore.go", "scrub.go", "seal.go",
-	"shard.go", "shrink.go", "snapshot.go", "streamcheck.go", "unconfirmed.go", "upgrade.go", "writable.go",
+	"settings_read.go", "levels.go", "shard.go", "shrink.go", "snapshot.go", "streamcheck.go", "unconfirmed.go", "upgrade.go", "writable.go",
 }
 
 // pureFiles are the source files of this package and of the log codec, except shellFiles.
@@ -48,6 +48,7 @@ func TestPureFilesAreDeterministic(t *testing.T) {
 		"bytes": true, "encoding/binary": true, "errors": true, "fmt": true, "math": true, "slices": true, "strings": true,
 		"unicode": true, "unicode/utf8": true, "github.com/hastate/hastate": true,
 		"github.com/hastate/hastate/proto/hastate/v1":   true,
+		"github.com/hastate/hastate/internal/feature":   true,
 		"github.com/hastate/hastate/internal/wire":      true,
 		"google.golang.org/protobuf/proto":              true,
 		"google.golang.org/protobuf/encoding/protowire": true,

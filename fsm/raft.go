@@ -95,6 +95,7 @@ func (m *Machine) applyEntry(index uint64, entry *pb.Entry) []*pb.Result {
 	}
 	m.endApplyTx()
 	m.publish()
+	m.publishSettings()
 	return results
 }
 

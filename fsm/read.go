@@ -72,7 +72,7 @@ func (m *Machine) ClusterID() string {
 }
 
 // Changed returns a channel that is closed at the next change of a group, an
-// instance, a member or the configuration, renewals of leases included. Get it
+// instance, a member, the settings or the configuration, renewals of leases included. Get it
 // before you look.
 func (m *Machine) Changed() <-chan struct{} { return m.changed.wait() }
 
@@ -149,7 +149,11 @@ func (m *Machine) sessionAboveFile(e *entry) (x *pb.Session, known bool) {
 // inFile returns nil if there is no such record.
 func inFile(tx *bolt.Tx, t table, key string) (rec proto.Message, err error) {
 	err = faultless(func() (err error) {
-		if stored := tx.Bucket(bucketNames[t]).Get([]byte(key)); stored != nil {
+		bucket := tx.Bucket(bucketNames[t])
+		if bucket == nil && t == tableCluster {
+			return nil
+		}
+		if stored := bucket.Get([]byte(key)); stored != nil {
 			rec, err = decodeStored(t, key, stored)
 		}
 		return err

@@ -46,6 +46,8 @@ func decodeRecord(t table, b []byte) (proto.Message, error) {
 		rec = &pb.Member{}
 	case tableRollouts:
 		rec = &pb.Rollout{}
+	case tableCluster:
+		rec = &pb.ClusterRecord{}
 	default:
 		return nil, fmt.Errorf("decode record: no table %d", t)
 	}

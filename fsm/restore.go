@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -58,7 +59,7 @@ func (m *Machine) Restore(rc io.ReadCloser) (err error) {
 		h = archive.Header()
 	}
 	temp := restorePath(m.opts.Path)
-	db, found, err := m.receive(rc, h, temp)
+	db, found, err := m.receive(rc, h, temp, feature.Highest)
 	if err != nil {
 		return errors.Join(fmt.Errorf("restore the state: %w", err), removeStale(temp))
 	}
@@ -75,21 +76,21 @@ func rehearsalPath(path string) string { return path + ".rehearsal" }
 const rehearsalLead = 1_000_000_000
 
 // Rehearse does all that Restore would do with the state of a backup, and keeps nothing of it. r gives the bytes of the
-// state alone, h is the header of its archive.
+// state alone, h is the header of its archive. It also refuses a backup whose feature level is above the cluster's.
 func (m *Machine) Rehearse(r io.Reader, h *pb.ArchiveHeader) error {
 	temp := rehearsalPath(m.opts.Path)
 	applied, _ := m.Applied()
 	h = proto.CloneOf(h)
 	h.Index = max(h.GetIndex(), applied) + rehearsalLead
-	db, _, err := m.receive(r, h, temp)
+	db, _, err := m.receive(r, h, temp, m.FeatureLevel())
 	if err == nil {
 		err = db.Close()
 	}
 	return errors.Join(err, removeStale(temp))
 }
 
-// receive writes a state file aside and opens it.
-func (m *Machine) receive(r io.Reader, h *pb.ArchiveHeader, temp string) (*bolt.DB, contents, error) {
+// receive writes a state file aside and opens it. It refuses a state above maxLevel.
+func (m *Machine) receive(r io.Reader, h *pb.ArchiveHeader, temp string, maxLevel uint32) (*bolt.DB, contents, error) {
 	if err := writeAside(r, h, temp); err != nil {
 		return nil, contents{}, err
 	}
@@ -100,8 +101,11 @@ func (m *Machine) receive(r io.Reader, h *pb.ArchiveHeader, temp string) (*bolt.
 	if err := checkHeader(h, found.meta); err != nil {
 		return nil, contents{}, err
 	}
+	if err := feature.Require(maxLevel, featureLevel(found.settings), "restoring this archive"); err != nil {
+		return nil, contents{}, err
+	}
 	if h.GetBackup() {
-		if err := m.rebaseFile(temp, h, found.meta); err != nil {
+		if err := m.rebaseFile(temp, h, found.meta, found.settings); err != nil {
 			return nil, contents{}, err
 		}
 		if found, err = inspectFile(temp, math.MaxInt64); err != nil {
@@ -204,7 +208,7 @@ func (m *Machine) replace(db *bolt.DB, found contents, h *pb.ArchiveHeader, temp
 }
 
 // rebaseFile makes a backup's state one of this cluster, now.
-func (m *Machine) rebaseFile(path string, h *pb.ArchiveHeader, archived meta) (err error) {
+func (m *Machine) rebaseFile(path string, h *pb.ArchiveHeader, archived meta, archivedSettings *pb.ClusterSettings) (err error) {
 	if applied, _ := m.Applied(); h.GetIndex() <= applied {
 		return fmt.Errorf("%w: a backup must be restored after log entry %d, its header says %d", hastate.ErrInvalid, applied, h.GetIndex())
 	}
@@ -214,9 +218,11 @@ func (m *Machine) rebaseFile(path string, h *pb.ArchiveHeader, archived meta) (e
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
 	var live meta
+	var settings *pb.ClusterSettings
 	v, end, err := m.snapshotView(func(*view) {
+		settings = m.state.settings
 		live = meta{
-			clusterID: m.state.clusterID, revision: m.state.revision,
+			clusterID: m.state.clusterID, revision: m.state.revision, version: versionFor(settings),
 			configuration: m.configuration, configurationIndex: m.configurationIndex,
 		}
 	})
@@ -232,8 +238,12 @@ func (m *Machine) rebaseFile(path string, h *pb.ArchiveHeader, archived meta) (e
 	// as they were then.
 	live.age = archived.age
 	live.nextBlock = archived.nextBlock
+	// A cluster that replaces a lost one often keeps its CA, so that cluster's revocations still matter.
+	if settings != nil && archived.clusterID != live.clusterID {
+		settings = withRevoked(settings, archivedSettings.GetRevoked()...)
+	}
 	return db.Update(func(tx *bolt.Tx) error {
-		r := rebase{tx: tx, live: v, meta: live, wall: h.GetCreatedUnixMs()}
+		r := rebase{tx: tx, live: v, meta: live, settings: settings, wall: h.GetCreatedUnixMs()}
 		return r.run()
 	})
 }

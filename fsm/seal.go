@@ -28,6 +28,8 @@ func sumNumber(t table) byte {
 		return 7
 	case tableRollouts:
 		return 8
+	case tableCluster:
+		return 9
 	}
 	return byte(t)
 }

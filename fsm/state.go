@@ -25,6 +25,8 @@ const (
 	tableAliases
 	tableMembers
 	tableRollouts
+	// tableCluster holds the settings and the audit trail. It is empty at feature level 1.
+	tableCluster
 	tableCount
 )
 
@@ -114,6 +116,8 @@ type state struct {
 	// age is for how long leaders have measured, in milliseconds.
 	age    uint64
 	counts counts
+	// settings is the record of that name in tableCluster; nil at feature level 1.
+	settings *pb.ClusterSettings
 	// index has every session of kv. With it most writes need not read the one before,
 	// which may be in the file alone.
 	index *index

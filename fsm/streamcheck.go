@@ -73,7 +73,7 @@ func (s *StateStream) beginCopy(found *tally) (from *boltfile.Copy, err error) {
 // checkTables checks all records but the sessions.
 func checkTables(tx *bolt.Tx, found *tally) error {
 	for t, name := range append(bucketNames[:], bucketClients) {
-		if table(t) == tableSessions {
+		if table(t) == tableSessions || table(t) == tableCluster && tx.Bucket(name) == nil {
 			continue
 		}
 		err := eachKey(tx, name, func(k, v []byte) error {

@@ -17,7 +17,7 @@ const upgradeBytes = 32 << 20
 // written anew first.
 func examineFile(path string, quickBytes int64) (contents, error) {
 	found, err := inspectFile(path, quickBytes)
-	if err != nil || found.meta.version == formatVersion {
+	if err != nil || found.meta.version >= formatVersion {
 		return found, err
 	}
 	if err := upgradeFile(path); err != nil {
@@ -38,7 +38,7 @@ func upgradeFile(path string) error {
 	}
 	err = old.View(func(from *bolt.Tx) error {
 		m, err := decodeMeta(from.Bucket(bucketMeta).Get(keyMeta))
-		if err != nil || m.version == formatVersion {
+		if err != nil || m.version >= formatVersion {
 			return err // upgradeInPlace was enough, or another process was faster
 		}
 		return makeFile(path, func(db *bolt.DB) error {
@@ -47,7 +47,7 @@ func upgradeFile(path string) error {
 				return err
 			}
 			return db.Update(func(to *bolt.Tx) error {
-				for t, name := range append(bucketNames[:], bucketClients) {
+				for t, name := range append(baseBuckets(), bucketClients) {
 					if table(t) == tableSessions || from.Bucket(name) == nil {
 						continue
 					}
@@ -72,7 +72,7 @@ func upgradeInPlace(db *bolt.DB) error {
 		if err != nil || m.version < headsVersion {
 			return err
 		}
-		for _, name := range bucketNames {
+		for _, name := range baseBuckets() {
 			if _, err := tx.CreateBucketIfNotExists(name); err != nil {
 				return fmt.Errorf("create bucket %s: %w", name, err)
 			}

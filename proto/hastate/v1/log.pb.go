@@ -266,6 +266,12 @@ type Command struct {
 	//	*Command_InitCluster
 	//	*Command_SetMember
 	//	*Command_DeleteMember
+	//	*Command_RaiseFeatureLevel
+	//	*Command_SetAuthEnforced
+	//	*Command_RevokeCertificate
+	//	*Command_UnrevokeCertificate
+	//	*Command_AppendAudit
+	//	*Command_EraseDeleted
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -567,6 +573,60 @@ func (x *Command) GetDeleteMember() *DeleteMember {
 	return nil
 }
 
+func (x *Command) GetRaiseFeatureLevel() *RaiseFeatureLevel {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RaiseFeatureLevel); ok {
+			return x.RaiseFeatureLevel
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetSetAuthEnforced() *SetAuthEnforced {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetAuthEnforced); ok {
+			return x.SetAuthEnforced
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRevokeCertificate() *RevokeCertificate {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RevokeCertificate); ok {
+			return x.RevokeCertificate
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetUnrevokeCertificate() *UnrevokeCertificate {
+	if x != nil {
+		if x, ok := x.Op.(*Command_UnrevokeCertificate); ok {
+			return x.UnrevokeCertificate
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetAppendAudit() *AppendAudit {
+	if x != nil {
+		if x, ok := x.Op.(*Command_AppendAudit); ok {
+			return x.AppendAudit
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetEraseDeleted() *EraseDeleted {
+	if x != nil {
+		if x, ok := x.Op.(*Command_EraseDeleted); ok {
+			return x.EraseDeleted
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -688,6 +748,31 @@ type Command_DeleteMember struct {
 	DeleteMember *DeleteMember `protobuf:"bytes,52,opt,name=delete_member,json=deleteMember,proto3,oneof"`
 }
 
+type Command_RaiseFeatureLevel struct {
+	RaiseFeatureLevel *RaiseFeatureLevel `protobuf:"bytes,53,opt,name=raise_feature_level,json=raiseFeatureLevel,proto3,oneof"`
+}
+
+type Command_SetAuthEnforced struct {
+	// Security. These need feature level 2.
+	SetAuthEnforced *SetAuthEnforced `protobuf:"bytes,60,opt,name=set_auth_enforced,json=setAuthEnforced,proto3,oneof"`
+}
+
+type Command_RevokeCertificate struct {
+	RevokeCertificate *RevokeCertificate `protobuf:"bytes,61,opt,name=revoke_certificate,json=revokeCertificate,proto3,oneof"`
+}
+
+type Command_UnrevokeCertificate struct {
+	UnrevokeCertificate *UnrevokeCertificate `protobuf:"bytes,62,opt,name=unrevoke_certificate,json=unrevokeCertificate,proto3,oneof"`
+}
+
+type Command_AppendAudit struct {
+	AppendAudit *AppendAudit `protobuf:"bytes,63,opt,name=append_audit,json=appendAudit,proto3,oneof"`
+}
+
+type Command_EraseDeleted struct {
+	EraseDeleted *EraseDeleted `protobuf:"bytes,64,opt,name=erase_deleted,json=eraseDeleted,proto3,oneof"`
+}
+
 func (*Command_Sessions) isCommand_Op() {}
 
 func (*Command_OpenClient) isCommand_Op() {}
@@ -743,6 +828,18 @@ func (*Command_InitCluster) isCommand_Op() {}
 func (*Command_SetMember) isCommand_Op() {}
 
 func (*Command_DeleteMember) isCommand_Op() {}
+
+func (*Command_RaiseFeatureLevel) isCommand_Op() {}
+
+func (*Command_SetAuthEnforced) isCommand_Op() {}
+
+func (*Command_RevokeCertificate) isCommand_Op() {}
+
+func (*Command_UnrevokeCertificate) isCommand_Op() {}
+
+func (*Command_AppendAudit) isCommand_Op() {}
+
+func (*Command_EraseDeleted) isCommand_Op() {}
 
 // SessionOps are operations of one group, done atomically.
 type SessionOps struct {
@@ -2367,8 +2464,13 @@ func (x *RefuseModel) GetReason() string {
 
 // InitCluster fixes the cluster id. It is the first command of a log.
 type InitCluster struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// The initial feature level and auth policy. They apply only if this command sets
+	// the cluster id. The proposer sets them only if all founders support the level.
+	FeatureLevel uint32 `protobuf:"varint,2,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
+	// Ignored below feature level 2.
+	EnforceRoles  bool `protobuf:"varint,3,opt,name=enforce_roles,json=enforceRoles,proto3" json:"enforce_roles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2408,6 +2510,20 @@ func (x *InitCluster) GetClusterId() string {
 		return x.ClusterId
 	}
 	return ""
+}
+
+func (x *InitCluster) GetFeatureLevel() uint32 {
+	if x != nil {
+		return x.FeatureLevel
+	}
+	return 0
+}
+
+func (x *InitCluster) GetEnforceRoles() bool {
+	if x != nil {
+		return x.EnforceRoles
+	}
+	return false
 }
 
 type SetMember struct {
@@ -2498,6 +2614,629 @@ func (x *DeleteMember) GetNodeId() string {
 	return ""
 }
 
+// RaiseFeatureLevel raises the cluster's feature level; it never lowers it. A node
+// that does not support the level stops at this command, so the proposer first
+// checks that all members do.
+type RaiseFeatureLevel struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Level         uint32                 `protobuf:"varint,1,opt,name=level,proto3" json:"level,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RaiseFeatureLevel) Reset() {
+	*x = RaiseFeatureLevel{}
+	mi := &file_hastate_v1_log_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RaiseFeatureLevel) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RaiseFeatureLevel) ProtoMessage() {}
+
+func (x *RaiseFeatureLevel) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RaiseFeatureLevel.ProtoReflect.Descriptor instead.
+func (*RaiseFeatureLevel) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *RaiseFeatureLevel) GetLevel() uint32 {
+	if x != nil {
+		return x.Level
+	}
+	return 0
+}
+
+// SetAuthEnforced sets whether certificates without a role are refused.
+type SetAuthEnforced struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Enforced      bool                   `protobuf:"varint,1,opt,name=enforced,proto3" json:"enforced,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetAuthEnforced) Reset() {
+	*x = SetAuthEnforced{}
+	mi := &file_hastate_v1_log_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetAuthEnforced) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetAuthEnforced) ProtoMessage() {}
+
+func (x *SetAuthEnforced) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetAuthEnforced.ProtoReflect.Descriptor instead.
+func (*SetAuthEnforced) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *SetAuthEnforced) GetEnforced() bool {
+	if x != nil {
+		return x.Enforced
+	}
+	return false
+}
+
+// RevokeCertificate adds a certificate to the revocation list, which holds at most 1,000.
+type RevokeCertificate struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Certificate   *RevokedCertificate    `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevokeCertificate) Reset() {
+	*x = RevokeCertificate{}
+	mi := &file_hastate_v1_log_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevokeCertificate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevokeCertificate) ProtoMessage() {}
+
+func (x *RevokeCertificate) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevokeCertificate.ProtoReflect.Descriptor instead.
+func (*RevokeCertificate) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *RevokeCertificate) GetCertificate() *RevokedCertificate {
+	if x != nil {
+		return x.Certificate
+	}
+	return nil
+}
+
+// UnrevokeCertificate removes a certificate from the revocation list.
+type UnrevokeCertificate struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnrevokeCertificate) Reset() {
+	*x = UnrevokeCertificate{}
+	mi := &file_hastate_v1_log_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnrevokeCertificate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnrevokeCertificate) ProtoMessage() {}
+
+func (x *UnrevokeCertificate) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnrevokeCertificate.ProtoReflect.Descriptor instead.
+func (*UnrevokeCertificate) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *UnrevokeCertificate) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+// RevokedCertificate is an entry of the revocation list. Each text has at most 256 bytes.
+type RevokedCertificate struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Identifies the certificate. The state machine does not interpret it.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The certificate's name, if known.
+	Name      string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	RevokedBy string `protobuf:"bytes,3,opt,name=revoked_by,json=revokedBy,proto3" json:"revoked_by,omitempty"`
+	// Set by the state machine from the log entry.
+	RevokedUnixMs int64 `protobuf:"varint,4,opt,name=revoked_unix_ms,json=revokedUnixMs,proto3" json:"revoked_unix_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevokedCertificate) Reset() {
+	*x = RevokedCertificate{}
+	mi := &file_hastate_v1_log_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevokedCertificate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevokedCertificate) ProtoMessage() {}
+
+func (x *RevokedCertificate) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevokedCertificate.ProtoReflect.Descriptor instead.
+func (*RevokedCertificate) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *RevokedCertificate) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *RevokedCertificate) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RevokedCertificate) GetRevokedBy() string {
+	if x != nil {
+		return x.RevokedBy
+	}
+	return ""
+}
+
+func (x *RevokedCertificate) GetRevokedUnixMs() int64 {
+	if x != nil {
+		return x.RevokedUnixMs
+	}
+	return 0
+}
+
+// AppendAudit appends at most 256 entries to the audit trail, which keeps the newest 10,000.
+type AppendAudit struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Entries       []*AuditEntry          `protobuf:"bytes,1,rep,name=entries,proto3" json:"entries,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AppendAudit) Reset() {
+	*x = AppendAudit{}
+	mi := &file_hastate_v1_log_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AppendAudit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AppendAudit) ProtoMessage() {}
+
+func (x *AppendAudit) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AppendAudit.ProtoReflect.Descriptor instead.
+func (*AppendAudit) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *AppendAudit) GetEntries() []*AuditEntry {
+	if x != nil {
+		return x.Entries
+	}
+	return nil
+}
+
+// AuditEntry records one administrative request. The state machine truncates
+// each text to 256 bytes and replaces control characters.
+type AuditEntry struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Position in the audit trail, from 1. Set by the state machine.
+	Number uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	// When the request was made. If 0, the time of the log entry is used.
+	UnixMs int64 `protobuf:"varint,2,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
+	// The caller's name and role.
+	Who  string `protobuf:"bytes,3,opt,name=who,proto3" json:"who,omitempty"`
+	Role string `protobuf:"bytes,4,opt,name=role,proto3" json:"role,omitempty"`
+	// The caller's network address.
+	From string `protobuf:"bytes,5,opt,name=from,proto3" json:"from,omitempty"`
+	// The node that received the request.
+	Node          string `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`
+	Action        string `protobuf:"bytes,7,opt,name=action,proto3" json:"action,omitempty"`
+	Target        string `protobuf:"bytes,8,opt,name=target,proto3" json:"target,omitempty"`
+	Outcome       string `protobuf:"bytes,9,opt,name=outcome,proto3" json:"outcome,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuditEntry) Reset() {
+	*x = AuditEntry{}
+	mi := &file_hastate_v1_log_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuditEntry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuditEntry) ProtoMessage() {}
+
+func (x *AuditEntry) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
+func (*AuditEntry) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *AuditEntry) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *AuditEntry) GetUnixMs() int64 {
+	if x != nil {
+		return x.UnixMs
+	}
+	return 0
+}
+
+func (x *AuditEntry) GetWho() string {
+	if x != nil {
+		return x.Who
+	}
+	return ""
+}
+
+func (x *AuditEntry) GetRole() string {
+	if x != nil {
+		return x.Role
+	}
+	return ""
+}
+
+func (x *AuditEntry) GetFrom() string {
+	if x != nil {
+		return x.From
+	}
+	return ""
+}
+
+func (x *AuditEntry) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *AuditEntry) GetAction() string {
+	if x != nil {
+		return x.Action
+	}
+	return ""
+}
+
+func (x *AuditEntry) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
+func (x *AuditEntry) GetOutcome() string {
+	if x != nil {
+		return x.Outcome
+	}
+	return ""
+}
+
+// EraseDeleted asks every member to erase from its files all session values that
+// were deleted or overwritten before this log entry.
+type EraseDeleted struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EraseDeleted) Reset() {
+	*x = EraseDeleted{}
+	mi := &file_hastate_v1_log_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EraseDeleted) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EraseDeleted) ProtoMessage() {}
+
+func (x *EraseDeleted) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EraseDeleted.ProtoReflect.Descriptor instead.
+func (*EraseDeleted) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{37}
+}
+
+// ClusterSettings is the cluster-wide state. It is stored from feature level 2 on.
+type ClusterSettings struct {
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	FeatureLevel uint32                 `protobuf:"varint,1,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
+	AuthEnforced bool                   `protobuf:"varint,2,opt,name=auth_enforced,json=authEnforced,proto3" json:"auth_enforced,omitempty"`
+	// Sorted by id.
+	Revoked []*RevokedCertificate `protobuf:"bytes,3,rep,name=revoked,proto3" json:"revoked,omitempty"`
+	// Log index of the newest EraseDeleted.
+	EraseBefore   uint64 `protobuf:"varint,4,opt,name=erase_before,json=eraseBefore,proto3" json:"erase_before,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClusterSettings) Reset() {
+	*x = ClusterSettings{}
+	mi := &file_hastate_v1_log_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClusterSettings) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClusterSettings) ProtoMessage() {}
+
+func (x *ClusterSettings) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClusterSettings.ProtoReflect.Descriptor instead.
+func (*ClusterSettings) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *ClusterSettings) GetFeatureLevel() uint32 {
+	if x != nil {
+		return x.FeatureLevel
+	}
+	return 0
+}
+
+func (x *ClusterSettings) GetAuthEnforced() bool {
+	if x != nil {
+		return x.AuthEnforced
+	}
+	return false
+}
+
+func (x *ClusterSettings) GetRevoked() []*RevokedCertificate {
+	if x != nil {
+		return x.Revoked
+	}
+	return nil
+}
+
+func (x *ClusterSettings) GetEraseBefore() uint64 {
+	if x != nil {
+		return x.EraseBefore
+	}
+	return 0
+}
+
+// ClusterRecord is a stored record of the cluster table.
+type ClusterRecord struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Types that are valid to be assigned to Kind:
+	//
+	//	*ClusterRecord_Settings
+	//	*ClusterRecord_Audit
+	//	*ClusterRecord_LastAudit
+	Kind          isClusterRecord_Kind `protobuf_oneof:"kind"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClusterRecord) Reset() {
+	*x = ClusterRecord{}
+	mi := &file_hastate_v1_log_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClusterRecord) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClusterRecord) ProtoMessage() {}
+
+func (x *ClusterRecord) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClusterRecord.ProtoReflect.Descriptor instead.
+func (*ClusterRecord) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *ClusterRecord) GetKind() isClusterRecord_Kind {
+	if x != nil {
+		return x.Kind
+	}
+	return nil
+}
+
+func (x *ClusterRecord) GetSettings() *ClusterSettings {
+	if x != nil {
+		if x, ok := x.Kind.(*ClusterRecord_Settings); ok {
+			return x.Settings
+		}
+	}
+	return nil
+}
+
+func (x *ClusterRecord) GetAudit() *AuditEntry {
+	if x != nil {
+		if x, ok := x.Kind.(*ClusterRecord_Audit); ok {
+			return x.Audit
+		}
+	}
+	return nil
+}
+
+func (x *ClusterRecord) GetLastAudit() uint64 {
+	if x != nil {
+		if x, ok := x.Kind.(*ClusterRecord_LastAudit); ok {
+			return x.LastAudit
+		}
+	}
+	return 0
+}
+
+type isClusterRecord_Kind interface {
+	isClusterRecord_Kind()
+}
+
+type ClusterRecord_Settings struct {
+	Settings *ClusterSettings `protobuf:"bytes,1,opt,name=settings,proto3,oneof"`
+}
+
+type ClusterRecord_Audit struct {
+	Audit *AuditEntry `protobuf:"bytes,2,opt,name=audit,proto3,oneof"`
+}
+
+type ClusterRecord_LastAudit struct {
+	// Number of the newest audit entry.
+	LastAudit uint64 `protobuf:"varint,3,opt,name=last_audit,json=lastAudit,proto3,oneof"`
+}
+
+func (*ClusterRecord_Settings) isClusterRecord_Kind() {}
+
+func (*ClusterRecord_Audit) isClusterRecord_Kind() {}
+
+func (*ClusterRecord_LastAudit) isClusterRecord_Kind() {}
+
 // Result is what a command returns to its proposer.
 type Result struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2534,7 +3273,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_hastate_v1_log_proto_msgTypes[30]
+	mi := &file_hastate_v1_log_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2546,7 +3285,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[30]
+	mi := &file_hastate_v1_log_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2559,7 +3298,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{30}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Result) GetCode() ResultCode {
@@ -2686,7 +3425,7 @@ type RenewRefusal struct {
 
 func (x *RenewRefusal) Reset() {
 	*x = RenewRefusal{}
-	mi := &file_hastate_v1_log_proto_msgTypes[31]
+	mi := &file_hastate_v1_log_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2698,7 +3437,7 @@ func (x *RenewRefusal) String() string {
 func (*RenewRefusal) ProtoMessage() {}
 
 func (x *RenewRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[31]
+	mi := &file_hastate_v1_log_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2711,7 +3450,7 @@ func (x *RenewRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRefusal.ProtoReflect.Descriptor instead.
 func (*RenewRefusal) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{31}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RenewRefusal) GetGroup() string {
@@ -2754,7 +3493,7 @@ type ClientRecord struct {
 
 func (x *ClientRecord) Reset() {
 	*x = ClientRecord{}
-	mi := &file_hastate_v1_log_proto_msgTypes[32]
+	mi := &file_hastate_v1_log_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2766,7 +3505,7 @@ func (x *ClientRecord) String() string {
 func (*ClientRecord) ProtoMessage() {}
 
 func (x *ClientRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[32]
+	mi := &file_hastate_v1_log_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2779,7 +3518,7 @@ func (x *ClientRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientRecord.ProtoReflect.Descriptor instead.
 func (*ClientRecord) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{32}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ClientRecord) GetClient() uint64 {
@@ -2848,7 +3587,7 @@ type ArchiveHeader struct {
 
 func (x *ArchiveHeader) Reset() {
 	*x = ArchiveHeader{}
-	mi := &file_hastate_v1_log_proto_msgTypes[33]
+	mi := &file_hastate_v1_log_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2860,7 +3599,7 @@ func (x *ArchiveHeader) String() string {
 func (*ArchiveHeader) ProtoMessage() {}
 
 func (x *ArchiveHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[33]
+	mi := &file_hastate_v1_log_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2873,7 +3612,7 @@ func (x *ArchiveHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchiveHeader.ProtoReflect.Descriptor instead.
 func (*ArchiveHeader) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{33}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ArchiveHeader) GetFormat() uint32 {
@@ -2951,7 +3690,7 @@ type Expire_SessionItem struct {
 
 func (x *Expire_SessionItem) Reset() {
 	*x = Expire_SessionItem{}
-	mi := &file_hastate_v1_log_proto_msgTypes[34]
+	mi := &file_hastate_v1_log_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2963,7 +3702,7 @@ func (x *Expire_SessionItem) String() string {
 func (*Expire_SessionItem) ProtoMessage() {}
 
 func (x *Expire_SessionItem) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[34]
+	mi := &file_hastate_v1_log_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3011,7 +3750,7 @@ type Expire_ClientItem struct {
 
 func (x *Expire_ClientItem) Reset() {
 	*x = Expire_ClientItem{}
-	mi := &file_hastate_v1_log_proto_msgTypes[35]
+	mi := &file_hastate_v1_log_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3023,7 +3762,7 @@ func (x *Expire_ClientItem) String() string {
 func (*Expire_ClientItem) ProtoMessage() {}
 
 func (x *Expire_ClientItem) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[35]
+	mi := &file_hastate_v1_log_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3063,7 +3802,7 @@ type RenewBatch_Item struct {
 
 func (x *RenewBatch_Item) Reset() {
 	*x = RenewBatch_Item{}
-	mi := &file_hastate_v1_log_proto_msgTypes[36]
+	mi := &file_hastate_v1_log_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3075,7 +3814,7 @@ func (x *RenewBatch_Item) String() string {
 func (*RenewBatch_Item) ProtoMessage() {}
 
 func (x *RenewBatch_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[36]
+	mi := &file_hastate_v1_log_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3115,7 +3854,7 @@ type ClientRecord_Answered struct {
 
 func (x *ClientRecord_Answered) Reset() {
 	*x = ClientRecord_Answered{}
-	mi := &file_hastate_v1_log_proto_msgTypes[37]
+	mi := &file_hastate_v1_log_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3127,7 +3866,7 @@ func (x *ClientRecord_Answered) String() string {
 func (*ClientRecord_Answered) ProtoMessage() {}
 
 func (x *ClientRecord_Answered) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[37]
+	mi := &file_hastate_v1_log_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3140,7 +3879,7 @@ func (x *ClientRecord_Answered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientRecord_Answered.ProtoReflect.Descriptor instead.
 func (*ClientRecord_Answered) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{32, 0}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{42, 0}
 }
 
 func (x *ClientRecord_Answered) GetSeq() uint64 {
@@ -3166,7 +3905,7 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x05Entry\x12 \n" +
 	"\fwall_unix_ms\x18\x01 \x01(\x03R\n" +
 	"wallUnixMs\x12/\n" +
-	"\bcommands\x18\x02 \x03(\v2\x13.hastate.v1.CommandR\bcommands\"\xaa\r\n" +
+	"\bcommands\x18\x02 \x03(\v2\x13.hastate.v1.CommandR\bcommands\"\xeb\x10\n" +
 	"\aCommand\x12/\n" +
 	"\arequest\x18\x01 \x01(\v2\x15.hastate.v1.RequestIdR\arequest\x124\n" +
 	"\bsessions\x18\n" +
@@ -3200,7 +3939,13 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\finit_cluster\x182 \x01(\v2\x17.hastate.v1.InitClusterH\x00R\vinitCluster\x126\n" +
 	"\n" +
 	"set_member\x183 \x01(\v2\x15.hastate.v1.SetMemberH\x00R\tsetMember\x12?\n" +
-	"\rdelete_member\x184 \x01(\v2\x18.hastate.v1.DeleteMemberH\x00R\fdeleteMemberB\x04\n" +
+	"\rdelete_member\x184 \x01(\v2\x18.hastate.v1.DeleteMemberH\x00R\fdeleteMember\x12O\n" +
+	"\x13raise_feature_level\x185 \x01(\v2\x1d.hastate.v1.RaiseFeatureLevelH\x00R\x11raiseFeatureLevel\x12I\n" +
+	"\x11set_auth_enforced\x18< \x01(\v2\x1b.hastate.v1.SetAuthEnforcedH\x00R\x0fsetAuthEnforced\x12N\n" +
+	"\x12revoke_certificate\x18= \x01(\v2\x1d.hastate.v1.RevokeCertificateH\x00R\x11revokeCertificate\x12T\n" +
+	"\x14unrevoke_certificate\x18> \x01(\v2\x1f.hastate.v1.UnrevokeCertificateH\x00R\x13unrevokeCertificate\x12<\n" +
+	"\fappend_audit\x18? \x01(\v2\x17.hastate.v1.AppendAuditH\x00R\vappendAudit\x12?\n" +
+	"\rerase_deleted\x18@ \x01(\v2\x18.hastate.v1.EraseDeletedH\x00R\feraseDeletedB\x04\n" +
 	"\x02op\"5\n" +
 	"\n" +
 	"SessionOps\x12'\n" +
@@ -3338,14 +4083,55 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x17\n" +
 	"\anode_id\x18\x03 \x01(\tR\x06nodeId\x12\x16\n" +
 	"\x06digest\x18\x04 \x01(\tR\x06digest\x12\x16\n" +
-	"\x06reason\x18\x05 \x01(\tR\x06reason\",\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\"v\n" +
 	"\vInitCluster\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\"7\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12#\n" +
+	"\rfeature_level\x18\x02 \x01(\rR\ffeatureLevel\x12#\n" +
+	"\renforce_roles\x18\x03 \x01(\bR\fenforceRoles\"7\n" +
 	"\tSetMember\x12*\n" +
 	"\x06member\x18\x01 \x01(\v2\x12.hastate.v1.MemberR\x06member\"'\n" +
 	"\fDeleteMember\x12\x17\n" +
-	"\anode_id\x18\x01 \x01(\tR\x06nodeId\"\x9a\x04\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\")\n" +
+	"\x11RaiseFeatureLevel\x12\x14\n" +
+	"\x05level\x18\x01 \x01(\rR\x05level\"-\n" +
+	"\x0fSetAuthEnforced\x12\x1a\n" +
+	"\benforced\x18\x01 \x01(\bR\benforced\"U\n" +
+	"\x11RevokeCertificate\x12@\n" +
+	"\vcertificate\x18\x01 \x01(\v2\x1e.hastate.v1.RevokedCertificateR\vcertificate\"%\n" +
+	"\x13UnrevokeCertificate\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\x7f\n" +
+	"\x12RevokedCertificate\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
+	"\n" +
+	"revoked_by\x18\x03 \x01(\tR\trevokedBy\x12&\n" +
+	"\x0frevoked_unix_ms\x18\x04 \x01(\x03R\rrevokedUnixMs\"?\n" +
+	"\vAppendAudit\x120\n" +
+	"\aentries\x18\x01 \x03(\v2\x16.hastate.v1.AuditEntryR\aentries\"\xd5\x01\n" +
+	"\n" +
+	"AuditEntry\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x17\n" +
+	"\aunix_ms\x18\x02 \x01(\x03R\x06unixMs\x12\x10\n" +
+	"\x03who\x18\x03 \x01(\tR\x03who\x12\x12\n" +
+	"\x04role\x18\x04 \x01(\tR\x04role\x12\x12\n" +
+	"\x04from\x18\x05 \x01(\tR\x04from\x12\x12\n" +
+	"\x04node\x18\x06 \x01(\tR\x04node\x12\x16\n" +
+	"\x06action\x18\a \x01(\tR\x06action\x12\x16\n" +
+	"\x06target\x18\b \x01(\tR\x06target\x12\x18\n" +
+	"\aoutcome\x18\t \x01(\tR\aoutcome\"\x0e\n" +
+	"\fEraseDeleted\"\xb8\x01\n" +
+	"\x0fClusterSettings\x12#\n" +
+	"\rfeature_level\x18\x01 \x01(\rR\ffeatureLevel\x12#\n" +
+	"\rauth_enforced\x18\x02 \x01(\bR\fauthEnforced\x128\n" +
+	"\arevoked\x18\x03 \x03(\v2\x1e.hastate.v1.RevokedCertificateR\arevoked\x12!\n" +
+	"\ferase_before\x18\x04 \x01(\x04R\veraseBefore\"\xa3\x01\n" +
+	"\rClusterRecord\x129\n" +
+	"\bsettings\x18\x01 \x01(\v2\x1b.hastate.v1.ClusterSettingsH\x00R\bsettings\x12.\n" +
+	"\x05audit\x18\x02 \x01(\v2\x16.hastate.v1.AuditEntryH\x00R\x05audit\x12\x1f\n" +
+	"\n" +
+	"last_audit\x18\x03 \x01(\x04H\x00R\tlastAuditB\x06\n" +
+	"\x04kind\"\x9a\x04\n" +
 	"\x06Result\x12*\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x16.hastate.v1.ResultCodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1a\n" +
@@ -3428,7 +4214,7 @@ func file_hastate_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_hastate_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_hastate_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_hastate_v1_log_proto_goTypes = []any{
 	(RolloutStep)(0),              // 0: hastate.v1.RolloutStep
 	(ResultCode)(0),               // 1: hastate.v1.ResultCode
@@ -3462,29 +4248,39 @@ var file_hastate_v1_log_proto_goTypes = []any{
 	(*InitCluster)(nil),           // 29: hastate.v1.InitCluster
 	(*SetMember)(nil),             // 30: hastate.v1.SetMember
 	(*DeleteMember)(nil),          // 31: hastate.v1.DeleteMember
-	(*Result)(nil),                // 32: hastate.v1.Result
-	(*RenewRefusal)(nil),          // 33: hastate.v1.RenewRefusal
-	(*ClientRecord)(nil),          // 34: hastate.v1.ClientRecord
-	(*ArchiveHeader)(nil),         // 35: hastate.v1.ArchiveHeader
-	(*Expire_SessionItem)(nil),    // 36: hastate.v1.Expire.SessionItem
-	(*Expire_ClientItem)(nil),     // 37: hastate.v1.Expire.ClientItem
-	(*RenewBatch_Item)(nil),       // 38: hastate.v1.RenewBatch.Item
-	(*ClientRecord_Answered)(nil), // 39: hastate.v1.ClientRecord.Answered
-	(*RequestId)(nil),             // 40: hastate.v1.RequestId
-	(*SessionOp)(nil),             // 41: hastate.v1.SessionOp
-	(TransitionKind)(0),           // 42: hastate.v1.TransitionKind
-	(*ModelRef)(nil),              // 43: hastate.v1.ModelRef
-	(*GroupPolicy)(nil),           // 44: hastate.v1.GroupPolicy
-	(*Instance)(nil),              // 45: hastate.v1.Instance
-	(*ModelVersion)(nil),          // 46: hastate.v1.ModelVersion
-	(*RolloutPlan)(nil),           // 47: hastate.v1.RolloutPlan
-	(RolloutOrder)(0),             // 48: hastate.v1.RolloutOrder
-	(*Member)(nil),                // 49: hastate.v1.Member
-	(*SessionOpResult)(nil),       // 50: hastate.v1.SessionOpResult
+	(*RaiseFeatureLevel)(nil),     // 32: hastate.v1.RaiseFeatureLevel
+	(*SetAuthEnforced)(nil),       // 33: hastate.v1.SetAuthEnforced
+	(*RevokeCertificate)(nil),     // 34: hastate.v1.RevokeCertificate
+	(*UnrevokeCertificate)(nil),   // 35: hastate.v1.UnrevokeCertificate
+	(*RevokedCertificate)(nil),    // 36: hastate.v1.RevokedCertificate
+	(*AppendAudit)(nil),           // 37: hastate.v1.AppendAudit
+	(*AuditEntry)(nil),            // 38: hastate.v1.AuditEntry
+	(*EraseDeleted)(nil),          // 39: hastate.v1.EraseDeleted
+	(*ClusterSettings)(nil),       // 40: hastate.v1.ClusterSettings
+	(*ClusterRecord)(nil),         // 41: hastate.v1.ClusterRecord
+	(*Result)(nil),                // 42: hastate.v1.Result
+	(*RenewRefusal)(nil),          // 43: hastate.v1.RenewRefusal
+	(*ClientRecord)(nil),          // 44: hastate.v1.ClientRecord
+	(*ArchiveHeader)(nil),         // 45: hastate.v1.ArchiveHeader
+	(*Expire_SessionItem)(nil),    // 46: hastate.v1.Expire.SessionItem
+	(*Expire_ClientItem)(nil),     // 47: hastate.v1.Expire.ClientItem
+	(*RenewBatch_Item)(nil),       // 48: hastate.v1.RenewBatch.Item
+	(*ClientRecord_Answered)(nil), // 49: hastate.v1.ClientRecord.Answered
+	(*RequestId)(nil),             // 50: hastate.v1.RequestId
+	(*SessionOp)(nil),             // 51: hastate.v1.SessionOp
+	(TransitionKind)(0),           // 52: hastate.v1.TransitionKind
+	(*ModelRef)(nil),              // 53: hastate.v1.ModelRef
+	(*GroupPolicy)(nil),           // 54: hastate.v1.GroupPolicy
+	(*Instance)(nil),              // 55: hastate.v1.Instance
+	(*ModelVersion)(nil),          // 56: hastate.v1.ModelVersion
+	(*RolloutPlan)(nil),           // 57: hastate.v1.RolloutPlan
+	(RolloutOrder)(0),             // 58: hastate.v1.RolloutOrder
+	(*Member)(nil),                // 59: hastate.v1.Member
+	(*SessionOpResult)(nil),       // 60: hastate.v1.SessionOpResult
 }
 var file_hastate_v1_log_proto_depIdxs = []int32{
 	3,  // 0: hastate.v1.Entry.commands:type_name -> hastate.v1.Command
-	40, // 1: hastate.v1.Command.request:type_name -> hastate.v1.RequestId
+	50, // 1: hastate.v1.Command.request:type_name -> hastate.v1.RequestId
 	4,  // 2: hastate.v1.Command.sessions:type_name -> hastate.v1.SessionOps
 	5,  // 3: hastate.v1.Command.open_client:type_name -> hastate.v1.OpenClient
 	6,  // 4: hastate.v1.Command.expire:type_name -> hastate.v1.Expire
@@ -3513,32 +4309,43 @@ var file_hastate_v1_log_proto_depIdxs = []int32{
 	29, // 27: hastate.v1.Command.init_cluster:type_name -> hastate.v1.InitCluster
 	30, // 28: hastate.v1.Command.set_member:type_name -> hastate.v1.SetMember
 	31, // 29: hastate.v1.Command.delete_member:type_name -> hastate.v1.DeleteMember
-	41, // 30: hastate.v1.SessionOps.ops:type_name -> hastate.v1.SessionOp
-	36, // 31: hastate.v1.Expire.sessions:type_name -> hastate.v1.Expire.SessionItem
-	37, // 32: hastate.v1.Expire.clients:type_name -> hastate.v1.Expire.ClientItem
-	42, // 33: hastate.v1.Grant.kind:type_name -> hastate.v1.TransitionKind
-	38, // 34: hastate.v1.RenewBatch.items:type_name -> hastate.v1.RenewBatch.Item
-	42, // 35: hastate.v1.Handover.kind:type_name -> hastate.v1.TransitionKind
-	43, // 36: hastate.v1.Serving.model:type_name -> hastate.v1.ModelRef
-	44, // 37: hastate.v1.ConfigureGroup.policy:type_name -> hastate.v1.GroupPolicy
-	43, // 38: hastate.v1.ConfigureGroup.desired_model:type_name -> hastate.v1.ModelRef
-	45, // 39: hastate.v1.ReportInstance.instance:type_name -> hastate.v1.Instance
-	46, // 40: hastate.v1.RegisterModel.model:type_name -> hastate.v1.ModelVersion
-	43, // 41: hastate.v1.StartRollout.target:type_name -> hastate.v1.ModelRef
-	47, // 42: hastate.v1.StartRollout.plan:type_name -> hastate.v1.RolloutPlan
-	48, // 43: hastate.v1.SteerRollout.order:type_name -> hastate.v1.RolloutOrder
-	0,  // 44: hastate.v1.AdvanceRollout.step:type_name -> hastate.v1.RolloutStep
-	49, // 45: hastate.v1.SetMember.member:type_name -> hastate.v1.Member
-	1,  // 46: hastate.v1.Result.code:type_name -> hastate.v1.ResultCode
-	50, // 47: hastate.v1.Result.sessions:type_name -> hastate.v1.SessionOpResult
-	33, // 48: hastate.v1.Result.refused:type_name -> hastate.v1.RenewRefusal
-	39, // 49: hastate.v1.ClientRecord.answered:type_name -> hastate.v1.ClientRecord.Answered
-	32, // 50: hastate.v1.ClientRecord.Answered.result:type_name -> hastate.v1.Result
-	51, // [51:51] is the sub-list for method output_type
-	51, // [51:51] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	32, // 30: hastate.v1.Command.raise_feature_level:type_name -> hastate.v1.RaiseFeatureLevel
+	33, // 31: hastate.v1.Command.set_auth_enforced:type_name -> hastate.v1.SetAuthEnforced
+	34, // 32: hastate.v1.Command.revoke_certificate:type_name -> hastate.v1.RevokeCertificate
+	35, // 33: hastate.v1.Command.unrevoke_certificate:type_name -> hastate.v1.UnrevokeCertificate
+	37, // 34: hastate.v1.Command.append_audit:type_name -> hastate.v1.AppendAudit
+	39, // 35: hastate.v1.Command.erase_deleted:type_name -> hastate.v1.EraseDeleted
+	51, // 36: hastate.v1.SessionOps.ops:type_name -> hastate.v1.SessionOp
+	46, // 37: hastate.v1.Expire.sessions:type_name -> hastate.v1.Expire.SessionItem
+	47, // 38: hastate.v1.Expire.clients:type_name -> hastate.v1.Expire.ClientItem
+	52, // 39: hastate.v1.Grant.kind:type_name -> hastate.v1.TransitionKind
+	48, // 40: hastate.v1.RenewBatch.items:type_name -> hastate.v1.RenewBatch.Item
+	52, // 41: hastate.v1.Handover.kind:type_name -> hastate.v1.TransitionKind
+	53, // 42: hastate.v1.Serving.model:type_name -> hastate.v1.ModelRef
+	54, // 43: hastate.v1.ConfigureGroup.policy:type_name -> hastate.v1.GroupPolicy
+	53, // 44: hastate.v1.ConfigureGroup.desired_model:type_name -> hastate.v1.ModelRef
+	55, // 45: hastate.v1.ReportInstance.instance:type_name -> hastate.v1.Instance
+	56, // 46: hastate.v1.RegisterModel.model:type_name -> hastate.v1.ModelVersion
+	53, // 47: hastate.v1.StartRollout.target:type_name -> hastate.v1.ModelRef
+	57, // 48: hastate.v1.StartRollout.plan:type_name -> hastate.v1.RolloutPlan
+	58, // 49: hastate.v1.SteerRollout.order:type_name -> hastate.v1.RolloutOrder
+	0,  // 50: hastate.v1.AdvanceRollout.step:type_name -> hastate.v1.RolloutStep
+	59, // 51: hastate.v1.SetMember.member:type_name -> hastate.v1.Member
+	36, // 52: hastate.v1.RevokeCertificate.certificate:type_name -> hastate.v1.RevokedCertificate
+	38, // 53: hastate.v1.AppendAudit.entries:type_name -> hastate.v1.AuditEntry
+	36, // 54: hastate.v1.ClusterSettings.revoked:type_name -> hastate.v1.RevokedCertificate
+	40, // 55: hastate.v1.ClusterRecord.settings:type_name -> hastate.v1.ClusterSettings
+	38, // 56: hastate.v1.ClusterRecord.audit:type_name -> hastate.v1.AuditEntry
+	1,  // 57: hastate.v1.Result.code:type_name -> hastate.v1.ResultCode
+	60, // 58: hastate.v1.Result.sessions:type_name -> hastate.v1.SessionOpResult
+	43, // 59: hastate.v1.Result.refused:type_name -> hastate.v1.RenewRefusal
+	49, // 60: hastate.v1.ClientRecord.answered:type_name -> hastate.v1.ClientRecord.Answered
+	42, // 61: hastate.v1.ClientRecord.Answered.result:type_name -> hastate.v1.Result
+	62, // [62:62] is the sub-list for method output_type
+	62, // [62:62] is the sub-list for method input_type
+	62, // [62:62] is the sub-list for extension type_name
+	62, // [62:62] is the sub-list for extension extendee
+	0,  // [0:62] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_log_proto_init() }
@@ -3580,6 +4387,17 @@ func file_hastate_v1_log_proto_init() {
 		(*Command_InitCluster)(nil),
 		(*Command_SetMember)(nil),
 		(*Command_DeleteMember)(nil),
+		(*Command_RaiseFeatureLevel)(nil),
+		(*Command_SetAuthEnforced)(nil),
+		(*Command_RevokeCertificate)(nil),
+		(*Command_UnrevokeCertificate)(nil),
+		(*Command_AppendAudit)(nil),
+		(*Command_EraseDeleted)(nil),
+	}
+	file_hastate_v1_log_proto_msgTypes[39].OneofWrappers = []any{
+		(*ClusterRecord_Settings)(nil),
+		(*ClusterRecord_Audit)(nil),
+		(*ClusterRecord_LastAudit)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -3587,7 +4405,7 @@ func file_hastate_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_log_proto_rawDesc), len(file_hastate_v1_log_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   38,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

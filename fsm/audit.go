@@ -1,0 +1,69 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package fsm
+
+import (
+	"math"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// Limits of the audit trail.
+const (
+	// MaxAuditEntries is how many entries are kept; older ones are dropped.
+	MaxAuditEntries = 10_000
+	// MaxAuditBatch is the most entries that one command may append.
+	MaxAuditBatch = 256
+	// MaxAuditFieldBytes is the length to which each text of an entry is truncated.
+	MaxAuditFieldBytes = 256
+)
+
+// lastAuditKey is the key in tableCluster of the newest entry's number.
+const lastAuditKey = "last-audit"
+
+// auditKey sorts audit entries newest first.
+func auditKey(number uint64) string { return numberKey("audit", math.MaxUint64-number) }
+
+func (s *state) appendAudit(e env, entries []*pb.AuditEntry) *pb.Result {
+	if len(entries) > MaxAuditBatch {
+		return overLimit("audit entries in one command", MaxAuditBatch, uint64(len(entries)))
+	}
+	last, _ := s.get(tableCluster, lastAuditKey).(*pb.ClusterRecord)
+	number := last.GetLastAudit()
+	for _, in := range entries {
+		number++
+		entry := &pb.AuditEntry{
+			Number: number, UnixMs: in.GetUnixMs(),
+			Who: auditText(in.GetWho()), Role: auditText(in.GetRole()), From: auditText(in.GetFrom()), Node: auditText(in.GetNode()),
+			Action: auditText(in.GetAction()), Target: auditText(in.GetTarget()), Outcome: auditText(in.GetOutcome()),
+		}
+		if entry.GetUnixMs() == 0 {
+			entry.UnixMs = e.wall
+		}
+		s.put(tableCluster, auditKey(number), &pb.ClusterRecord{Kind: &pb.ClusterRecord_Audit{Audit: entry}})
+		if number > MaxAuditEntries {
+			s.del(tableCluster, auditKey(number-MaxAuditEntries))
+		}
+	}
+	s.put(tableCluster, lastAuditKey, &pb.ClusterRecord{Kind: &pb.ClusterRecord_LastAudit{LastAudit: number}})
+	return ok()
+}
+
+// auditText truncates text and replaces control characters. Refusing such text would let
+// a caller keep a request out of the audit trail.
+func auditText(text string) string {
+	var b strings.Builder
+	for _, r := range text {
+		if unicode.IsControl(r) {
+			r = utf8.RuneError
+		}
+		if b.Len()+utf8.RuneLen(r) > MaxAuditFieldBytes {
+			break
+		}
+		b.WriteRune(r)
+	}
+	return b.String()
+}

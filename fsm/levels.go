@@ -1,0 +1,101 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package fsm
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/hastate/hastate/internal/feature"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// addedAtLevel lists every field and enum value of the log that release 0.1.0 does not have,
+// without the package name, under the level that a cluster needs for it.
+var addedAtLevel = [feature.Highest + 1][]string{
+	// The commands that leave level 1 must be allowed there. Their proposers check the members.
+	feature.Level1: {"Command.raise_feature_level", "RaiseFeatureLevel.level", "InitCluster.feature_level", "InitCluster.enforce_roles"},
+	feature.Level2: {
+		"Command.set_auth_enforced", "SetAuthEnforced.enforced",
+		"Command.revoke_certificate", "RevokeCertificate.certificate",
+		"Command.unrevoke_certificate", "UnrevokeCertificate.id",
+		"RevokedCertificate.id", "RevokedCertificate.name", "RevokedCertificate.revoked_by", "RevokedCertificate.revoked_unix_ms",
+		"Command.append_audit", "AppendAudit.entries",
+		"AuditEntry.number", "AuditEntry.unix_ms", "AuditEntry.who", "AuditEntry.role", "AuditEntry.from", "AuditEntry.node",
+		"AuditEntry.action", "AuditEntry.target", "AuditEntry.outcome",
+		"Command.erase_deleted",
+		"ClusterSettings.feature_level", "ClusterSettings.auth_enforced", "ClusterSettings.revoked", "ClusterSettings.erase_before",
+		"ClusterRecord.settings", "ClusterRecord.audit", "ClusterRecord.last_audit",
+	},
+}
+
+// CheckCommand is the package's CheckCommand that also refuses, with hastate.ErrPrecondition, a
+// command above the cluster's feature level. A proposer calls it before appending to the log.
+func (m *Machine) CheckCommand(cmd *pb.Command) error {
+	if err := CheckCommand(cmd); err != nil {
+		return err
+	}
+	level, field := requiredLevel(cmd)
+	return feature.Require(m.FeatureLevel(), level, field)
+}
+
+// requiredLevel returns the feature level that a cluster needs before cmd may be appended to its
+// log, and the name of the field or enum value that needs it (empty at feature.Level1).
+func requiredLevel(cmd *pb.Command) (level uint32, field string) {
+	need := requirement{level: feature.Level1}
+	if cmd.GetSessions() == nil { // Session writes are the hot path. A test checks that they have nothing new.
+		need.message(cmd.ProtoReflect())
+	}
+	return need.level, need.field
+}
+
+// requirement is the highest level found so far in a command.
+type requirement struct {
+	level uint32
+	field string
+}
+
+// shortName is the name of a field or enum value in addedAtLevel.
+func shortName(d protoreflect.Descriptor) string {
+	return string(d.FullName()[len(d.ParentFile().Package())+1:])
+}
+
+func (r *requirement) add(d protoreflect.Descriptor) {
+	for level := r.level + 1; level <= feature.Highest; level++ {
+		if slices.Contains(addedAtLevel[level], shortName(d)) {
+			r.level, r.field = level, string(d.Name())
+		}
+	}
+}
+
+func (r *requirement) message(m protoreflect.Message) {
+	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+		r.add(f)
+		switch {
+		case f.IsMap():
+			v.Map().Range(func(_ protoreflect.MapKey, v protoreflect.Value) bool {
+				r.value(f.MapValue(), v)
+				return true
+			})
+		case f.IsList():
+			for i := range v.List().Len() {
+				r.value(f, v.List().Get(i))
+			}
+		default:
+			r.value(f, v)
+		}
+		return true
+	})
+}
+
+func (r *requirement) value(f protoreflect.FieldDescriptor, v protoreflect.Value) {
+	switch {
+	case f.Message() != nil:
+		r.message(v.Message())
+	case f.Enum() != nil:
+		if value := f.Enum().Values().ByNumber(v.Enum()); value != nil {
+			r.add(value)
+		}
+	}
+}
