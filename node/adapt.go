@@ -121,14 +121,14 @@ func (p peerHolder) Canvass(ctx context.Context, req *pb.CanvassRequest) (*pb.Ca
 		t := p.n.gate.Tally(cmp.Or(req.GetGroup(), hastate.DefaultGroup), since)
 		r.Requests, r.Failed = t.Requests, t.Failed
 	}
-	if !p.n.serving() {
+	if !p.n.consensus.Serving() {
 		r.Unwilling, r.UnwillingReason, r.Reason = true, reasonStalled, reasonStalled
 	}
 	return r, nil
 }
 
 func (p peerHolder) Nominate(ctx context.Context, req *pb.NominateRequest) (*pb.NominateResponse, error) {
-	if !p.n.serving() {
+	if !p.n.consensus.Serving() {
 		// It could not renew: its proposals wait behind that write, if it leads or
 		// led, and it learns of nothing that is committed.
 		return &pb.NominateResponse{Reason: reasonStalled}, nil
@@ -161,7 +161,7 @@ type groups struct{ n *Node }
 var errNotLeading = &hastate.NotLeaderError{}
 
 func (g groups) Switchover(ctx context.Context, group, to, reason string) (*pb.Transition, error) {
-	c := g.n.leadership.coordinator.Load()
+	c := g.n.coordinator.Load()
 	if c == nil {
 		return nil, g.n.notLeader()
 	}
@@ -170,7 +170,7 @@ func (g groups) Switchover(ctx context.Context, group, to, reason string) (*pb.T
 }
 
 func (g groups) CancelSwitchover(ctx context.Context, group string) error {
-	c := g.n.leadership.coordinator.Load()
+	c := g.n.coordinator.Load()
 	if c == nil {
 		return g.n.notLeader()
 	}
@@ -178,7 +178,7 @@ func (g groups) CancelSwitchover(ctx context.Context, group string) error {
 }
 
 func (g groups) Failover(ctx context.Context, req *pb.FailoverRequest) (*pb.Transition, error) {
-	c := g.n.leadership.coordinator.Load()
+	c := g.n.coordinator.Load()
 	if c == nil {
 		return nil, g.n.notLeader()
 	}

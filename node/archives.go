@@ -3,62 +3,21 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"os"
-	"path/filepath"
 	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
-	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/fsm"
+	"github.com/hastate/hastate/internal/datadir"
 	"github.com/hastate/hastate/snapshot"
 )
-
-// beginStream flushes the state and begins to read it, for the snapshot store.
-func (n *Node) beginStream() (snapshot.Stream, error) { return n.streamOf(n.machine) }
-
-func (n *Node) streamOf(m *fsm.Machine) (snapshot.Stream, error) {
-	s, err := m.BeginStream()
-	if err != nil {
-		return snapshot.Stream{}, err
-	}
-	begun := n.stateBytes()
-	s.Room = func() error {
-		if n.stateBytes() <= begun {
-			return nil
-		}
-		return n.spare()
-	}
-	return snapshot.Stream{Index: s.Index, Term: s.Term, Revision: s.Revision, Size: s.Size, ClusterID: s.ClusterID, Body: s}, nil
-}
-
-// stateBytes is how large the state file is, 0 if it does not say.
-func (n *Node) stateBytes() int64 {
-	info, err := os.Stat(filepath.Join(n.cfg.DataDir, stateFile))
-	if err != nil {
-		return 0
-	}
-	return info.Size()
-}
-
-// A stream for which the state file has grown leaves one part in spareShare of the disk free, spareBytes at most: the node has to write.
-const spareShare, spareBytes = 20, 256 << 20
-
-func (n *Node) spare() error {
-	var disk unix.Statfs_t
-	if err := unix.Statfs(n.cfg.DataDir, &disk); err != nil {
-		return fmt.Errorf("check free disk space in %s: %w", n.cfg.DataDir, err)
-	}
-	return n.room(int64(min(disk.Blocks*blockBytes(&disk)/spareShare, spareBytes))) //nolint:gosec // limited
-}
 
 // archives saves and restores the whole state for an operator.
 type archives struct{ n *Node }
@@ -81,7 +40,7 @@ func (a archives) Save(_ context.Context, w io.Writer) (err error) {
 		}()
 		m = survivor
 	}
-	s, err := a.n.streamOf(m)
+	s, err := a.n.dir.StreamOf(m)
 	if err != nil {
 		return err
 	}
@@ -89,9 +48,6 @@ func (a archives) Save(_ context.Context, w io.Writer) (err error) {
 	_, err = snapshot.WriteArchive(w, snapshot.NewHeader(s, true, time.Now(), a.n.cfg.Version), s.Body)
 	return err
 }
-
-// uploadFile is an archive that is being restored.
-const uploadFile = "upload.archive"
 
 // restoreTimeout bounds the wait for raft to take an archive.
 const restoreTimeout = 10 * time.Minute
@@ -108,7 +64,7 @@ func (a archives) Restore(ctx context.Context, r io.Reader) (records uint64, err
 		return 0, fmt.Errorf("%w: another restore is in progress: wait for it to finish", hastate.ErrPrecondition)
 	}
 	defer n.restoring.Unlock()
-	path := filepath.Join(n.cfg.DataDir, uploadFile)
+	path := n.dir.File(datadir.UploadFile)
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return 0, fmt.Errorf("write the archive to a temporary file: %w", err)
@@ -155,33 +111,7 @@ func (n *Node) notRestored(err error, begun bool) error {
 // room refuses an archive of so many bytes that leaves no room for its restore.
 func (a archives) room(size int64) error {
 	// The snapshot, the state of it, and that once more if it is of an old format.
-	return a.n.room(3 * size)
-}
-
-// room refuses what takes so many bytes of the disk if they are not free.
-func (n *Node) room(size int64) error {
-	var disk unix.Statfs_t
-	if err := unix.Statfs(n.cfg.DataDir, &disk); err != nil {
-		return fmt.Errorf("check free disk space in %s: %w", n.cfg.DataDir, err)
-	}
-	if free, need := spaceLeft(&disk), uint64(size); free < need { //nolint:gosec // not negative
-		return fmt.Errorf("%w: %s on node %s has %d MiB free, and %d are needed: free up disk space, nothing was changed",
-			hastate.ErrPrecondition, n.cfg.DataDir, n.cfg.NodeID, free>>20, need>>20+1)
-	}
-	return nil
-}
-
-// spaceLeft is how many bytes are free. A file system without a limit, or one that does not say, has room for all.
-func spaceLeft(disk *unix.Statfs_t) uint64 {
-	if disk.Blocks == 0 {
-		return math.MaxUint64
-	}
-	return disk.Bavail * blockBytes(disk)
-}
-
-// blockBytes is what a file system counts in. Bsize is how much is best read at once, which may be far more on FUSE.
-func blockBytes(disk *unix.Statfs_t) uint64 {
-	return uint64(cmp.Or(disk.Frsize, disk.Bsize)) //nolint:gosec // not negative
+	return a.n.dir.Room(3 * size)
 }
 
 // spacious stores an archive for as long as there is room for the restore of what has come: the log of the leader is on the same disk.
@@ -240,26 +170,4 @@ func (a archives) rehearse(f *os.File, info snapshot.Info) error {
 		return fmt.Errorf("test restore of the archive failed, nothing was changed: %w", err)
 	}
 	return nil
-}
-
-// finishRestore completes the restore of a received snapshot that a crash
-// interrupted. Raft takes a snapshot on disk as applied without asking the state
-// machine, so this must be done before Raft starts.
-func (n *Node) finishRestore() error {
-	id, header, ok := n.snapshots.Pending()
-	if !ok {
-		return nil
-	}
-	// Terms rise along a log: a state of an earlier term is not what the snapshot ends with, but a restore that the cluster did not take over.
-	if applied, term := n.machine.Applied(); applied < header.GetIndex() || term < header.GetTerm() {
-		n.log.Info("finishing the restore of a snapshot", "index", header.GetIndex())
-		_, rc, err := n.snapshots.Open(id)
-		if err != nil {
-			return err
-		}
-		if err := n.machine.Restore(rc); err != nil {
-			return errors.Join(fmt.Errorf("finish the restore of a snapshot: %w", err), rc.Close())
-		}
-	}
-	return n.snapshots.Restored(header.GetIndex())
 }

@@ -29,6 +29,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/discovery"
 )
 
 // signer issues certificates.
@@ -158,7 +159,7 @@ func TestCertificate_IsRenewed(t *testing.T) {
 		t.Fatal(err)
 	}
 	var said bytes.Buffer
-	n := &Node{cfg: Config{Certificates: []*Certificate{c}}, log: slog.New(slog.NewTextHandler(&said, nil)), greet: make(chan struct{}, 1)}
+	n := &Node{cfg: Config{Certificates: []*Certificate{c}}, log: slog.New(slog.NewTextHandler(&said, nil)), discovery: &discovery.Discovery{GreetDue: make(chan struct{}, 1)}}
 	told := map[*Certificate]string{}
 	uses := func(want int64) {
 		t.Helper()
@@ -199,7 +200,7 @@ func TestCertificate_IsRenewed(t *testing.T) {
 	writes(t, files.Cert, second.certPEM())
 	writes(t, files.Key, second.keyPEM(t))
 	uses(2)
-	if len(n.greet) != 1 {
+	if len(n.discovery.GreetDue) != 1 {
 		t.Error("the other nodes are not told")
 	}
 

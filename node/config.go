@@ -21,6 +21,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/datadir"
 	"github.com/hastate/hastate/internal/holder"
 	"github.com/hastate/hastate/internal/input"
 	"github.com/hastate/hastate/internal/logstore"
@@ -144,7 +145,7 @@ var DefaultSnapshotPolicy = SnapshotPolicy{Interval: 30 * time.Second, Threshold
 const minLogBytes = 4 * hastate.MaxEntryBytes
 
 // DefaultLogStore is how the log of a new data folder is kept.
-const DefaultLogStore = logstore.Segments
+const DefaultLogStore = datadir.DefaultLogStore
 
 // MaxInstances bounds the instances beside one node.
 const MaxInstances = 1024
@@ -190,7 +191,7 @@ func (c Config) Validate() error {
 	c = c.withDefaults()
 	var errs []error
 	add := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
-	if err := validName("node id", c.NodeID); err != nil {
+	if err := input.CheckName("node id", c.NodeID); err != nil {
 		errs = append(errs, err)
 	}
 	if c.DataDir == "" {
@@ -219,7 +220,7 @@ func (c Config) Validate() error {
 	errs = append(errs, c.validateFences()...)
 	groups := map[string]bool{}
 	for i, in := range c.Instances {
-		if err := validName("group", in.Group); err != nil {
+		if err := input.CheckName("group", in.Group); err != nil {
 			errs = append(errs, fmt.Errorf("instance %d: %w", i, err))
 		}
 		if groups[in.Group] {
@@ -315,31 +316,6 @@ func checkAddress(what, addr string, portZero bool) error {
 	return nil
 }
 
-func validName(what, s string) error {
-	if s == "" {
-		return fmt.Errorf("%s is missing: give it a name", what)
-	}
-	if len(s) > hastate.MaxNameBytes {
-		return fmt.Errorf("%s is %d bytes, the limit is %d", what, len(s), hastate.MaxNameBytes)
-	}
-	for _, r := range s {
-		switch {
-		case r >= 'a' && r <= 'z', r >= 'A' && r <= 'Z', r >= '0' && r <= '9', r == '-', r == '_', r == '.':
-		default:
-			return fmt.Errorf("%s %q contains %q: use letters, digits, '-', '_' and '.'", what, s, r)
-		}
-	}
-	return nil
-}
-
-func loopback(host string) bool {
-	if host == "localhost" {
-		return true
-	}
-	ip := net.ParseIP(host)
-	return ip != nil && ip.IsLoopback()
-}
-
 func unspecified(host string) bool {
 	address, _, _ := strings.Cut(host, "%") // an IPv6 zone
 	ip := net.ParseIP(address)
@@ -354,3 +330,5 @@ func (c Config) dialOptions() []grpc.DialOption {
 	}
 	return []grpc.DialOption{grpc.WithTransportCredentials(c.ClientTLS)}
 }
+
+func loopback(host string) bool { return input.Loopback(host) }

@@ -3,19 +3,20 @@
 package node
 
 import (
-	"errors"
-	"io/fs"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/fsm"
-	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/datadir"
 	"github.com/hastate/hastate/internal/logstore"
+	"github.com/hastate/hastate/internal/wait"
 )
 
 func single(dir string) Config {
@@ -121,120 +122,6 @@ func TestOpen_PortInUse(t *testing.T) {
 	}
 }
 
-// A file is replaced whole, and what cannot be written changes nothing.
-func TestWriteFileSynced(t *testing.T) {
-	dir := t.TempDir()
-	path := filepath.Join(dir, "f")
-	for _, content := range []string{"first, and longer", "second"} {
-		if err := writeFileSynced(path, []byte(content)); err != nil {
-			t.Fatal(err)
-		}
-		if got, err := os.ReadFile(path); err != nil || string(got) != content {
-			t.Fatalf("got %q, %v", got, err)
-		}
-	}
-	if _, err := os.Stat(path + ".tmp"); !errors.Is(err, fs.ErrNotExist) {
-		t.Fatalf("the file aside is left: %v", err)
-	}
-	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
-		t.Fatalf("mode %v, %v", info.Mode(), err)
-	}
-	// The file aside cannot be made.
-	if err := os.Mkdir(path+".tmp", 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if err := writeFileSynced(path, []byte("third")); err == nil {
-		t.Fatal("written through a folder")
-	}
-	if got, err := os.ReadFile(path); err != nil || string(got) != "second" {
-		t.Fatalf("after a failed write: %q, %v", got, err)
-	}
-	if err := writeFileSynced(filepath.Join(dir, "none", "f"), nil); err == nil {
-		t.Fatal("written into a folder that is not there")
-	}
-}
-
-func TestIdentity(t *testing.T) {
-	dir := t.TempDir()
-	id, err := openIdentity(dir, "n1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := errors.Join(id.Pin("c1"), id.Pin("c1")); err != nil {
-		t.Fatal(err)
-	}
-	if err := id.Pin("c2"); err == nil || !strings.Contains(err.Error(), "belongs to cluster c1, not c2") {
-		t.Fatalf("moved to another cluster: %v", err)
-	}
-	for _, test := range []struct {
-		node, address string
-		news          bool
-	}{
-		{"n2", "a:1", true}, {"n2", "a:1", false}, {"n2", "a:2", true}, {"n3", "", false}, {"n1", "me:1", false},
-	} {
-		if news, err := id.Learn(test.node, test.address); news != test.news || err != nil {
-			t.Errorf("learn %s at %q: %v, %v", test.node, test.address, news, err)
-		}
-	}
-	// It is all there after a restart.
-	again, err := openIdentity(dir, "n1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if a, ok := again.Address("n2"); again.ClusterID() != "c1" || !ok || a != "a:2" {
-		t.Fatalf("after a restart: cluster %q, n2 at %q", again.ClusterID(), a)
-	}
-	if err := again.Forget("n2"); err != nil {
-		t.Fatal(err)
-	}
-	if _, ok := again.Address("n2"); ok || len(again.Addresses()) != 0 {
-		t.Fatal("forgotten and still known")
-	}
-}
-
-// TestFolder_StateIsNotedAsASnapshot, unless the log has another entry where the state ends: one that
-// was never committed, behind a snapshot that was received.
-func TestFolder_StateIsNotedAsASnapshot(t *testing.T) {
-	for _, test := range []struct {
-		name            string
-		logTerm, wanted uint64
-	}{{"the same entry", 3, 2}, {"another entry", 2, 0}} {
-		t.Run(test.name, func(t *testing.T) {
-			dir := t.TempDir()
-			closes(t, opens(t, single(dir)))
-			m, err := fsm.Open(fsm.Options{Path: filepath.Join(dir, stateFile)})
-			if err != nil {
-				t.Fatal(err)
-			}
-			alone := raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}}}
-			m.StoreConfiguration(1, alone)
-			m.Apply(&raft.Log{Index: 2, Term: 3, Type: raft.LogCommand})
-			if err := m.Close(); err != nil {
-				t.Fatal(err)
-			}
-			log, err := logstore.Open(logstore.Options{Path: logstore.PathIn(dir, DefaultLogStore), Kind: DefaultLogStore, Clock: clock.Boot{}, Halt: func(err error) { t.Error(err) }})
-			if err != nil {
-				t.Fatal(err)
-			}
-			entries := []*raft.Log{{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(alone)}, {Index: 2, Term: test.logTerm, Type: raft.LogCommand}}
-			if err := errors.Join(log.SetUint64([]byte("CurrentTerm"), 3), log.StoreLogs(entries), log.Close()); err != nil {
-				t.Fatal(err)
-			}
-			kept, err := opens(t, single(dir)).snapshots.List()
-			if err != nil {
-				t.Fatal(err)
-			}
-			var noted uint64
-			if len(kept) > 0 {
-				noted = kept[0].Index
-			}
-			if noted != test.wanted {
-				t.Errorf("the newest snapshot is at %d, want %d", noted, test.wanted)
-			}
-		})
-	}
-}
-
 // A folder that was moved or removed under a running node is a problem that people see while nothing is lost yet.
 func TestFolder_MovedWhileItRuns(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
@@ -244,12 +131,12 @@ func TestFolder_MovedWhileItRuns(t *testing.T) {
 		if err := os.Rename(from, to); err != nil {
 			t.Fatal(err)
 		}
-		n.lookForFolder()
+		n.dir.CheckPresent()
 	}
 	shown := func() bool {
 		return strings.Contains(strings.Join(n.Problems(), "\n"), "was removed or moved while the node was running")
 	}
-	n.lookForFolder()
+	n.dir.CheckPresent()
 	if shown() {
 		t.Error("the folder is there")
 	}
@@ -262,10 +149,36 @@ func TestFolder_MovedWhileItRuns(t *testing.T) {
 	if err := os.Remove(filepath.Join(dir, "LOCK")); err != nil {
 		t.Fatal(err)
 	}
-	if n.lookForFolder(); shown() {
+	if n.dir.CheckPresent(); shown() {
 		t.Error("only its LOCK was removed")
 	}
-	if move(filepath.Join(dir, stateFile), dir+".state"); !shown() {
+	if move(filepath.Join(dir, datadir.StateFile), dir+".state"); !shown() {
 		t.Error("it was emptied")
 	}
+}
+
+// hangs blocks writes of log entries until it is closed.
+type hangs chan struct{}
+
+func (h hangs) Before(op string) error {
+	if op == logstore.OpStore {
+		<-h
+	}
+	return nil
+}
+
+// A disk that hangs may be why there is no leader, and is named then, too.
+func TestProblems_DiskHangs(t *testing.T) {
+	disk := make(hangs)
+	n := opens(t, Config{NodeID: "n1", DataDir: t.TempDir(), Listen: "127.0.0.1:0", BootstrapExpect: 3, Faults: Faults{Log: disk}})
+	var write sync.WaitGroup
+	write.Go(func() { _ = n.dir.Log.StoreLog(&raft.Log{Index: 1, Term: 1}) })
+	defer write.Wait()
+	defer close(disk)
+	wait.Until(t, time.Minute, func() error {
+		if got := strings.Join(n.Problems(), "; "); !strings.Contains(got, "a write to its data directory is stalled") {
+			return fmt.Errorf("problems %q", got)
+		}
+		return nil
+	})
 }

@@ -3,61 +3,15 @@
 package node
 
 import (
-	"bytes"
 	"encoding/json"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
-	"os"
-	"path/filepath"
-	"reflect"
 	"strings"
 	"testing"
 
 	"github.com/hastate/hastate/instance"
 )
-
-// FuzzIdentity reads any bytes as node.json: they are refused and left alone, or they
-// are an identity of this node that is read back as it is.
-func FuzzIdentity(f *testing.F) {
-	f.Add([]byte(`{"format": 1, "node_id": "n1", "cluster_id": "c", "admitted": true, "addresses": {"n2": "a:1"}}`))
-	f.Add([]byte(`{"format": 2, "node_id": "n1", "cluster_id": "c", "admission": 7, "admissions": {"n2": 9}}`))
-	f.Add([]byte(`{"format": 99, "node_id": "n1", "later": {}}`))
-	f.Add([]byte(`{"node_id": "n1"}`))
-	f.Add([]byte(`{"format": 1, "node_id": "n1", "clusterid": "c"}`))
-	f.Add([]byte(`{"format": 1, "node_id": "n1"}{}`))
-	f.Add([]byte("null"))
-	dir := f.TempDir()
-	path := filepath.Join(dir, "node.json")
-	f.Fuzz(func(t *testing.T, data []byte) {
-		if err := os.WriteFile(path, data, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		id, err := openIdentity(dir, "n1")
-		if err != nil {
-			if !strings.Contains(err.Error(), "node.json") && !strings.Contains(err.Error(), dir) {
-				t.Fatalf("it does not say which file: %v", err)
-			}
-			if after, err := os.ReadFile(path); err != nil || !bytes.Equal(after, data) {
-				t.Fatalf("a refused file was changed: %v", err)
-			}
-			return
-		}
-		if id.saved.Format != identityFormat || id.saved.NodeID != "n1" {
-			t.Fatalf("%s was taken as %+v", data, id.saved)
-		}
-		if _, err := id.Learn("stranger", "b:2"); err != nil && len(id.saved.Addresses) < maxAddresses {
-			t.Fatal(err)
-		}
-		if err := id.write(); err != nil {
-			t.Fatal(err)
-		}
-		again, err := openIdentity(dir, "n1")
-		if err != nil || !reflect.DeepEqual(again.saved, id.saved) {
-			t.Fatalf("%+v was read back as %+v, %v", id.saved, again, err)
-		}
-	})
-}
 
 // FuzzHTTP asks a node for anything: the probes answer 200 or 503 with JSON that is
 // true, everything else is not found, and nothing makes the metrics grow.

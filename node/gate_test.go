@@ -104,7 +104,7 @@ func TestGates_KnowEachOther(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		n.greetEvery = time.Hour
+		n.discovery.GreetEvery = time.Hour
 		ctx, cancel := context.WithCancel(context.Background())
 		done := make(chan error, 1)
 		go func() { done <- n.Run(ctx) }()
@@ -160,11 +160,11 @@ func TestHello_NewGateIsAnswered(t *testing.T) {
 		if _, err := n.Hello(t.Context(), hello); err != nil {
 			t.Fatal(err)
 		}
-		if len(n.greet) != c.soon {
-			t.Fatalf("hello %d: %d greetings are due", i, len(n.greet))
+		if len(n.discovery.GreetDue) != c.soon {
+			t.Fatalf("hello %d: %d greetings are due", i, len(n.discovery.GreetDue))
 		}
 		if c.soon > 0 {
-			<-n.greet
+			<-n.discovery.GreetDue
 		}
 	}
 }
@@ -181,12 +181,12 @@ func TestProblems_GateOfOneHost(t *testing.T) {
 		{"10.0.0.1:7001", "10.0.0.1:8080", true, false},
 		{"127.0.0.1:7001", "127.0.0.1:8080", true, false},
 	} {
-		n := &Node{advertise: c.node, gate: &gate.Gate{}, progress: map[string]progress{"n2": {}}}
+		n := &Node{advertise: c.node, gate: &gate.Gate{}}
 		n.cfg.Gate.Advertise = c.gate
 		if c.instance {
 			n.cfg.Instances = []InstanceConfig{{Group: "g"}}
 		}
-		if got := n.problemOfGate(); strings.Contains(got, "--gate-advertise") != c.wrong {
+		if got := n.problemOfGate(1); strings.Contains(got, "--gate-advertise") != c.wrong {
 			t.Errorf("%+v: %q", c, got)
 		}
 	}

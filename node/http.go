@@ -63,7 +63,7 @@ func newHTTPServer(h http.Handler) *http.Server {
 func (n *Node) probeLive(w http.ResponseWriter, _ *http.Request) {
 	p := n.newProbe()
 	p.OK, p.Reason = true, "running"
-	if d := n.logs.Stalled(); d > n.cfg.Profile.Stall {
+	if d := n.dir.Log.Stalled(); d > n.cfg.Profile.Stall {
 		p.OK, p.Reason = false, "a Raft log write has been stalled for "+d.Round(time.Millisecond).String()
 	}
 	writeProbe(w, p)

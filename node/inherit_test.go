@@ -25,7 +25,7 @@ func TestJoin_AfterAPrimary(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- n.Run(ctx) }()
 	wait.Until(t, time.Minute, func() error {
-		if _, leads := n.barrier(); !leads {
+		if _, leads := n.consensus.Barrier(); !leads {
 			return errors.New("it does not lead yet")
 		}
 		return nil

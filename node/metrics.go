@@ -82,14 +82,14 @@ func (c *nodeCollector) Collect(ch chan<- prometheus.Metric) {
 		gauge(descFirst, float64(first))
 	}
 	gauge(descRevision, float64(n.machine.Revision()))
-	gauge(descStalled, n.logs.Stalled().Seconds())
+	gauge(descStalled, n.dir.Log.Stalled().Seconds())
 	gauge(descReady, number(ready))
 	count := func(d *prometheus.Desc, v uint64) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(v))
 	}
 	count(descSlow, n.slow.count.Load())
 	count(descHalts, n.standstills.count.Load())
-	count(descTerms, n.leadership.terms.Load())
+	count(descTerms, n.consensus.TermsLed())
 	expires := map[string]int64{} // the gate may have the same file
 	for _, c := range n.cfg.Certificates {
 		expires[c.files.Cert] = c.now.Load().until.Unix()

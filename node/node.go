@@ -4,8 +4,6 @@ package node
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -15,7 +13,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/hashicorp/raft"
 	"golang.org/x/sync/errgroup"
@@ -28,58 +25,37 @@ import (
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/coordinate"
 	"github.com/hastate/hastate/internal/dataconn"
+	"github.com/hastate/hastate/internal/datadir"
+	"github.com/hastate/hastate/internal/discovery"
 	"github.com/hastate/hastate/internal/diskerr"
 	"github.com/hastate/hastate/internal/holder"
-	"github.com/hastate/hastate/internal/logstore"
 	"github.com/hastate/hastate/internal/member"
 	"github.com/hastate/hastate/internal/propose"
+	"github.com/hastate/hastate/internal/raftnode"
 	"github.com/hastate/hastate/internal/readindex"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
-	"github.com/hastate/hastate/snapshot"
 	"github.com/hastate/hastate/transport"
 )
 
 // Node is one running member of a cluster.
 type Node struct {
-	cfg     Config
-	log     *slog.Logger
-	bootID  string
-	started time.Time
+	cfg Config
+	log *slog.Logger
 	// opened is when Open was done, on the clock of the configuration.
 	opened    clock.Instant
 	advertise string
 
-	lock      *dirLock
-	identity  *identity
-	logs      *logstore.Store
-	found     logEnd
+	dir       *datadir.Dir
+	consensus *raftnode.Node
+	discovery *discovery.Discovery
+	// identity, machine, raft and transport belong to dir and consensus.
+	identity  *datadir.Identity
 	machine   *fsm.Machine
-	expiry    *fsm.Expiry
-	snapshots *snapshot.Store
-	transport *transport.Transport
 	raft      *raft.Raft
-	// applier is the state machine as raft has it.
-	applier *applier
-	// raftReady is closed when raft is set.
-	raftReady chan struct{}
-	preVotes  preVotes
-	// fromStart: a node has refused the log of this one from its first entry on, and needs a snapshot.
-	fromStart atomic.Bool
-	// hadState: there was a Raft log, or a snapshot, when the node opened.
-	hadState bool
-	// foundIndex is how far the log, or the state, went then.
-	foundIndex uint64
-	admission  admission
-	// running is when Run started to look for a cluster. It belongs to that goroutine.
-	running  time.Time
-	existing existingClusters
-	foreign  foreignNodes
-	// conflict is why this node is suspended, nil if it is not.
-	conflict atomic.Pointer[conflict]
-	// lookupHost resolves a name to its IP addresses.
-	lookupHost func(ctx context.Context, host string) ([]string, error)
-	// moved: a former process of this node may have left a primary on another host; see place.
+	transport *transport.Transport
+	expiry    *fsm.Expiry
+	// moved: a former process of this node may have left a primary on another host.
 	moved bool
 
 	batcher  *propose.Batcher
@@ -90,20 +66,13 @@ type Node struct {
 	holders  map[string]*holder.Holder
 	// instances are the model servers beside this node, closed with it.
 	instances []instance.Instance
-	// notify is what raft says of leadership; see watchLeadership.
-	notify   chan bool
-	services *api.Services
-	metrics  *metrics
+	services  *api.Services
+	metrics   *metrics
 
 	// gate is nil if there is none; gates are those of the others.
-	gate  *gate.Gate
-	gates gates
-	// routes and silences are diagnostics for status.
-	routes   routeResults
-	silences silences
-	// greetings are due each greetEvery, and when greet, which has room for one, has something: see exchange.
-	greetEvery time.Duration
-	greet      chan struct{}
+	gate   *gate.Gate
+	gates  gates
+	routes routeResults
 
 	listener, httpListener net.Listener
 	gateListener           net.Listener
@@ -111,14 +80,9 @@ type Node struct {
 	dataConnections        dataconn.Desk
 	httpServer             *http.Server
 
-	leadership leadership
-
-	// mu guards joinProblem and progress.
-	mu          sync.Mutex
-	joinProblem string
-	progress    map[string]progress
-	// full says once that there is no room for another address.
-	full sync.Once
+	// coordinator is nil unless this node leads. nominations is the one counter of all coordinators.
+	coordinator atomic.Pointer[coordinate.Coordinator]
+	nominations atomic.Uint32
 
 	// restoring is held while an archive is stored aside and restored, or the state is copied: all use the same files.
 	restoring sync.Mutex
@@ -131,36 +95,11 @@ type Node struct {
 
 	standstills standstills
 
-	// folderMissing: see lookForFolder.
-	folderMissing atomic.Bool
-
 	// halt carries the first error after which nothing may go on.
 	halt   chan error
 	closed sync.Once
 	// closeErr is the result of the first Close.
 	closeErr error
-}
-
-// leadership is what raft last said, in a form that can be looked at any time.
-type leadership struct {
-	leads atomic.Bool
-	// barrier is the term whose own-term barrier this leader has applied, 0 if
-	// none.
-	barrier     atomic.Uint64
-	coordinator atomic.Pointer[coordinate.Coordinator]
-	// nominations is the one counter of all coordinators.
-	nominations atomic.Uint32
-	// terms counts the terms led, for people.
-	terms atomic.Uint64
-	// wake has room for one: it says that something changed. Never closed.
-	wake chan struct{}
-}
-
-func (l *leadership) poke() {
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
 }
 
 // Open takes the data folder, binds the ports and starts Raft. The node serves
@@ -170,17 +109,7 @@ func Open(cfg Config) (*Node, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	var boot [8]byte
-	if _, err := rand.Read(boot[:]); err != nil {
-		return nil, fmt.Errorf("generate a boot id: %w", err)
-	}
-	n := &Node{
-		cfg: cfg, log: cfg.Logger, bootID: hex.EncodeToString(boot[:]), started: time.Now(),
-		progress: map[string]progress{}, holders: map[string]*holder.Holder{},
-		notify: make(chan bool, 8), raftReady: make(chan struct{}),
-		greetEvery: exchangeInterval, greet: make(chan struct{}, 1), lookupHost: net.DefaultResolver.LookupHost,
-		halt: make(chan error, 1), leadership: leadership{wake: make(chan struct{}, 1)},
-	}
+	n := &Node{cfg: cfg, log: cfg.Logger, holders: map[string]*holder.Holder{}, halt: make(chan error, 1)}
 	for _, step := range []func() error{n.openData, n.bind, n.openRaft, n.openServices} {
 		if err := step(); err != nil {
 			return nil, errors.Join(n.withRemedy(err), n.Close())
@@ -251,7 +180,7 @@ func (n *Node) Machine() *fsm.Machine { return n.machine }
 func (n *Node) Raft() *raft.Raft { return n.raft }
 
 // FirstLogIndex is the oldest log entry that is kept, 0 if there is none.
-func (n *Node) FirstLogIndex() (uint64, error) { return n.logs.FirstIndex() }
+func (n *Node) FirstLogIndex() (uint64, error) { return n.dir.Log.FirstIndex() }
 
 // Holder is the lease holder of a group's instance beside this node.
 func (n *Node) Holder(group string) (*holder.Holder, bool) {
@@ -268,33 +197,25 @@ func (n *Node) Wanted(group string) *pb.ModelRef {
 }
 
 // Leader is the address and the id of the leader, empty if none is known.
-func (n *Node) Leader() (address, id string) {
-	_, leader := n.raft.LeaderWithID()
-	if leader == "" {
-		return "", ""
-	}
-	if string(leader) == n.cfg.NodeID {
-		return n.advertise, n.cfg.NodeID
-	}
-	address, err := n.resolve(leader)
-	if err != nil {
-		return "", string(leader)
-	}
-	return address, string(leader)
+func (n *Node) Leader() (address, id string) { return n.discovery.Leader() }
+
+// Hello answers another node that looks for its cluster.
+func (n *Node) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloResponse, error) {
+	return n.discovery.Hello(ctx, req)
 }
 
 // Ready says whether this node can serve the API, and why not.
 func (n *Node) Ready() (bool, string) {
-	if why := n.suspension(); why != "" {
+	if why := n.discovery.Suspension(); why != "" {
 		return false, why
 	}
 	if _, leader := n.Leader(); leader == "" {
-		if why := n.problemOfJoin(); why != "" {
+		if why := n.discovery.JoinProblem(); why != "" {
 			return false, why
 		}
 		return false, "no leader is known: wait for an election, or check that a quorum (majority) of the voters is up"
 	}
-	if !n.serving() {
+	if !n.consensus.Serving() {
 		return false, "the Raft log disk is stalled"
 	}
 	// raft's own index counts entries without a command too.
@@ -342,8 +263,8 @@ func (n *Node) Run(ctx context.Context) error {
 		start("check the gate's groups", func(ctx context.Context) error { return n.missGroups(ctx, missEvery) })
 		start("check the gate's routes", n.recheckRoutes)
 	}
-	start("notifications", n.watchLeadership)
-	start("leadership", n.followLeadership)
+	start("notifications", n.consensus.WatchLeadership)
+	start("leadership", func(ctx context.Context) error { return n.consensus.Lead(ctx, n.lead) })
 	start("reach", n.reachOut)
 	start("propose", n.proposer.Run)
 	start("read", n.reads.Run)
@@ -351,16 +272,18 @@ func (n *Node) Run(ctx context.Context) error {
 		// An idle leader answers when it speaks the next time.
 		return n.reads.KeepFresh(ctx, n.cfg.Profile.Heartbeat-n.cfg.Profile.Quiet)
 	})
-	start("join", n.enter)
-	start("kick", n.kick)
+	start("join", n.discovery.Enter)
+	start("kick", n.consensus.Kick)
 	start("watchdog", n.watchdog)
-	start("compaction", n.compact)
-	start("addresses", n.followMembers)
-	start("place", n.notePlace)
+	start("compaction", n.consensus.Compact)
+	start("addresses", n.discovery.FollowMembers)
+	if n.moved {
+		start("place", func(ctx context.Context) error { return n.dir.NotePlace(ctx, n.fingerprint(), n.opened) })
+	}
 	if len(n.cfg.Certificates) > 0 {
 		start("certificates", n.followCertificates)
 	}
-	start("exchange", n.exchange)
+	start("exchange", n.discovery.Exchange)
 	start("health", n.services.Run)
 	for group, h := range n.holders {
 		start("holder of "+group, h.Run)
@@ -406,39 +329,14 @@ func (n *Node) serveHTTP(ctx context.Context) error {
 	return nil
 }
 
-// watchLeadership drains raft's notifications: raft blocks while nobody does.
-func (n *Node) watchLeadership(ctx context.Context) error {
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case leads := <-n.notify:
-			n.leadership.leads.Store(leads)
-			n.leadership.poke()
-		}
-	}
-}
-
 // Leading reports whether this node leads and has applied its barrier.
 func (n *Node) Leading() bool {
-	return n.raft.State() == raft.Leader && n.leadership.barrier.Load() == n.raft.CurrentTerm()
+	term, _ := n.consensus.Barrier()
+	return n.raft.State() == raft.Leader && term == n.raft.CurrentTerm()
 }
 
 // Abort ends Run at once with a cause, without handing anything over.
 func (n *Node) Abort(cause error) { n.fail(cause) }
-
-// setJoinProblem notes why this node is in no cluster, empty when it is.
-func (n *Node) setJoinProblem(text string) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.joinProblem = text
-}
-
-func (n *Node) problemOfJoin() string {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.joinProblem
-}
 
 // TransferLeadership hands Raft leadership to another voter. Leader only.
 func (n *Node) TransferLeadership(ctx context.Context, to string) error {

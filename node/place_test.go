@@ -8,6 +8,7 @@ import (
 
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/datadir"
 	"github.com/hastate/hastate/internal/logstore"
 )
 
@@ -40,8 +41,7 @@ func TestPlace(t *testing.T) {
 	starts("b", one, true)
 	starts("a", one, true)
 	n := starts("b", one, true)
-	n.opened = n.opened.Add(-longestLease)
-	if err := n.notePlace(t.Context()); err != nil {
+	if err := n.dir.NotePlace(t.Context(), n.fingerprint(), n.opened.Add(-datadir.LongestLease)); err != nil {
 		t.Fatal(err)
 	}
 	starts("b", one, false)

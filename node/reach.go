@@ -42,7 +42,7 @@ func (n *Node) reachOut(ctx context.Context) error {
 			tick.Reset(aligned.In(reachInterval))
 		}
 		to := ""
-		if c := n.leadership.coordinator.Load(); c != nil && n.cfg.Clock.Now() >= notBefore {
+		if c := n.coordinator.Load(); c != nil && n.cfg.Clock.Now() >= notBefore {
 			to = n.whoReachesMore(ctx, c.Stranded())
 		}
 		if to != next {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/hastate/hastate/internal/aligned"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/discovery"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -156,7 +157,7 @@ func (n *Node) isUp(ctx context.Context, r route) bool {
 	}
 	// A stopping node is unwilling, and closes its gate first. A new process may not have announced its gate yet.
 	remote, err := n.peers.Canvass(ctx, r.node, &pb.CanvassRequest{Group: r.group})
-	return err == nil && !remote.GetUnwilling() && remote.GetRunningMs() > clock.Millis(exchangeInterval)
+	return err == nil && !remote.GetUnwilling() && remote.GetRunningMs() > clock.Millis(discovery.ExchangeInterval)
 }
 
 func connect(ctx context.Context, address string) error {

@@ -6,16 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"time"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/fsm"
+	"github.com/hastate/hastate/internal/datadir"
 )
-
-// survivorFile is a copy of the state into which the rest of the log goes.
-const survivorFile = "survivor.db"
 
 // hasMore reports whether the log of this node has entries that are not in its state, and nobody has been there for some time who could say
 // which of them count: after a power cut of all hosts the state lacks what was written in the last seconds, until a majority is back.
@@ -28,7 +25,7 @@ func (n *Node) hasMore() bool {
 // survivor returns a copy of the state with all that the log has. Some of that may never have been acknowledged; but what was is in the log of
 // one of the nodes that are left, if it is anywhere. end must be called. restoring is held until then.
 func (n *Node) survivor() (m *fsm.Machine, end func() error, err error) {
-	path := filepath.Join(n.cfg.DataDir, survivorFile)
+	path := n.dir.File(datadir.RecoveryFile)
 	end = func() error { return os.Remove(path) }
 	if err := n.copyState(path); err != nil {
 		return nil, nil, errors.Join(err, end())
@@ -53,7 +50,7 @@ func (n *Node) copyState(path string) error {
 	if err != nil {
 		return errors.Join(err, f.Close())
 	}
-	if err = n.room(2 * s.Size); err == nil { // it grows by what is applied
+	if err = n.dir.Room(2 * s.Size); err == nil { // it grows by what is applied
 		_, err = s.WriteTo(f)
 	}
 	return errors.Join(err, s.Close(), f.Close())
@@ -65,7 +62,7 @@ func (n *Node) applyRest(m *fsm.Machine) error {
 	for {
 		next++
 		var entry raft.Log
-		err := n.logs.GetLog(next, &entry)
+		err := n.dir.Log.GetLog(next, &entry)
 		if errors.Is(err, raft.ErrLogNotFound) || err == nil && entry.Term < term { // what a snapshot has left in the log
 			return nil
 		}

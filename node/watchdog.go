@@ -25,16 +25,6 @@ func (e *StalledError) Error() string {
 	return fmt.Sprintf("%s has been stalled for %v: the process must exit so that another node can lead; check the disk", e.What, e.For.Round(time.Millisecond))
 }
 
-// serving says whether this node may still send heartbeats and ask for votes. It
-// is false as soon as a log write has hung for a heartbeat timeout: the others
-// elect a new leader while this one is stuck (G9).
-func (n *Node) serving() bool {
-	if n.cfg.Faults.WatchdogOff {
-		return true
-	}
-	return n.logs.Stalled() < n.cfg.Profile.Heartbeat && n.applier.stalled() < n.cfg.Profile.Stall
-}
-
 // staleLeases is how old the state may be, in leases, for watches to stay: longer than
 // an election and a catch-up after a restart.
 const staleLeases = 3
@@ -45,7 +35,7 @@ const staleLeases = 3
 // during each. To hear a leader is not enough: entries may not get here, or a leader
 // be none any more without knowing. So the state must also have been shown to be new.
 func (n *Node) inTouch() bool {
-	if !n.cfg.Faults.WatchdogOff && n.logs.Stalled() >= n.cfg.Profile.Lease {
+	if !n.cfg.Faults.WatchdogOff && n.dir.Log.Stalled() >= n.cfg.Profile.Lease {
 		return false
 	}
 	// One that has just started is given as long.
@@ -77,10 +67,10 @@ func (n *Node) watchdog(ctx context.Context) error {
 		if !n.stoodStill(interval + aligned.Step) { // else a write need not be slow that seems to be
 			n.reportSlow()
 		}
-		if d := n.logs.Stalled(); log.seen(d > n.cfg.Profile.Stall) {
+		if d := n.dir.Log.Stalled(); log.seen(d > n.cfg.Profile.Stall) {
 			return &StalledError{What: "a Raft log write", For: d}
 		}
-		if d := n.applier.stalled(); apply.seen(d > n.applyStall()) {
+		if d := n.consensus.ApplyStalled(); apply.seen(d > n.applyStall()) {
 			return &StalledError{What: "the state machine", For: d}
 		}
 		// raft#696: it would refuse every write for as long as it leads.
@@ -123,7 +113,7 @@ func (r *repeated) seen(now bool) bool {
 
 // reportSlow says once per slow write why this node stops leading, and counts it.
 func (n *Node) reportSlow() {
-	d := n.logs.Stalled()
+	d := n.dir.Log.Stalled()
 	if d < n.cfg.Profile.Heartbeat {
 		n.slow.now = false
 		return

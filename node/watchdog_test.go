@@ -8,10 +8,12 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/wait"
 )
 
 // What is seen once, by a process that stood still perhaps, does not count.
@@ -48,23 +50,25 @@ func TestStoodStill(t *testing.T) {
 // TestApart_AfterAPause: a process that has stood still looks again no sooner than after an
 // interval, in which a write that was under way may end.
 func TestApart_AfterAPause(t *testing.T) {
-	const interval = 50 * time.Millisecond
-	enough := errors.New("enough")
-	var last time.Time
-	looks := 0
-	err := apart(t.Context(), interval, func() error {
-		if since := time.Since(last); looks > 0 && since < interval {
-			t.Errorf("look %d came %v after the one before", looks, since)
+	synctest.Test(t, func(t *testing.T) {
+		const interval = 50 * time.Millisecond
+		enough := errors.New("enough")
+		var last time.Time
+		looks := 0
+		err := apart(t.Context(), interval, func() error {
+			if since := time.Since(last); looks > 0 && since < interval {
+				t.Errorf("look %d came %v after the one before", looks, since)
+			}
+			// As if it had been stopped for two intervals and a half.
+			wait.Elapse(5 * interval / 2)
+			last = time.Now()
+			if looks++; looks == 4 {
+				return enough
+			}
+			return nil
+		})
+		if !errors.Is(err, enough) {
+			t.Fatal(err)
 		}
-		// As if it had been stopped for two intervals and a half.
-		<-time.After(5 * interval / 2)
-		last = time.Now()
-		if looks++; looks == 4 {
-			return enough
-		}
-		return nil
 	})
-	if !errors.Is(err, enough) {
-		t.Fatal(err)
-	}
 }

@@ -21,7 +21,6 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/build"
-	"github.com/hastate/hastate/internal/governor"
 	"github.com/hastate/hastate/internal/input"
 	"github.com/hastate/hastate/internal/logstore"
 	"github.com/hastate/hastate/internal/priority"
@@ -156,9 +155,7 @@ func runNode(ctx context.Context, o options, stdout, stderr io.Writer) error {
 	if gate := n.GateAddress(); gate != "" {
 		fmt.Fprintf(stdout, "clients of the model servers: %s\n", gate)
 	}
-	stopGovernor := governor.Start(n.Guarded)
 	err = serve(ctx, n, server)
-	stopGovernor()
 	var stalled *node.StalledError
 	if errors.As(err, &stalled) {
 		// Close would wait for the call that hangs.

@@ -1,0 +1,82 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package discovery
+
+import (
+	"crypto/rand"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/hastate/hastate"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// bootstrap begins the cluster once exactly the expected nodes see each other.
+// Only the one with the smallest id writes the first configuration: there can be
+// no two first configurations. The others wait for its Raft messages.
+func (d *Discovery) bootstrap(answers map[string]*pb.HelloResponse, trouble string) (string, error) {
+	ids := []string{d.cfg.NodeID}
+	for id, a := range answers {
+		if a.GetBootstrapExpect() == 0 {
+			continue // it waits to join, it does not begin
+		}
+		if int(a.GetBootstrapExpect()) != d.cfg.BootstrapExpect {
+			return "", fmt.Errorf("%w: node %s expects %d nodes, this one %d: give all nodes the same --bootstrap-expect", hastate.ErrPrecondition, id, a.GetBootstrapExpect(), d.cfg.BootstrapExpect)
+		}
+		ids = append(ids, id)
+	}
+	slices.Sort(ids)
+	if len(ids) > d.cfg.BootstrapExpect {
+		return "", fmt.Errorf("%w: %d nodes (%s) are trying to bootstrap a cluster of %d: start the extra nodes with --join and without --bootstrap-expect", hastate.ErrPrecondition, len(ids), strings.Join(ids, ", "), d.cfg.BootstrapExpect)
+	}
+	if len(ids) < d.cfg.BootstrapExpect {
+		return fmt.Sprintf("%d of %d expected nodes discovered: %s%s", len(ids), d.cfg.BootstrapExpect, strings.Join(ids, ", "), trouble), nil
+	}
+	for id, a := range answers {
+		for _, other := range ids {
+			if _, knows := a.GetKnown()[other]; !knows && a.GetBootstrapExpect() > 0 {
+				return fmt.Sprintf("node %s has not discovered node %s yet", id, other), nil
+			}
+		}
+	}
+	for id, a := range answers {
+		for other := range a.GetKnown() {
+			if _, answered := answers[other]; !answered && other != d.cfg.NodeID {
+				// It may begin a cluster with some of the same nodes.
+				return fmt.Sprintf("node %s also discovered node %s, which does not respond to this node%s", id, other, trouble), nil
+			}
+		}
+	}
+	if ids[0] != d.cfg.NodeID {
+		return "waiting for node " + ids[0] + " to bootstrap the cluster", nil
+	}
+	return "", d.begin(ids)
+}
+
+// begin writes the first configuration. The cluster id is on disk before it.
+func (d *Discovery) begin(ids []string) error {
+	if d.identity.ClusterID() == "" {
+		var raw [8]byte
+		if _, err := rand.Read(raw[:]); err != nil {
+			return fmt.Errorf("generate a cluster id: %w", err)
+		}
+		if err := d.identity.Pin(hex.EncodeToString(raw[:])); err != nil {
+			return err
+		}
+	}
+	var configuration raft.Configuration
+	for _, id := range ids {
+		configuration.Servers = append(configuration.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
+	}
+	if err := d.raft.BootstrapCluster(configuration).Error(); err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
+		return fmt.Errorf("bootstrap the cluster: %w", err)
+	}
+	d.admission.admit()
+	d.log.Info("bootstrapped a new cluster", "cluster", d.identity.ClusterID(), "voters", ids)
+	return nil
+}

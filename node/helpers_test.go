@@ -1,0 +1,96 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package node
+
+import (
+	"context"
+	"errors"
+	"net"
+	"sync"
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+	"google.golang.org/grpc"
+
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/wait"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// peerThat answers Join as a test wants.
+type peerThat struct {
+	pb.UnimplementedPeerServiceServer
+	id   string
+	join func() (*pb.JoinResponse, error)
+}
+
+func (p peerThat) Hello(context.Context, *pb.HelloRequest) (*pb.HelloResponse, error) {
+	return &pb.HelloResponse{NodeId: p.id, BootId: "b"}, nil
+}
+
+func (p peerThat) Join(context.Context, *pb.JoinRequest) (*pb.JoinResponse, error) {
+	reply, err := p.join()
+	return reply, hastate.ToStatus(err)
+}
+
+func servePeer(t *testing.T, p peerThat) string {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server, done := grpc.NewServer(), make(chan struct{})
+	pb.RegisterPeerServiceServer(server, p)
+	go func() {
+		defer close(done)
+		_ = server.Serve(l) // it ends with Stop
+	}()
+	t.Cleanup(func() {
+		server.Stop()
+		<-done
+	})
+	return l.Addr().String()
+}
+
+func openNode(t *testing.T) *Node {
+	t.Helper()
+	n, err := Open(Config{NodeID: "n2", DataDir: t.TempDir(), Listen: "127.0.0.1:0", BootstrapExpect: 3})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := n.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	return n
+}
+
+// runs runs a node until stop is called or the test ends. The test fails if Run returns an error.
+func runs(t *testing.T, n *Node) (stop func()) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan error, 1)
+	go func() { done <- n.Run(ctx) }()
+	stop = sync.OnceFunc(func() {
+		cancel()
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
+	t.Cleanup(stop)
+	return stop
+}
+
+func becomesReady(t *testing.T, n *Node) {
+	t.Helper()
+	wait.Until(t, time.Minute, func() error {
+		if ready, why := n.Ready(); !ready {
+			return errors.New(why)
+		}
+		return nil
+	})
+}
