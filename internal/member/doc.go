@@ -16,6 +16,8 @@
 //     acknowledged, and could let a majority forget it too.
 //   - Leadership is handed over only to a voter that answers, and once per term:
 //     a transfer that raft does not finish can block a later one for ever.
+//   - Every member supports the cluster's feature level: the level rises only when
+//     all confirm it, and a node below it is not admitted.
 //
 // The member records of the replicated state (addresses, roles, versions) follow
 // Raft's configuration; Reconcile repairs what a crash between the two left. A

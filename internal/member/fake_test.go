@@ -49,6 +49,7 @@ type world struct {
 	leaseLeft time.Duration           // of every holder
 	// unborn: the cluster id is not written yet.
 	unborn bool
+	level  uint32
 }
 
 func newWorld(voters ...raft.ServerID) *world {
@@ -190,6 +191,13 @@ func (w *world) ClusterID() string {
 	}
 	return "c1"
 }
+
+func (w *world) FeatureLevel() uint32 {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return max(w.level, 1)
+}
+
 func (w *world) Applied() (index, term uint64) { return 4711, 3 }
 
 func (w *world) Configuration() (raft.Configuration, uint64) {
@@ -228,6 +236,12 @@ func (w *world) Propose(_ context.Context, cmd *pb.Command) (*pb.Result, error) 
 	defer w.mu.Unlock()
 	ok := &pb.Result{Code: pb.ResultCode_RESULT_CODE_OK}
 	switch op := cmd.GetOp().(type) {
+	case *pb.Command_InitCluster:
+		first := op.InitCluster
+		w.did = append(w.did, fmt.Sprintf("found %s level=%d roles=%v", first.GetClusterId(), first.GetFeatureLevel(), first.GetEnforceRoles()))
+	case *pb.Command_RaiseFeatureLevel:
+		w.level = op.RaiseFeatureLevel.GetLevel()
+		w.did = append(w.did, fmt.Sprint("raise ", w.level))
 	case *pb.Command_SetMember:
 		rec := op.SetMember.GetMember()
 		w.records[rec.GetNodeId()] = rec

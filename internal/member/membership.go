@@ -51,6 +51,7 @@ type Raft interface {
 // State is the replicated state of this node; fsm.Machine is.
 type State interface {
 	ClusterID() string
+	FeatureLevel() uint32
 	// Applied is how far the log has been applied here.
 	Applied() (index, term uint64)
 	// Configuration is Raft's newest applied one and the index of its entry, which
@@ -75,6 +76,9 @@ type Reach interface {
 type Seen struct {
 	Applied uint64
 	Version string
+	// FeatureLevel and RoleCertificate are as in its Hello.
+	FeatureLevel    uint32
+	RoleCertificate bool
 	// Age is how long ago that was.
 	Age time.Duration
 }
@@ -102,7 +106,9 @@ type Config struct {
 	// Address tells where a node is reached that has no member record yet, this
 	// one included; "" if that is not known.
 	Address func(id raft.ServerID) string
-	Clock   clock.Clock
+	// RoleCertificate reports whether this node's certificate has the node role; nil: it has not.
+	RoleCertificate func() bool
+	Clock           clock.Clock
 	// Heartbeat: a node that has not answered for twice as long counts as not
 	// reachable.
 	Heartbeat time.Duration
@@ -123,6 +129,9 @@ func (c *Config) complete() error {
 	}
 	c.CatchUp = cmp.Or(c.CatchUp, DefaultCatchUp)
 	c.Interval = cmp.Or(c.Interval, defaultInterval)
+	if c.RoleCertificate == nil {
+		c.RoleCertificate = func() bool { return false }
+	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -44,16 +45,18 @@ func TestTransfer_TriesAgain(t *testing.T) {
 
 // TestTransfer_ToANodeThatComesBack: a node that was just started has not answered its leader yet.
 func TestTransfer_ToANodeThatComesBack(t *testing.T) {
-	w := newWorld("n1", "n2", "n3")
-	m := newMembership(t, w)
-	m.cfg.Heartbeat = 5 * time.Second
-	w.silence("n2")
-	back := time.AfterFunc(20*time.Millisecond, func() { w.locked(func() { w.answered["n2"] = w.clock.Now() }) })
-	defer back.Stop()
-	m.lookedTerm, m.lookedAt = w.term, time.Now().Add(-time.Hour) // the term is not new
-	if to, err := m.Transfer(t.Context(), "n2"); err != nil || to != "n2" {
-		t.Errorf("%s, %v", to, err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld("n1", "n2", "n3")
+		m := newMembership(t, w)
+		m.cfg.Heartbeat = 5 * time.Second
+		w.silence("n2")
+		back := time.AfterFunc(20*time.Millisecond, func() { w.locked(func() { w.answered["n2"] = w.clock.Now() }) })
+		defer back.Stop()
+		m.lookedTerm, m.lookedAt = w.term, time.Now().Add(-time.Hour) // the term is not new
+		if to, err := m.Transfer(t.Context(), "n2"); err != nil || to != "n2" {
+			t.Errorf("%s, %v", to, err)
+		}
+	})
 }
 
 // TestTransfer_HasALimit: whatever callers do, a cluster in which no handover succeeds is not disturbed by one after the other.
