@@ -32,11 +32,7 @@ func (x *groupServer) DeleteGroup(ctx context.Context, req *pb.DeleteGroupReques
 	if err != nil {
 		return nil, err
 	}
-	members := x.s.cfg.Membership.Members()
-	if err := x.s.allOfOneVersion(members, "delete a group"); err != nil {
-		return nil, err
-	}
-	left, err := x.s.leftInstances(ctx, g.GetName(), members)
+	left, err := x.s.leftInstances(ctx, g.GetName(), x.s.cfg.Membership.Members())
 	if err := first(err, x.s.unused(g), x.s.withoutSessions(g.GetName(), req.GetSessions())); err != nil {
 		return nil, err
 	}
@@ -58,22 +54,6 @@ func (x *groupServer) DeleteGroup(ctx context.Context, req *pb.DeleteGroupReques
 		return nil, err
 	}
 	return &pb.DeleteGroupResponse{}, nil
-}
-
-// allOfOneVersion refuses a command that is new in the log while a member may not know it: that one would stop at it.
-func (s *Services) allOfOneVersion(members []*pb.Member, what string) error {
-	for _, m := range members {
-		if m.GetVersion() == s.cfg.Version {
-			continue
-		}
-		runs := "runs version " + m.GetVersion()
-		if m.GetVersion() == "" {
-			runs = "has not reported its version yet"
-		}
-		return fmt.Errorf("%w: %s %s, and %s runs version %s: a node that cannot %s would halt on this command: upgrade all nodes to the same version first",
-			hastate.ErrPrecondition, m.GetNodeId(), runs, s.cfg.NodeID, s.cfg.Version, what)
-	}
-	return nil
 }
 
 // leftInstances are the records of instances that are no more: their nodes are no members, or say that they have none in the

@@ -21,7 +21,7 @@ func deletable(t *testing.T) *rig {
 	r.putSession(&pb.Session{Group: "caht", Id: "s"})
 	r.clock.Advance(time.Minute)
 	r.lock(func() {
-		r.members = []*pb.Member{{NodeId: "n1", Version: "v1"}, {NodeId: "n2", Version: "v1"}}
+		r.members = []*pb.Member{{NodeId: "n1", Version: "v1"}, {NodeId: "n2", Version: "v0"}} // versions do not matter
 		r.instances = []*pb.Instance{{Group: "caht", NodeId: "n9"}}
 	})
 	return r
@@ -50,19 +50,11 @@ func TestDeleteGroup_Commands(t *testing.T) {
 
 // Nothing is taken away from a group that stays.
 func TestDeleteGroup_Refused(t *testing.T) {
-	// What a node has shown is never changed, only replaced.
-	members := func(version string) func(*rig) {
-		return func(r *rig) {
-			r.members = []*pb.Member{{NodeId: "n1", Version: "v1"}, {NodeId: "n2", Version: version}}
-		}
-	}
 	instanceAt := func(r *rig, node string) { r.instances = []*pb.Instance{{Group: "caht", NodeId: node}} }
 	for why, change := range map[string]func(*rig){
 		"use --sessions":                    func(*rig) {},
 		"n9 may still be the primary":       func(r *rig) { r.stored = r.clock.Now() },
 		"hactl rollout abort caht":          func(r *rig) { r.rollout = &pb.Rollout{Group: "caht", Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING} },
-		"n2 runs version v0":                members("v0"),
-		"n2 has not reported":               members(""),
 		"has an instance at n1: start":      func(r *rig) { instanceAt(r, "n1"); r.holders = map[string]Holder{"caht": &fakeHolder{}} },
 		"hactl member remove n2":            func(r *rig) { instanceAt(r, "n2") },
 		"even the default group":            nil,

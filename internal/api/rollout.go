@@ -75,11 +75,6 @@ func (x *modelServer) StartRollout(ctx context.Context, req *pb.StartRolloutRequ
 		return nil, err
 	}
 	before, _ := x.s.cfg.State.Rollout(name)
-	if before == nil { // else all nodes have applied one, and know how to
-		if err := x.s.allOfOneVersion(x.s.cfg.Membership.Members(), "roll out a model"); err != nil {
-			return nil, err
-		}
-	}
 	if goesBack(before) {
 		return nil, fmt.Errorf("%w: the last rollout of group %q is being rolled back: wait for the rollback to finish, or stop it with 'hactl rollout give-up %s'", hastate.ErrPrecondition, name, name)
 	}

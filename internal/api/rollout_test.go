@@ -31,31 +31,19 @@ func twoInstances(t *testing.T, change ...func(*Config)) *rig {
 	return r
 }
 
-// TestStartRollout_OlderNode: one that does not know rollouts would stop at the first, and with a majority of them the cluster.
-func TestStartRollout_OlderNode(t *testing.T) {
-	for _, c := range []struct {
-		version string
-		before  *pb.Rollout
-		want    codes.Code
-	}{
-		{version: "v0", want: codes.FailedPrecondition},
-		{version: "v0", before: &pb.Rollout{Group: "default", Phase: pb.RolloutPhase_ROLLOUT_PHASE_DONE}},
-		{version: "v1"},
-	} {
-		r := twoInstances(t)
-		r.lock(func() {
-			r.members = []*pb.Member{{NodeId: "n1", Version: "v1"}, {NodeId: "n2", Version: c.version}}
-			r.rollout = c.before
-			apply := r.apply
-			r.apply = func(cmd *pb.Command) (*pb.Result, error) {
-				r.rollout = &pb.Rollout{Group: "default"}
-				return apply(cmd)
-			}
-		})
-		_, err := pb.NewModelServiceClient(r.conn).StartRollout(t.Context(), &pb.StartRolloutRequest{Target: versionOf("2")})
-		if status.Code(err) != c.want || err != nil && !strings.Contains(err.Error(), "n2 runs version v0") {
-			t.Errorf("%s after %v: %v", c.version, c.before, err)
+// Rollouts are part of feature level 1, so the members' versions do not matter.
+func TestStartRollout_MixedVersions(t *testing.T) {
+	r := twoInstances(t)
+	r.lock(func() {
+		r.members = []*pb.Member{{NodeId: "n1", Version: "v1"}, {NodeId: "n2", Version: "v0"}}
+		apply := r.apply
+		r.apply = func(cmd *pb.Command) (*pb.Result, error) {
+			r.rollout = &pb.Rollout{Group: "default"}
+			return apply(cmd)
 		}
+	})
+	if _, err := pb.NewModelServiceClient(r.conn).StartRollout(t.Context(), &pb.StartRolloutRequest{Target: versionOf("2")}); err != nil {
+		t.Error(err)
 	}
 }
 

@@ -232,7 +232,7 @@ func (u *upgrade) checkOldHactl() {
 		{"snapshot restore --yes " + archive, "restored"},
 		{"session get key --value", "before"},
 		{"group set spare --drain 1s --yes", "spare"},
-		{"group delete spare --yes", "spare"}, // needs one version on all nodes
+		{"group delete spare --yes", "spare"},
 	} {
 		if out := u.oldHactl(strings.Fields(step.command)...); !strings.Contains(out, step.want) {
 			u.t.Errorf("hactl %s: no %q in:\n%s", step.command, step.want, out)
