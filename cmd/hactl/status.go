@@ -96,6 +96,7 @@ func statusTable(t table, resp *pb.StatusResponse) {
 	t.line("")
 	instancesTable(t, resp.GetInstances())
 	redundancyLines(t, resp)
+	featureLines(t, resp)
 }
 
 // redundancyLines shows how many failures the cluster and each group can survive.

@@ -1,0 +1,96 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/hastate/hastate/client"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+func (a *app) clusterCmd() *cobra.Command {
+	var yes, dryRun bool
+	upgrade := &cobra.Command{
+		Use: "upgrade", Short: "Raise the cluster's feature level after all nodes are upgraded",
+		Long: `Raise the cluster's feature level to the highest that its nodes support. Every
+member, voter or replica, must be running and upgraded.
+
+Until then, you can roll a node back by starting its old binary. Afterward there is
+no way back: older releases cannot join the cluster or open its data directories.
+Save a snapshot first. Running the command again changes nothing.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return a.upgradeCluster(cmd, yes, dryRun) },
+	}
+	upgrade.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")
+	upgrade.Flags().BoolVar(&dryRun, "dry-run", false, "check the members, but change nothing")
+	return noun("cluster", "Manage the cluster as a whole", upgrade)
+}
+
+func (a *app) upgradeCluster(cmd *cobra.Command, yes, dryRun bool) error {
+	resp, err := a.callUpgrade(cmd, &pb.UpgradeClusterRequest{DryRun: dryRun || !yes})
+	if err != nil {
+		return err
+	}
+	from, to := resp.GetPreviousLevel(), resp.GetLevel()
+	if !yes && !dryRun && from < to {
+		question := fmt.Sprintf("raise the feature level from %d to %d? There is no way back: older releases can no longer run in this cluster", from, to)
+		if err := a.confirm(false, question); err != nil {
+			return err
+		}
+		if resp, err = a.callUpgrade(cmd, &pb.UpgradeClusterRequest{Level: to}); err != nil {
+			return err
+		}
+		from = resp.GetPreviousLevel()
+	}
+	resp.DryRun = dryRun
+	return a.print(resp, func(t table) {
+		switch {
+		case from == to:
+			t.line("the cluster is already at feature level %d", to)
+		case dryRun:
+			t.line("all members support feature level %d; the cluster is at level %d. Nothing was changed. An upgrade cannot be undone", to, from)
+		default:
+			t.line("raised the feature level from %d to %d; nodes can no longer be rolled back to a release that lacks it", from, to)
+		}
+	})
+}
+
+func (a *app) callUpgrade(cmd *cobra.Command, req *pb.UpgradeClusterRequest) (*pb.UpgradeClusterResponse, error) {
+	resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
+		func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.UpgradeClusterResponse, error) {
+			return pb.NewFeatureServiceClient(cc).UpgradeCluster(ctx, req)
+		})
+	if status.Code(err) == codes.Unimplemented {
+		return nil, adviceError{errors.New("cannot upgrade the feature level: the node that answered supports only level 1"), "upgrade every member first; 'hactl member list' shows their versions"}
+	}
+	return resp, err
+}
+
+// featureLines shows the cluster's feature level, the level that each member supports, and whether an upgrade is possible.
+func featureLines(t table, resp *pb.StatusResponse) {
+	levels := resp.GetFeatureLevels()
+	if levels.GetCluster() == 0 { // a 0.1.0 node, or one that has not joined yet
+		return
+	}
+	var supported []string
+	for _, m := range resp.GetMembers() {
+		level := "unknown"
+		if n, ok := levels.GetMembers()[m.GetNodeId()]; ok {
+			level = fmt.Sprint(n)
+		}
+		supported = append(supported, m.GetNodeId()+"="+level)
+	}
+	t.line("feature level: %d (supported: %s)", levels.GetCluster(), strings.Join(supported, ", "))
+	if levels.GetAvailable() > 0 {
+		t.line("hint: all members support feature level %d: when you no longer need to roll back, run 'hactl cluster upgrade'", levels.GetAvailable())
+	}
+}
