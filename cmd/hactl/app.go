@@ -137,7 +137,7 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown.`,
 		a.statusCmd(), a.primaryCmd(), a.watchCmd(), a.switchoverCmd(), a.failoverCmd(),
 		a.groupCmd(), a.historyCmd(), a.memberCmd(), a.leaderCmd(), a.sessionCmd(),
 		a.modelCmd(), a.rolloutCmd(), a.presetCmd(), a.snapshotCmd(), a.contextCmd(), a.versionCmd(),
-		a.certCmd(),
+		a.certCmd(), a.auditCmd(),
 	)
 	acceptInputForms(root)
 	root.InitDefaultCompletionCmd()
