@@ -16,6 +16,8 @@ import (
 	"testing"
 
 	bolt "go.etcd.io/bbolt"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // oldFile is a copy of a file of testdata.
@@ -136,5 +138,24 @@ func TestAFileOfFormat6IsRead(t *testing.T) {
 	defer closeMachine(t, m)
 	if len(m.Rollouts()) != 1 {
 		t.Error("the rollout is lost")
+	}
+}
+
+// The fixture has a record in every table, and every kind of record of feature level 2.
+func TestFormat8Fixture(t *testing.T) {
+	path := oldFile(t, "state.format8.db.gz")
+	m := open(t, quiet(path))
+	checkLevel2State(t, m, 5)
+	sum := hashOf(t, m)
+	if got := hex.EncodeToString(sum[:]); got != "3acfce64089172bc01d60b38ea971c97082c356fd6f14f3080501c30a02cd172" || len(m.Rollouts()) != 1 {
+		t.Errorf("hash %s, rollouts %v", got, m.Rollouts())
+	}
+	must(t, m, audit(&pb.AuditEntry{}))
+	if page, _ := m.Audit(AuditQuery{}); len(page) != 2 || page[0].GetNumber() != 2 {
+		t.Errorf("audit trail %v", page)
+	}
+	closeMachine(t, m)
+	if v := fileVersion(t, path); v < 8 {
+		t.Errorf("format %d", v)
 	}
 }

@@ -1,0 +1,88 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package fsm
+
+import (
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/hastate/hastate/internal/feature"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// addSchema adds the names of all fields and enum values that a message can contain.
+func addSchema(names map[string]bool, m protoreflect.MessageDescriptor) {
+	for i := range m.Fields().Len() {
+		f := m.Fields().Get(i)
+		if names[shortName(f)] {
+			continue
+		}
+		names[shortName(f)] = true
+		if f.Message() != nil {
+			addSchema(names, f.Message())
+		}
+		for j := 0; f.Enum() != nil && j < f.Enum().Values().Len(); j++ {
+			names[shortName(f.Enum().Values().Get(j))] = true
+		}
+	}
+}
+
+// A 0.1.0 node halts on a field or enum value that it does not know.
+func TestEveryLogFieldHasALevel(t *testing.T) {
+	baseline, err := os.ReadFile("testdata/log-schema-0.1.0.txt") // Never add to this file.
+	if err != nil {
+		t.Fatal(err)
+	}
+	schema := map[string]bool{}
+	messages := pb.File_hastate_v1_log_proto.Messages()
+	for i := range messages.Len() {
+		addSchema(schema, messages.Get(i))
+	}
+	for _, name := range append(strings.Fields(string(baseline)), slices.Concat(addedAtLevel[:]...)...) {
+		if !schema[name] {
+			t.Errorf("%s is listed twice or is not in the log schema", name)
+		}
+		delete(schema, name)
+	}
+	for name := range schema {
+		t.Errorf("%s is new in the log schema: give it a feature level in addedAtLevel", name)
+	}
+}
+
+func TestSessionWritesNeedNoLevel(t *testing.T) {
+	schema := map[string]bool{}
+	addSchema(schema, (&pb.SessionOps{}).ProtoReflect().Descriptor())
+	addSchema(schema, (&pb.RequestId{}).ProtoReflect().Descriptor())
+	fields := (&pb.Command{}).ProtoReflect().Descriptor().Fields()
+	for i := range fields.Len() {
+		schema[shortName(fields.Get(i))] = fields.Get(i).ContainingOneof() == nil
+	}
+	for _, name := range slices.Concat(addedAtLevel[:]...) {
+		if schema[name] {
+			t.Errorf("%s can be part of a session write, which requiredLevel does not inspect", name)
+		}
+	}
+}
+
+func TestRequiredLevel_FindsNestedFields(t *testing.T) {
+	saved := addedAtLevel
+	defer func() { addedAtLevel = saved }()
+	addedAtLevel[feature.Level2] = []string{"RenewBatch.Item.epoch", "MEMBER_ROLE_VOTER"}
+	for _, c := range []struct {
+		cmd   *pb.Command
+		level uint32
+		field string
+	}{
+		{renew("n1", renewal("g", 0)), 1, ""},
+		{renew("n1", renewal("g", 0), renewal("h", 5)), 2, "epoch"},
+		{setMember("n1"), 2, "MEMBER_ROLE_VOTER"},
+	} {
+		if level, field := requiredLevel(c.cmd); level != c.level || field != c.field {
+			t.Errorf("%v needs level %d for %q", c.cmd, level, field)
+		}
+	}
+}
