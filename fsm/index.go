@@ -83,28 +83,12 @@ func (x *index) key(n uint32) string { return x.names.get(x.at(n).name) }
 func (x *index) expect(sessions int) {
 	each := cellsFor(sessions / shards)
 	room := make([]cell, shards*each)
-	inLargePages(room)
 	for i := range x.shards {
 		if s := &x.shards[i]; len(s.cells) < each {
 			s.moveTo(room[i*each:][:each:each])
 		}
 	}
 	x.fresh = slices.Grow(x.fresh, sessions)
-}
-
-// reserveChunks is how many chunks of entries reserve makes at most: 7 MiB.
-const reserveChunks = 128
-
-// reserve makes room for an index that is being loaded, if it has none for some more entries: for as many again as it has, at most.
-func (x *index) reserve(more int) {
-	if int(x.used)+more < len(x.entries)*chunkEntries {
-		return
-	}
-	chunks := make([][chunkEntries]entry, min(len(x.entries), reserveChunks))
-	inLargePages(chunks)
-	for i := range chunks {
-		x.entries = append(x.entries, &chunks[i])
-	}
 }
 
 // find returns the number of the entry of a key, 0 if there is none.

@@ -16,37 +16,30 @@ type loader struct {
 	counted   map[string]int
 	group     string
 	uncounted int
-	// heads and cells are room for those of one block.
+	// heads is room for those of one block.
 	heads []foundHead
-	cells []cell
 }
 
 // block notes a block of some size of which tail are the last bytes. It keeps nothing of them.
 func (l *loader) block(number, tail []byte, size int64) error {
-	l.heads, l.cells = l.heads[:0], l.cells[:0]
-	err := eachHead(number, tail, size, func(f *foundHead) {
-		l.heads, l.cells = append(l.heads, *f), append(l.cells, cell{hash: l.index.hashBytes(f.key)})
-	})
+	l.heads = l.heads[:0]
+	err := eachHead(number, tail, size, func(f *foundHead) { l.heads = append(l.heads, *f) })
 	if err != nil {
 		return err
-	}
-	if l.index.used >= cachedEntries {
-		l.index.reserve(len(l.heads))
-		l.index.prefetch(l.cells)
 	}
 	for i := range l.heads {
 		f := &l.heads[i]
 		if len(f.key) == 0 || len(f.key) >= namesChunk {
 			return fmt.Errorf("%w: a session has a key of %d bytes", ErrDamaged, len(f.key))
 		}
-		l.record(f, l.cells[i].hash)
+		l.record(f)
 	}
 	return nil
 }
 
 // record notes one that is newer than those before.
-func (l *loader) record(f *foundHead, hash uint32) {
-	x, key := l.index, string(f.key)
+func (l *loader) record(f *foundHead) {
+	x, key, hash := l.index, string(f.key), l.index.hashBytes(f.key)
 	n := x.findHashed(hash, key)
 	switch {
 	case f.revision == 0 && n == 0:

@@ -9,19 +9,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// inLargePages asks the kernel to put a large slice that nobody has written to into large pages. To begin with, one
-// page at a time would take longer than to fill it, and the processor finds what is in large ones sooner.
-func inLargePages[T any](s []T) {
-	var one T
-	page := uintptr(os.Getpagesize()) //nolint:gosec // positive
-	begin := uintptr(unsafe.Pointer(unsafe.SliceData(s)))
-	from := (begin + page - 1) &^ (page - 1)
-	if end := begin + uintptr(len(s))*unsafe.Sizeof(one); end > from {
-		// It is a hint: some kernels do not know it.
-		_, _, _ = unix.Syscall(unix.SYS_MADVISE, from, (end-from)&^(page-1), unix.MADV_HUGEPAGE)
-	}
-}
-
 // willNeed has the disk read a value of a mapped file, and does not wait for it. Otherwise it reads a page at a time when they are touched: bbolt
 // has told the kernel that its pages are read in no order.
 func willNeed(value []byte) { advise(value, unix.MADV_WILLNEED) }

@@ -151,7 +151,7 @@ func TestRoomForWhatTheFileCanHave(t *testing.T) {
 
 // TestLargeIndex has enough sessions for all that a small index goes without: they are written over, deleted, swept, and found again by a start.
 func TestLargeIndex(t *testing.T) {
-	const count, perEntry = 3 * cachedEntries, 512
+	const count, perEntry = 24 << 10, 512
 	options := Options{Path: filepath.Join(memoryDir(t), "state.db"), FlushInterval: time.Hour, slack: 1, quickBytes: 1}
 	m := open(t, options)
 	defer func() { closeMachine(t, m) }()

@@ -5,7 +5,6 @@ package fsm
 import (
 	"bytes"
 	"fmt"
-	"slices"
 
 	"github.com/hashicorp/raft"
 	bolt "go.etcd.io/bbolt"
@@ -84,13 +83,10 @@ const maxPending = 4 << 20
 func (m *Machine) applyEntry(index uint64, entry *pb.Entry) []*pb.Result {
 	results := make([]*pb.Result, 0, len(entry.GetCommands()))
 	e := env{index: index, wall: entry.GetWallUnixMs()}
-	for some := range slices.Chunk(entry.GetCommands(), prefetchCommands) {
-		m.state.index.prefetchPuts(some)
-		for _, cmd := range some {
-			results = append(results, m.state.apply(e, cmd))
-			if m.state.pending >= maxPending {
-				m.publish()
-			}
+	for _, cmd := range entry.GetCommands() {
+		results = append(results, m.state.apply(e, cmd))
+		if m.state.pending >= maxPending {
+			m.publish()
 		}
 	}
 	m.endApplyTx()
