@@ -8,8 +8,6 @@ import (
 	"fmt"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/aligned"
 	"github.com/hastate/hastate/internal/coordinate"
@@ -32,14 +30,7 @@ func (n *Node) lead(ctx context.Context, term uint64) error {
 	}
 	n.coordinator.Store(coordinator)
 	defer n.coordinator.Store(nil)
-
-	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return n.ensureCluster(ctx) })
-	g.Go(func() error { return coordinator.Run(ctx) })
-	g.Go(func() error { return coordinator.Rollouts(ctx) })
-	g.Go(func() error { return n.members.Reconcile(ctx) })
-	g.Go(func() error { return n.expire(ctx) })
-	return g.Wait()
+	return n.tasks.RunLeader(ctx)
 }
 
 // ensureCluster writes the cluster id and this node's member record, once.
@@ -56,7 +47,6 @@ func (n *Node) ensureCluster(ctx context.Context) error {
 	if mine := n.identity.ClusterID(); mine != n.machine.ClusterID() && ctx.Err() == nil {
 		return fmt.Errorf("cluster id is %q on disk but %q in the log: this data directory mixes files of two clusters", mine, n.machine.ClusterID())
 	}
-	<-ctx.Done()
 	return nil
 }
 

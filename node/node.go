@@ -15,7 +15,6 @@ import (
 	"sync/atomic"
 
 	"github.com/hashicorp/raft"
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/fsm"
@@ -33,6 +32,7 @@ import (
 	"github.com/hastate/hastate/internal/propose"
 	"github.com/hastate/hastate/internal/raftnode"
 	"github.com/hastate/hastate/internal/readindex"
+	"github.com/hastate/hastate/internal/tasks"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 	"github.com/hastate/hastate/transport"
@@ -66,6 +66,7 @@ type Node struct {
 	holders  map[string]*holder.Holder
 	// instances are the model servers beside this node, closed with it.
 	instances []instance.Instance
+	tasks     *tasks.List
 	services  *api.Services
 	metrics   *metrics
 
@@ -109,8 +110,8 @@ func Open(cfg Config) (*Node, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	n := &Node{cfg: cfg, log: cfg.Logger, holders: map[string]*holder.Holder{}, halt: make(chan error, 1)}
-	for _, step := range []func() error{n.openData, n.bind, n.openRaft, n.openServices} {
+	n := &Node{cfg: cfg, log: cfg.Logger, holders: map[string]*holder.Holder{}, halt: make(chan error, 1), tasks: tasks.New(cfg.Logger)}
+	for _, step := range []func() error{n.openData, n.bind, n.openRaft, n.openServices, n.addTasks} {
 		if err := step(); err != nil {
 			return nil, errors.Join(n.withRemedy(err), n.Close())
 		}
@@ -239,55 +240,14 @@ const readyLag = 1000
 func (n *Node) Run(ctx context.Context) error {
 	work, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer cancel(nil)
-	g, work := errgroup.WithContext(work)
 	fatal := make(chan error, 1)
-	start := func(name string, f func(context.Context) error) {
-		g.Go(func() error {
-			if err := f(work); err != nil && work.Err() == nil {
-				err = fmt.Errorf("%s: %w", name, err)
-				select {
-				case fatal <- err:
-				default:
-				}
-				return err
-			}
-			return nil
-		})
-	}
-	start("serve gRPC", n.serveGRPC)
-	if n.httpListener != nil {
-		start("serve HTTP", n.serveHTTP)
-	}
-	if n.gate != nil {
-		start("serve the gate", func(ctx context.Context) error { return n.gate.Run(ctx, n.gateListener) })
-		start("check the gate's groups", func(ctx context.Context) error { return n.missGroups(ctx, missEvery) })
-		start("check the gate's routes", n.recheckRoutes)
-	}
-	start("notifications", n.consensus.WatchLeadership)
-	start("leadership", func(ctx context.Context) error { return n.consensus.Lead(ctx, n.lead) })
-	start("reach", n.reachOut)
-	start("propose", n.proposer.Run)
-	start("read", n.reads.Run)
-	start("freshness", func(ctx context.Context) error {
-		// An idle leader answers when it speaks the next time.
-		return n.reads.KeepFresh(ctx, n.cfg.Profile.Heartbeat-n.cfg.Profile.Quiet)
+	wait := n.tasks.StartNode(work, func(err error) {
+		select {
+		case fatal <- err:
+		default:
+		}
+		cancel(err)
 	})
-	start("join", n.discovery.Enter)
-	start("kick", n.consensus.Kick)
-	start("watchdog", n.watchdog)
-	start("compaction", n.consensus.Compact)
-	start("addresses", n.discovery.FollowMembers)
-	if n.moved {
-		start("place", func(ctx context.Context) error { return n.dir.NotePlace(ctx, n.fingerprint(), n.opened) })
-	}
-	if len(n.cfg.Certificates) > 0 {
-		start("certificates", n.followCertificates)
-	}
-	start("exchange", n.discovery.Exchange)
-	start("health", n.services.Run)
-	for group, h := range n.holders {
-		start("holder of "+group, h.Run)
-	}
 	var cause error
 	select {
 	case <-ctx.Done():
@@ -302,15 +262,11 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	cancel(cause)
 	n.grpcServer.Stop()
-	return errors.Join(cause, ignoreCanceled(g.Wait(), cause))
-}
-
-// ignoreCanceled drops what only repeats the cause.
-func ignoreCanceled(err, cause error) error {
-	if errors.Is(err, context.Canceled) || cause != nil && errors.Is(err, cause) {
-		return nil
+	wait()
+	if cause == nil && len(fatal) > 0 { // during the handover
+		return <-fatal
 	}
-	return err
+	return cause
 }
 
 func (n *Node) serveGRPC(context.Context) error {

@@ -119,6 +119,11 @@ func (n *Node) runAsLeader(ctx context.Context, term uint64, duties Duties) erro
 	if err := n.applyBarrier(); err != nil {
 		return fmt.Errorf("barrier of term %d: %w", term, err)
 	}
+	if n.cfg.BeforeLeading != nil {
+		if err := n.cfg.BeforeLeading(ctx); err != nil {
+			return err
+		}
+	}
 	if n.Raft.State() != raft.Leader || n.Raft.CurrentTerm() != term {
 		return nil
 	}

@@ -3,6 +3,7 @@
 package raftnode
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -37,6 +38,8 @@ type Config struct {
 	Transport transport.Options
 	// Suspended reports that this node must neither lead nor stand for election.
 	Suspended func() bool
+	// BeforeLeading, if set, runs in each term after the barrier is applied and before Barrier reports it.
+	BeforeLeading func(context.Context) error
 	// IgnoreStalls makes Serving always true, for tests.
 	IgnoreStalls bool
 	// Halted delivers the errors given to Dir's Halt. Open reads it only if Raft panics.

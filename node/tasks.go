@@ -1,0 +1,57 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package node
+
+import (
+	"context"
+
+	"github.com/hastate/hastate/internal/tasks"
+)
+
+// addTasks lists all long-lived goroutines. A task is critical if the node cannot serve, stay safe
+// or fail over on time without it. See package tasks for what an optional task can rely on.
+func (n *Node) addTasks() error {
+	add := n.tasks.Add
+	add(tasks.NodeCritical, "serve gRPC", n.serveGRPC)
+	if n.httpListener != nil {
+		add(tasks.NodeCritical, "serve HTTP", n.serveHTTP) // load balancers find the primary there
+	}
+	if n.gate != nil {
+		add(tasks.NodeCritical, "serve the gate", func(ctx context.Context) error { return n.gate.Run(ctx, n.gateListener) })
+		add(tasks.NodeOptional, "check the gate's groups", func(ctx context.Context) error { return n.missGroups(ctx, missEvery) })
+		add(tasks.NodeOptional, "check the gate's routes", n.recheckRoutes)
+	}
+	add(tasks.NodeCritical, "notifications", n.consensus.WatchLeadership)
+	add(tasks.NodeCritical, "leadership", func(ctx context.Context) error { return n.consensus.Lead(ctx, n.lead) })
+	add(tasks.NodeCritical, "propose", n.proposer.Run)
+	add(tasks.NodeCritical, "read", n.reads.Run)
+	add(tasks.NodeCritical, "freshness", func(ctx context.Context) error {
+		// An idle leader answers when it speaks the next time.
+		return n.reads.KeepFresh(ctx, n.cfg.Profile.Heartbeat-n.cfg.Profile.Quiet)
+	})
+	add(tasks.NodeCritical, "join", n.discovery.Enter)
+	add(tasks.NodeCritical, "kick", n.consensus.Kick)
+	add(tasks.NodeCritical, "watchdog", n.watchdog)
+	add(tasks.NodeCritical, "compaction", n.consensus.Compact)
+	add(tasks.NodeCritical, "addresses", n.discovery.FollowMembers)
+	add(tasks.NodeCritical, "exchange", n.discovery.Exchange)
+	add(tasks.NodeCritical, "health", n.services.Run)
+	for group, h := range n.holders {
+		add(tasks.NodeCritical, "holder of "+group, h.Run)
+	}
+	add(tasks.NodeOptional, "transfer leadership to a better connected node", n.reachOut)
+	if n.moved {
+		add(tasks.NodeOptional, "record the host", func(ctx context.Context) error { return n.dir.NotePlace(ctx, n.fingerprint(), n.opened) })
+	}
+	if len(n.cfg.Certificates) > 0 {
+		add(tasks.NodeOptional, "reload certificates", n.followCertificates)
+	}
+
+	add(tasks.LeaderCritical, "cluster ID", n.ensureCluster)
+	add(tasks.LeaderCritical, "coordinator", func(ctx context.Context) error { return n.coordinator.Load().Run(ctx) })
+	// Rollouts share the coordinator's state, so they must end with it.
+	add(tasks.LeaderCritical, "rollouts", func(ctx context.Context) error { return n.coordinator.Load().Rollouts(ctx) })
+	add(tasks.LeaderOptional, "reconcile membership", n.members.Reconcile)
+	add(tasks.LeaderOptional, "expire sessions", n.expire)
+	return nil
+}
