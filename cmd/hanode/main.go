@@ -20,7 +20,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/build"
 	"github.com/hastate/hastate/internal/child"
-	"github.com/hastate/hastate/internal/governor"
+	"github.com/hastate/hastate/internal/gcpace"
 	"github.com/hastate/hastate/internal/reaper"
 	"github.com/hastate/hastate/internal/unblocked"
 )
@@ -50,7 +50,7 @@ func main() {
 		}
 		os.Exit(code)
 	}
-	governor.PaceCollector()
+	gcpace.PaceCollector()
 	stderr := unblocked.New(os.Stderr, logMemory)
 	code := run(os.Args[1:], os.Stdout, stderr)
 	stderr.Close(logPatience)

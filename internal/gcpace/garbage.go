@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package governor
+// Package gcpace adapts the garbage collector's pace to the size of the heap.
+package gcpace
 
 import (
 	"os"
