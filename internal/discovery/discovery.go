@@ -32,6 +32,8 @@ type Config struct {
 	BootstrapExpect                             int
 	Join                                        []string
 	Replica, AllowPlaintext                     bool
+	// RoleCertificate is whether this node's certificate has the node role.
+	RoleCertificate bool
 	// Dial has the credentials for other nodes; nil means plaintext.
 	Dial []grpc.DialOption
 	Dir  *datadir.Dir

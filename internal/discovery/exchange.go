@@ -24,10 +24,12 @@ import (
 
 // progress is what is known of another node from its last answer.
 type progress struct {
-	applied uint64
-	at      time.Time
-	version string
-	profile string
+	applied         uint64
+	at              time.Time
+	version         string
+	profile         string
+	level           uint32
+	roleCertificate bool
 	// boot and admission are those of the process that said so.
 	boot      string
 	admission uint64
@@ -42,7 +44,10 @@ func (d *Discovery) noteProgress(g greeting) {
 	if _, known := d.progress[id]; !known && len(d.progress) >= datadir.MaxAddresses {
 		return
 	}
-	d.progress[id] = progress{applied: g.GetAppliedIndex(), at: time.Now(), version: g.GetVersion(), profile: g.GetProfile(), boot: g.GetBootId(), admission: g.GetAdmission(), reached: d.progress[id].reached}
+	d.progress[id] = progress{
+		applied: g.GetAppliedIndex(), at: time.Now(), version: g.GetVersion(), profile: g.GetProfile(), level: g.GetFeatureLevel(), roleCertificate: g.GetRoleCertificate(),
+		boot: g.GetBootId(), admission: g.GetAdmission(), reached: d.progress[id].reached,
+	}
 }
 
 // Seen is what membership knows of another node.
@@ -50,7 +55,7 @@ func (d *Discovery) Seen(id raft.ServerID) (member.Seen, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	p, ok := d.progress[string(id)]
-	return member.Seen{Applied: p.applied, Version: p.version, Age: time.Since(p.at)}, ok
+	return member.Seen{Applied: p.applied, Version: p.version, FeatureLevel: p.level, RoleCertificate: p.roleCertificate, Age: time.Since(p.at)}, ok
 }
 
 // ExchangeInterval is how often nodes tell each other how far they have got.

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/feature"
 	"github.com/hastate/hastate/internal/input"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
@@ -28,6 +29,8 @@ type greeting interface {
 	GetAdmission() uint64
 	GetBootId() string
 	GetFoundIndex() uint64
+	GetFeatureLevel() uint32
+	GetRoleCertificate() bool
 }
 
 // meet remembers what a node says of itself, and reports whether it is believed.
@@ -116,6 +119,7 @@ func (d *Discovery) Introduce() *pb.HelloRequest {
 		BootstrapExpect: uint32(d.cfg.BootstrapExpect), //nolint:gosec // checked by Validate: 0 to 9
 		Version:         d.cfg.Version, AppliedIndex: applied, Profile: d.cfg.Profile,
 		Admission: d.identity.Admission(d.cfg.NodeID), FoundIndex: d.foundIndex,
+		FeatureLevel: feature.Highest, RoleCertificate: d.cfg.RoleCertificate,
 	}
 }
 
@@ -163,7 +167,7 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 		NodeId: me.GetNodeId(), Address: me.GetAddress(), ClusterId: me.GetClusterId(), BootId: me.GetBootId(),
 		BootstrapExpect: me.GetBootstrapExpect(), HasState: d.hasState(), LeaderId: leaderID, LeaderAddress: leaderAddress,
 		Version: me.GetVersion(), AppliedIndex: me.GetAppliedIndex(), Known: known, Admission: me.GetAdmission(), Profile: me.GetProfile(),
-		FoundIndex: me.GetFoundIndex(),
+		FoundIndex: me.GetFoundIndex(), FeatureLevel: me.GetFeatureLevel(), RoleCertificate: me.GetRoleCertificate(),
 	}, nil
 }
 

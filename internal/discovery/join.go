@@ -16,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/api"
+	"github.com/hastate/hastate/internal/feature"
 	"github.com/hastate/hastate/internal/member"
 	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -191,7 +192,7 @@ func (d *Discovery) askToJoin(ctx context.Context, address string) (*pb.JoinResp
 	ctx = transport.Outgoing(ctx, d.identity.ClusterID(), raft.ServerID(d.cfg.NodeID), "")
 	return pb.NewPeerServiceClient(conn).Join(ctx, &pb.JoinRequest{
 		NodeId: d.cfg.NodeID, Address: d.cfg.Advertise, Replica: d.cfg.Replica, Empty: !d.hasState() && !d.admission.is(), Version: d.cfg.Version,
-		Admission: d.identity.Admission(d.cfg.NodeID),
+		Admission: d.identity.Admission(d.cfg.NodeID), FeatureLevel: feature.Highest,
 	})
 }
 

@@ -34,7 +34,10 @@ func (m *Membership) Found(ctx context.Context, clusterID string) error {
 	if m.cfg.State.ClusterID() != "" {
 		return nil
 	}
-	conf, _ := m.cfg.State.Configuration()
+	conf, index := m.cfg.State.Configuration()
+	if index == 0 {
+		return later("the founders of the cluster are not known yet")
+	}
 	deadline := time.Now().Add(founderTimeout)
 	level, roles, unknown := m.founders(ctx, conf)
 	for len(unknown) > 0 && level > feature.Level1 {
@@ -61,7 +64,7 @@ func (m *Membership) Found(ctx context.Context, clusterID string) error {
 // founders returns the highest level that the known founders support, and whether they all have
 // role certificates. For one that does not respond now, what it said during discovery counts.
 func (m *Membership) founders(ctx context.Context, conf raft.Configuration) (level uint32, roles bool, unknown []raft.ServerID) {
-	level, roles = feature.Highest, m.cfg.RoleCertificate()
+	level, roles = feature.Highest, m.cfg.RoleCertificate
 	for _, a := range m.askAll(ctx, &plan{conf: conf}) {
 		said, ok := Seen{FeatureLevel: a.hello.GetFeatureLevel(), RoleCertificate: a.hello.GetRoleCertificate()}, true
 		if a.err != nil {

@@ -63,7 +63,7 @@ func TestFound(t *testing.T) {
 				w.unborn = true
 				tc.change(w)
 				m := newMembership(t, w)
-				m.cfg.RoleCertificate = func() bool { return true }
+				m.cfg.RoleCertificate = true
 				start := time.Now()
 				if err := m.Found(t.Context(), "c1"); err != nil || w.story() != tc.want || time.Since(start) != tc.waits {
 					t.Errorf("did %q after %v: %v", w.story(), time.Since(start), err)

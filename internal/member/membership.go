@@ -106,8 +106,8 @@ type Config struct {
 	// Address tells where a node is reached that has no member record yet, this
 	// one included; "" if that is not known.
 	Address func(id raft.ServerID) string
-	// RoleCertificate reports whether this node's certificate has the node role; nil: it has not.
-	RoleCertificate func() bool
+	// RoleCertificate is whether this node's certificate has the node role.
+	RoleCertificate bool
 	Clock           clock.Clock
 	// Heartbeat: a node that has not answered for twice as long counts as not
 	// reachable.
@@ -129,9 +129,6 @@ func (c *Config) complete() error {
 	}
 	c.CatchUp = cmp.Or(c.CatchUp, DefaultCatchUp)
 	c.Interval = cmp.Or(c.Interval, defaultInterval)
-	if c.RoleCertificate == nil {
-		c.RoleCertificate = func() bool { return false }
-	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
