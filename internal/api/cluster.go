@@ -56,6 +56,7 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 		Drains:       there.drains,
 		Quorum:       s.quorumOf(there.members),
 	}
+	res.FeatureLevels = s.cfg.Membership.FeatureLevels()
 	there.candidates[s.cfg.NodeID] = s.ownCandidates(ctx)
 	s.nameLeader(res)
 	for _, g := range res.GetGroups() {

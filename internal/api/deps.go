@@ -19,6 +19,7 @@ import (
 // changed by either side.
 type State interface {
 	ClusterID() string
+	FeatureLevel() uint32
 	Revision() uint64
 	// Applied is how far the log has been applied here.
 	Applied() (index, term uint64)
@@ -142,7 +143,7 @@ type Groups interface {
 	Failover(ctx context.Context, req *pb.FailoverRequest) (*pb.Transition, error)
 }
 
-// Membership changes the cluster; member.Membership does. All but Members are
+// Membership changes the cluster; member.Membership does. All but Members and FeatureLevels are
 // asked only on the leader.
 type Membership interface {
 	// Members is what this node knows; on the leader it includes who can be
@@ -155,6 +156,8 @@ type Membership interface {
 	// Transfer returns the new leader; to may be empty.
 	Transfer(ctx context.Context, to string) (string, error)
 	Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResponse, error)
+	FeatureLevels() *pb.FeatureLevels
+	Upgrade(ctx context.Context, req *pb.UpgradeClusterRequest) (*pb.UpgradeClusterResponse, error)
 }
 
 // Snapshots saves and restores the whole state.

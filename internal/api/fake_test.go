@@ -86,7 +86,8 @@ func (f *fakeState) putSession(s *pb.Session) {
 	})
 }
 
-func (f *fakeState) ClusterID() string { return "c1" }
+func (f *fakeState) ClusterID() string    { return "c1" }
+func (f *fakeState) FeatureLevel() uint32 { return 2 }
 func (f *fakeState) Revision() uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()

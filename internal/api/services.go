@@ -178,6 +178,7 @@ func (s *Services) Register(r grpc.ServiceRegistrar) {
 	pb.RegisterSessionServiceServer(public, &sessionServer{s: s})
 	pb.RegisterModelServiceServer(public, &modelServer{s: s})
 	pb.RegisterClusterServiceServer(public, &clusterServer{s: s})
+	pb.RegisterFeatureServiceServer(public, &featureServer{s: s})
 	pb.RegisterPeerServiceServer(r, &peerServer{s: s})
 	healthpb.RegisterHealthServer(r, &healthServer{Server: s.health, s: s})
 }
