@@ -26,8 +26,10 @@ type body struct {
 	settled, lost, ended atomic.Bool
 	// promised: it is kept whatever others keep. failed: its sender has broken it off.
 	promised, failed atomic.Bool
-	size             atomic.Int64
-	newest           atomic.Pointer[attempt]
+	// tooLarge: it failed because it exceeds ClientLimits.BodyBytes.
+	tooLarge atomic.Bool
+	size     atomic.Int64
+	newest   atomic.Pointer[attempt]
 
 	// mu guards all below. It is held while src is read: an attempt that was given up may still do that, and what it
 	// gets is for the next.
@@ -105,6 +107,8 @@ func (a *attempt) Read(p []byte) (int, error) {
 	if errors.Is(err, io.EOF) {
 		a.ended.Store(true)
 	} else if err != nil {
+		_, tooLarge := errors.AsType[*http.MaxBytesError](err)
+		a.tooLarge.Store(tooLarge)
 		a.failed.Store(true)
 	}
 	return n, err
@@ -124,6 +128,9 @@ func (b *body) whole(length int64) ([]byte, bool) {
 
 // broken reports whether the client has not sent all of it, or not in the right form.
 func (b *body) broken() bool { return b != nil && b.failed.Load() }
+
+// exceeded reports whether the client has sent more than its limit.
+func (b *body) exceeded() bool { return b != nil && b.tooLarge.Load() }
 
 // ahead reads a body that fits to its end: only then does the server notice that its client leaves.
 func (b *body) ahead(length int64) {

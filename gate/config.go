@@ -30,6 +30,16 @@ type Settings struct {
 	Resume resume.Mode
 	// Warm is Route.Warm for the default route: requests that match no route. Routes do not inherit it.
 	Warm bool
+	// Fallback and Clients are those of the default route. Routes do not inherit them.
+	Fallback *Fallback
+	Clients  *ClientLimits
+	// Protect turns on Route.Protect for every route.
+	Protect bool
+	// AllowPaths are more requests that protected routes pass, as "[METHOD:]/path". In the path, * is
+	// one segment and a final ** is one or more.
+	AllowPaths []string
+	// IgnoreGroupHeader ignores X-HA-Group from clients, so that only the routes select a group.
+	IgnoreGroupHeader bool
 	// Warming bounds the warming of all routes.
 	Warming Warming
 	// TrustedProxies are the load balancers whose Forwarded and X-Forwarded-* headers are kept.
@@ -63,6 +73,13 @@ type Route struct {
 	// Warm sends the prompts that the primary has served to its likely successor, to fill that
 	// standby's prefix cache.
 	Warm bool
+	// Fallback serves stateless inference while the primary cannot. If it is nil, requests wait for a primary.
+	Fallback *Fallback
+	// Clients are the limits of each client, or nil for none.
+	Clients *ClientLimits
+	// Protect passes only inference requests. Others, such as a server's sleep, load and delete
+	// endpoints, get 403.
+	Protect bool
 }
 
 // Warming bounds the warming of standbys. Zero fields use the defaults.
@@ -171,7 +188,7 @@ func (s Settings) Validate() error {
 	if s.TLS != nil && len(s.TLS.Certificates) == 0 {
 		errs = append(errs, errors.New("gate: TLS without a certificate: specify a certificate and key"))
 	}
-	return errors.Join(errs...)
+	return errors.Join(append(errs, s.validateOptions())...)
 }
 
 // Config is what a Gate needs. All fields are required but Settings, Instances and Logger.
@@ -186,10 +203,14 @@ type Config struct {
 	// Candidates returns the ready standbys of a group that could replace its primary and have the same
 	// model, best first. It must not block. If it is nil, Cluster.Standbys is used.
 	Candidates func(group string) []string
+	// Quorum reports whether this node is in contact with a quorum. It must not block. If it is nil, FallbackLocal is never used.
+	Quorum func() bool
 	// connections of clients that are open at most; 0: maxConnections. Only tests have another limit.
 	connections int
 	// lastCall and dying are the constants if they are 0. Only tests have others.
 	lastCall, dying time.Duration
+	// probeTimeout replaces the timeouts of fallback probes in tests.
+	probeTimeout time.Duration
 }
 
 // Cluster is what this node knows of the others. It is asked for each request and must
@@ -243,4 +264,7 @@ type Instance struct {
 	Holds func(epoch uint64) bool
 	// Ready: it can answer requests that only read.
 	Ready func() bool
+	// Available reports whether a ready instance may be given fallback requests: it is not being drained, fenced or
+	// put to sleep. If it is nil, Ready decides.
+	Available func() bool
 }

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -46,6 +47,8 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 	h.Set("Cache-Control", "no-store")
 	if f.status == http.StatusServiceUnavailable {
 		h.Set("Retry-After", "1")
+	} else if f.status == http.StatusTooManyRequests {
+		h.Set("Retry-After", strconv.Itoa(max(1, int(math.Ceil(f.retryAfter.Seconds())))))
 	}
 	writeFailure(w, r, x, f)
 }
@@ -85,12 +88,21 @@ func writeFailure(w http.ResponseWriter, r *http.Request, x *exchange, f *failur
 	_, _ = w.Write(content(r.URL.Path, f.status, text)) // the client is gone: nobody to tell
 }
 
+// anthropicErrors are the Messages API's error types for the gate's refusals.
+var anthropicErrors = map[int]string{
+	http.StatusForbidden: "permission_error", http.StatusRequestEntityTooLarge: "request_too_large", http.StatusTooManyRequests: "rate_limit_error",
+}
+
 // content is an error in JSON, on one line.
 func content(path string, status int, text string) []byte {
 	var c any = map[string]any{"error": text, "code": status}
-	if strings.Contains(path, "/v1/") {
+	if kind := anthropicErrors[status]; kind != "" && strings.Contains(path, "/v1/messages") {
+		c = map[string]any{"type": "error", "error": map[string]any{"type": kind, "message": text}}
+	} else if strings.Contains(path, "/v1/") {
 		kind, code := "server_error", any("primary_unavailable")
-		if status < http.StatusInternalServerError {
+		if status == http.StatusTooManyRequests {
+			kind, code = "rate_limit_error", "rate_limit_exceeded"
+		} else if status < http.StatusInternalServerError {
 			kind, code = "invalid_request_error", nil
 		}
 		c = map[string]any{"error": map[string]any{"message": text, "type": kind, "param": nil, "code": code}}
@@ -112,6 +124,10 @@ func grpcCode(f *failure) codes.Code {
 	switch {
 	case f.started:
 		return codes.Aborted
+	case f.status == http.StatusForbidden:
+		return codes.PermissionDenied
+	case f.status == http.StatusTooManyRequests || f.status == http.StatusRequestEntityTooLarge:
+		return codes.ResourceExhausted
 	case f.status == http.StatusNotFound:
 		return codes.NotFound
 	case f.status == http.StatusServiceUnavailable || f.status == http.StatusBadGateway:

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/clientlimit"
 )
 
 var (
@@ -43,6 +44,12 @@ type exchange struct {
 	// uploads: it is an HTTP/1 request with a body. conn is the client's connection; nil unless Run serves it over HTTP/1.
 	uploads bool
 	conn    *admitted
+
+	// client is set on a route with ClientLimits once the request is admitted.
+	client *clientlimit.Client
+	// fallback is set if the request may use Route.Fallback. asFallback: another gate sends it as a fallback.
+	fallback   *fallbackState
+	asFallback bool
 
 	// completion: it may be asked for anew, as Route.Resume says. lost is how many servers in a row were lost with
 	// it without a word for the client.
@@ -120,12 +127,18 @@ func newExchange(r *http.Request, s *Settings, peer bool) *exchange {
 	if peer {
 		x.Group = r.Header.Get(headerGroup)
 		x.epoch, _ = strconv.ParseUint(r.Header.Get(headerEpoch), 10, 64)
-		x.Standbys = x.epoch == 0
+		x.Standbys, x.asFallback = x.epoch == 0, r.Header.Get(headerFallback) != ""
 		return x
+	}
+	if s.IgnoreGroupHeader {
+		r.Header.Del(headerGroup)
 	}
 	x.Route = s.route(r.Header.Get(headerGroup), r.Host, r.URL.Path)
 	x.completion = x.Resume != resume.Off && r.Method == http.MethodPost && resume.Completion(r.URL.Path)
 	x.named = r.Header.Get(headerGroup) != ""
+	if x.Fallback != nil {
+		x.allowFallback(r)
+	}
 	return x
 }
 

@@ -4,7 +4,6 @@ package gate
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -25,6 +24,8 @@ type target struct {
 	epoch uint64
 	// silent is Primary.Silent, and its gate has not answered since.
 	silent bool
+	// fallback is the kind of fallback target, or empty. With fallbackURL there is neither beside nor node.
+	fallback string
 }
 
 // late reports whether the lease is over under which the instance beside this node was asked.
@@ -35,7 +36,7 @@ func (t target) late() bool { return t.beside != nil && t.epoch != 0 && !t.besid
 func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 	x := exchangeOf(out.Context())
 	if out.Body != nil {
-		x.body = &body{src: out.Body, limit: g.cfg.Limits.KeptBody, total: g.cfg.Limits.KeptBytes, budget: &g.kept}
+		x.body = &body{src: out.Body, limit: g.cfg.Limits.KeptBody, total: g.keptBytesFor(x), budget: &g.kept}
 	}
 	res, err := g.reach(x, out)
 	if err == nil && x.stream != nil {
@@ -57,7 +58,7 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 				return res, nil
 			}
 		}
-		last := x.peer || f.final || f.started && !x.again() // of a request by another gate that one decides
+		last := x.peer || f.final || f.started && t.fallback != fallbackURL && !x.again() // of a request by another gate that one decides
 		started = started || f.started
 		f.started = started // the client must also hear of an earlier attempt
 		switch {
@@ -81,8 +82,8 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 	}
 }
 
-// choose finds where a request is to go now. The failure says why nowhere.
-func (g *Gate) choose(x *exchange) (target, *failure) {
+// chooseRegular is choose without the fallback.
+func (g *Gate) chooseRegular(x *exchange) (target, *failure) {
 	if x.Standbys && x.retries == 0 {
 		if t, ok := g.standby(x); ok || x.peer {
 			return t, failureIf(!ok, "the model server of node "+g.cfg.Node+" is not ready")
@@ -113,7 +114,9 @@ func (g *Gate) choose(x *exchange) (target, *failure) {
 // standby picks the next ready standby.
 func (g *Gate) standby(x *exchange) (target, bool) {
 	b := g.beside[x.Group]
-	if x.peer {
+	if x.asFallback {
+		return target{beside: b}, b.acceptsFallback()
+	} else if x.peer {
 		return target{beside: b}, b != nil && b.Ready()
 	}
 	nodes := g.cfg.Cluster.Standbys(x.Group)
@@ -138,16 +141,17 @@ func (g *Gate) try(x *exchange, t target, out *http.Request) (*http.Response, *f
 		}
 		x.leave = t.beside.leave
 	}
-	req, f := g.request(x, t, out)
+	res, f := g.forward(ctx, x, t, out)
 	if f == nil {
-		x.spans.try(cmp.Or(t.node, g.cfg.Node), t.epoch, req)
-		var res *http.Response
-		if res, f = g.send(x, t, req.WithContext(ctx)); f == nil {
-			x.spans.answered(res)
-			return res, nil
-		}
+		x.spans.answered(res)
+		return res, nil
 	}
-	if x.body.broken() {
+	if t.fallback != "" {
+		g.metrics.fallbacks.WithLabelValues(x.label(), t.fallback, "failed").Inc()
+	}
+	if x.body.exceeded() {
+		f = g.tooLarge(x)
+	} else if x.body.broken() {
 		f = &failure{status: http.StatusBadRequest, started: f.started, final: true, reason: "the request body is truncated or malformed"}
 	} else if cut := context.Cause(ctx); cut != nil {
 		f.reason = cut.Error()
@@ -157,6 +161,20 @@ func (g *Gate) try(x *exchange, t target, out *http.Request) (*http.Response, *f
 	x.spans.failed(f)
 	x.end()
 	return nil, f
+}
+
+// forward sends the request of an attempt to its target.
+func (g *Gate) forward(ctx context.Context, x *exchange, t target, out *http.Request) (*http.Response, *failure) {
+	if t.fallback == fallbackURL {
+		x.spans.try(t.name(g.cfg.Node), 0, &http.Request{Method: out.Method, Header: http.Header{}}) // the URL gets no trace headers
+		return g.sendToURL(ctx, x, t, out)
+	}
+	req, f := g.request(x, t, out)
+	if f != nil {
+		return nil, f
+	}
+	x.spans.try(t.name(g.cfg.Node), t.epoch, req)
+	return g.send(x, t, req.WithContext(ctx))
 }
 
 // request makes the request of an attempt. What an earlier one was given may still be read.
@@ -195,6 +213,9 @@ func (g *Gate) request(x *exchange, t target, out *http.Request) (*http.Request,
 	}
 	req.URL.Host = t.node // the transport finds its address
 	req.Header.Set(headerPass, peer.Pass)
+	if t.fallback != "" {
+		req.Header.Set(headerFallback, t.fallback)
+	}
 	if x.rewriteHost {
 		req.Header.Set(headerRewriteHost, "1")
 	}
@@ -263,7 +284,9 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 // knock sees whether a gate of which nothing is heard answers, before it gets the request: what is sent counts as begun, and is not sent
 // again. If it does not, the request waits for the next primary.
 func (g *Gate) knock(ctx context.Context, x *exchange, t target) error {
-	if !t.silent {
+	if t.fallback != "" {
+		return g.probeStandby(ctx, t.node)
+	} else if !t.silent {
 		return nil
 	}
 	x.since.Store(1) // long ago: nothing was sent, so that a new primary ends the attempt at once
@@ -298,12 +321,14 @@ func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Re
 	epoch := strconv.FormatUint(t.epoch, 10)
 	x.node, x.status, x.by = g.cfg.Node, res.StatusCode, t
 	if t.beside == nil {
-		x.node, epoch = t.node, res.Header.Get(headerEpoch)
+		x.node, epoch = t.name(g.cfg.Node), res.Header.Get(headerEpoch)
 	}
 	dropOurs(res.Header)
 	dropOurs(res.Trailer)
 	if t.epoch != 0 {
 		res.Header.Set(headerEpoch, epoch)
+	} else if t.fallback != "" {
+		g.markFallback(x, t, res)
 	}
 	in := io.Reader(res.Body)
 	if t.beside == nil {
@@ -379,6 +404,8 @@ type failure struct {
 	final  bool
 	reason string
 	cause  error
+	// retryAfter is when a request that got 429 may succeed.
+	retryAfter time.Duration
 }
 
 func (f *failure) Error() string { return f.reason }

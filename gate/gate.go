@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"golang.org/x/net/http/httpguts"
+	"golang.org/x/time/rate"
 
 	"github.com/hastate/hastate"
 )
@@ -37,6 +38,10 @@ type Gate struct {
 	instances, peers transports
 	// near and far carry small ones there.
 	near, far *quick
+	// external carries requests to fallback URLs. urlWarning limits how often their failures are logged.
+	external   *http.Transport
+	urlWarning rate.Sometimes
+	admission  admission
 	// buffers are those that answers are copied with.
 	buffers buffers
 
@@ -45,8 +50,10 @@ type Gate struct {
 	// turn is for standbys.
 	turn atomic.Uint64
 
-	knocks   knocks
-	silences silences
+	knocks knocks
+	// quickKnocks are the probes for fallbacks, which have short timeouts.
+	quickKnocks knocks
+	silences    silences
 
 	// ending: it takes no more connections. full: it has all that it may have.
 	ending, full atomic.Bool
@@ -83,6 +90,7 @@ func New(cfg Config) (*Gate, error) {
 	for _, in := range cfg.Instances {
 		g.beside[in.Group] = &beside{Instance: in, running: map[*exchange]bool{}}
 	}
+	g.admission, g.external, g.urlWarning.Interval = newAdmission(&g.cfg.Settings), newURLTransport(), warnEvery
 	g.metrics = newMetrics(g)
 	g.instances, g.peers = g.instanceTransports(), g.peerTransports()
 	errorLog := slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug)
@@ -122,7 +130,11 @@ func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	g.requests.Add(1)
 	defer func() { g.done(x, r, reply, !whole && client.Err() == nil) }()
-	if f := g.refuse(r, pass); f != nil {
+	f := g.refuse(r, pass)
+	if f == nil {
+		f = g.admit(x, r)
+	}
+	if f != nil {
 		g.fail(reply, r, f)
 		whole = true
 		return
@@ -192,6 +204,9 @@ func (g *Gate) done(x *exchange, r *http.Request, w *reply, broken bool) {
 	x.body.settle()
 	x.all(nil)
 	defer g.requests.Add(-1)
+	if x.client != nil {
+		x.client.Done()
+	}
 	if r.ProtoMajor == 1 {
 		w.finishHTTP1(x, broken)
 	}
@@ -240,11 +255,13 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 			}
 		}
 	})
+	wait.Go(func() { g.watchFallbacks(ctx) })
 	g.server.BaseContext = func(net.Listener) context.Context { return ctx } // connections that were taken over, too
 	defer g.instances.close()
 	defer g.peers.close()
 	defer g.near.close()
 	defer g.far.close()
+	defer g.external.CloseIdleConnections()
 	serve := g.server.Serve
 	if g.cfg.TLS != nil {
 		serve = func(l net.Listener) error { return g.server.ServeTLS(l, "", "") }

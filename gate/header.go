@@ -24,6 +24,9 @@ const (
 	headerOutcome = "X-Ha-Outcome"
 	// headerReason is why, for people.
 	headerReason = "X-Ha-Reason"
+	// headerFallback names the fallback target in a response, and marks such a request to a standby's gate.
+	// Release 0.1.0 ignores it and treats the request as one of a route with Standbys.
+	headerFallback = "X-Ha-Fallback"
 	// headerRewriteHost asks the primary's gate to apply Settings.RewriteHost. Release 0.1.0 ignores it.
 	headerRewriteHost = "X-Ha-Rewrite-Host"
 

@@ -18,23 +18,36 @@ const pollClient = 100 * time.Millisecond
 // has just failed, or at the same after a pause. The failure is what to say if that
 // takes too long.
 func (g *Gate) hold(ctx context.Context, x *exchange, failed target, f *failure) error {
-	limits := g.cfg.Limits
-	defer g.held.Add(-1)
-	if g.held.Add(1) > int64(limits.Held) {
-		return &failure{status: http.StatusServiceUnavailable, started: f.started, reason: f.reason + ", and too many requests are already waiting"}
-	}
-	defer x.spans.hold(f).End()
-	began := time.Now()
-	defer func() { x.held += time.Since(began) }()
+	limits, began := g.cfg.Limits, time.Now()
 	if x.until.IsZero() {
 		x.until = began.Add(limits.HoldTime)
 	}
+	if x.fallback != nil {
+		x.fallback.avoid(failed)
+		if began.After(x.until) { // targets that fail slowly could alternate forever
+			return g.holdTimeout(f)
+		} else if t, none := g.choose(x); none == nil && t.fallback != "" {
+			return nil
+		}
+	}
+	held := g.held.Add(1)
+	defer g.held.Add(-1)
+	if held > int64(limits.Held) {
+		return &failure{status: http.StatusServiceUnavailable, started: f.started, reason: f.reason + ", and too many requests are already waiting"}
+	} else if x.client != nil {
+		if refusal := g.enqueue(x, held, f); refusal != nil {
+			return refusal
+		}
+		defer x.client.Dequeue()
+	}
+	defer x.spans.hold(f).End()
+	defer func() { x.held += time.Since(began) }()
 	x.pause = min(max(2*x.pause, firstPause), lastPause)
 	pause, end := time.NewTimer(x.pause), time.NewTimer(time.Until(x.until))
 	defer pause.Stop()
 	defer end.Stop()
 	var poll <-chan time.Time
-	if x.unread() {
+	if x.unread() || x.fallback != nil { // nothing signals a lost quorum
 		ticker := time.NewTicker(pollClient)
 		defer ticker.Stop()
 		poll = ticker.C
@@ -56,11 +69,16 @@ func (g *Gate) hold(ctx context.Context, x *exchange, failed target, f *failure)
 		case <-pause.C:
 			rested = true
 		case <-end.C:
-			return &failure{status: http.StatusServiceUnavailable, started: f.started, reason: f.reason + "; timed out after waiting " + limits.HoldTime.String()}
+			return g.holdTimeout(f)
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
 	}
+}
+
+// holdTimeout is the failure of a request that has waited for the whole hold time.
+func (g *Gate) holdTimeout(f *failure) *failure {
+	return &failure{status: http.StatusServiceUnavailable, started: f.started, reason: f.reason + "; timed out after waiting " + g.cfg.Limits.HoldTime.String()}
 }
 
 // followed is the time that another gate has for the end of an answer once its primary is replaced.
@@ -75,6 +93,8 @@ type remote struct {
 	// lost: nothing was heard of the primary when it was last seen. replaced is when another one first was.
 	lost     bool
 	replaced time.Time
+	// retryable: another attempt may follow this one. url: that may go to the fallback URL.
+	retryable, url bool
 }
 
 // follow notes that another gate works on a request, until the attempt ends.
@@ -82,7 +102,10 @@ func (g *Gate) follow(x *exchange, t target) {
 	x.leave = g.forget
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.remote[x] = remote{target: t, lost: t.silent}
+	g.remote[x] = remote{
+		target: t, lost: t.silent, url: x.fallback != nil && x.fallback.url,
+		retryable: t.silent || x.lost+1 < maxLost && x.losses+1 < maxLosses,
+	}
 }
 
 func (g *Gate) forget(x *exchange) {

@@ -14,12 +14,14 @@ import (
 
 // metrics are the figures of a gate. Requests that another gate has sent are counted there.
 type metrics struct {
-	requests *prometheus.CounterVec
-	duration *prometheus.HistogramVec
-	retries  *prometheus.CounterVec
-	broken   *prometheus.CounterVec
-	resumes  *prometheus.CounterVec
-	current  []prometheus.Collector
+	requests   *prometheus.CounterVec
+	duration   *prometheus.HistogramVec
+	retries    *prometheus.CounterVec
+	broken     *prometheus.CounterVec
+	resumes    *prometheus.CounterVec
+	fallbacks  *prometheus.CounterVec
+	rejections *prometheus.CounterVec
+	current    []prometheus.Collector
 }
 
 func newMetrics(g *Gate) *metrics {
@@ -44,7 +46,14 @@ func newMetrics(g *Gate) *metrics {
 		resumes: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "hastate_gate_resumes_total", Help: "Streams on routes with resume that lost their primary: resumed by the next primary, refused, or failed.",
 		}, []string{"group", "result"}),
+		fallbacks: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "hastate_gate_fallbacks_total", Help: "Attempts at a fallback target (standby, local or url), by result: served or failed.",
+		}, []string{"group", "target", "result"}),
+		rejections: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "hastate_gate_rejections_total", Help: "Requests refused by a client limit (rate, concurrent, body or held) or on a protected route (path).",
+		}, []string{"group", "reason"}),
 		current: []prometheus.Collector{
+			gauge("hastate_gate_clients", "Clients tracked for per-client limits.", g.admission.countClients),
 			gauge("hastate_gate_requests", "Requests in progress, including those forwarded by other gates.", g.requests.Load),
 			gauge("hastate_gate_held_requests", "Requests waiting for a primary.", g.held.Load),
 			gauge("hastate_gate_kept_bytes", "Bytes of request bodies buffered for a retry.", g.kept.Load),
@@ -55,7 +64,7 @@ func newMetrics(g *Gate) *metrics {
 // Collectors are the figures of the gate, to be registered once.
 func (g *Gate) Collectors() []prometheus.Collector {
 	m := g.metrics
-	return append([]prometheus.Collector{m.requests, m.duration, m.retries, m.broken, m.resumes}, m.current...)
+	return append([]prometheus.Collector{m.requests, m.duration, m.retries, m.broken, m.resumes, m.fallbacks, m.rejections}, m.current...)
 }
 
 // label is the group for the metrics. Clients cannot make new ones up.

@@ -39,6 +39,16 @@ func (k *knocks) answered(node string) bool {
 	return last != nil && last.err == nil && time.Since(last.at) < knockLasts
 }
 
+// unresponsive reports whether a probe of a gate failed a moment ago.
+func (k *knocks) unresponsive(node string) bool {
+	state, ok := k.nodes.Load(node)
+	if !ok {
+		return false
+	}
+	last := state.(*knock).last.Load()
+	return last != nil && last.err != nil && time.Since(last.at) < dying
+}
+
 // ask reports why a gate does not answer, as an error of a connection that was not made: nothing was sent to it.
 func (k *knocks) ask(ctx context.Context, node string, probe func(context.Context, string) error) error {
 	stored, _ := k.nodes.LoadOrStore(node, &knock{turn: make(chan struct{}, 1)})

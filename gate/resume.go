@@ -141,7 +141,9 @@ func (c *continued) goOn(lost error) error {
 	if !cut {
 		from.judge(true)
 	}
-	c.body = res.Body
+	if c.body = res.Body; x.by.fallback != "" {
+		c.ready = []byte(": " + headerFallback + ": " + x.by.fallback + "\n\n") // the headers were sent long ago
+	}
 	g.metrics.resumes.WithLabelValues(x.label(), resumeDone).Inc()
 	return nil
 }

@@ -5,6 +5,7 @@ package gate
 import (
 	"cmp"
 	"net"
+	"net/http"
 	"net/url"
 	"path"
 	"slices"
@@ -46,6 +47,7 @@ func (s *Settings) route(named, host, asked string) Route {
 	host, clean := hostOf(host), path.Clean("/"+asked)
 	for _, t := range s.Routes {
 		t.Group, t.Resume = cmp.Or(t.Group, s.Group), cmp.Or(t.Resume, s.Resume)
+		t.Protect = t.Protect || s.Protect
 		if (named == "" || named == t.Group) && fitsHost(t.Host, host) && fitsPath(t.Path, clean) {
 			return t
 		}
@@ -54,11 +56,18 @@ func (s *Settings) route(named, host, asked string) Route {
 }
 
 // defaultRoute is the route of a request that matches none. A client that names another group does
-// not get the options that were chosen for Settings.Group.
+// not get the options that were chosen for Settings.Group, and does not escape the restrictions on
+// that group's routes.
 func (s *Settings) defaultRoute(named string) Route {
-	r := Route{Group: cmp.Or(named, s.Group), Resume: s.Resume}
+	r := Route{Group: cmp.Or(named, s.Group), Resume: s.Resume, Clients: s.Clients, Protect: s.Protect}
 	if r.Group == s.Group {
-		r.Warm = s.Warm
+		r.Warm, r.Fallback = s.Warm, s.Fallback
+		return r
+	}
+	for _, t := range s.Routes {
+		if t.Group == r.Group {
+			r.Clients, r.Protect = cmp.Or(r.Clients, t.Clients), r.Protect || t.Protect
+		}
 	}
 	return r
 }
@@ -108,6 +117,15 @@ func strip(u *url.URL, prefix string) {
 		}
 	}
 	u.Path, u.RawPath = cmp.Or(u.Path[len(prefix):], "/"), "/"+raw
+}
+
+// upstreamPath is the decoded path that the instance gets for a client's request.
+func (x *exchange) upstreamPath(r *http.Request) string {
+	u := *r.URL
+	if x.StripPath {
+		strip(&u, x.Path)
+	}
+	return u.Path
 }
 
 // keepPath makes net/http send the path as the client wrote it. It would otherwise decode and

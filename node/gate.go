@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"net/url"
 	"slices"
 	"sync"
 	"time"
@@ -42,6 +43,11 @@ func (c GateConfig) validate(allowPlaintext bool) []error {
 	if host, _, err := net.SplitHostPort(c.Listen); err == nil && c.TLS == nil && !allowPlaintext && !loopback(host) {
 		errs = append(errs, fmt.Errorf("gate listen address %q is not loopback and there is no TLS: give the gate a certificate, or allow plaintext explicitly", c.Listen))
 	}
+	for _, r := range append([]gate.Route{{Fallback: c.Fallback}}, c.Routes...) {
+		if u, err := url.Parse(r.Fallback.URL()); err == nil && u.Scheme == "http" && !allowPlaintext && !loopback(u.Hostname()) {
+			errs = append(errs, fmt.Errorf("gate fallback host %q is not loopback and its URL has no TLS: use https, or allow plaintext explicitly", u.Host))
+		}
+	}
 	return append(errs, c.Validate())
 }
 
@@ -51,6 +57,7 @@ func (n *Node) openGate() error {
 		return nil
 	}
 	cfg := gate.Config{Settings: n.cfg.Gate.Settings, Node: n.cfg.NodeID, Cluster: groupsSeen{n}, Logger: n.log, Candidates: groupsSeen{n}.candidates}
+	cfg.Quorum = func() bool { _, leader := n.Leader(); return leader != "" }
 	for _, in := range n.cfg.Instances {
 		n.log.Info("fencing mode", "group", in.Group, "fence", in.Attach.Fence)
 		secure, err := in.Attach.TLS()
@@ -65,6 +72,10 @@ func (n *Node) openGate() error {
 			Lease: func() (uint64, bool) { return n.holders[in.Group].Primary() },
 			Holds: func(epoch uint64) bool { return n.holders[in.Group].Holds(epoch) },
 			Ready: func() bool { return n.holders[in.Group].Status().Status.State == pb.InstanceState_INSTANCE_STATE_READY },
+			Available: func() bool {
+				phase := n.holders[in.Group].Status().Phase
+				return phase != "draining" && phase != "fencing"
+			},
 		})
 	}
 	var err error

@@ -5,29 +5,38 @@ package main
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
 
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/input"
 	"github.com/hastate/hastate/node"
 )
 
 type gateOptions struct {
-	Listen         string           `yaml:"listen"`
-	Advertise      string           `yaml:"advertise"`
-	TLS            gateTLSOptions   `yaml:"tls"`
-	Group          string           `yaml:"group"`
-	AccessLog      bool             `yaml:"access_log"`
-	Resume         string           `yaml:"resume"`
-	Warm           bool             `yaml:"warm"`
-	Warming        warmingOptions   `yaml:"warming"`
-	TrustedProxies []string         `yaml:"trusted_proxies" input:"list"`
-	RewriteHost    bool             `yaml:"rewrite_host"`
-	Limits         gateLimitOptions `yaml:"limits"`
-	Routes         []routeOptions   `yaml:"routes"`
+	Listen            string           `yaml:"listen"`
+	Advertise         string           `yaml:"advertise"`
+	TLS               gateTLSOptions   `yaml:"tls"`
+	Group             string           `yaml:"group"`
+	AccessLog         bool             `yaml:"access_log"`
+	Resume            string           `yaml:"resume"`
+	Warm              bool             `yaml:"warm"`
+	Warming           warmingOptions   `yaml:"warming"`
+	Fallback          []string         `yaml:"fallback" input:"list"`
+	FallbackKeyFile   string           `yaml:"fallback_api_key_file"`
+	FallbackModel     string           `yaml:"fallback_model"`
+	Client            clientOptions    `yaml:"client"`
+	Protect           bool             `yaml:"protect"`
+	AllowPaths        []string         `yaml:"allow_paths" input:"list"`
+	IgnoreGroupHeader bool             `yaml:"ignore_group_header"`
+	TrustedProxies    []string         `yaml:"trusted_proxies" input:"list"`
+	RewriteHost       bool             `yaml:"rewrite_host"`
+	Limits            gateLimitOptions `yaml:"limits"`
+	Routes            []routeOptions   `yaml:"routes"`
 }
 
 type gateTLSOptions struct {
@@ -56,19 +65,33 @@ type warmingOptions struct {
 	Concurrency int   `yaml:"concurrency"`
 }
 
+// clientOptions are gate.ClientLimits.
+type clientOptions struct {
+	Key        string `yaml:"key"`
+	Rate       string `yaml:"rate"`
+	Burst      int    `yaml:"burst"`
+	Concurrent int    `yaml:"concurrent"`
+	BodyBytes  int64  `yaml:"body_bytes"`
+}
+
 // routeOptions are a gate.Route.
 type routeOptions struct {
-	Host      string      `yaml:"host"`
-	Path      string      `yaml:"path"`
-	Group     string      `yaml:"group"`
-	StripPath bool        `yaml:"strip_path"`
-	Standbys  bool        `yaml:"standbys"`
-	Resume    resume.Mode `yaml:"resume"`
-	Warm      bool        `yaml:"warm"`
+	Host            string        `yaml:"host"`
+	Path            string        `yaml:"path"`
+	Group           string        `yaml:"group"`
+	StripPath       bool          `yaml:"strip_path"`
+	Standbys        bool          `yaml:"standbys"`
+	Resume          resume.Mode   `yaml:"resume"`
+	Warm            bool          `yaml:"warm"`
+	Fallback        []string      `yaml:"fallback" input:"list"`
+	FallbackKeyFile string        `yaml:"fallback_api_key_file"`
+	FallbackModel   string        `yaml:"fallback_model"`
+	Client          clientOptions `yaml:"client"`
+	Protect         bool          `yaml:"protect"`
 }
 
 func defaultGateOptions() gateOptions {
-	return gateOptions{Limits: gateLimitOptions(gate.DefaultLimits), Routes: []routeOptions{}, TrustedProxies: []string{}}
+	return gateOptions{Limits: gateLimitOptions(gate.DefaultLimits), Routes: []routeOptions{}, TrustedProxies: []string{}, Fallback: []string{}, AllowPaths: []string{}}
 }
 
 func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
@@ -80,6 +103,17 @@ func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
 	fs.BoolVar(&o.AccessLog, "gate-access-log", o.AccessLog, "log each request through the gate")
 	fs.StringVar(&o.Resume, "gate-resume", o.Resume, "continue an interrupted completion stream on the next primary: same (only with temperature 0 or a seed) or any (the rest may differ); default: the stream fails")
 	fs.BoolVar(&o.Warm, "gate-warm", o.Warm, "send the long prompts that the primary has served to its likely successor, to keep that standby's prefix cache warm (default route)")
+	fs.Var(input.ListValue(&o.Fallback), "gate-fallback", "who serves stateless inference while the primary cannot, in order: standby, local (this node's server, without a quorum) and a URL; gives up one server at a time (default route)")
+	fs.StringVar(&o.FallbackKeyFile, "gate-fallback-api-key-file", o.FallbackKeyFile, "file with the API key for the fallback URL; clients' own credentials are never sent there")
+	fs.StringVar(&o.FallbackModel, "gate-fallback-model", o.FallbackModel, "model name to request from the fallback URL (default: the client's)")
+	fs.StringVar(&o.Client.Key, "gate-client-key", o.Client.Key, "what identifies a client for limits: address (the default), api-key or header:NAME; any --gate-client-* flag also limits each client to a fair share of the held requests (default route, per gate)")
+	fs.StringVar(&o.Client.Rate, "gate-client-rate", o.Client.Rate, "request rate per client, such as 100/s or 5/day (default: no limit)")
+	fs.IntVar(&o.Client.Burst, "gate-client-burst", o.Client.Burst, "requests that a client may send at once (default: the number in --gate-client-rate)")
+	fs.IntVar(&o.Client.Concurrent, "gate-client-concurrent", o.Client.Concurrent, "requests in progress per client (default: no limit)")
+	fs.Int64Var(&o.Client.BodyBytes, "gate-client-body-bytes", o.Client.BodyBytes, "maximum `size` of a request body, such as 1MiB (default: no limit)")
+	fs.BoolVar(&o.Protect, "gate-protect", o.Protect, "pass only inference requests, on every route; others, such as the model server's sleep, load and delete endpoints, get 403")
+	fs.Var(input.ListValue(&o.AllowPaths), "gate-allow-paths", "more requests that --gate-protect passes, comma-separated, such as /metrics,POST:/app/*/run,GET:/ui/**")
+	fs.BoolVar(&o.IgnoreGroupHeader, "gate-ignore-group-header", o.IgnoreGroupHeader, "ignore X-HA-Group from clients, so that only the routes select a group")
 	fs.Var(input.ListValue(&o.TrustedProxies), "gate-trusted-proxies", "CIDR ranges or IP addresses of load balancers whose Forwarded and X-Forwarded-* headers are kept, comma-separated; if set, those headers are dropped from other clients")
 	fs.BoolVar(&o.RewriteHost, "gate-rewrite-host", o.RewriteHost, "send the model server its own address as Host instead of the client's (the ollama preset does this by itself)")
 	fs.DurationVar(&o.Limits.HoldTime, "gate-hold-time", o.Limits.HoldTime, "how long a request may wait for a primary")
@@ -98,8 +132,18 @@ func (o gateOptions) config() (node.GateConfig, error) {
 		}
 		c.TrustedProxies = append(c.TrustedProxies, prefix)
 	}
-	for _, r := range o.Routes {
-		c.Routes = append(c.Routes, gate.Route(r))
+	defaults, err := routeOptions{Fallback: o.Fallback, FallbackKeyFile: o.FallbackKeyFile, FallbackModel: o.FallbackModel, Client: o.Client}.route()
+	if err != nil {
+		return c, fmt.Errorf("gate: %w", err)
+	}
+	c.Fallback, c.Clients = defaults.Fallback, defaults.Clients
+	c.Protect, c.AllowPaths, c.IgnoreGroupHeader = o.Protect, o.AllowPaths, o.IgnoreGroupHeader
+	for i, r := range o.Routes {
+		route, err := r.route()
+		if err != nil {
+			return c, fmt.Errorf("gate: route %d: %w", i, err)
+		}
+		c.Routes = append(c.Routes, route)
 	}
 	if o.TLS == (gateTLSOptions{}) {
 		return c, nil
@@ -107,7 +151,6 @@ func (o gateOptions) config() (node.GateConfig, error) {
 	if o.TLS.Cert == "" || o.TLS.Key == "" {
 		return c, errors.New("gate TLS needs both cert and key")
 	}
-	var err error
 	if c.Certificate, err = node.OpenCertificate(node.CertificateFiles{
 		Cert: o.TLS.Cert, Key: o.TLS.Key, EvenExpired: true, // gates know each other all the same, and the node has a vote
 	}, nil); err != nil {
@@ -115,4 +158,30 @@ func (o gateOptions) config() (node.GateConfig, error) {
 	}
 	c.TLS = c.Certificate.Serving()
 	return c, nil
+}
+
+// route converts the options and reads the fallback's API key.
+func (o routeOptions) route() (gate.Route, error) {
+	r := gate.Route{Host: o.Host, Path: o.Path, Group: o.Group, StripPath: o.StripPath, Standbys: o.Standbys, Resume: o.Resume, Warm: o.Warm, Protect: o.Protect}
+	if o.Client != (clientOptions{}) {
+		r.Clients = new(gate.ClientLimits(o.Client))
+	}
+	if len(o.Fallback) == 0 && o.FallbackKeyFile == "" && o.FallbackModel == "" {
+		return r, nil
+	}
+	r.Fallback = &gate.Fallback{Model: o.FallbackModel}
+	for _, target := range o.Fallback {
+		if !strings.Contains(target, "://") {
+			target = input.Keyword(target)
+		}
+		r.Fallback.Targets = append(r.Fallback.Targets, target)
+	}
+	if o.FallbackKeyFile != "" {
+		key, err := preset.OpenKey(o.FallbackKeyFile)
+		if err != nil {
+			return r, fmt.Errorf("fallback: %w", err)
+		}
+		r.Fallback.Authorization = key.Header
+	}
+	return r, nil
 }

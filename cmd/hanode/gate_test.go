@@ -5,9 +5,12 @@ package main
 import (
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
 )
 
@@ -49,6 +52,40 @@ func TestInstanceFence(t *testing.T) {
 	} {
 		if code, _, stderr := hanode(append(base, strings.Fields(args)...)...); (code == exitOK) != (want == "") || !strings.Contains(stderr, want) {
 			t.Errorf("%s: exit %d, stderr %q, want %q", args, code, stderr, want)
+		}
+	}
+}
+
+func TestGateOptions_FallbackLimitsAndProtection(t *testing.T) {
+	key := filepath.Join(t.TempDir(), "key")
+	if err := os.WriteFile(key, []byte("secret\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	keys := "protect: true, fallback: [Standby, 'https://a.example/V1'], fallback_model: m, fallback_api_key_file: " + key +
+		", client: {key: api-key, rate: 5/day, burst: 2, concurrent: 3, body_bytes: 1KiB}"
+	flags := strings.Fields("--gate-protect --gate-fallback=Standby,https://a.example/V1 --gate-fallback-model=m --gate-client-key=api-key " +
+		"--gate-client-rate=5/day --gate-client-burst=2 --gate-client-concurrent=3 --gate-client-body-bytes=1KiB --gate-fallback-api-key-file=" + key)
+	for file, args := range map[string][]string{"gate: {" + keys + "}": nil, "gate: {routes: [{" + keys + "}]}": nil, "": flags} {
+		o, err := load(t, file, nil, append(args, "--gate-ignore-group-header", "--gate-allow-paths=/a,GET:/b")...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		c, err := o.Gate.config()
+		if err != nil || c.Validate() != nil {
+			t.Fatal(err, c.Validate())
+		}
+		r := append(c.Routes, gate.Route{Fallback: c.Fallback, Clients: c.Clients, Protect: c.Protect})[0]
+		got := fmt.Sprintln(r.Fallback.Targets, r.Fallback.Model, r.Fallback.Authorization(), *r.Clients, r.Protect, c.IgnoreGroupHeader, c.AllowPaths)
+		if want := "[standby https://a.example/V1] m Bearer secret {api-key 5/day 2 3 1024} true true [/a GET:/b]\n"; got != want {
+			t.Errorf("%q: got %swant %s", file, got, want)
+		}
+	}
+	for flag, want := range map[string]string{
+		"--gate-fallback=spare": "unknown target", "--gate-fallback=http://a.example": "has no TLS", "--gate-client-rate=5": "invalid rate",
+		"--gate-fallback-api-key-file=" + key + ".missing": "API key",
+	} {
+		if code, _, stderr := hanode("config", "check", "--gate-listen=127.0.0.1:0", flag); code != exitUsage || !strings.Contains(stderr, want) {
+			t.Errorf("%s: exit %d, %s", flag, code, stderr)
 		}
 	}
 }

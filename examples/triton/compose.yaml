@@ -36,6 +36,8 @@ services:
       - --listen=0.0.0.0:7001
       - --http-listen=0.0.0.0:7101
       - --gate-listen=0.0.0.0:8080
+      - --gate-protect
+      - --gate-ignore-group-header
       - --instance-kind=triton
       - --instance-target=http://127.0.0.1:8000
       - --child-stop-timeout=15s

@@ -27,7 +27,18 @@ var (
 	trafficTokens      = flag.Int("tokens", 20, "of each stream, for TestTraffic")
 	trafficProfile     = flag.String("profile", "lan", "timeouts of the nodes, for TestTraffic: wan on a machine that is busy with other things")
 	trafficSeed        = flag.Uint64("seed", 1, "of questions and victims, for TestTraffic")
+	trafficHotStandby  = flag.Bool("hot-standby", false, "turn on fallback and warming, for TestTraffic")
 )
+
+// gateConfig is a configuration file with one route. Every prompt is long enough for warming.
+func gateConfig(resume string) string {
+	if *trafficHotStandby {
+		return fmt.Sprintf("gate: {warming: {min_bytes: 1}, routes: [{resume: %q, warm: true, fallback: [standby, local]}]}", resume)
+	} else if resume != "" {
+		return fmt.Sprintf("gate: {routes: [{resume: %q}]}", resume)
+	}
+	return ""
+}
 
 // summary is the line of JSON at the end.
 type summary struct {
@@ -48,7 +59,7 @@ type summary struct {
 // is planned must cost none of them anything; of a host that is killed only what was at it may be lost, and everybody
 // whose gate lives is told.
 func TestTraffic(t *testing.T) {
-	r := newRoad(t, "vllm", "")
+	r := newRoad(t, "vllm", gateConfig(""))
 	sum := summary{
 		Streams: *trafficStreams, Rate: *trafficRate, Switchovers: *trafficSwitchovers, Failovers: *trafficFailovers, Seed: *trafficSeed,
 	}
@@ -84,7 +95,7 @@ func TestTraffic(t *testing.T) {
 			t.Errorf("%s: %d were cut without a word, %d got a wrong answer, %d were refused", p.Name, p.Sum(traffic.Cut), p.Sum(traffic.Wrong), p.Sum(traffic.Refused))
 		}
 	}
-	if sum.Twice > 0 {
+	if sum.Twice > 0 && !*trafficHotStandby { // a fallback may repeat a request
 		t.Errorf("%d requests were begun twice", sum.Twice)
 	}
 }
@@ -94,7 +105,7 @@ func TestTraffic_Resume(t *testing.T) {
 	if *trafficResume == 0 {
 		t.Skip("no killed hosts are asked for with -resumed")
 	}
-	r := newRoad(t, "vllm", "gate:\n  routes:\n    - resume: same\n")
+	r := newRoad(t, "vllm", gateConfig("same"))
 	sum := summary{Streams: *trafficStreams, Rate: *trafficRate, Resumed: *trafficResume, Seed: *trafficSeed}
 	r.begin(t, "killed hosts, resumed", "llama:1")
 	r.flows(t)
@@ -114,7 +125,7 @@ func TestTraffic_Resume(t *testing.T) {
 // TestTraffic_Rollouts moves a group to another model version under load: first to one that fails at the second
 // instance, which has to be taken back, then to one that works. Nobody notices.
 func TestTraffic_Rollouts(t *testing.T) {
-	r := newRoad(t, "ollama", "")
+	r := newRoad(t, "ollama", gateConfig(""))
 	h := hactl{t, []string{"--endpoints", strings.Join(r.endpoints(), ",")}}
 	sum := summary{Streams: *trafficStreams, Rate: *trafficRate, Seed: *trafficSeed}
 	r.begin(t, "undisturbed", "llama:1", "llama:2")

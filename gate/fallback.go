@@ -1,0 +1,187 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hastate/hastate/internal/inference"
+)
+
+// The values of Fallback.Targets other than a URL.
+const (
+	// FallbackStandby is a ready standby with the primary's model.
+	FallbackStandby = "standby"
+	// FallbackLocal is this node's own healthy instance, while there is no quorum.
+	FallbackLocal = "local"
+)
+
+// fallbackURL is a URL target's name in headerFallback and in metrics.
+const fallbackURL = "url"
+
+const (
+	// urlDelay is how long a request waits before it goes to the URL while a standby is about to take over.
+	urlDelay = 2 * time.Second
+	// standbyProbeTimeout is how long a standby's gate has to respond before the next target is tried.
+	standbyProbeTimeout = 250 * time.Millisecond
+)
+
+// Fallback says who serves a route's stateless inference requests while the primary cannot. It gives up
+// the guarantee that one server serves at a time, and such a request may run twice.
+type Fallback struct {
+	// Targets are tried in order: FallbackStandby, FallbackLocal, and last the base URL of another server.
+	Targets []string
+	// Authorization returns the Authorization header for the URL. If it is nil, none is sent.
+	Authorization func() string
+	// Model replaces the model name in requests to the URL, unless it is empty.
+	Model string
+}
+
+// URL returns the URL among the targets, or "" if there is none.
+func (f *Fallback) URL() string {
+	if f == nil || len(f.Targets) == 0 || !strings.Contains(f.Targets[len(f.Targets)-1], "://") {
+		return ""
+	}
+	return f.Targets[len(f.Targets)-1]
+}
+
+func (f *Fallback) validate() error {
+	for i, name := range f.Targets {
+		switch {
+		case strings.Contains(name, "://") && i < len(f.Targets)-1:
+			return errors.New("a URL is the last resort: list at most one, at the end")
+		case strings.Contains(name, "://"):
+			return validateFallbackURL(name)
+		case name != FallbackStandby && name != FallbackLocal:
+			return fmt.Errorf("unknown target %q: use %s, %s or a URL such as https://api.example.org/v1", name, FallbackStandby, FallbackLocal)
+		case slices.Contains(f.Targets[:i], name):
+			return fmt.Errorf("%s is listed twice", name)
+		}
+	}
+	if f.Authorization != nil || f.Model != "" {
+		return errors.New("an API key or model name needs a URL among the targets")
+	} else if len(f.Targets) == 0 {
+		return errors.New("there is no target")
+	}
+	return nil
+}
+
+// fallbackState is what a request that may fall back remembers between attempts.
+type fallbackState struct {
+	// failed is when each target last failed.
+	failed map[target]time.Time
+	// url is whether the URL may be tried. A request goes there at most once.
+	url bool
+}
+
+// allowFallback lets a client's request on a route with a fallback use it, if the request is stateless.
+func (x *exchange) allowFallback(r *http.Request) {
+	if r.Header.Get("Upgrade") == "" && inference.Stateless(r.Method, x.upstreamPath(r)) {
+		looped := slices.ContainsFunc(r.Header["Via"], func(via string) bool { return strings.Contains(via, viaFallback) })
+		x.idempotent, x.fallback = true, &fallbackState{url: r.Method == http.MethodPost && !x.grpc && !looped}
+	}
+}
+
+// avoid notes that a target has failed, so that the next attempts prefer the others.
+func (s *fallbackState) avoid(t target) {
+	if s.failed == nil {
+		s.failed = map[target]time.Time{}
+	}
+	t.silent = false
+	s.failed[t], s.url = time.Now(), s.url && t.fallback != fallbackURL
+}
+
+// avoids reports whether a target failed a moment ago.
+func (s *fallbackState) avoids(t target) bool { return time.Since(s.failed[t]) < dying }
+
+// choose finds where a request is to go now. The failure says why nowhere.
+func (g *Gate) choose(x *exchange) (target, *failure) {
+	t, f := g.chooseRegular(x)
+	if x.fallback == nil || f != nil && f.final {
+		return t, f
+	}
+	t.silent = t.silent && !g.quickKnocks.answered(t.node)
+	if f == nil && !t.silent && !x.fallback.avoids(t) {
+		return t, nil
+	}
+	// Another model cannot continue a stream. A late renewal alone does not justify the URL.
+	state, lost := *x.fallback, t.silent && g.quickKnocks.unresponsive(t.node)
+	state.url = state.url && x.stream == nil && (lost || !t.silent)
+	overdue := lost || !x.until.IsZero() && g.cfg.Limits.HoldTime-time.Until(x.until) >= urlDelay
+	if other, ok := g.fallbackTarget(&x.Route, state, overdue); ok {
+		return other, nil
+	}
+	return t, f
+}
+
+// fallbackTarget returns the first usable target of a route. Unless the primary is overdue, the URL is not
+// used while the cluster can elect a successor: a switchover must not send prompts elsewhere.
+func (g *Gate) fallbackTarget(r *Route, s fallbackState, overdue bool) (target, bool) {
+	b, standbys := g.beside[r.Group], g.candidates(r.Group)
+	quorum := g.cfg.Quorum == nil || g.cfg.Quorum()
+	for _, name := range r.Fallback.Targets {
+		switch name {
+		case FallbackStandby:
+			for _, node := range standbys {
+				t, usable := target{node: node, fallback: name}, !g.quickKnocks.unresponsive(node)
+				if node == g.cfg.Node {
+					t, usable = target{beside: b, fallback: name}, b.acceptsFallback()
+				}
+				if usable && !s.avoids(t) {
+					return t, true
+				}
+			}
+		case FallbackLocal:
+			if t := (target{beside: b, fallback: name}); !quorum && b.acceptsFallback() && !s.avoids(t) {
+				return t, true
+			}
+		default:
+			return target{fallback: fallbackURL}, s.url && (overdue || !quorum || len(standbys) == 0)
+		}
+	}
+	return target{}, false
+}
+
+// acceptsFallback reports whether there is an instance that can serve a request without a lease.
+func (b *beside) acceptsFallback() bool {
+	return b != nil && b.Ready() && (b.Available == nil || b.Available())
+}
+
+// probeStandby checks that a standby's gate responds before it gets a request. Its host may have been lost
+// together with the primary's.
+func (g *Gate) probeStandby(ctx context.Context, node string) error {
+	if g.quickKnocks.answered(node) {
+		return nil
+	}
+	return g.probeWithin(ctx, node, standbyProbeTimeout)
+}
+
+// probeWithin probes a node's gate, and records a timeout as a failure.
+func (g *Gate) probeWithin(ctx context.Context, node string, timeout time.Duration) error {
+	return g.quickKnocks.ask(ctx, node, func(ctx context.Context, node string) error {
+		ctx, cancel := context.WithTimeout(ctx, cmp.Or(g.cfg.probeTimeout, timeout))
+		defer cancel()
+		return g.far.probe(ctx, node)
+	})
+}
+
+// markFallback tells the client that a response is from a fallback target.
+func (g *Gate) markFallback(x *exchange, t target, res *http.Response) {
+	res.Header.Set(headerFallback, t.fallback)
+	g.metrics.fallbacks.WithLabelValues(x.label(), t.fallback, "served").Inc()
+}
+
+// name is the node of a target, for logs and traces.
+func (t target) name(self string) string {
+	if t.fallback == fallbackURL {
+		return "fallback URL"
+	}
+	return cmp.Or(t.node, self)
+}

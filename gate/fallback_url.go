@@ -1,0 +1,136 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+)
+
+// viaFallback marks a request to a fallback URL. If the URL is another gate, that one does not send it to its
+// own URL, so two clusters can back each other up without a loop.
+const viaFallback = "1.1 hastate-fallback"
+
+// Only these headers pass between a client and the fallback URL. Any other may hold a credential or
+// describe the cluster or the operator's account.
+var (
+	urlRequestHeaders  = []string{"Content-Type", "Content-Encoding", "Accept", "Anthropic-Version"}
+	urlResponseHeaders = []string{"Content-Type", "Content-Encoding", "Content-Length", "Cache-Control"}
+)
+
+// validateFallbackURL does not quote the URL, which may contain a secret.
+func validateFallbackURL(text string) error {
+	switch u, err := url.Parse(text); {
+	case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "":
+		return errors.New("invalid URL: write it as https://api.example.org/v1")
+	case u.User != nil || u.RawQuery != "" || u.Fragment != "":
+		return errors.New("the URL must not contain credentials, a query or a fragment: put the key in an API key file")
+	}
+	return nil
+}
+
+func newURLTransport() *http.Transport {
+	return &http.Transport{
+		Proxy: http.ProxyFromEnvironment, DialContext: (&net.Dialer{Timeout: dialTimeout}).DialContext, TLSHandshakeTimeout: dialTimeout,
+		DisableCompression: true, IdleConnTimeout: instanceIdle, MaxIdleConnsPerHost: idleConnections,
+	}
+}
+
+// sendToURL makes an attempt at the fallback URL. If that cannot serve, the request keeps waiting for a primary.
+func (g *Gate) sendToURL(ctx context.Context, x *exchange, t target, out *http.Request) (*http.Response, *failure) {
+	req, err := g.urlRequest(ctx, x, out)
+	if err != nil {
+		return nil, failureIf(true, "the request cannot be sent to the fallback URL: "+err.Error())
+	}
+	res, err := g.external.RoundTrip(req)
+	if err == nil && !isForClient(res.StatusCode) {
+		_ = res.Body.Close() // it may quote the operator's key
+		err = errors.New("status " + res.Status)
+	}
+	if err != nil {
+		if ctx.Err() == nil {
+			g.urlWarning.Do(func() {
+				g.log.Warn("request to the fallback URL failed", "group", x.Group, "host", req.URL.Host, "error", err)
+			})
+		}
+		return nil, &failure{status: http.StatusBadGateway, started: res == nil && failed(err).started, reason: "the fallback URL failed", cause: err}
+	}
+	if err := x.take(nil); err != nil {
+		_ = res.Body.Close()
+		return nil, failed(err)
+	}
+	res.Header, res.Trailer = copyHeaders(res.Header, urlResponseHeaders), nil
+	return g.answered(ctx, x, t, res), nil
+}
+
+// isForClient reports whether a status of the fallback URL is a result or the client's own error.
+func isForClient(status int) bool {
+	return status/100 == 2 || slices.Contains([]int{http.StatusBadRequest, http.StatusRequestEntityTooLarge, http.StatusUnprocessableEntity}, status)
+}
+
+func copyHeaders(from http.Header, names []string) http.Header {
+	to := http.Header{}
+	for _, name := range names {
+		if values, ok := from[name]; ok {
+			to[name] = values
+		}
+	}
+	return to
+}
+
+// urlRequest builds a request from the client's path and body. It omits the query, which may hold a key.
+func (g *Gate) urlRequest(ctx context.Context, x *exchange, out *http.Request) (*http.Request, error) {
+	base := strings.TrimSuffix(x.Fallback.URL(), "/")
+	path := (&url.URL{Path: out.URL.Path}).EscapedPath()
+	if strings.HasPrefix(path, "/v1/") {
+		base = strings.TrimSuffix(base, "/v1") // SDKs take a base URL that includes it
+	}
+	req, err := http.NewRequestWithContext(ctx, out.Method, base+path, http.NoBody)
+	if err != nil {
+		return nil, err
+	}
+	req.Header = copyHeaders(out.Header, urlRequestHeaders)
+	req.Header.Set("Via", viaFallback)
+	if x.Fallback.Authorization != nil {
+		authorization := x.Fallback.Authorization()
+		req.Header.Set("Authorization", authorization)
+		if strings.HasPrefix(path, "/v1/messages") {
+			req.Header.Set("X-Api-Key", strings.TrimPrefix(authorization, "Bearer "))
+		}
+	}
+	if x.body == nil {
+		return req, nil
+	}
+	// The whole body is buffered first, so the request can still go to a primary if the URL fails.
+	for !x.body.ended.Load() && x.body.readMore() { //nolint:revive // readMore does the work
+	}
+	body, ok := x.body.whole(out.ContentLength)
+	if !ok {
+		return nil, errNotKept
+	}
+	if x.Fallback.Model != "" {
+		if body, err = withModel(body, x.Fallback.Model); err != nil {
+			return nil, err
+		}
+	}
+	req.Body, req.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
+	return req, nil
+}
+
+// withModel sets the model of a JSON request.
+func withModel(body []byte, model string) ([]byte, error) {
+	var fields map[string]json.RawMessage
+	if json.Unmarshal(body, &fields) != nil || fields == nil {
+		return nil, errors.New("the model name can only be replaced in a JSON object")
+	}
+	fields["model"] = jsonLine(model)
+	return json.Marshal(fields)
+}

@@ -1,0 +1,53 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/hastate/hastate/internal/inference"
+)
+
+// allRoutes returns the configured routes followed by the default route.
+func (s *Settings) allRoutes() []Route {
+	routes := append(slices.Clone(s.Routes), s.defaultRoute(""))
+	for i := range routes {
+		routes[i].Group = cmp.Or(routes[i].Group, s.Group)
+	}
+	return routes
+}
+
+// validateOptions checks the fallback, client limits and path rule of each route.
+func (s *Settings) validateOptions() error {
+	var errs []error
+	protected := false
+	for i, r := range s.allRoutes() {
+		name := fmt.Sprint("route ", i)
+		if i == len(s.Routes) {
+			name = "the default route"
+		} else if r.Host == "" && strings.Trim(r.Path, "/") == "" && (s.Warm || s.Fallback != nil || s.Clients != nil) {
+			errs = append(errs, fmt.Errorf("gate: %s matches every request, so warm, fallback and client limits of the default route have no effect: set them in %[1]s", name))
+		}
+		if r.Fallback != nil {
+			if err := r.Fallback.validate(); err != nil {
+				errs = append(errs, fmt.Errorf("gate: fallback of %s: %w", name, err))
+			}
+		}
+		if r.Clients != nil {
+			if _, err := r.Clients.newTable(s); err != nil {
+				errs = append(errs, fmt.Errorf("gate: client limits of %s: %w", name, err))
+			}
+		}
+		protected = protected || r.Protect
+	}
+	if _, err := inference.Parse(s.AllowPaths...); err != nil {
+		errs = append(errs, fmt.Errorf("gate: allowed paths: %w", err))
+	} else if len(s.AllowPaths) > 0 && !protected {
+		errs = append(errs, errors.New("gate: allowed paths have no effect without protect: turn it on, or remove them"))
+	}
+	return errors.Join(errs...)
+}

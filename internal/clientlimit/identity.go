@@ -1,0 +1,77 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clientlimit
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"golang.org/x/net/http/httpguts"
+)
+
+// id is the hash of what identifies a client, so the table holds no secret and its entries have a fixed size.
+type id [sha256.Size]byte
+
+// parseKey returns the function that reads a client's name from its request's headers.
+func parseKey(key string) (func(http.Header) string, error) {
+	kind, name, _ := strings.Cut(key, ":")
+	switch kind, name = strings.ToLower(strings.TrimSpace(kind)), strings.TrimSpace(name); {
+	case key == "", kind == "address" && name == "":
+		return func(http.Header) string { return "" }, nil
+	case (kind == "api-key" || kind == "api_key") && name == "":
+		return apiKey, nil
+	case kind == "header" && httpguts.ValidHeaderFieldName(name):
+		return func(h http.Header) string { return strings.Join(h.Values(name), ",") }, nil
+	}
+	return nil, fmt.Errorf("invalid client key %q: use address, api-key or header:NAME", key)
+}
+
+// apiKey returns the key in the OpenAI or Anthropic form, without the scheme, whose spelling may vary.
+func apiKey(h http.Header) string {
+	if words := strings.Fields(h.Get("Authorization")); len(words) > 0 {
+		return words[len(words)-1]
+	}
+	return h.Get("X-Api-Key")
+}
+
+// identify returns the client of a request. One without a name is identified by its address.
+func (t *Table) identify(r *http.Request) id {
+	if name := t.name(r.Header); name != "" {
+		return sha256.Sum256([]byte("name " + name))
+	}
+	addr := address(r, t.cfg.Trusted)
+	if addr.Is6() {
+		const hostPrefix = 64 // a host can use any address in its /64
+		addr = netip.PrefixFrom(addr, hostPrefix).Masked().Addr()
+	}
+	return sha256.Sum256(addr.AppendTo([]byte("address ")))
+}
+
+// address returns the last address before the trusted proxies. The client may have written anything to
+// the left of it in X-Forwarded-For.
+func address(r *http.Request, trusted []netip.Prefix) netip.Addr {
+	addr := parseAddr(r.RemoteAddr)
+	hops := strings.Join(r.Header.Values("X-Forwarded-For"), ",")
+	for slices.ContainsFunc(trusted, func(p netip.Prefix) bool { return p.Contains(addr) }) {
+		comma := strings.LastIndexByte(hops, ',')
+		previous := parseAddr(strings.TrimSpace(hops[comma+1:]))
+		if !previous.IsValid() {
+			break
+		}
+		addr, hops = previous, hops[:max(comma, 0)]
+	}
+	return addr
+}
+
+// parseAddr reads an IP address with or without a port. The result is invalid if text is neither.
+func parseAddr(text string) netip.Addr {
+	addr, _ := netip.ParseAddr(text)
+	if withPort, err := netip.ParseAddrPort(text); err == nil {
+		addr = withPort.Addr()
+	}
+	return addr.Unmap().WithZone("")
+}

@@ -1,0 +1,162 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package clientlimit limits the request rate and concurrency of each client of an HTTP server, and
+// its share of a queue.
+package clientlimit
+
+import (
+	"cmp"
+	"container/list"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/time/rate"
+)
+
+// maxIdle is how many clients without a request in progress a table remembers.
+const maxIdle = 1 << 16
+
+// Config are the limits of each client. Zero fields set no limit.
+type Config struct {
+	// Key identifies a client: address (the default), api-key or header:NAME.
+	Key string
+	// Rate is a count per period, such as 100/s. Burst defaults to that count.
+	Rate  string
+	Burst int
+	// Concurrent limits the requests in progress.
+	Concurrent int
+	// Trusted are the proxies whose X-Forwarded-For identifies the client.
+	Trusted []netip.Prefix
+}
+
+// Table tracks clients. It is safe for concurrent use.
+type Table struct {
+	cfg   Config
+	name  func(http.Header) string
+	limit rate.Limit
+
+	// mu guards all below, and the running and idle fields of clients.
+	mu      sync.Mutex
+	clients map[id]*Client
+	// idle are the clients without a request in progress, least recently used first.
+	idle list.List
+}
+
+// Client is a client with a request in progress.
+type Client struct {
+	table   *Table
+	id      id
+	bucket  *rate.Limiter // nil without a rate
+	running int
+	idle    *list.Element
+	queued  atomic.Int64
+}
+
+// Refusal is why a request was not admitted.
+type Refusal struct {
+	// Limit is rate or concurrent.
+	Limit, Reason string
+	RetryAfter    time.Duration
+}
+
+// New validates cfg and returns an empty table.
+func New(cfg Config) (*Table, error) {
+	name, err := parseKey(cfg.Key)
+	t := &Table{cfg: cfg, name: name, clients: map[id]*Client{}}
+	switch {
+	case err != nil:
+		return nil, err
+	case cfg.Burst < 0 || cfg.Concurrent < 0:
+		return nil, errors.New("burst and concurrent must not be negative: omit them for no limit")
+	case cfg.Rate == "" && cfg.Burst > 0:
+		return nil, errors.New("a burst needs a rate, such as 100/s")
+	case cfg.Rate == "":
+		return t, nil
+	}
+	count, period, err := parseRate(cfg.Rate)
+	if err != nil {
+		return nil, err
+	}
+	t.limit, t.cfg.Burst = rate.Limit(float64(count)/period.Seconds()), cmp.Or(cfg.Burst, count)
+	return t, nil
+}
+
+// Admit counts a request against its client's limits. Unless it is refused, the caller must call
+// Client.Done when the request ends. A refused request uses none of the client's rate.
+func (t *Table) Admit(r *http.Request, now time.Time) (*Client, *Refusal) {
+	key := t.identify(r)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	c := t.clients[key]
+	if c == nil {
+		c = &Client{table: t, id: key}
+		if t.limit > 0 {
+			c.bucket = rate.NewLimiter(t.limit, t.cfg.Burst)
+		}
+		t.clients[key] = c
+	}
+	if t.cfg.Concurrent > 0 && c.running >= t.cfg.Concurrent {
+		return nil, &Refusal{"concurrent", fmt.Sprintf("this client already has %d requests in progress", c.running), time.Second}
+	}
+	if c.bucket != nil && !c.bucket.AllowN(now, 1) {
+		if c.idle != nil {
+			t.idle.MoveToBack(c.idle) // eviction would refill its bucket
+		}
+		wait := time.Duration((1 - c.bucket.TokensAt(now)) / float64(t.limit) * float64(time.Second))
+		return nil, &Refusal{"rate", "this client exceeded the rate limit of " + t.cfg.Rate, wait}
+	}
+	if c.running++; c.idle != nil {
+		t.idle.Remove(c.idle)
+		c.idle = nil
+	}
+	return c, nil
+}
+
+// Len returns the number of clients in the table.
+func (t *Table) Len() int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(t.clients)
+}
+
+// Done ends a request that Admit counted.
+func (c *Client) Done() {
+	t := c.table
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch c.running--; {
+	case c.running > 0:
+	case c.bucket == nil:
+		delete(t.clients, c.id)
+	default:
+		if c.idle = t.idle.PushBack(c); t.idle.Len() > maxIdle {
+			delete(t.clients, t.idle.Remove(t.idle.Front()).(*Client).id)
+		}
+	}
+}
+
+// Running returns the number of the client's requests in progress.
+func (c *Client) Running() int {
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
+	return c.running
+}
+
+// Enqueue takes a place in a shared queue that has free places left, unless the client already has that
+// many. So one client gets at most half of the queue, and each of n greedy clients about 1/(n+1).
+// If it reports true, the caller must call Dequeue.
+func (c *Client) Enqueue(free int64) bool {
+	if c.queued.Add(1) > free {
+		c.Dequeue()
+		return false
+	}
+	return true
+}
+
+// Dequeue returns the place that Enqueue took.
+func (c *Client) Dequeue() { c.queued.Add(-1) }

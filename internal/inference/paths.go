@@ -1,0 +1,140 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package inference recognizes the inference requests of model servers by method and path.
+//
+// It is an allowlist. Servers differ in how they normalize a path, so a list of administrative
+// endpoints would have to foresee every spelling. Here an unusual spelling matches nothing.
+package inference
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+)
+
+// stateless are the requests that any server with the same model can serve, any number of times.
+var stateless = mustParse(
+	// OpenAI and Anthropic APIs
+	"POST /v1/chat/completions", "POST /v1/completions", "POST /v1/embeddings", "POST /v1/rerank", "POST /v1/reranking",
+	"POST /v1/score", "POST /v1/audio/transcriptions", "POST /v1/audio/translations", "POST /v1/audio/speech",
+	"POST /v1/messages", "POST /v1/messages/count_tokens", "POST /v1/tokenize", "POST /v1/detokenize",
+	"GET /v1/models", "GET /v1/models/**",
+	// vLLM, SGLang, llama.cpp and TGI
+	"POST /chat/completions", "POST /completions", "POST /completion", "POST /infill", "POST /embedding", "POST /embeddings",
+	"POST /rerank", "POST /reranking", "POST /v2/rerank", "POST /score", "POST /pooling", "POST /classify", "POST /encode",
+	"POST /tokenize", "POST /detokenize", "POST /apply-template", "POST /generate", "POST /generate_stream", "GET /models",
+	// Ollama
+	"POST /api/chat", "POST /api/generate", "POST /api/embed", "POST /api/embeddings", "POST /api/show", "GET /api/tags", "GET /api/version",
+	// Open Inference Protocol (Triton, MLServer)
+	"GET /v2", "GET /v2/models/*", "GET /v2/models/*/config", "GET /v2/models/*/versions/*", "GET /v2/models/*/versions/*/config",
+	"POST /v2/models/*/infer", "POST /v2/models/*/generate", "POST /v2/models/*/generate_stream",
+	"POST /v2/models/*/versions/*/infer", "POST /v2/models/*/versions/*/generate", "POST /v2/models/*/versions/*/generate_stream",
+	oip+"ModelInfer", oip+"ModelMetadata", oip+"ModelConfig", oip+"ServerMetadata",
+	// TorchServe
+	"POST /predictions/*", "POST /predictions/*/*", "PUT /predictions/*", "PUT /predictions/*/*", "POST /explanations/*", torchServe+"Predictions",
+)
+
+// bound are the other requests of inference clients. They keep state on one server or describe it.
+var bound = mustParse(
+	"POST /v1/responses", "POST /responses", "GET /v1/responses/**", "POST /v1/responses/*/cancel", "POST /v1/responses/input_tokens",
+	"GET /v1/realtime", "POST /invocations", "POST /v2/models/*/infer_stream",
+	oip+"ModelStreamInfer", torchServe+"StreamPredictions",
+	"GET /", "GET /health", "GET /v1/health", "GET /ping", "GET /version", "GET /info", "GET /props", "GET /api/ps",
+	"GET /model_info", "GET /get_model_info", "GET /v2/health/live", "GET /v2/health/ready",
+	"GET /v2/models/*/ready", "GET /v2/models/*/versions/*/ready",
+	oip+"ServerLive", oip+"ServerReady", oip+"ModelReady", torchServe+"Ping",
+	"POST /grpc.health.v1.Health/Check", "POST /grpc.health.v1.Health/Watch",
+)
+
+const (
+	oip        = "POST /inference.GRPCInferenceService/"
+	torchServe = "POST /org.pytorch.serve.grpc.inference.InferenceAPIsService/"
+)
+
+// Stateless reports whether any server with the same model can serve a request, also twice. path is
+// percent-decoded.
+func Stateless(method, path string) bool { return stateless.match(method, path) }
+
+// Allowed reports whether a request is inference, a related read, or one of extra. path is
+// percent-decoded.
+func Allowed(method, path string, extra Rules) bool {
+	return stateless.match(method, path) || bound.match(method, path) || extra.match(method, path)
+}
+
+var methods = []string{http.MethodGet, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete}
+
+// Rules is a set of request patterns.
+type Rules []rule
+
+type rule struct {
+	method   string // empty matches any
+	segments []string
+}
+
+// Parse reads patterns of the form "[METHOD:]/path" or "METHOD /path". In the path, * is one segment and a final **
+// is one or more.
+func Parse(patterns ...string) (Rules, error) {
+	var rules Rules
+	for _, pattern := range patterns {
+		method, path, hasPath := strings.Cut(pattern, "/")
+		method = strings.Trim(method, ": ")
+		segments, ok := split("/" + path)
+		ok = ok && hasPath && (method == "" || slices.Contains(methods, strings.ToUpper(method)))
+		for i, s := range segments {
+			ok = ok && (!strings.Contains(s, "*") || s == "*" || s == "**" && i == len(segments)-1)
+		}
+		if !ok {
+			return nil, fmt.Errorf("invalid path pattern %q: write it as /predict, POST:/models/*/run or GET:/ui/**", pattern)
+		}
+		rules = append(rules, rule{strings.ToUpper(method), segments})
+	}
+	return rules, nil
+}
+
+func mustParse(patterns ...string) Rules {
+	rules, err := Parse(patterns...)
+	if err != nil {
+		panic(err)
+	}
+	return rules
+}
+
+// split returns the segments of a path. It reports false if a server might normalize the path to
+// another: by resolving dot segments, merging slashes, decoding it again or removing parameters.
+func split(path string) ([]string, bool) {
+	rest, ok := strings.CutPrefix(path, "/")
+	if !ok || rest == "" {
+		return nil, ok
+	}
+	if strings.ContainsFunc(rest, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`%\;?#`, r) }) {
+		return nil, false
+	}
+	segments := strings.Split(rest, "/")
+	return segments, !slices.ContainsFunc(segments, func(s string) bool { return strings.Trim(s, ".") == "" })
+}
+
+func (rules Rules) match(method, path string) bool {
+	segments, ok := split(path)
+	if method == http.MethodHead {
+		method = http.MethodGet
+	}
+	return ok && slices.ContainsFunc(rules, func(r rule) bool {
+		// A browser's CORS preflight precedes a request with any method.
+		return (r.method == "" || r.method == method || method == http.MethodOptions) && r.matchPath(segments)
+	})
+}
+
+func (r rule) matchPath(segments []string) bool {
+	for i, want := range r.segments {
+		switch {
+		case i == len(segments):
+			return false
+		case want == "**":
+			return true
+		case want != "*" && want != segments[i]:
+			return false
+		}
+	}
+	return len(segments) == len(r.segments)
+}

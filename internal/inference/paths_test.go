@@ -1,0 +1,46 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package inference
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestRequests_AreClassified(t *testing.T) {
+	extra := mustParse("/metrics", "post:/app/*/run", "GET /ui/**")
+	for want, requests := range map[string][]string{
+		"stateless": {
+			"POST /v1/chat/completions", "OPTIONS /v1/chat/completions", "HEAD /v1/models", "GET /v1/models/org/llama:8b", "POST /api/generate",
+			"POST /v2/models/m/versions/2/infer", "POST /inference.GRPCInferenceService/ModelInfer",
+		},
+		"allowed": {
+			"POST /v1/responses", "GET /", "GET /health", "POST /inference.GRPCInferenceService/ModelStreamInfer",
+			"PUT /metrics", "POST /app/a/run", "GET /ui/a/b",
+		},
+		"refused": {
+			"POST /sleep", "POST /pause", "GET /flush_cache", "POST /v1/load_lora_adapter", "POST /api/pull", "DELETE /api/delete",
+			"DELETE /v1/models/m", "POST /props", "POST /models/unload", "POST /v2/repository/models/m/unload", "POST /v2/models/m/trace/setting",
+			"POST /inference.GRPCInferenceService/RepositoryModelUnload", "POST /v1/threads/t/messages", "post /v1/completions",
+			"GET /v1/models/../../flush_cache", "GET /v1/models/..;/x", `GET /v1/models/..\x`, "GET /v1/models/%2e%2e/x", "GET /v1/models//x",
+			"GET /v1/models/x\x00", "GET /v1/models/．．/x", "POST /v2/models/x?/infer", "POST /v1/completions/", "OPTIONS *", "GET ",
+			"GET /app/a/run", "POST /app/a/b/run", "GET /ui",
+		},
+	} {
+		for _, request := range requests {
+			method, path, _ := strings.Cut(request, " ")
+			got := map[[2]bool]string{{true, true}: "stateless", {false, true}: "allowed", {false, false}: "refused"}[[2]bool{Stateless(method, path), Allowed(method, path, extra)}]
+			if got != want {
+				t.Errorf("%q is %s, want %s", request, got, want)
+			}
+		}
+	}
+}
+
+func TestParse_RefusesPatternsThatCannotMatch(t *testing.T) {
+	for _, pattern := range []string{"", "POST", "app/run", "/a/", "/a/../b", "/**/a", "/a*", "/a%20b", "FETCH:/a"} {
+		if _, err := Parse(pattern); err == nil {
+			t.Errorf("%q was accepted", pattern)
+		}
+	}
+}
