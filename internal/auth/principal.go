@@ -98,3 +98,21 @@ func (p Principal) NamesNode(id string) bool {
 func (p Principal) InGroup(group string) bool {
 	return len(p.Groups) == 0 || slices.Contains(p.Groups, group)
 }
+
+// HasNodeRole reports whether cert, which may be nil, has the role node.
+func HasNodeRole(cert *x509.Certificate) bool {
+	if cert == nil {
+		return false
+	}
+	p, err := FromCertificate(cert)
+	return err == nil && p.Role == Node
+}
+
+// CheckNodeRole returns an error if peers would refuse a node's certificate because of its role.
+func CheckNodeRole(cert *x509.Certificate) error {
+	p, err := FromCertificate(cert)
+	if err == nil && p.Role != Node && p.Role != NoRole {
+		return fmt.Errorf("it has the role %s, but a node needs the role node", p.Role)
+	}
+	return err
+}
