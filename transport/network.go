@@ -11,6 +11,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/hastate/hastate/internal/retry"
 )
 
 // Network is a faulty network for tests: the FaultHook of all nodes of one
@@ -219,14 +221,7 @@ func linger(ctx context.Context, d time.Duration) error {
 	if d == 0 {
 		return nil
 	}
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return status.FromContextError(ctx.Err()).Err()
-	}
+	return status.FromContextError(retry.Sleep(ctx, d)).Err()
 }
 
 // Before implements FaultHook.

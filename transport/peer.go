@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/keepalive"
 
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -222,14 +223,7 @@ func (p *peer) park(ctx context.Context, kind int) error {
 		if serving && !unreachable {
 			return nil
 		}
-		timer := time.NewTimer(interval)
-		select {
-		case <-wake:
-		case <-timer.C:
-		case <-ctx.Done():
-		}
-		timer.Stop()
-		if serving && ctx.Err() == nil {
+		if err := retry.SleepOrWake(ctx, interval, wake); err == nil && serving {
 			p.ready(ctx, kind)
 			return nil
 		}

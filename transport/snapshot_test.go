@@ -17,6 +17,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate/internal/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -354,7 +355,7 @@ type pauses struct{ n int }
 func (p *pauses) Write(b []byte) (int, error) {
 	if p.n += len(b); p.n >= 1<<20 {
 		p.n = 0
-		<-time.After(200 * time.Millisecond)
+		wait.Elapse(200 * time.Millisecond)
 	}
 	return len(b), nil
 }
