@@ -23,7 +23,6 @@ import (
 	"github.com/hastate/hastate/internal/api"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/coordinate"
-	"github.com/hastate/hastate/internal/dataconn"
 	"github.com/hastate/hastate/internal/datadir"
 	"github.com/hastate/hastate/internal/discovery"
 	"github.com/hastate/hastate/internal/diskerr"
@@ -32,6 +31,7 @@ import (
 	"github.com/hastate/hastate/internal/propose"
 	"github.com/hastate/hastate/internal/raftnode"
 	"github.com/hastate/hastate/internal/readindex"
+	"github.com/hastate/hastate/internal/rpc"
 	"github.com/hastate/hastate/internal/tasks"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
@@ -77,8 +77,7 @@ type Node struct {
 
 	listener, httpListener net.Listener
 	gateListener           net.Listener
-	grpcServer             *grpc.Server
-	dataConnections        dataconn.Desk
+	grpcServer             *rpc.Server
 	httpServer             *http.Server
 
 	// coordinator is nil unless this node leads. nominations is the one counter of all coordinators.
@@ -270,7 +269,7 @@ func (n *Node) Run(ctx context.Context) error {
 }
 
 func (n *Node) serveGRPC(context.Context) error {
-	if err := n.grpcServer.Serve(&evicting{Listener: n.listener, most: maxConnections(), log: n.log, port: "gRPC"}); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
+	if err := n.grpcServer.Serve(n.listener); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
 		return err
 	}
 	return nil
@@ -279,7 +278,7 @@ func (n *Node) serveGRPC(context.Context) error {
 func (n *Node) serveHTTP(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() { _ = n.httpServer.Close() })
 	defer stop()
-	if err := n.httpServer.Serve(&evicting{Listener: n.httpListener, most: maxProbes, log: n.log, port: "HTTP"}); err != nil && !errors.Is(err, http.ErrServerClosed) {
+	if err := n.httpServer.Serve(rpc.LimitConnections(n.httpListener, maxProbes, "HTTP", n.log)); err != nil && !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil

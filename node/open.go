@@ -8,9 +8,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/reflection"
 
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/instance"
@@ -22,6 +19,7 @@ import (
 	"github.com/hastate/hastate/internal/propose"
 	"github.com/hastate/hastate/internal/raftnode"
 	"github.com/hastate/hastate/internal/readindex"
+	"github.com/hastate/hastate/internal/rpc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
 )
@@ -65,13 +63,6 @@ func (n *Node) hello() *pb.HelloRequest { return n.discovery.Introduce() }
 
 func (n *Node) greetSoon() { n.discovery.GreetSoon() }
 
-// maxStreams bounds the calls under way on one client connection.
-const maxStreams = 4096
-
-// streamWorkers are the goroutines that gRPC keeps for calls; further calls get their own, whose stack has to grow each time.
-// A stream keeps one for as long as it lasts.
-const streamWorkers = 128
-
 // openServices assembles what is above Raft, and the servers of both ports.
 func (n *Node) openServices() error {
 	n.peers = &peers{n}
@@ -88,25 +79,19 @@ func (n *Node) openServices() error {
 	if n.services, err = api.New(api.Config{
 		NodeID: n.cfg.NodeID, Version: n.cfg.Version, Profile: n.cfg.Profile, State: state{n.machine}, Proposer: n.proposer,
 		Reader: n.reads, Raft: n.raft, Log: n.dir.Log, Peers: n.transport, Groups: groups{n}, Membership: n.discovery.Membership(n.members),
-		Snapshots: archives{n}, DataConnections: &n.dataConnections, Greeter: n.discovery, Holders: holders{n}, Clock: n.cfg.Clock, Address: n.discovery.AddressOf,
+		Snapshots: archives{n}, Greeter: n.discovery, Holders: holders{n}, Clock: n.cfg.Clock, Address: n.discovery.AddressOf,
 		InTouch: n.inTouch, Current: n.shownNew, Problems: n.Problems, OtherProfiles: n.discovery.OtherProfiles,
 		CheckRoutes: n.checkRoutes, Ineligible: n.unusableStandby, SilenceCause: n.discovery.SilenceCause, Suspended: n.discovery.Suspended,
 		HasGate: n.hasGate, ClientIdle: fsm.ClientIdle, Logger: n.log,
 	}); err != nil {
 		return err
 	}
-	opts := append(transport.ServerOptions(), api.ServerOption(),
-		grpc.MaxConcurrentStreams(maxStreams), grpc.WaitForHandlers(true), grpc.NumStreamWorkers(streamWorkers),
-		grpc.ChainUnaryInterceptor(n.admitUnary, n.transport.UnaryServerInterceptor(), n.services.UnaryInterceptor()),
-		grpc.ChainStreamInterceptor(n.admitStream, n.transport.StreamServerInterceptor(), n.services.StreamInterceptor()))
-	creds := n.cfg.ServerTLS
-	if creds == nil {
-		creds = insecure.NewCredentials()
-	}
-	n.grpcServer = grpc.NewServer(append(opts, grpc.Creds(n.dataConnections.Credentials(creds)))...)
+	n.grpcServer = rpc.NewServer(rpc.Config{
+		NodeID: n.cfg.NodeID, Credentials: n.cfg.ServerTLS, Options: transport.ServerOptions(), API: n.services, Logger: n.log,
+		CheckSuspended: n.discovery.CheckSuspended, CheckAdmitted: n.discovery.CheckAdmitted, CheckPeer: n.transport.CheckIncoming,
+	})
 	n.transport.Register(n.grpcServer)
 	n.services.Register(n.grpcServer)
-	reflection.Register(n.grpcServer)
 	n.metrics = newMetrics(n)
 	n.httpServer = newHTTPServer(n.handler())
 	return nil

@@ -17,11 +17,10 @@ import (
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/dataconn"
 	"github.com/hastate/hastate/internal/logstore"
+	"github.com/hastate/hastate/internal/rpc"
 	"github.com/hastate/hastate/internal/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -282,7 +281,7 @@ func TestArchive_LeaderLostInARestore(t *testing.T) {
 // save reads a whole archive from one member.
 func save(t *testing.T, m *Member) []byte {
 	t.Helper()
-	archive, err := dataconn.SaveSnapshot(within(t), dial(t, m), insecure.NewCredentials(), pb.ReadLevel_READ_LEVEL_LINEARIZABLE)
+	archive, err := rpc.SaveSnapshot(within(t), dial(t, m), pb.ReadLevel_READ_LEVEL_LINEARIZABLE)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -471,7 +470,7 @@ func TestArchive_OfTheOnlySurvivor(t *testing.T) {
 		}
 	}
 	survivor.Start()
-	archive, err := dataconn.SaveSnapshot(within(t), dial(t, survivor), insecure.NewCredentials(), pb.ReadLevel_READ_LEVEL_LOCAL)
+	archive, err := rpc.SaveSnapshot(within(t), dial(t, survivor), pb.ReadLevel_READ_LEVEL_LOCAL)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -18,8 +18,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/dataconn"
 	"github.com/hastate/hastate/internal/fsutil"
+	"github.com/hastate/hastate/internal/rpc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -88,14 +88,10 @@ func (a *app) saveSnapshot(cmd *cobra.Command, path string, local bool) error {
 		write, leftover = func(fill func(io.Writer) error) error { return fill(a.raw) }, "discard the output"
 		a.out = a.err // the summary must not follow the archive
 	}
-	creds, err := a.credentials()
-	if err != nil {
-		return fmt.Errorf("save snapshot: %w", err)
-	}
 	begin := cmp.Or(a.timeout, client.DefaultTimeout)
 	a.timeout = begin + archiveTimeout
 	var size int64
-	err = a.with(cmd, archiveTimeout, func(ctx context.Context, c *client.Client) error {
+	err := a.with(cmd, archiveTimeout, func(ctx context.Context, c *client.Client) error {
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
 		// Only the transfer may take long, not the wait for its first byte.
@@ -111,7 +107,7 @@ func (a *app) saveSnapshot(cmd *cobra.Command, path string, local bool) error {
 			}
 			ctx, cancel := context.WithCancel(ctx)
 			defer cancel()
-			sent, err := dataconn.SaveSnapshot(ctx, cc, creds, readLevel(local))
+			sent, err := rpc.SaveSnapshot(ctx, cc, readLevel(local))
 			if err != nil {
 				return err
 			}

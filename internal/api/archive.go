@@ -7,26 +7,19 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"slices"
 	"time"
 
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
 
 // maxChunk bounds the bytes of one message of an archive.
 const maxChunk = 256 << 10
-
-// maxStall is how long the other side of an archive may take nothing, or send nothing. One that is being saved keeps old pages of
-// the state file in use, which grows meanwhile; one that is being restored keeps others out. For the streams of sessions see mustBeRead.
-const maxStall = 30 * time.Second
-
-// ticketTime is how long a node waits for the connection that an archive is to be sent over.
-const ticketTime = 2 * time.Second
 
 // SaveSnapshot sends the state of this node, once it reflects every write that
 // was acknowledged before the call.
@@ -35,90 +28,20 @@ func (x *clusterServer) SaveSnapshot(req *pb.SaveSnapshotRequest, stream pb.Clus
 	if _, err := x.s.read(ctx, req.GetLevel()); err != nil {
 		return err
 	}
-	var to io.Writer = chunkWriter{x.s, stream}
-	if req.GetDataConnection() {
-		conn, err := x.dataConnection(stream)
-		if err != nil {
-			return err
-		}
-		if conn != nil {
-			defer func() { _ = conn.Close() }() // what was written is on its way; the checksum at its end tells
-			// Not by a deadline: gRPC clears that of a new connection at a moment of its own.
-			defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-			to = connWriter{conn, x.s.stall}
-		}
-	}
-	if err := x.s.cfg.Snapshots.Save(ctx, &pacedWriter{ctx: ctx, to: to}); err != nil {
+	if err := x.s.cfg.Snapshots.Save(ctx, &pacedWriter{ctx: ctx, to: chunkWriter{stream}}); err != nil {
 		return fmt.Errorf("save snapshot: %w", err)
 	}
 	return nil
 }
 
-// dataConnection gives the caller of a stream the time to open a connection; nil: none came.
-func (x *clusterServer) dataConnection(stream pb.ClusterService_SaveSnapshotServer) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(stream.Context(), ticketTime)
-	defer cancel()
-	conn, err := x.s.cfg.DataConnections.Accept(ctx, func(ticket []byte) error {
-		return stream.Send(&pb.SaveSnapshotResponse{Ticket: ticket})
-	})
-	if err != nil {
-		x.s.cfg.Logger.Debug("sending the archive over the gRPC stream", "error", err)
-		return nil, stream.Context().Err()
-	}
-	if err := stream.Send(&pb.SaveSnapshotResponse{Taken: true}); err != nil {
-		return nil, errors.Join(err, conn.Close())
-	}
-	return conn, nil
-}
-
-// inTime waits for a call on a stream, but no longer than a stall may last. Nothing ends such a call but its stream, which ends when
-// its handler returns.
-func (s *Services) inTime(call func() error) error {
-	done := make(chan error, 1)
-	s.receiving.Go(func() { done <- call() })
-	timer := time.NewTimer(s.stall)
-	defer timer.Stop()
-	select {
-	case err := <-done:
-		return err
-	case <-timer.C:
-	}
-	select {
-	case err := <-done: // this process stood still
-		return err
-	default:
-		return errStalled(s.stall)
-	}
-}
-
-func errStalled(d time.Duration) error {
-	return fmt.Errorf("%w: archive transfer stalled: no progress for %v", hastate.ErrPrecondition, d)
-}
-
-// connWriter writes to a connection, and closes it when nothing gets through.
-type connWriter struct {
-	conn  net.Conn
-	stall time.Duration
-}
-
-func (w connWriter) Write(p []byte) (int, error) {
-	timer := time.AfterFunc(w.stall, func() { _ = w.conn.Close() })
-	n, err := w.conn.Write(p)
-	if !timer.Stop() {
-		err = errStalled(w.stall)
-	}
-	return n, err
-}
-
 // chunkWriter sends what is written in messages.
 type chunkWriter struct {
-	s      *Services
 	stream pb.ClusterService_SaveSnapshotServer
 }
 
 func (w chunkWriter) Write(p []byte) (written int, err error) {
 	for part := range slices.Chunk(p, maxChunk) {
-		if err := w.s.inTime(func() error { return w.stream.Send(&pb.SaveSnapshotResponse{Chunk: part}) }); err != nil {
+		if err := w.stream.Send(&pb.SaveSnapshotResponse{Chunk: part}); err != nil {
 			return written, err
 		}
 		written += len(part)
@@ -135,11 +58,7 @@ type pacedWriter struct {
 
 func (w *pacedWriter) Write(p []byte) (int, error) {
 	if wait := w.pace.rest(time.Now(), len(p)); wait > 0 {
-		timer := time.NewTimer(wait)
-		defer timer.Stop()
-		select {
-		case <-timer.C:
-		case <-w.ctx.Done():
+		if retry.Sleep(w.ctx, wait) != nil {
 			return 0, context.Cause(w.ctx)
 		}
 	}
@@ -189,7 +108,7 @@ func (x *clusterServer) RestoreSnapshot(stream pb.ClusterService_RestoreSnapshot
 				ended = append(ended, g.GetName())
 			}
 		}
-		records, err := x.s.cfg.Snapshots.Restore(ctx, &chunkReader{s: x.s, stream: stream})
+		records, err := x.s.cfg.Snapshots.Restore(ctx, &chunkReader{stream: stream})
 		if err != nil {
 			return fmt.Errorf("restore snapshot: %w", err)
 		}
@@ -202,24 +121,20 @@ func (x *clusterServer) RestoreSnapshot(stream pb.ClusterService_RestoreSnapshot
 	if err != nil {
 		return fmt.Errorf("reach the leader %s: %w: %w", id, err, x.s.notLeader())
 	}
-	res, err := x.s.passOn(stream, conn)
+	res, err := passOn(stream, conn)
 	if err = fromLeader(id, err); err != nil {
 		return err
 	}
 	return stream.SendAndClose(res)
 }
 
-func (s *Services) passOn(stream pb.ClusterService_RestoreSnapshotServer, conn *grpc.ClientConn) (*pb.RestoreSnapshotResponse, error) {
+func passOn(stream pb.ClusterService_RestoreSnapshotServer, conn *grpc.ClientConn) (*pb.RestoreSnapshotResponse, error) {
 	to, err := pb.NewClusterServiceClient(conn).RestoreSnapshot(markForwarded(stream.Context()))
 	if err != nil {
 		return nil, err
 	}
 	for {
-		var msg *pb.RestoreSnapshotRequest
-		err := s.inTime(func() (err error) {
-			msg, err = stream.Recv()
-			return err
-		})
+		msg, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
 			return to.CloseAndRecv()
 		}
@@ -234,18 +149,13 @@ func (s *Services) passOn(stream pb.ClusterService_RestoreSnapshotServer, conn *
 
 // chunkReader reads the bytes of an incoming archive.
 type chunkReader struct {
-	s      *Services
 	stream pb.ClusterService_RestoreSnapshotServer
 	rest   []byte
 }
 
 func (r *chunkReader) Read(p []byte) (int, error) {
 	for len(r.rest) == 0 {
-		var msg *pb.RestoreSnapshotRequest
-		err := r.s.inTime(func() (err error) {
-			msg, err = r.stream.Recv()
-			return err
-		})
+		msg, err := r.stream.Recv()
 		if err != nil {
 			return 0, err
 		}

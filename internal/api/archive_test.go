@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"net"
 	"strings"
 	"testing"
 	"time"
@@ -33,36 +32,23 @@ func (e ending) Restore(ctx context.Context, r io.Reader) (uint64, error) {
 	return n, err
 }
 
-// oneConnection is there, and nobody reads from it.
-type oneConnection struct{ conn net.Conn }
-
-func (c oneConnection) Accept(_ context.Context, tell func([]byte) error) (net.Conn, error) {
-	return c.conn, tell(make([]byte, 32))
-}
-
 // TestArchive_Stalls: a caller that stands still, and has set no deadline, keeps nothing in use for ever.
 func TestArchive_Stalls(t *testing.T) {
-	near, far := net.Pipe()
-	defer func() { _ = far.Close() }()
-	for name, c := range map[string]struct {
-		conns DataConnections
-		begin func(pb.ClusterServiceClient) (result func() error, err error)
-	}{
-		"messages": {noDataConnections{}, saving(false)}, "a connection": {oneConnection{near}, saving(true)},
-		"restore": {noDataConnections{}, func(c pb.ClusterServiceClient) (func() error, error) {
+	for name, begin := range map[string]func(pb.ClusterServiceClient) (result func() error, err error){
+		"save": saving,
+		"restore": func(c pb.ClusterServiceClient) (func() error, error) {
 			s, err := c.RestoreSnapshot(t.Context())
 			if err != nil {
 				return nil, err
 			}
 			return func() error { return s.RecvMsg(&pb.RestoreSnapshotResponse{}) }, s.Send(&pb.RestoreSnapshotRequest{Chunk: []byte("begun")})
-		}},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			how := make(chan error, 1)
-			r := newRig(t, "n1", func(cfg *Config) { cfg.Snapshots, cfg.DataConnections = ending{cfg.Snapshots, how}, c.conns })
-			r.services.stall = 50 * time.Millisecond
+			r := newRigWith(t, "n1", shortStall, func(cfg *Config) { cfg.Snapshots = ending{cfg.Snapshots, how} })
 			r.archive = make([]byte, 8<<20) // more than anything between the two takes
-			result, err := c.begin(pb.NewClusterServiceClient(r.conn))
+			result, err := begin(pb.NewClusterServiceClient(r.conn))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -82,17 +68,15 @@ func TestArchive_Stalls(t *testing.T) {
 }
 
 // saving asks for an archive, and reads it only for the result.
-func saving(conn bool) func(pb.ClusterServiceClient) (func() error, error) {
-	return func(c pb.ClusterServiceClient) (func() error, error) {
-		s, err := c.SaveSnapshot(context.Background(), &pb.SaveSnapshotRequest{DataConnection: conn})
-		return func() error {
-			for {
-				if _, err := s.Recv(); err != nil {
-					return err
-				}
+func saving(c pb.ClusterServiceClient) (func() error, error) {
+	s, err := c.SaveSnapshot(context.Background(), &pb.SaveSnapshotRequest{})
+	return func() error {
+		for {
+			if _, err := s.Recv(); err != nil {
+				return err
 			}
-		}, err
-	}
+		}
+	}, err
 }
 
 // TestPace: no second has more than its bytes and what was late, however slow the reader was
@@ -121,9 +105,8 @@ func TestPace(t *testing.T) {
 
 // TestArchive_StallsOnItsWay: a node that passes an archive on to the leader does not wait longer than that for its caller.
 func TestArchive_StallsOnItsWay(t *testing.T) {
-	leader, asked := newRig(t, "n1"), newRig(t, "n2")
+	leader, asked := newRig(t, "n1"), newRigWith(t, "n2", shortStall)
 	asked.follow(leader, "n1")
-	asked.services.stall = 50 * time.Millisecond
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	s, err := pb.NewClusterServiceClient(asked.conn).RestoreSnapshot(ctx)

@@ -15,13 +15,12 @@ import (
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/dataconn"
+	"github.com/hastate/hastate/internal/rpc"
 	"github.com/hastate/hastate/internal/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -169,7 +168,7 @@ func TestCluster_Snapshots(t *testing.T) {
 	follower.follow(leader, "n1")
 	follower.archive = bytes.Repeat([]byte("0123456789"), 100_000)
 	c := pb.NewClusterServiceClient(follower.conn)
-	save, err := c.SaveSnapshot(timed(t), &pb.SaveSnapshotRequest{})
+	save, err := c.SaveSnapshot(timed(t), &pb.SaveSnapshotRequest{DataConnection: true}) // as hactl 0.1.0 asks
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -182,7 +181,7 @@ func TestCluster_Snapshots(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(res.GetChunk()) > maxChunk {
+		if len(res.GetChunk()) > maxChunk || len(res.GetTicket()) > 0 {
 			t.Fatalf("chunk of %d bytes", len(res.GetChunk()))
 		}
 		got = append(got, res.GetChunk()...)
@@ -190,8 +189,7 @@ func TestCluster_Snapshots(t *testing.T) {
 	if !bytes.Equal(got, follower.archive) {
 		t.Fatalf("%d bytes came, %d were saved", len(got), len(follower.archive))
 	}
-	// A caller for whom there is no connection of its own gets it all the same.
-	archive, err := dataconn.SaveSnapshot(timed(t), follower.conn, insecure.NewCredentials(), pb.ReadLevel_READ_LEVEL_LOCAL)
+	archive, err := rpc.SaveSnapshot(timed(t), follower.conn, pb.ReadLevel_READ_LEVEL_LOCAL)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -391,21 +389,7 @@ func TestHealth_Watch(t *testing.T) {
 	}
 }
 
-func TestInterceptor_Deadline(t *testing.T) {
-	r := newRig(t, "n1")
-	for method, want := range map[string]bool{
-		pb.GroupService_GetPrimary_FullMethodName: true, pb.GroupService_Watch_FullMethodName: false,
-		pb.SessionService_Pipeline_FullMethodName: false, pb.ClusterService_SaveSnapshot_FullMethodName: true,
-	} {
-		ctx, cancel := r.services.withDeadline(context.Background(), method)
-		if _, ok := ctx.Deadline(); ok != want {
-			t.Errorf("%s: deadline %v, want %v", method, ok, want)
-		}
-		cancel()
-	}
-	if ours(pb.RaftService_Heartbeat_FullMethodName) || ours(healthpb.Health_Check_FullMethodName) || !ours(pb.PeerService_Hello_FullMethodName) {
-		t.Error("the interceptors concern the wrong methods")
-	}
+func TestNew_EmptyConfig(t *testing.T) {
 	if _, err := New(Config{}); err == nil {
 		t.Error("an empty configuration was accepted")
 	}

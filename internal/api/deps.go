@@ -5,7 +5,6 @@ package api
 import (
 	"context"
 	"io"
-	"net"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -164,12 +163,6 @@ type Membership interface {
 type Snapshots interface {
 	Save(ctx context.Context, w io.Writer) error
 	Restore(ctx context.Context, r io.Reader) (records uint64, err error)
-}
-
-// DataConnections opens connections for many bytes beside a call.
-type DataConnections interface {
-	// Accept has the caller told of a ticket, and waits for the connection that shows it until ctx ends.
-	Accept(ctx context.Context, tell func(ticket []byte) error) (net.Conn, error)
 }
 
 // Greeter answers other nodes' Hello.

@@ -17,6 +17,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/rpc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -173,7 +174,7 @@ func TestGroup_Configure(t *testing.T) {
 	if cmd.GetRequest().GetSeq() != 2 || cmd.GetConfigureGroup().GetGroup() != "default" || cmd.GetConfigureGroup().GetPolicy().GetMaxLag() != 3 {
 		t.Fatalf("proposed %v", cmd)
 	}
-	if r.deadline <= 0 || r.deadline > DefaultDeadline {
+	if r.deadline <= 0 || r.deadline > rpc.DefaultDeadline {
 		t.Fatalf("the call had %v left", r.deadline)
 	}
 	_, err = c.Configure(t.Context(), &pb.ConfigureRequest{Policy: &pb.GroupPolicy{DrainMs: hastate.MaxDrainMillis}})

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/rpc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -32,7 +33,7 @@ func (x *groupServer) Switchover(ctx context.Context, req *pb.SwitchoverRequest)
 	}
 	if deadline, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, wait+moveDeadline)
+		ctx, cancel = context.WithTimeout(ctx, wait+rpc.MoveDeadline)
 		defer cancel()
 	} else if wait > 0 && time.Until(deadline) < wait {
 		return nil, invalid("the request's deadline is before the scheduled start time: use a longer timeout")

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,18 +19,11 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/encoded"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 const (
-	// DefaultDeadline is that of a call without one. Watches, pipelines and
-	// forwarding streams have none.
-	DefaultDeadline = 10 * time.Second
-	// moveDeadline is that of a switchover or failover without one.
-	moveDeadline = time.Minute
-	// archiveDeadline is that of a snapshot stream without one.
-	archiveDeadline = time.Hour
 	// MaxScheduleAhead bounds how far ahead a switchover may be scheduled.
 	MaxScheduleAhead = 24 * time.Hour
 	// DefaultClientIdle is after how long without a write a writer's number is
@@ -58,11 +50,9 @@ type Config struct {
 	Groups     Groups
 	Membership Membership
 	Snapshots  Snapshots
-	// DataConnections are those of the server that has the services.
-	DataConnections DataConnections
-	Greeter         Greeter
-	Holders         Holders
-	Clock           clock.Clock
+	Greeter    Greeter
+	Holders    Holders
+	Clock      clock.Clock
 
 	// Address tells the gRPC address of a node; nil: the id.
 	Address func(raft.ServerID) string
@@ -98,7 +88,7 @@ func (c *Config) complete() error {
 	for name, missing := range map[string]bool{
 		"NodeID": c.NodeID == "", "State": c.State == nil, "Proposer": c.Proposer == nil, "Reader": c.Reader == nil,
 		"Raft": c.Raft == nil, "Log": c.Log == nil, "Peers": c.Peers == nil, "Groups": c.Groups == nil,
-		"Membership": c.Membership == nil, "Snapshots": c.Snapshots == nil, "DataConnections": c.DataConnections == nil, "Greeter": c.Greeter == nil,
+		"Membership": c.Membership == nil, "Snapshots": c.Snapshots == nil, "Greeter": c.Greeter == nil,
 		"Holders": c.Holders == nil, "Clock": c.Clock == nil,
 	} {
 		if missing {
@@ -151,8 +141,6 @@ type Services struct {
 	beats   beats
 	// receiving are goroutines that read streams, or write them: each ends soon after its stream.
 	receiving sync.WaitGroup
-	// stall is maxStall.
-	stall time.Duration
 }
 
 // New does no I/O.
@@ -160,25 +148,20 @@ func New(cfg Config) (*Services, error) {
 	if err := cfg.complete(); err != nil {
 		return nil, err
 	}
-	s := &Services{cfg: cfg, health: health.NewServer(), started: time.Now(), hashing: make(chan struct{}, 1), stall: maxStall}
+	s := &Services{cfg: cfg, health: health.NewServer(), started: time.Now(), hashing: make(chan struct{}, 1)}
 	s.healthTold, s.healthWatched = make(map[string]bool), make(chan struct{}, 1)
 	s.beats = beats{fresh: cfg.Profile.Renew / 2, kept: make(map[beatName]beat)}
 	s.hubs = &hubs{state: cfg.State, encode: s.encodeEvent, keep: keptNotices, keepBytes: keptBytes}
 	return s, nil
 }
 
-// ServerOption is what a server needs besides the interceptors.
-func ServerOption() grpc.ServerOption { return encoded.ServerOption() }
-
-// Register adds the services to a server that was made with ServerOption and the
-// interceptors.
+// Register adds the services to a server.
 func (s *Services) Register(r grpc.ServiceRegistrar) {
-	public := checkedRegistrar{r}
-	pb.RegisterGroupServiceServer(public, &groupServer{s: s})
-	pb.RegisterSessionServiceServer(public, &sessionServer{s: s})
-	pb.RegisterModelServiceServer(public, &modelServer{s: s})
-	pb.RegisterClusterServiceServer(public, &clusterServer{s: s})
-	pb.RegisterFeatureServiceServer(public, &featureServer{s: s})
+	pb.RegisterGroupServiceServer(r, &groupServer{s: s})
+	pb.RegisterSessionServiceServer(r, &sessionServer{s: s})
+	pb.RegisterModelServiceServer(r, &modelServer{s: s})
+	pb.RegisterClusterServiceServer(r, &clusterServer{s: s})
+	pb.RegisterFeatureServiceServer(r, &featureServer{s: s})
 	pb.RegisterPeerServiceServer(r, &peerServer{s: s})
 	healthpb.RegisterHealthServer(r, &healthServer{Server: s.health, s: s})
 }
@@ -266,20 +249,15 @@ func (s *Services) notLeader() error {
 // tried again until ctx ends: nothing was done then.
 func atLeader[R any](ctx context.Context, s *Services, here func(context.Context) (R, error), there func(context.Context, *grpc.ClientConn) (R, error)) (R, error) {
 	var zero R
-	pause := retryMin
+	backoff := retry.Backoff{First: retryMin, Max: retryMax, Jitter: true}
 	for {
 		res, err := onceAtLeader(ctx, s, here, there)
 		if err == nil || !isNotLeader(err) || wasForwarded(ctx) {
 			return res, err
 		}
-		timer := time.NewTimer(pause/2 + rand.N(pause/2))
-		select {
-		case <-ctx.Done():
-			timer.Stop()
+		if backoff.Wait(ctx) != nil {
 			return zero, err
-		case <-timer.C:
 		}
-		pause = min(2*pause, retryMax)
 	}
 }
 

@@ -154,7 +154,7 @@ func (w *sessionWatch) sendOne(n *notice) error {
 // encodeEvent is the message of a change alone. It is complete up to that.
 func (s *Services) encodeEvent(e *pb.SessionEvent) (encoded.Message, error) {
 	res := &pb.WatchSessionsResponse{Events: []*pb.SessionEvent{e}, Revision: e.GetRevision()}
-	s.fillHeader(res)
+	s.FillHeader(res)
 	return encoded.Encode(res)
 }
 

@@ -11,7 +11,6 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -40,6 +39,7 @@ func (m *manyResults) RecvMsg(into any) error {
 	if err != nil {
 		return err
 	}
+	into.(*encoded.Raw).Max = hastate.MaxMessageBytes // as the chain does
 	return encoded.Codec().Unmarshal(data, into)
 }
 
@@ -103,8 +103,7 @@ func TestSession_StreamsOfAClientThatDoesNotRead(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t, "n1")
-			r.services.stall = 50 * time.Millisecond
+			r := newRigWith(t, "n1", shortStall)
 			value := make([]byte, hastate.MaxSessionValueBytes)
 			for i := range sessions {
 				r.putSession(&pb.Session{Group: "default", Id: fmt.Sprint(i), Value: value})
@@ -113,8 +112,8 @@ func TestSession_StreamsOfAClientThatDoesNotRead(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			err = receive()   // the handler has begun,
-			r.services.Wait() // and ends
+			err = receive() // the handler has begun,
+			r.server.Wait() // and ends
 			for err == nil {
 				err = receive()
 			}

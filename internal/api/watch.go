@@ -115,7 +115,7 @@ func (w *groupWatch) heartbeat() error {
 		for _, g := range w.groups() {
 			res.Primaries = append(res.Primaries, w.s.primaryOf(g))
 		}
-		w.s.fillHeader(res)
+		w.s.FillHeader(res)
 		return encoded.Encode(res)
 	})
 	if err != nil {

@@ -5,7 +5,6 @@ package api
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -21,6 +20,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/rpc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -234,21 +234,23 @@ func (h *fakeHolder) CancelDrain(context.Context, *pb.CancelDrainRequest) (*pb.C
 }
 func (h *fakeHolder) Holds() bool { return h.holds }
 
-// noDataConnections tells of a ticket that nobody can use.
-type noDataConnections struct{}
-
-func (noDataConnections) Accept(_ context.Context, tell func([]byte) error) (net.Conn, error) {
-	return nil, errors.Join(tell(make([]byte, 32)), errors.New("nobody came"))
-}
-
 // rig is a node's services behind a connection.
 type rig struct {
 	*world
 	services *Services
+	server   *rpc.Server
 	conn     *grpc.ClientConn
 }
 
 func newRig(t testing.TB, id string, change ...func(*Config)) *rig {
+	t.Helper()
+	return newRigWith(t, id, rpc.Config{}, change...)
+}
+
+// shortStall configures a server that soon gives up on a stalled client.
+var shortStall = rpc.Config{MaxStall: 50 * time.Millisecond}
+
+func newRigWith(t testing.TB, id string, server rpc.Config, change ...func(*Config)) *rig {
 	t.Helper()
 	w := &world{fakeState: newFakeState(), rstate: raft.Leader, leader: raft.ServerID(id), commit: 1, conns: map[raft.ServerID]*grpc.ClientConn{}}
 	w.apply = func(*pb.Command) (*pb.Result, error) {
@@ -256,7 +258,7 @@ func newRig(t testing.TB, id string, change ...func(*Config)) *rig {
 	}
 	cfg := Config{
 		NodeID: id, Version: "v1", Profile: election.Fast, State: w.fakeState, Proposer: w, Reader: w, Raft: raftSide{w},
-		Log: w, Peers: w, Groups: w, Membership: memberSide{w}, Snapshots: w, DataConnections: noDataConnections{}, Greeter: w, Holders: w, Clock: &w.clock,
+		Log: w, Peers: w, Groups: w, Membership: memberSide{w}, Snapshots: w, Greeter: w, Holders: w, Clock: &w.clock,
 	}
 	for _, c := range change {
 		c(&cfg)
@@ -266,7 +268,9 @@ func newRig(t testing.TB, id string, change ...func(*Config)) *rig {
 		t.Fatal(err)
 	}
 	lis := bufconn.Listen(1 << 20)
-	gs := grpc.NewServer(ServerOption(), grpc.WaitForHandlers(true), grpc.ChainUnaryInterceptor(s.UnaryInterceptor()), grpc.ChainStreamInterceptor(s.StreamInterceptor()), grpc.MaxRecvMsgSize(64<<20))
+	server.NodeID, server.API, server.Logger, server.Options = id, s, s.cfg.Logger, []grpc.ServerOption{grpc.MaxRecvMsgSize(64 << 20)}
+	server.CheckSuspended, server.CheckPeer = func() error { return nil }, func(context.Context) error { return nil }
+	gs := rpc.NewServer(server)
 	s.Register(gs)
 	served := make(chan struct{})
 	go func() {
@@ -292,7 +296,7 @@ func newRig(t testing.TB, id string, change ...func(*Config)) *rig {
 		_ = conn.Close()
 		<-served
 	})
-	return &rig{world: w, services: s, conn: conn}
+	return &rig{world: w, services: s, server: gs, conn: conn}
 }
 
 // follow makes r a follower of leader, with a connection to it.

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package node
+package rpc
 
 import (
 	"cmp"
@@ -42,6 +42,12 @@ type evicting struct {
 	// accepted may have been closed since. They are given out as they are: gRPC sets the timeouts of nothing but a *net.TCPConn.
 	accepted []*net.TCPConn
 	warned   time.Time
+}
+
+// LimitConnections keeps at most limit connections of l open, by closing the longest idle ones.
+// limit must be at least 8. port names the listener in the log.
+func LimitConnections(l net.Listener, limit int, port string, log *slog.Logger) net.Listener {
+	return &evicting{Listener: l, most: limit, log: log, port: port}
 }
 
 // Accept implements net.Listener.
