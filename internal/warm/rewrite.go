@@ -1,0 +1,163 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package warm
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/tidwall/gjson"
+)
+
+// api describes the request body of one endpoint.
+type api struct {
+	// suffix ends the endpoint's path.
+	suffix string
+	// input names the fields that grow with a conversation, in the order the model reads them.
+	input []string
+	// limit is the field that limits generated tokens. It is in the object named options, if any.
+	options, limit string
+}
+
+// apis are matched in order. llama.cpp accepts max_tokens on its own /completion too, and Ollama's
+// OpenAI endpoints accept no other limit.
+var apis = []api{
+	{suffix: "/chat/completions", input: []string{"messages"}, limit: "max_tokens"},
+	{suffix: "/completions", input: []string{"prompt"}, limit: "max_tokens"},
+	{suffix: "/completion", input: []string{"prompt"}, limit: "max_tokens"},
+	{suffix: "/api/chat", input: []string{"messages"}, options: "options", limit: "num_predict"},
+	{suffix: "/api/generate", input: []string{"context", "prompt"}, options: "options", limit: "num_predict"},
+}
+
+func apiOf(path string) (api, bool) {
+	i := slices.IndexFunc(apis, func(a api) bool { return strings.HasSuffix(path, a.suffix) })
+	if i < 0 {
+		return api{}, false
+	}
+	return apis[i], true
+}
+
+// Supports reports whether POST requests to path can be used for warming.
+func Supports(path string) bool {
+	_, ok := apiOf(path)
+	return ok
+}
+
+// The lists below follow the source of vLLM, SGLang, llama.cpp and Ollama. Every other field is sent
+// unchanged, because it may affect the rendered prompt, the cache key or how the model is loaded.
+var (
+	removedFields = slices.Concat(
+		// These conflict with a single token in a single response, or override its limit.
+		strings.Fields(`stream stream_options stream_interval max_tokens max_completion_tokens n_predict
+			min_tokens n n_cmpl best_of use_beam_search length_penalty`),
+		// Probabilities cost time, and those of the prompt make vLLM and SGLang bypass the cache.
+		strings.Fields(`echo logprobs top_logprobs prompt_logprobs logprob_token_ids n_probs return_hidden_states`),
+		// An ID would collide with the client's own request after a failover. keep_alive would
+		// change when Ollama unloads the standby's model.
+		strings.Fields(`request_id rid store keep_alive`),
+	)
+	// statefulFields refer to state on one server: an SGLang session, or a disaggregated prefill.
+	statefulFields = strings.Fields(`session_params kv_transfer_params ec_transfer_params bootstrap_room`)
+	// samplingFields may differ between the turns of one conversation.
+	samplingFields = strings.Fields(`seed temperature top_p top_k min_p stop metadata`)
+
+	// removedHeaders identify the client's own request or describe its body.
+	removedHeaders = strings.Fields(`Accept Accept-Encoding Content-Length Content-Md5 Content-Digest Expect
+		Idempotency-Key X-Idempotency-Key X-Request-Id Traceparent Tracestate Baggage`)
+	credentialHeaders = strings.Fields(`Authorization Api-Key X-Api-Key`)
+)
+
+// prompt is a request that has been rewritten for warming.
+type prompt struct {
+	Request
+	// scope is a digest of everything besides the input that can separate cache entries: the tenant,
+	// the model, the adapter, the tools and all unknown fields.
+	scope [sha256.Size]byte
+	// input is the end of Body, which holds the input fields.
+	input []byte
+}
+
+// rewrite returns a request for one token with the same prompt, or false if there is none. It keeps
+// the bytes of all values, because chat templates depend on the order of keys.
+func rewrite(r Request) (prompt, bool) {
+	a, ok := apiOf(r.URL.Path)
+	if !ok || !gjson.ValidBytes(r.Body) {
+		return prompt{}, false
+	}
+	scope := sha256.New()
+	fmt.Fprintf(scope, "%q%q", r.Group, r.URL.RequestURI())
+	for _, name := range credentialHeaders {
+		fmt.Fprintf(scope, "%q", r.Header.Values(name))
+	}
+	body := append(make([]byte, 0, len(r.Body)+64), `{"stream":false`...)
+	inputs, options := map[string]string{}, gjson.Result{}
+	for key, value := range gjson.ParseBytes(r.Body).ForEach {
+		switch name := strings.ToLower(key.Str); { // Ollama ignores the case of names
+		case slices.Contains(statefulFields, name) && value.Type != gjson.Null, name == "cache_prompt" && value.Type == gjson.False:
+			return prompt{}, false
+		case slices.Contains(removedFields, name):
+		case slices.Contains(a.input, key.Str):
+			inputs[key.Str] = value.Raw
+		case a.options != "" && name == a.options:
+			options = value
+		default:
+			field := len(body)
+			if body = appendField(body, key.Raw, value.Raw); !slices.Contains(samplingFields, name) {
+				scope.Write(body[field:])
+			}
+		}
+	}
+	if len(inputs) == 0 {
+		return prompt{}, false
+	}
+	body = a.appendLimit(body, options)
+	start := len(body)
+	for _, name := range a.input {
+		if raw, ok := inputs[name]; ok {
+			body = appendField(body, `"`+name+`"`, raw)
+		}
+	}
+	r.Body, r.Header = append(body, '}'), cleanHeader(r.Header)
+	return prompt{Request: r, scope: [sha256.Size]byte(scope.Sum(nil)), input: r.Body[start:]}, true
+}
+
+// appendLimit adds the limit of one token. Ollama's other options stay: it reloads the model when
+// one such as num_ctx changes, which would empty the cache at the first request after a failover.
+func (a api) appendLimit(body []byte, options gjson.Result) []byte {
+	if a.options == "" {
+		return appendField(body, `"`+a.limit+`"`, "1")
+	}
+	body = fmt.Appendf(body, `,%q:{%q:1`, a.options, a.limit)
+	if options.IsObject() {
+		for key, value := range options.ForEach {
+			if key.Str != a.limit {
+				body = appendField(body, key.Raw, value.Raw)
+			}
+		}
+	}
+	return append(body, '}')
+}
+
+func appendField(body []byte, key, value string) []byte {
+	return append(append(append(append(body, ','), key...), ':'), value...)
+}
+
+// cleanHeader keeps unknown headers, because any of them may carry credentials or select a tenant.
+func cleanHeader(h http.Header) http.Header {
+	h = h.Clone()
+	for _, name := range removedHeaders {
+		h.Del(name)
+	}
+	return h
+}
+
+// supersedes reports whether p is a later turn of old's conversation, so that warming p caches old
+// too. The end of old may differ: JSON closes there, and clients edit or regenerate the last turn.
+func (p *prompt) supersedes(old *prompt) bool {
+	const maxDifferent = 512
+	shared := len(old.input) - min(maxDifferent, max(len(`"}]}`), len(old.input)/16))
+	return p.scope == old.scope && shared <= len(p.input) && string(p.input[:shared]) == string(old.input[:shared])
+}
