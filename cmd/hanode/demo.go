@@ -53,7 +53,7 @@ func newDemoCommand() *cobra.Command {
 		},
 	}
 	fs := cmd.Flags()
-	fs.StringVar(&fault, "fault", fault, "faults to inject, comma-separated: kill-model, kill-host, hang-model, kill-leader, switchover; or all")
+	fs.StringVar(&fault, "fault", fault, "faults to inject, comma-separated: kill-model, kill-host, kill-host-gate (an ordinary HTTP client streams through a gate), hang-model, kill-leader, switchover; or all")
 	fs.BoolVar(&o.JSON, "json", false, "print one JSON object per fault and nothing else")
 	fs.BoolVar(&o.Keep, "keep", false, "leave the cluster running until Ctrl-C")
 	fs.StringVar(&o.Profile, "profile", o.Profile, "timeout profile: fast, lan or wan")

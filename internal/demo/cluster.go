@@ -39,8 +39,10 @@ type host struct {
 
 // cluster is three hosts on loopback.
 type cluster struct {
-	options  Options
-	dir      string
+	options Options
+	dir     string
+	// gated: each node serves its gate on nodeHTTP, in place of its HTTP endpoints.
+	gated    bool
 	timeline *timeline
 	hosts    []*host
 	client   *client.Client
@@ -113,12 +115,18 @@ func (c *cluster) startHost(h *host, join string) (err error) {
 	if h.model, err = proc.Start(model); err != nil {
 		return err
 	}
-	h.node, err = proc.Start(proc.Spec{Name: "node " + h.id, Path: c.options.Hanode, Args: []string{
-		"run", "--node-id", h.id, "--data-dir", filepath.Join(c.dir, h.id), "--listen", h.grpc, "--http-listen", h.nodeHTTP,
+	args := []string{
+		"run", "--node-id", h.id, "--data-dir", filepath.Join(c.dir, h.id), "--listen", h.grpc,
 		"--bootstrap-expect", strconv.Itoa(nodes), "--join", join, "--profile", c.options.Profile,
 		"--instance-kind", "grpc", "--instance-target", h.instanceRP, "--instance-address", h.http,
 		"--instance-interval", "100ms",
-	}})
+	}
+	if c.gated {
+		args = append(args, "--http-listen", "", "--gate-listen", h.nodeHTTP, "--gate-resume", "same")
+	} else {
+		args = append(args, "--http-listen", h.nodeHTTP)
+	}
+	h.node, err = proc.Start(proc.Spec{Name: "node " + h.id, Path: c.options.Hanode, Args: args})
 	return err
 }
 

@@ -115,7 +115,7 @@ func runOne(ctx context.Context, o Options, fault string, keep bool) (err error)
 	if err != nil {
 		return fmt.Errorf("create a temporary directory: %w", err)
 	}
-	c := &cluster{options: o, dir: dir, timeline: newTimeline()}
+	c := &cluster{options: o, dir: dir, gated: faults[fault].gated, timeline: newTimeline()}
 	defer func() {
 		err = errors.Join(err, c.stop())
 		if err != nil && ctx.Err() == nil {
@@ -170,7 +170,11 @@ func show(ctx context.Context, c *cluster, fault string) (Result, error) {
 
 	s := newStream(c)
 	var faulted time.Time
-	err = s.run(ctx, func(received int) error {
+	run := s.run
+	if c.gated {
+		run = s.runThroughGate
+	}
+	err = run(ctx, func(received int) error {
 		if received != faultAt {
 			return nil
 		}
@@ -200,7 +204,7 @@ func show(ctx context.Context, c *cluster, fault string) (Result, error) {
 
 // Faults are the names of what can be broken, in the order of All.
 func Faults() []string {
-	return []string{"kill-model", "kill-host", "hang-model", "kill-leader", "switchover"}
+	return []string{"kill-model", "kill-host", "kill-host-gate", "hang-model", "kill-leader", "switchover"}
 }
 
 // ParseFaults turns a flag into names.

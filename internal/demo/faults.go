@@ -23,6 +23,8 @@ type fault struct {
 	inject func(ctx context.Context, c *cluster) (string, error)
 	// moves: primaryship moves, so that a new epoch must come.
 	moves bool
+	// gated: the nodes run gates, and the client streams through one.
+	gated bool
 }
 
 func (f fault) newEpochAfter(epoch uint64) uint64 {
@@ -35,11 +37,12 @@ func (f fault) newEpochAfter(epoch uint64) uint64 {
 func nothing(context.Context, *cluster) error { return nil }
 
 var faults = map[string]fault{
-	"kill-model":  {prepare: nothing, inject: killModel, moves: true},
-	"kill-host":   {prepare: nothing, inject: killHost, moves: true},
-	"hang-model":  {prepare: nothing, inject: hangModel, moves: true},
-	"kill-leader": {prepare: leaderElsewhere, inject: killLeader},
-	"switchover":  {prepare: shortDrain, inject: switchover, moves: true},
+	"kill-model":     {prepare: nothing, inject: killModel, moves: true},
+	"kill-host":      {prepare: nothing, inject: killHost, moves: true},
+	"kill-host-gate": {prepare: nothing, inject: killHost, moves: true, gated: true},
+	"hang-model":     {prepare: nothing, inject: hangModel, moves: true},
+	"kill-leader":    {prepare: leaderElsewhere, inject: killLeader},
+	"switchover":     {prepare: shortDrain, inject: switchover, moves: true},
 }
 
 func killModel(ctx context.Context, c *cluster) (string, error) {

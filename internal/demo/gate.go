@@ -1,0 +1,90 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package demo
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/hastate/hastate/examples/textserver/textserver"
+)
+
+// runThroughGate streams the completion as an ordinary HTTP client would: one request to the gate of
+// a standby's host, no hastate headers and no retry. It calls on after each token.
+func (s *stream) runThroughGate(ctx context.Context, on func(received int) error) error {
+	primary, err := s.c.primaryHost(ctx)
+	if err != nil {
+		return err
+	}
+	entry := s.c.hosts[0]
+	if entry == primary {
+		entry = s.c.hosts[1]
+	}
+	url := "http://" + entry.nodeHTTP + "/v1/chat/completions"
+	s.c.say("an ordinary HTTP client sends one request to the gate of %s and never retries: POST %s", entry.id, url)
+	// The seed makes the answer repeatable, which --gate-resume same requires.
+	body := fmt.Sprintf(`{"model":%q,"stream":true,"seed":%d,"max_tokens":%d,"messages":[{"role":"user","content":%q}]}`,
+		textserver.ModelName, seed, tokens, prompt)
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, strings.NewReader(body))
+	if err != nil {
+		return err
+	}
+	req.Header.Set("Content-Type", "application/json")
+	transport := &http.Transport{DisableKeepAlives: true}
+	resp, err := transport.RoundTrip(req)
+	if err != nil {
+		return fmt.Errorf("send the request to the gate: %w", err)
+	}
+	defer func() { _ = resp.Body.Close() }()
+	if resp.StatusCode != http.StatusOK {
+		return fmt.Errorf("the gate of %s responded %s", entry.id, resp.Status)
+	}
+	if err := s.readInOrder(resp.Body, on); err != nil {
+		return fmt.Errorf("the stream stopped at token %d of %d: %w", len(s.received), tokens, err)
+	}
+	return nil
+}
+
+// readInOrder reads a whole event stream. It fails unless the tokens come in order and the last
+// is from another primary than the first.
+func (s *stream) readInOrder(body io.Reader, on func(int) error) error {
+	lines := bufio.NewScanner(body)
+	lines.Buffer(nil, maxLine)
+	resumed := false
+	for lines.Scan() {
+		data, ok := strings.CutPrefix(lines.Text(), "data: ")
+		if !ok {
+			continue
+		}
+		if data == "[DONE]" {
+			if !resumed {
+				return errors.New("no token came from the next primary")
+			}
+			return nil
+		}
+		token, ok, err := parseChunk(data)
+		if err != nil {
+			return err
+		} else if !ok {
+			continue
+		}
+		if token.at = time.Now(); token.index != len(s.received) {
+			return fmt.Errorf("the next token has number %d", token.index)
+		}
+		s.received = append(s.received, token)
+		if !resumed && token.epoch != s.received[0].epoch {
+			resumed = true
+			s.c.timeline.add(token.at, "the same response continues with token %d: the gate replayed the request and verified the tokens before it", token.index)
+		}
+		if err := on(len(s.received)); err != nil {
+			return err
+		}
+	}
+	return errors.Join(io.ErrUnexpectedEOF, lines.Err())
+}
