@@ -15,8 +15,10 @@ import (
 
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/datadir"
 	"github.com/hastate/hastate/internal/eligibility"
 	"github.com/hastate/hastate/internal/holder"
+	"github.com/hastate/hastate/internal/input"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -40,11 +42,11 @@ func (c GateConfig) validate(allowPlaintext bool) []error {
 	if c.Advertise != "" {
 		errs = append(errs, checkAddress("gate advertise", c.Advertise, false))
 	}
-	if host, _, err := net.SplitHostPort(c.Listen); err == nil && c.TLS == nil && !allowPlaintext && !loopback(host) {
+	if host, _, err := net.SplitHostPort(c.Listen); err == nil && c.TLS == nil && !allowPlaintext && !input.Loopback(host) {
 		errs = append(errs, fmt.Errorf("gate listen address %q is not loopback and there is no TLS: give the gate a certificate, or allow plaintext explicitly", c.Listen))
 	}
 	for _, r := range append([]gate.Route{{Fallback: c.Fallback}}, c.Routes...) {
-		if u, err := url.Parse(r.Fallback.URL()); err == nil && u.Scheme == "http" && !allowPlaintext && !loopback(u.Hostname()) {
+		if u, err := url.Parse(r.Fallback.URL()); err == nil && u.Scheme == "http" && !allowPlaintext && !input.Loopback(u.Hostname()) {
 			errs = append(errs, fmt.Errorf("gate fallback host %q is not loopback and its URL has no TLS: use https, or allow plaintext explicitly", u.Host))
 		}
 	}
@@ -228,7 +230,7 @@ func (g *gates) learn(node string, p gate.Peer) bool {
 		g.known = map[string]gate.Peer{}
 	}
 	before, ok := g.known[node]
-	if before == p || !ok && len(g.known) >= maxAddresses {
+	if before == p || !ok && len(g.known) >= datadir.MaxAddresses {
 		return false
 	}
 	g.known[node] = p
@@ -243,7 +245,7 @@ func (g *gates) forget(node string) {
 
 // helloToMember is hello with what only members of the cluster may know.
 func (n *Node) helloToMember() *pb.HelloRequest {
-	hello := n.hello()
+	hello := n.discovery.Introduce()
 	if n.gate != nil {
 		hello.Gate = &pb.Gate{Address: n.gateAdvertise(), Pass: n.gate.Pass(), CertificateSha256: []byte(n.gate.Certificate())}
 		if c := n.cfg.Gate.Certificate; c != nil {
@@ -280,7 +282,7 @@ func (n *Node) hasGate(id string) bool {
 
 // learnGate remembers the gate of a member of this cluster.
 func (n *Node) learnGate(hello *pb.HelloRequest) {
-	g, mine := hello.GetGate(), n.identity.ClusterID()
+	g, mine := hello.GetGate(), n.dir.Identity.ClusterID()
 	if g == nil || mine == "" || hello.GetClusterId() != mine {
 		return
 	}
@@ -289,6 +291,6 @@ func (n *Node) learnGate(hello *pb.HelloRequest) {
 		return
 	}
 	if n.gates.learn(hello.GetNodeId(), gate.Peer{Address: g.GetAddress(), Pass: g.GetPass(), Certificate: string(g.GetCertificateSha256())}) {
-		n.greetSoon() // a gate that has just started does not know the one here
+		n.discovery.GreetSoon() // a gate that has just started does not know the one here
 	}
 }

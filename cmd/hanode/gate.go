@@ -27,7 +27,7 @@ type gateOptions struct {
 	Warm              bool             `yaml:"warm"`
 	Warming           warmingOptions   `yaml:"warming"`
 	Fallback          []string         `yaml:"fallback" input:"list"`
-	FallbackKeyFile   string           `yaml:"fallback_api_key_file"`
+	FallbackKeyFile   string           `yaml:"fallback_key_file"`
 	FallbackModel     string           `yaml:"fallback_model"`
 	Client            clientOptions    `yaml:"client"`
 	Protect           bool             `yaml:"protect"`
@@ -84,7 +84,7 @@ type routeOptions struct {
 	Resume          resume.Mode   `yaml:"resume"`
 	Warm            bool          `yaml:"warm"`
 	Fallback        []string      `yaml:"fallback" input:"list"`
-	FallbackKeyFile string        `yaml:"fallback_api_key_file"`
+	FallbackKeyFile string        `yaml:"fallback_key_file"`
 	FallbackModel   string        `yaml:"fallback_model"`
 	Client          clientOptions `yaml:"client"`
 	Protect         bool          `yaml:"protect"`
@@ -104,7 +104,7 @@ func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
 	fs.StringVar(&o.Resume, "gate-resume", o.Resume, "continue an interrupted completion stream on the next primary: same (only with temperature 0 or a seed) or any (the rest may differ); default: the stream fails")
 	fs.BoolVar(&o.Warm, "gate-warm", o.Warm, "send the long prompts that the primary has served to its likely successor, to keep that standby's prefix cache warm (default route)")
 	fs.Var(input.ListValue(&o.Fallback), "gate-fallback", "who serves stateless inference while the primary cannot, in order: standby, local (this node's server, without a quorum) and a URL; gives up one server at a time (default route)")
-	fs.StringVar(&o.FallbackKeyFile, "gate-fallback-api-key-file", o.FallbackKeyFile, "file with the API key for the fallback URL; clients' own credentials are never sent there")
+	fs.StringVar(&o.FallbackKeyFile, "gate-fallback-key-file", o.FallbackKeyFile, "file with the API key for the fallback URL; clients' own credentials are never sent there")
 	fs.StringVar(&o.FallbackModel, "gate-fallback-model", o.FallbackModel, "model name to request from the fallback URL (default: the client's)")
 	fs.StringVar(&o.Client.Key, "gate-client-key", o.Client.Key, "what identifies a client for limits: address (the default), api-key or header:NAME; any --gate-client-* flag also limits each client to a fair share of the held requests (default route, per gate)")
 	fs.StringVar(&o.Client.Rate, "gate-client-rate", o.Client.Rate, "request rate per client, such as 100/s or 5/day (default: no limit)")

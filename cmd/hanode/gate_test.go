@@ -61,10 +61,10 @@ func TestGateOptions_FallbackLimitsAndProtection(t *testing.T) {
 	if err := os.WriteFile(key, []byte("secret\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	keys := "protect: true, fallback: [Standby, 'https://a.example/V1'], fallback_model: m, fallback_api_key_file: " + key +
+	keys := "protect: true, fallback: [Standby, 'https://a.example/V1'], fallback_model: m, fallback_key_file: " + key +
 		", client: {key: api-key, rate: 5/day, burst: 2, concurrent: 3, body_bytes: 1KiB}"
 	flags := strings.Fields("--gate-protect --gate-fallback=Standby,https://a.example/V1 --gate-fallback-model=m --gate-client-key=api-key " +
-		"--gate-client-rate=5/day --gate-client-burst=2 --gate-client-concurrent=3 --gate-client-body-bytes=1KiB --gate-fallback-api-key-file=" + key)
+		"--gate-client-rate=5/day --gate-client-burst=2 --gate-client-concurrent=3 --gate-client-body-bytes=1KiB --gate-fallback-key-file=" + key)
 	for file, args := range map[string][]string{"gate: {" + keys + "}": nil, "gate: {routes: [{" + keys + "}]}": nil, "": flags} {
 		o, err := load(t, file, nil, append(args, "--gate-ignore-group-header", "--gate-allow-paths=/a,GET:/b")...)
 		if err != nil {
@@ -82,7 +82,7 @@ func TestGateOptions_FallbackLimitsAndProtection(t *testing.T) {
 	}
 	for flag, want := range map[string]string{
 		"--gate-fallback=spare": "unknown target", "--gate-fallback=http://a.example": "has no TLS", "--gate-client-rate=5": "invalid rate",
-		"--gate-fallback-api-key-file=" + key + ".missing": "API key",
+		"--gate-fallback-key-file=" + key + ".missing": "API key",
 	} {
 		if code, _, stderr := hanode("config", "check", "--gate-listen=127.0.0.1:0", flag); code != exitUsage || !strings.Contains(stderr, want) {
 			t.Errorf("%s: exit %d, %s", flag, code, stderr)
