@@ -267,4 +267,6 @@ type Instance struct {
 	// Available reports whether a ready instance may be given fallback requests: it is not being drained, fenced or
 	// put to sleep. If it is nil, Ready decides.
 	Available func() bool
+	// Warmed is called after each warming request that it completed as a standby. It may be nil.
+	Warmed func()
 }

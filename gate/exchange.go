@@ -128,6 +128,7 @@ func newExchange(r *http.Request, s *Settings, peer bool) *exchange {
 		x.Group = r.Header.Get(headerGroup)
 		x.epoch, _ = strconv.ParseUint(r.Header.Get(headerEpoch), 10, 64)
 		x.Standbys, x.asFallback = x.epoch == 0, r.Header.Get(headerFallback) != ""
+		x.Warm = r.Header.Get(headerWarm) != ""
 		return x
 	}
 	if s.IgnoreGroupHeader {

@@ -140,6 +140,8 @@ func (g *Gate) try(x *exchange, t target, out *http.Request) (*http.Response, *f
 			return nil, failureIf(true, "the primary's lease has just expired")
 		}
 		x.leave = t.beside.leave
+	} else if t.beside != nil && out.Method == http.MethodPost {
+		x.leave = t.beside.yieldWarming()
 	}
 	res, f := g.forward(ctx, x, t, out)
 	if f == nil {
@@ -215,6 +217,9 @@ func (g *Gate) request(x *exchange, t target, out *http.Request) (*http.Request,
 	req.Header.Set(headerPass, peer.Pass)
 	if t.fallback != "" {
 		req.Header.Set(headerFallback, t.fallback)
+	}
+	if x.Warm {
+		req.Header.Set(headerWarm, "1")
 	}
 	if x.rewriteHost {
 		req.Header.Set(headerRewriteHost, "1")
@@ -307,6 +312,7 @@ func (g *Gate) secure(t target) bool {
 // Whatever is to happen to its body on the way belongs here.
 func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Response) *http.Response {
 	api := streamAPIOf(x, res) // reads the request body, so it precedes settle
+	g.offerWarming(x, t, res)  // so does this
 	if x.stream == nil {
 		x.body.settle()
 	}

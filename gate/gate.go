@@ -23,6 +23,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/warm"
 )
 
 // Gate forwards requests. It is an http.Handler; Run serves it.
@@ -34,6 +35,7 @@ type Gate struct {
 	proxy   *httputil.ReverseProxy
 	server  *http.Server
 	metrics *metrics
+	warmer  *warm.Warmer
 	// instances and peers carry requests to instances beside this node and to other gates.
 	instances, peers transports
 	// near and far carry small ones there.
@@ -91,6 +93,7 @@ func New(cfg Config) (*Gate, error) {
 		g.beside[in.Group] = &beside{Instance: in, running: map[*exchange]bool{}}
 	}
 	g.admission, g.external, g.urlWarning.Interval = newAdmission(&g.cfg.Settings), newURLTransport(), warnEvery
+	g.warmer = g.newWarmer()
 	g.metrics = newMetrics(g)
 	g.instances, g.peers = g.instanceTransports(), g.peerTransports()
 	errorLog := slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug)
@@ -117,6 +120,9 @@ func (g *Gate) Certificate() string {
 
 // ServeHTTP implements http.Handler.
 func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if g.serveWarming(w, r) {
+		return
+	}
 	pass := r.Header.Get(headerPass)
 	x := newExchange(r, &g.cfg.Settings, pass != "")
 	x.spans = beginSpans(g.cfg.Tracer, r, x)
@@ -242,6 +248,7 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 	g.mu.Lock()
 	g.clients = clients
 	g.mu.Unlock()
+	wait.Go(func() { g.warmer.Run(ctx) })
 	wait.Go(func() {
 		tick := time.NewTicker(followed / 4)
 		defer tick.Stop()

@@ -7,13 +7,16 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+
+	"github.com/hastate/hastate/internal/warm"
 )
 
 // beside is the instance of a group beside this node, with the requests that it has got
 // under a lease.
 type beside struct {
 	Instance
-	tally tally
+	tally   tally
+	warming warm.Standby
 	// parts are those of answers that show that it works: see Gate.Pulse.
 	parts atomic.Uint64
 

@@ -5,6 +5,7 @@ package gate
 import (
 	"log/slog"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 
@@ -64,7 +65,7 @@ func newMetrics(g *Gate) *metrics {
 // Collectors are the figures of the gate, to be registered once.
 func (g *Gate) Collectors() []prometheus.Collector {
 	m := g.metrics
-	return append([]prometheus.Collector{m.requests, m.duration, m.retries, m.broken, m.resumes, m.fallbacks, m.rejections}, m.current...)
+	return slices.Concat([]prometheus.Collector{m.requests, m.duration, m.retries, m.broken, m.resumes, m.fallbacks, m.rejections}, m.current, g.warmer.Collectors())
 }
 
 // label is the group for the metrics. Clients cannot make new ones up.

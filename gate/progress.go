@@ -23,7 +23,7 @@ func (g *Gate) Pulse(group string) (parts uint64, busy bool) {
 			break
 		}
 	}
-	return b.parts.Load(), busy
+	return b.parts.Load(), busy || b.warming.Busy() // a canary that waits behind warming is no failure
 }
 
 // modelled reports whether a model has to work for the answer to a request. Of other calls, also with POST, many are answered while the

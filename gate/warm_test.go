@@ -1,0 +1,170 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+)
+
+// warmedWorld has a client's gate with a warm route, a primary that streams until its client leaves,
+// and a standby that works on each warming request until the test lets it respond.
+type warmedWorld struct {
+	*world
+	entry, primary, standby *node
+	received                chan warmingRequest
+	warmed                  atomic.Int64
+}
+
+type warmingRequest struct {
+	*http.Request
+	body    string
+	respond chan int
+}
+
+var longPrompt = strings.Repeat("ka ", 1000)
+
+func newWarmedWorld(t *testing.T) *warmedWorld {
+	t.Helper()
+	w := &warmedWorld{world: newWorld(t), received: make(chan warmingRequest, 8)}
+	w.primary = w.add("a", http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		if r.Header.Get("Authorization") == "" {
+			out.WriteHeader(http.StatusUnauthorized)
+			return
+		}
+		out.Header().Set("Content-Type", "text/event-stream")
+		_ = http.NewResponseController(out).Flush()
+		<-r.Context().Done()
+	}))
+	w.standby = w.add("b", http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		if strings.HasSuffix(r.URL.Path, "/embeddings") {
+			return
+		}
+		got := warmingRequest{r, string(body), make(chan int)}
+		w.received <- got
+		select {
+		case status := <-got.respond:
+			out.WriteHeader(status)
+		case <-r.Context().Done():
+		}
+	}), func(c *Config) { c.Instances[0].Warmed = func() { w.warmed.Add(1) } })
+	w.entry = w.add("c", nil, func(c *Config) {
+		c.RewriteHost = true
+		c.Routes = []Route{{Path: "/warm", StripPath: true, Warm: true}, {Path: "/read", Standbys: true}}
+	})
+	w.mu.Lock()
+	w.standbys = []string{"b"}
+	w.mu.Unlock()
+	w.serve(w.primary, 1)
+	return w
+}
+
+// stream starts a completion that lasts until the test ends.
+func (w *warmedWorld) stream(t *testing.T, path, prompt string, header http.Header) {
+	t.Helper()
+	body := strings.NewReader(`{"prompt":"` + prompt + `","stream":true,"max_tokens":500}`)
+	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+w.entry.address+path, body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	req.Header = header
+	res, err := browser(t).Do(req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = res.Body.Close() })
+}
+
+// warm starts a completion and returns the warming request that it causes.
+func (w *warmedWorld) warm(t *testing.T, prompt string) (got warmingRequest) {
+	t.Helper()
+	w.stream(t, "/warm/v1/completions?v=1", prompt, http.Header{"Authorization": {"Bearer tenant"}})
+	until(t, func() error {
+		select {
+		case got = <-w.received:
+			return nil
+		default:
+			return io.ErrNoProgress
+		}
+	})
+	if want := `{"stream":false,"max_tokens":1,"prompt":"` + prompt + `"}`; got.body != want {
+		t.Fatalf("the standby got %.70s, want %.70s", got.body, want)
+	}
+	return got
+}
+
+func (r warmingRequest) awaitCanceled(t *testing.T) {
+	t.Helper()
+	until(t, func() error {
+		if r.Context().Err() == nil {
+			return fmt.Errorf("the warming request to %s still runs", r.URL)
+		}
+		return nil
+	})
+}
+
+func TestWarming_ReachesStandbyDuringStream(t *testing.T) {
+	w := newWarmedWorld(t)
+	key := http.Header{"Authorization": {"Bearer tenant"}}
+	w.stream(t, "/v1/completions", "another route "+longPrompt, http.Header{"Authorization": key["Authorization"], headerWarm: {"1"}, headerWarming: {"1"}})
+	w.stream(t, "/warm/v1/completions", "refused "+longPrompt, http.Header{})
+	w.stream(t, "/warm/v1/completions", "short", key)
+
+	got := w.warm(t, longPrompt)
+	if got.RequestURI != "/v1/completions?v=1" || got.Header.Get("Authorization") != "Bearer tenant" || got.Host != w.standby.instance.Listener.Addr().String() {
+		t.Errorf("the standby got %s for %s with %v", got.RequestURI, got.Host, got.Header)
+	}
+	for name := range got.Header {
+		if ours(name) && name != headerGroup {
+			t.Errorf("the model server got %s", name)
+		}
+	}
+	if _, busy := w.standby.gate.Pulse("default"); !busy || w.standby.gate.Running("default") != 0 {
+		t.Error("warming must excuse a slow canary, and must not count as a client's request")
+	}
+	got.respond <- http.StatusInternalServerError
+	w.warm(t, "second "+longPrompt).respond <- http.StatusOK
+	w.warm(t, "third "+longPrompt) // one at a time: the first two have ended
+	if n := w.warmed.Load(); n != 1 {
+		t.Errorf("the standby was reported warmed %d times, want 1", n)
+	}
+}
+
+func TestWarming_Yields(t *testing.T) {
+	for name, event := range map[string]func(*testing.T, *warmedWorld){
+		// Only the standby knows: the primary's host may be lost.
+		"to a grant": func(_ *testing.T, w *warmedWorld) { w.see("b", Primary{Epoch: 2, Exists: true}) },
+		"to a lease": func(_ *testing.T, w *warmedWorld) { w.standby.hold(2, false) },
+		"to a client": func(t *testing.T, w *warmedWorld) {
+			t.Helper()
+			ask(t, w.entry, http.MethodPost, "/read/v1/embeddings", "{}")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWarmedWorld(t)
+			got := w.warm(t, longPrompt)
+			event(t, w)
+			got.awaitCanceled(t)
+			if w.warmed.Load() != 0 {
+				t.Error("a canceled request was reported as warmed")
+			}
+		})
+	}
+}
+
+func TestWarming_RefusedByStandbyThatIsNotReady(t *testing.T) {
+	w := newWarmedWorld(t)
+	w.standby.mu.Lock()
+	w.standby.ready = false
+	w.standby.mu.Unlock()
+	res, _ := ask(t, w.standby, http.MethodPost, "/v1/completions", "{}", headerPass, w.standby.gate.Pass(), headerWarming, "1", headerGroup, "default")
+	if res.Header.Get(headerOutcome) != notStarted || len(w.received) != 0 {
+		t.Errorf("got %s with %v, and the model server got %d requests", res.Status, res.Header, len(w.received))
+	}
+}
