@@ -19,6 +19,7 @@ import (
 
 	"github.com/hastate/hastate/internal/boltfile"
 	"github.com/hastate/hastate/internal/diskerr"
+	"github.com/hastate/hastate/internal/fsutil"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -294,19 +295,7 @@ func install(temp, path string) error {
 	if err := os.Rename(temp, path); err != nil {
 		return fmt.Errorf("install state file: %w", err)
 	}
-	return syncDir(filepath.Dir(path))
-}
-
-func syncDir(path string) error {
-	d, err := os.Open(path)
-	if err != nil {
-		return fmt.Errorf("sync directory: %w", err)
-	}
-	err = d.Sync()
-	if err = errors.Join(err, d.Close()); err != nil {
-		return fmt.Errorf("sync directory: %w", err)
-	}
-	return nil
+	return fsutil.SyncDir(filepath.Dir(path))
 }
 
 func removeStale(path string) error {

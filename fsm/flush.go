@@ -118,6 +118,11 @@ func (m *Machine) hurryUp() (end func()) {
 func (m *Machine) flushSlowly() error {
 	m.flushing.Lock()
 	defer m.flushing.Unlock()
+	return m.flushLocked()
+}
+
+// flushLocked is flushSlowly for a caller that holds flushing.
+func (m *Machine) flushLocked() error {
 	b, err := m.seal()
 	if err != nil || b == nil {
 		return err
@@ -178,7 +183,7 @@ func (m *Machine) seal() (*batch, error) {
 	if m.failed != nil {
 		return nil, m.failed
 	}
-	if m.applied == m.flushed {
+	if m.applied == m.flushed && m.sweepBelow == 0 {
 		return nil, nil
 	}
 	if err := m.endView(); err != nil {
@@ -216,7 +221,7 @@ func (m *Machine) seal() (*batch, error) {
 func (m *Machine) write(db *bolt.DB, b *batch) ([]placement, error) {
 	w := &journalWriter{
 		before: b.before, next: b.journal, tally: &b.meta.tally,
-		index: m.state.index, lock: m.mu.RLocker(), entries: b.entries, others: map[uint32]uint32{},
+		index: m.state.index, lock: m.mu.RLocker(), entries: b.entries, others: map[uint32]uint32{}, sweepBelow: m.sweepBelow,
 	}
 	w.expect(b.layer)
 	for next, last := 0, false; !last; {

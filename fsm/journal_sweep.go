@@ -91,10 +91,12 @@ func (w *journalWriter) sweep(slack, more, moreAgain int64) error {
 	}
 	var move []counting
 	var swept, again int64
-	enough := func() bool { return w.next.bytes+again-w.next.doomed <= 2*w.next.live+slack }
+	enough := func(k []byte) bool {
+		return binary.BigEndian.Uint64(k) >= w.sweepBelow && w.next.bytes+again-w.next.doomed <= 2*w.next.live+slack
+	}
 	most, mostAgain := sweepFactor*w.written+more, w.written+moreAgain
 	cur := w.bucket.Cursor()
-	for k, v := cur.Seek(numberBytes(w.next.swept)); k != nil && !enough() && swept < most && again < mostAgain; k, v = cur.Next() {
+	for k, v := cur.Seek(numberBytes(w.next.swept)); k != nil && !enough(k) && swept < most && again < mostAgain; k, v = cur.Next() {
 		pageIn(v) // It is the oldest: nobody has read it for long.
 		// Also if nothing counts in it: its number says what is removed, and its checksum goes into the tally. A start may have left it to scrub.
 		if _, err := unsealed(tableSessions, string(k), v); err != nil {

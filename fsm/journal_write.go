@@ -52,6 +52,8 @@ type journalWriter struct {
 	taken, free [][]byte
 	// written counts the bytes of the records that were added since the last sweep.
 	written int64
+	// sweepBelow: blocks with a lower number are swept even if the file is small enough.
+	sweepBelow uint64
 }
 
 // in goes on in a transaction. The one before must have ended with sweep, clean or end.

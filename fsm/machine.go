@@ -138,6 +138,8 @@ type Machine struct {
 	// flushing is held while the state file is written or replaced. It is taken
 	// before mu.
 	flushing sync.Mutex
+	// sweepBelow is set for a flush that EraseDeleted runs: see journalWriter.sweepBelow. flushing guards it.
+	sweepBelow uint64
 	// hurried counts those who wait for a flush. hurry is told of each.
 	hurried atomic.Int32
 	hurry   broadcast

@@ -16,7 +16,7 @@ import (
 // shellFiles store and serve the state, and may use clocks, goroutines and I/O. Every other file
 // must be a function of the log, so a new file is checked unless it is added here.
 var shellFiles = []string{
-	"ahead.go", "backup.go", "changed.go", "expiry.go", "feed.go", "file.go", "fileview.go", "flush.go", "hash.go",
+	"ahead.go", "backup.go", "changed.go", "erase.go", "expiry.go", "feed.go", "file.go", "fileview.go", "flush.go", "hash.go",
 	"index.go", "inspect.go", "journal.go", "journal_sweep.go", "journal_write.go", "known.go", "list.go", "machine.go",
 	"order.go", "overlay.go", "pages.go", "quick.go", "raft.go", "read.go", "restore.go", "scrub.go", "seal.go",
 	"settings_read.go", "levels.go", "shard.go", "shrink.go", "snapshot.go", "streamcheck.go", "unconfirmed.go", "upgrade.go", "writable.go",

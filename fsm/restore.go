@@ -16,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/feature"
+	"github.com/hastate/hastate/internal/fsutil"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -172,7 +173,7 @@ func (m *Machine) replace(db *bolt.DB, found contents, h *pb.ArchiveHeader, temp
 	if err := os.Rename(temp, m.opts.Path); err != nil {
 		return errors.Join(fmt.Errorf("restore the state: %w", err), db.Close(), streamed.Close(), removeStale(temp))
 	}
-	if err := syncDir(filepath.Dir(m.opts.Path)); err != nil {
+	if err := fsutil.SyncDir(filepath.Dir(m.opts.Path)); err != nil {
 		// The old file is gone, and the new one may be after a power loss.
 		return errors.Join(m.halt(err), db.Close(), streamed.Close())
 	}

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/hastate/hastate/internal/fsutil"
 )
 
 const (
@@ -117,7 +119,7 @@ func suspectPath(path string) string { return path + ".suspect" }
 // damaged is why a node ends that has read something wrong from its state file.
 func (m *Machine) damaged(err error) error {
 	path := suspectPath(m.opts.Path)
-	if e := errors.Join(os.WriteFile(path, []byte(err.Error()+"\n"), fileMode), syncDir(filepath.Dir(path))); e != nil {
+	if e := errors.Join(os.WriteFile(path, []byte(err.Error()+"\n"), fileMode), fsutil.SyncDir(filepath.Dir(path))); e != nil {
 		m.opts.Logger.Warn("cannot mark the state file as corrupt for the next start", "error", e)
 	}
 	return fmt.Errorf("state file %s: %w: %s", m.opts.Path, asDamage(err), adviceDamaged)
