@@ -34,12 +34,6 @@ func (e entries) Apply(entry []byte, timeout time.Duration) raft.ApplyFuture {
 // state gives the API its view of the state machine.
 type state struct{ *fsm.Machine }
 
-// Sessions reads one page.
-func (s state) Sessions(q api.SessionQuery) (api.SessionPage, error) {
-	page, err := s.Machine.Sessions(fsm.SessionQuery(q))
-	return api.SessionPage(page), err
-}
-
 // Subscribe delivers what changes after a revision.
 func (s state) Subscribe(after uint64) (api.Feed, error) {
 	f, err := s.Machine.Subscribe(after)

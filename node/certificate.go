@@ -3,33 +3,14 @@
 package node
 
 import (
-	"bytes"
-	"context"
-	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
-	"fmt"
-	"maps"
-	"net"
-	"slices"
-	"strings"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/credentials"
 
-	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/aligned"
-	"github.com/hastate/hastate/internal/input"
+	"github.com/hastate/hastate/internal/tlscert"
 )
-
-// renewEvery is how often the files of certificates are read again.
-const renewEvery = 10 * time.Second
-
-// endsSoon is how long before its end a certificate is a problem; one that lives for less than four times as long, in the last
-// quarter of its life.
-const endsSoon = 7 * 24 * time.Hour
 
 // CertificateFiles are files in PEM format.
 type CertificateFiles struct {
@@ -42,266 +23,39 @@ type CertificateFiles struct {
 
 // Certificate is what is in such files. A running node that has it in Config.Certificates reads them again: connections that are
 // made from then on use what is new, and the others stay.
-type Certificate struct {
-	files CertificateFiles
-	check func(leaf *x509.Certificate) error
-	now   atomic.Pointer[credential]
-}
-
-// credential is what was read at one time. It never changes.
-type credential struct {
-	cert, key, ca []byte
-	pair          tls.Certificate
-	mutual        credentials.TransportCredentials
-	serving       *tls.Config
-	// until is when others cease to accept it.
-	until time.Time
-	// rejection is why peers with the same CA file reject the certificate; empty if they accept it.
-	rejection string
-}
+type Certificate struct{ loaded *tlscert.Certificate }
 
 // OpenCertificate reads the files for the first time. check may refuse a certificate, then and later; nil: it need only fit its
 // key and not have ended. The error matches hastate.ErrInvalid.
 func OpenCertificate(files CertificateFiles, check func(leaf *x509.Certificate) error) (*Certificate, error) {
-	c := &Certificate{files: files, check: check}
-	c.now.Store(&credential{})
-	if _, err := c.renew(); err != nil {
-		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, err)
-	}
-	return c, nil
-}
-
-// renew reads the files again and reports whether there is something new in them. After an error all is as it was.
-func (c *Certificate) renew() (bool, error) {
-	next := &credential{}
-	for _, f := range []struct {
-		name    string
-		content *[]byte
-	}{{c.files.Cert, &next.cert}, {c.files.Key, &next.key}, {c.files.CA, &next.ca}} {
-		if f.name == "" {
-			continue
-		}
-		var err error
-		if *f.content, err = input.ReadPEM(f.name); err != nil {
-			return false, fmt.Errorf("load tls certificate: %w", err)
-		}
-	}
-	if now := c.now.Load(); bytes.Equal(next.cert, now.cert) && bytes.Equal(next.key, now.key) && bytes.Equal(next.ca, now.ca) {
-		return false, nil
-	}
-	if err := next.parse(c.files); err != nil {
-		return false, err
-	}
-	if c.check != nil {
-		if err := c.check(next.pair.Leaf); err != nil {
-			return false, err
-		}
-	}
-	c.now.Store(next)
-	return true, nil
-}
-
-// parse makes of the contents what connections need.
-func (c *credential) parse(files CertificateFiles) error {
-	var err error
-	if c.pair, err = input.KeyPair(c.cert, c.key); err != nil {
-		return fmt.Errorf("tls certificate %s with the key %s: %w", files.Cert, files.Key, err)
-	}
-	roots := x509.NewCertPool()
-	if files.CA != "" && !roots.AppendCertsFromPEM(c.ca) {
-		return fmt.Errorf("tls CA file %s contains no PEM certificate", files.CA)
-	}
-	now := time.Now()
-	if begin := c.pair.Leaf.NotBefore; now.Before(begin) {
-		return fmt.Errorf("tls certificate %s is not valid before %s", files.Cert, begin.UTC().Format(time.RFC3339))
-	}
-	if c.until = validUntil(c.pair, roots, now); !now.Before(c.until) && !files.EvenExpired {
-		return fmt.Errorf("tls certificate %s or its CA expired on %s: issue a new one", files.Cert, c.until.UTC().Format(time.RFC3339))
-	}
-	c.rejection = rejection(files, c.pair, roots, now)
-	own := []tls.Certificate{c.pair}
-	c.mutual = credentials.NewTLS(&tls.Config{
-		Certificates: own, RootCAs: roots, ClientCAs: roots, ClientAuth: tls.RequireAndVerifyClientCert, MinVersion: tls.VersionTLS13,
-	})
-	c.serving = &tls.Config{Certificates: own, MinVersion: tls.VersionTLS12, NextProtos: []string{"h2", "http/1.1"}}
-	return nil
-}
-
-// intermediates returns the certificates that follow the leaf in its file.
-func intermediates(pair tls.Certificate) *x509.CertPool {
-	pool := x509.NewCertPool()
-	for _, der := range pair.Certificate[1:] {
-		if cert, err := x509.ParseCertificate(der); err == nil {
-			pool.AddCert(cert)
-		}
-	}
-	return pool
-}
-
-// rejection says why a peer that trusts roots would reject the certificate, or returns "". It is
-// no reason to refuse to start: during a CA rotation the peers may have another CA file.
-func rejection(files CertificateFiles, pair tls.Certificate, roots *x509.CertPool, now time.Time) string {
-	needed := map[string]x509.ExtKeyUsage{"serverAuth": x509.ExtKeyUsageServerAuth}
-	if files.CA == "" { // the gate's: only a server, and its clients have their own CAs
-		roots = x509.NewCertPool()
-		roots.AddCert(pair.Leaf)
-	} else {
-		needed["clientAuth"] = x509.ExtKeyUsageClientAuth
-	}
-	verify := func(usage x509.ExtKeyUsage) error {
-		_, err := pair.Leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates(pair), KeyUsages: []x509.ExtKeyUsage{usage}, CurrentTime: now})
-		return err
-	}
-	if err := verify(x509.ExtKeyUsageAny); err != nil {
-		var invalid x509.CertificateInvalidError
-		if files.CA == "" || errors.As(err, &invalid) && invalid.Reason == x509.Expired && !now.Before(validUntil(pair, roots, now)) {
-			return "" // reported as expired
-		}
-		return fmt.Sprintf("tls certificate %s is not signed by a CA in %s, so peers that use this CA file reject it (%v): "+
-			"issue it from that CA, add missing intermediate certificates to it, or fix the CA file", files.Cert, files.CA, err)
-	}
-	var missing []string
-	for _, name := range slices.Sorted(maps.Keys(needed)) {
-		if verify(needed[name]) != nil {
-			missing = append(missing, name)
-		}
-	}
-	if len(missing) == 0 {
-		return ""
-	}
-	return fmt.Sprintf("tls certificate %s or its CA lacks the extended key usage %s, so peers reject it: issue one with extendedKeyUsage=%s",
-		files.Cert, strings.Join(missing, " and "), strings.Join(slices.Sorted(maps.Keys(needed)), ","))
-}
-
-// validUntil is the end of a certificate, or of an authority that it depends on, if that comes before.
-func validUntil(pair tls.Certificate, roots *x509.CertPool, now time.Time) time.Time {
-	how := x509.VerifyOptions{Roots: roots, Intermediates: intermediates(pair), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}, CurrentTime: now}
-	chains, err := pair.Leaf.Verify(how)
-	if err != nil { // when did it end?
-		how.CurrentTime = pair.Leaf.NotBefore
-		chains, err = pair.Leaf.Verify(how)
-	}
+	loaded, err := tlscert.Open(tlscert.Files(files), check)
 	if err != nil {
-		return pair.Leaf.NotAfter // others may know who has signed it
+		return nil, err
 	}
-	var last time.Time
-	for _, chain := range chains {
-		first := slices.MinFunc(chain, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }).NotAfter
-		if first.After(last) {
-			last = first
-		}
-	}
-	return last
+	return &Certificate{loaded: loaded}, nil
 }
 
 // Problems lists why peers reject the certificate now or soon will: it is not signed by the CA,
 // lacks a key usage, or expires.
-func (c *Certificate) Problems() []string { return c.problems(time.Now()) }
-
-func (c *Certificate) problems(now time.Time) []string {
-	cred := c.now.Load()
-	return slices.DeleteFunc([]string{cred.rejection, c.expiry(cred, now)}, func(s string) bool { return s == "" })
-}
-
-// problem is problems in one line; empty if there are none.
-func (c *Certificate) problem(now time.Time) string { return strings.Join(c.problems(now), "; ") }
-
-// expiry says that a certificate expires soon or has expired, or returns "".
-func (c *Certificate) expiry(cred *credential, now time.Time) string {
-	life := cred.pair.Leaf.NotAfter.Sub(cred.pair.Leaf.NotBefore)
-	if cred.until.Sub(now) >= min(endsSoon, life/4) {
-		return ""
-	}
-	expires := "expires"
-	if !now.Before(cred.until) {
-		expires = "has expired"
-	}
-	return fmt.Sprintf("tls certificate %s or its CA %s on %s, after which new connections fail: replace the file (it is reloaded without a restart)",
-		c.files.Cert, expires, cred.until.UTC().Format(time.RFC3339))
-}
-
-// sum is the SHA-256 of the certificate.
-func (c *Certificate) sum() []byte {
-	sum := sha256.Sum256(c.now.Load().pair.Certificate[0])
-	return sum[:]
-}
+func (c *Certificate) Problems() []string { return c.loaded.Problems(time.Now()) }
 
 // Mutual are credentials with which both sides show a certificate that CA has signed.
-func (c *Certificate) Mutual() credentials.TransportCredentials { return renewed{c} }
+func (c *Certificate) Mutual() credentials.TransportCredentials { return c.loaded.Mutual() }
 
 // Serving is for a server of HTTP that asks its clients for no certificate.
-func (c *Certificate) Serving() *tls.Config {
-	first := c.now.Load().serving.Clone()
-	first.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return c.now.Load().serving, nil }
-	return first
-}
+func (c *Certificate) Serving() *tls.Config { return c.loaded.Serving() }
 
-// renewed uses for each connection what is newest.
-type renewed struct{ c *Certificate }
+func (c *Certificate) sum() []byte { return c.loaded.Sum() }
 
-func (r renewed) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return r.c.now.Load().mutual.ClientHandshake(ctx, authority, conn) //nolint:wrapcheck // gRPC compares it
-}
-
-func (r renewed) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return r.c.now.Load().mutual.ServerHandshake(conn) //nolint:wrapcheck // gRPC compares it
-}
-
-func (r renewed) Info() credentials.ProtocolInfo { return r.c.now.Load().mutual.Info() }
-
-func (r renewed) Clone() credentials.TransportCredentials { return r }
-
-func (r renewed) OverrideServerName(string) error {
-	return errors.New("the TLS server name cannot be overridden: it is the node ID or the host name")
-}
-
-// followCertificates reads the files of the certificates again, now and then.
-func (n *Node) followCertificates(ctx context.Context) error {
-	tick := time.NewTimer(aligned.In(renewEvery))
-	defer tick.Stop()
-	told, warned := map[*Certificate]string{}, map[*Certificate]time.Time{}
-	for {
-		n.warnOfEnds(time.Now(), warned)
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-			tick.Reset(aligned.In(renewEvery))
-		}
-		n.renewCertificates(told)
+// certificates are those that the node reloads.
+func (c Config) certificates() (all []*tlscert.Certificate) {
+	for _, cert := range c.Certificates {
+		all = append(all, cert.loaded)
 	}
+	return all
 }
 
-// warnEvery is how often the problems of a certificate are logged.
-const warnEvery = 24 * time.Hour
-
-// warnOfEnds logs the problems of each certificate; warned holds when it last did.
-func (n *Node) warnOfEnds(now time.Time, warned map[*Certificate]time.Time) {
-	for _, c := range n.cfg.Certificates {
-		if why := c.problem(now); why != "" && now.Sub(warned[c]) >= warnEvery {
-			warned[c] = now
-			n.log.Warn(why)
-		}
-	}
-}
-
-// renewCertificates says once what is wrong with new files; told is what it has said.
-func (n *Node) renewCertificates(told map[*Certificate]string) {
-	for _, c := range n.cfg.Certificates {
-		news, err := c.renew()
-		switch {
-		case err != nil && told[c] != err.Error():
-			told[c] = err.Error()
-			n.log.Warn("cannot reload the tls certificate; the previous one stays in use", "error", err)
-		case err == nil:
-			delete(told, c)
-		}
-		if news {
-			n.log.Info("loaded a new tls certificate", "path", c.files.Cert, "until", c.now.Load().until)
-			if why := c.now.Load().rejection; why != "" {
-				n.log.Warn(why)
-			}
-			n.greetSoon() // other gates know the one here by its hash
-		}
-	}
+// reloader tells the other nodes of a new certificate at once: their gates know the one here by its hash.
+func (n *Node) reloader() *tlscert.Reloader {
+	return tlscert.NewReloader(n.cfg.certificates(), n.discovery.GreetSoon, n.log)
 }

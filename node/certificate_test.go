@@ -30,6 +30,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/internal/discovery"
+	"github.com/hastate/hastate/internal/tlscert"
 )
 
 // signer issues certificates.
@@ -160,11 +161,11 @@ func TestCertificate_IsRenewed(t *testing.T) {
 	}
 	var said bytes.Buffer
 	n := &Node{cfg: Config{Certificates: []*Certificate{c}}, log: slog.New(slog.NewTextHandler(&said, nil)), discovery: &discovery.Discovery{GreetDue: make(chan struct{}, 1)}}
-	told := map[*Certificate]string{}
+	reloader := n.reloader()
 	uses := func(want int64) {
 		t.Helper()
-		n.renewCertificates(told)
-		n.renewCertificates(told)
+		reloader.Reload()
+		reloader.Reload()
 		if a, b, err := handshakes(t, c.Mutual(), c.Mutual()); err != nil || a != want || b != want {
 			t.Fatalf("the client has seen certificate %d, the server %d, %v; want %d", a, b, err, want)
 		}
@@ -219,7 +220,7 @@ func TestCertificate_IsRenewed(t *testing.T) {
 		t.Fatal("an authority is believed that nobody has named")
 	}
 	writes(t, files.CA, ca.certPEM(), next.certPEM())
-	n.renewCertificates(told)
+	reloader.Reload()
 	for _, ends := range [][2]*Certificate{{c, other}, {other, c}} {
 		if _, _, err := handshakes(t, ends[0].Mutual(), ends[1].Mutual()); err != nil {
 			t.Fatal(err)
@@ -287,9 +288,9 @@ func TestCertificate_EndsSoon(t *testing.T) {
 	}
 	var said bytes.Buffer
 	n := &Node{log: slog.New(slog.NewTextHandler(&said, nil)), cfg: Config{Certificates: []*Certificate{c}}}
-	now, warned := time.Now(), map[*Certificate]time.Time{}
-	for _, after := range []time.Duration{0, time.Minute, warnEvery, warnEvery + time.Minute} {
-		n.warnOfEnds(now.Add(after), warned)
+	now, reloader := time.Now(), n.reloader()
+	for _, after := range []time.Duration{0, time.Minute, tlscert.WarnEvery, tlscert.WarnEvery + time.Minute} {
+		reloader.Warn(now.Add(after))
 	}
 	if text := said.String(); strings.Count(text, " expires on ") != 1 || strings.Count(text, " has expired on ") != 1 {
 		t.Errorf("the log says %s", text)
@@ -297,7 +298,7 @@ func TestCertificate_EndsSoon(t *testing.T) {
 	cfg := single(t.TempDir())
 	cfg.Certificates = []*Certificate{c, c}
 	shown := httptest.NewRecorder()
-	opens(t, cfg).handler().ServeHTTP(shown, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+	opens(t, cfg).httpServer.Handler.ServeHTTP(shown, httptest.NewRequest(http.MethodGet, "/metrics", nil))
 	want := fmt.Sprintf("hastate_certificate_expires_seconds{file=%q} %v\n", files.Cert, float64(soon.cert.NotAfter.Unix()))
 	if !strings.Contains(shown.Body.String(), want) {
 		t.Errorf("the metrics lack %s", want)
@@ -341,6 +342,6 @@ func TestCertificate_OfTheGate(t *testing.T) {
 	shows(first)
 	writes(t, files.Cert, second.certPEM())
 	writes(t, files.Key, second.keyPEM(t))
-	n.renewCertificates(map[*Certificate]string{})
+	n.reloader().Reload()
 	shows(second)
 }

@@ -70,7 +70,7 @@ func TestCertificate_ReportsRejection(t *testing.T) {
 		var log bytes.Buffer
 		cfg := single(t.TempDir())
 		cfg.Certificates = []*Certificate{c}
-		(&Node{log: slog.New(slog.NewTextHandler(&log, nil)), cfg: cfg}).warnOfEnds(time.Now(), map[*Certificate]time.Time{})
+		(&Node{log: slog.New(slog.NewTextHandler(&log, nil)), cfg: cfg}).reloader().Warn(time.Now())
 		if !says(log.String(), test.node) {
 			t.Errorf("%s: log %q, want %q", name, log.String(), test.node)
 		}

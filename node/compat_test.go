@@ -141,7 +141,7 @@ func TestCompat_Metrics(t *testing.T) {
 	descs := make(chan *prometheus.Desc)
 	go func() {
 		defer close(descs)
-		n.metrics.registry.Describe(descs)
+		n.httpServer.Registry.Describe(descs)
 	}()
 	var lines []string
 	for desc := range descs {

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/probe"
 )
 
 // FuzzHTTP asks a node for anything: the probes answer 200 or 503 with JSON that is
@@ -27,7 +28,7 @@ func FuzzHTTP(f *testing.F) {
 			f.Error(err)
 		}
 	})
-	h := n.handler()
+	h := n.httpServer.Handler
 	f.Add("GET", "/primary?group=g")
 	f.Add("GET", "/primary?group=")
 	f.Add("GET", "/standby?group=other&group=g")
@@ -56,7 +57,7 @@ func FuzzHTTP(f *testing.F) {
 			}
 			return
 		}
-		var p probe
+		var p probe.Result
 		if err := json.Unmarshal(w.Body.Bytes(), &p); err != nil {
 			t.Fatalf("%s %s answers %q: %v", method, target, w.Body, err)
 		}

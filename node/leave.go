@@ -14,6 +14,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/raftnode"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -135,3 +136,17 @@ const (
 	// handoffTime is what an orderly stop has for all but the wait for running requests.
 	handoffTime = 5 * time.Second
 )
+
+// StalledError ends a node whose disk or state machine hangs: What has been stalled, and For how long.
+// The process must exit, because the call that hangs cannot be canceled.
+type StalledError = raftnode.StalledError
+
+// fence gives up what this node holds before its process ends with something that
+// hangs: the model server beside it would serve on. It is bounded; what cannot be
+// demoted by then is left to the lease.
+func (n *Node) fence(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, 2*n.cfg.Profile.FenceMargin+time.Second)
+	defer cancel()
+	atOnce := func(string) time.Duration { return 0 } // the state may hang, too: it is not read
+	n.handOff(ctx, atOnce, "the Raft log disk is stalled")
+}

@@ -28,9 +28,11 @@ import (
 	"github.com/hastate/hastate/internal/diskerr"
 	"github.com/hastate/hastate/internal/holder"
 	"github.com/hastate/hastate/internal/member"
+	"github.com/hastate/hastate/internal/probe"
 	"github.com/hastate/hastate/internal/propose"
 	"github.com/hastate/hastate/internal/raftnode"
 	"github.com/hastate/hastate/internal/readindex"
+	"github.com/hastate/hastate/internal/routecheck"
 	"github.com/hastate/hastate/internal/rpc"
 	"github.com/hastate/hastate/internal/tasks"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -62,38 +64,25 @@ type Node struct {
 	proposer *propose.Node
 	reads    *readindex.Node
 	members  *member.Membership
-	peers    *peers
 	holders  map[string]*holder.Holder
 	// instances are the model servers beside this node, closed with it.
 	instances []instance.Instance
 	tasks     *tasks.List
 	services  *api.Services
-	metrics   *metrics
 
 	// gate is nil if there is none; gates are those of the others.
 	gate   *gate.Gate
 	gates  gates
-	routes routeResults
+	routes *routecheck.Checker
 
 	listener, httpListener net.Listener
 	gateListener           net.Listener
 	grpcServer             *rpc.Server
-	httpServer             *http.Server
+	httpServer             *probe.Server
 
 	// coordinator is nil unless this node leads. nominations is the one counter of all coordinators.
 	coordinator atomic.Pointer[coordinate.Coordinator]
 	nominations atomic.Uint32
-
-	// restoring is held while an archive is stored aside and restored, or the state is copied: all use the same files.
-	restoring sync.Mutex
-
-	// slow is for people: see reportSlow. now belongs to the watchdog.
-	slow struct {
-		now   bool
-		count atomic.Uint64
-	}
-
-	standstills standstills
 
 	// halt carries the first error after which nothing may go on.
 	halt   chan error
@@ -110,7 +99,7 @@ func Open(cfg Config) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{cfg: cfg, log: cfg.Logger, holders: map[string]*holder.Holder{}, halt: make(chan error, 1), tasks: tasks.New(cfg.Logger)}
-	for _, step := range []func() error{n.openData, n.bind, n.openRaft, n.openServices, n.addTasks} {
+	for _, step := range []func() error{n.openData, n.bind, n.openRaft, n.openServices, n.openProbes, n.addTasks} {
 		if err := step(); err != nil {
 			return nil, errors.Join(n.withRemedy(err), n.Close())
 		}
@@ -204,35 +193,6 @@ func (n *Node) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloRespon
 	return n.discovery.Hello(ctx, req)
 }
 
-// Ready says whether this node can serve the API, and why not.
-func (n *Node) Ready() (bool, string) {
-	if why := n.discovery.Suspension(); why != "" {
-		return false, why
-	}
-	if _, leader := n.Leader(); leader == "" {
-		if why := n.discovery.JoinProblem(); why != "" {
-			return false, why
-		}
-		return false, "no leader is known: wait for an election, or check that a quorum (majority) of the voters is up"
-	}
-	if !n.consensus.Serving() {
-		return false, "the Raft log disk is stalled"
-	}
-	// raft's own index counts entries without a command too.
-	applied := n.raft.AppliedIndex()
-	if commit := n.raft.CommitIndex(); applied+readyLag < commit {
-		return false, fmt.Sprintf("catching up: %d entries behind", commit-applied)
-	}
-	// Both indexes are of what has got here: a node that lacks a gigabyte of the log, or waits for a snapshot, has applied all of that.
-	if !n.shownNew() {
-		return false, "catching up: this node has not confirmed that its state is as recent as the leader's"
-	}
-	return true, "ready"
-}
-
-// readyLag is how many entries a ready node may be behind its own commit index.
-const readyLag = 1000
-
 // Run serves until ctx ends, then leaves in an orderly way: primaryship and
 // leadership are handed over first; ErrServerEnded may be the cause of ctx. It returns early with the cause if the node
 // breaks; a *StalledError means that the process must exit without Close.
@@ -278,7 +238,7 @@ func (n *Node) serveGRPC(context.Context) error {
 func (n *Node) serveHTTP(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() { _ = n.httpServer.Close() })
 	defer stop()
-	if err := n.httpServer.Serve(rpc.LimitConnections(n.httpListener, maxProbes, "HTTP", n.log)); err != nil && !errors.Is(err, http.ErrServerClosed) {
+	if err := n.httpServer.Serve(rpc.LimitConnections(n.httpListener, probe.MaxConnections, "HTTP", n.log)); err != nil && !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil

@@ -12,13 +12,17 @@ import (
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/api"
+	"github.com/hastate/hastate/internal/backup"
 	"github.com/hastate/hastate/internal/datadir"
 	"github.com/hastate/hastate/internal/discovery"
 	"github.com/hastate/hastate/internal/holder"
 	"github.com/hastate/hastate/internal/member"
+	"github.com/hastate/hastate/internal/modeldigest"
+	"github.com/hastate/hastate/internal/probe"
 	"github.com/hastate/hastate/internal/propose"
 	"github.com/hastate/hastate/internal/raftnode"
 	"github.com/hastate/hastate/internal/readindex"
+	"github.com/hastate/hastate/internal/routecheck"
 	"github.com/hastate/hastate/internal/rpc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
@@ -65,7 +69,6 @@ func (n *Node) greetSoon() { n.discovery.GreetSoon() }
 
 // openServices assembles what is above Raft, and the servers of both ports.
 func (n *Node) openServices() error {
-	n.peers = &peers{n}
 	if err := n.openProposals(); err != nil {
 		return err
 	}
@@ -75,13 +78,26 @@ func (n *Node) openServices() error {
 	if err := n.openHolders(); err != nil {
 		return err
 	}
+	if n.gate != nil {
+		n.routes = &routecheck.Checker{
+			NodeID: n.cfg.NodeID, State: n.machine, Holders: n.holders, Addresses: map[string]string{},
+			Gate: n.gates.find, Answers: n.members.Answers, Canvass: peers{n}.Canvass,
+		}
+		for _, in := range n.cfg.Instances {
+			n.routes.Addresses[in.Group] = in.Address
+		}
+	}
+	archives := &backup.Archives{Config: backup.Config{
+		NodeID: n.cfg.NodeID, Version: n.cfg.Version, Dir: n.dir, Raft: n.raft, LeaderlessAfter: staleLeases * n.cfg.Profile.Lease,
+		NotLeader: n.notLeader, Clock: n.cfg.Clock, Logger: n.log,
+	}}
 	var err error
 	if n.services, err = api.New(api.Config{
 		NodeID: n.cfg.NodeID, Version: n.cfg.Version, Profile: n.cfg.Profile, State: state{n.machine}, Proposer: n.proposer,
 		Reader: n.reads, Raft: n.raft, Log: n.dir.Log, Peers: n.transport, Groups: groups{n}, Membership: n.discovery.Membership(n.members),
-		Snapshots: archives{n}, Greeter: n.discovery, Holders: holders{n}, Clock: n.cfg.Clock, Address: n.discovery.AddressOf,
+		Snapshots: archives, Greeter: n.discovery, Holders: holders{n}, Clock: n.cfg.Clock, Address: n.discovery.AddressOf,
 		InTouch: n.inTouch, Current: n.shownNew, Problems: n.Problems, OtherProfiles: n.discovery.OtherProfiles,
-		CheckRoutes: n.checkRoutes, Ineligible: n.unusableStandby, SilenceCause: n.discovery.SilenceCause, Suspended: n.discovery.Suspended,
+		CheckRoutes: n.routes.CheckAll, Ineligible: n.unusableStandby, SilenceCause: n.discovery.SilenceCause, Suspended: n.discovery.Suspended,
 		HasGate: n.hasGate, ClientIdle: fsm.ClientIdle, Logger: n.log,
 	}); err != nil {
 		return err
@@ -92,8 +108,23 @@ func (n *Node) openServices() error {
 	})
 	n.transport.Register(n.grpcServer)
 	n.services.Register(n.grpcServer)
-	n.metrics = newMetrics(n)
-	n.httpServer = newHTTPServer(n.handler())
+	return nil
+}
+
+func (n *Node) openProbes() error {
+	cfg := probe.Config{
+		NodeID: n.cfg.NodeID, Dir: n.dir, Raft: n.consensus, Holders: n.holders, Stall: n.cfg.Profile.Stall, PProf: n.cfg.PProf,
+		Ready: n.Ready, Leader: n.Leader, Ineligible: n.ineligible, Certificates: n.cfg.certificates(),
+	}
+	if n.gate != nil {
+		cfg.Collectors = n.gate.Collectors()
+	}
+	for _, in := range n.cfg.Instances {
+		if in.Metrics != nil {
+			cfg.Collectors = append(cfg.Collectors, in.Metrics)
+		}
+	}
+	n.httpServer = probe.New(cfg)
 	return nil
 }
 
@@ -153,7 +184,7 @@ func (n *Node) openHolders() (err error) {
 			return fmt.Errorf("attach the instance of group %s: %w", in.Group, err)
 		}
 		if in.Attach.Kind != instance.KindGRPC {
-			attached = &registered{Instance: attached, find: n.machine.Model, started: in.Version}
+			attached = modeldigest.Wrap(attached, n.machine.Model, in.Version)
 		}
 		n.instances = append(n.instances, attached)
 		h, err := holder.New(holder.Config{

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hastate/hastate/internal/probe"
 	"github.com/hastate/hastate/internal/wait"
 )
 
@@ -52,7 +53,7 @@ func TestHTTP_IdleConnections(t *testing.T) {
 				}
 			}
 			servesHTTP(t, n)
-			for range 3 * maxProbes {
+			for range 3 * probe.MaxConnections {
 				conn, err := net.Dial("tcp", n.HTTPAddress())
 				if err != nil {
 					t.Fatal(err)
@@ -69,7 +70,7 @@ func TestHTTP_IdleConnections(t *testing.T) {
 				t.Errorf("the probe got %s", res.Status)
 			}
 			wait.Until(t, 20*time.Second, func() error {
-				if open.Load() > maxProbes {
+				if open.Load() > probe.MaxConnections {
 					return errors.New("more connections are open than the limit allows")
 				}
 				return nil
@@ -82,7 +83,7 @@ func TestHTTP_IdleConnections(t *testing.T) {
 func TestHTTP_KeptConnections(t *testing.T) {
 	n := opensHTTP(t)
 	servesHTTP(t, n)
-	for i := range 2 * maxProbes {
+	for i := range 2 * probe.MaxConnections {
 		conn, err := net.Dial("tcp", n.HTTPAddress())
 		if err != nil {
 			t.Fatal(err)

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"time"
+	"strings"
 )
 
 // Problems is what is wrong with this node, one line each: what keeps it from its work, and what will.
@@ -15,7 +15,7 @@ func (n *Node) Problems() []string {
 	if why := n.problemOfGate(n.discovery.Peers()); why != "" {
 		lines = append(lines, why)
 	}
-	lines = slices.Concat(lines, n.routeProblems(), n.promotionProblems(), n.tasks.Problems())
+	lines = slices.Concat(lines, n.routes.Problems(), n.promotionProblems(), n.tasks.Problems())
 	// That no leader is known, or that the node is behind, the status says by itself.
 	if !n.consensus.Serving() {
 		lines = append(lines, "a write to its data directory is stalled: check the disk")
@@ -24,7 +24,7 @@ func (n *Node) Problems() []string {
 		lines = append(lines, why)
 	}
 	for _, c := range n.cfg.Certificates {
-		if why := c.problem(time.Now()); why != "" {
+		if why := strings.Join(c.Problems(), "; "); why != "" {
 			lines = append(lines, why)
 		}
 	}

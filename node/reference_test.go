@@ -35,7 +35,7 @@ func TestReferenceDocs(t *testing.T) {
 	descs := make(chan *prometheus.Desc)
 	go func() {
 		defer close(descs)
-		n.metrics.registry.Describe(descs)
+		n.httpServer.Registry.Describe(descs)
 		new(child.Child).Metrics("default").Describe(descs)
 	}()
 	var rows []string

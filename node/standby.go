@@ -30,9 +30,7 @@ func (n *Node) ineligible(ctx context.Context, group string, h *holder.Holder) s
 	}
 	ctx, cancel := context.WithTimeout(ctx, api.RouteCheckTimeout)
 	defer cancel()
-	if r, ok := n.instanceRoute(group); ok {
-		n.checkRoute(ctx, r)
-	}
+	n.routes.CheckInstance(ctx, group)
 	return n.unusableStandby(group)
 }
 
@@ -43,10 +41,7 @@ func (n *Node) unusableStandby(group string) string {
 	if ready, why := n.Ready(); !ready {
 		return why
 	}
-	if r, ok := n.instanceRoute(group); ok && n.routes.get(r).failure != "" {
-		return fmt.Sprintf("its gate cannot connect to its model server at %s: fix --instance-address", r.address)
-	}
-	return ""
+	return n.routes.InstanceProblem(group)
 }
 
 // promotionProblems names the local instances whose last promotion failed. They remain candidates.

@@ -5,6 +5,7 @@ package node
 import (
 	"context"
 
+	"github.com/hastate/hastate/internal/reach"
 	"github.com/hastate/hastate/internal/tasks"
 )
 
@@ -19,7 +20,7 @@ func (n *Node) addTasks() error {
 	if n.gate != nil {
 		add(tasks.NodeCritical, "serve the gate", func(ctx context.Context) error { return n.gate.Run(ctx, n.gateListener) })
 		add(tasks.NodeOptional, "check the gate's groups", func(ctx context.Context) error { return n.missGroups(ctx, missEvery) })
-		add(tasks.NodeOptional, "check the gate's routes", n.recheckRoutes)
+		add(tasks.NodeOptional, "check the gate's routes", n.routes.Run)
 	}
 	add(tasks.NodeCritical, "notifications", n.consensus.WatchLeadership)
 	add(tasks.NodeCritical, "leadership", func(ctx context.Context) error { return n.consensus.Lead(ctx, n.lead) })
@@ -31,7 +32,7 @@ func (n *Node) addTasks() error {
 	})
 	add(tasks.NodeCritical, "join", n.discovery.Enter)
 	add(tasks.NodeCritical, "kick", n.consensus.Kick)
-	add(tasks.NodeCritical, "watchdog", n.watchdog)
+	add(tasks.NodeCritical, "watchdog", func(ctx context.Context) error { return n.consensus.Watchdog(ctx, n.batcher.TransferStuck) })
 	add(tasks.NodeCritical, "compaction", n.consensus.Compact)
 	add(tasks.NodeCritical, "addresses", n.discovery.FollowMembers)
 	add(tasks.NodeCritical, "exchange", n.discovery.Exchange)
@@ -39,12 +40,14 @@ func (n *Node) addTasks() error {
 	for group, h := range n.holders {
 		add(tasks.NodeCritical, "holder of "+group, h.Run)
 	}
-	add(tasks.NodeOptional, "transfer leadership to a better connected node", n.reachOut)
+	add(tasks.NodeOptional, "transfer leadership to a better connected node", reach.Monitor{
+		NodeID: n.cfg.NodeID, Members: n.members, MembersOf: n.services.MembersOf, Coordinator: n.coordinator.Load, Clock: n.cfg.Clock, Logger: n.log,
+	}.Run)
 	if n.moved {
 		add(tasks.NodeOptional, "record the host", func(ctx context.Context) error { return n.dir.NotePlace(ctx, n.fingerprint(), n.opened) })
 	}
 	if len(n.cfg.Certificates) > 0 {
-		add(tasks.NodeOptional, "reload certificates", n.followCertificates)
+		add(tasks.NodeOptional, "reload certificates", n.reloader().Run)
 	}
 
 	add(tasks.LeaderCritical, "cluster ID", n.ensureCluster)

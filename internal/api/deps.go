@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc"
 
+	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/clock"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -53,22 +54,11 @@ type State interface {
 	SubscribeGroups(after uint64) (Feed, error)
 }
 
-// SessionQuery chooses a page of sessions in order of id.
-type SessionQuery struct {
-	Group, Prefix string
-	// After is the id before the first one.
-	After    string
-	Limit    int
-	KeysOnly bool
-}
-
-// SessionPage is the answer. Next is the After of the next page, empty if there
-// is none.
-type SessionPage struct {
-	Sessions []*pb.Session
-	Next     string
-	Revision uint64
-}
+// The state machine's types that State uses.
+type (
+	SessionQuery = fsm.SessionQuery
+	SessionPage  = fsm.SessionPage
+)
 
 // Feed delivers whole revisions in order.
 type Feed interface {

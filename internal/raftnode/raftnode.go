@@ -40,7 +40,7 @@ type Config struct {
 	Suspended func() bool
 	// BeforeLeading, if set, runs in each term after the barrier is applied and before Barrier reports it.
 	BeforeLeading func(context.Context) error
-	// IgnoreStalls makes Serving always true, for tests.
+	// IgnoreStalls disables Watchdog and makes Serving always true, for tests.
 	IgnoreStalls bool
 	// Halted delivers the errors given to Dir's Halt. Open reads it only if Raft panics.
 	Halted <-chan error
@@ -66,6 +66,12 @@ type Node struct {
 	// notify is what raft says of leadership; see WatchLeadership.
 	notify     chan bool
 	leadership leadership
+	// slow is for people: see reportSlow. now belongs to the watchdog.
+	slow struct {
+		now   bool
+		count atomic.Uint64
+	}
+	standstills standstills
 }
 
 // Open starts Raft. It receives no requests until the caller registers Transport with a gRPC server.
@@ -104,9 +110,6 @@ func (n *Node) Serving() bool {
 
 // participates reports whether this node may lead or stand for election.
 func (n *Node) participates() bool { return !n.cfg.Suspended() && n.Serving() }
-
-// ApplyStalled is how long the state machine has been applying its current batch, 0 if it is idle.
-func (n *Node) ApplyStalled() time.Duration { return n.applier.stalled() }
 
 // raftConfig derives raft's configuration from the profile.
 func (n *Node) raftConfig() *raft.Config {

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package node
+// Package routecheck checks that a node's gate can connect to its model servers and to the gates of
+// other nodes. The results are for status and /standby only, never for elections.
+package routecheck
 
 import (
 	"context"
@@ -13,9 +15,12 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate/fsm"
+	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/internal/aligned"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/discovery"
+	"github.com/hastate/hastate/internal/holder"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -26,8 +31,23 @@ const (
 	routeInterval = 2 * time.Second
 )
 
+// Checker checks the routes of one gate. A nil Checker, for a node without a gate, has no routes.
+type Checker struct {
+	NodeID  string
+	State   *fsm.Machine
+	Holders map[string]*holder.Holder
+	// Addresses are those of the local instances, by group.
+	Addresses map[string]string
+	// Gate finds the gate of another node, and Answers reports whether that node has responded recently.
+	Gate    func(node string) (gate.Peer, bool)
+	Answers func(raft.ServerID) bool
+	Canvass func(ctx context.Context, node string, req *pb.CanvassRequest) (*pb.CanvassResponse, error)
+
+	routes routeResults
+}
+
 // route is a connection that the gate of this node needs: to a local instance, or to the gate of
-// another node that has one. Routes are checked for status and /standby only, never for elections.
+// another node that has one.
 type route struct{ node, group, address string }
 
 // routeResult is the outcome of checking a route. The zero value means that nothing is known.
@@ -67,28 +87,27 @@ func (rs *routeResults) keep(routes []route) {
 }
 
 // instanceRoute is the route to the local instance of a group, if there is a gate and the instance is ready.
-func (n *Node) instanceRoute(group string) (route, bool) {
-	i := slices.IndexFunc(n.cfg.Instances, func(in InstanceConfig) bool { return in.Group == group })
-	if n.gate == nil || i < 0 || n.holders[group].Status().Status.State != pb.InstanceState_INSTANCE_STATE_READY {
+func (c *Checker) instanceRoute(group string) (route, bool) {
+	if c == nil || c.Holders[group] == nil || c.Holders[group].Status().Status.State != pb.InstanceState_INSTANCE_STATE_READY {
 		return route{}, false
 	}
-	return route{n.cfg.NodeID, group, n.cfg.Instances[i].Address}, true
+	return route{c.NodeID, group, c.Addresses[group]}, true
 }
 
 // neededRoutes are the routes that should work now, with at most one for each other node.
-func (n *Node) neededRoutes() []route {
-	if n.gate == nil {
+func (c *Checker) neededRoutes() []route {
+	if c == nil {
 		return nil
 	}
 	var routes []route
-	seen := map[string]bool{n.cfg.NodeID: true}
-	for _, g := range n.machine.Groups() {
-		if r, ok := n.instanceRoute(g.GetName()); ok {
+	seen := map[string]bool{c.NodeID: true}
+	for _, g := range c.State.Groups() {
+		if r, ok := c.instanceRoute(g.GetName()); ok {
 			routes = append(routes, r)
 		}
-		for _, in := range n.machine.Instances(g.GetName()) {
+		for _, in := range c.State.Instances(g.GetName()) {
 			id := in.GetNodeId()
-			if peer, ok := n.gates.find(id); ok && !seen[id] && n.members.Answers(raft.ServerID(id)) {
+			if peer, ok := c.Gate(id); ok && !seen[id] && c.Answers(raft.ServerID(id)) {
 				seen[id], routes = true, append(routes, route{id, g.GetName(), peer.Address})
 			}
 		}
@@ -96,20 +115,20 @@ func (n *Node) neededRoutes() []route {
 	return routes
 }
 
-// checkRoutes checks all routes until ctx ends.
-func (n *Node) checkRoutes(ctx context.Context) { n.checkEach(ctx, n.neededRoutes()) }
+// CheckAll checks all routes until ctx ends.
+func (c *Checker) CheckAll(ctx context.Context) { c.checkEach(ctx, c.neededRoutes()) }
 
-func (n *Node) checkEach(ctx context.Context, routes []route) {
+func (c *Checker) checkEach(ctx context.Context, routes []route) {
 	var checks sync.WaitGroup
 	for _, r := range routes {
-		checks.Go(func() { n.checkRoute(ctx, r) })
+		checks.Go(func() { c.checkRoute(ctx, r) })
 	}
 	checks.Wait()
 }
 
-// recheckRoutes checks the routes that are not known to work, until ctx ends. A status request
+// Run checks the routes that are not known to work, until ctx ends. A status request
 // cannot wait long enough to tell a slow network from an address that drops packets.
-func (n *Node) recheckRoutes(ctx context.Context) error {
+func (c *Checker) Run(ctx context.Context) error {
 	tick := time.NewTimer(aligned.In(routeInterval))
 	defer tick.Stop()
 	for {
@@ -118,24 +137,24 @@ func (n *Node) recheckRoutes(ctx context.Context) error {
 			return nil
 		case <-tick.C:
 		}
-		routes := n.neededRoutes()
-		n.routes.keep(routes)
-		n.checkEach(ctx, slices.DeleteFunc(routes, func(r route) bool { return n.routes.get(r).works }))
+		routes := c.neededRoutes()
+		c.routes.keep(routes)
+		c.checkEach(ctx, slices.DeleteFunc(routes, func(r route) bool { return c.routes.get(r).works }))
 		tick.Reset(aligned.In(routeInterval))
 	}
 }
 
 // checkRoute records a failure only if connecting fails both before and after the other end has
 // shown that it is up, so that a restart is not taken for a wrong address.
-func (n *Node) checkRoute(ctx context.Context, r route) {
+func (c *Checker) checkRoute(ctx context.Context, r route) {
 	err := connect(ctx, r.address)
-	up := err != nil && n.isUp(ctx, r)
+	up := err != nil && c.isUp(ctx, r)
 	if up {
 		err = connect(ctx, r.address)
 	}
 	deadline, limited := ctx.Deadline() // a dial can time out just before ctx does
 	interrupted := ctx.Err() != nil || limited && !time.Now().Before(deadline)
-	n.routes.update(r, func(result *routeResult) {
+	c.routes.update(r, func(result *routeResult) {
 		result.works = err == nil
 		switch {
 		case err != nil && interrupted: // inconclusive: the last finding stands
@@ -148,15 +167,15 @@ func (n *Node) checkRoute(ctx context.Context, r route) {
 }
 
 // isUp reports whether the other end of a route should accept connections now.
-func (n *Node) isUp(ctx context.Context, r route) bool {
+func (c *Checker) isUp(ctx context.Context, r route) bool {
 	ctx, cancel := context.WithTimeout(ctx, routeTimeout)
 	defer cancel()
-	if r.node == n.cfg.NodeID {
-		local := n.holders[r.group].Canvass(ctx, &pb.CanvassRequest{ProbeMs: uint32(routeTimeout / time.Millisecond)})
+	if r.node == c.NodeID {
+		local := c.Holders[r.group].Canvass(ctx, &pb.CanvassRequest{ProbeMs: uint32(routeTimeout / time.Millisecond)})
 		return local.GetState() == pb.InstanceState_INSTANCE_STATE_READY
 	}
 	// A stopping node is unwilling, and closes its gate first. A new process may not have announced its gate yet.
-	remote, err := n.peers.Canvass(ctx, r.node, &pb.CanvassRequest{Group: r.group})
+	remote, err := c.Canvass(ctx, r.node, &pb.CanvassRequest{Group: r.group})
 	return err == nil && !remote.GetUnwilling() && remote.GetRunningMs() > clock.Millis(discovery.ExchangeInterval)
 }
 
@@ -168,13 +187,13 @@ func connect(ctx context.Context, address string) error {
 	return err
 }
 
-// routeProblems has a line for each route whose last check failed.
-func (n *Node) routeProblems() []string {
+// Problems has a line for each route whose last check failed.
+func (c *Checker) Problems() []string {
 	var lines []string
-	for _, r := range n.neededRoutes() {
-		switch failure := n.routes.get(r).failure; {
+	for _, r := range c.neededRoutes() {
+		switch failure := c.routes.get(r).failure; {
 		case failure == "":
-		case r.node == n.cfg.NodeID:
+		case r.node == c.NodeID:
 			lines = append(lines, fmt.Sprintf("its gate cannot connect to the ready model server of group %s at %s (%s), so clients get 503 while it is the primary: "+
 				"set --instance-address to where the server listens", r.group, r.address, failure))
 		default:
@@ -183,4 +202,19 @@ func (n *Node) routeProblems() []string {
 		}
 	}
 	return lines
+}
+
+// CheckInstance checks the route to the local instance of a group.
+func (c *Checker) CheckInstance(ctx context.Context, group string) {
+	if r, ok := c.instanceRoute(group); ok {
+		c.checkRoute(ctx, r)
+	}
+}
+
+// InstanceProblem says that the last check of the route to the local instance of a group failed, or is empty.
+func (c *Checker) InstanceProblem(group string) string {
+	if r, ok := c.instanceRoute(group); ok && c.routes.get(r).failure != "" {
+		return fmt.Sprintf("its gate cannot connect to its model server at %s: fix --instance-address", r.address)
+	}
+	return ""
 }

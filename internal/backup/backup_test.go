@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package node
+package backup
 
 import (
 	"bytes"
@@ -34,15 +34,15 @@ func TestSpacious(t *testing.T) {
 
 // Who is told that nothing was done sends the archive again, or believes that the old state stays.
 func TestNotRestored(t *testing.T) {
-	n := openNode(t)
+	a := &Archives{Config: Config{NotLeader: func() error { return &hastate.NotLeaderError{} }}}
 	archive := &begun{Reader: endless{}}
-	if err := n.notRestored(raft.ErrNotLeader, archive.read.Load()); !errors.Is(err, hastate.ErrNoLeader) && !errors.Is(err, hastate.ErrNotLeader) {
+	if err := a.notRestored(raft.ErrNotLeader, archive.read.Load()); !errors.Is(err, hastate.ErrNoLeader) && !errors.Is(err, hastate.ErrNotLeader) {
 		t.Errorf("before Raft has read it: %v", err)
 	}
 	if _, err := archive.Read(make([]byte, 1)); err != nil {
 		t.Fatal(err)
 	}
-	if err := n.notRestored(raft.ErrNotLeader, archive.read.Load()); !errors.Is(err, hastate.ErrOutcomeUnknown) {
+	if err := a.notRestored(raft.ErrNotLeader, archive.read.Load()); !errors.Is(err, hastate.ErrOutcomeUnknown) {
 		t.Errorf("after that: %v", err)
 	}
 }

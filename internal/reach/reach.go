@@ -1,15 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package node
+// Package reach moves Raft leadership to a node that can reach the model servers which the leader cannot.
+package reach
 
 import (
 	"context"
+	"log/slog"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/hastate/hastate/internal/aligned"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/coordinate"
 	"github.com/hastate/hastate/internal/member"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -24,9 +27,21 @@ const (
 	reachLooks = 5
 )
 
-// reachOut hands leadership over when a group has no primary, and another voter reaches an instance's node that this leader does
+// Monitor watches what the leader can reach.
+type Monitor struct {
+	NodeID  string
+	Members *member.Membership
+	// MembersOf asks another node for its view of the members.
+	MembersOf func(ctx context.Context, node string) []*pb.Member
+	// Coordinator is nil unless this node leads.
+	Coordinator func() *coordinate.Coordinator
+	Clock       clock.Clock
+	Logger      *slog.Logger
+}
+
+// Run hands leadership over when a group has no primary, and another voter reaches an instance's node that this leader does
 // not. With one link cut the leader keeps its majority, and nobody else would be elected. It outlives the term, which the handover ends.
-func (n *Node) reachOut(ctx context.Context) error {
+func (r Monitor) Run(ctx context.Context) error {
 	tick := time.NewTimer(aligned.In(reachInterval))
 	defer tick.Stop()
 	var (
@@ -42,37 +57,37 @@ func (n *Node) reachOut(ctx context.Context) error {
 			tick.Reset(aligned.In(reachInterval))
 		}
 		to := ""
-		if c := n.coordinator.Load(); c != nil && n.cfg.Clock.Now() >= notBefore {
-			to = n.whoReachesMore(ctx, c.Stranded())
+		if c := r.Coordinator(); c != nil && r.Clock.Now() >= notBefore {
+			to = r.whoReachesMore(ctx, c.Stranded())
 		}
 		if to != next {
 			next, looks = to, 0
 		}
-		if looks++; to != "" && looks >= reachLooks && n.letLead(ctx, to) {
-			notBefore = n.cfg.Clock.Now().Add(reachRest)
+		if looks++; to != "" && looks >= reachLooks && r.letLead(ctx, to) {
+			notBefore = r.Clock.Now().Add(reachRest)
 		}
 	}
 }
 
 // letLead reports whether leadership was handed over. If not it may be tried again: Transfer rests after what has failed.
-func (n *Node) letLead(ctx context.Context, to string) bool {
+func (r Monitor) letLead(ctx context.Context, to string) bool {
 	ctx, cancel := context.WithTimeout(ctx, member.DefaultTimeout)
 	defer cancel()
-	if _, err := n.members.Transfer(ctx, to); err != nil {
-		n.log.Debug("a group has no primary, and leadership could not be transferred yet", "to", to, "error", err)
+	if _, err := r.Members.Transfer(ctx, to); err != nil {
+		r.Logger.Debug("a group has no primary, and leadership could not be transferred yet", "to", to, "error", err)
 		return false
 	}
-	n.log.Info("transferred leadership: a group has no primary, and the new leader can reach an instance that this node cannot", "leader", to)
+	r.Logger.Info("transferred leadership: a group has no primary, and the new leader can reach an instance that this node cannot", "leader", to)
 	return true
 }
 
 // whoReachesMore asks the other voters whom they reach, if one of the wanted nodes does not answer here. It is empty if nobody should
 // lead in place of this node.
-func (n *Node) whoReachesMore(ctx context.Context, wanted []string) string {
+func (r Monitor) whoReachesMore(ctx context.Context, wanted []string) string {
 	if len(wanted) == 0 {
 		return ""
 	}
-	here := n.members.Members()
+	here := r.Members.Members()
 	missing := func(m *pb.Member) bool { return !m.GetReachable() && slices.Contains(wanted, m.GetNodeId()) }
 	if !slices.ContainsFunc(here, missing) {
 		return ""
@@ -82,8 +97,8 @@ func (n *Node) whoReachesMore(ctx context.Context, wanted []string) string {
 	var asking sync.WaitGroup
 	answers := make([][]*pb.Member, len(here))
 	for i, m := range here {
-		if m.GetReachable() && m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER && m.GetNodeId() != n.cfg.NodeID {
-			asking.Go(func() { answers[i] = n.services.MembersOf(ctx, m.GetNodeId()) })
+		if m.GetReachable() && m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER && m.GetNodeId() != r.NodeID {
+			asking.Go(func() { answers[i] = r.MembersOf(ctx, m.GetNodeId()) })
 		}
 	}
 	asking.Wait()

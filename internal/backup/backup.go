@@ -1,13 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package node
+// Package backup writes the replicated state to an archive, and replaces the state of a cluster with one.
+package backup
 
 import (
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -15,37 +18,55 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/fsm"
+	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/datadir"
 	"github.com/hastate/hastate/snapshot"
 )
 
-// archives saves and restores the whole state for an operator.
-type archives struct{ n *Node }
+// Config is what Archives works on.
+type Config struct {
+	NodeID, Version string
+	Dir             *datadir.Dir
+	Raft            *raft.Raft
+	// LeaderlessAfter is how long no leader must have been heard until a backup includes the unapplied log.
+	LeaderlessAfter time.Duration
+	// NotLeader returns the error that redirects a restore to the leader.
+	NotLeader func() error
+	Clock     clock.Clock
+	Logger    *slog.Logger
+}
+
+// Archives saves and restores the whole state.
+type Archives struct {
+	Config
+	// restoring is held while an archive is stored aside and restored, or the state is copied: all use the same files.
+	restoring sync.Mutex
+}
 
 // Save writes an archive of the state as this node has applied it, and with the rest of its log while no leader is known: it may be all that
 // is left of the cluster.
-func (a archives) Save(_ context.Context, w io.Writer) (err error) {
-	m := a.n.machine
-	if a.n.hasMore() {
-		a.n.restoring.Lock()
-		defer a.n.restoring.Unlock()
-		survivor, end, err := a.n.survivor()
+func (a *Archives) Save(_ context.Context, w io.Writer) (err error) {
+	m := a.Dir.State
+	if a.hasMore() {
+		a.restoring.Lock()
+		defer a.restoring.Unlock()
+		survivor, end, err := a.survivor()
 		if err != nil {
 			return err
 		}
 		defer func() {
 			if err := end(); err != nil {
-				a.n.log.Warn("cannot remove the temporary copy of the state", "error", err)
+				a.Logger.Warn("cannot remove the temporary copy of the state", "error", err)
 			}
 		}()
 		m = survivor
 	}
-	s, err := a.n.dir.StreamOf(m)
+	s, err := a.Dir.StreamOf(m)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, s.Body.Close()) }()
-	_, err = snapshot.WriteArchive(w, snapshot.NewHeader(s, true, time.Now(), a.n.cfg.Version), s.Body)
+	_, err = snapshot.WriteArchive(w, snapshot.NewHeader(s, true, time.Now(), a.Version), s.Body)
 	return err
 }
 
@@ -55,16 +76,15 @@ const restoreTimeout = 10 * time.Minute
 // Restore replaces the state of the cluster by an archive. The archive is stored
 // aside and verified whole before raft sees any of it. Leader only, one at a time
 // (ErrPrecondition).
-func (a archives) Restore(ctx context.Context, r io.Reader) (records uint64, err error) {
-	n := a.n
-	if n.raft.State() != raft.Leader {
-		return 0, n.notLeader()
+func (a *Archives) Restore(ctx context.Context, r io.Reader) (records uint64, err error) {
+	if a.Raft.State() != raft.Leader {
+		return 0, a.NotLeader()
 	}
-	if !n.restoring.TryLock() {
+	if !a.restoring.TryLock() {
 		return 0, fmt.Errorf("%w: another restore is in progress: wait for it to finish", hastate.ErrPrecondition)
 	}
-	defer n.restoring.Unlock()
-	path := n.dir.File(datadir.UploadFile)
+	defer a.restoring.Unlock()
+	path := a.Dir.File(datadir.UploadFile)
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return 0, fmt.Errorf("write the archive to a temporary file: %w", err)
@@ -93,25 +113,25 @@ func (a archives) Restore(ctx context.Context, r io.Reader) (records uint64, err
 		return 0, fmt.Errorf("restore: nothing was changed: %w", err)
 	}
 	archive := &begun{Reader: f}
-	if err := n.raft.Restore(snapshot.RestoreMeta(info, n.machine.ClusterID(), time.Now()), archive, restoreTimeout); err != nil {
-		return 0, n.notRestored(err, archive.read.Load())
+	if err := a.Raft.Restore(snapshot.RestoreMeta(info, a.Dir.State.ClusterID(), time.Now()), archive, restoreTimeout); err != nil {
+		return 0, a.notRestored(err, archive.read.Load())
 	}
-	return uint64(n.machine.Records()), nil //nolint:gosec // a count
+	return uint64(a.Dir.State.Records()), nil //nolint:gosec // a count
 }
 
 // notRestored is what came of a restore that Raft has given up. It replaces the state of the leader first: one that leads no more after that
 // may lead again, and bring the archive.
-func (n *Node) notRestored(err error, begun bool) error {
+func (a *Archives) notRestored(err error, begun bool) error {
 	if errors.Is(err, raft.ErrNotLeader) && !begun {
-		return n.notLeader()
+		return a.NotLeader()
 	}
 	return &hastate.OutcomeUnknownError{Reason: "restore: " + err.Error()}
 }
 
 // room refuses an archive of so many bytes that leaves no room for its restore.
-func (a archives) room(size int64) error {
+func (a *Archives) room(size int64) error {
 	// The snapshot, the state of it, and that once more if it is of an old format.
-	return a.n.dir.Room(3 * size)
+	return a.Dir.Room(3 * size)
 }
 
 // spacious stores an archive for as long as there is room for the restore of what has come: the log of the leader is on the same disk.
@@ -149,7 +169,7 @@ func (b *begun) Read(p []byte) (int, error) {
 
 // rehearse makes sure that disk and state machine can take an archive. Raft asks them when its log is gone already, and
 // ends the process if they can't, also at each start after that.
-func (a archives) rehearse(f *os.File, info snapshot.Info) error {
+func (a *Archives) rehearse(f *os.File, info snapshot.Info) error {
 	if err := a.room(info.Size); err != nil {
 		return err
 	}
@@ -158,13 +178,13 @@ func (a archives) rehearse(f *os.File, info snapshot.Info) error {
 	}
 	r, err := snapshot.NewReader(f)
 	if err == nil {
-		err = a.n.machine.Rehearse(r, info.Header)
+		err = a.Dir.State.Rehearse(r, info.Header)
 	}
 	switch {
 	case errors.Is(err, fsm.ErrNewerFormat):
-		return fmt.Errorf("%w: the archive is from a newer version of hastate than node %s runs: nothing was changed", hastate.ErrInvalid, a.n.cfg.NodeID)
+		return fmt.Errorf("%w: the archive is from a newer version of hastate than node %s runs: nothing was changed", hastate.ErrInvalid, a.NodeID)
 	case errors.Is(err, fsm.ErrDamaged):
-		a.n.log.Warn("the state in an archive is corrupt", "error", err) // that says what to do with a node
+		a.Logger.Warn("the state in an archive is corrupt", "error", err) // that says what to do with a node
 		return fmt.Errorf("%w: the state in the archive is corrupt: nothing was changed", hastate.ErrInvalid)
 	case err != nil:
 		return fmt.Errorf("test restore of the archive failed, nothing was changed: %w", err)

@@ -1,36 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package node
+package probe
 
 import (
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// metrics is what /metrics shows: read when scraped, so that nothing is counted
-// twice.
-type metrics struct{ registry *prometheus.Registry }
-
-// newMetrics registers the node's figures.
-func newMetrics(n *Node) *metrics {
-	m := &metrics{registry: prometheus.NewRegistry()}
-	m.registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), &nodeCollector{n: n})
-	for _, in := range n.cfg.Instances {
-		if in.Metrics != nil {
-			m.registry.MustRegister(in.Metrics)
-		}
-	}
-	if n.gate != nil {
-		m.registry.MustRegister(n.gate.Collectors()...)
-	}
-	return m
-}
-
 // nodeCollector reads the node at each scrape.
-type nodeCollector struct{ n *Node }
+type nodeCollector Config
 
 var (
 	descLeader   = prometheus.NewDesc("hastate_raft_leader", "1 if this node is the Raft leader.", nil, nil)
@@ -59,45 +39,46 @@ var (
 )
 
 // Describe lists the figures.
-func (c *nodeCollector) Describe(ch chan<- *prometheus.Desc) {
+func (c nodeCollector) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{descLeader, descTerm, descCommit, descApplied, descFlushed, descFirst, descRevision, descStalled, descSlow, descHalts, descTerms, descInstance, descState, descSteps, descWork, descStill, descPaused, descPrimary, descEpoch, descVacant, descMoves, descExpires, descReady} {
 		ch <- d
 	}
 }
 
 // Collect reads them.
-func (c *nodeCollector) Collect(ch chan<- prometheus.Metric) {
-	n := c.n
+func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
-	applied, _ := n.machine.Applied()
-	ready, _ := n.Ready()
-	gauge(descLeader, number(n.raft.State() == raft.Leader))
-	gauge(descTerm, float64(n.raft.CurrentTerm()))
-	gauge(descCommit, float64(n.raft.CommitIndex()))
+	applied, _ := c.Dir.State.Applied()
+	ready, _ := c.Ready()
+	gauge(descLeader, number(c.Raft.Raft.State() == raft.Leader))
+	gauge(descTerm, float64(c.Raft.Raft.CurrentTerm()))
+	gauge(descCommit, float64(c.Raft.Raft.CommitIndex()))
 	gauge(descApplied, float64(applied))
-	gauge(descFlushed, float64(n.machine.Flushed()))
-	if first, err := n.FirstLogIndex(); err == nil {
+	gauge(descFlushed, float64(c.Dir.State.Flushed()))
+	if first, err := c.Dir.Log.FirstIndex(); err == nil {
 		gauge(descFirst, float64(first))
 	}
-	gauge(descRevision, float64(n.machine.Revision()))
-	gauge(descStalled, n.dir.Log.Stalled().Seconds())
+	gauge(descRevision, float64(c.Dir.State.Revision()))
+	gauge(descStalled, c.Dir.Log.Stalled().Seconds())
 	gauge(descReady, number(ready))
 	count := func(d *prometheus.Desc, v uint64) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(v))
 	}
-	count(descSlow, n.slow.count.Load())
-	count(descHalts, n.standstills.count.Load())
-	count(descTerms, n.consensus.TermsLed())
+	slow, pauses := c.Raft.Delays()
+	count(descSlow, slow)
+	count(descHalts, pauses)
+	count(descTerms, c.Raft.TermsLed())
 	expires := map[string]int64{} // the gate may have the same file
-	for _, c := range n.cfg.Certificates {
-		expires[c.files.Cert] = c.now.Load().until.Unix()
+	for _, cert := range c.Certificates {
+		file, at := cert.Expiry()
+		expires[file] = at.Unix()
 	}
 	for file, at := range expires {
 		gauge(descExpires, float64(at), file)
 	}
-	for group, h := range n.holders {
+	for group, h := range c.Holders {
 		s := h.Status().Status
 		gauge(descInstance, number(s.State == pb.InstanceState_INSTANCE_STATE_READY), group)
 		gauge(descState, 1, group, stateWord(s.State), s.Cause)
@@ -108,7 +89,7 @@ func (c *nodeCollector) Collect(ch chan<- prometheus.Metric) {
 		_, serves := h.Primary()
 		gauge(descPrimary, number(serves), group)
 	}
-	for _, g := range n.machine.Groups() {
+	for _, g := range c.Dir.State.Groups() {
 		gauge(descEpoch, float64(g.GetEpoch()), g.GetName())
 		gauge(descPaused, number(g.GetPaused() || g.GetHeld()), g.GetName())
 		gauge(descVacant, number(g.GetHolder() == ""), g.GetName())

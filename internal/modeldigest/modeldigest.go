@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package node
+// Package modeldigest adds the digest from the model registry to what a model server reports.
+package modeldigest
 
 import (
 	"context"
@@ -24,6 +25,11 @@ type registered struct {
 	// newest is what was found last: a version never changes, and the state may take as long to read as a
 	// disk hangs.
 	newest atomic.Pointer[pb.ModelRef]
+}
+
+// Wrap returns in with digests looked up by find. started is the version that it was started with, or nil.
+func Wrap(in instance.Instance, find func(name, version string) (*pb.ModelVersion, bool), started *pb.ModelRef) instance.Instance {
+	return &registered{Instance: in, find: find, started: started}
 }
 
 // known completes what a server shows of its model.
