@@ -45,17 +45,18 @@ var sglangPreset = Preset{
 	Progress: "sglang:realtime_tokens_total, sglang:num_requests_total and sglang:num_aborted_requests_total of GET /metrics; running and waiting requests of GET /v1/loads",
 	Canary:   "GET /health_generate; before a promotion one token from POST /generate, if the model generates",
 	Load:     "only the model that the server was started with",
-	Sleep:    "POST /release_memory_occupation after its requests are aborted, POST /resume_memory_occupation",
+	Sleep:    "POST /release_memory_occupation after its requests are aborted, POST /resume_memory_occupation (--instance-standby sleep, if hanode starts the server)",
 	Silence:  "POST /abort_request with abort_all, until GET /v1/loads shows no request",
 	Settings: []Setting{
 		{"--enable-metrics", "hang detection"},
-		{"--enable-memory-saver", "sleeping"},
+		{"--enable-memory-saver", "--instance-standby sleep"},
+		{"--enable-weights-cpu-backup", "--instance-standby sleep; without it the weights are lost when the memory is released"},
 	},
 	Traps: []string{
 		"/health_generate takes at least a second, and fails during a long prefill: set --instance-stall-idle higher than that.",
 		"sglang:generation_tokens_total increases when a request completes, not while it runs. It stands in for sglang:realtime_tokens_total in releases without that.",
 		"The gauges of running requests lag by up to 30 s.",
-		"The server does not report that it is sleeping, and hanode never puts it to sleep. Do not release its memory by hand: from 0.5.10 a health check then runs on released memory.",
+		"The server does not report that it is sleeping. Do not release its memory by hand: from 0.5.10 a health check then runs on released memory.",
 		"With --admin-api-key and --api-key both must be the same: hanode uses one key for all requests.",
 		"After SIGTERM the server waits for its requests with no timeout.",
 	},
@@ -97,8 +98,11 @@ func (s *sglang) Look(ctx context.Context) Look {
 }
 
 // readiness returns the response that says whether the server is starting or stopping. It returns
-// nil without an error if a recent /health stands for it.
+// nil without an error if a recent /health stands for it, or if the server is asleep.
 func (s *sglang) readiness(ctx context.Context) (*answer, error) {
+	if s.asleep.Load() {
+		return nil, nil // /health would generate on released memory
+	}
 	ready, err := s.get(ctx, "/ready")
 	if err != nil || !ready.missing() && ready.status != http.StatusServiceUnavailable {
 		s.checked.Store(nil)
@@ -132,6 +136,10 @@ func (s *sglang) look(ctx context.Context) Look {
 	}
 	info, models, ierr := s.model(ctx)
 	switch {
+	case ierr != nil && lost(ierr).Reach == Refused:
+		s.asleep.Store(false)
+		s.known.Store(nil)
+		return lost(ierr)
 	case ierr != nil && (err != nil || !errors.Is(ierr, context.DeadlineExceeded)):
 		return lost(ierr)
 	case ierr == nil && (info.missing() || info.status == http.StatusUnauthorized): // the key guards generation, too
@@ -272,11 +280,10 @@ func (s *sglang) Sleep(ctx context.Context) error {
 	if err := s.Silence(ctx); err != nil {
 		return err
 	}
-	if err := s.order(ctx, "/release_memory_occupation", map[string]any{}); err != nil {
-		return err
-	}
-	s.asleep.Store(true)
-	return nil
+	err := s.order(ctx, "/release_memory_occupation", map[string]any{})
+	// After a timeout the server still carries out the request.
+	s.asleep.Store(err == nil || ctx.Err() != nil)
+	return err
 }
 
 // saves asks whether the server can release memory: without the flag it says yes and does nothing.
@@ -289,7 +296,8 @@ func (s *sglang) saves(ctx context.Context) error {
 		return err
 	}
 	var info struct {
-		Saver *bool `json:"enable_memory_saver"`
+		Saver  *bool `json:"enable_memory_saver"`
+		Backup bool  `json:"enable_weights_cpu_backup"`
 	}
 	if !a.ok() {
 		return a.err()
@@ -299,6 +307,9 @@ func (s *sglang) saves(ctx context.Context) error {
 	}
 	if info.Saver == nil || !*info.Saver {
 		return s.no("cannot release its memory: start it with --enable-memory-saver")
+	}
+	if !info.Backup {
+		return s.no("would lose its weights when it releases its memory: start it with --enable-weights-cpu-backup")
 	}
 	return nil
 }

@@ -126,7 +126,7 @@ func TestSleepOfSGLang(t *testing.T) {
 		t.Errorf("without the setting: got %v after %v", err, f.orders())
 	}
 	f.mu.Lock()
-	f.answers["GET /server_info"] = ok(`{"enable_memory_saver":true}`)
+	f.answers["GET /server_info"] = ok(`{"enable_memory_saver":true,"enable_weights_cpu_backup":true}`)
 	f.mu.Unlock()
 	if err := s.Sleep(soon(t)); err != nil || s.Look(soon(t)).State != warm {
 		t.Errorf("sleep: %v, %+v", err, s.Look(soon(t)))
