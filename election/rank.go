@@ -5,8 +5,10 @@ package election
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/hastate/hastate/internal/clock"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -32,6 +34,25 @@ type Candidate struct {
 	AilingSince clock.Instant
 	// RunsSince is when the node was started.
 	RunsSince clock.Instant
+	// StandbyMode is "sleep" or "cold", or empty for a hot standby.
+	StandbyMode string
+	// Waking is set while a suspended standby is being woken.
+	Waking bool
+	// WarmedAgo is how long ago a gate last warmed its prefix cache, or 0 if it is not warmed.
+	WarmedAgo time.Duration
+}
+
+// Suspended reports whether the candidate is a standby that its node has put to sleep or stopped.
+func (c Candidate) Suspended() bool {
+	return c.StandbyMode != "" && c.State == pb.InstanceState_INSTANCE_STATE_WARM
+}
+
+// readiness refines heat: a stopped server takes longer to serve than any that runs.
+func (c Candidate) readiness() int {
+	if c.Suspended() && c.StandbyMode == "cold" {
+		return 0
+	}
+	return heat(c.State)
 }
 
 // WhyUnwilling explains a candidate that is Unwilling.
@@ -183,12 +204,15 @@ func compare(a, b Candidate, p Preference) int {
 	return cmp.Or(
 		cmp.Compare(yes(!a.Tags.GetNoFailover()), yes(!b.Tags.GetNoFailover())),
 		cmp.Compare(yes(!a.Unwilling), yes(!b.Unwilling)),
-		cmp.Compare(heat(b.State), heat(a.State)),
+		cmp.Compare(b.readiness(), a.readiness()),
 		cmp.Compare(yes(p.wantsModel(a)), yes(p.wantsModel(b))),
 		cmp.Compare(yes(!p.lags(a)), yes(!p.lags(b))),
+		cmp.Compare(yes(a.Waking), yes(b.Waking)),
 		cmp.Compare(yes(a.NodeID != p.Failed), yes(b.NodeID != p.Failed)),
 		cmp.Compare(b.Tags.GetPriority(), a.Tags.GetPriority()),
 		cmp.Compare(yes(p.Zone != "" && a.Tags.GetZone() == p.Zone), yes(p.Zone != "" && b.Tags.GetZone() == p.Zone)),
+		cmp.Compare(yes(a.StandbyMode == ""), yes(b.StandbyMode == "")),
+		cmp.Compare(cmp.Or(a.WarmedAgo, math.MaxInt64), cmp.Or(b.WarmedAgo, math.MaxInt64)), // before load, which warming causes
 		cmp.Compare(a.Load, b.Load),
 		cmp.Compare(a.NodeID, b.NodeID),
 	)

@@ -71,6 +71,8 @@ type Config struct {
 	// Fence is how a former primary is kept from serving; empty: FenceAuto. With FenceGate no demote
 	// hook is needed, and the caller must stop the server's requests before it calls Demote.
 	Fence Fence
+	// Standby is what the server does while another instance is the primary; empty: StandbyHot.
+	Standby Standby
 
 	// Model and Metrics are for presets: see preset.Config.
 	Model, Metrics string
@@ -150,8 +152,8 @@ func (c Config) withDefaults() Config {
 // files that it names. The error matches hastate.ErrInvalid.
 func (c Config) Validate() error {
 	c = c.withDefaults()
+	errs := []error{c.Fence.validate(), c.validateStandby()}
 	c.Killable = c.Killable || c.Fence == FenceGate // either one makes a demote hook optional
-	errs := []error{c.Fence.validate()}
 	need := func(ok bool, format string, args ...any) {
 		if !ok {
 			errs = append(errs, fmt.Errorf(format, args...))

@@ -66,6 +66,8 @@ type Status struct {
 	// Gone: the process certainly is gone. State is DOWN then, or FAILED if it is not started
 	// again by itself.
 	Gone bool
+	// Stopped marks a cold standby whose process is stopped on purpose. State is WARM then.
+	Stopped bool
 	// Role is what the server was told to be, as far as is known.
 	Role pb.Role
 	// Model is the first model in memory, nil if none is known.

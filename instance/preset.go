@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -37,6 +38,12 @@ type attached struct {
 	probing atomic.Int32
 	// activity is what Watch last saw of the work for clients.
 	activity atomic.Pointer[verdict.Activity]
+	// checks is read-locked by the health checks and canaries of Watch, and locked by transition.
+	checks sync.RWMutex
+	// slept is set from a Suspend until Watch has judged a health check that came after it.
+	slept atomic.Bool
+	// sleepFailure is why the last Suspend failed, or nil.
+	sleepFailure atomic.Pointer[string]
 }
 
 // worksOn is for how long a canary that has passed stands for another: a promotion follows it at once, unless the old primary has
@@ -146,7 +153,7 @@ func (a *attached) Load(ctx context.Context, model *pb.ModelRef) error {
 	}
 	a.preparedAt.Store(nil)
 	if l.State == pb.InstanceState_INSTANCE_STATE_WARM && !lacksDigest(model, l.Models) {
-		return a.told("wake up", a.server.Wake(ctx))
+		return a.wake(ctx)
 	}
 	if err := a.load(ctx, model); err != nil {
 		return err

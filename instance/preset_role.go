@@ -102,7 +102,7 @@ func (a *attached) ready(ctx context.Context, model *pb.ModelRef) (preset.Look, 
 		case l.State == pb.InstanceState_INSTANCE_STATE_READY && !lacksDigest(model, l.Models), a.nothingToLoad(ctx, l, model):
 			return l, nil
 		case l.State == pb.InstanceState_INSTANCE_STATE_WARM:
-			err = once(func(ctx context.Context) error { return a.told("wake up", a.server.Wake(ctx)) })
+			err = once(a.wake)
 		case l.State == pb.InstanceState_INSTANCE_STATE_LIVE, l.State == pb.InstanceState_INSTANCE_STATE_READY:
 			err = once(func(ctx context.Context) error { return a.load(ctx, model) })
 		}

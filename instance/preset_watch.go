@@ -101,7 +101,7 @@ func (w *watching) status() Status {
 	if len(st.Models) > 0 {
 		st.Model = st.Models[0]
 	}
-	return w.guard.mark(st)
+	return w.explainSleep(w.guard.mark(st))
 }
 
 // repeat calls fn once an interval, or whenever it has returned if it takes longer.
@@ -124,9 +124,20 @@ func (w *watching) learn(ctx context.Context, fn func(now time.Time)) {
 }
 
 func (w *watching) lookOnce(ctx context.Context) {
+	if !w.checks.TryRLock() { // the server is falling asleep or waking
+		w.learn(ctx, func(now time.Time) {
+			w.judge.Look(now, preset.Look{Reach: preset.Answered, State: pb.InstanceState_INSTANCE_STATE_WARM})
+		})
+		return
+	}
+	defer w.checks.RUnlock()
+	slept := w.slept.Load()
 	l := w.look(ctx)
 	w.learn(ctx, func(now time.Time) {
 		w.judge.Look(now, l)
+		if l.Reach != preset.Silent {
+			w.slept.CompareAndSwap(slept, false)
+		}
 		if l.Reach == preset.Answered {
 			w.models = modelsOf(l.Models)
 		}
@@ -152,7 +163,11 @@ func (w *watching) readOnce(ctx context.Context) {
 
 // sendCanary sends one if the judge wants it and none is under way.
 func (w *watching) sendCanary(ctx context.Context) {
-	if w.canary || !w.judge.WantsCanary() {
+	if w.canary || !w.judge.WantsCanary() || !w.checks.TryRLock() {
+		return
+	}
+	if w.slept.Load() { // the judge may not have seen that yet
+		w.checks.RUnlock()
 		return
 	}
 	w.canary = true
@@ -161,6 +176,7 @@ func (w *watching) sendCanary(ctx context.Context) {
 		call, cancel := context.WithTimeout(ctx, w.limits.Idle)
 		defer cancel()
 		err := preset.Nudge(call, w.server)
+		w.checks.RUnlock()
 		if err != nil && errors.Is(call.Err(), context.DeadlineExceeded) {
 			err = fmt.Errorf("%w after %v: %w", context.DeadlineExceeded, w.limits.Idle, err)
 		}

@@ -63,7 +63,7 @@ within the last minute.`,
 				return err
 			}
 			req.Group, req.IfEpoch = group, proto.Uint64(g.GetEpoch())
-			return a.failover(cmd, req)
+			return a.failover(cmd, req, moveTimeout+wakeTime(typed.GetInstances(), group))
 		}),
 	}
 	a.nodeFlag(cmd, "to", &req.To, "`node` to move to (default: the best candidate)")
@@ -219,9 +219,9 @@ func whoHas(g *pb.Group) string {
 	return fmt.Sprintf("%s, its primary under epoch %d", g.GetHolder(), g.GetEpoch())
 }
 
-func (a *app) failover(cmd *cobra.Command, req *pb.FailoverRequest) error {
+func (a *app) failover(cmd *cobra.Command, req *pb.FailoverRequest, timeout time.Duration) error {
 	defer a.tell(cmd.Context(), "until another instance serves")()
-	resp, err := call(a, cmd, client.Once, moveTimeout,
+	resp, err := call(a, cmd, client.Once, timeout,
 		func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.FailoverResponse, error) {
 			return pb.NewGroupServiceClient(cc).Failover(ctx, req)
 		})

@@ -56,8 +56,12 @@ func (a *app) presetListCmd() *cobra.Command {
 // abilitiesOf are the calls that a preset has beside looking.
 func abilitiesOf(p *preset.Preset) []string {
 	var can []string
+	sleep := ""
+	if p.SleepsOnRequest() { // what --instance-standby sleep needs
+		sleep = p.Sleep
+	}
 	for _, call := range []struct{ name, how string }{
-		{"progress", p.Progress}, {"canary", p.Canary}, {"load", p.Load}, {"sleep", p.Sleep}, {"silence", p.Silence},
+		{"progress", p.Progress}, {"canary", p.Canary}, {"load", p.Load}, {"sleep", sleep}, {"silence", p.Silence},
 	} {
 		if call.how != "" {
 			can = append(can, call.name)

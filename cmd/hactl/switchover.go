@@ -15,6 +15,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/input"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -114,14 +115,14 @@ func (a *app) switchover(cmd *cobra.Command, req *pb.SwitchoverRequest, at strin
 		a.timeout += wait // the time allowed counts from then
 	}
 	var resp *pb.SwitchoverResponse
-	err = a.with(cmd, wait+hastate.MaxDrainMillis*time.Millisecond+moveTimeout, func(ctx context.Context, c *client.Client) error {
+	err = a.with(cmd, wait+hastate.MaxDrainMillis*time.Millisecond+instance.DefaultLoadTimeout+moveTimeout, func(ctx context.Context, c *client.Client) error {
 		group, err := groupNow(ctx, c, req.GetGroup(), readLevel(at == ""))
 		if at != "" && errors.Is(err, hastate.ErrNotFound) {
 			return err // the node would say so only when it is to begin
 		}
 		if a.timeout == 0 {
 			var cancel context.CancelFunc
-			ctx, cancel = context.WithTimeout(ctx, wait+drainOf(group)+moveTimeout)
+			ctx, cancel = context.WithTimeout(ctx, wait+drainOf(group)+wakeTime(group.GetInstances(), group.GetGroup().GetName())+moveTimeout)
 			defer cancel()
 		}
 		defer a.tellThen(ctx, func(ctx context.Context) string {
@@ -182,6 +183,16 @@ func groupNow(ctx context.Context, c *client.Client, name string, level pb.ReadL
 // drainOf is how long the requests of a primary may take in a switchover.
 func drainOf(g *pb.GetGroupResponse) time.Duration {
 	return time.Duration(min(cmp.Or(g.GetGroup().GetPolicy().GetDrainMs(), hastate.DefaultDrainMillis), hastate.MaxDrainMillis)) * time.Millisecond
+}
+
+// wakeTime is added to the default timeout of a command that may wake a sleeping or cold standby.
+func wakeTime(instances []*pb.Instance, group string) time.Duration {
+	for _, in := range instances {
+		if in.GetGroup() == group && instance.Suspended(in) != "" {
+			return instance.DefaultLoadTimeout
+		}
+	}
+	return 0
 }
 
 // switchoverWaits says what a switchover waits for that takes its time.

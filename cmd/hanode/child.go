@@ -121,6 +121,7 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 	if s.Child, err = child.New(child.Config{
 		Command: c.Command, Model: version, Mark: o.NodeID + " " + mark, Once: c.Restart == restartNever, Crashes: c.Crashes, Window: c.Window,
 		StartTimeout: c.StartTimeout, StopTimeout: c.StopTimeout, Output: child.Lines(s.output, prefix), Logger: cfg.Logger,
+		Cold: in.Attach.Standby == instance.StandbyCold,
 	}); err != nil {
 		return nil, errors.Join(err, s.close())
 	}

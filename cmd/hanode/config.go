@@ -79,6 +79,7 @@ type instanceOptions struct {
 	Promote   []string      `yaml:"promote" input:"command"`
 	Demote    []string      `yaml:"demote" input:"command"`
 	Fence     string        `yaml:"fence"`
+	Standby   string        `yaml:"standby"`
 	Version   string        `yaml:"version"`
 	Model     string        `yaml:"model"`
 	Metrics   string        `yaml:"metrics"`
@@ -161,6 +162,7 @@ func bindFlags(fs *pflag.FlagSet, o *options, in *instanceOptions) {
 	fs.Var(input.CommandValue(&in.Promote), "instance-promote", "promote hook: a command as comma-separated words or a JSON array (not for grpc)")
 	fs.Var(input.CommandValue(&in.Demote), "instance-demote", "demote hook: an idempotent command that stops the server's work and leaves it a healthy standby, as comma-separated words or a JSON array (http and tcp need one, unless hanode starts the server or the fence is gate)")
 	fs.StringVar(&in.Fence, "instance-fence", in.Fence, "how a former primary is stopped from serving: gate (close the gate, keep the server running), kill (abort its work, run the demote hook, or kill it), or auto (the default: gate for an inference preset without hooks on loopback behind this node's gate, otherwise kill)")
+	fs.StringVar(&in.Standby, "instance-standby", in.Standby, "what the model server does while another is the primary: hot (the default: stay loaded), sleep (free the accelerator's memory; vllm and sglang), or cold (stop; needs COMMAND)")
 	fs.StringVar(&in.Version, "instance-version", in.Version, "registered model that the server is started with, `NAME:VERSION`, if it does not report its digest (not for grpc)")
 	fs.StringVar(&in.Model, "instance-model", in.Model, "model for canary requests, also loaded into a server that has none in memory (presets; default: the first that the server lists)")
 	fs.StringVar(&in.Metrics, "instance-metrics", in.Metrics, "URL of the model server's metrics (presets; default: the preset's path)")
@@ -198,7 +200,7 @@ func stallUsage(when string, value time.Duration) string {
 // instanceFlags are the flags that describe the one instance.
 var instanceFlags = []string{
 	"group", "instance-kind", "instance-target", "instance-address", "instance-interval", "instance-timeout",
-	"instance-fail-after", "instance-promote", "instance-demote", "instance-fence", "instance-version", "instance-model", "instance-metrics", "instance-ca",
+	"instance-fail-after", "instance-promote", "instance-demote", "instance-fence", "instance-standby", "instance-version", "instance-model", "instance-metrics", "instance-ca",
 	"instance-server-name", "instance-api-key-file",
 	"instance-stall-decode", "instance-stall-prefill", "instance-stall-idle",
 	"instance-canary-interval", "instance-canary-failures", "instance-canary-blind", "no-failover", "priority", "zone",

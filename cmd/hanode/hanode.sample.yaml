@@ -40,6 +40,46 @@ gate:
   # Continue an interrupted completion stream on the next primary: same (only with temperature 0
   # or a seed) or any (the rest may differ). Empty: the stream fails. A route may set its own.
   resume: ""
+  # warm, fallback and client are for the default route: requests that match no route. Routes do
+  # not inherit them.
+  #
+  # Send the long prompts that the primary has served to its likely successor, to keep that
+  # standby's prefix cache warm.
+  warm: false
+  # Limits of warming on all routes. 0 selects the default.
+  warming:
+    # Smallest request worth sending (2KiB).
+    min_bytes: 0
+    # Size (32MiB) and number (256) of waiting prompts.
+    queue_bytes: 0
+    queue: 0
+    # Warming requests at once (1).
+    concurrency: 0
+  # Who serves stateless inference while the primary cannot, in order: standby, local (this node's
+  # server, without a quorum) and a URL. This gives up "one server at a time" for the route.
+  fallback: []
+  # File with the API key for the URL, and the model name to request there (empty: the client's).
+  fallback_key_file: ""
+  fallback_model: ""
+  # Limits per client, counted by each gate for itself; 0 or empty: no limit. Setting any key also
+  # limits each client to a fair share of the held requests.
+  client:
+    # What identifies a client: address (the default), api-key or header:NAME.
+    key: ""
+    # Request rate, such as 100/s or 5/day, and how many may come at once (0: the number in rate).
+    rate: ""
+    burst: 0
+    # Requests in progress.
+    concurrent: 0
+    # Size of a request body.
+    body_bytes: 0
+  # Pass only inference requests, on every route. Others, such as the model server's sleep, load
+  # and delete endpoints, get 403.
+  protect: false
+  # More requests that protected routes pass, such as [/metrics, "POST:/app/*/run", "GET:/ui/**"].
+  allow_paths: []
+  # Ignore X-HA-Group from clients, so that only the routes select a group.
+  ignore_group_header: false
   # CIDR ranges or IP addresses of load balancers whose Forwarded and X-Forwarded-* headers are
   # kept. If any are listed, those headers are dropped from other clients.
   trusted_proxies: []
@@ -74,6 +114,12 @@ gate:
   #     strip_path: true         # the model server sees the path without /chat
   #     standbys: false          # true: the requests are read-only, and go to ready standbys in turn
   #     resume: same             # same or any, as above; empty: the gate's setting
+  #     warm: true               # these are as above, for this route
+  #     fallback: [standby, local]
+  #     fallback_key_file: ""
+  #     fallback_model: ""
+  #     client: {key: api-key, rate: 100/s}
+  #     protect: true
   routes: []
 
 # If there is no cluster yet, bootstrap one when this many nodes have found each other through
@@ -174,6 +220,9 @@ child:
 #                              # and keep the server running; all clients must use a gate. kill: abort
 #                              # its work, run the demote hook, or kill it. auto: gate for an inference
 #                              # preset without hooks on loopback behind this node's gate, else kill
+#     standby: hot             # what the server does while another is the primary. hot: stay loaded.
+#                              # sleep: free the accelerator's memory (vllm, sglang). cold: stop;
+#                              # needs child.command
 #     # The next three are for presets and http. With an https:// target, the gate also uses TLS
 #     # to reach address.
 #     ca: ""                   # CA of the server's certificate, or that certificate itself, PEM;

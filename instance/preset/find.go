@@ -44,8 +44,12 @@ type Preset struct {
 	// Traps are what people have met.
 	Traps []string `json:"traps,omitempty"`
 
-	open func(Config) (Server, error)
+	sleepsByItself bool
+	open           func(Config) (Server, error)
 }
+
+// SleepsOnRequest reports whether the server can be told to sleep. Others sleep only by themselves.
+func (p *Preset) SleepsOnRequest() bool { return p.Sleep != "" && !p.sleepsByItself }
 
 // Setting is something that a server must be started with.
 type Setting struct {

@@ -48,11 +48,11 @@ var vllmPreset = Preset{
 	Progress: "vllm:iteration_tokens_total_count (or the token counters), vllm:num_requests_running, vllm:num_requests_waiting, vllm:kv_cache_usage_perc, vllm:prefix_cache_queries_total and vllm:request_success_total of GET /metrics",
 	Canary:   openaiPreset.Canary,
 	Load:     "only the model that the server was started with",
-	Sleep:    "POST /sleep?level=1 puts the weights into the host's memory, POST /wake_up brings them back; hanode wakes a server, but never puts one to sleep",
+	Sleep:    "POST /sleep?level=1 puts the weights into the host's memory, POST /wake_up brings them back (--instance-standby sleep)",
 	Silence:  "POST /pause?mode=abort aborts all requests; when the metrics show none, POST /resume",
 	Settings: []Setting{
 		{"VLLM_SERVER_DEV_MODE=1 in its environment", "sleep, sleep detection, and aborting requests without a restart if the server is not fenced at the gate; restrict access to the port, since any client can do the same"},
-		{"--enable-sleep-mode", "sleeping"},
+		{"--enable-sleep-mode", "--instance-standby sleep; without it the server may report that it sleeps and free no memory"},
 	},
 	Traps: []string{
 		"/health is 200 while the engine hangs or sleeps; a request to a sleeping engine has crashed it.",

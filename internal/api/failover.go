@@ -3,11 +3,13 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
 
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/eligibility"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -48,6 +50,14 @@ func (s *Services) standbys(g *pb.Group, instances []*pb.Instance, asked canvass
 	r, _ := s.cfg.State.Rollout(g.GetName())
 	ranked, refusals := election.Rank(candidates, eligibility.Preference(g, r, newest))
 	out := &pb.Standbys{Group: g.GetName(), Eligible: uint32(len(ranked))} //nolint:gosec // at most one per member
+	for _, in := range instances {
+		if mode := cmp.Or(asked[in.GetNodeId()][g.GetName()].GetStandbyMode(), string(instance.Suspended(in))); mode != "" {
+			if out.Modes == nil {
+				out.Modes = map[string]string{}
+			}
+			out.Modes[in.GetNodeId()] = mode
+		}
+	}
 	for _, c := range ranked {
 		out.EligibleNodes = append(out.EligibleNodes, c.NodeID)
 	}
@@ -87,7 +97,7 @@ func failoverProblems(st *pb.StatusResponse, g *pb.Group, instances []*pb.Instan
 	for _, no := range standbys.GetIneligible() {
 		// An instance that is not ready has its own line.
 		if !leaderless && slices.ContainsFunc(instances, func(in *pb.Instance) bool {
-			return in.GetNodeId() == no.GetNodeId() && in.GetState() == pb.InstanceState_INSTANCE_STATE_READY
+			return in.GetNodeId() == no.GetNodeId() && (in.GetState() == pb.InstanceState_INSTANCE_STATE_READY || instance.Suspended(in) != "")
 		}) {
 			out = append(out, fmt.Sprintf(": standby %s cannot take over: %s", no.GetNodeId(), no.GetReason()))
 		}

@@ -38,6 +38,8 @@ type attached struct {
 
 	loads atomic.Int32 // that are under way
 	start start
+	// lastModel is the model that the server had when it was last READY.
+	lastModel atomic.Pointer[pb.ModelRef]
 
 	mu sync.Mutex // guards the promotions
 	// promoting is how many orders are under way, promoted the newest life that one may have reached.
@@ -83,6 +85,7 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 		switch {
 		case now.State == pb.InstanceState_INSTANCE_STATE_READY:
 			worked = life
+			a.lastModel.Store(now.Model)
 		case now.State == pb.InstanceState_INSTANCE_STATE_FAILED && now.Role == pb.Role_ROLE_STANDBY && worked == life:
 			// Its holder ends a primary, and has no lease to end here. One that has not worked yet may only be slow to
 			// start.
@@ -131,6 +134,9 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 // view is what the adapter has seen in the light of how the process stands.
 func (a *attached) view(seen instance.Status, s State) instance.Status {
 	seen.Started = s.Model
+	if s.Suspended && s.Phase == Gone {
+		return a.coldStatus(seen, s)
+	}
 	switch s.Phase {
 	case Gone, Failed:
 		return gone(seen, s)
@@ -171,7 +177,7 @@ func gone(seen instance.Status, s State) instance.Status {
 func (a *attached) untouched(s State) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return s.Phase != Unclear && a.promoting == 0 && a.promoted < s.Life
+	return s.Phase != Unclear && a.promoting == 0 && (a.promoted < s.Life || s.Suspended && s.Phase == Gone)
 }
 
 // Promote notes which lives the order may have reached: the server may be started again meanwhile.

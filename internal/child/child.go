@@ -41,6 +41,8 @@ type Config struct {
 	Mark string
 	// Once: when the server ends by itself it is not started again, and Run returns.
 	Once bool
+	// Cold makes the server a cold standby: it is not started until its instance is told to load.
+	Cold bool
 	// Crashes within Window are a crash loop: then the server is left alone for a Window.
 	Crashes int
 	Window  time.Duration
@@ -80,6 +82,8 @@ type State struct {
 	Model *pb.ModelRef
 	// Ordered: this life ends, or ended, because it was told to.
 	Ordered bool
+	// Suspended marks a cold standby that is stopped, or stopping, until it is needed.
+	Suspended bool
 	// Reason is for people: why it does not run.
 	Reason string
 	// Next is how Reason ends, if that is about the next start: of no interest later.
@@ -159,7 +163,11 @@ func New(cfg Config) (*Child, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: model server: %w: check that the binary exists and is executable", hastate.ErrInvalid, err)
 	}
-	return &Child{cfg: cfg, path: path, model: cfg.Model, log: cfg.Logger, again: make(chan struct{}, 1), news: make(chan struct{})}, nil
+	c := &Child{cfg: cfg, path: path, model: cfg.Model, log: cfg.Logger, again: make(chan struct{}, 1), news: make(chan struct{})}
+	if cfg.Cold {
+		c.state.Suspended, c.state.Model = true, cfg.Model
+	}
+	return c, nil
 }
 
 // State is how the server stands; changed is closed at the next change.

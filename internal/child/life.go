@@ -75,7 +75,7 @@ func (c *Child) begin() (*life, error) {
 // to be no start any more.
 func (c *Child) live(ctx context.Context) (how *EndedError, ordered, started bool) {
 	c.mu.Lock()
-	if c.leaving {
+	if !c.awaitResume(ctx) || c.leaving {
 		c.mu.Unlock()
 		<-ctx.Done()
 		return nil, false, false

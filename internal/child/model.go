@@ -71,6 +71,9 @@ func (c *Child) Use(ctx context.Context, m *pb.ModelRef) error {
 	c.mu.Lock()
 	c.fresh = c.fresh || !same(c.model, m)
 	c.model = m
+	if c.state.Suspended && c.now == nil {
+		c.set(func(s *State) { s.Model = m })
+	}
 	other := c.now != nil && !same(c.state.Model, m)
 	if c.fresh && c.state.Phase == Failed { // with the former one
 		c.set(func(s *State) {
@@ -94,10 +97,14 @@ func (a *attached) Load(ctx context.Context, m *pb.ModelRef) error {
 	defer a.loads.Add(-1)
 	s, _ := a.child.State()
 	if s.Model == nil || m == nil || same(s.Model, m) {
+		if s.Suspended {
+			return a.startCold(ctx, s, m)
+		}
 		return a.Instance.Load(ctx, m)
 	}
 	err := a.child.Use(ctx, m)
 	if err == nil {
+		a.child.resume()
 		err = a.awaitReady(ctx, m)
 	}
 	if err == nil {

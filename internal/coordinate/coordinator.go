@@ -134,6 +134,8 @@ type standing struct {
 	// relieved is when this leader last tried to replace a primary that slept; 0: never. Those that succeeded are also in
 	// the history: see lastRelief.
 	relieved clock.Instant
+	// reserved are the sleeping or cold standbys that nominations keep awake.
+	reserved []string
 	// drained is the epoch whose holder was asked to drain at drains.
 	drained uint64
 	drains  clock.Instant

@@ -336,7 +336,13 @@ func (c *Coordinator) nominate(ctx context.Context, g *pb.Group, cand election.C
 	if prepare {
 		call, timeout = within, promoteTimeout(g) // it may take its time
 	}
+	c.noteReserved(g.GetName(), cand)
+	end := c.cfg.Clock.Now().Add(wakeTimeout)
 	err := call(ctx, timeout, ask)
+	// Moving on to the next candidate would wake that one, too.
+	for err == nil && r.GetWaking() && c.cfg.Clock.Now() < end {
+		err = call(ctx, timeout, ask)
+	}
 	switch {
 	case err != nil:
 		return 0, fmt.Errorf("no response to the nomination: %w", err)

@@ -160,7 +160,7 @@ func (c *Coordinator) able(ctx context.Context, g *pb.Group, candidates []electi
 		why := <-answers[i]
 		// Without a holder nothing can be lost, and it is asked for its consent only when that is needed.
 		if why == "" && g.GetHolder() != "" && cand.NodeID != g.GetHolder() {
-			if _, err := c.nominate(ctx, g, cand, ch.force, false); err != nil {
+			if err := c.confirm(ctx, g, cand, ch.force); err != nil {
 				why = hastate.Reason(err)
 			}
 		}
@@ -176,7 +176,7 @@ func (c *Coordinator) able(ctx context.Context, g *pb.Group, candidates []electi
 // last look at it, which may be older than the trouble that it is in. The holder itself is taken for fit: it has yet to give up.
 func (c *Coordinator) unfit(ctx context.Context, g *pb.Group, cand election.Candidate, force bool) string {
 	switch {
-	case cand.State != pb.InstanceState_INSTANCE_STATE_READY && !force:
+	case cand.State != pb.InstanceState_INSTANCE_STATE_READY && !cand.Suspended() && !force:
 		return "the instance is not ready"
 	case cand.NodeID == g.GetHolder():
 		return ""

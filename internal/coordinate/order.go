@@ -120,6 +120,7 @@ func (c *Coordinator) begin(group, what string, fn func(context.Context, *order)
 			<-busy
 		}
 		fn(ctx, o)
+		c.withdraw(ctx, group)
 		c.mu.Lock()
 		s.order, s.tries, s.nextTry = nil, 0, 0
 		c.mu.Unlock()
@@ -199,7 +200,8 @@ const triesWithout = 3
 func (c *Coordinator) settle(ctx context.Context, g *pb.Group, ch choice) (*pb.Transition, error) {
 	group := g.GetName()
 	grants := 1 + len(c.cfg.State.Instances(group))
-	ctx, cancel := context.WithTimeout(ctx, c.patience(group))
+	lastTry := c.cfg.Clock.Now().Add(c.patience(group))
+	ctx, cancel := context.WithTimeout(ctx, c.patience(group)+c.wakeAllowance(group))
 	defer cancel()
 	for tries := 0; ; tries++ {
 		epoch, err := c.elect(ctx, g, ch)
@@ -224,7 +226,7 @@ func (c *Coordinator) settle(ctx context.Context, g *pb.Group, ch choice) (*pb.T
 		case (ch.only != "" || tries >= triesWithout) && errors.As(err, &none):
 			ch = ch.after(err)
 		}
-		if retry.Sleep(ctx, retryAfter(tries)) != nil {
+		if retry.Sleep(ctx, retryAfter(tries)) != nil || c.cfg.Clock.Now() > lastTry {
 			return nil, err
 		}
 		var ok bool

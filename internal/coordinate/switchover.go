@@ -123,16 +123,10 @@ type consent struct {
 // warmWhileServed is warm for as long as the holder of g has its lease: that may take long, and nobody looks for the next primary
 // meanwhile.
 func (c *Coordinator) warmWhileServed(ctx context.Context, g *pb.Group, to string) ([]election.Candidate, consent, error) {
-	served, cancel := context.WithCancel(ctx)
-	var watching sync.WaitGroup
-	watching.Go(func() {
-		defer cancel()
-		c.lapses(served, g) // or its epoch is over
-	})
+	served, stop := c.whileServed(ctx, g)
 	ranked, given, err := c.warm(served, g, to)
 	lost := served.Err() != nil && ctx.Err() == nil
-	cancel()
-	watching.Wait()
+	stop()
 	if err != nil && lost {
 		err = fmt.Errorf("%w: %s lost group %q before a standby was ready: no switchover took place, %s", hastate.ErrPrecondition, g.GetHolder(), g.GetName(), whatFollows(g))
 	}
@@ -156,7 +150,7 @@ func (c *Coordinator) warm(ctx context.Context, g *pb.Group, to string) ([]elect
 		hot := cand.State == pb.InstanceState_INSTANCE_STATE_READY && (digest == "" || cand.ModelDigest == digest)
 		given := consent{asked: c.cfg.Clock.Now()}
 		var err error
-		if given.number, err = c.nominate(ctx, g, cand, false, !hot); err != nil {
+		if given.number, err = c.nominate(ctx, g, cand, false, !hot || cand.StandbyMode != ""); err != nil {
 			if ctx.Err() != nil {
 				return nil, given, ctx.Err()
 			}

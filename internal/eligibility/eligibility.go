@@ -7,6 +7,7 @@ package eligibility
 
 import (
 	"strings"
+	"time"
 
 	"github.com/hastate/hastate/election"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -39,6 +40,8 @@ func Candidate(node string, r *pb.CanvassResponse) election.Candidate {
 	return election.Candidate{
 		NodeID: node, State: r.GetState(), ModelDigest: r.GetModelDigest(), AppliedIndex: r.GetAppliedIndex(), Load: r.GetLoad(),
 		Tags: r.GetTags(), Unwilling: r.GetUnwilling(), UnwillingReason: r.GetUnwillingReason(), Reason: r.GetReason(),
+		StandbyMode: r.GetStandbyMode(), Waking: r.GetWaking(),
+		WarmedAgo: time.Duration(r.GetWarmedMs()) * time.Millisecond, //nolint:gosec // a duration
 	}
 }
 

@@ -16,7 +16,7 @@ import (
 // Canvass says how the instance stands as a candidate: as it was seen last, or as it is now, if that is asked for.
 func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.CanvassResponse {
 	trouble := ""
-	if limit := time.Duration(req.GetProbeMs()) * time.Millisecond; limit != 0 && h.Status().Status.State == pb.InstanceState_INSTANCE_STATE_READY {
+	if limit := time.Duration(req.GetProbeMs()) * time.Millisecond; limit != 0 && h.mayProbe() {
 		trouble = probe(ctx, limit, h.cfg.Instance.Probe)
 		if limit = time.Duration(req.GetCanaryMs()) * time.Millisecond; limit != 0 && trouble == "" {
 			if trouble = probe(ctx, limit, h.cfg.Instance.Canary); trouble != "" {
@@ -43,7 +43,7 @@ func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.Canvas
 		ailing = h.cfg.Clock.Now().Sub(s.Ailing)
 	}
 	unwilling := s.unwilling(h.cfg.Clock.Now())
-	return &pb.CanvassResponse{
+	return h.describeStandby(&pb.CanvassResponse{
 		Present:         true,
 		AilingMs:        clock.Millis(ailing),
 		RunningMs:       clock.Millis(h.cfg.Clock.Now().Sub(h.began)),
@@ -55,7 +55,7 @@ func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.Canvas
 		Tags:            h.cfg.Tags,
 		Unwilling:       unwilling != "",
 		UnwillingReason: cut(unwilling),
-	}
+	}, s)
 }
 
 // Reasons for which a node refuses a nomination.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/clock"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -24,6 +25,9 @@ type Config struct {
 	// Group is "default" if empty.
 	Group    string
 	Instance Instance
+	// Standby is what the instance does while another one serves. Suspender is needed unless it is hot.
+	Standby   instance.Standby
+	Suspender instance.Suspender
 	// Address is where the instance's clients reach it.
 	Address string
 	// Tags may be nil.
@@ -72,12 +76,17 @@ type Holder struct {
 	ids     atomic.Uint64
 	// loading admits one Load at a time. Run takes it for good when it ends.
 	loading chan struct{}
+	// wakeRequested has a token when standby.wake was set.
+	wakeRequested chan struct{}
 	// ctx ends all calls; it ends after Run's own. Run sets it before anything is known of the instance.
 	ctx context.Context
 
 	// mu guards all below.
-	mu   sync.Mutex
-	snap Snapshot
+	mu      sync.Mutex
+	snap    Snapshot
+	standby standby
+	// warmedAt is when NoteWarmed was last called, or 0 if the cache is not known to be warm.
+	warmedAt clock.Instant
 	// cancelled are the newest drains that were taken back, the last one first; at most maxCancelled.
 	cancelled []*pb.Transition
 	// news is closed, and replaced, when snap changes.
@@ -113,18 +122,21 @@ func New(cfg Config) (*Holder, error) {
 		return nil, fmt.Errorf("%w: address of the instance must have at most %d bytes", hastate.ErrInvalid, hastate.MaxURIBytes)
 	case cfg.Instance == nil || cfg.State == nil || cfg.Proposer == nil:
 		return nil, fmt.Errorf("%w: a holder needs an instance, the state and a proposer", hastate.ErrInvalid)
+	case cfg.Standby.Suspends() && cfg.Suspender == nil:
+		return nil, fmt.Errorf("%w: standby mode %s needs an instance that implements instance.Suspender", hastate.ErrInvalid, cfg.Standby)
 	}
 	if err := cfg.Profile.Validate(); err != nil {
 		return nil, fmt.Errorf("%w: profile %q: %w", hastate.ErrInvalid, cfg.Profile.Name, err)
 	}
 	h := &Holder{
-		cfg:     cfg,
-		log:     cfg.Logger.With("group", cfg.Group),
-		began:   cfg.Clock.Now(),
-		events:  make(chan event, 64),
-		exit:    make(chan struct{}),
-		loading: make(chan struct{}, 1),
-		news:    make(chan struct{}),
+		cfg:           cfg,
+		log:           cfg.Logger.With("group", cfg.Group),
+		began:         cfg.Clock.Now(),
+		events:        make(chan event, 64),
+		exit:          make(chan struct{}),
+		loading:       make(chan struct{}, 1),
+		wakeRequested: make(chan struct{}, 1),
+		news:          make(chan struct{}),
 	}
 	h.snap = Snapshot{Group: cfg.Group, NodeID: cfg.NodeID, Phase: phaseIdle.String()}
 	return h, nil
@@ -158,6 +170,9 @@ func (h *Holder) publish(s Snapshot) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.snap = s
+	if s.Status.State != pb.InstanceState_INSTANCE_STATE_READY || s.Role.Kind == RolePrimary {
+		h.warmedAt = 0
+	}
 	close(h.news)
 	h.news = make(chan struct{})
 }
@@ -177,6 +192,9 @@ func (h *Holder) Nominate(ctx context.Context, req *pb.NominateRequest) *pb.Nomi
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, DefaultPromoteTimeout)
 		defer cancel()
+	}
+	if refusal := h.wakeFor(ctx, req); refusal != nil {
+		return refusal
 	}
 	if err := h.prepare(ctx, req); err != nil {
 		return &pb.NominateResponse{Reason: cut("prepare the instance: " + hastate.Reason(err))}

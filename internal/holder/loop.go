@@ -83,6 +83,9 @@ func (h *Holder) Run(ctx context.Context) error {
 	l.wg.Go(func() { l.inform(calls) })
 	l.wg.Go(func() { l.keepModel(calls) })
 	l.wg.Go(func() { l.tryBare(calls) })
+	if h.cfg.Standby.Suspends() {
+		l.wg.Go(func() { l.keepStandby(calls) })
+	}
 	l.run(ctx)
 	close(h.exit)
 	cancel()
@@ -194,7 +197,7 @@ func (l *loop) publishSnapshot() {
 		Group: l.cfg.Group, NodeID: l.cfg.NodeID, Phase: m.phase.String(), Role: l.role, Epoch: m.lease.Epoch(),
 		Known: m.known, Status: m.status, Guarded: m.canKill || m.gateFences || m.info.Has(pb.Capability_CAPABILITY_LEASE), Stopping: m.stopping, UnwillingUntil: m.unwillingUntil, Reason: m.ended,
 		Unclean: m.clean.needed && m.clean.epoch > 0, Rollout: m.rollout, Lacks: m.lacks(), Unable: m.unable(),
-		BackoffCause: m.backoffCause, PromoteError: m.promoteErr,
+		BackoffCause: m.backoffCause, PromoteError: cmp.Or(m.promoteErr, m.wakeErr), NeverRan: m.status.Stopped && !m.wasReady,
 		Unfenced: m.unfenced(), Wanted: rollout.Wanted(m.rec, m.rollout, m.node, m.status.Model.GetDigest()),
 	}
 	if m.held() {

@@ -103,6 +103,9 @@ type machine struct {
 	unwillingUntil        clock.Instant
 	// backoffCause is the failure that started the back-off. promoteErr: see Snapshot.PromoteError.
 	backoffCause, promoteErr string
+	// wakeErr is why a suspended standby could not be woken, until it is READY. wasReady is set once it has been.
+	wakeErr  string
+	wasReady bool
 
 	// lease is the current one; the zero Lease when idle and before the first.
 	lease election.Lease

@@ -77,7 +77,8 @@ func (h *Holder) toLoad(s Snapshot) *pb.ModelRef {
 		return nil
 	}
 	told := order.GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING
-	if has == "" && !told && s.Status.State != pb.InstanceState_INSTANCE_STATE_LIVE {
+	// A cold standby is started once to learn which model it has.
+	if has == "" && !told && !s.NeverRan && s.Status.State != pb.InstanceState_INSTANCE_STATE_LIVE {
 		return nil // it does not say what it has: that may be the right one
 	}
 	if h.cfg.Current != nil && !h.cfg.Current() {

@@ -16,6 +16,9 @@ func (e evStatus) apply(m *machine, now clock.Instant) {
 	const down = pb.InstanceState_INSTANCE_STATE_DOWN
 	back := m.known && m.status.State == down && e.status.State != down
 	m.status, m.known = e.status, true
+	if e.status.State == pb.InstanceState_INSTANCE_STATE_READY {
+		m.wakeErr, m.wasReady = "", true
+	}
 	if e.status.Model.GetDigest() == m.unloaded.digest {
 		m.unloaded = evLoadFailed{} // it has it after all
 	}

@@ -114,6 +114,8 @@ type Snapshot struct {
 	// Known: the instance has reported a status.
 	Known  bool
 	Status Status
+	// NeverRan marks a cold standby that has not been READY since the node started.
+	NeverRan bool
 	// Guarded: the instance's work ends with the lease also if this process stands still: it counts the lease itself, or a keeper does,
 	// or it is fenced by the gate, which stands still too.
 	Guarded bool
