@@ -5,6 +5,8 @@ package fsm
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	bolt "go.etcd.io/bbolt"
@@ -40,6 +42,13 @@ type SessionPage struct {
 	Next string
 	// Revision of the state that the page was read from.
 	Revision uint64
+}
+
+// SessionGroups returns the sorted names of the groups that have sessions. Such a group need not have a record of its own.
+func (m *Machine) SessionGroups() []string {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return slices.Sorted(maps.Keys(m.state.counts.sessions))
 }
 
 // Sessions returns a page of sessions in order of id. A page may be shorter

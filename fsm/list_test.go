@@ -53,3 +53,12 @@ func TestSessions_AreReadWhileOthersWrite(t *testing.T) {
 		}
 	}
 }
+
+func TestSessionGroups(t *testing.T) {
+	m := newMachine(t)
+	must(t, m, put("b", "s", "v"), put("a", "s", "v"), put("emptied", "s", "v"), report("no-sessions", "n1"))
+	must(t, m, sessions(opDelete(deletion("emptied", "s"))))
+	if got := fmt.Sprint(m.SessionGroups()); got != "[a b]" {
+		t.Errorf("groups %s", got)
+	}
+}
