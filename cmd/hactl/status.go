@@ -97,6 +97,9 @@ func statusTable(t table, resp *pb.StatusResponse) {
 	instancesTable(t, resp.GetInstances())
 	redundancyLines(t, resp)
 	featureLines(t, resp)
+	for _, warning := range resp.GetWarnings() {
+		t.line("warning: %s", warning)
+	}
 }
 
 // redundancyLines shows how many failures the cluster and each group can survive.

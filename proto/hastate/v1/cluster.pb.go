@@ -479,6 +479,8 @@ type StatusResponse struct {
 	Standbys []*Standbys `protobuf:"bytes,22,rep,name=standbys,proto3" json:"standbys,omitempty"`
 	// Unset from 0.1.0 nodes.
 	FeatureLevels *FeatureLevels `protobuf:"bytes,23,opt,name=feature_levels,json=featureLevels,proto3" json:"feature_levels,omitempty"`
+	// What deserves attention although nothing is broken, one line each.
+	Warnings      []string `protobuf:"bytes,24,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -670,6 +672,13 @@ func (x *StatusResponse) GetStandbys() []*Standbys {
 func (x *StatusResponse) GetFeatureLevels() *FeatureLevels {
 	if x != nil {
 		return x.FeatureLevels
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -1714,7 +1723,7 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"ask_others\x18\x02 \x01(\bR\taskOthers\x12\x1f\n" +
 	"\vonly_leader\x18\x03 \x01(\bR\n" +
-	"onlyLeader\"\x97\a\n" +
+	"onlyLeader\"\xb3\a\n" +
 	"\x0eStatusResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -1742,7 +1751,8 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\x06drains\x18\x14 \x03(\v2\x11.hastate.v1.DrainR\x06drains\x12*\n" +
 	"\x06quorum\x18\x15 \x01(\v2\x12.hastate.v1.QuorumR\x06quorum\x120\n" +
 	"\bstandbys\x18\x16 \x03(\v2\x14.hastate.v1.StandbysR\bstandbys\x12@\n" +
-	"\x0efeature_levels\x18\x17 \x01(\v2\x19.hastate.v1.FeatureLevelsR\rfeatureLevels\"Y\n" +
+	"\x0efeature_levels\x18\x17 \x01(\v2\x19.hastate.v1.FeatureLevelsR\rfeatureLevels\x12\x1a\n" +
+	"\bwarnings\x18\x18 \x03(\tR\bwarnings\"Y\n" +
 	"\x06Quorum\x12\x16\n" +
 	"\x06voters\x18\x01 \x01(\rR\x06voters\x12\x1c\n" +
 	"\treachable\x18\x02 \x01(\rR\treachable\x12\x19\n" +
