@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"runtime/debug"
+	"sync"
 
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
@@ -22,6 +23,8 @@ const deleteChunk = 512
 // bolt is the backend of raft-boltdb. What it writes carries checksums, for neither
 // bbolt nor raft-boltdb has any on it.
 type bolt struct {
+	// swap is held by readers of db, and exclusively to replace it. Writers hold Store.writing.
+	swap  sync.RWMutex
 	db    *raftboltdb.BoltStore
 	path  string
 	found indexset.Set
@@ -50,6 +53,8 @@ func (b *bolt) store(logs []*raft.Log) error {
 }
 
 func (b *bolt) read(index uint64, out *raft.Log) (err error) {
+	b.swap.RLock()
+	defer b.swap.RUnlock()
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // it is mapped: a page that the disk cannot read is a fault
 	defer func() {
 		if r := recover(); r != nil {
@@ -84,6 +89,8 @@ func (b *bolt) set(values []stableValue) error {
 }
 
 func (b *bolt) get(key []byte) ([]byte, error) {
+	b.swap.RLock()
+	defer b.swap.RUnlock()
 	stored, err := b.db.Get(key)
 	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		return nil, errNoValue

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/fsutil"
+	"github.com/hastate/hastate/internal/indexset"
 )
 
 const (
@@ -126,7 +127,7 @@ func copyLog(from, to Options) (err error) {
 			err = errors.Join(err, target.Close())
 		}
 	}()
-	if err := copyEntries(source, target); err != nil {
+	if err := copyEntries(source.disk.stored(), source.read, target.StoreLogs); err != nil {
 		return err
 	}
 	for _, key := range stableKeys {
@@ -149,20 +150,20 @@ func copyLog(from, to Options) (err error) {
 }
 
 // copyEntries copies all entries, in batches.
-func copyEntries(source, target *Store) error {
+func copyEntries(stored indexset.Set, read func(uint64, *raft.Log) error, store func([]*raft.Log) error) error {
 	var (
 		batch []*raft.Log
 		bytes int64
 	)
 	flush := func() error {
-		err := target.StoreLogs(batch)
+		err := store(batch)
 		batch, bytes = nil, 0
 		return err
 	}
-	for _, r := range source.disk.stored() {
+	for _, r := range stored {
 		for i := r.First; i <= r.Last; i++ {
 			var l raft.Log
-			if err := source.read(i, &l); err != nil {
+			if err := read(i, &l); err != nil {
 				return err
 			}
 			batch, bytes = append(batch, &l), bytes+entryBytes(&l)

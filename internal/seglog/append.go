@@ -87,6 +87,11 @@ func (l *Log) SetValues(names []string, values [][]byte) error {
 // append writes records as one append, and publishes them when they are durable.
 // build may be called several times.
 func (l *Log) append(build func(*frame), publish func(in *segment, position, number uint32)) error {
+	return l.appendFrame(false, build, publish)
+}
+
+// appendFrame is append that, with rotate, starts a new segment even if the current one has room.
+func (l *Log) appendFrame(rotate bool, build func(*frame), publish func(in *segment, position, number uint32)) error {
 	l.writing.Lock()
 	defer l.writing.Unlock()
 	if l.failed != nil {
@@ -100,7 +105,7 @@ func (l *Log) append(build func(*frame), publish func(in *segment, position, num
 	}
 	l.frame.reset()
 	build(&l.frame)
-	begins := in.end.sectors+l.frame.sectors() > in.capacity
+	begins := rotate || in.end.sectors+l.frame.sectors() > in.capacity
 	if begins {
 		next, err := l.begin(in, build)
 		if err != nil {

@@ -82,6 +82,8 @@ type Log struct {
 
 	// preparing is held by whoever makes or recycles a file.
 	preparing sync.Mutex
+	// recycleFrom is the lowest segment number whose file may be reused. Guarded by preparing.
+	recycleFrom uint32
 	// prepare wakes the goroutine that keeps a spare segment ready.
 	prepare chan struct{}
 	stop    chan struct{}

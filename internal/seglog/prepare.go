@@ -51,7 +51,7 @@ func (l *Log) tidy() error {
 	for {
 		l.mu.RLock()
 		have := len(l.spares)
-		again := len(l.dead) > 0 && int64(l.dead[0].capacity)*sectorBytes == l.size
+		again := len(l.dead) > 0 && l.recyclable(l.dead[0])
 		next := l.segments[len(l.segments)-1].number + 1 + uint32(have)
 		l.mu.RUnlock()
 		if have > 0 && (!again || have >= l.keep) {
@@ -101,7 +101,7 @@ func (l *Log) makeSpare(number uint32) error {
 		made *segment
 		err  error
 	)
-	if old := l.takeDead(); old != nil && int64(old.capacity)*sectorBytes == l.size {
+	if old := l.takeDead(); old != nil && l.recyclable(old) {
 		if made, err = old.recycle(l.dir, number); err != nil {
 			l.putBack(old)
 		}
