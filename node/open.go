@@ -108,6 +108,7 @@ func (n *Node) openServices() error {
 	})
 	n.transport.Register(n.grpcServer)
 	n.services.Register(n.grpcServer)
+	n.openErasure()
 	return nil
 }
 

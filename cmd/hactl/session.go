@@ -25,7 +25,7 @@ type sessionNoun struct {
 func (a *app) sessionCmd() *cobra.Command {
 	s := &sessionNoun{app: a}
 	cmd := noun("session", "Read and write sessions",
-		s.getCmd(), s.listCmd(), s.watchCmd(), s.putCmd(), s.appendCmd(), s.deleteCmd())
+		s.getCmd(), s.listCmd(), s.watchCmd(), s.putCmd(), s.appendCmd(), s.deleteCmd(), s.purgeCmd())
 	cmd.PersistentFlags().StringVarP(&s.group, "group", "g", "", "`group` of the sessions (default: "+hastate.DefaultGroup+", or the only one there is)")
 	_ = cmd.RegisterFlagCompletionFunc("group", a.completeGroups)
 	return cmd

@@ -34,7 +34,7 @@ func (n *Node) Compact(ctx context.Context) error {
 		}
 		n.cfg.Dir.CheckPresent()
 		if n.fromStart.Swap(false) {
-			if err := n.compactTo(1); err != nil && ctx.Err() == nil {
+			if err := n.CompactTo(1); err != nil && ctx.Err() == nil {
 				n.log.Warn("cannot compact the log for a peer whose log has diverged", "error", err)
 			}
 		}
@@ -47,14 +47,14 @@ func (n *Node) Compact(ctx context.Context) error {
 		if n.logs.Bytes() <= limit {
 			continue
 		}
-		if err := n.compactTo(n.logs.Below(n.cfg.Snapshot.LogBytes / 2)); err != nil && ctx.Err() == nil {
+		if err := n.CompactTo(n.logs.Below(n.cfg.Snapshot.LogBytes / 2)); err != nil && ctx.Err() == nil {
 			n.log.Warn("log compaction failed", "bytes", n.logs.Bytes(), "error", err)
 		}
 	}
 }
 
-// compactTo takes a snapshot and removes the log up to an index, as Raft does: nothing that the snapshot does not have.
-func (n *Node) compactTo(index uint64) error {
+// CompactTo takes a snapshot and removes the log up to an index, as Raft does: nothing that the snapshot does not have.
+func (n *Node) CompactTo(index uint64) error {
 	if err := n.Raft.Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) {
 		return fmt.Errorf("take a snapshot: %w", err)
 	}

@@ -94,6 +94,9 @@ var methods = []Method{
 	write(pb.ModelService_StartRollout_FullMethodName),
 	write(pb.ModelService_SteerRollout_FullMethodName),
 
+	write(pb.ErasureService_PurgeSessions_FullMethodName).within(10 * time.Minute),
+	read(pb.ErasureService_GetErasure_FullMethodName),
+
 	read(pb.SessionService_Get_FullMethodName),
 	read(pb.SessionService_List_FullMethodName),
 	read(pb.SessionService_WatchSessions_FullMethodName).mustBeRead(),

@@ -1,0 +1,18 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package node
+
+import (
+	"github.com/hastate/hastate/internal/erase"
+	"github.com/hastate/hastate/internal/tasks"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// openErasure adds the service and the task behind "hactl session purge".
+func (n *Node) openErasure() {
+	eraser := erase.NewEraser(n.dir, n.consensus.CompactTo, n.log)
+	pb.RegisterErasureServiceServer(n.grpcServer, erase.Server{
+		NodeID: n.cfg.NodeID, Eraser: eraser, Read: n.reads.Read, Propose: n.proposer.Propose, Conn: n.transport.Conn,
+	})
+	n.tasks.Add(tasks.NodeOptional, "erase purged sessions", eraser.Run)
+}
