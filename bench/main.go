@@ -6,6 +6,7 @@
 // `make bench`. With the verb failover it measures how long clients are without a
 // primary: `make bench-failover`. With gate it measures what the gate costs, beside HAProxy and nginx:
 // `make bench-gate`. With plot it draws what -details has kept of the first two.
+// With first-token and fallback it compares a route with and without warming or a fallback.
 package main
 
 import (
@@ -36,7 +37,7 @@ import (
 const exitUsage = 2
 
 // verbs are those for people.
-const verbs = failoverVerb + ", " + saturateVerb + ", " + gateVerb + " and " + plotVerb
+const verbs = failoverVerb + ", " + saturateVerb + ", " + gateVerb + ", " + firstTokenVerb + ", " + fallbackVerb + " and " + plotVerb
 
 // legend stands between the table and the line of JSON.
 const legend = `server us: processor time of all nodes together for one operation.
@@ -65,6 +66,10 @@ func main() {
 		code = runSaturate(ctx, rest, os.Stdout, os.Stderr)
 	case gateVerb:
 		code = runGate(ctx, rest, os.Stdout, os.Stderr)
+	case firstTokenVerb:
+		code = runFirstToken(ctx, rest, os.Stdout, os.Stderr)
+	case fallbackVerb:
+		code = runFallback(ctx, rest, os.Stdout, os.Stderr)
 	case plotVerb:
 		code = runPlot(rest, os.Stdout, os.Stderr)
 	case modelVerb:

@@ -199,8 +199,14 @@ func TestParseSaturate(t *testing.T) {
 		t.Errorf("%v for %v, %v", p.timings, p.duration, err)
 	}
 	for _, args := range [][]string{
-		{"-timings", "man"}, {"-timings", "lan:"}, {"-timings", "lan:2"}, {"-timings", "lan:-2s"}, {"-timings", "lan,lan"},
-		{"-timings", "lan:1s,lan:2s,lan:3s,lan:4s,lan:5s,lan:6s,lan:7s,lan:8s,lan:9s"}, {"-time", "10ms"}, {"surplus"},
+		{"-timings", "man"},
+		{"-timings", "lan:"},
+		{"-timings", "lan:2"},
+		{"-timings", "lan:-2s"},
+		{"-timings", "lan,lan"},
+		{"-timings", "lan:1s,lan:2s,lan:3s,lan:4s,lan:5s,lan:6s,lan:7s,lan:8s,lan:9s"},
+		{"-time", "10ms"},
+		{"surplus"},
 	} {
 		if _, err := parseSaturate(args, io.Discard); err == nil {
 			t.Errorf("%q was taken", args)

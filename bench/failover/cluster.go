@@ -97,6 +97,10 @@ func (c *cluster) endpoints() []string {
 }
 
 func (c *cluster) startModel(h *host) (err error) {
+	if g := c.o.gated; g != nil {
+		h.model, err = proc.Start(g.server(h))
+		return err
+	}
 	control := filepath.Join(c.dir, h.id+".sock")
 	_ = os.Remove(control) // of one that was killed
 	h.starts++
@@ -115,10 +119,14 @@ func (c *cluster) startNode(h *host) (err error) {
 	args := []string{
 		"run", "--node-id", h.id, "--data-dir", filepath.Join(c.dir, h.id), "--listen", h.grpc, "--http-listen", "",
 		"--bootstrap-expect", strconv.Itoa(hosts), "--join", strings.Join(c.endpoints(), ","), "--profile", c.o.Profile,
-		"--instance-kind", "grpc", "--instance-target", h.role, "--instance-address", h.web,
 	}
 	if c.o.LogStore != "" {
 		args = append(args, "--log-store", c.o.LogStore)
+	}
+	if g := c.o.gated; g != nil {
+		args = slices.Concat(args, []string{"--config", gateConfig(c.dir), "--gate-listen", h.role}, g.instance(c, h))
+	} else {
+		args = append(args, "--instance-kind", "grpc", "--instance-target", h.role, "--instance-address", h.web)
 	}
 	h.node, err = proc.Start(proc.Spec{Name: "node " + h.id, Path: c.o.Hanode, Args: args})
 	return err
@@ -142,7 +150,7 @@ func (c *cluster) repair(ctx context.Context) error {
 	}
 	return poll(ctx, "the cluster to be whole", func() error {
 		for _, h := range c.hosts {
-			if h.model == nil || !h.model.Running() {
+			if separate := c.o.gated == nil || c.o.gated.server != nil; separate && (h.model == nil || !h.model.Running()) {
 				if err := again(h, c.startModel); err != nil {
 					return err
 				}

@@ -45,6 +45,8 @@ type Options struct {
 	Dir string
 	// Progress is told of each round; not nil.
 	Progress io.Writer
+	// gated is set by withGates.
+	gated *gated
 }
 
 // Round is one time that something was broken. Milliseconds from just before that.

@@ -47,13 +47,15 @@ func EngineMain(args []string) int {
 // engine answers at once whatever is asked: what a front costs is the same behind a slow model server, and shows more here.
 func engine() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc(smallPath, func(w http.ResponseWriter, r *http.Request) {
+	small := func(w http.ResponseWriter, r *http.Request) {
 		if _, err := io.Copy(io.Discard, r.Body); err != nil {
 			return // the client has left
 		}
 		w.Header().Set("Content-Type", "application/json")
 		_, _ = io.WriteString(w, smallAnswer) // so it has here
-	})
+	}
+	mux.HandleFunc(smallPath, small)
+	mux.HandleFunc("/v1/completions", small)
 	mux.HandleFunc(uploadPath, func(w http.ResponseWriter, r *http.Request) {
 		n, err := io.Copy(io.Discard, r.Body)
 		if err != nil {

@@ -45,18 +45,30 @@ const (
 // gives the same bytes on every machine. It reads any text, and writes syllables without an end: only a
 // limit ends its answers. It reads what it has written as the same tokens, and so can go on with it.
 func Tiny(seed uint64) []byte {
+	return generate(fmt.Sprintf("tiny-%d", seed), seed, dimensions{embedding, heads, forward, blocks})
+}
+
+// Small is like Tiny, but has about 55 MB. One core needs seconds to read a long prompt with it.
+func Small(seed uint64) []byte {
+	return generate(fmt.Sprintf("small-%d", seed), seed, dimensions{embedding: 512, heads: 8, forward: 1536, blocks: 4})
+}
+
+// dimensions are the sizes of a model.
+type dimensions struct{ embedding, heads, forward, blocks int }
+
+func generate(name string, seed uint64, d dimensions) []byte {
 	tokens, kinds, written := vocabulary()
 	scores := make([]float32, len(tokens))
 	header := []field{
 		{"general.architecture", "llama"},
-		{"general.name", fmt.Sprintf("tiny-%d", seed)},
+		{"general.name", name},
 		{"llama.context_length", uint32(trained)},
-		{"llama.embedding_length", uint32(embedding)},
-		{"llama.block_count", uint32(blocks)},
-		{"llama.feed_forward_length", uint32(forward)},
-		{"llama.rope.dimension_count", uint32(embedding / heads)},
-		{"llama.attention.head_count", uint32(heads)},
-		{"llama.attention.head_count_kv", uint32(heads)},
+		{"llama.embedding_length", uint32(d.embedding)},
+		{"llama.block_count", uint32(d.blocks)},
+		{"llama.feed_forward_length", uint32(d.forward)},
+		{"llama.rope.dimension_count", uint32(d.embedding / d.heads)},
+		{"llama.attention.head_count", uint32(d.heads)},
+		{"llama.attention.head_count_kv", uint32(d.heads)},
 		{"llama.attention.layer_norm_rms_epsilon", float32(1e-5)},
 		{"tokenizer.ggml.model", "llama"},
 		{"tokenizer.ggml.tokens", tokens},
@@ -66,7 +78,7 @@ func Tiny(seed uint64) []byte {
 		{"tokenizer.ggml.bos_token_id", uint32(1)},
 		{"tokenizer.ggml.eos_token_id", uint32(2)},
 	}
-	return encode(header, weights(rand.New(rand.NewPCG(seed, 0)), len(tokens), written)) //nolint:gosec // they are to be the same each time
+	return encode(header, weights(rand.New(rand.NewPCG(seed, 0)), len(tokens), written, d)) //nolint:gosec // they are to be the same each time
 }
 
 // field is an entry of the header.
@@ -137,7 +149,7 @@ type tensor struct {
 }
 
 // weights are random but for those that keep the model from writing anything but syllables.
-func weights(r *rand.Rand, tokens, written int) []tensor {
+func weights(r *rand.Rand, tokens, written int, d dimensions) []tensor {
 	var all []tensor
 	matrix := func(name string, row, rows int, scale float32) tensor {
 		t := tensor{name: name + ".weight", shape: []uint64{uint64(row), uint64(rows)}, weights: make([]float32, row*rows)}
@@ -148,37 +160,39 @@ func weights(r *rand.Rand, tokens, written int) []tensor {
 		return t
 	}
 	norm := func(name string) {
-		ones := make([]float32, embedding)
+		ones := make([]float32, d.embedding)
 		for i := range ones {
 			ones[i] = 1
 		}
-		all = append(all, tensor{name: name + ".weight", shape: []uint64{embedding}, weights: ones})
+		all = append(all, tensor{name: name + ".weight", shape: []uint64{uint64(d.embedding)}, weights: ones})
 	}
 	// back leads back into the embedding, and leaves the bias alone.
-	back := func(name string, row int) { clear(matrix(name, row, embedding, 0.1).weights[bias*row : (bias+1)*row]) }
+	back := func(name string, row int) {
+		clear(matrix(name, row, d.embedding, 0.1).weights[bias*row : (bias+1)*row])
+	}
 
-	in := matrix("token_embd", embedding, tokens, 1)
-	out := matrix("output", embedding, tokens, 0.2)
+	in := matrix("token_embd", d.embedding, tokens, 1)
+	out := matrix("output", d.embedding, tokens, 0.2)
 	for i := range tokens {
-		in.weights[i*embedding+bias] = 1
+		in.weights[i*d.embedding+bias] = 1
 		if i < written {
-			row := out.weights[i*embedding : (i+1)*embedding]
+			row := out.weights[i*d.embedding : (i+1)*d.embedding]
 			clear(row)
 			row[bias] = -100
 		}
 	}
 	norm("output_norm")
-	for b := range blocks {
+	for b := range d.blocks {
 		block := fmt.Sprintf("blk.%d.", b)
 		norm(block + "attn_norm")
 		for _, name := range []string{"attn_q", "attn_k", "attn_v"} {
-			matrix(block+name, embedding, embedding, 0.1)
+			matrix(block+name, d.embedding, d.embedding, 0.1)
 		}
-		back(block+"attn_output", embedding)
+		back(block+"attn_output", d.embedding)
 		norm(block + "ffn_norm")
-		matrix(block+"ffn_gate", embedding, forward, 0.1)
-		matrix(block+"ffn_up", embedding, forward, 0.1)
-		back(block+"ffn_down", forward)
+		matrix(block+"ffn_gate", d.embedding, d.forward, 0.1)
+		matrix(block+"ffn_up", d.embedding, d.forward, 0.1)
+		back(block+"ffn_down", d.forward)
 	}
 	return all
 }
