@@ -20,8 +20,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/dataconn"
 	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/rpc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -188,7 +188,7 @@ func readSnapshot(ctx context.Context, endpoints []string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, conn.Close()) }()
-	archive, err := dataconn.SaveSnapshot(ctx, conn, insecure.NewCredentials(), pb.ReadLevel_READ_LEVEL_LINEARIZABLE)
+	archive, err := rpc.SaveSnapshot(ctx, conn, pb.ReadLevel_READ_LEVEL_LINEARIZABLE)
 	if err != nil {
 		return err
 	}
