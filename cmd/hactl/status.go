@@ -15,6 +15,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/instance"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -113,7 +114,14 @@ func redundancyLines(t table, resp *pb.StatusResponse) {
 	for _, s := range resp.GetStandbys() {
 		names := ""
 		if s.GetEligible() > 0 {
-			names = " (" + strings.Join(s.GetEligibleNodes(), ", ") + ")"
+			var nodes []string
+			for _, id := range s.GetEligibleNodes() {
+				if mode := s.GetModes()[id]; mode != "" {
+					id += ": " + mode
+				}
+				nodes = append(nodes, id)
+			}
+			names = " (" + strings.Join(nodes, ", ") + ")"
 		}
 		t.line("standbys of %s: %d of %d eligible%s", s.GetGroup(), s.GetEligible(), len(s.GetEligibleNodes())+len(s.GetIneligible()), names)
 	}
@@ -184,7 +192,14 @@ func groupsTable(t table, groups []*pb.Group, primaries []*pb.Primary, drains []
 func instancesTable(t table, instances []*pb.Instance) {
 	t.head("INSTANCE", "GROUP", "ADDRESS", "STATE", "MODEL", "ENGINE", "TAGS", prose("REASON"))
 	for _, i := range instances {
-		t.row(i.GetNodeId(), i.GetGroup(), i.GetAddress(), enum("INSTANCE_STATE_", i.GetState()), modelText(i.GetModel()),
+		state := enum("INSTANCE_STATE_", i.GetState())
+		switch instance.Suspended(i) {
+		case instance.StandbySleep:
+			state = "asleep"
+		case instance.StandbyCold:
+			state = "cold"
+		}
+		t.row(i.GetNodeId(), i.GetGroup(), i.GetAddress(), state, modelText(i.GetModel()),
 			i.GetEngine(), tagsText(i.GetTags()), prose(i.GetReason()))
 	}
 }

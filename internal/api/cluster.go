@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/eligibility"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
@@ -197,7 +198,7 @@ func instanceProblems(g *pb.Group, instances []*pb.Instance, r *pb.Rollout) []st
 		wrong := desired.GetDigest() != "" && inst.GetModel().GetDigest() != desired.GetDigest() &&
 			!slices.ContainsFunc(moving, func(m *pb.ModelRef) bool { return m.GetDigest() == inst.GetModel().GetDigest() })
 		holds := inst.GetNodeId() == g.GetHolder()
-		if !ready {
+		if !ready && (holds || instance.Suspended(inst) == "") {
 			name := strings.ToLower(strings.TrimPrefix(inst.GetState().String(), "INSTANCE_STATE_"))
 			if why := inst.GetReason(); why != "" {
 				name += ", " + why
