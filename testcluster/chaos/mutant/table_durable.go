@@ -150,7 +150,7 @@ var durabilityMutants = []Mutant{
 		Name: "empty-voter-let-in",
 		What: "A voter that has lost its disk takes part in Raft at once: it votes a second time in a term, and acknowledges with what it has forgotten.",
 		Changes: []Change{{
-			File: "node/admission.go",
+			File: "internal/discovery/admission.go",
 			Old: `	defer a.mu.Unlock()
 	return a.admitted
 }`,
@@ -230,12 +230,12 @@ var damageMutants = []Mutant{
 		What: "A log that ends before the state does, or knows no term of it, is gone on with: what the node has acknowledged since, and whom it has voted for, is forgotten.",
 		Changes: []Change{
 			{
-				File: "node/checkdata.go",
-				Old:  `n.snapshots.Covers()); reach < flushed {`,
-				New:  `n.snapshots.Covers()); reach+1<<62 < flushed {`,
+				File: "internal/datadir/consistency.go",
+				Old:  `d.Snapshots.Covers()); reach < flushed {`,
+				New:  `d.Snapshots.Covers()); reach+1<<62 < flushed {`,
 			},
 			{
-				File: "node/checkdata.go",
+				File: "internal/datadir/consistency.go",
 				Old:  `err == nil && term < reached {`,
 				New:  `err == nil && term+1<<62 < reached {`,
 			},

@@ -194,17 +194,17 @@ var raftMutants = []Mutant{
 		What: "Nobody watches the writes of the log: a leader whose disk hangs sends heartbeats on and stays leader, and nothing is written meanwhile.",
 		Changes: []Change{
 			{
-				File: "node/watchdog.go",
-				Old: `func (n *Node) serving() bool {
-	if n.cfg.Faults.WatchdogOff {`,
-				New: `func (n *Node) serving() bool {
+				File: "internal/raftnode/raftnode.go",
+				Old: `func (n *Node) Serving() bool {
+	if n.cfg.IgnoreStalls {`,
+				New: `func (n *Node) Serving() bool {
 	if n != nil {`,
 			},
 			{
-				File: "node/watchdog.go",
-				Old: `func (n *Node) watchdog(ctx context.Context) error {
-	if n.cfg.Faults.WatchdogOff {`,
-				New: `func (n *Node) watchdog(ctx context.Context) error {
+				File: "internal/raftnode/watchdog.go",
+				Old: `func (n *Node) Watchdog(ctx context.Context, transferStuck func() time.Duration) error {
+	if n.cfg.IgnoreStalls {`,
+				New: `func (n *Node) Watchdog(ctx context.Context, transferStuck func() time.Duration) error {
 	if n != nil {`,
 			},
 		},
