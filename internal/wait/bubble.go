@@ -28,9 +28,22 @@ func (BubbleClock) Now() clock.Instant {
 	return clock.Instant(time.Hour + time.Since(bubbleStart))
 }
 
-// mustBeInBubble relies on the fake clock having no monotonic reading, which Round(0) strips from a real time.
+// Clock is BubbleClock inside a bubble and clock.Boot outside, for fixtures that tests of both kinds use.
+func Clock() clock.Clock {
+	if InBubble() {
+		return BubbleClock{}
+	}
+	return clock.Boot{}
+}
+
+// InBubble reports whether the caller runs inside synctest.Test. The fake clock has no monotonic reading for Round(0) to strip.
+func InBubble() bool {
+	now := time.Now()
+	return now == now.Round(0) //nolint:staticcheck // Equal ignores the difference
+}
+
 func mustBeInBubble() {
-	if now := time.Now(); now != now.Round(0) { //nolint:staticcheck // Equal ignores the difference
-		panic("wait: not inside synctest.Test")
+	if !InBubble() {
+		panic("wait: not inside a synctest bubble")
 	}
 }
