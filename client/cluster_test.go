@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -15,7 +16,6 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/proc"
 	"github.com/hastate/hastate/internal/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -23,24 +23,26 @@ import (
 // TestSessions_WritesStayInTheirCluster: an endpoint belongs to another cluster by now, where an
 // application has a writer of the same number. What is written must not be taken for its.
 func TestSessions_WritesStayInTheirCluster(t *testing.T) {
-	ours, other := newFakeCluster("c1"), newFakeCluster("c2")
-	n1, n2 := startNode(t, "n1", ours), startNode(t, "x1", other)
-	if _, err := dial(t, client.Options{}, n2).Sessions("g").Put(t.Context(), put("theirs")); err != nil {
-		t.Fatal(err)
-	}
-	s := dial(t, client.Options{}, n1, n2).Sessions("g")
-	if _, err := s.Put(t.Context(), put("a")); err != nil {
-		t.Fatal(err)
-	}
-	n1.server.Stop()
-	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
-	defer cancel()
-	if _, err := s.Put(ctx, put("b")); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("got %v", err)
-	}
-	if got := other.appliedOps(); !slices.Equal(got, []string{"theirs"}) {
-		t.Errorf("the other cluster has applied %v", got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		ours, other := newFakeCluster("c1"), newFakeCluster("c2")
+		n1, n2 := startNode(t, "n1", ours), startNode(t, "x1", other)
+		if _, err := dial(t, client.Options{}, n2).Sessions("g").Put(t.Context(), put("theirs")); err != nil {
+			t.Fatal(err)
+		}
+		s := dial(t, client.Options{}, n1, n2).Sessions("g")
+		if _, err := s.Put(t.Context(), put("a")); err != nil {
+			t.Fatal(err)
+		}
+		n1.server.Stop()
+		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+		defer cancel()
+		if _, err := s.Put(ctx, put("b")); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got %v", err)
+		}
+		if got := other.appliedOps(); !slices.Equal(got, []string{"theirs"}) {
+			t.Errorf("the other cluster has applied %v", got)
+		}
+	})
 }
 
 // TestSessions_FirstWriteNamesItsCluster: the stream may be older than the answer that says which
@@ -75,35 +77,33 @@ func TestCall_ClusterBuiltAnew(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			addresses, err := proc.Addresses(1) // nobody else takes it meanwhile
-			if err != nil {
-				t.Fatal(err)
-			}
-			n := startNodeAt(t, addresses[0], "n1", newFakeCluster("old"))
-			c := dial(t, client.Options{}, n)
-			if _, err := c.Sessions("g").Put(t.Context(), put("a")); err != nil {
-				t.Fatal(err)
-			}
-			fails := func(do func(context.Context, *client.Client) error, patience time.Duration, want error) {
-				t.Helper()
-				wait.Until(t, 10*time.Second, func() error {
-					ctx, cancel := context.WithTimeout(t.Context(), patience)
-					defer cancel()
-					if err := do(ctx, c); !errors.Is(err, want) || errors.Is(err, hastate.ErrOutcomeUnknown) {
-						return fmt.Errorf("got %q, want %w", fmt.Sprint(err), want)
-					}
-					return nil
-				})
-			}
-			n.refuse(hastate.ToStatus(&hastate.NotLeaderError{}))
-			fails(readPrimary, 200*time.Millisecond, hastate.ErrNoLeader)
-			n.server.Stop()
-			startNodeAt(t, n.addr, "n1", newFakeCluster("new"))
-			patience := 200 * time.Millisecond
-			if name == "put" {
-				patience = 1500 * time.Millisecond // longer than any back-off, so that it is sent: it must not pass for one that may be done
-			}
-			fails(do, patience, hastate.ErrOtherCluster)
+			synctest.Test(t, func(t *testing.T) {
+				n := startNode(t, "n1", newFakeCluster("old"))
+				c := dial(t, client.Options{}, n)
+				if _, err := c.Sessions("g").Put(t.Context(), put("a")); err != nil {
+					t.Fatal(err)
+				}
+				fails := func(do func(context.Context, *client.Client) error, patience time.Duration, want error) {
+					t.Helper()
+					wait.Until(t, 10*time.Second, func() error {
+						ctx, cancel := context.WithTimeout(t.Context(), patience)
+						defer cancel()
+						if err := do(ctx, c); !errors.Is(err, want) || errors.Is(err, hastate.ErrOutcomeUnknown) {
+							return fmt.Errorf("got %q, want %w", fmt.Sprint(err), want)
+						}
+						return nil
+					})
+				}
+				n.refuse(hastate.ToStatus(&hastate.NotLeaderError{}))
+				fails(readPrimary, 200*time.Millisecond, hastate.ErrNoLeader)
+				n.server.Stop()
+				startNodeAt(t, n.addr, "n1", newFakeCluster("new"))
+				patience := 200 * time.Millisecond
+				if name == "put" {
+					patience = 1500 * time.Millisecond // longer than any back-off, so that it is sent: it must not pass for one that may be done
+				}
+				fails(do, patience, hastate.ErrOtherCluster)
+			})
 		})
 	}
 }

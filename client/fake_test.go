@@ -5,7 +5,6 @@ package client_test
 import (
 	"context"
 	"fmt"
-	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -13,12 +12,14 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -162,10 +163,7 @@ func startNode(t *testing.T, id string, cluster *fakeCluster) *fakeNode {
 
 func startNodeAt(t *testing.T, addr, id string, cluster *fakeCluster) *fakeNode {
 	t.Helper()
-	listener, err := net.Listen("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	listener := listen(t, addr)
 	n := &fakeNode{id: id, addr: listener.Addr().String(), cluster: cluster, calls: make(map[string]int)}
 	n.server = grpc.NewServer(
 		grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
@@ -188,6 +186,9 @@ func startNodeAt(t *testing.T, addr, id string, cluster *fakeCluster) *fakeNode 
 	go func() { served <- n.server.Serve(listener) }()
 	t.Cleanup(func() {
 		n.server.Stop()
+		if wait.InBubble() {
+			wait.Elapse(time.Minute) // slow handlers finish: the clock stops when the test ends
+		}
 		<-served
 	})
 	return n
@@ -523,6 +524,9 @@ func dial(t *testing.T, opts client.Options, nodes ...*fakeNode) *client.Client 
 	}
 	if opts.AttemptTimeout == 0 {
 		opts.AttemptTimeout = 300 * time.Millisecond
+	}
+	if wait.InBubble() {
+		opts.DialOptions = append(opts.DialOptions, grpc.WithContextDialer(dialMemory), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	}
 	c, err := client.Dial(opts)
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -67,34 +68,36 @@ func TestSessions_Watch(t *testing.T) {
 
 // An idle watch stays where it is as long as its node answers, and no longer.
 func TestSessions_Watch_Idle(t *testing.T) {
-	cluster := newFakeCluster("c1")
-	n1, n2 := startNode(t, "n1", cluster), startNode(t, "n2", cluster)
-	c := dial(t, client.Options{AttemptTimeout: 200 * time.Millisecond}, n1, n2)
-	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan error, 1)
-	go func() {
-		ended <- c.Sessions("g").Watch(ctx, "", 0, func(client.SessionChange) error { return nil })
-	}()
-	wait.Until(t, 10*time.Second, func() error {
-		if asked := n1.called("Status") + n2.called("Status"); asked < 2 {
-			return fmt.Errorf("asked %d times whether it answers", asked)
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newFakeCluster("c1")
+		n1, n2 := startNode(t, "n1", cluster), startNode(t, "n2", cluster)
+		c := dial(t, client.Options{AttemptTimeout: 200 * time.Millisecond}, n1, n2)
+		ctx, cancel := context.WithCancel(t.Context())
+		ended := make(chan error, 1)
+		go func() {
+			ended <- c.Sessions("g").Watch(ctx, "", 0, func(client.SessionChange) error { return nil })
+		}()
+		wait.Until(t, 10*time.Second, func() error {
+			if asked := n1.called("Status") + n2.called("Status"); asked < 2 {
+				return fmt.Errorf("asked %d times whether it answers", asked)
+			}
+			return nil
+		})
+		if watches := n1.called("SharedWatch"); watches != 1 || n2.called("SharedWatch") != 0 {
+			t.Errorf("%d and %d watches", watches, n2.called("SharedWatch"))
 		}
-		return nil
-	})
-	if watches := n1.called("SharedWatch"); watches != 1 || n2.called("SharedWatch") != 0 {
-		t.Errorf("%d and %d watches", watches, n2.called("SharedWatch"))
-	}
-	n1.hang(true)
-	wait.Until(t, 10*time.Second, func() error {
-		if n2.called("SharedWatch") == 0 {
-			return errors.New("the watch is still at the hung node")
+		n1.hang(true)
+		wait.Until(t, 10*time.Second, func() error {
+			if n2.called("SharedWatch") == 0 {
+				return errors.New("the watch is still at the hung node")
+			}
+			return nil
+		})
+		cancel()
+		if err := <-ended; !errors.Is(err, context.Canceled) {
+			t.Errorf("got %v", err)
 		}
-		return nil
 	})
-	cancel()
-	if err := <-ended; !errors.Is(err, context.Canceled) {
-		t.Errorf("got %v", err)
-	}
 }
 
 // TestSessions_Watch_Shared: the watches of a client share a stream. Each is told of its own

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate"
@@ -143,25 +144,27 @@ func TestSessions_Invalid(t *testing.T) {
 // The node applies and then breaks off without answering: the client sends again
 // at the other node, and everything is applied once.
 func TestSessions_LostReplies(t *testing.T) {
-	cluster := newFakeCluster("c1")
-	n1, n2 := startNode(t, "n1", cluster), startNode(t, "n2", cluster)
-	var cuts atomic.Int32
-	cut := func(_ *pb.PipelineItem, apply func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
-		r := apply()
-		n := cuts.Add(1)
-		return r, n%40 == 0 && n <= 200
-	}
-	n1.set(bend{answer: cut})
-	n2.set(bend{answer: cut})
-	s := dial(t, client.Options{}, n1, n2).Sessions("g")
-	ids := names(200)
-	if err := putAll(t.Context(), s, ids); err != nil {
-		t.Fatal(err)
-	}
-	checkOnce(t, cluster, ids)
-	if n1.called("Pipeline")+n2.called("Pipeline") < 3 {
-		t.Error("no stream was cut")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newFakeCluster("c1")
+		n1, n2 := startNode(t, "n1", cluster), startNode(t, "n2", cluster)
+		var cuts atomic.Int32
+		cut := func(_ *pb.PipelineItem, apply func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
+			r := apply()
+			n := cuts.Add(1)
+			return r, n%40 == 0 && n <= 200
+		}
+		n1.set(bend{answer: cut})
+		n2.set(bend{answer: cut})
+		s := dial(t, client.Options{}, n1, n2).Sessions("g")
+		ids := names(200)
+		if err := putAll(t.Context(), s, ids); err != nil {
+			t.Fatal(err)
+		}
+		checkOnce(t, cluster, ids)
+		if n1.called("Pipeline")+n2.called("Pipeline") < 3 {
+			t.Error("no stream was cut")
+		}
+	})
 }
 
 // A node applies and never answers, without closing the stream.
@@ -199,30 +202,32 @@ func TestSessions_NotLeaderRedirect(t *testing.T) {
 
 // Without a leader nothing is applied; with one again, writes go on.
 func TestSessions_NoLeaderUntilDeadline(t *testing.T) {
-	for range 10 {
-		cluster := newFakeCluster("c1")
-		n := startNode(t, "n1", cluster)
-		n.set(bend{answer: func(item *pb.PipelineItem, _ func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
-			return failure(item.GetId(), hastate.ErrNoLeader), false
-		}})
-		s := dial(t, client.Options{}, n).Sessions("g")
-		ctx, cancel := context.WithTimeout(t.Context(), 400*time.Millisecond)
-		defer cancel()
-		_, err := s.Put(ctx, put("x"))
-		if !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("got %v", err)
+	synctest.Test(t, func(t *testing.T) {
+		for range 10 {
+			cluster := newFakeCluster("c1")
+			n := startNode(t, "n1", cluster)
+			n.set(bend{answer: func(item *pb.PipelineItem, _ func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
+				return failure(item.GetId(), hastate.ErrNoLeader), false
+			}})
+			s := dial(t, client.Options{}, n).Sessions("g")
+			ctx, cancel := context.WithTimeout(t.Context(), 400*time.Millisecond)
+			defer cancel()
+			_, err := s.Put(ctx, put("x"))
+			if !errors.Is(err, context.DeadlineExceeded) {
+				t.Errorf("got %v", err)
+			}
+			n.set(bend{})
+			if _, err := s.Put(t.Context(), put("y")); err != nil {
+				t.Error(err)
+			}
+			if !errors.Is(err, hastate.ErrOutcomeUnknown) {
+				checkOnce(t, cluster, []string{"y"})
+				return
+			}
+			// The deadline came just after it was sent once more: it may have been applied.
 		}
-		n.set(bend{})
-		if _, err := s.Put(t.Context(), put("y")); err != nil {
-			t.Error(err)
-		}
-		if !errors.Is(err, hastate.ErrOutcomeUnknown) {
-			checkOnce(t, cluster, []string{"y"})
-			return
-		}
-		// The deadline came just after it was sent once more: it may have been applied.
-	}
-	t.Error("a write that was refused each time is always said to have an unknown outcome")
+		t.Error("a write that was refused each time is always said to have an unknown outcome")
+	})
 }
 
 func TestSessions_DeadlineWhileUnanswered(t *testing.T) {

@@ -5,6 +5,7 @@ package client
 import (
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -109,37 +110,39 @@ func TestSharedWatches_MessagesAreBounded(t *testing.T) {
 // TestSharedWatches_CompactedRests: a watch that the node has ended because changes were missed
 // begins anew, not at once, and later each time until it has got past the current sessions.
 func TestSharedWatches_CompactedRests(t *testing.T) {
-	s, all := watching(t, 1)
-	w := all[0]
-	status := status.Convert(hastate.ToStatus(&hastate.CompactedError{Oldest: 5}))
-	detail, err := proto.Marshal(status.Proto().GetDetails()[0])
-	if err != nil {
-		t.Fatal(err)
-	}
-	compacted := []*pb.SharedWatchNotice{{Ids: []uint64{w.id}, Code: uint32(status.Code()), Details: [][]byte{detail}}}
-	s.next()
-	for range 5 {
-		if err := s.receive(compacted); err != nil {
+	synctest.Test(t, func(t *testing.T) {
+		s, all := watching(t, 1)
+		w := all[0]
+		status := status.Convert(hastate.ToStatus(&hastate.CompactedError{Oldest: 5}))
+		detail, err := proto.Marshal(status.Proto().GetDetails()[0])
+		if err != nil {
 			t.Fatal(err)
 		}
-		s.changed(w) // its function has handled something
-		wait.Until(t, 10*time.Second, func() error {
-			msg, _ := s.next()
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			if msg == nil {
-				return errors.New("it does not begin anew")
+		compacted := []*pb.SharedWatchNotice{{Ids: []uint64{w.id}, Code: uint32(status.Code()), Details: [][]byte{detail}}}
+		s.next()
+		for range 5 {
+			if err := s.receive(compacted); err != nil {
+				t.Fatal(err)
 			}
-			if w.resting || len(msg.GetBegin()) != 1 {
-				t.Fatalf("while it rests, %v, it asks for %v", w.resting, msg)
-			}
-			return nil
-		})
-	}
-	if next := w.back.Next(); next < 8*w.back.First {
-		t.Errorf("after 5 times it rests for %v", next)
-	}
-	if err := w.tell(&pb.SharedWatchNotice{Revision: 9}); err != nil || w.back != newBackoff() {
-		t.Errorf("past the current sessions it rests for %v, %v", w.back, err)
-	}
+			s.changed(w) // its function has handled something
+			wait.Until(t, 10*time.Second, func() error {
+				msg, _ := s.next()
+				w.mu.Lock()
+				defer w.mu.Unlock()
+				if msg == nil {
+					return errors.New("it does not begin anew")
+				}
+				if w.resting || len(msg.GetBegin()) != 1 {
+					t.Fatalf("while it rests, %v, it asks for %v", w.resting, msg)
+				}
+				return nil
+			})
+		}
+		if next := w.back.Next(); next < 8*w.back.First {
+			t.Errorf("after 5 times it rests for %v", next)
+		}
+		if err := w.tell(&pb.SharedWatchNotice{Revision: 9}); err != nil || w.back != newBackoff() {
+			t.Errorf("past the current sessions it rests for %v, %v", w.back, err)
+		}
+	})
 }
