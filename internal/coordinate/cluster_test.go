@@ -16,7 +16,6 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/coordinate"
 	"github.com/hastate/hastate/internal/holder"
 	"github.com/hastate/hastate/internal/holder/holdertest"
@@ -131,7 +130,7 @@ type cluster struct {
 
 func newCluster(tb testing.TB, names ...string) *cluster {
 	tb.Helper()
-	cl := &cluster{tb: tb, log: leaselog.NewLog(clock.Boot{}), nodes: map[string]*node{}, down: map[string]bool{}}
+	cl := &cluster{tb: tb, log: leaselog.NewLog(wait.Clock()), nodes: map[string]*node{}, down: map[string]bool{}}
 	for _, name := range names {
 		cl.start(name, holdertest.NewServer())
 	}
@@ -146,7 +145,7 @@ func (cl *cluster) start(name string, server *holdertest.Server) {
 	requests := newStream()
 	cfg := holder.Config{
 		NodeID: name, Group: "g", Instance: server, Requests: requests, Profile: slow(), State: cl.log, Proposer: cl.log.Node(name),
-		BareAfter: 10 * time.Millisecond,
+		BareAfter: 10 * time.Millisecond, Clock: wait.Clock(),
 	}
 	if cl.edit != nil {
 		cl.edit(&cfg)
@@ -193,7 +192,7 @@ func (cl *cluster) lead(term uint64) {
 	cl.tb.Helper()
 	c, err := coordinate.New(coordinate.Config{
 		NodeID: "leader", Term: term, Nominations: &cl.nominations, State: cl.log, StoredAt: cl.log.StoredAt, Proposer: cl.log.Node("leader"),
-		Peers: peers{cl}, Profile: slow(), LoggedBy: cl.loggedBy,
+		Peers: peers{cl}, Profile: slow(), LoggedBy: cl.loggedBy, Clock: wait.Clock(),
 	})
 	if err != nil {
 		cl.tb.Fatal(err)

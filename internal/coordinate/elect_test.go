@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate"
@@ -58,22 +59,23 @@ func TestPromotionFailureTriesTheNext(t *testing.T) {
 
 // TestFirstPrimary_LoadsLong: a group whose model takes longer to load than a leader waits for a candidate gets its first primary.
 func TestFirstPrimary_LoadsLong(t *testing.T) {
-	t.Parallel()
-	cl := newCluster(t, "n1", "n2")
-	cl.log.Change("g", func(g *pb.Group) { g.Policy = &pb.GroupPolicy{PromoteTimeoutMs: 100} })
-	for _, name := range []string{"n1", "n2"} {
-		cl.server(name).OnLoad(func(ctx context.Context) error {
-			select {
-			case <-time.After(time.Second):
-				return nil
-			case <-ctx.Done():
-				return ctx.Err()
-			}
-		})
-		cl.sees(name, pb.InstanceState_INSTANCE_STATE_LIVE)
-	}
-	cl.lead(1)
-	cl.serves("")
+	synctest.Test(t, func(t *testing.T) {
+		cl := newCluster(t, "n1", "n2")
+		cl.log.Change("g", func(g *pb.Group) { g.Policy = &pb.GroupPolicy{PromoteTimeoutMs: 100} })
+		for _, name := range []string{"n1", "n2"} {
+			cl.server(name).OnLoad(func(ctx context.Context) error {
+				select {
+				case <-time.After(time.Second):
+					return nil
+				case <-ctx.Done():
+					return ctx.Err()
+				}
+			})
+			cl.sees(name, pb.InstanceState_INSTANCE_STATE_LIVE)
+		}
+		cl.lead(1)
+		cl.serves("")
+	})
 }
 
 // TestHeldWhileNobodyServes: promotions that fail count towards the hold. That must not leave the group to who was tried last.

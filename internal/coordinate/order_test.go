@@ -9,9 +9,11 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -168,27 +170,29 @@ func TestSwitchoverAsksOnce(t *testing.T) {
 }
 
 func TestSwitchoverGoesBackIfTheTargetWithdraws(t *testing.T) {
-	cl := newCluster(t, "n1", "n2")
-	cl.lead(1)
-	cl.serves("n1")
-	cl.server("n1").On(nil, func(context.Context) error {
-		<-time.After(slow().Renew) // it drains for so long that the target has to be asked again
-		return nil
-	}, nil)
-	var asked int
-	cl.mu.Lock()
-	cl.onNominate = func(name string, _ *pb.NominateRequest) error {
-		if asked++; name == "n2" && asked > 1 {
-			return errors.New("withdrawn")
+	synctest.Test(t, func(t *testing.T) {
+		cl := newCluster(t, "n1", "n2")
+		cl.lead(1)
+		cl.serves("n1")
+		cl.server("n1").On(nil, func(context.Context) error {
+			wait.Elapse(slow().Renew) // it drains for so long that the target has to be asked again
+			return nil
+		}, nil)
+		var asked int
+		cl.mu.Lock()
+		cl.onNominate = func(name string, _ *pb.NominateRequest) error {
+			if asked++; name == "n2" && asked > 1 {
+				return errors.New("withdrawn")
+			}
+			return nil
 		}
-		return nil
-	}
-	cl.mu.Unlock()
-	_, err := cl.c.Switchover(context.Background(), &pb.SwitchoverRequest{Group: "g", To: "n2"})
-	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "n1 is primary") {
-		t.Fatalf("error %v", err)
-	}
-	cl.serves("n1")
+		cl.mu.Unlock()
+		_, err := cl.c.Switchover(context.Background(), &pb.SwitchoverRequest{Group: "g", To: "n2"})
+		if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "n1 is primary") {
+			t.Fatalf("error %v", err)
+		}
+		cl.serves("n1")
+	})
 }
 
 func TestSwitchoverWithAnUnreachableHolder(t *testing.T) {

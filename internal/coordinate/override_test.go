@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate"
@@ -77,56 +78,60 @@ func TestSwitchoverCancelled(t *testing.T) {
 
 // A target that has to load its model first can take long: nothing has been changed by then.
 func TestSwitchoverCancelledWhileItWarms(t *testing.T) {
-	cl := newCluster(t, "n1", "n2")
-	cl.lead(1)
-	cl.serves("n1")
-	warms, goOn := make(chan struct{}), make(chan struct{})
-	cl.mu.Lock()
-	first := sync.OnceFunc(func() { close(warms); <-goOn })
-	cl.onNominate = func(string, *pb.NominateRequest) error { first(); return nil }
-	cl.mu.Unlock()
-	ended := make(chan error, 1)
-	go func() {
-		_, err := cl.c.Switchover(context.Background(), &pb.SwitchoverRequest{Group: "g"})
-		ended <- err
-	}()
-	<-warms
-	time.AfterFunc(10*time.Millisecond, func() { close(goOn) })
-	if err := cl.c.CancelSwitchover(t.Context(), "g"); err != nil {
-		t.Fatal(err)
-	}
-	_, again := cl.c.Switchover(t.Context(), &pb.SwitchoverRequest{Group: "g"}) // at once: the other one is over
-	if err := <-ended; !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "nothing was changed") {
-		t.Errorf("the switchover ended with %v", err)
-	}
-	if again != nil {
-		t.Errorf("the next switchover: %v", again)
-	}
-	cl.serves("n2")
+	synctest.Test(t, func(t *testing.T) {
+		cl := newCluster(t, "n1", "n2")
+		cl.lead(1)
+		cl.serves("n1")
+		warms, goOn := make(chan struct{}), make(chan struct{})
+		cl.mu.Lock()
+		first := sync.OnceFunc(func() { close(warms); <-goOn })
+		cl.onNominate = func(string, *pb.NominateRequest) error { first(); return nil }
+		cl.mu.Unlock()
+		ended := make(chan error, 1)
+		go func() {
+			_, err := cl.c.Switchover(context.Background(), &pb.SwitchoverRequest{Group: "g"})
+			ended <- err
+		}()
+		<-warms
+		time.AfterFunc(10*time.Millisecond, func() { close(goOn) })
+		if err := cl.c.CancelSwitchover(t.Context(), "g"); err != nil {
+			t.Fatal(err)
+		}
+		_, again := cl.c.Switchover(t.Context(), &pb.SwitchoverRequest{Group: "g"}) // at once: the other one is over
+		if err := <-ended; !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "nothing was changed") {
+			t.Errorf("the switchover ended with %v", err)
+		}
+		if again != nil {
+			t.Errorf("the next switchover: %v", again)
+		}
+		cl.serves("n2")
+	})
 }
 
 // When a switchover is cancelled the next order may begin at once.
 func TestSwitchoverCancelledIsOver(t *testing.T) {
-	cl := newCluster(t, "n1", "n2")
-	cl.lead(1)
-	cl.mu.Lock()
-	cl.onFence = func(ctx context.Context, node string, req *pb.FenceRequest) (*pb.FenceResponse, error) {
-		r := cl.nodes[node].h.Fence(ctx, req)
-		if !r.GetFenced() {
-			<-time.After(20 * time.Millisecond) // the answer takes a while to arrive
+	synctest.Test(t, func(t *testing.T) {
+		cl := newCluster(t, "n1", "n2")
+		cl.lead(1)
+		cl.mu.Lock()
+		cl.onFence = func(ctx context.Context, node string, req *pb.FenceRequest) (*pb.FenceResponse, error) {
+			r := cl.nodes[node].h.Fence(ctx, req)
+			if !r.GetFenced() {
+				wait.Elapse(20 * time.Millisecond) // the answer takes a while to arrive
+			}
+			return r, nil
 		}
-		return r, nil
-	}
-	cl.mu.Unlock()
-	ended := cl.drains("n2")
-	if err := cl.c.CancelSwitchover(t.Context(), "g"); err != nil {
-		t.Fatal(err)
-	}
-	close(cl.nodes["n1"].stream.ended())
-	if _, err := cl.c.Switchover(t.Context(), &pb.SwitchoverRequest{Group: "g"}); err != nil {
-		t.Errorf("the next switchover: %v", err)
-	}
-	<-ended
+		cl.mu.Unlock()
+		ended := cl.drains("n2")
+		if err := cl.c.CancelSwitchover(t.Context(), "g"); err != nil {
+			t.Fatal(err)
+		}
+		close(cl.nodes["n1"].stream.ended())
+		if _, err := cl.c.Switchover(t.Context(), &pb.SwitchoverRequest{Group: "g"}); err != nil {
+			t.Errorf("the next switchover: %v", err)
+		}
+		<-ended
+	})
 }
 
 func TestForcedFailoverEndsASwitchover(t *testing.T) {
@@ -221,15 +226,16 @@ func TestFailoverOverLeaders(t *testing.T) {
 func (cl *cluster) drainEndsLate(before *pb.Group) {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
-	cl.onCanvass = sync.OnceFunc(func() {
-		close(cl.nodes["n1"].stream.ended())
+	endDrain := sync.OnceFunc(func() { close(cl.nodes["n1"].stream.ended()) })
+	cl.onCanvass = func() {
+		endDrain()
 		wait.Until(cl.tb, patience, func() error {
 			if g, _ := cl.log.Group("g"); g.GetEpoch() == before.GetEpoch() {
 				return errors.New("n1 has it still")
 			}
 			return nil
 		})
-	})
+	}
 }
 
 // The drain may end just when an operator has lost patience: the group has moved then, and must not be moved on, or back. If it is not
@@ -249,29 +255,31 @@ func TestForcedFailoverAfterTheDrain(t *testing.T) {
 		{"back at the old one", &pb.FailoverRequest{To: "n2"}, true, "n2", pb.TransitionKind_TRANSITION_KIND_FORCED},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			cl := newCluster(t, "n1", "n2", "n3")
-			cl.lead(1)
-			before := cl.serves("n1")
-			ended := cl.drains("n2")
-			if tc.unwilling {
-				cl.mu.Lock()
-				cl.onNominate = func(node string, _ *pb.NominateRequest) error {
-					if g, _ := cl.log.Group("g"); node == "n2" && g.GetEpoch() == before.GetEpoch() {
-						return errors.New("not now")
+			synctest.Test(t, func(t *testing.T) {
+				cl := newCluster(t, "n1", "n2", "n3")
+				cl.lead(1)
+				before := cl.serves("n1")
+				ended := cl.drains("n2")
+				if tc.unwilling {
+					cl.mu.Lock()
+					cl.onNominate = func(node string, _ *pb.NominateRequest) error {
+						if g, _ := cl.log.Group("g"); node == "n2" && g.GetEpoch() == before.GetEpoch() {
+							return errors.New("not now")
+						}
+						return nil
 					}
-					return nil
+					cl.mu.Unlock()
+					wait.Elapse(slow().Renew) // what it has consented to before is too old then
 				}
-				cl.mu.Unlock()
-				<-time.After(slow().Renew) // what it has consented to before is too old then
-			}
-			cl.drainEndsLate(before)
-			tc.req.Group, tc.req.Force = "g", true
-			tr, err := cl.c.Failover(t.Context(), tc.req)
-			if err != nil || tr.GetTo() != tc.to || tr.GetKind() != tc.kind {
-				t.Errorf("%v, %v", tr, err)
-			}
-			<-ended
-			cl.serves(tc.to)
+				cl.drainEndsLate(before)
+				tc.req.Group, tc.req.Force = "g", true
+				tr, err := cl.c.Failover(t.Context(), tc.req)
+				if err != nil || tr.GetTo() != tc.to || tr.GetKind() != tc.kind {
+					t.Errorf("%v, %v", tr, err)
+				}
+				<-ended
+				cl.serves(tc.to)
+			})
 		})
 	}
 }

@@ -7,10 +7,12 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/holder/holdertest"
+	"github.com/hastate/hastate/internal/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -112,20 +114,22 @@ func TestSwitchover_TargetDoesNoWork(t *testing.T) {
 // TestFailover_CountsOnce: while the old primary is silenced nobody serves. The history has that once: its phases are no longer than the
 // failover took.
 func TestFailover_CountsOnce(t *testing.T) {
-	cl := newCluster(t, "n1", "n2")
-	cl.lead(1)
-	cl.serves("n1")
-	cl.server("n1").On(nil, func(context.Context) error { <-time.After(slow().FenceMargin / 2); return nil }, nil)
-	begun := time.Now()
-	tr, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g"})
-	took := uint64(time.Since(begun).Milliseconds())
-	if err != nil {
-		t.Fatal(err)
-	}
-	const rounding = 4 // phases, a millisecond each
-	if all := tr.GetDetectMs() + tr.GetGrantMs() + tr.GetPromoteMs() + tr.GetServeMs(); all > took+rounding || all < uint64(slow().FenceMargin.Milliseconds())/2 {
-		t.Errorf("it took %d ms, and the history has %d: %v", took, all, tr)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		cl := newCluster(t, "n1", "n2")
+		cl.lead(1)
+		cl.serves("n1")
+		cl.server("n1").On(nil, func(context.Context) error { wait.Elapse(slow().FenceMargin / 2); return nil }, nil)
+		begun := time.Now()
+		tr, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g"})
+		took := uint64(time.Since(begun).Milliseconds())
+		if err != nil {
+			t.Fatal(err)
+		}
+		const rounding = 4 // phases, a millisecond each
+		if all := tr.GetDetectMs() + tr.GetGrantMs() + tr.GetPromoteMs() + tr.GetServeMs(); all > took+rounding || all < uint64(slow().FenceMargin.Milliseconds())/2 {
+			t.Errorf("it took %d ms, and the history has %d: %v", took, all, tr)
+		}
+	})
 }
 
 // TestSwitchover_PrimaryLostMeanwhile: a target may take long to show that it works. If the primary is lost meanwhile, another takes over

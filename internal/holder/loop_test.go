@@ -15,7 +15,6 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/holder"
 	"github.com/hastate/hastate/internal/holder/holdertest"
 	"github.com/hastate/hastate/internal/holder/leaselog"
@@ -56,14 +55,14 @@ type stand struct {
 func newStand(tb testing.TB, p election.Profile, l *leaselog.Log, s *holdertest.Server, edit func(*holder.Config)) *stand {
 	tb.Helper()
 	if l == nil {
-		l = leaselog.NewLog(clock.Boot{})
+		l = leaselog.NewLog(wait.Clock())
 	}
 	if s == nil {
 		s = holdertest.NewServer()
 	}
 	st := &stand{tb: tb, log: l, server: s}
 	cfg := holder.Config{
-		NodeID: "n1", Group: "g", Instance: s, Address: "10.0.0.1:8000", Profile: p, State: l, Proposer: l.Node("n1"),
+		NodeID: "n1", Group: "g", Instance: s, Address: "10.0.0.1:8000", Profile: p, State: l, Proposer: l.Node("n1"), Clock: wait.Clock(),
 		OnRole: func(r holder.Role) {
 			st.mu.Lock()
 			defer st.mu.Unlock()

@@ -9,11 +9,11 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/holder"
 	"github.com/hastate/hastate/internal/holder/holdertest"
 	"github.com/hastate/hastate/internal/holder/leaselog"
@@ -23,35 +23,37 @@ import (
 
 // TestModelIsLoadedOnce for an instance that is nominated while it loads the model that its group wants.
 func TestModelIsLoadedOnce(t *testing.T) {
-	l, s := leaselog.NewLog(clock.Boot{}), holdertest.NewServer()
-	s.Set(func(st *holder.Status) { st.State = pb.InstanceState_INSTANCE_STATE_LIVE; st.Model = nil })
-	var loads atomic.Int32
-	begun, goOn := make(chan struct{}), make(chan struct{})
-	s.On(nil, nil, func() error {
-		if loads.Add(1) == 1 {
-			close(begun)
-			<-goOn
+	synctest.Test(t, func(t *testing.T) {
+		l, s := leaselog.NewLog(wait.Clock()), holdertest.NewServer()
+		s.Set(func(st *holder.Status) { st.State = pb.InstanceState_INSTANCE_STATE_LIVE; st.Model = nil })
+		var loads atomic.Int32
+		begun, goOn := make(chan struct{}), make(chan struct{})
+		s.On(nil, nil, func() error {
+			if loads.Add(1) == 1 {
+				close(begun)
+				<-goOn
+			}
+			return nil
+		})
+		l.Change("g", func(g *pb.Group) { g.DesiredModel = &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:b"} })
+		g, _ := l.Group("g")
+		st := newStand(t, slow(), l, s, nil)
+		<-begun
+		// Long enough for the nomination to wait for its turn; if it is not, nothing is shown.
+		time.AfterFunc(100*time.Millisecond, func() { close(goOn) })
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		defer cancel()
+		r := st.h.Nominate(ctx, &pb.NominateRequest{Group: "g", Nomination: 1, Epoch: g.GetEpoch(), Prepare: true})
+		if !r.GetConsent() || loads.Load() != 1 {
+			t.Errorf("%d loads, then %v", loads.Load(), r)
 		}
-		return nil
 	})
-	l.Change("g", func(g *pb.Group) { g.DesiredModel = &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:b"} })
-	g, _ := l.Group("g")
-	st := newStand(t, slow(), l, s, nil)
-	<-begun
-	// Long enough for the nomination to wait for its turn; if it is not, nothing is shown.
-	time.AfterFunc(100*time.Millisecond, func() { close(goOn) })
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-	defer cancel()
-	r := st.h.Nominate(ctx, &pb.NominateRequest{Group: "g", Nomination: 1, Epoch: g.GetEpoch(), Prepare: true})
-	if !r.GetConsent() || loads.Load() != 1 {
-		t.Errorf("%d loads, then %v", loads.Load(), r)
-	}
 }
 
 // TestLoadOutlivesTheNomination: a large model takes longer than a leader waits for it, and a load that is cut has to begin anew.
 func TestLoadOutlivesTheNomination(t *testing.T) {
 	t.Parallel()
-	l, s := leaselog.NewLog(clock.Boot{}), holdertest.NewServer()
+	l, s := leaselog.NewLog(wait.Clock()), holdertest.NewServer()
 	s.Set(func(st *holder.Status) { st.State = pb.InstanceState_INSTANCE_STATE_LIVE; st.Model = nil })
 	var loads atomic.Int32
 	goOn := make(chan struct{})
@@ -84,43 +86,44 @@ func TestLoadOutlivesTheNomination(t *testing.T) {
 
 // TestLoadEndsWithTheHolder, also if it was begun for a nomination that nobody waits for any more.
 func TestLoadEndsWithTheHolder(t *testing.T) {
-	t.Parallel()
-	s := holdertest.NewServer()
-	s.Set(func(st *holder.Status) { st.State = pb.InstanceState_INSTANCE_STATE_LIVE })
-	var loading atomic.Bool
-	s.OnLoad(func(ctx context.Context) error {
-		loading.Store(true)
-		defer loading.Store(false)
-		<-ctx.Done()
-		<-time.After(50 * time.Millisecond) // a server takes a moment to end it; one that takes none shows nothing
-		return ctx.Err()
-	})
-	st := newStand(t, slow(), nil, s, nil)
-	st.ready()
-	ctx, cancel := context.WithCancel(t.Context())
-	answered := make(chan *pb.NominateResponse, 1)
-	go func() {
-		answered <- st.h.Nominate(ctx, &pb.NominateRequest{Group: "g", Nomination: 1, Prepare: true})
-	}()
-	wait.Until(t, patience, func() error {
-		if !loading.Load() {
-			return errors.New("it does not load")
+	synctest.Test(t, func(t *testing.T) {
+		s := holdertest.NewServer()
+		s.Set(func(st *holder.Status) { st.State = pb.InstanceState_INSTANCE_STATE_LIVE })
+		var loading atomic.Bool
+		s.OnLoad(func(ctx context.Context) error {
+			loading.Store(true)
+			defer loading.Store(false)
+			<-ctx.Done()
+			wait.Elapse(50 * time.Millisecond) // a server takes a moment to end it; one that takes none shows nothing
+			return ctx.Err()
+		})
+		st := newStand(t, slow(), nil, s, nil)
+		st.ready()
+		ctx, cancel := context.WithCancel(t.Context())
+		answered := make(chan *pb.NominateResponse, 1)
+		go func() {
+			answered <- st.h.Nominate(ctx, &pb.NominateRequest{Group: "g", Nomination: 1, Prepare: true})
+		}()
+		wait.Until(t, patience, func() error {
+			if !loading.Load() {
+				return errors.New("it does not load")
+			}
+			return nil
+		})
+		cancel()
+		if r := <-answered; r.GetConsent() || !loading.Load() {
+			t.Fatalf("the load has ended with the nomination: %v", r)
 		}
-		return nil
+		if st.stop(); loading.Load() {
+			t.Error("it still loads")
+		}
 	})
-	cancel()
-	if r := <-answered; r.GetConsent() || !loading.Load() {
-		t.Fatalf("the load has ended with the nomination: %v", r)
-	}
-	if st.stop(); loading.Load() {
-		t.Error("it still loads")
-	}
 }
 
 // TestNothingIsLoadedOnASuspicion: neither while the state may be old, nor into an instance that does not
 // say what it has.
 func TestNothingIsLoadedOnASuspicion(t *testing.T) {
-	l, s := leaselog.NewLog(clock.Boot{}), holdertest.NewServer()
+	l, s := leaselog.NewLog(wait.Clock()), holdertest.NewServer()
 	loaded := make(chan struct{}, 16)
 	s.On(nil, nil, func() error { loaded <- struct{}{}; return nil })
 	s.Set(func(st *holder.Status) { st.Model = nil })
@@ -156,7 +159,7 @@ func TestNothingIsLoadedOnASuspicion(t *testing.T) {
 // serve then. It loads when no grant can come any more.
 func TestNothingIsLoadedBeforeAGrant(t *testing.T) {
 	t.Parallel()
-	l, s := leaselog.NewLog(clock.Boot{}), holdertest.NewServer()
+	l, s := leaselog.NewLog(wait.Clock()), holdertest.NewServer()
 	loaded := make(chan time.Time, 16)
 	s.On(nil, nil, func() error { loaded <- time.Now(); return nil })
 	s.Set(func(st *holder.Status) { st.Model = &pb.ModelRef{Name: "m", Version: "0", Digest: "sha256:a"} })
@@ -177,7 +180,7 @@ func TestNothingIsLoadedBeforeAGrant(t *testing.T) {
 func TestRolloutWaitsForARestart(t *testing.T) {
 	t.Parallel()
 	older, newer := &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:a"}, &pb.ModelRef{Name: "m", Version: "2", Digest: "sha256:b"}
-	l, s := leaselog.NewLog(clock.Boot{}), holdertest.NewServer()
+	l, s := leaselog.NewLog(wait.Clock()), holdertest.NewServer()
 	l.Change("g", func(g *pb.Group) { g.DesiredModel = older })
 	var asked atomic.Int32
 	// Whoever looks meanwhile sees what it waits for.
@@ -214,34 +217,35 @@ func TestRolloutWaitsForARestart(t *testing.T) {
 // A server that is started anew with each model says what it is started with in turn. That is no news that ends the pause after a load that
 // failed: it would never get up with either.
 func TestLoadPausesWhileStartedAnew(t *testing.T) {
-	t.Parallel()
-	older, newer := &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:a"}, &pb.ModelRef{Name: "m", Version: "2", Digest: "sha256:b"}
-	l, s := leaselog.NewLog(clock.Boot{}), holdertest.NewServer()
-	starts := func(m *pb.ModelRef) {
-		s.Set(func(st *holder.Status) {
-			*st = holder.Status{State: pb.InstanceState_INSTANCE_STATE_LOADING, Started: m}
+	synctest.Test(t, func(t *testing.T) {
+		older, newer := &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:a"}, &pb.ModelRef{Name: "m", Version: "2", Digest: "sha256:b"}
+		l, s := leaselog.NewLog(wait.Clock()), holdertest.NewServer()
+		starts := func(m *pb.ModelRef) {
+			s.Set(func(st *holder.Status) {
+				*st = holder.Status{State: pb.InstanceState_INSTANCE_STATE_LOADING, Started: m}
+			})
+		}
+		starts(older)
+		l.Change("g", func(g *pb.Group) { g.DesiredModel = newer })
+		loads := make(chan time.Time, 100)
+		s.On(nil, nil, func() error {
+			loads <- time.Now()
+			starts(newer)
+			time.AfterFunc(10*time.Millisecond, func() { starts(older) })
+			return errors.New("out of memory")
 		})
-	}
-	starts(older)
-	l.Change("g", func(g *pb.Group) { g.DesiredModel = newer })
-	loads := make(chan time.Time, 100)
-	s.On(nil, nil, func() error {
-		loads <- time.Now()
-		starts(newer)
-		time.AfterFunc(10*time.Millisecond, func() { starts(older) })
-		return errors.New("out of memory")
+		newStand(t, slow(), l, s, nil)
+		if first := <-loads; (<-loads).Sub(first) < 500*time.Millisecond {
+			t.Error("it is started anew again at once")
+		}
 	})
-	newStand(t, slow(), l, s, nil)
-	if first := <-loads; (<-loads).Sub(first) < 500*time.Millisecond {
-		t.Error("it is started anew again at once")
-	}
 }
 
 // Why a model could not be loaded is in the instance's record for as long as that model is wanted, and missing.
 func TestRecordSaysWhatItLacks(t *testing.T) {
 	t.Parallel()
 	older, newer := &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:a"}, &pb.ModelRef{Name: "m", Version: "2", Digest: "sha256:b"}
-	l, s := leaselog.NewLog(clock.Boot{}), holdertest.NewServer()
+	l, s := leaselog.NewLog(wait.Clock()), holdertest.NewServer()
 	s.Set(func(st *holder.Status) { st.Model = older })
 	s.On(nil, nil, func() error { return errors.New("out of memory") })
 	newStand(t, slow(), l, s, nil)

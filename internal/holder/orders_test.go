@@ -3,49 +3,59 @@
 package holder_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/holder"
 	"github.com/hastate/hastate/internal/holder/holdertest"
 	"github.com/hastate/hastate/internal/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
+// lateClock is a server whose clock readings arrive late, as when this process is not scheduled for a while.
+type lateClock struct {
+	*holdertest.Server
+	by time.Duration
+}
+
+func (s lateClock) Clock(ctx context.Context, d time.Duration) (uint64, time.Duration, error) {
+	defer wait.Elapse(s.by)
+	return s.Server.Clock(ctx, d)
+}
+
 // TestHolderReadsTheServersClockFirst: the lease that a server is told of, counted from
 // the reading that it comes with, ends before the holder's own fence does, however long
 // the time between the two readings.
 func TestHolderReadsTheServersClockFirst(t *testing.T) {
-	server := holdertest.NewServer()
-	server.Capable(pb.Capability_CAPABILITY_LEASE)
-	const pause = 50 * time.Millisecond
-	server.ShowClock(func() (uint64, time.Duration, error) {
-		now := clock.Boot{}.Now()
-		<-time.After(pause) // this process is not scheduled for a while
-		return now.Micros(), 0, nil
-	})
-	s := newStand(t, slow(), nil, server, nil)
-	s.grant(7)
-	s.phase(serving)
-	wait.Until(t, patience, func() error {
-		if len(server.Promotions()) < 3 {
-			return errors.New("not renewed yet")
+	synctest.Test(t, func(t *testing.T) {
+		server := holdertest.NewServer()
+		server.Capable(pb.Capability_CAPABILITY_LEASE)
+		const pause = 50 * time.Millisecond
+		server.ShowClock(func() (uint64, time.Duration, error) { return wait.Clock().Now().Micros(), 0, nil })
+		s := newStand(t, slow(), nil, server, func(c *holder.Config) { c.Instance = lateClock{server, pause} })
+		s.grant(7)
+		s.phase(serving)
+		wait.Until(t, patience, func() error {
+			if len(server.Promotions()) < 3 {
+				return errors.New("not renewed yet")
+			}
+			return nil
+		})
+		// What is left of a lease when its order is worked out is less than the whole of it
+		// by the pause, if the server's clock was read before it.
+		longest := election.HolderTTL(slow().Lease) - slow().FenceMargin - pause
+		for i, p := range server.Promotions() {
+			if p.Clock == 0 || p.Lease > longest {
+				t.Errorf("order %d: %v from the reading %d, more than %v: the holder read its own clock first", i, p.Lease, p.Clock, longest)
+			}
 		}
-		return nil
 	})
-	// What is left of a lease when its order is worked out is less than the whole of it
-	// by the pause, if the server's clock was read before it.
-	longest := election.HolderTTL(slow().Lease) - slow().FenceMargin - pause
-	for i, p := range server.Promotions() {
-		if p.Clock == 0 || p.Lease > longest {
-			t.Errorf("order %d: %v from the reading %d, more than %v: the holder read its own clock first", i, p.Lease, p.Clock, longest)
-		}
-	}
 }
 
 // TestHolderEarlierReading: what has passed since a reading is no loss to the server, up to half a lease: clocks may go at different

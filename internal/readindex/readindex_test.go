@@ -79,7 +79,7 @@ func TestLeader_Probes(t *testing.T) {
 			if a := <-got; a.err != nil || a.index != 7 {
 				t.Fatalf("got %v", a)
 			}
-			<-time.After(2 * probeTime) // of the bubble
+			wait.Elapse(2 * probeTime)
 		}
 		if voters := []raft.ServerID{"n1", "n2", "n3"}; w.asked() != 1 || !reflect.DeepEqual(w.probed, [][]raft.ServerID{voters, voters}) {
 			t.Errorf("probed %v, and all were asked %d times", w.probed, w.asked())
