@@ -8,12 +8,13 @@ export GOLANGCI_LINT_CACHE := $(TOOLS)/lint-cache
 GOLANGCI_VERSION := v2.12.2
 BUF_VERSION := v1.66.0
 APIDIFF_VERSION := v0.0.0-20261211212107-2c960c75c82f
+GOVULNCHECK_VERSION := v1.10.0
 # Release 0.1.0, which every later version must stay compatible with.
 RELEASE := 59b1506
 SEED ?=
 ROUNDS ?= 50
 
-.PHONY: help build test race process test-serving test-ollama test-llamacpp test-traffic lint fmt proto verify breaking compat golden docs tidy soak soak-steady chaos chaos-mutants demo fuzz tools flaky bench bench-failover bench-saturation bench-gate bench-compare
+.PHONY: help build test exhaustive govulncheck race process test-serving test-ollama test-llamacpp test-traffic lint fmt proto verify breaking compat golden docs tidy soak soak-steady chaos chaos-mutants demo fuzz tools flaky bench bench-failover bench-first-token bench-fallback bench-saturation bench-gate bench-compare
 
 help: ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -26,6 +27,9 @@ build: ## hanode, hactl and the example text server into bin/
 
 test: ## all tests, uncached
 	go test -count=1 ./...
+
+exhaustive: ## the full runs of the tests that otherwise run a sample; ARGS=-v
+	@scripts/exhaustive.sh $(ARGS)
 
 race: ## all tests under the race detector
 	go test -race -count=1 -timeout 15m ./...
@@ -88,7 +92,7 @@ verify: tools ## what is generated or tidied must be what is committed
 	PATH="$(TOOLS):$$PATH" buf format --diff --exit-code >/dev/null
 	PATH="$(TOOLS):$$PATH" buf generate
 	go mod tidy
-	git diff --exit-code -- proto go.mod go.sum
+	git diff --exit-code -- proto internal/oippb go.mod go.sum
 	$(MAKE) breaking
 
 breaking: tools ## the API and the log records may only grow
@@ -96,6 +100,9 @@ breaking: tools ## the API and the log records may only grow
 
 compat: $(TOOLS)/apidiff-$(APIDIFF_VERSION) ## the exported Go API may only grow since RELEASE
 	scripts/compat.sh $(RELEASE)
+
+govulncheck: $(TOOLS)/govulncheck-$(GOVULNCHECK_VERSION) ## known vulnerabilities in code that is called; needs vuln.go.dev, or ARGS="-db file:///PATH"
+	$(TOOLS)/govulncheck $(ARGS) ./...
 
 golden: ## at a release: add new flags, keys, fields and metrics to the golden files; never removes a line
 	HASTATE_GOLDEN_DIR=$(CURDIR)/internal/compat/testdata/golden go test -count=1 -run '^TestCompat_' ./cmd/... ./instance ./node
@@ -128,11 +135,21 @@ $(TOOLS)/buf-$(BUF_VERSION):
 $(TOOLS)/apidiff-$(APIDIFF_VERSION):
 	CI= scripts/tool.sh golang.org/x/exp/cmd/apidiff $(APIDIFF_VERSION) # conda-forge does not have it
 
+$(TOOLS)/govulncheck-$(GOVULNCHECK_VERSION):
+	CI= scripts/tool.sh golang.org/x/vuln/cmd/govulncheck $(GOVULNCHECK_VERSION) # built, so that it can read this version of Go
+
 bench: ## hastate beside etcd, ZooKeeper and Redis, in ratios; ARGS="-clients 1,64 -work put" (bench/, a module of its own)
 	@cd bench && go build -o ../bin/bench . && ../bin/bench $(ARGS)
 
 bench-failover: ## how long clients are without a primary; ARGS="-rounds 20 -profiles lan -cases host-lost,switchover"
 	@cd bench && go build -o ../bin/bench . && ../bin/bench failover $(ARGS)
+
+bench-first-token: ## time to the next token after a failover, with and without warming, on real llama-servers; LLAMA_SERVER=/PATH/PROGRAM, ARGS="-rounds 5"
+	@program='$(LLAMA_SERVER)'; program=$${program:-$$(scripts/model-server.sh llama-server)} && \
+		cd bench && go build -o ../bin/bench . && ../bin/bench first-token -llama-server "$$program" $(ARGS)
+
+bench-fallback: ## time until a gate serves a new request after a host is lost or hangs, with and without a fallback; ARGS="-rounds 20"
+	@cd bench && go build -o ../bin/bench . && ../bin/bench fallback $(ARGS)
 
 bench-saturation: ## do primaries keep their leases for an hour while processor and disk are busy? ARGS="-time 10m -timings lan,lan:2s"
 	@cd bench && go build -o ../bin/bench . && ../bin/bench saturate $(ARGS)

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package exhaustive lets a test choose between a small deterministic sample, the default, and a full run that takes minutes.
-// `make exhaustive` sets HASTATE_EXHAUSTIVE=1 and runs the tests that the Makefile lists.
+// `make exhaustive` sets HASTATE_EXHAUSTIVE=1 and runs the tests that call this package.
 package exhaustive
 
 import "os"

@@ -8,9 +8,12 @@ import (
 	"maps"
 	"math/rand/v2"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/hastate/hastate/internal/exhaustive"
 )
 
 // TestCrash_LeavesAllOrNothing makes, of the files before and after each append, those
@@ -18,11 +21,12 @@ import (
 // not the others. The log must hold what it held before, or what it held after if every
 // sector got there, and must go on from there.
 func TestCrash_LeavesAllOrNothing(t *testing.T) {
-	rnd := seeded(t)
+	rnd := exhaustive.Pick(fixedSeed(), seeded(t))
 	dir, m := filepath.Join(t.TempDir(), "log"), newModel()
 	l := open(t, dir)
 	kept, torn := 0, 0
-	for range 120 {
+	rounds := exhaustive.Pick(36, 120)
+	for range rounds {
 		done := quiet(l)
 		before, was := images(t, dir), m.dump()
 		done()
@@ -43,7 +47,7 @@ func TestCrash_LeavesAllOrNothing(t *testing.T) {
 			}
 		}
 	}
-	if kept == 0 || torn < 50 {
+	if kept == 0 || torn < 50*rounds/120 {
 		t.Errorf("%d were whole and %d torn: the test shows little", kept, torn)
 	}
 }
@@ -116,7 +120,7 @@ func survivors(t *testing.T, files map[string][]byte, rnd *rand.Rand) string {
 
 // TestDamage_IsRefused flips bits: the log must be refused, or hold what it held.
 func TestDamage_IsRefused(t *testing.T) {
-	rnd := seeded(t)
+	rnd := exhaustive.Pick(fixedSeed(), seeded(t))
 	dir, m := filepath.Join(t.TempDir(), "log"), newModel()
 	l := open(t, dir)
 	for range 300 {
@@ -131,15 +135,13 @@ func TestDamage_IsRefused(t *testing.T) {
 	}
 	shut(t, l)
 	files, want := images(t, dir), m.dump()
-	refused := 0
-	for range 200 {
+	refused, flips := 0, exhaustive.Pick(80, 200)
+	for range flips {
 		broken := maps.Clone(files)
-		for name, b := range broken { // one of them, in no order
-			b = bytes.Clone(b)
-			b[rnd.IntN(len(b))] ^= 1 << rnd.IntN(8)
-			broken[name] = b
-			break
-		}
+		name := slices.Sorted(maps.Keys(files))[rnd.IntN(len(files))]
+		b := bytes.Clone(files[name])
+		b[rnd.IntN(len(b))] ^= 1 << rnd.IntN(8)
+		broken[name] = b
 		at := filepath.Join(t.TempDir(), "log")
 		lay(t, at, broken)
 		damaged, err := openChecked(at, rnd.Int64N(2))
@@ -155,8 +157,8 @@ func TestDamage_IsRefused(t *testing.T) {
 		}
 		shut(t, damaged)
 	}
-	if refused < 50 {
-		t.Errorf("only %d of 200 were refused: the test shows little", refused)
+	if refused < flips/4 {
+		t.Errorf("only %d of %d were refused: the test shows little", refused, flips)
 	}
 }
 

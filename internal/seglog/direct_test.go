@@ -10,6 +10,8 @@ import (
 
 	"github.com/hashicorp/raft"
 	"golang.org/x/sys/unix"
+
+	"github.com/hastate/hastate/internal/exhaustive"
 )
 
 // TestDirect_IsDurable: without the flag a write returns when the disk has it in its cache.
@@ -44,7 +46,7 @@ func TestDirect_NotInUserSpace(t *testing.T) {
 // TestBlocks_KeepWhatIsThere writes sectors one after the other, as in a file that was used
 // before, and goes on in the middle of a block as after a start.
 func TestBlocks_KeepWhatIsThere(t *testing.T) {
-	rnd := seeded(t)
+	rnd := exhaustive.Pick(fixedSeed(), seeded(t))
 	path := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(path, bytes.Repeat([]byte{0xff}, 16<<20), fileMode); err != nil {
 		t.Fatal(err)
@@ -56,7 +58,7 @@ func TestBlocks_KeepWhatIsThere(t *testing.T) {
 	defer func() { _ = f.Close() }()
 	var b blocks
 	var want []byte
-	for i := range 200 {
+	for i := range exhaustive.Pick(55, 200) {
 		n := 1 + rnd.IntN(20)
 		if i%50 == 49 {
 			n = maxKeptBytes/sectorBytes + rnd.IntN(20)

@@ -14,6 +14,8 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/hastate/hastate/internal/exhaustive"
 )
 
 // TestLog_HoldsWhatItWasGiven compares a log with a dumb model, over many segments, and
@@ -266,7 +268,7 @@ func TestLog_ReadersBesideCompaction(t *testing.T) {
 			}
 		})
 	}
-	for i := range uint64(2000) {
+	for i := range exhaustive.Pick[uint64](300, 2000) {
 		data := make([]byte, 5000)
 		data[0] = byte(i + 1)
 		if err := l.Store([]*raft.Log{{Index: i + 1, Term: 1, Data: data}}); err != nil {

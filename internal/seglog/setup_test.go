@@ -252,3 +252,6 @@ func seeded(t testing.TB) *rand.Rand {
 	t.Logf("seed %d", seed)
 	return rand.New(rand.NewPCG(seed, 1))
 }
+
+// fixedSeed is for samples, which are the same on every run.
+func fixedSeed() *rand.Rand { return rand.New(rand.NewPCG(1, 1)) }
