@@ -24,8 +24,8 @@ func TestBarrier(t *testing.T) {
 	t.Parallel()
 	c := New(t, Options{})
 	c.WaitReady()
-	shown := false
-	for try := 0; try < tries && !shown && !t.Failed(); try++ {
+	for try := range attempts(t, "no leader was elected with a committed entry that it did not know of") {
+		shown := false
 		old, epoch := c.WaitPrimary(0)
 		s := begin(t, c, old, try)
 		others := c.Others(old)
@@ -42,9 +42,9 @@ func TestBarrier(t *testing.T) {
 			epoch = 0 // the lease may not have run out
 		}
 		c.WaitPrimary(epoch)
-	}
-	if !shown && !t.Failed() {
-		t.Skipf("the scene did not come about in %d tries: nothing shown", tries)
+		if shown {
+			return
+		}
 	}
 }
 

@@ -90,6 +90,7 @@ func flipWhere(text string) func(*testing.T, string) {
 // A node whose files are damaged does not start, says which file and what to do,
 // and the others go on. Damage that does no harm does none.
 func TestDamage(t *testing.T) {
+	t.Parallel()
 	for _, kind := range logstore.Kinds {
 		t.Run(string(kind), func(t *testing.T) {
 			t.Parallel()

@@ -65,7 +65,7 @@ func TestFailover_HostOfLeaderAndPrimaryLost(t *testing.T) {
 func TestStop_HandsOver(t *testing.T) {
 	t.Parallel()
 	c := New(t, Options{})
-	for range tries {
+	for range attempts(t, "the stopped node always lost its lease or its leadership before it could hand them over") {
 		c.WaitReady()
 		first, epoch := c.WaitPrimary(0)
 		makeLead(t, c, first)
@@ -93,7 +93,6 @@ func TestStop_HandsOver(t *testing.T) {
 		}
 		return
 	}
-	t.Skipf("in %d tries the stopped node lost its lease or its leadership before it could hand them over", tries)
 }
 
 // A node that ends because its model server has is no planned stop: where servers crash one after the other the group is to
@@ -406,20 +405,29 @@ func TestStall_FollowersWriteMeanwhile(t *testing.T) {
 
 func TestStall_WithoutTheWatchdogNobodyLeads(t *testing.T) {
 	t.Parallel()
-	c := New(t, Options{NoInstances: true, Configure: offWatchdog})
-	leader := c.WaitLeader()
-	term := leader.Node().Raft().CurrentTerm()
-	leader.Log.Stall()
-	writeTo(t, leader)
-	// It goes on sending heartbeats: for many election timeouts no other term
-	// comes. This is what the watchdog is for (hashicorp/raft#503).
-	timer := time.NewTimer(6 * Calm.Heartbeat)
-	defer timer.Stop()
-	<-timer.C
-	for _, m := range c.Others(leader) {
-		if got := m.Node().Raft().CurrentTerm(); got != term {
-			t.Skipf("another election came for its own reason (term %d after %d): nothing shown", got, term)
-		}
-	}
-	leader.Log.Heal()
+	undisturbed(t, func(t *testing.T) string {
+		c := New(t, Options{NoInstances: true, Configure: offWatchdog})
+		leader := c.WaitLeader()
+		term := leader.Node().Raft().CurrentTerm()
+		leader.Log.Stall()
+		defer leader.Log.Heal()
+		writeTo(t, leader)
+		// It goes on sending heartbeats: for many election timeouts no other term
+		// comes. This is what the watchdog is for (hashicorp/raft#503).
+		var election string
+		end := time.Now().Add(6 * Calm.Heartbeat)
+		wait.Until(t, Patience, func() error {
+			for _, m := range c.Others(leader) {
+				if got := m.Node().Raft().CurrentTerm(); got != term {
+					election = fmt.Sprintf("an election (term %d after %d)", got, term)
+					return nil
+				}
+			}
+			if time.Now().Before(end) {
+				return errors.New("too few election timeouts have passed")
+			}
+			return nil
+		})
+		return election
+	})
 }

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -130,7 +131,7 @@ func (s *textServers) load(ctx context.Context, gates []string, streams, shorts 
 					l.mu.Unlock()
 				}
 				if path == "/short" {
-					<-time.After(5 * time.Millisecond)
+					_ = retry.Sleep(ctx, 5*time.Millisecond) // paces the load; the loop checks ctx
 				}
 			}
 		})
@@ -163,90 +164,99 @@ func (s *textServers) waitGates(t *testing.T, gates []string) {
 
 // Planned switchovers cost no client anything, although the model servers know nothing of them.
 func TestGate_Switchovers(t *testing.T) {
-	s := &textServers{tb: t, events: 40, pause: 5 * time.Millisecond, servers: map[string]*httptest.Server{}}
-	c := New(t, Options{Configure: s.configure})
-	c.WaitReady()
-	gates := gatesOf(c.Members)
-	s.waitGates(t, gates)
-	groups := pb.NewGroupServiceClient(dial(t, c.Members[0]))
-	_, epoch := c.WaitPrimary(0)
-	l := s.load(t.Context(), gates, 20, 10)
-	for range 5 {
-		ordered(t, c, func(first *Member, _ uint64) error {
-			_, err := groups.Switchover(within(t), &pb.SwitchoverRequest{To: c.Others(first)[0].ID, Reason: "test"})
-			return err
-		})
-	}
-	asked, failed := l.stop()
-	why := reasons(c, epoch)
-	if tooBusy(why) {
-		t.Skipf("the machine was too busy: %q", why)
-	}
-	for id, err := range failed {
-		t.Errorf("request %s: %v", id, err)
-	}
-	t.Logf("%d requests, moved by %q", asked, why)
+	t.Parallel()
+	undisturbed(t, func(t *testing.T) string {
+		s := &textServers{tb: t, events: 40, pause: 5 * time.Millisecond, servers: map[string]*httptest.Server{}}
+		c := New(t, Options{Profile: steady(), Configure: s.configure})
+		c.WaitReady()
+		gates := gatesOf(c.Members)
+		s.waitGates(t, gates)
+		groups := pb.NewGroupServiceClient(dial(t, c.Members[0]))
+		_, epoch := c.WaitPrimary(0)
+		l := s.load(t.Context(), gates, 20, 10)
+		for range 5 {
+			ordered(t, c, func(first *Member, _ uint64) error {
+				_, err := groups.Switchover(within(t), &pb.SwitchoverRequest{To: c.Others(first)[0].ID, Reason: "test"})
+				return err
+			})
+		}
+		asked, failed := l.stop()
+		why := reasons(c, epoch)
+		if tooBusy(why) {
+			return fmt.Sprintf("an unplanned move: %q", why)
+		}
+		for id, err := range failed {
+			t.Errorf("request %s: %v", id, err)
+		}
+		t.Logf("%d requests, moved by %q", asked, why)
+		return ""
+	})
 }
 
 // A switchover that waits for a stream is cancelled by an operator: the stream is whole, those who had to wait get their answer,
 // and the primary is the same under the same epoch.
 func TestGate_SwitchoverCancelled(t *testing.T) {
-	s := &textServers{tb: t, events: 1000, pause: 5 * time.Millisecond, servers: map[string]*httptest.Server{}}
-	c := New(t, Options{Configure: s.configure})
-	c.WaitReady()
-	first, epoch := c.WaitPrimary(0)
-	gates := gatesOf(c.Members)
-	s.waitGates(t, gates)
-	other := c.Others(first)[0]
-	groups := pb.NewGroupServiceClient(dial(t, other))
-	if _, err := groups.Configure(within(t), &pb.ConfigureRequest{Policy: &pb.GroupPolicy{DrainMs: 60_000}}); err != nil {
-		t.Fatal(err)
-	}
-	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
-	streamed, waited, moved := make(chan error, 1), make(chan error, 1), make(chan error, 1)
-	go func() { streamed <- s.ask(within(t), client, gates[0], "/stream", "long") }()
-	wait.Until(t, Patience, func() error {
-		if _, started := s.started.Load("long"); !started {
-			return errors.New("the stream has not begun")
+	t.Parallel()
+	undisturbed(t, func(t *testing.T) string {
+		s := &textServers{tb: t, events: 1000, pause: 5 * time.Millisecond, servers: map[string]*httptest.Server{}}
+		c := New(t, Options{Profile: steady(), Configure: s.configure})
+		c.WaitReady()
+		first, epoch := c.WaitPrimary(0)
+		gates := gatesOf(c.Members)
+		s.waitGates(t, gates)
+		other := c.Others(first)[0]
+		groups := pb.NewGroupServiceClient(dial(t, other))
+		if _, err := groups.Configure(within(t), &pb.ConfigureRequest{Policy: &pb.GroupPolicy{DrainMs: 60_000}}); err != nil {
+			t.Fatal(err)
 		}
-		return nil
+		client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+		streamed, waited, moved := make(chan error, 1), make(chan error, 1), make(chan error, 1)
+		go func() { streamed <- s.ask(within(t), client, gates[0], "/stream", "long") }()
+		wait.Until(t, Patience, func() error {
+			if _, started := s.started.Load("long"); !started {
+				return errors.New("the stream has not begun")
+			}
+			return nil
+		})
+		go func() {
+			_, err := groups.Switchover(within(t), &pb.SwitchoverRequest{To: other.ID, Reason: "test"})
+			moved <- err
+		}()
+		cluster := pb.NewClusterServiceClient(dial(t, other))
+		wait.Until(t, Patience, func() error {
+			st, err := cluster.Status(within(t), &pb.StatusRequest{AskOthers: true})
+			if d := st.GetDrains(); err != nil || len(d) != 1 || d[0].GetNodeId() != first.ID || d[0].GetTo() != other.ID || d[0].GetRequests() != 1 {
+				return fmt.Errorf("drains: %v, %w", d, err)
+			}
+			return nil
+		})
+		go func() { waited <- s.ask(within(t), client, gates[1], "/short", "waits") }()
+		_, cancelled := groups.CancelSwitchover(within(t), &pb.CancelSwitchoverRequest{})
+		done, whole, answered := <-moved, <-streamed, <-waited
+		if whole != nil {
+			if now, holds := primary(first.Node()); !holds || now != epoch { // the others may not know yet
+				c.WaitPrimary(epoch)
+			}
+		}
+		if why := reasons(c, epoch); tooBusy(why) {
+			return fmt.Sprintf("an unplanned move: %q", why)
+		}
+		if _, now := c.WaitPrimary(0); now != epoch {
+			t.Errorf("the primary has epoch %d, not %d", now, epoch)
+		}
+		if cancelled != nil || done == nil {
+			t.Errorf("cancelled: %v, the switchover: %v", cancelled, done)
+		}
+		if whole != nil || answered != nil {
+			t.Errorf("the stream: %v, who had to wait: %v", whole, answered)
+		}
+		return ""
 	})
-	go func() {
-		_, err := groups.Switchover(within(t), &pb.SwitchoverRequest{To: other.ID, Reason: "test"})
-		moved <- err
-	}()
-	cluster := pb.NewClusterServiceClient(dial(t, other))
-	wait.Until(t, Patience, func() error {
-		st, err := cluster.Status(within(t), &pb.StatusRequest{AskOthers: true})
-		if d := st.GetDrains(); err != nil || len(d) != 1 || d[0].GetNodeId() != first.ID || d[0].GetTo() != other.ID || d[0].GetRequests() != 1 {
-			return fmt.Errorf("drains: %v, %w", d, err)
-		}
-		return nil
-	})
-	go func() { waited <- s.ask(within(t), client, gates[1], "/short", "waits") }()
-	_, cancelled := groups.CancelSwitchover(within(t), &pb.CancelSwitchoverRequest{})
-	done, whole, answered := <-moved, <-streamed, <-waited
-	if whole != nil {
-		if now, holds := primary(first.Node()); !holds || now != epoch { // the others may not know yet
-			c.WaitPrimary(epoch)
-		}
-	}
-	if why := reasons(c, epoch); tooBusy(why) {
-		t.Skipf("the machine was too busy: %q", why)
-	}
-	if _, now := c.WaitPrimary(0); now != epoch {
-		t.Errorf("the primary has epoch %d, not %d", now, epoch)
-	}
-	if cancelled != nil || done == nil {
-		t.Errorf("cancelled: %v, the switchover: %v", cancelled, done)
-	}
-	if whole != nil || answered != nil {
-		t.Errorf("the stream: %v, who had to wait: %v", whole, answered)
-	}
 }
 
 // A node that is stopped gives its requests as long as their group drains, up to a limit.
 func TestStop_Drains(t *testing.T) {
+	t.Parallel()
 	for _, x := range []struct{ drain, want uint32 }{{25_000, 25_000}, {300_000, hastate.MaxStopDrainMillis}} {
 		t.Run(fmt.Sprint(x.drain), func(t *testing.T) { stopDrains(t, x.drain, x.want) })
 	}
@@ -255,7 +265,7 @@ func TestStop_Drains(t *testing.T) {
 func stopDrains(t *testing.T, drain, want uint32) {
 	t.Helper()
 	s := &textServers{tb: t, events: 1 << 20, pause: 5 * time.Millisecond, servers: map[string]*httptest.Server{}}
-	c := New(t, Options{Configure: s.configure})
+	c := New(t, Options{Profile: steady(), Configure: s.configure})
 	c.WaitReady()
 	first, epoch := c.WaitPrimary(0)
 	gate, other := first.Node().GateAddress(), c.Others(first)[0]
@@ -304,39 +314,43 @@ func stopDrains(t *testing.T, drain, want uint32) {
 // When the host of the primary is lost, a request fails only if it was there already: nobody can know
 // whether the server had begun it.
 func TestGate_HostLost(t *testing.T) {
-	s := &textServers{tb: t, events: 40, pause: 5 * time.Millisecond, servers: map[string]*httptest.Server{}}
-	c := New(t, Options{Configure: s.configure})
-	c.WaitReady()
-	first, epoch := c.WaitPrimary(0)
-	gates := gatesOf(c.Others(first))
-	s.waitGates(t, gates)
-	l := s.load(t.Context(), gates, 20, 10)
-	wait.Until(t, Patience, func() error {
-		if n := l.asked.Load(); n < 200 {
-			return fmt.Errorf("%d requests", n)
+	t.Parallel()
+	undisturbed(t, func(t *testing.T) string {
+		s := &textServers{tb: t, events: 40, pause: 5 * time.Millisecond, servers: map[string]*httptest.Server{}}
+		c := New(t, Options{Configure: s.configure})
+		c.WaitReady()
+		first, epoch := c.WaitPrimary(0)
+		gates := gatesOf(c.Others(first))
+		s.waitGates(t, gates)
+		l := s.load(t.Context(), gates, 20, 10)
+		wait.Until(t, Patience, func() error {
+			if n := l.asked.Load(); n < 200 {
+				return fmt.Errorf("%d requests", n)
+			}
+			return nil
+		})
+		first.Crash()
+		first.Instance.Kill()
+		c.WaitPrimary(epoch)
+		after := l.asked.Load()
+		wait.Until(t, Patience, func() error {
+			if n := l.asked.Load(); n < after+100 {
+				return fmt.Errorf("%d requests since the failover", n-after)
+			}
+			return nil
+		})
+		asked, failed := l.stop()
+		if why := reasons(c, epoch); tooBusy(why[:len(why)-1]) {
+			return fmt.Sprintf("another move after the loss of the host: %q", why)
 		}
-		return nil
+		for id, err := range failed {
+			if _, started := s.started.Load(id); !started && !strings.Contains(err.Error(), "may have had an effect") {
+				t.Errorf("request %s had not started: %v", id, err)
+			}
+		}
+		if len(failed) == 0 || len(failed) > 40 { // 30 clients have one each, and some ask again while the host goes down
+			t.Errorf("%d of %d requests failed: those that ran when the host was lost should have, and no others", len(failed), asked)
+		}
+		return ""
 	})
-	first.Crash()
-	first.Instance.Kill()
-	c.WaitPrimary(epoch)
-	after := l.asked.Load()
-	wait.Until(t, Patience, func() error {
-		if n := l.asked.Load(); n < after+100 {
-			return fmt.Errorf("%d requests since the failover", n-after)
-		}
-		return nil
-	})
-	asked, failed := l.stop()
-	if why := reasons(c, epoch); tooBusy(why[:len(why)-1]) {
-		t.Skipf("the machine was too busy: the group has moved again after the loss of the host: %q", why)
-	}
-	for id, err := range failed {
-		if _, started := s.started.Load(id); !started && !strings.Contains(err.Error(), "may have had an effect") {
-			t.Errorf("request %s had not started: %v", id, err)
-		}
-	}
-	if len(failed) == 0 || len(failed) > 40 { // 30 clients have one each, and some ask again while the host goes down
-		t.Errorf("%d of %d requests failed: those that ran when the host was lost should have, and no others", len(failed), asked)
-	}
 }

@@ -21,7 +21,7 @@ import (
 // anything of ours believes it. Leases are the monitor's business: it fails the
 // test if one is valid while another is, or after the commit of a newer grant.
 
-// tries bounds how often a scene is set up until it comes about.
+// tries is how often a scene is set up, at least, before a test gives up on it.
 const tries = 6
 
 // scene is one attempt.
@@ -124,9 +124,7 @@ func waitHeld(t *testing.T, held ...*transport.Held) {
 // delivered by deliver only after it was asked.
 func verify(m *Member, deliver func()) bool {
 	future := m.Node().Raft().VerifyLeader()
-	timer := time.NewTimer(20 * time.Millisecond)
-	defer timer.Stop()
-	<-timer.C // VerifyLeader does not say when it has begun
+	time.Sleep(20 * time.Millisecond) //nolint:forbidigo // Raft does not signal when VerifyLeader has begun; if it has not, the attempt is repeated
 	deliver()
 	return future.Error() == nil
 }
@@ -137,8 +135,8 @@ func TestLease_DeposedLeaderWithAnswersUnderWay(t *testing.T) {
 	t.Parallel()
 	c := New(t, Options{})
 	c.WaitReady()
-	shown := false
-	for try := 0; try < tries && !shown && !t.Failed(); try++ {
+	for try := range attempts(t, "VerifyLeader was never wrong about a deposed leader") {
+		shown := false
 		old, epoch := c.WaitPrimary(0)
 		s := begin(t, c, old, try)
 		others := c.Others(old)
@@ -161,9 +159,9 @@ func TestLease_DeposedLeaderWithAnswersUnderWay(t *testing.T) {
 		first.Release()
 		second.Release()
 		s.mend(epoch, others...)
-	}
-	if !shown {
-		t.Skipf("in %d tries VerifyLeader was never wrong about a deposed leader: nothing shown", tries)
+		if shown {
+			return
+		}
 	}
 }
 
@@ -175,8 +173,8 @@ func TestLease_OnlyReplicasReachable(t *testing.T) {
 	replicas := []*Member{c.Join("r1", true), c.Join("r2", true)}
 	c.WaitReady()
 	voters := c.Members[:3]
-	shown := false
-	for try := 0; try < tries && !shown && !t.Failed(); try++ {
+	for try := range attempts(t, "replicas never vouched for a deposed leader") {
+		shown := false
 		// The primary is a replica on the wrong side.
 		epoch := makePrimary(t, c, replicas[0])
 		old := voters[try%len(voters)]
@@ -206,9 +204,9 @@ func TestLease_OnlyReplicasReachable(t *testing.T) {
 		}
 		contact.Release()
 		s.mend(epoch, others...)
-	}
-	if !shown {
-		t.Skipf("in %d tries replicas never vouched for a deposed leader: nothing shown", tries)
+		if shown {
+			return
+		}
 	}
 }
 
@@ -219,8 +217,8 @@ func TestLease_NewLeaderSoonAfterVerifyLeader(t *testing.T) {
 	t.Parallel()
 	c := New(t, Options{})
 	c.WaitReady()
-	shown := false
-	for try := 0; try < tries && !shown && !t.Failed(); try++ {
+	for try := range attempts(t, "no leader came within a heartbeat timeout") {
+		shown := false
 		old, epoch := c.WaitPrimary(0)
 		s := begin(t, c, old, try)
 		others := c.Others(old)
@@ -238,8 +236,8 @@ func TestLease_NewLeaderSoonAfterVerifyLeader(t *testing.T) {
 			s.reads(old)()
 		}
 		s.mend(epoch, others...)
-	}
-	if !shown {
-		t.Skipf("in %d tries no leader came within a heartbeat timeout: nothing shown", tries)
+		if shown {
+			return
+		}
 	}
 }

@@ -255,13 +255,12 @@ func TestLostData_TheWholeDisk(t *testing.T) {
 	c.Network.Heal()
 	lost.Start()
 	// Long enough for several elections, were there a vote to be had.
-	for range 4 {
-		timer := time.NewTimer(Calm.Heartbeat)
-		<-timer.C
+	wait.Holds(t, 4*Calm.Heartbeat, func() error {
 		if behind.Node().Raft().State() == raft.Leader {
-			t.Fatalf("%s leads with the vote of %s, which has lost its disk; it has revision %d, a write of %d was acknowledged", behind.ID, lost.ID, behind.Node().Machine().Revision(), acknowledged)
+			return fmt.Errorf("%s leads with the vote of %s, which has lost its disk; it has revision %d, a write of %d was acknowledged", behind.ID, lost.ID, behind.Node().Machine().Revision(), acknowledged)
 		}
-	}
+		return nil
+	})
 	leader.Start()
 	c.WaitLeader(leader, behind)
 	wait.Until(t, Patience, func() error {

@@ -24,7 +24,7 @@ import (
 // looks for leaked goroutines when all have ended. -test.parallel=1 -run X tells
 // whose they are.
 func TestMain(m *testing.M) {
-	if err := flag.Set("test.parallel", "4"); err != nil {
+	if err := flag.Set("test.parallel", parallelTests); err != nil {
 		panic(err)
 	}
 	goleak.VerifyTestMain(m)

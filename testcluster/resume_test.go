@@ -84,8 +84,10 @@ func (s *engines) ask(ctx context.Context, client *http.Client, gate, prompt str
 
 // With resume no client notices that the host of the primary is lost, whatever it was waiting for.
 func TestGate_HostLost_Resume(t *testing.T) {
+	t.Parallel()
 	for _, mode := range []resume.Mode{resume.Same, resume.Any} {
 		t.Run(string(mode), func(t *testing.T) {
+			t.Parallel()
 			s := &engines{tb: t, mode: mode, all: map[string]*fake.Engine{}}
 			c := New(t, Options{Configure: s.configure})
 			c.WaitReady()

@@ -78,7 +78,7 @@ func TestFailover_CanariesWait(t *testing.T) {
 	t.Parallel()
 	const perSecond = 20
 	s := oneAtATime{}
-	c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) { s.configure(t, cfg) }})
+	c := New(t, Options{Profile: steady(), NoInstances: true, Configure: func(cfg *node.Config) { s.configure(t, cfg) }})
 	c.WaitReady()
 	first, epoch := c.WaitPrimary(0)
 	e := s[first.ID]
@@ -88,11 +88,7 @@ func TestFailover_CanariesWait(t *testing.T) {
 	// moved is to whom the group has moved, and why.
 	moved := func() (*Member, string) {
 		next, _ := c.WaitPrimary(epoch)
-		reason := replaced(t, next, epoch).GetReason()
-		if strings.Contains(reason, "lease") {
-			t.Skipf("the machine was too busy: %s", reason)
-		}
-		return next, reason
+		return next, replaced(t, next, epoch).GetReason()
 	}
 	read := generate(t, first.Node().GateAddress(), 100_000)
 	if err := read(8 * perSecond); err != nil { // more than twice as long as canaries may fail

@@ -1,0 +1,51 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package testcluster
+
+import (
+	"fmt"
+	"iter"
+	"testing"
+	"time"
+
+	"github.com/hastate/hastate/election"
+)
+
+// steady is the profile for tests in which no lease should expire: Calm with a lease that outlasts the stalls of a busy machine.
+// Stopping a cluster takes a third of the lease.
+func steady() election.Profile {
+	p := Calm
+	p.Lease, p.Stall = 9*time.Second, 9*time.Second
+	return p
+}
+
+// attempts repeats a scenario that depends on timing until the loop's body leaves the loop or the test has failed.
+// If the scenario never occurs, the test fails with the given message: a test that has checked nothing must not pass.
+func attempts(t *testing.T, never string) iter.Seq[int] {
+	return func(yield func(int) bool) {
+		t.Helper()
+		deadline := time.Now().Add(2 * Patience)
+		for try := 0; !t.Failed(); try++ {
+			if try >= tries && time.Now().After(deadline) {
+				t.Fatalf("in %d attempts %s", try, never)
+			}
+			if !yield(try) {
+				return
+			}
+		}
+	}
+}
+
+// undisturbed runs a scenario, each time in a subtest with its own cluster, until one run is not disturbed.
+// The scenario returns what disturbed it, such as a lease that expired while the machine stalled, or "" once it has made its checks.
+func undisturbed(t *testing.T, scenario func(t *testing.T) (disturbance string)) {
+	t.Helper()
+	for try := range attempts(t, "the scenario never ran undisturbed") {
+		var disturbance string
+		t.Run(fmt.Sprint("attempt ", try+1), func(t *testing.T) { disturbance = scenario(t) })
+		if disturbance == "" {
+			return
+		}
+		t.Logf("repeating, because of: %s", disturbance)
+	}
+}
