@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"net"
@@ -33,7 +34,13 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-func TestMain(m *testing.M) { testscript.Main(m, map[string]func(){"hactl": main}) }
+// TestMain lets several scripts run at once, since they mostly wait for timeouts.
+func TestMain(m *testing.M) {
+	if err := flag.Set("test.parallel", "4"); err != nil {
+		panic(err)
+	}
+	testscript.Main(m, map[string]func(){"hactl": main})
+}
 
 // The scripts run hactl as a process of its own against a fake node in this one.
 func TestScripts(t *testing.T) {

@@ -43,7 +43,7 @@ func preallocated(t *testing.T) string {
 			return err
 		}))
 	}
-	if err := errors.Join(err, db.Close(), os.Truncate(path, 16<<20)); err != nil {
+	if err := errors.Join(err, db.Close(), os.Truncate(path, 2<<20)); err != nil {
 		t.Fatal(err)
 	}
 	return path

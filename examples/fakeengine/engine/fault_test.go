@@ -42,6 +42,7 @@ func begun(t *testing.T, e *Engine, n int) {
 
 // TestHangEngine: what each server says of its health while its engine does nothing.
 func TestHangEngine(t *testing.T) {
+	t.Parallel()
 	for _, name := range Dialects() {
 		t.Run(name, func(t *testing.T) {
 			m := manners[name]
@@ -149,6 +150,7 @@ func TestCut(t *testing.T) {
 
 // TestStop: what SIGTERM does to a stream, by server.
 func TestStop(t *testing.T) {
+	t.Parallel()
 	for _, name := range []string{"vllm", "ollama"} {
 		t.Run(name+" cuts", func(t *testing.T) {
 			e := start(t, Config{Dialect: name})
@@ -285,6 +287,7 @@ func TestLongPrefill(t *testing.T) {
 
 // TestSGLang_GaugesAreOld: num_running_reqs says for a while that something runs.
 func TestSGLang_GaugesAreOld(t *testing.T) {
+	t.Parallel()
 	e := start(t, Config{Dialect: "sglang", Options: []string{"enable-metrics"}, Hurry: 30 / 2.0})
 	want(t, http.MethodPost, e.URL()+"/generate", object{"text": "hello", "sampling_params": object{"max_new_tokens": 100}}, http.StatusOK, "")
 	if n := metric(t, e, "sglang:num_running_reqs"); n != 1 {
@@ -300,6 +303,7 @@ func TestSGLang_GaugesAreOld(t *testing.T) {
 
 // TestSaturated: the engine works and new requests wait, or are refused as the server does it.
 func TestSaturated(t *testing.T) {
+	t.Parallel()
 	refused := map[string]struct {
 		status int
 		text   string
@@ -423,6 +427,7 @@ func TestOllama_LoadFails(t *testing.T) {
 
 // TestOllama_Hang: a runner that hangs is replaced by the next request, but not while it has others.
 func TestOllama_Hang(t *testing.T) {
+	t.Parallel()
 	e := start(t, Config{Dialect: "ollama"})
 	generate, ask := e.URL()+"/api/generate", object{"model": DefaultModel, "prompt": "hello", "stream": false}
 	idle := func() { // a request ends a moment after its answer

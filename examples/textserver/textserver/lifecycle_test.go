@@ -169,6 +169,7 @@ func TestDrain(t *testing.T) {
 }
 
 func TestRun_Drains(t *testing.T) {
+	t.Parallel()
 	tokens := want(t, long)
 	t.Run("to the end", func(t *testing.T) {
 		cfg := slow()
@@ -211,6 +212,7 @@ func TestRun_Drains(t *testing.T) {
 
 // TestInstance drives the server through the adapter that a node uses.
 func TestInstance(t *testing.T) {
+	t.Parallel()
 	s := start(t, slow())
 	tokens := want(t, long)
 	in, err := instance.Open(instance.Config{Kind: "grpc", Target: s.GRPCAddr(), Interval: 20 * time.Millisecond, Timeout: time.Second, FailAfter: 10})

@@ -97,6 +97,7 @@ func TestChat_Resume(t *testing.T) {
 }
 
 func TestChat_Reconnect(t *testing.T) {
+	t.Parallel()
 	s := start(t, slow())
 	s.promote(5, 0)
 	tokens := want(t, long)

@@ -124,6 +124,7 @@ func (f *fakeSessions) requests() []string {
 }
 
 func TestHastateStore(t *testing.T) {
+	t.Parallel()
 	f, addr := serveSessions(t)
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -229,6 +230,7 @@ func TestHastateStore_AckedBelow(t *testing.T) {
 // TestFailover_Hastate goes through the gRPC store: what the client has is in
 // the cluster, and another server goes on.
 func TestFailover_Hastate(t *testing.T) {
+	t.Parallel()
 	f, addr := serveSessions(t)
 	const n = long
 	tokens := want(t, n)

@@ -19,6 +19,7 @@ import (
 // TestLoad_RealCluster: a real cluster, in this process, that loses its leader, its
 // primary and then all of its nodes is judged correct.
 func TestLoad_RealCluster(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("a cluster takes some seconds")
 	}

@@ -63,6 +63,7 @@ func judge(l *Load) []record.Violation {
 // TestLoad_Honest: what clients of a correct cluster record is judged correct, and
 // it has everything in it that is to be tried.
 func TestLoad_Honest(t *testing.T) {
+	t.Parallel()
 	f := newFake(nothing)
 	f.servePrimary(t)
 	l, err := run(t, f, 2000)
@@ -132,6 +133,7 @@ func TestLoad_Honest(t *testing.T) {
 
 // TestLoad_Detects: what a wrong cluster does is in the records.
 func TestLoad_Detects(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		wrong
 		check string

@@ -276,6 +276,7 @@ func TestPromotions(t *testing.T) {
 // A promotion whose caller has given up succeeds all the same, under a lease that
 // began when it was asked for; a Demote that came first wins.
 func TestSlowPromote(t *testing.T) {
+	t.Parallel()
 	r := start(t, 1)
 	late := func(epoch uint64) {
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
@@ -349,6 +350,7 @@ func TestNoLeaseCheck(t *testing.T) {
 
 // Running requests finish while it drains, new ones are refused.
 func TestDrain(t *testing.T) {
+	t.Parallel()
 	for _, demote := range []bool{true, false} {
 		r := start(t, 1)
 		want(t, "promote", r.promote(5, time.Minute), nil)

@@ -12,6 +12,7 @@ import (
 // TestStatusMS: statuses are no closer to each other than the fault says, whatever
 // happens meanwhile, and come again as before when it is over.
 func TestStatusMS(t *testing.T) {
+	t.Parallel()
 	r := start(t, 1)
 	const apart = 200 * time.Millisecond
 	r.set(Faults{StatusMS: apart.Milliseconds()})
