@@ -93,6 +93,22 @@ linters:
               desc: imports point down
             - pkg: github.com/hastate/hastate/testcluster
               desc: tests only
+        assembly:
+          files: ["**/internal/**", "!**/internal/demo/**", "!$test"]
+          deny:
+            - pkg: github.com/hastate/hastate/node
+              desc: node assembles the internal packages, and none of them sees it
+        consensus:
+          files: ["**/internal/datadir/*.go", "**/internal/raftnode/*.go", "**/internal/backup/*.go", "!$test"]
+          deny:
+            - pkg: github.com/hastate/hastate/internal/api
+              desc: imports point down
+            - pkg: github.com/hastate/hastate/internal/discovery
+              desc: imports point down
+            - pkg: github.com/hastate/hastate/internal/holder
+              desc: storage and Raft know no model server
+            - pkg: github.com/hastate/hastate/gate
+              desc: storage and Raft know no model server
         cmd:
           files: ["!**/cmd/**"]
           list-mode: lax

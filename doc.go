@@ -3,6 +3,8 @@
 // Package hastate holds the words that all parts of hastate share: its error
 // sentinels, their gRPC form, and the limits of the API. It imports nothing of
 // ours but the generated protocol.
+//
+// This package is a supported API.
 package hastate
 
 // ClusterMetadata is the gRPC metadata in which a caller names the cluster that it means, by the

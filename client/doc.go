@@ -22,4 +22,6 @@
 // Errors are those of package hastate: test with errors.Is and errors.As.
 //
 // The package imports neither raft nor bbolt, nor anything of a node.
+//
+// This package is a supported API.
 package client

@@ -54,7 +54,7 @@ type Config struct {
 	Replica bool
 	// LogStore is how the log is kept; empty: as it is in the data folder, and
 	// DefaultLogStore in a new one.
-	LogStore logstore.Kind
+	LogStore LogStoreKind
 	// Profile are the timeouts.
 	Profile election.Profile
 	// Instances are the model servers beside this node, at most one per group.
@@ -72,7 +72,7 @@ type Config struct {
 	// Logger must not wait for a reader: the end of a lease would.
 	Logger *slog.Logger
 
-	// Clock is CLOCK_BOOTTIME unless a test says otherwise.
+	// Clock is for tests only; nil: CLOCK_BOOTTIME.
 	Clock clock.Clock
 	// Faults are for tests only.
 	Faults Faults
@@ -99,8 +99,15 @@ type Faults struct {
 	OnLease func(LeaseChange)
 }
 
-// LeaseChange is the beginning, a renewal or the end of a lease.
+// LeaseChange is the beginning, a renewal or the end (Ended) of the lease of a Group in an Epoch. The
+// lease is valid between the Instants From and Until.
 type LeaseChange = holder.LeaseChange
+
+// Instant is a time on the host's CLOCK_BOOTTIME, on which leases are measured.
+type Instant = clock.Instant
+
+// Now is the current Instant.
+func Now() Instant { return clock.Boot{}.Now() }
 
 // InstanceConfig is one model server beside the node.
 type InstanceConfig struct {
@@ -143,6 +150,15 @@ var DefaultSnapshotPolicy = SnapshotPolicy{Interval: 30 * time.Second, Threshold
 
 // minLogBytes is the least that SnapshotPolicy.LogBytes may be: some of the largest entries.
 const minLogBytes = 4 * hastate.MaxEntryBytes
+
+// LogStoreKind is a format of the Raft log on disk.
+type LogStoreKind = logstore.Kind
+
+// The kinds of log store.
+const (
+	LogStoreSegments LogStoreKind = logstore.Segments
+	LogStoreBolt     LogStoreKind = logstore.Bolt
+)
 
 // DefaultLogStore is how the log of a new data folder is kept.
 const DefaultLogStore = datadir.DefaultLogStore
@@ -281,7 +297,7 @@ func (c Config) validateAddresses() []error {
 	for _, j := range c.Join {
 		check("join", j, false)
 	}
-	if host, _, err := net.SplitHostPort(c.Listen); err == nil && c.ServerTLS == nil && !c.AllowPlaintext && !loopback(host) {
+	if host, _, err := net.SplitHostPort(c.Listen); err == nil && c.ServerTLS == nil && !c.AllowPlaintext && !input.Loopback(host) {
 		errs = append(errs, fmt.Errorf("listen address %q is not loopback and there is no TLS: configure certificates, or allow plaintext explicitly", c.Listen))
 	}
 	if host, _, err := net.SplitHostPort(c.Listen); err == nil && c.Advertise == "" && unspecified(host) {
@@ -330,5 +346,3 @@ func (c Config) dialOptions() []grpc.DialOption {
 	}
 	return []grpc.DialOption{grpc.WithTransportCredentials(c.ClientTLS)}
 }
-
-func loopback(host string) bool { return input.Loopback(host) }

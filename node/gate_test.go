@@ -149,7 +149,7 @@ func TestGates_KnowEachOther(t *testing.T) {
 // Whoever tells of a gate that was not known may not know the gate here, either.
 func TestHello_NewGateIsAnswered(t *testing.T) {
 	n := openNode(t)
-	if err := n.identity.Pin("c1"); err != nil {
+	if err := n.dir.Identity.Pin("c1"); err != nil {
 		t.Fatal(err)
 	}
 	for i, c := range []struct {

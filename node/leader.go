@@ -36,7 +36,7 @@ func (n *Node) lead(ctx context.Context, term uint64) error {
 // ensureCluster writes the cluster id and this node's member record, once.
 func (n *Node) ensureCluster(ctx context.Context) error {
 	if n.machine.ClusterID() == "" {
-		result, err := n.proposer.Propose(ctx, &pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{ClusterId: n.identity.ClusterID()}}})
+		result, err := n.proposer.Propose(ctx, &pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{ClusterId: n.dir.Identity.ClusterID()}}})
 		if err == nil {
 			err = hastate.FromResult(result, "", 0)
 		}
@@ -44,7 +44,7 @@ func (n *Node) ensureCluster(ctx context.Context) error {
 			return fmt.Errorf("write the cluster id: %w", err)
 		}
 	}
-	if mine := n.identity.ClusterID(); mine != n.machine.ClusterID() && ctx.Err() == nil {
+	if mine := n.dir.Identity.ClusterID(); mine != n.machine.ClusterID() && ctx.Err() == nil {
 		return fmt.Errorf("cluster id is %q on disk but %q in the log: this data directory mixes files of two clusters", mine, n.machine.ClusterID())
 	}
 	return nil

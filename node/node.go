@@ -51,8 +51,7 @@ type Node struct {
 	dir       *datadir.Dir
 	consensus *raftnode.Node
 	discovery *discovery.Discovery
-	// identity, machine, raft and transport belong to dir and consensus.
-	identity  *datadir.Identity
+	// machine, raft and transport belong to dir and consensus.
 	machine   *fsm.Machine
 	raft      *raft.Raft
 	transport *transport.Transport

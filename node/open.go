@@ -36,7 +36,7 @@ func (n *Node) openData() (err error) {
 	}); err != nil {
 		return err
 	}
-	n.identity, n.machine, n.expiry = n.dir.Identity, n.dir.State, fsm.NewExpiry(n.dir.State, n.cfg.Clock)
+	n.machine, n.expiry = n.dir.State, fsm.NewExpiry(n.dir.State, n.cfg.Clock)
 	return nil
 }
 
@@ -60,12 +60,6 @@ func (n *Node) openRaft() (err error) {
 	n.discovery.Bind(n.raft, n.transport)
 	return nil
 }
-
-const maxAddresses = datadir.MaxAddresses
-
-func (n *Node) hello() *pb.HelloRequest { return n.discovery.Introduce() }
-
-func (n *Node) greetSoon() { n.discovery.GreetSoon() }
 
 // openServices assembles what is above Raft, and the servers of both ports.
 func (n *Node) openServices() error {

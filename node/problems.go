@@ -7,6 +7,8 @@ import (
 	"net"
 	"slices"
 	"strings"
+
+	"github.com/hastate/hastate/internal/input"
 )
 
 // Problems is what is wrong with this node, one line each: what keeps it from its work, and what will.
@@ -46,5 +48,5 @@ func (n *Node) problemOfGate(others int) string {
 
 func onlyHere(address string) bool {
 	host, _, err := net.SplitHostPort(address)
-	return err == nil && loopback(host)
+	return err == nil && input.Loopback(host)
 }

@@ -10,4 +10,7 @@
 // another node or from a backup is written aside as an archive, verified, and only
 // then becomes visible (a received snapshot); once the state machine has taken it
 // over, its data is dropped and it is live like the others.
+//
+// This package is kept for compatibility only: its exported names keep working, but new programs
+// should use packages node and client.
 package snapshot

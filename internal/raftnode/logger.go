@@ -87,12 +87,17 @@ func (s *raftSink) Accept(_ string, level hclog.Level, msg string, args ...any) 
 	s.log.Log(ctx, to, msg, printable(args)...)
 }
 
+const (
+	msgPreVoteRejected  = "rejecting pre-vote request since we have a leader"
+	msgHeartbeatTimeout = "heartbeat timeout reached, starting election"
+)
+
 // ordinary reports whether every start of a node in a running cluster makes raft say this: see Kick.
 func ordinary(msg string, args []any) bool {
 	switch msg {
-	case "rejecting pre-vote request since we have a leader":
+	case msgPreVoteRejected:
 		return true
-	case "heartbeat timeout reached, starting election":
+	case msgHeartbeatTimeout:
 		return slices.Contains(args, any(raft.ServerID(""))) // there was no leader before
 	}
 	return false

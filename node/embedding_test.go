@@ -1,0 +1,90 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package node
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+const module = "github.com/hastate/hastate"
+
+func readFile(t *testing.T, path string) []byte {
+	t.Helper()
+	data, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return data
+}
+
+func TestEmbedding_FromAnotherModule(t *testing.T) {
+	root, err := filepath.Abs("..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	// With this module's requirements and checksums, the build needs no network.
+	dir, ours := t.TempDir(), bytes.Replace(readFile(t, "../go.mod"), []byte("module "+module), []byte("module example.com/embedder"), 1)
+	writes(t, filepath.Join(dir, "go.mod"), ours, fmt.Appendf(nil, "\nrequire %s v0.0.0\nreplace %[1]s => %q\n", module, root))
+	writes(t, filepath.Join(dir, "go.sum"), readFile(t, "../go.sum"))
+	writes(t, filepath.Join(dir, "main.go"), readFile(t, "testdata/embedder/main.go"))
+	cert := issue(t, nil, 1, year)
+	writes(t, filepath.Join(dir, "node.pem"), cert.certPEM(), cert.keyPEM(t))
+	cmd := exec.CommandContext(t.Context(), "go", "run", ".", dir)
+	cmd.Dir, cmd.Env = dir, append(os.Environ(), "GOPROXY=off", "GOWORK=off")
+	if out, err := cmd.CombinedOutput(); err != nil || string(out) != "held the lease; migrated from bolt to segments\n" {
+		t.Errorf("%v: %s", err, out)
+	}
+}
+
+// Each field of Config is for tests only, or is set by the embedder and needs no internal type.
+func TestEmbedding_EveryField(t *testing.T) {
+	testOnly := []string{"Config.Clock", "Config.Faults"}
+	// An internal type that has an alias in this package can be named.
+	aliased := []reflect.Type{reflect.TypeFor[LogStoreKind](), reflect.TypeFor[LeaseChange](), reflect.TypeFor[Instant]()}
+	embedder, seen := string(readFile(t, "testdata/embedder/main.go")), map[reflect.Type]bool{}
+	var check func(path string, typ reflect.Type)
+	check = func(path string, typ reflect.Type) {
+		pkg := typ.PkgPath()
+		if slices.Contains(testOnly, path) || seen[typ] || pkg != "" && !strings.HasPrefix(pkg, module) {
+			return
+		}
+		seen[typ] = true
+		if strings.Contains(pkg, "/internal/") && !slices.Contains(aliased, typ) {
+			t.Errorf("%s needs the internal type %s", path, typ)
+		}
+		switch typ.Kind() {
+		case reflect.Map:
+			check(path, typ.Key())
+			fallthrough
+		case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Chan:
+			check(path, typ.Elem())
+		case reflect.Func:
+			for _, arg := range slices.Concat(slices.Collect(typ.Ins()), slices.Collect(typ.Outs())) {
+				check(path, arg)
+			}
+		case reflect.Interface:
+			for m := range typ.Methods() {
+				check(path+"."+m.Name, m.Type)
+			}
+		case reflect.Struct:
+			for f := range typ.Fields() {
+				if name := path + "." + f.Name; f.IsExported() {
+					if pkg == module+"/node" && !slices.Contains(testOnly, name) && !regexp.MustCompile(`\b`+f.Name+`: `).MatchString(embedder) {
+						t.Errorf("testdata/embedder does not set %s", name)
+					}
+					check(name, f.Type)
+				}
+			}
+		}
+	}
+	check("Config", reflect.TypeFor[Config]())
+}
