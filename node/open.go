@@ -178,6 +178,7 @@ func (n *Node) openHolders() (err error) {
 		if err != nil {
 			return fmt.Errorf("attach the instance of group %s: %w", in.Group, err)
 		}
+		suspender, _ := attached.(instance.Suspender)
 		if in.Attach.Kind != instance.KindGRPC {
 			attached = modeldigest.Wrap(attached, n.machine.Model, in.Version)
 		}
@@ -187,6 +188,7 @@ func (n *Node) openHolders() (err error) {
 			Profile: n.cfg.Profile, Clock: n.cfg.Clock, State: n.machine, Proposer: n.proposer, Logger: n.log, Moved: n.moved,
 			Current: func() bool { ready, _ := n.Ready(); return ready },
 			OnRole:  n.tellGate(in.Group), OnLease: in.tellOf(n.cfg.Faults.OnLease), Kill: in.Kill,
+			Standby: in.Attach.Standby, Suspender: suspender,
 		})
 		if err != nil {
 			return err

@@ -209,7 +209,7 @@ func nodeConfig(o options, logTo io.Writer) (node.Config, error) {
 			Tags: &pb.InstanceTags{NoFailover: in.Tags.NoFailover, Priority: in.Tags.Priority, Zone: in.Tags.Zone},
 			Attach: instance.Config{
 				Kind: in.Kind, Target: in.Target, Interval: in.Interval, Timeout: in.Timeout, FailAfter: in.FailAfter,
-				Hooks: instance.Hooks{Promote: in.Promote, Demote: in.Demote}, Fence: instance.Fence(in.Fence),
+				Hooks: instance.Hooks{Promote: in.Promote, Demote: in.Demote}, Fence: instance.Fence(in.Fence), Standby: instance.Standby(in.Standby),
 				Model: in.Model, Metrics: in.Metrics, CAFile: in.CA, ServerName: in.Name, KeyFile: in.KeyFile,
 				Stall:  instance.Stall{Decode: in.Stall.Decode, Prefill: in.Stall.Prefill, Idle: in.Stall.Idle},
 				Canary: instance.Canary{Interval: in.Canary.Interval, Failures: in.Canary.Failures, Blind: in.Canary.Blind},
