@@ -3,6 +3,7 @@
 package gate
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -100,7 +101,7 @@ func TestFallback_LocalServesOnlyWithoutAQuorum(t *testing.T) {
 	go func() { defer close(done); wantFallback(t, n, FallbackLocal, "n1") }()
 	until(t, func() error {
 		if n.gate.held.Load() != 1 {
-			return fmt.Errorf("the request is not held")
+			return errors.New("the request is not held")
 		}
 		return nil
 	})
@@ -125,6 +126,20 @@ func TestFallback_RequestsLeaveAHungPrimaryWhenItsRenewalIsOverdue(t *testing.T)
 	}()
 	wantFallback(t, n2, FallbackStandby, "n2") // was waiting
 	wantFallback(t, n2, FallbackStandby, "n2") // is new
+}
+
+func TestFallback_ARequestLeavesAHungStandby(t *testing.T) {
+	w, arrived := newWorld(t), make(chan struct{})
+	w.add("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		w.hang("n1")
+		close(arrived)
+		<-r.Context().Done()
+	}))
+	n2 := w.add("n2", tell("n2", nil), fallBackTo(FallbackStandby))
+	w.setStandbys("n1", "n2")
+	wantFallback(t, n2, FallbackStandby, "n2")
+	<-arrived
 }
 
 func TestFallback_ARequestRunsOnAtMostTwoServers(t *testing.T) {
