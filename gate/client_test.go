@@ -74,6 +74,7 @@ func TestUpgrade_OnlyWebSocket(t *testing.T) {
 }
 
 func TestSlow(t *testing.T) {
+	t.Parallel()
 	big := strings.Repeat("x", 1<<20)
 	ended := make(chan error, 1)
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -15,6 +15,7 @@ import (
 
 // After a long answer, what is too much is still in the socket, not in the buffer of the transport.
 func TestSurplus_AfterLongAnswer(t *testing.T) {
+	t.Parallel()
 	l, err := net.Listen("tcp", quietAddress)
 	if err != nil {
 		t.Fatal(err)

@@ -129,6 +129,7 @@ func TestFallback_RequestsLeaveAHungPrimaryWhenItsRenewalIsOverdue(t *testing.T)
 }
 
 func TestFallback_ARequestLeavesAHungStandby(t *testing.T) {
+	t.Parallel()
 	w, arrived := newWorld(t), make(chan struct{})
 	w.add("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)

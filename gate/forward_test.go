@@ -181,6 +181,7 @@ func TestPeer_Unconfirmed(t *testing.T) {
 
 // A host that takes no connection, since it is lost, keeps no request when another primary has replaced it: nothing was sent there.
 func TestReplaced_WhileConnecting(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name string
 		body int

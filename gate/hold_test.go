@@ -81,6 +81,7 @@ func TestGate_IsNotTheAPI(t *testing.T) {
 
 // After the limits each client is answered in its dialect.
 func TestHold_Limits(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t)
 	n := w.add("n1", tell("n1", nil), func(c *Config) { c.Limits = Limits{Held: 1, HoldTime: 300 * time.Millisecond} })
 	first := make(chan string, 1)

@@ -110,6 +110,7 @@ func TestSurplus(t *testing.T) {
 
 // A request that ends each server after one more token does not get them all.
 func TestResume_Poison(t *testing.T) {
+	t.Parallel()
 	var asked atomic.Int64
 	w := newWorld(t)
 	n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -275,6 +275,7 @@ func TestSwitchover_FinishesAndHolds(t *testing.T) {
 
 // A host that hangs never says that a request is lost.
 func TestReplaced_CutsWhatHangs(t *testing.T) {
+	t.Parallel()
 	for _, free := range []int{0, 3} {
 		t.Run(fmt.Sprintf("%d free connections", free), func(t *testing.T) { replaced(t, free) })
 	}

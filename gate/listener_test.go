@@ -113,6 +113,7 @@ func TestLimited(t *testing.T) {
 
 // Who only holds connections keeps nobody out: those without a request are closed when few are left.
 func TestConnections_IdleGiveWay(t *testing.T) {
+	t.Parallel()
 	s := httptest.NewTLSServer(http.NotFoundHandler())
 	certificates := s.TLS.Certificates
 	s.Close()

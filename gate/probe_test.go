@@ -26,6 +26,7 @@ func TestSilentHost_Answers(t *testing.T) {
 
 // A request is not lost with a host of which nothing is heard: a connection from better days would take it, and never answer.
 func TestSilentHost_GetsNothing(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name, path string
 		// hangs: new connections are taken, too.

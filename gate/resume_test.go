@@ -260,6 +260,7 @@ func TestResume_Refused(t *testing.T) {
 // TestResume_Unanswered: a completion of which the client has nothing yet may be made twice, but not by each server: it may be what
 // ends them.
 func TestResume_Unanswered(t *testing.T) {
+	t.Parallel()
 	for crashes, want := range map[int64]int{1: http.StatusOK, 9: http.StatusBadGateway} {
 		var calls, last atomic.Int64
 		handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

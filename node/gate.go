@@ -71,9 +71,10 @@ func (n *Node) openGate() error {
 			// An Ollama on loopback responds with 403 to a Host header that is not a local name.
 			RewriteHost: in.Attach.Kind == "ollama",
 			// The holder is there before anything is served.
-			Lease: func() (uint64, bool) { return n.holders[in.Group].Primary() },
-			Holds: func(epoch uint64) bool { return n.holders[in.Group].Holds(epoch) },
-			Ready: func() bool { return n.holders[in.Group].Status().Status.State == pb.InstanceState_INSTANCE_STATE_READY },
+			Lease:  func() (uint64, bool) { return n.holders[in.Group].Primary() },
+			Holds:  func(epoch uint64) bool { return n.holders[in.Group].Holds(epoch) },
+			Ready:  func() bool { return n.holders[in.Group].Awake() },
+			Warmed: func() { n.holders[in.Group].NoteWarmed() },
 			Available: func() bool {
 				phase := n.holders[in.Group].Status().Phase
 				return phase != "draining" && phase != "fencing"

@@ -6,6 +6,8 @@
 #
 # Clients ask port 8080 of any host: the gate there brings them to the primary. The server itself listens on this host only.
 # A primary that loses its lease is fenced at the gate, so its server keeps running as a hot standby.
+# To free the GPU of a standby, add --instance-standby cold, or --instance-standby sleep with vLLM's --enable-sleep-mode
+# and VLLM_SERVER_DEV_MODE=1. A failover then waits for the server to start or wake.
 #
 # --child-stop-timeout must be longer than vLLM's --shutdown-timeout, or hanode kills the server while it drains.
 
