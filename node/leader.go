@@ -33,16 +33,11 @@ func (n *Node) lead(ctx context.Context, term uint64) error {
 	return n.tasks.RunLeader(ctx)
 }
 
-// ensureCluster writes the cluster id and this node's member record, once.
+// ensureCluster writes the ID and the feature level of a new cluster. It runs before the leader
+// confirms reads, so no client sees the cluster without its level.
 func (n *Node) ensureCluster(ctx context.Context) error {
-	if n.machine.ClusterID() == "" {
-		result, err := n.proposer.Propose(ctx, &pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{ClusterId: n.dir.Identity.ClusterID()}}})
-		if err == nil {
-			err = hastate.FromResult(result, "", 0)
-		}
-		if err != nil && ctx.Err() == nil {
-			return fmt.Errorf("write the cluster id: %w", err)
-		}
+	if err := n.members.Found(ctx, n.dir.Identity.ClusterID()); err != nil {
+		return err
 	}
 	if mine := n.dir.Identity.ClusterID(); mine != n.machine.ClusterID() && ctx.Err() == nil {
 		return fmt.Errorf("cluster id is %q on disk but %q in the log: this data directory mixes files of two clusters", mine, n.machine.ClusterID())

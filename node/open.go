@@ -51,8 +51,8 @@ func (n *Node) openRaft() (err error) {
 	})
 	if n.consensus, err = raftnode.Open(raftnode.Config{
 		NodeID: c.NodeID, Dir: n.dir, Profile: c.Profile, Snapshot: raftnode.SnapshotPolicy(c.Snapshot),
-		Transport: transport.Options{Dial: c.dialOptions(), AllowPlaintext: c.AllowPlaintext, Fault: c.Faults.Network},
-		Suspended: n.discovery.Suspended, IgnoreStalls: c.Faults.WatchdogOff, Halted: n.halt, Clock: c.Clock, Logger: n.log,
+		Transport:     transport.Options{Dial: c.dialOptions(), AllowPlaintext: c.AllowPlaintext, Fault: c.Faults.Network},
+		BeforeLeading: n.ensureCluster, Suspended: n.discovery.Suspended, IgnoreStalls: c.Faults.WatchdogOff, Halted: n.halt, Clock: c.Clock, Logger: n.log,
 	}); err != nil {
 		return err
 	}

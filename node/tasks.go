@@ -50,7 +50,6 @@ func (n *Node) addTasks() error {
 		add(tasks.NodeOptional, "reload certificates", n.reloader().Run)
 	}
 
-	add(tasks.LeaderCritical, "cluster ID", n.ensureCluster)
 	add(tasks.LeaderCritical, "coordinator", func(ctx context.Context) error { return n.coordinator.Load().Run(ctx) })
 	// Rollouts share the coordinator's state, so they must end with it.
 	add(tasks.LeaderCritical, "rollouts", func(ctx context.Context) error { return n.coordinator.Load().Rollouts(ctx) })
