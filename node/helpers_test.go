@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/feature"
 	"github.com/hastate/hastate/internal/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -28,7 +29,7 @@ type peerThat struct {
 }
 
 func (p peerThat) Hello(context.Context, *pb.HelloRequest) (*pb.HelloResponse, error) {
-	return &pb.HelloResponse{NodeId: p.id, BootId: "b"}, nil
+	return &pb.HelloResponse{NodeId: p.id, BootId: "b", FeatureLevel: feature.Highest}, nil
 }
 
 func (p peerThat) Join(context.Context, *pb.JoinRequest) (*pb.JoinResponse, error) {

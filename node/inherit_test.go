@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/feature"
 	"github.com/hastate/hastate/internal/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -32,7 +33,7 @@ func TestJoin_AfterAPrimary(t *testing.T) {
 	})
 	at := map[string]string{"n8": servePeer(t, peerThat{id: "n8"}), "n9": servePeer(t, peerThat{id: "n9"})}
 	join := func(id string) error {
-		_, err := n.members.Join(ctx, &pb.JoinRequest{NodeId: id, Address: at[id], Empty: true})
+		_, err := n.members.Join(ctx, &pb.JoinRequest{NodeId: id, Address: at[id], Empty: true, FeatureLevel: feature.Highest})
 		return err
 	}
 	for id, ttl := range map[string]uint32{"n8": hastate.MinTTLMillis, "n9": hastate.MaxTTLMillis} {
