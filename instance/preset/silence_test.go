@@ -126,11 +126,27 @@ func TestSleepOfSGLang(t *testing.T) {
 		t.Errorf("without the setting: got %v after %v", err, f.orders())
 	}
 	f.mu.Lock()
+	f.answers["GET /server_info"] = ok(`{"enable_memory_saver":true}`)
+	f.mu.Unlock()
+	if err := s.Sleep(soon(t)); !errors.Is(err, ErrUnsupported) || len(f.orders()) != 0 {
+		t.Errorf("without a backup of the weights: got %v after %v", err, f.orders())
+	}
+	f.mu.Lock()
 	f.answers["GET /server_info"] = ok(`{"enable_memory_saver":true,"enable_weights_cpu_backup":true}`)
 	f.mu.Unlock()
 	if err := s.Sleep(soon(t)); err != nil || s.Look(soon(t)).State != warm {
 		t.Errorf("sleep: %v, %+v", err, s.Look(soon(t)))
 	}
+	f.mu.Lock()
+	ready200 := f.answers["GET /ready"]
+	f.answers["GET /ready"], f.answers["GET /health"] = reply{status: 503}, reply{status: 503}
+	f.mu.Unlock()
+	if l := s.Look(soon(t)); l.State != warm {
+		t.Errorf("a sleeping server was asked for its health, which generates a token: %+v", l)
+	}
+	f.mu.Lock()
+	f.answers["GET /ready"] = ready200
+	f.mu.Unlock()
 	// Releasing memory while requests run brings the scheduler down.
 	if got := f.orders(); !slices.Equal(got, []string{"POST /abort_request", "POST /release_memory_occupation"}) {
 		t.Errorf("got %v", got)
