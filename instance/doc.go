@@ -37,4 +37,6 @@
 // Concurrency: all methods may be called at the same time. Watch runs in its
 // caller's goroutine, calls report from that goroutine only, and waits for all
 // it has started before it returns.
+//
+// This package is a supported API: programs that embed a node use it in node.Config.
 package instance

@@ -7,6 +7,8 @@
 //
 // What a server shows is judged elsewhere (instance/verdict): a Look is one answer, and
 // one slow answer proves nothing.
+//
+// This package is a supported API: programs that embed a node use it in node.Config.
 package preset
 
 import (

@@ -32,4 +32,7 @@
 //
 // Time counts as long as somebody looks: a node that was suspended, or had no processor, has
 // seen nothing, and its server may have stood still with it.
+//
+// This package is kept for compatibility only: its exported names keep working, but new programs
+// should use packages node and client.
 package verdict
