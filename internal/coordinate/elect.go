@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/eligibility"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -340,7 +341,7 @@ func (c *Coordinator) nominate(ctx context.Context, g *pb.Group, cand election.C
 	end := c.cfg.Clock.Now().Add(wakeTimeout)
 	err := call(ctx, timeout, ask)
 	// Moving on to the next candidate would wake that one, too.
-	for err == nil && r.GetWaking() && c.cfg.Clock.Now() < end {
+	for err == nil && r.GetWaking() && c.cfg.Clock.Now() < end && retry.Sleep(ctx, firstRetry) == nil {
 		err = call(ctx, timeout, ask)
 	}
 	switch {
