@@ -69,6 +69,9 @@ func (h *Holder) Awake() bool {
 	return h.snap.Status.State == pb.InstanceState_INSTANCE_STATE_READY && !h.standby.suspending && h.standby.unneededSince == 0
 }
 
+// StandbyMode is the configured mode.
+func (h *Holder) StandbyMode() instance.Standby { return h.cfg.Standby }
+
 // mayProbe reports whether the instance is READY and is not being suspended.
 func (h *Holder) mayProbe() bool {
 	h.mu.Lock()
