@@ -34,16 +34,27 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// TestMain lets several scripts run at once, since they mostly wait for timeouts.
-func TestMain(m *testing.M) {
-	if err := flag.Set("test.parallel", "4"); err != nil {
+func TestMain(m *testing.M) { testscript.Main(suite{m}, map[string]func(){"hactl": main}) }
+
+// suite runs the tests with an empty home directory, and several at once, since they mostly wait for timeouts.
+type suite struct{ m *testing.M }
+
+func (s suite) Run() int {
+	home, err := os.MkdirTemp("", "hactl-home-")
+	if err = errors.Join(err, os.Setenv("HOME", home), flag.Set("test.parallel", "6")); err != nil {
 		panic(err)
 	}
-	testscript.Main(m, map[string]func(){"hactl": main})
+	code := s.m.Run()
+	if err := os.Remove(home); err != nil {
+		fmt.Fprintln(os.Stderr, "a test that writes to the home directory must set its own:", err)
+		return 1
+	}
+	return code
 }
 
 // The scripts run hactl as a process of its own against a fake node in this one.
 func TestScripts(t *testing.T) {
+	t.Parallel()
 	machine := wait.Lateness(t)
 	testscript.Run(t, testscript.Params{
 		Dir:                 "testdata/script",
@@ -131,7 +142,6 @@ func execute(ts *testscript.TestScript, args []string) (code int, stdout, stderr
 // runHere runs hactl in this process, without a terminal.
 func runHere(t *testing.T, stdin io.Reader, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
-	t.Setenv("HOME", t.TempDir())
 	var out, errs bytes.Buffer
 	code = run(t.Context(), args, stdin, &out, &errs)
 	return code, out.String(), errs.String()

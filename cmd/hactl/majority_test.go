@@ -23,7 +23,7 @@ import (
 
 // Without a majority nothing can happen: commands say so and who is missing, and show what one node knows.
 func TestMajority_Lost(t *testing.T) {
-	t.Setenv("HOME", t.TempDir())
+	t.Parallel()
 	n := newFakeNode()
 	n.leaderless, n.alone = true, true
 	addr := n.serve(t)
@@ -95,6 +95,7 @@ func TestEndpoints_Frozen(t *testing.T) {
 
 // Who names the wrong port, or a URL, is told what to name.
 func TestEndpoints_Wrong(t *testing.T) {
+	t.Parallel()
 	web := httptest.NewServer(http.NotFoundHandler())
 	defer web.Close()
 	address := web.Listener.Addr().String()

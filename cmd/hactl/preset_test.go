@@ -34,7 +34,7 @@ func TestPresetListAndShow(t *testing.T) {
 	if code, out, _ = hactl(t, "preset", "list", "-o", "json"); code != exitOK || json.Unmarshal([]byte(out), &all) != nil || len(all) != len(preset.Names()) {
 		t.Errorf("code %d:\n%s", code, out)
 	}
-	if code, out, _ = hactl(t, "preset", "show", "vllm"); code != exitOK || !strings.Contains(out, "START WITH  --enable-sleep-mode: for sleeping") || !strings.Contains(out, "TRAP") {
+	if code, out, _ = hactl(t, "preset", "show", "vllm"); code != exitOK || !strings.Contains(out, "START WITH  --enable-sleep-mode: for --instance-standby sleep") || !strings.Contains(out, "TRAP") {
 		t.Errorf("code %d:\n%s", code, out)
 	}
 	if code, _, text := hactl(t, "preset", "show", "vlm"); code != exitFailed || !strings.Contains(text, "use one of vllm") || !strings.Contains(text, "next: see hactl preset list") {

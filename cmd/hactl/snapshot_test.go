@@ -39,6 +39,7 @@ func TestSnapshotSave_Checked(t *testing.T) {
 
 // TestSnapshotSave_WithoutALeader: when a majority is gone for good, what one node has can still be saved.
 func TestSnapshotSave_WithoutALeader(t *testing.T) {
+	t.Parallel()
 	node := newFakeNode()
 	node.archive, node.leaderless = newArchive(), true
 	at := node.serve(t)

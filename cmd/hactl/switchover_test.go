@@ -27,7 +27,7 @@ func (h *heard) Write(p []byte) (int, error) {
 
 // A primary may drain for a minute: nobody may take that for a command that hangs.
 func TestSwitchover_SaysWhatItWaitsFor(t *testing.T) {
-	t.Setenv("HOME", t.TempDir())
+	t.Parallel()
 	n := newFakeNode()
 	n.drained = make(chan struct{})
 	var out bytes.Buffer
@@ -40,7 +40,7 @@ func TestSwitchover_SaysWhatItWaitsFor(t *testing.T) {
 
 // Once the target is being promoted nobody waits for the old primary.
 func TestSwitchover_SaysWhoIsPromoted(t *testing.T) {
-	t.Setenv("HOME", t.TempDir())
+	t.Parallel()
 	n := newFakeNode()
 	n.drained = make(chan struct{})
 	n.asked = func() {

@@ -100,7 +100,7 @@ func TestTLS(t *testing.T) {
 
 // TestTLS_SaysWhy: hactl need not try for ten seconds what cannot work, and its user learns which file is wrong.
 func TestTLS_SaysWhy(t *testing.T) {
-	t.Setenv("HOME", t.TempDir())
+	t.Parallel()
 	dir := t.TempDir()
 	ca, _, server := newCertificate(t, dir, "server", time.Hour)
 	oldCA, _, expired := newCertificate(t, dir, "expired", -time.Minute)
