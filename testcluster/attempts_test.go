@@ -3,11 +3,13 @@
 package testcluster
 
 import (
+	"errors"
 	"fmt"
 	"iter"
 	"testing"
 	"time"
 
+	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 )
 
@@ -48,4 +50,9 @@ func undisturbed(t *testing.T, scenario func(t *testing.T) (disturbance string))
 		}
 		t.Logf("repeating, because of: %s", disturbance)
 	}
+}
+
+// leadershipLost reports whether a request failed as it does when the leader changes.
+func leadershipLost(err error) bool {
+	return errors.Is(err, hastate.ErrOutcomeUnknown) || errors.Is(err, hastate.ErrNotLeader) || errors.Is(err, hastate.ErrNoLeader)
 }

@@ -209,24 +209,36 @@ func TestSnapshot_SlowToTheMajority(t *testing.T) {
 // After a restore all followers need a snapshot at the same time.
 func TestArchive_RestoreSlowly(t *testing.T) {
 	t.Parallel()
-	c := New(t, Options{NoInstances: true})
-	leader := c.WaitLeader()
-	put(t, leader, "s", "saved")
-	archive := save(t, leader)
-	put(t, leader, "s", "changed")
-	c.Network.Slow(transport.KindSnapshot, slowSnapshot)
-	if _, err := tryRestore(t, leader, archive); err != nil {
-		t.Fatal(err)
-	}
-	for _, m := range c.Running() {
-		wait.Until(t, Patience, func() error {
-			got, err := read(within(t), dial(t, m), "s")
-			if err == nil && got != "saved" {
-				err = fmt.Errorf("%s has %q", m.ID, got)
-			}
-			return err
-		})
-	}
+	undisturbed(t, func(t *testing.T) string {
+		c := New(t, Options{NoInstances: true})
+		leader := c.WaitLeader()
+		stalled := wait.Lateness(t)
+		put(t, leader, "s", "saved")
+		archive := save(t, leader)
+		put(t, leader, "s", "changed")
+		c.Network.Slow(transport.KindSnapshot, slowSnapshot)
+		if _, err := tryRestore(t, leader, archive); err != nil {
+			// Slow snapshots must not cost the leader its lease, but a stall of the whole process can.
+			wait.Until(t, 5*time.Second, func() error { // the stall may not be counted yet
+				if !leadershipLost(err) || time.Duration(stalled.Load()) < Calm.Quiet {
+					return err
+				}
+				return nil
+			})
+			c.Network.Slow(transport.KindSnapshot, 0)
+			return fmt.Sprintf("stalls of %v: %v", time.Duration(stalled.Load()), err)
+		}
+		for _, m := range c.Running() {
+			wait.Until(t, Patience, func() error {
+				got, err := read(within(t), dial(t, m), "s")
+				if err == nil && got != "saved" {
+					err = fmt.Errorf("%s has %q", m.ID, got)
+				}
+				return err
+			})
+		}
+		return ""
+	})
 }
 
 // A leader that is lost before anybody else has the archive that it restores comes back with a state and a log that nothing of the
@@ -555,7 +567,7 @@ func restoresOneAtATime(t *testing.T, c *Cluster) bool {
 		t.Fatal(err)
 	}
 	reply, err := first.CloseAndRecv()
-	if err = hastate.FromStatus(err); errors.Is(err, hastate.ErrOutcomeUnknown) || errors.Is(err, hastate.ErrNotLeader) || errors.Is(err, hastate.ErrNoLeader) {
+	if err = hastate.FromStatus(err); leadershipLost(err) {
 		t.Logf("the first restore: %v", err)
 		return false
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/wait"
@@ -216,22 +217,32 @@ func recordSays(at, of *Member, why string) error {
 // another standby can take over.
 func TestSwitchover_EngineOfTheTargetHangs(t *testing.T) {
 	t.Parallel()
-	c, engines := withEngines(t, 100*time.Millisecond, instance.Stall{Prefill: time.Hour, Idle: 500 * time.Millisecond})
-	primary, _ := c.WaitPrimary(0)
-	stuck := c.Others(primary)[0]
-	engines[stuck.ID].set(true)
-	groups := pb.NewGroupServiceClient(dial(t, primary))
-	_, err := groups.Switchover(within(t), &pb.SwitchoverRequest{To: stuck.ID})
-	if err == nil || !strings.Contains(err.Error(), "a canary failed") {
-		t.Fatalf("to %s: %v", stuck.ID, err)
-	}
-	ordered(t, c, func(*Member, uint64) error {
-		_, err := groups.Switchover(within(t), &pb.SwitchoverRequest{Reason: "to whoever can"})
-		return err
-	})
-	for _, tr := range primary.Node().Machine().History(hastate.DefaultGroup, 100) {
-		if tr.GetTo() == stuck.ID {
-			t.Errorf("%s was granted the group: %s", stuck.ID, tr.GetReason())
+	undisturbed(t, func(t *testing.T) string {
+		c, engines := withEngines(t, 100*time.Millisecond, instance.Stall{Prefill: time.Hour, Idle: 500 * time.Millisecond})
+		primary, epoch := c.WaitPrimary(0)
+		stuck := c.Others(primary)[0]
+		engines[stuck.ID].set(true)
+		groups := pb.NewGroupServiceClient(dial(t, primary))
+		_, err := groups.Switchover(within(t), &pb.SwitchoverRequest{To: stuck.ID})
+		if err = hastate.FromStatus(err); leadershipLost(err) {
+			return err.Error()
 		}
-	}
+		if err == nil || !strings.Contains(err.Error(), "a canary failed") {
+			t.Fatalf("to %s: %v", stuck.ID, err)
+		}
+		ordered(t, c, func(*Member, uint64) error {
+			_, err := groups.Switchover(within(t), &pb.SwitchoverRequest{Reason: "to whoever can"})
+			return err
+		})
+		// An expired lease or a new leader turns the switchover into an election, which sends no canary.
+		if why := reasons(c, epoch); tooBusy(why) || strings.Contains(strings.Join(why, "\n"), election.NoHandover) {
+			return fmt.Sprintf("an unplanned move: %q", why)
+		}
+		for _, tr := range primary.Node().Machine().History(hastate.DefaultGroup, 100) {
+			if tr.GetTo() == stuck.ID {
+				t.Errorf("%s was granted the group: %s", stuck.ID, tr.GetReason())
+			}
+		}
+		return ""
+	})
 }
