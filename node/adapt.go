@@ -11,7 +11,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/api"
 	"github.com/hastate/hastate/internal/holder"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -29,44 +28,6 @@ func (e entries) Apply(entry []byte, timeout time.Duration) raft.ApplyFuture {
 		e.before(entry)
 	}
 	return e.Raft.Apply(entry, timeout)
-}
-
-// state gives the API its view of the state machine.
-type state struct{ *fsm.Machine }
-
-// Subscribe delivers what changes after a revision.
-func (s state) Subscribe(after uint64) (api.Feed, error) {
-	f, err := s.Machine.Subscribe(after)
-	if err != nil {
-		return nil, err
-	}
-	return feed{f}, nil
-}
-
-// SubscribeGroups is Subscribe without sessions.
-func (s state) SubscribeGroups(after uint64) (api.Feed, error) {
-	f, err := s.Machine.SubscribeGroups(after)
-	if err != nil {
-		return nil, err
-	}
-	return feed{f}, nil
-}
-
-// feed translates events.
-type feed struct{ *fsm.Feed }
-
-func (f feed) Next(ctx context.Context) ([]api.Event, error) {
-	events, err := f.Feed.Next(ctx)
-	if err != nil {
-		return nil, err
-	}
-	out := make([]api.Event, len(events))
-	for i, e := range events {
-		out[i] = api.Event{
-			Revision: e.Revision, Group: e.Group, Deleted: e.Group != nil && e.Removed, Transition: e.Transition, Instance: e.Instance, Session: e.Session,
-		}
-	}
-	return out, nil
 }
 
 // holders finds the lease holders beside this node for PeerService.

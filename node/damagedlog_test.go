@@ -17,6 +17,7 @@ import (
 
 // Of a large log a start reads the newest segment, and raft then all entries behind the newest snapshot: it panics if it cannot.
 func TestOpen_RaftFindsDamage(t *testing.T) {
+	t.Parallel()
 	cfg := Config{NodeID: "n1", DataDir: t.TempDir(), Listen: "127.0.0.1:0", BootstrapExpect: 3}
 	n, err := Open(cfg)
 	if err != nil {

@@ -27,6 +27,7 @@ func readFile(t *testing.T, path string) []byte {
 }
 
 func TestEmbedding_FromAnotherModule(t *testing.T) {
+	t.Parallel()
 	root, err := filepath.Abs("..")
 	if err != nil {
 		t.Fatal(err)

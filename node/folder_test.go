@@ -55,6 +55,7 @@ func closes(t *testing.T, n *Node) {
 }
 
 func TestFolder_BelongsToOneNode(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	n := opens(t, single(dir))
 	// A second process is kept out as long as the first one runs, and only then.
@@ -89,6 +90,7 @@ func TestFolder_BelongsToOneNode(t *testing.T) {
 }
 
 func TestFolder_CannotBeUsed(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	file := filepath.Join(dir, "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
@@ -124,6 +126,7 @@ func TestOpen_PortInUse(t *testing.T) {
 
 // A folder that was moved or removed under a running node is a problem that people see while nothing is lost yet.
 func TestFolder_MovedWhileItRuns(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	n := opens(t, single(dir))
 	move := func(from, to string) {
@@ -169,6 +172,7 @@ func (h hangs) Before(op string) error {
 
 // A disk that hangs may be why there is no leader, and is named then, too.
 func TestProblems_DiskHangs(t *testing.T) {
+	t.Parallel()
 	disk := make(hangs)
 	n := opens(t, Config{NodeID: "n1", DataDir: t.TempDir(), Listen: "127.0.0.1:0", BootstrapExpect: 3, Faults: Faults{Log: disk}})
 	var write sync.WaitGroup

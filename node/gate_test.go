@@ -21,6 +21,7 @@ import (
 
 // A gate whose requests go nowhere says so once, in a cluster that it has caught up with.
 func TestGate_MissesGroups(t *testing.T) {
+	t.Parallel()
 	var logged bytes.Buffer
 	cfg := single(t.TempDir())
 	cfg.Gate, cfg.Logger = GateConfig{Listen: "127.0.0.1:0", Settings: gate.Settings{Group: "chatt"}}, slog.New(slog.NewTextHandler(&logged, &slog.HandlerOptions{Level: slog.LevelWarn}))
@@ -43,6 +44,7 @@ func TestGate_MissesGroups(t *testing.T) {
 
 // A node that has yet to learn what groups there are denies none.
 func TestGate_GroupNotKnownYet(t *testing.T) {
+	t.Parallel()
 	n := opens(t, single(t.TempDir()))
 	if !(groupsSeen{n}).Primary("chat").Exists {
 		t.Error("it denies a group before it knows any")
@@ -65,6 +67,7 @@ func TestGate_GroupNotKnownYet(t *testing.T) {
 
 // A standby whose node does not answer gets no reads, although its record says for ever that it is ready.
 func TestGate_StandbysThatAnswer(t *testing.T) {
+	t.Parallel()
 	n := opens(t, single(t.TempDir()))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -94,6 +97,7 @@ func TestGate_StandbysThatAnswer(t *testing.T) {
 // Gates know each other as soon as there is a cluster, and again when one was restarted: not only when a greeting is due anyway,
 // since that is what the first request would wait for.
 func TestGates_KnowEachOther(t *testing.T) {
+	t.Parallel()
 	at, err := proc.Addresses(3)
 	if err != nil {
 		t.Fatal(err)

@@ -5,6 +5,7 @@ package node
 import (
 	"context"
 	"errors"
+	"flag"
 	"net"
 	"sync"
 	"testing"
@@ -19,7 +20,13 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	// Most tests wait for elections and use little CPU.
+	if err := flag.Set("test.parallel", "8"); err != nil {
+		panic(err)
+	}
+	goleak.VerifyTestMain(m)
+}
 
 // peerThat answers Join as a test wants.
 type peerThat struct {

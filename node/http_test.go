@@ -72,6 +72,7 @@ func probe(t *testing.T, m *testcluster.Member, path string, ok bool, reason str
 }
 
 func TestHTTP_Probes(t *testing.T) {
+	t.Parallel()
 	c := testcluster.New(t, testcluster.Options{Nodes: 1, Configure: func(c *node.Config) { c.HTTPListen = "127.0.0.1:0" }})
 	m := c.Members[0]
 	_, epoch := c.WaitPrimary(0)
@@ -119,6 +120,7 @@ func TestHTTP_Probes(t *testing.T) {
 // Without a leader a node lives and is not ready.
 // A node that follows and has applied all that it has got may still lack most of the log.
 func TestHTTP_NotReadyUntilShown(t *testing.T) {
+	t.Parallel()
 	c := testcluster.New(t, testcluster.Options{NoInstances: true, Configure: func(c *node.Config) { c.HTTPListen = "127.0.0.1:0" }})
 	leader := c.WaitLeader()
 	m := c.Others(leader)[0]
@@ -136,6 +138,7 @@ func TestHTTP_NotReadyUntilShown(t *testing.T) {
 }
 
 func TestHTTP_NotReady(t *testing.T) {
+	t.Parallel()
 	c := testcluster.New(t, testcluster.Options{NoInstances: true, Configure: func(c *node.Config) { c.HTTPListen = "127.0.0.1:0" }})
 	leader := c.WaitLeader()
 	for _, m := range c.Others(leader) {

@@ -20,6 +20,7 @@ import (
 
 // A new node with the id of a removed primary is taken in when the lease of that is over, and not before.
 func TestJoin_AfterAPrimary(t *testing.T) {
+	t.Parallel()
 	n := opens(t, single(t.TempDir()))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

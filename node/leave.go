@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"time"
 
@@ -14,7 +15,6 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/raftnode"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -137,9 +137,18 @@ const (
 	handoffTime = 5 * time.Second
 )
 
-// StalledError ends a node whose disk or state machine hangs: What has been stalled, and For how long.
-// The process must exit, because the call that hangs cannot be canceled.
-type StalledError = raftnode.StalledError
+// StalledError ends a node whose disk or state machine hangs. The process must
+// exit: the stuck call cannot be taken back, and raft would go on as leader
+// (hashicorp/raft#503, #666).
+type StalledError struct {
+	// What hangs and for how long.
+	What string
+	For  time.Duration
+}
+
+func (e *StalledError) Error() string {
+	return fmt.Sprintf("%s has been stalled for %v: the process must exit so that another node can lead; check the disk", e.What, e.For.Round(time.Millisecond))
+}
 
 // fence gives up what this node holds before its process ends with something that
 // hangs: the model server beside it would serve on. It is bounded; what cannot be

@@ -52,6 +52,7 @@ func (n *Node) openRaft() (err error) {
 	if n.consensus, err = raftnode.Open(raftnode.Config{
 		NodeID: c.NodeID, Dir: n.dir, Profile: c.Profile, Snapshot: raftnode.SnapshotPolicy(c.Snapshot),
 		Transport:     transport.Options{Dial: c.dialOptions(), AllowPlaintext: c.AllowPlaintext, Fault: c.Faults.Network},
+		Stalled:       func(what string, d time.Duration) error { return &StalledError{What: what, For: d} },
 		BeforeLeading: n.ensureCluster, Suspended: n.discovery.Suspended, IgnoreStalls: c.Faults.WatchdogOff, Halted: n.halt, Clock: c.Clock, Logger: n.log,
 	}); err != nil {
 		return err
@@ -87,7 +88,7 @@ func (n *Node) openServices() error {
 	}}
 	var err error
 	if n.services, err = api.New(api.Config{
-		NodeID: n.cfg.NodeID, Version: n.cfg.Version, Profile: n.cfg.Profile, State: state{n.machine}, Proposer: n.proposer,
+		NodeID: n.cfg.NodeID, Version: n.cfg.Version, Profile: n.cfg.Profile, State: api.Machine{Machine: n.machine}, Proposer: n.proposer,
 		Reader: n.reads, Raft: n.raft, Log: n.dir.Log, Peers: n.transport, Groups: groups{n}, Membership: n.discovery.Membership(n.members),
 		Snapshots: archives, Greeter: n.discovery, Holders: holders{n}, Clock: n.cfg.Clock, Address: n.discovery.AddressOf,
 		InTouch: n.inTouch, Current: n.shownNew, Problems: n.Problems, OtherProfiles: n.discovery.OtherProfiles,

@@ -15,6 +15,7 @@ import (
 // A folder that comes from another host, or whose node has another model server by now, may belong to a primary that runs on. So it is until
 // the node has run for longer than any lease, however often it is started.
 func TestPlace(t *testing.T) {
+	t.Parallel()
 	c := single(t.TempDir())
 	starts := func(host, target string, moved bool) *Node {
 		t.Helper()

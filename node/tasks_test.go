@@ -16,6 +16,7 @@ import (
 
 // Optional tasks that hang or panic show in status, while the node keeps serving and leads the next term.
 func TestOptionalTasks_DoNotAffectTheNode(t *testing.T) {
+	t.Parallel()
 	n, release := opens(t, single(t.TempDir())), make(chan struct{})
 	defer close(release)
 	endTerm := make(chan error)

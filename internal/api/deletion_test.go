@@ -108,7 +108,7 @@ func TestWatch_DeletedGroup(t *testing.T) {
 	}
 	r.change(func(rev uint64) Event {
 		delete(r.groups, "default")
-		return Event{Group: &pb.Group{Name: "default", Phase: pb.GroupPhase_GROUP_PHASE_VACANT, Epoch: 40, Revision: rev}, Deleted: true}
+		return Event{Group: &pb.Group{Name: "default", Phase: pb.GroupPhase_GROUP_PHASE_VACANT, Epoch: 40, Revision: rev}, Removed: true}
 	})
 	if got := nextChange(t, w); !got.GetDeleted() || got.GetPrimary().GetEpoch() != 40 || got.GetPrimary().GetNodeId() != "" {
 		t.Errorf("the deletion is told as %v", got)

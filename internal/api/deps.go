@@ -56,6 +56,7 @@ type State interface {
 
 // The state machine's types that State uses.
 type (
+	Event        = fsm.Event
 	SessionQuery = fsm.SessionQuery
 	SessionPage  = fsm.SessionPage
 )
@@ -70,15 +71,23 @@ type Feed interface {
 	Close()
 }
 
-// Event is one change; the fields that it does not concern are nil.
-type Event struct {
-	Revision uint64
-	Group    *pb.Group
-	// Deleted: there is no such group any more.
-	Deleted    bool
-	Transition *pb.Transition
-	Instance   *pb.Instance
-	Session    *pb.SessionEvent
+// Machine is the State of a state machine.
+type Machine struct{ *fsm.Machine }
+
+// Subscribe implements State.
+func (m Machine) Subscribe(after uint64) (Feed, error) { return asFeed(m.Machine.Subscribe(after)) }
+
+// SubscribeGroups implements State.
+func (m Machine) SubscribeGroups(after uint64) (Feed, error) {
+	return asFeed(m.Machine.SubscribeGroups(after))
+}
+
+// asFeed keeps a nil pointer from becoming a non-nil Feed.
+func asFeed(f *fsm.Feed, err error) (Feed, error) {
+	if err != nil {
+		return nil, err
+	}
+	return f, nil
 }
 
 // Proposer puts commands into the log; propose.Node does.

@@ -20,41 +20,6 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// machineState gives a real state machine the form that the services need.
-type machineState struct{ *fsm.Machine }
-
-func (s machineState) Sessions(q SessionQuery) (SessionPage, error) {
-	page, err := s.Machine.Sessions(fsm.SessionQuery(q))
-	return SessionPage(page), err
-}
-
-func (s machineState) Subscribe(after uint64) (Feed, error) {
-	f, err := s.Machine.Subscribe(after)
-	if err != nil {
-		return nil, err
-	}
-	return machineFeed{f}, nil
-}
-
-func (s machineState) SubscribeGroups(after uint64) (Feed, error) {
-	f, err := s.Machine.SubscribeGroups(after)
-	if err != nil {
-		return nil, err
-	}
-	return machineFeed{f}, nil
-}
-
-type machineFeed struct{ *fsm.Feed }
-
-func (f machineFeed) Next(ctx context.Context) ([]Event, error) {
-	events, err := f.Feed.Next(ctx)
-	var out []Event
-	for _, e := range events {
-		out = append(out, Event{Revision: e.Revision, Group: e.Group, Transition: e.Transition, Instance: e.Instance, Session: e.Session})
-	}
-	return out, err
-}
-
 // direct applies commands to a state machine without a log.
 type direct struct {
 	*world
@@ -105,7 +70,7 @@ func newMachineRigOf(t testing.TB, o fsm.Options, change ...func(*Config)) *rig 
 		}
 	})
 	return newRig(t, "n1", append(change, func(c *Config) {
-		c.State, c.Proposer = machineState{m}, &direct{world: &world{}, m: m}
+		c.State, c.Proposer = Machine{m}, &direct{world: &world{}, m: m}
 	})...)
 }
 

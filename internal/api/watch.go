@@ -202,5 +202,5 @@ func (w *groupWatch) event(e Event) error {
 	if g == nil || !w.wants(g.GetName()) {
 		return nil
 	}
-	return w.stream.Send(&pb.WatchResponse{Revision: e.Revision, Group: g, Primary: w.s.primaryOf(g), Transition: e.Transition, Deleted: e.Deleted})
+	return w.stream.Send(&pb.WatchResponse{Revision: e.Revision, Group: g, Primary: w.s.primaryOf(g), Transition: e.Transition, Deleted: e.Group != nil && e.Removed})
 }

@@ -40,6 +40,8 @@ type Config struct {
 	Suspended func() bool
 	// BeforeLeading, if set, runs in each term after the barrier is applied and before Barrier reports it.
 	BeforeLeading func(context.Context) error
+	// Stalled makes the error with which Watchdog ends.
+	Stalled func(what string, d time.Duration) error
 	// IgnoreStalls disables Watchdog and makes Serving always true, for tests.
 	IgnoreStalls bool
 	// Halted delivers the errors given to Dir's Halt. Open reads it only if Raft panics.

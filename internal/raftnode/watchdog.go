@@ -4,26 +4,12 @@ package raftnode
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"github.com/hastate/hastate/internal/aligned"
 )
 
-// StalledError ends a node whose disk or state machine hangs. The process must
-// exit: the stuck call cannot be taken back, and raft would go on as leader
-// (hashicorp/raft#503, #666).
-type StalledError struct {
-	// What hangs and for how long.
-	What string
-	For  time.Duration
-}
-
-func (e *StalledError) Error() string {
-	return fmt.Sprintf("%s has been stalled for %v: the process must exit so that another node can lead; check the disk", e.What, e.For.Round(time.Millisecond))
-}
-
-// Watchdog returns a *StalledError when a log write, or the state machine, makes
+// Watchdog returns the error of Config.Stalled when a log write, or the state machine, makes
 // no progress for Profile.Stall. transferStuck is how long Raft has refused writes for a leadership transfer.
 func (n *Node) Watchdog(ctx context.Context, transferStuck func() time.Duration) error {
 	if n.cfg.IgnoreStalls {
@@ -37,14 +23,14 @@ func (n *Node) Watchdog(ctx context.Context, transferStuck func() time.Duration)
 			n.reportSlow()
 		}
 		if d := n.logs.Stalled(); log.seen(d > n.cfg.Profile.Stall) {
-			return &StalledError{What: "a Raft log write", For: d}
+			return n.cfg.Stalled("a Raft log write", d)
 		}
 		if d := n.applier.stalled(); apply.seen(d > n.applyStall()) {
-			return &StalledError{What: "the state machine", For: d}
+			return n.cfg.Stalled("the state machine", d)
 		}
 		// raft#696: it would refuse every write for as long as it leads.
 		if d := transferStuck(); transfer.seen(d > max(n.cfg.Profile.Stall, 2*n.cfg.Profile.Heartbeat)) {
-			return &StalledError{What: "a Raft leadership transfer", For: d}
+			return n.cfg.Stalled("a Raft leadership transfer", d)
 		}
 		return nil
 	})
