@@ -74,6 +74,8 @@ type Result struct {
 	Role   string `json:"role,omitempty"`
 	Epoch  uint64 `json:"epoch,omitempty"`
 	Leader string `json:"leader,omitempty"`
+	// StandbyMode is sleep or cold, or empty for hot.
+	StandbyMode string `json:"standby_mode,omitempty"`
 }
 
 // handler serves the HTTP port: 200 or 503 with a JSON reason, for load
@@ -117,7 +119,8 @@ func (s *Server) probeReady(w http.ResponseWriter, _ *http.Request) {
 
 // probeRole answers for the instance beside this node: /primary is 200 only
 // while its lease is valid and it serves, /standby while it is ready, is not
-// the primary and is eligible to take over.
+// the primary and is eligible to take over. So is a sleeping or cold standby, unless
+// the request has awake=true, which is for load balancers that send it traffic.
 func (s *Server) probeRole(w http.ResponseWriter, r *http.Request, primary bool) {
 	p := s.newProbe()
 	p.Group = r.URL.Query().Get("group")
@@ -137,6 +140,10 @@ func (s *Server) probeRole(w http.ResponseWriter, r *http.Request, primary bool)
 		p.Epoch = st.Epoch
 	}
 	ready := st.Status.State == pb.InstanceState_INSTANCE_STATE_READY
+	if mode := h.StandbyMode(); mode.Suspends() {
+		p.StandbyMode = string(mode)
+	}
+	suspended := p.StandbyMode != "" && st.Status.State == pb.InstanceState_INSTANCE_STATE_WARM
 	switch {
 	case serves:
 		p.OK, p.Reason = primary, "this instance is the primary"
@@ -148,6 +155,11 @@ func (s *Server) probeRole(w http.ResponseWriter, r *http.Request, primary bool)
 		p.Reason = "no leader is known: this node cannot be promoted"
 	case st.Stopping:
 		p.Reason = "the node is stopping"
+	case suspended && r.URL.Query().Get("awake") != "true":
+		why := s.cfg.Ineligible(r.Context(), p.Group, h)
+		p.OK, p.Reason = why == "", cmp.Or(why, st.Status.Reason)
+	case ready && r.URL.Query().Get("awake") == "true" && !h.Awake():
+		p.Reason = "the model server is about to be suspended"
 	case !ready:
 		p.Reason = "the model server is " + stateWord(st.Status.State) + ": " + st.Status.Reason
 	default:
