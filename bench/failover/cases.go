@@ -143,7 +143,7 @@ func written(ctx context.Context, c *cluster, m *measured, began clock.Instant) 
 		return Round{}, err
 	}
 	r := Round{ServedMs: ms(clock.Boot{}.Now().Sub(began))}
-	p, err := c.waitServing(ctx, 0)
+	p, err := c.waitServing(ctx)
 	if err == nil && p.Epoch != m.before {
 		err = fmt.Errorf("the loss of the Raft leader moved the primary: epoch %d, before %d", p.Epoch, m.before)
 	}

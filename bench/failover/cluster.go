@@ -231,7 +231,7 @@ func (c *cluster) leader(ctx context.Context) (*host, error) {
 
 // primary is the host whose model server serves.
 func (c *cluster) primary(ctx context.Context) (*host, error) {
-	p, err := c.waitServing(ctx, 0)
+	p, err := c.waitServing(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -243,15 +243,15 @@ func (c *cluster) primary(ctx context.Context) (*host, error) {
 	return nil, fmt.Errorf("the primary is %q, which is none of ours", p.NodeID)
 }
 
-// waitServing waits for a primary that serves under an epoch above.
-func (c *cluster) waitServing(ctx context.Context, above uint64) (p client.Primary, err error) {
+// waitServing waits for a primary that serves.
+func (c *cluster) waitServing(ctx context.Context) (p client.Primary, err error) {
 	return p, poll(ctx, "a primary that serves", func() error {
 		ctx, cancel := context.WithTimeout(ctx, lookTimeout)
 		defer cancel()
 		if p, err = c.client.Primary(ctx, ""); err != nil {
 			return err
 		}
-		if !p.Serving() || p.Epoch <= above {
+		if !p.Serving() {
 			return fmt.Errorf("%s under epoch %d: %s", p.NodeID, p.Epoch, p.Phase)
 		}
 		return nil

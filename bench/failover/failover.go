@@ -140,7 +140,7 @@ func (c *cluster) round(ctx context.Context, how fault) (Round, error) {
 	if err := how.prepare(ctx, c); err != nil {
 		return Round{}, fmt.Errorf("prepare: %w", err)
 	}
-	before, err := c.waitServing(ctx, 0)
+	before, err := c.waitServing(ctx)
 	if err != nil {
 		return Round{}, err
 	}

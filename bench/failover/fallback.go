@@ -57,7 +57,7 @@ func (c *cluster) fallbackRound(ctx context.Context, how fault) (with, without t
 	if err := how.prepare(ctx, c); err != nil {
 		return 0, 0, err
 	}
-	before, err := c.waitServing(ctx, 0)
+	before, err := c.waitServing(ctx)
 	if err != nil {
 		return 0, 0, err
 	}

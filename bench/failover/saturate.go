@@ -168,7 +168,7 @@ func (s *saturated) look(ctx context.Context) (glance, error) {
 	if err := poll(ctx, "the cluster to be whole", func() error { return s.whole(ctx) }); err != nil {
 		return glance{}, err
 	}
-	p, err := s.waitServing(ctx, 0)
+	p, err := s.waitServing(ctx)
 	if err != nil {
 		return glance{}, err
 	}
