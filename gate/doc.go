@@ -24,4 +24,9 @@
 //
 // A streamed completion whose primary is lost is continued by the next one if Route.Resume says so: the gate
 // that the client has reached keeps the request, has package resume read what passes, and asks again.
+//
+// A route may opt in to a Fallback, which gives up one server at a time, to ClientLimits, and to passing only
+// inference paths. The gate that the client has reached applies them.
+//
+// Settings and its parts are a supported API, as part of node.Config. The rest of this package is kept for compatibility only.
 package gate

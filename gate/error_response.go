@@ -45,9 +45,7 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 		return
 	}
 	h.Set("Cache-Control", "no-store")
-	if f.status == http.StatusServiceUnavailable {
-		h.Set("Retry-After", "1")
-	} else if f.status == http.StatusTooManyRequests {
+	if f.status == http.StatusServiceUnavailable || f.status == http.StatusTooManyRequests {
 		h.Set("Retry-After", strconv.Itoa(max(1, int(math.Ceil(f.retryAfter.Seconds())))))
 	}
 	writeFailure(w, r, x, f)

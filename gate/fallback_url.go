@@ -110,7 +110,7 @@ func (g *Gate) urlRequest(ctx context.Context, x *exchange, out *http.Request) (
 		return req, nil
 	}
 	// The whole body is buffered first, so the request can still go to a primary if the URL fails.
-	for !x.body.ended.Load() && x.body.readMore() { //nolint:revive // readMore does the work
+	for !x.body.ended.Load() && x.body.readMore() {
 	}
 	body, ok := x.body.whole(out.ContentLength)
 	if !ok {

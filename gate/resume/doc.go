@@ -10,6 +10,8 @@
 //
 // Request fields, event formats and finish reasons are checked against allow lists. A stream with
 // anything else passes through unchanged and is not resumed.
+//
+// Mode is a supported API, as part of node.Config. The rest of this package is kept for compatibility only.
 package resume
 
 // Mode is what a client may be given in place of the rest that it has lost.

@@ -36,9 +36,9 @@ func TestRate_RefillsAndSaysWhen(t *testing.T) {
 		}
 		c.Done()
 	}
-	for hours := range time.Duration(6) { // refusals cost nothing
-		if _, refusal := limits.Admit(r, now.Add(hours*time.Hour)); refusal == nil || refusal.RetryAfter.Round(time.Second) != (6-hours)*time.Hour {
-			t.Fatalf("after %d hours: %+v", hours, refusal)
+	for passed := time.Duration(0); passed < 6*time.Hour; passed += time.Hour { // refusals cost nothing
+		if _, refusal := limits.Admit(r, now.Add(passed)); refusal == nil || refusal.RetryAfter.Round(time.Second) != 6*time.Hour-passed {
+			t.Fatalf("after %v: %+v", passed, refusal)
 		}
 	}
 	if _, refusal := limits.Admit(r, now.Add(6*time.Hour+time.Second)); refusal != nil {
