@@ -11,6 +11,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -21,15 +22,15 @@ func cmdAge(from, add uint64) *pb.Command {
 // grow makes the state older by at least some time.
 func grow(t tb, m *Machine, d time.Duration) {
 	t.Helper()
-	for end := m.state.age + uint64(d.Milliseconds()); m.state.age < end; {
-		must(t, m, cmdAge(m.state.age, ageStepMillis))
+	for end := m.state.Age + uint64(d.Milliseconds()); m.state.Age < end; {
+		must(t, m, cmdAge(m.state.Age, state.AgeStepMillis))
 	}
 }
 
 // lead does what a leader does at each tick.
 func lead(t tb, m *Machine, x *Expiry, now clock.Instant) {
 	t.Helper()
-	for cmd := x.Next(now, maxExpire); cmd != nil; cmd = x.Next(now, maxExpire) {
+	for cmd := x.Next(now, state.MaxExpire); cmd != nil; cmd = x.Next(now, state.MaxExpire) {
 		must(t, m, cmd)
 	}
 }
@@ -43,10 +44,10 @@ func TestTheAgeMovesWhileSessionsExpire(t *testing.T) {
 	for range 60 {
 		must(t, m, putTTL("s", time.Second))
 		c.Advance(time.Second)
-		must(t, m, x.Next(c.Now(), maxExpire))
+		must(t, m, x.Next(c.Now(), state.MaxExpire))
 	}
-	if m.state.age < 40_000 {
-		t.Errorf("after a minute the state is %d ms old", m.state.age)
+	if m.state.Age < 40_000 {
+		t.Errorf("after a minute the state is %d ms old", m.state.Age)
 	}
 }
 
@@ -54,10 +55,10 @@ func TestAge(t *testing.T) {
 	m := newMachine(t)
 	must(t, m, cmdAge(0, 700))
 	want(t, apply(t, m, cmdAge(0, 700)), codeConflict)
-	want(t, apply(t, m, cmdAge(700, ageStepMillis+1)), codeLimit)
-	must(t, m, cmdAge(700, ageStepMillis))
-	if m.state.age != 10_700 {
-		t.Errorf("age %d", m.state.age)
+	want(t, apply(t, m, cmdAge(700, state.AgeStepMillis+1)), codeLimit)
+	must(t, m, cmdAge(700, state.AgeStepMillis))
+	if m.state.Age != 10_700 {
+		t.Errorf("age %d", m.state.Age)
 	}
 	must(t, m, sessions(opPut(&pb.PutRequest{Session: &pb.Session{Group: "g", Id: "a", WrittenAgeMs: 5}})), putTTL("b", time.Second))
 	a, _, _ := m.Session("g", "a")
@@ -88,13 +89,13 @@ func TestExpiryOverLeaders(t *testing.T) {
 		if _, found, _ := m.Session("g", "s"); !found && sessionGone == 0 {
 			sessionGone = time.Duration(c.Now())
 		}
-		if m.state.clients[w] == nil && writerGone == 0 {
+		if m.state.Clients[w] == nil && writerGone == 0 {
 			writerGone = time.Duration(c.Now())
 		}
 		c.Advance(tick)
 	}
 	// A change of the leader costs two steps of the age.
-	const late = 2 * 2 * ageStepMillis * time.Millisecond
+	const late = 2 * 2 * state.AgeStepMillis * time.Millisecond
 	if sessionGone < ttl || sessionGone > ttl+late {
 		t.Errorf("the session has expired after %v", sessionGone)
 	}
@@ -112,7 +113,7 @@ func TestExpiryWithShortTerms(t *testing.T) {
 		x := NewExpiry(m, c)
 		must(t, m, putTTL("s", ttl))
 		// A term loses at most half of its time, and the first full step does not count.
-		const latest = 2 * (ttl + ageStepMillis*time.Millisecond)
+		const latest = 2 * (ttl + state.AgeStepMillis*time.Millisecond)
 		for ; ; c.Advance(tick) {
 			now := time.Duration(c.Now())
 			if now%term == 0 {
@@ -141,7 +142,7 @@ func TestAgeStepsGrowWithTenure(t *testing.T) {
 	for range 300 {
 		c.Advance(time.Second)
 		if a := x.Age(c.Now()); a != nil {
-			if time.Duration(c.Now()) > time.Minute && a.GetAddMs() != ageStepMillis {
+			if time.Duration(c.Now()) > time.Minute && a.GetAddMs() != state.AgeStepMillis {
 				t.Fatalf("a step of %d ms after %v", a.GetAddMs(), time.Duration(c.Now()))
 			}
 			must(t, m, cmdAge(a.GetIfMs(), a.GetAddMs()))
@@ -210,7 +211,7 @@ func TestNothingAgesForNothing(t *testing.T) {
 		t.Errorf("nothing can expire, but: %v", a)
 	}
 	must(t, m, putTTL("s", time.Hour))
-	if a := x.Age(c.Now()); a.GetAddMs() != ageStepMillis {
+	if a := x.Age(c.Now()); a.GetAddMs() != state.AgeStepMillis {
 		t.Errorf("age: %v", a)
 	}
 	x.Stop()
@@ -230,13 +231,13 @@ func TestTheAgeSurvives(t *testing.T) {
 	closeMachine(t, m)
 	m = open(t, quiet(path))
 	defer func() { closeMachine(t, m) }()
-	if m.state.age != 30_000 || hashOf(t, m) != before {
-		t.Errorf("age %d after a restart", m.state.age)
+	if m.state.Age != 30_000 || hashOf(t, m) != before {
+		t.Errorf("age %d after a restart", m.state.Age)
 	}
 	h, data := save(t, m)
 	follower := newMachine(t)
 	if err := restore(follower, h, data); err != nil || hashOf(t, follower) != before {
-		t.Errorf("age %d after a snapshot, %v", follower.state.age, err)
+		t.Errorf("age %d after a snapshot, %v", follower.state.Age, err)
 	}
 
 	old := newMachine(t)
@@ -270,8 +271,8 @@ func TestTheAgeSurvives(t *testing.T) {
 // openAll opens writers until there is no room.
 func openAll(t tb, m *Machine) {
 	t.Helper()
-	for len(m.state.clients) < hastate.MaxClients {
-		cmds := make([]*pb.Command, min(4000, hastate.MaxClients-len(m.state.clients)))
+	for len(m.state.Clients) < hastate.MaxClients {
+		cmds := make([]*pb.Command, min(4000, hastate.MaxClients-len(m.state.Clients)))
 		for i := range cmds {
 			cmds[i] = openClient("")
 		}
@@ -290,12 +291,12 @@ func TestWritersMakeRoom(t *testing.T) {
 	third := must(t, m, openClient("")).GetClient()
 	grow(t, m, 10*time.Second)
 	openAll(t, m)
-	const enough = (evictMillis + ageStepMillis) * time.Millisecond
+	const enough = (evictMillis + state.AgeStepMillis) * time.Millisecond
 	grow(t, m, enough-20*time.Second)
 	want(t, apply(t, m, openClient("")), codeLimit)
 	grow(t, m, 10*time.Second) // Now the first three may go.
 	must(t, m, with(first, 1, 0, put("g", "s", "v")))
-	gone := func(n uint64) bool { return m.state.clients[n] == nil }
+	gone := func(n uint64) bool { return m.state.Clients[n] == nil }
 	must(t, m, openClient(""))
 	if gone(first) || !gone(second) || gone(third) {
 		t.Errorf("gone: %v %v %v", gone(first), gone(second), gone(third))
@@ -304,8 +305,8 @@ func TestWritersMakeRoom(t *testing.T) {
 	want(t, apply(t, m, openClient("")), codeLimit)
 	grow(t, m, 10*time.Second)
 	must(t, m, openClient(""), openClient(""))
-	if len(m.state.clients) != hastate.MaxClients {
-		t.Errorf("%d writers", len(m.state.clients))
+	if len(m.state.Clients) != hastate.MaxClients {
+		t.Errorf("%d writers", len(m.state.Clients))
 	}
 
 	h, data := save(t, m)

@@ -10,6 +10,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 
 	"github.com/hastate/hastate/internal/boltfile"
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -67,7 +68,7 @@ func (m *Machine) readAhead(entry *pb.Entry) {
 	defer func() { _ = file.Close() }() // only read
 	a := ahead{disk: boltfile.Disk{File: file}, bucket: boltfile.Bucket{PageSize: tx.DB().Info().PageSize}}
 	err = faultless(func() error {
-		a.bucket.Root = uint64(tx.Bucket(bucketNames[tableSessions]).Root())
+		a.bucket.Root = uint64(tx.Bucket(bucketNames[state.TableSessions]).Root())
 		return nil
 	})
 	if err != nil || !a.disk.Tells() {
@@ -87,11 +88,11 @@ func (m *Machine) onlyInFile(ops []named) (places []place, tx *bolt.Tx) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	for _, op := range ops {
-		n := m.state.index.find(pairKey(op.GetGroup(), op.GetId()))
+		n := m.index.find(state.PairKey(op.GetGroup(), op.GetId()))
 		if n == 0 {
 			continue
 		}
-		e := m.state.index.at(n)
+		e := m.index.at(n)
 		if _, known := m.sessionAboveFile(e); !known && e.place != (place{}) {
 			places = append(places, e.place)
 		}

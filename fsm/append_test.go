@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -19,7 +20,7 @@ func valueOf(t *testing.T, m *Machine, id string) (value []byte, end uint64) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return x.GetValue(), sessionEnd(x)
+	return x.GetValue(), state.SessionEnd(x)
 }
 
 // An append costs what it appends, not what the session has: there can be tens of thousands to a full one in an entry.

@@ -28,7 +28,7 @@ func (b *backlog) push(e *Event) {
 		b.slots, b.first = slots, 0
 	}
 	slot := b.at(b.n)
-	slot.Event, slot.bytes = *e, e.size()
+	slot.Event, slot.bytes = *e, eventSize(e)
 	b.n, b.bytes = b.n+1, b.bytes+slot.bytes
 }
 

@@ -9,6 +9,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -37,10 +38,10 @@ func (r *rebase) run() error {
 	}
 	// A rollout is about instances as they are: that of the backup is long over, and one that
 	// is under way would go on to a model of which the restored state may know nothing.
-	if err := r.empty(bucketNames[tableRollouts]); err != nil {
+	if err := r.empty(bucketNames[state.TableRollouts]); err != nil {
 		return err
 	}
-	for _, t := range []table{tableMembers, tableInstances} {
+	for _, t := range []state.Table{state.TableMembers, state.TableInstances} {
 		if err := r.empty(bucketNames[t]); err != nil {
 			return err
 		}
@@ -54,7 +55,7 @@ func (r *rebase) run() error {
 	if err := r.groups(); err != nil {
 		return err
 	}
-	err := removeFrom(r.tx.Bucket(bucketNames[tableSessions]), r.meta.nextBlock)
+	err := removeFrom(r.tx.Bucket(bucketNames[state.TableSessions]), r.meta.nextBlock)
 	if err != nil {
 		return err
 	}
@@ -67,7 +68,7 @@ func (r *rebase) run() error {
 // cluster replaces the backup's settings and audit trail with the live ones, so that a restore
 // cannot lower the feature level, undo a revocation or hide what happened since the backup.
 func (r *rebase) cluster() error {
-	name := bucketNames[tableCluster]
+	name := bucketNames[state.TableCluster]
 	if r.tx.Bucket(name) != nil {
 		if err := r.tx.DeleteBucket(name); err != nil {
 			return fmt.Errorf("delete bucket %s: %w", name, err)
@@ -79,10 +80,10 @@ func (r *rebase) cluster() error {
 	if _, err := r.tx.CreateBucket(name); err != nil {
 		return fmt.Errorf("create bucket %s: %w", name, err)
 	}
-	if err := r.copyLive(tableCluster, ""); err != nil {
+	if err := r.copyLive(state.TableCluster, ""); err != nil {
 		return err
 	}
-	return r.put(tableCluster, settingsKey, settingsRecord(r.settings))
+	return r.put(state.TableCluster, state.SettingsKey, state.SettingsRecord(r.settings))
 }
 
 func (r *rebase) empty(bucket []byte) error {
@@ -96,7 +97,7 @@ func (r *rebase) empty(bucket []byte) error {
 }
 
 // each calls fn with the live records whose keys begin with prefix.
-func (r *rebase) each(t table, prefix string, fn func(key string, rec proto.Message) error) error {
+func (r *rebase) each(t state.Table, prefix string, fn func(key string, rec proto.Message) error) error {
 	var bad error
 	r.live.ascend(t, prefix, func(key string, load func() (proto.Message, error)) bool {
 		if !strings.HasPrefix(key, prefix) {
@@ -112,12 +113,12 @@ func (r *rebase) each(t table, prefix string, fn func(key string, rec proto.Mess
 	return bad
 }
 
-func (r *rebase) put(t table, key string, rec proto.Message) error {
+func (r *rebase) put(t state.Table, key string, rec proto.Message) error {
 	var uncounted tally // run counts when all is done
 	return putRecord(&uncounted, r.tx.Bucket(bucketNames[t]), t, key, rec)
 }
 
-func (r *rebase) copyLive(t table, prefix string) error {
+func (r *rebase) copyLive(t state.Table, prefix string) error {
 	return r.each(t, prefix, func(key string, rec proto.Message) error { return r.put(t, key, rec) })
 }
 
@@ -126,7 +127,7 @@ func (r *rebase) groups() error {
 	live := map[string]*pb.Group{}
 	var order []string
 	var ttl uint32
-	err := r.each(tableGroups, "", func(key string, rec proto.Message) error {
+	err := r.each(state.TableGroups, "", func(key string, rec proto.Message) error {
 		g, _ := rec.(*pb.Group)
 		live[key] = g
 		order = append(order, key)
@@ -146,7 +147,7 @@ func (r *rebase) groups() error {
 		if err := r.endPending(a); err != nil {
 			return err
 		}
-		if err := r.put(tableGroups, a.GetName(), rebased(a, live[a.GetName()], r.meta, ttl, r.wall)); err != nil {
+		if err := r.put(state.TableGroups, a.GetName(), rebased(a, live[a.GetName()], r.meta, ttl, r.wall)); err != nil {
 			return err
 		}
 	}
@@ -161,10 +162,10 @@ func (r *rebase) groups() error {
 		if !keep {
 			continue
 		}
-		if err := r.put(tableGroups, name, rebased(live[name], live[name], r.meta, ttl, r.wall)); err != nil {
+		if err := r.put(state.TableGroups, name, rebased(live[name], live[name], r.meta, ttl, r.wall)); err != nil {
 			return err
 		}
-		if err := r.copyLive(tableHistory, pairKey(name, "")); err != nil {
+		if err := r.copyLive(state.TableHistory, state.PairKey(name, "")); err != nil {
 			return err
 		}
 	}
@@ -174,11 +175,11 @@ func (r *rebase) groups() error {
 // inUse reports whether a group that the backup does not have must stay: it has
 // a holder, or instances.
 func (r *rebase) inUse(g *pb.Group) (bool, error) {
-	if g.GetPhase() != vacant {
+	if g.GetPhase() != pb.GroupPhase_GROUP_PHASE_VACANT {
 		return true, nil
 	}
 	used := false
-	err := r.each(tableInstances, pairKey(g.GetName(), ""), func(string, proto.Message) error {
+	err := r.each(state.TableInstances, state.PairKey(g.GetName(), ""), func(string, proto.Message) error {
 		used = true
 		return nil
 	})
@@ -188,8 +189,8 @@ func (r *rebase) inUse(g *pb.Group) (bool, error) {
 // archived are the groups of the backup.
 func (r *rebase) archived() ([]*pb.Group, error) {
 	var out []*pb.Group
-	err := r.tx.Bucket(bucketNames[tableGroups]).ForEach(func(k, v []byte) error {
-		rec, err := decodeStored(tableGroups, string(k), v)
+	err := r.tx.Bucket(bucketNames[state.TableGroups]).ForEach(func(k, v []byte) error {
+		rec, err := decodeStored(state.TableGroups, string(k), v)
 		if err != nil {
 			return err
 		}
@@ -203,21 +204,21 @@ func (r *rebase) archived() ([]*pb.Group, error) {
 // endPending ends the transition that was under way when the backup was written:
 // nobody else will.
 func (r *rebase) endPending(g *pb.Group) error {
-	key := numberKey(g.GetName(), g.GetTransitions())
-	b := r.tx.Bucket(bucketNames[tableHistory]).Get([]byte(key))
+	key := state.NumberKey(g.GetName(), g.GetTransitions())
+	b := r.tx.Bucket(bucketNames[state.TableHistory]).Get([]byte(key))
 	if b == nil {
 		return nil
 	}
-	rec, err := decodeStored(tableHistory, key, b)
+	rec, err := decodeStored(state.TableHistory, key, b)
 	if err != nil {
 		return err
 	}
 	t, _ := rec.(*pb.Transition)
-	if t.GetOutcome() != outcomePending {
+	if t.GetOutcome() != pb.TransitionOutcome_TRANSITION_OUTCOME_PENDING {
 		return nil
 	}
-	t.Outcome, t.EndedUnixMs, t.Detail = outcomeFailed, r.wall, "a backup was restored"
-	return r.put(tableHistory, key, t)
+	t.Outcome, t.EndedUnixMs, t.Detail = pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED, r.wall, "a backup was restored"
+	return r.put(state.TableHistory, key, t)
 }
 
 // restoredReason is why the leases of before a restore are not renewed.
@@ -229,18 +230,18 @@ const restoredReason = "state restored from a snapshot"
 // left in place, but cannot renew it: it is waited out from the restore on, for
 // the longest lease that may be running.
 func rebased(archived, live *pb.Group, at meta, ttl uint32, wall int64) *pb.Group {
-	n := clone(archived)
+	n := proto.CloneOf(archived)
 	if live != nil {
 		n.Phase, n.Holder, n.LastHolder, n.Nomination = live.GetPhase(), live.GetHolder(), live.GetLastHolder(), live.GetNomination()
 		n.ReleaseReason, n.ReleasedUnixMs, n.ReleaseDetectMs = live.GetReleaseReason(), live.GetReleasedUnixMs(), live.GetReleaseDetectMs()
 		n.Epoch = live.GetEpoch()
-		if n.GetPhase() == vacant {
+		if n.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT {
 			n.Epoch = max(n.GetEpoch(), archived.GetEpoch())
 		}
 	}
 	n.TtlMs = max(archived.GetTtlMs(), live.GetTtlMs(), ttl)
 	n.LastRenew = at.applied
-	if n.Revoked = n.GetPhase() != vacant; n.GetRevoked() {
+	if n.Revoked = n.GetPhase() != pb.GroupPhase_GROUP_PHASE_VACANT; n.GetRevoked() {
 		n.ReleaseReason, n.ReleasedUnixMs = restoredReason, wall
 	}
 	n.Revision = at.revision

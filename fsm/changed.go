@@ -52,8 +52,8 @@ func (c *groupChanges) wakeAll() {
 // group if the name is empty. Renewals are none. Get it, then look, then wait on it.
 func (m *Machine) ChangedIn(group string) <-chan struct{} { return m.changedIn.wait(group) }
 
-// group is the one that ChangedIn is told of; empty: none.
-func (e *Event) group() string {
+// changedGroup is the group that ChangedIn is told of; empty: none.
+func changedGroup(e *Event) string {
 	switch {
 	case e.Group != nil:
 		return e.Group.GetName()

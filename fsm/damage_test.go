@@ -17,6 +17,8 @@ import (
 	"testing"
 
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/hastate/hastate/internal/state"
 )
 
 var exhaustive = flag.Bool("exhaustive", false, "flip every single bit of a state file, which takes minutes")
@@ -99,7 +101,7 @@ func examineLater(path string) error {
 	}
 	err = db.View(func(tx *bolt.Tx) (err error) {
 		for next := uint64(0); next < found.unchecked && err == nil; {
-			next, err = checkBlocks(tx.Bucket(bucketNames[tableSessions]), next, found.unchecked)
+			next, err = checkBlocks(tx.Bucket(bucketNames[state.TableSessions]), next, found.unchecked)
 		}
 		return err
 	})

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -51,7 +52,7 @@ func TestRetriesAreAnsweredNotApplied(t *testing.T) {
 	want(t, apply(t, m, with(c, 1, 0, put("g", "s", "1"))), codeAcked)
 	want(t, apply(t, m, with(c, 2, 0, put("g", "s", "2"))), codeConflict)
 	must(t, m, with(c, 4, 2, put("g", "s", "4")), with(c, 3, 2, put("g", "s", "3")))
-	if w := m.state.clients[c]; w.highestSeq != 5 || len(w.answered) != 4 || w.answered[1].seq != 3 {
+	if w := m.state.Clients[c]; w.HighestSeq != 5 || len(w.Answered) != 4 || w.Answered[1].Seq != 3 {
 		t.Errorf("writer %+v", w)
 	}
 }
@@ -94,15 +95,15 @@ func TestWindowIsBounded(t *testing.T) {
 	}
 	must(t, m, with(c, over, 2, put("g", "s", "v"))) // With room it is applied: the refusal was not kept.
 	bytes := 0
-	for _, w := range m.state.clients {
-		for _, a := range w.answered {
-			bytes += len(a.result)
+	for _, w := range m.state.Clients {
+		for _, a := range w.Answered {
+			bytes += len(a.Result)
 		}
 	}
-	if bytes != m.state.answeredBytes {
-		t.Errorf("%d bytes counted, %d kept", m.state.answeredBytes, bytes)
+	if bytes != m.state.AnsweredBytes {
+		t.Errorf("%d bytes counted, %d kept", m.state.AnsweredBytes, bytes)
 	}
-	m.state.answeredBytes = maxAnsweredBytes
+	m.state.AnsweredBytes = state.MaxAnsweredBytes
 	want(t, apply(t, m, with(c, over+1, 0, put("g", "s", "v"))), codeLimit)
 }
 
@@ -123,20 +124,20 @@ func TestClientRecordIsProtobuf(t *testing.T) {
 	m := newMachine(t)
 	c := must(t, m, openClient("worker")).GetClient()
 	must(t, m, with(c, 7, 3, put("g", "s", "v")), with(c, 9, 3, openClient("")))
-	w := m.state.clients[c]
+	w := m.state.Clients[c]
 	rec := &pb.ClientRecord{}
-	if err := proto.Unmarshal(w.encode(), rec); err != nil {
+	if err := proto.Unmarshal(w.Encode(), rec); err != nil {
 		t.Fatal(err)
 	}
 	if rec.GetClient() != c || rec.GetName() != "worker" || rec.GetAckedBelow() != 3 || rec.GetHighestSeq() != 9 || len(rec.GetAnswered()) != 2 {
 		t.Errorf("record %v", rec)
 	}
-	b, err := encodeRecord(rec)
-	if err != nil || !bytes.Equal(b, w.encode()) {
-		t.Errorf("encoded %x, protobuf %x, %v", w.encode(), b, err)
+	b, err := state.EncodeRecord(rec)
+	if err != nil || !bytes.Equal(b, w.Encode()) {
+		t.Errorf("encoded %x, protobuf %x, %v", w.Encode(), b, err)
 	}
-	again, err := decodeWriter(b)
-	if err != nil || !bytes.Equal(again.encode(), b) {
+	again, err := state.DecodeWriter(b)
+	if err != nil || !bytes.Equal(again.Encode(), b) {
 		t.Errorf("decoded %+v, %v", again, err)
 	}
 }

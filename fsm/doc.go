@@ -1,14 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package fsm is the replicated state of hastate and the store that keeps it.
+// Package fsm stores and serves the replicated state of hastate. What a command does to
+// the state is decided by package internal/state, which is deterministic.
 //
-// The heart is pure: state.apply makes a Result and Events out of the state
-// before and one command. It reads no clock, no randomness and no
-// configuration of the node, so that every node that applies the same log has
-// the same state. TestPureFilesAreDeterministic checks every file of this
-// package except those that it lists as part of the shell.
-//
-// Machine is the shell: the state machine that Raft drives. New records are
+// Machine is the state machine that Raft drives, and its storage engine. New records are
 // kept in memory, over a bbolt file. One goroutine, owned by the Machine,
 // writes them to the file from time to time, in one synced transaction together
 // with the log index that they include. The Raft log is the write-ahead log:
@@ -17,4 +12,6 @@
 //
 // Records that a Machine gives out are shared and never changed after they
 // were published: callers keep them, and clone before they change one.
+//
+// This package is kept for compatibility only: its exported names keep working, but new programs should use packages node and client.
 package fsm

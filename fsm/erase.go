@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/internal/boltfile"
 	"github.com/hastate/hastate/internal/fsutil"
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/state"
 )
 
 const (
@@ -109,7 +110,7 @@ func (m *Machine) sweepOldBlocks(e *erasure) (bool, error) {
 	var old bool
 	err := faultless(func() error {
 		return m.db.View(func(tx *bolt.Tx) error {
-			first, _ := tx.Bucket(bucketNames[tableSessions]).Cursor().First()
+			first, _ := tx.Bucket(bucketNames[state.TableSessions]).Cursor().First()
 			old = first != nil && binary.BigEndian.Uint64(first) < e.firstClean
 			return nil
 		})

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -102,10 +103,10 @@ func (x *Expiry) reset(now clock.Instant) {
 	// From here on writes are noted: what is read below and was written since is tracked already.
 	type used struct{ seq, age uint64 }
 	x.m.mu.RLock()
-	age := x.m.state.age
-	writers := make(map[uint64]used, len(x.m.state.clients))
-	for n, w := range x.m.state.clients {
-		writers[n] = used{w.highestSeq, w.usedAge}
+	age := x.m.state.Age
+	writers := make(map[uint64]used, len(x.m.state.Clients))
+	for n, w := range x.m.state.Clients {
+		writers[n] = used{w.HighestSeq, w.UsedAge}
 	}
 	x.mu.Lock()
 	x.age, x.since = age, x.clock.Now()
@@ -133,7 +134,7 @@ func (x *Expiry) trackMortals(over <-chan struct{}, now clock.Instant, age uint6
 	for next := uint32(1); next != 0; {
 		var keys []string
 		x.m.mu.RLock()
-		keys, next = x.m.state.index.mortalAfter(next, mortalStep)
+		keys, next = x.m.index.mortalAfter(next, mortalStep)
 		x.m.mu.RUnlock()
 		for _, key := range keys {
 			select {
@@ -174,25 +175,25 @@ func (x *Expiry) restart() {
 }
 
 // note is called after each entry, with Machine.mu held.
-func (x *Expiry) note(s *state) {
+func (x *Expiry) note(s *state.State) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if !x.on || (len(s.events) == 0 && !s.aged) {
+	if !x.on || (len(s.Events) == 0 && !s.Aged) {
 		return
 	}
 	now := x.clock.Now()
-	if s.aged {
-		x.age, x.since = s.age, now
+	if s.Aged {
+		x.age, x.since = s.Age, now
 	}
-	for i := range s.events {
-		if ev := s.events[i].Session; ev != nil {
+	for i := range s.Events {
+		if ev := s.Events[i].Session; ev != nil {
 			x.noteSession(ev, now)
 		}
 	}
-	for _, n := range s.opened {
+	for _, n := range s.Opened {
 		x.trackClient(n, 0, now, 0)
 	}
-	for _, n := range s.forgotten {
+	for _, n := range s.Forgotten {
 		if it := x.clients[n]; it != nil {
 			x.drop(it)
 		}
@@ -221,7 +222,7 @@ func (x *Expiry) Next(now clock.Instant, limit int) *pb.Command {
 func (x *Expiry) Age(now clock.Instant) *pb.Age {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	const longest = ageStepMillis * time.Millisecond
+	const longest = state.AgeStepMillis * time.Millisecond
 	step := min(max(x.since.Sub(x.began)/tenureSteps, minAgeStep), longest)
 	elapsed := now.Sub(x.since)
 	if !x.on || x.stale || len(x.queue) == 0 || elapsed < step {
@@ -235,7 +236,7 @@ func (x *Expiry) noteSession(ev *pb.SessionEvent, now clock.Instant) {
 	if s.GetTtlMs() == 0 && len(x.sessions) == 0 {
 		return // Most clusters have none, and this is called for each write.
 	}
-	key := pairKey(s.GetGroup(), s.GetId())
+	key := state.PairKey(s.GetGroup(), s.GetId())
 	it := x.sessions[key]
 	switch {
 	case ev.GetDeleted() || s.GetTtlMs() == 0:
@@ -263,7 +264,7 @@ func ttlOf(s *pb.Session) time.Duration {
 
 // idleFor is how long something that was written at an age has been idle, at least.
 func idleFor(age, written uint64) time.Duration {
-	return time.Duration(min(idleMillis(age, written), uint64(maxTTL/time.Millisecond))) * time.Millisecond
+	return time.Duration(min(state.IdleMillis(age, written), uint64(maxTTL/time.Millisecond))) * time.Millisecond
 }
 
 func (x *Expiry) trackSession(key string, s *pb.Session, now clock.Instant, idleFor time.Duration) {
@@ -300,7 +301,7 @@ func (x *Expiry) Due(now clock.Instant, limit int) *pb.Expire {
 	if stale {
 		x.reset(now)
 	}
-	limit = max(1, min(limit, maxExpire))
+	limit = max(1, min(limit, state.MaxExpire))
 	cmd := &pb.Expire{}
 	for _, it := range x.comeUp(now, limit) {
 		x.decide(it, now, cmd)
@@ -362,10 +363,10 @@ func (x *Expiry) decide(it idle, now clock.Instant, cmd *pb.Expire) {
 
 func (x *Expiry) decideClient(it idle, now clock.Instant, cmd *pb.Expire) {
 	x.m.mu.RLock()
-	w := x.m.state.clients[it.client]
+	w := x.m.state.Clients[it.client]
 	var seq uint64
 	if w != nil {
-		seq = w.highestSeq
+		seq = w.HighestSeq
 	}
 	x.m.mu.RUnlock()
 	x.mu.Lock()

@@ -20,6 +20,7 @@ import (
 	"github.com/hastate/hastate/internal/boltfile"
 	"github.com/hastate/hastate/internal/diskerr"
 	"github.com/hastate/hastate/internal/fsutil"
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -55,7 +56,7 @@ const (
 )
 
 var (
-	bucketNames = [tableCount][]byte{
+	bucketNames = [state.TableCount][]byte{
 		[]byte("sessions"), []byte("groups"), []byte("instances"), []byte("history"),
 		[]byte("models"), []byte("aliases"), []byte("members"), []byte("rollouts"), []byte("cluster"),
 	}
@@ -67,7 +68,7 @@ var (
 )
 
 // baseBuckets are the buckets of the tables that a file of formatVersion has.
-func baseBuckets() [][]byte { return bucketNames[:tableCluster:tableCluster] }
+func baseBuckets() [][]byte { return bucketNames[:state.TableCluster:state.TableCluster] }
 
 // versionFor is the format of a file that holds a state with these settings.
 func versionFor(settings *pb.ClusterSettings) uint32 {
@@ -174,8 +175,8 @@ func cutBytes(b []byte) (v, rest []byte, valid bool) {
 // contents is what a look through a state file has found.
 type contents struct {
 	meta          meta
-	counts        counts
-	clients       map[uint64]*writer
+	counts        state.Counts
+	clients       map[uint64]*state.Writer
 	answeredBytes int
 	settings      *pb.ClusterSettings
 	// index is nil if the file has an older format.

@@ -11,6 +11,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 	"golang.org/x/sys/unix"
 
+	"github.com/hastate/hastate/internal/state"
 	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -59,7 +60,7 @@ func (v *fileView) block(number uint64) *fileBlock {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.bucket == nil {
-		v.bucket = v.tx.Bucket(bucketNames[tableSessions])
+		v.bucket = v.tx.Bucket(bucketNames[state.TableSessions])
 	}
 	b := &fileBlock{number: numberBytes(number)}
 	b.value = v.bucket.Get(b.number)
@@ -112,7 +113,7 @@ func (m *Machine) beginView() (*fileView, error) {
 
 // Session returns one session. One that is damaged halts the node.
 func (m *Machine) Session(group, id string) (x *pb.Session, found bool, err error) {
-	key := pairKey(group, id)
+	key := state.PairKey(group, id)
 	x, at, err := m.findSession(key)
 	if at.view != nil {
 		err = at.use(func(b *fileBlock) (err error) {
@@ -127,7 +128,7 @@ func (m *Machine) Session(group, id string) (x *pb.Session, found bool, err erro
 // AppendSession is Session for somebody who sends it on: it appends the pb.Session to b, encoded. That is how the file has it, so that
 // nothing is decoded, and no memory is allocated for its value if b has room. Unless it was found, b is returned as it is.
 func (m *Machine) AppendSession(b []byte, group, id string) (_ []byte, found bool, err error) {
-	key, more := pairKey(group, id), b
+	key, more := state.PairKey(group, id), b
 	x, at, err := m.findSession(key)
 	switch {
 	case x != nil:
@@ -165,11 +166,11 @@ func (m *Machine) findSession(key string) (x *pb.Session, at inView, err error) 
 	if m.failed != nil {
 		return nil, inView{}, m.failed
 	}
-	n := m.state.index.find(key)
+	n := m.index.find(key)
 	if n == 0 {
 		return nil, inView{}, nil
 	}
-	e := m.state.index.at(n)
+	e := m.index.at(n)
 	if e.revision == 0 {
 		return nil, inView{}, nil
 	}

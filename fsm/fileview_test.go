@@ -182,7 +182,7 @@ func diskFaults(t *testing.T) int64 {
 func TestTheFileIsNotInMemory(t *testing.T) {
 	const sessions = 2 << 10 // of 1 KiB
 	path := filepath.Join(t.TempDir(), "state.db")
-	m := open(t, quiet(path))
+	m := open(t, Options{Path: path, FlushInterval: time.Hour})
 	defer func() { closeMachine(t, m) }()
 	for i := range sessions {
 		must(t, m, put("g", fmt.Sprint(i), strings.Repeat("v", 1024)))

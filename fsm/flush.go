@@ -10,6 +10,8 @@ import (
 
 	bolt "go.etcd.io/bbolt"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/hastate/hastate/internal/state"
 )
 
 // batch is what one flush writes: a layer, the writers that changed, and the
@@ -33,7 +35,7 @@ const maxIdle, idleEntries = 15, 1000
 func (m *Machine) isIdle() bool {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return m.state.revision == m.flushedRevision && m.applied-m.flushed < idleEntries && len(m.active.tables[tableCluster].byKey) == 0
+	return m.state.Revision == m.flushedRevision && m.applied-m.flushed < idleEntries && len(m.active.tables[state.TableCluster].byKey) == 0
 }
 
 // runFlusher writes the changes to the file when there are many, and from time
@@ -153,14 +155,14 @@ func (m *Machine) settle(b *batch, placed []placement) {
 	for step := range slices.Chunk(placed, settleStep) {
 		m.mu.Lock()
 		for _, p := range step { // None comes twice: an entry can be another one's by then.
-			m.state.index.settle(p.n, b.layer.side, p.place)
+			m.index.settle(p.n, b.layer.side, p.place)
 		}
 		m.mu.Unlock()
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.state.index.names.wasteful() {
-		m.state.index.compact()
+	if m.index.names.wasteful() {
+		m.index.compact()
 	}
 	m.decoded.Clear()
 	m.sealed, m.journal, m.tally = nil, b.journal, b.meta.tally
@@ -193,21 +195,21 @@ func (m *Machine) seal() (*batch, error) {
 		layer:   m.active,
 		before:  m.journal,
 		journal: &journal{},
-		entries: m.state.index.entries,
-		clients: make(map[uint64][]byte, len(m.state.changedClients)),
+		entries: m.index.entries,
+		clients: make(map[uint64][]byte, len(m.state.ChangedClients)),
 		meta: meta{
-			applied: m.applied, term: m.term, revision: m.state.revision, age: m.state.age, clusterID: m.state.clusterID,
-			configuration: m.configuration, configurationIndex: m.configurationIndex, tally: m.tally, version: versionFor(m.state.settings),
+			applied: m.applied, term: m.term, revision: m.state.Revision, age: m.state.Age, clusterID: m.state.ClusterID,
+			configuration: m.configuration, configurationIndex: m.configurationIndex, tally: m.tally, version: versionFor(m.state.Settings),
 		},
 	}
 	*b.journal = *m.journal
-	for n := range m.state.changedClients {
+	for n := range m.state.ChangedClients {
 		b.clients[n] = nil
-		if w := m.state.clients[n]; w != nil {
-			b.clients[n] = w.encode()
+		if w := m.state.Clients[n]; w != nil {
+			b.clients[n] = w.Encode()
 		}
 	}
-	clear(m.state.changedClients)
+	clear(m.state.ChangedClients)
 	m.sealed, m.active = m.active, newLayer(1-m.active.side)
 	m.active.sessions = make([]sessionChange, 0, len(m.sealed.sessions)) // The next one is like it.
 	m.behind.Store(false)
@@ -221,7 +223,7 @@ func (m *Machine) seal() (*batch, error) {
 func (m *Machine) write(db *bolt.DB, b *batch) ([]placement, error) {
 	w := &journalWriter{
 		before: b.before, next: b.journal, tally: &b.meta.tally,
-		index: m.state.index, lock: m.mu.RLocker(), entries: b.entries, others: map[uint32]uint32{}, sweepBelow: m.sweepBelow,
+		index: m.index, lock: m.mu.RLocker(), entries: b.entries, others: map[uint32]uint32{}, sweepBelow: m.sweepBelow,
 	}
 	w.expect(b.layer)
 	for next, last := 0, false; !last; {
@@ -297,7 +299,7 @@ func (b *batch) putRest(tx *bolt.Tx, w *journalWriter, slack int64) error {
 	}
 	b.meta.nextBlock = b.journal.next
 	for t, c := range b.layer.tables {
-		if table(t) == tableSessions || len(c.byKey) == 0 {
+		if state.Table(t) == state.TableSessions || len(c.byKey) == 0 {
 			continue
 		}
 		bucket, err := tx.CreateBucketIfNotExists(bucketNames[t]) // The first write creates the cluster table.
@@ -305,7 +307,7 @@ func (b *batch) putRest(tx *bolt.Tx, w *journalWriter, slack int64) error {
 			return err
 		}
 		c.ordered().Ascend(func(key string) bool {
-			err = putRecord(&b.meta.tally, bucket, table(t), key, c.byKey[key].rec)
+			err = putRecord(&b.meta.tally, bucket, state.Table(t), key, c.byKey[key].rec)
 			return err == nil
 		})
 		if err != nil {
@@ -326,11 +328,11 @@ func (b *batch) putRest(tx *bolt.Tx, w *journalWriter, slack int64) error {
 }
 
 // putRecord writes a record of another table; a nil rec deletes it.
-func putRecord(in *tally, bucket *bolt.Bucket, t table, key string, rec proto.Message) error {
+func putRecord(in *tally, bucket *bolt.Bucket, t state.Table, key string, rec proto.Message) error {
 	if rec == nil {
 		return in.put(bucket, []byte(key), nil)
 	}
-	v, err := encodeRecord(rec)
+	v, err := state.EncodeRecord(rec)
 	if err != nil {
 		return err
 	}

@@ -17,37 +17,38 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/state"
 	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // mapKV is the dumbest store.
 type mapKV struct {
-	records  map[slotKey]proto.Message
-	sessions map[uint32]*pb.Session
+	records map[recordKey]proto.Message
+	index   *index
 }
 
-func newMapKV() mapKV {
-	return mapKV{map[slotKey]proto.Message{}, map[uint32]*pb.Session{}}
+func newMapKV() mapKV { return mapKV{map[recordKey]proto.Message{}, newIndex()} }
+
+func (m mapKV) Get(t state.Table, key string) proto.Message      { return m.records[recordKey{t, key}] }
+func (m mapKV) Put(t state.Table, key string, rec proto.Message) { m.records[recordKey{t, key}] = rec }
+func (m mapKV) Delete(t state.Table, key string)                 { delete(m.records, recordKey{t, key}) }
+
+func (m mapKV) FindSession(key string) (n uint32, revision, created uint64) {
+	return m.index.lookup(key)
 }
 
-func (m mapKV) get(t table, key string) proto.Message {
-	if r, has := m.records[slotKey{t, key}]; has {
-		return r
-	}
-	return nil
+func (m mapKV) ReadSession(n uint32) *pb.Session {
+	x, _ := m.Get(state.TableSessions, m.index.key(n)).(*pb.Session)
+	return x
 }
-func (m mapKV) put(t table, key string, rec proto.Message) { m.records[slotKey{t, key}] = rec }
-func (m mapKV) del(t table, key string)                    { delete(m.records, slotKey{t, key}) }
-func (m mapKV) session(n uint32) *pb.Session               { return m.sessions[n] }
 
-func (m mapKV) setSession(n uint32, key string, x *pb.Session) {
-	if m.sessions[n] = x; x == nil {
-		delete(m.sessions, n)
-		m.del(tableSessions, key)
+func (m mapKV) SetSession(n uint32, key string, x *pb.Session) {
+	if m.index.write(n, key, x); x == nil {
+		m.Delete(state.TableSessions, key)
 		return
 	}
-	m.put(tableSessions, key, x)
+	m.Put(state.TableSessions, key, x)
 }
 
 // FuzzEntry applies arbitrary entries to two states: they must agree, and the
@@ -64,36 +65,36 @@ func FuzzEntry(f *testing.F) {
 		var encoded [2][]byte
 		var stores [2]mapKV
 		for i := range encoded {
-			e, err := decodeEntry(new(wire.Decoder), data)
+			e, err := state.DecodeEntry(new(wire.Decoder), data)
 			if err != nil {
 				return
 			}
 			store := newMapKV()
 			stores[i] = store
-			s := newState(store)
+			s := state.New(store)
 			for index := uint64(1); index < 4; index++ {
 				for _, c := range e.GetCommands() {
-					r := s.apply(env{index: index, wall: e.GetWallUnixMs()}, proto.CloneOf(c))
-					b, err := encodeRecord(r)
+					r := s.Apply(state.Env{Index: index, Wall: e.GetWallUnixMs()}, proto.CloneOf(c))
+					b, err := state.EncodeRecord(r)
 					if err != nil {
 						t.Fatalf("result %v: %v", r, err)
 					}
 					encoded[i] = append(encoded[i], b...)
 				}
 			}
-			var tables [tableCount]int
+			var tables [state.TableCount]int
 			want := map[string]indexed{}
 			for k, rec := range store.records {
-				tables[k.t]++
+				tables[k.table]++
 				if x, isSession := rec.(*pb.Session); isSession {
 					want[k.key] = indexed{headOf(x), x.GetTtlMs() != 0}
 				}
 			}
-			if got := knownSessions(s.index); !maps.Equal(got, want) {
+			if got := knownSessions(store.index); !maps.Equal(got, want) {
 				t.Fatalf("the index has %v, the records are %v", got, want)
 			}
-			if tables != s.counts.tables || uint64(len(s.events)) != s.revision {
-				t.Fatalf("counts %v, records %v; revision %d, events %d", s.counts.tables, tables, s.revision, len(s.events))
+			if tables != s.Counts.Tables || uint64(len(s.Events)) != s.Revision {
+				t.Fatalf("counts %v, records %v; revision %d, events %d", s.Counts.Tables, tables, s.Revision, len(s.Events))
 			}
 		}
 		if !bytes.Equal(encoded[0], encoded[1]) {
@@ -105,11 +106,11 @@ func FuzzEntry(f *testing.F) {
 				t.Fatalf("the same entries gave %v and %v", rec, other)
 			}
 			// What is stored can be stored: it is read back as it was.
-			b, err := encodeRecord(rec)
+			b, err := state.EncodeRecord(rec)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if back, err := decodeRecord(k.t, b); err != nil || !proto.Equal(back, rec) {
+			if back, err := state.DecodeRecord(k.table, b); err != nil || !proto.Equal(back, rec) {
 				t.Fatalf("%v is read back as %v, %v", rec, back, err)
 			}
 		}
@@ -117,15 +118,15 @@ func FuzzEntry(f *testing.F) {
 }
 
 func FuzzClientRecord(f *testing.F) {
-	f.Add((&writer{number: 7, name: "w", ackedBelow: 2, highestSeq: 5, answered: []answer{{2, []byte{8, 1}}, {5, nil}}}).encode())
+	f.Add((&state.Writer{Number: 7, Name: "w", AckedBelow: 2, HighestSeq: 5, Answered: []state.Answer{{Seq: 2, Result: []byte{8, 1}}, {Seq: 5}}}).Encode())
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, data []byte) {
-		w, err := decodeWriter(data)
+		w, err := state.DecodeWriter(data)
 		if err != nil {
 			return
 		}
-		again, err := decodeWriter(w.encode())
-		if err != nil || !bytes.Equal(again.encode(), w.encode()) {
+		again, err := state.DecodeWriter(w.Encode())
+		if err != nil || !bytes.Equal(again.Encode(), w.Encode()) {
 			t.Fatalf("%x is decoded as %+v, then as %+v, %v", data, w, again, err)
 		}
 	})
@@ -135,15 +136,15 @@ func FuzzRecord(f *testing.F) {
 	f.Add(uint8(0), []byte("\n\x01g\x12\x01s"))
 	f.Add(uint8(1), []byte{})
 	f.Fuzz(func(t *testing.T, n uint8, data []byte) {
-		rec, err := decodeRecord(table(n), data)
+		rec, err := state.DecodeRecord(state.Table(n), data)
 		if err != nil {
 			return
 		}
-		b, err := encodeRecord(rec)
+		b, err := state.EncodeRecord(rec)
 		if err != nil {
 			t.Fatal(err)
 		}
-		again, err := decodeRecord(table(n), b)
+		again, err := state.DecodeRecord(state.Table(n), b)
 		if err != nil || !proto.Equal(rec, again) {
 			t.Fatalf("%v was read back as %v, %v", rec, again, err)
 		}
@@ -178,23 +179,23 @@ func FuzzMeta(f *testing.F) {
 // FuzzStored reads a value of the state file: what is accepted is what would be
 // written at this place, and at no other.
 func FuzzStored(f *testing.F) {
-	f.Add(uint8(0), "g\x00s", sealed(tableSessions, "g\x00s", []byte("\n\x01g\x12\x01s")))
+	f.Add(uint8(0), "g\x00s", sealed(state.TableSessions, "g\x00s", []byte("\n\x01g\x12\x01s")))
 	f.Add(uint8(1), "g", []byte("abc"))
 	f.Fuzz(func(t *testing.T, n uint8, key string, stored []byte) {
-		v, err := unsealed(table(n), key, stored)
+		v, err := unsealed(state.Table(n), key, stored)
 		if err != nil {
 			if !errors.Is(err, ErrDamaged) {
 				t.Fatalf("it is not called damaged: %v", err)
 			}
 			v = stored
-		} else if !bytes.Equal(sealed(table(n), key, bytes.Clone(v)), stored) {
+		} else if !bytes.Equal(sealed(state.Table(n), key, bytes.Clone(v)), stored) {
 			t.Fatalf("%x is accepted and written otherwise", stored)
 		}
-		again := sealed(table(n), key, bytes.Clone(v))
-		if _, err := unsealed(table(n)+1, key, again); err == nil {
+		again := sealed(state.Table(n), key, bytes.Clone(v))
+		if _, err := unsealed(state.Table(n)+1, key, again); err == nil {
 			t.Fatal("it is accepted in another table")
 		}
-		if _, err := unsealed(table(n), key+"x", again); err == nil {
+		if _, err := unsealed(state.Table(n), key+"x", again); err == nil {
 			t.Fatal("it is accepted under another key")
 		}
 	})

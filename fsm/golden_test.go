@@ -18,6 +18,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/state"
 	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -103,7 +104,7 @@ func goldenRecords(t *testing.T) map[string][]byte {
 	t.Helper()
 	out := map[string][]byte{}
 	add := func(name string, m proto.Message) {
-		b, err := encodeRecord(m)
+		b, err := state.EncodeRecord(m)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -132,10 +133,10 @@ func goldenRecords(t *testing.T) map[string][]byte {
 		Holder: "h", ConflictKey: "k", CurrentRevision: 4, CurrentOffset: 5, Limit: "l", LimitMaximum: 6, LimitActual: 7,
 		Refused: []*pb.RenewRefusal{{Group: "g", NewestEpoch: 1, Holder: "h"}}, Index: 8,
 	})
-	w := &writer{number: 7, name: "w", ackedBelow: 2, highestSeq: 5, answered: []answer{{2, out["result"]}, {5, nil}}}
-	out["client"] = w.encode()
-	w.usedAge = 8
-	out["client with an age"] = w.encode()
+	w := &state.Writer{Number: 7, Name: "w", AckedBelow: 2, HighestSeq: 5, Answered: []state.Answer{{Seq: 2, Result: out["result"]}, {Seq: 5}}}
+	out["client"] = w.Encode()
+	w.UsedAge = 8
+	out["client with an age"] = w.Encode()
 	add("session", &pb.Session{Group: "g", Id: "s", TtlMs: 1, Revision: 2, CreateRevision: 3, WrittenAgeMs: 4})
 	x := newIndex()
 	block := &journalWriter{next: &journal{next: 6}, others: map[uint32]uint32{}}
@@ -144,7 +145,7 @@ func goldenRecords(t *testing.T) map[string][]byte {
 	if err := errors.Join(block.put(n, []byte("g\x00s"), out["session"]), block.put(deleted, []byte("g\x00t"), nil)); err != nil {
 		t.Fatal(err)
 	}
-	out["block 6 of the sessions"] = sealed(tableSessions, string(numberBytes(6)), appendHeads(block.block, numberBytes(6), block.heads))
+	out["block 6 of the sessions"] = sealed(state.TableSessions, string(numberBytes(6)), appendHeads(block.block, numberBytes(6), block.heads))
 	out["meta of format 7"] = (&meta{
 		applied: 1, term: 2, revision: 3, clusterID: "c1", configuration: []byte("conf"), configurationIndex: 4, tally: tally{5, 6}, age: 7,
 	}).encode()
@@ -183,7 +184,7 @@ func TestGoldenBytes(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			e, err := decodeEntry(new(wire.Decoder), b)
+			e, err := state.DecodeEntry(new(wire.Decoder), b)
 			if err != nil || !proto.Equal(e.GetCommands()[0], goldenCommands()[kind]) {
 				t.Errorf("%s is decoded as %v, %v", name, e, err)
 			}

@@ -30,6 +30,31 @@ const (
 	codeAcked    = pb.ResultCode_RESULT_CODE_ALREADY_ACKED
 )
 
+const (
+	vacant  = pb.GroupPhase_GROUP_PHASE_VACANT
+	granted = pb.GroupPhase_GROUP_PHASE_GRANTED
+	serving = pb.GroupPhase_GROUP_PHASE_SERVING
+
+	outcomePending = pb.TransitionOutcome_TRANSITION_OUTCOME_PENDING
+	outcomeServing = pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING
+	outcomeFailed  = pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED
+
+	rolloutRunning     = pb.RolloutPhase_ROLLOUT_PHASE_RUNNING
+	rolloutRollingBack = pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK
+	rolloutDone        = pb.RolloutPhase_ROLLOUT_PHASE_DONE
+	rolloutFailed      = pb.RolloutPhase_ROLLOUT_PHASE_FAILED
+)
+
+// The limits and defaults of release 0.1.0. Nodes of all versions must apply the same ones.
+const (
+	maxInstances, maxMembers      = 16_384, 1_024
+	defaultMaxFailovers           = 10
+	defaultCalmMillis             = 600_000
+	defaultPromoteMillis          = 10_000
+	evictMillis                   = 5 * 60_000
+	digestPrefix, digestHexDigits = "sha256:", 64
+)
+
 // tb is what testing.TB and *rapid.T share.
 type tb interface {
 	Helper()

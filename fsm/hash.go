@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -25,8 +26,8 @@ func (m *Machine) Hash() (index uint64, sum [32]byte) {
 	v, end, err := m.snapshotView(func(v *view) {
 		index = m.applied
 		hashHead(h, m.state)
-		m.state.index.arrange(math.MaxInt)
-		v.index = m.state.index.copy()
+		m.index.arrange(math.MaxInt)
+		v.index = m.index.copy()
 	})
 	if err != nil {
 		m.haltOn(err)
@@ -45,19 +46,19 @@ func (m *Machine) Hash() (index uint64, sum [32]byte) {
 }
 
 // hashHead covers what is kept beside the tables.
-func hashHead(h hash.Hash, s *state) {
-	hashBytes(h, []byte(s.clusterID))
-	h.Write(binary.BigEndian.AppendUint64(nil, s.revision))
-	h.Write(binary.BigEndian.AppendUint64(nil, s.age))
-	for _, n := range slices.Sorted(maps.Keys(s.clients)) {
-		hashBytes(h, s.clients[n].encode())
+func hashHead(h hash.Hash, s *state.State) {
+	hashBytes(h, []byte(s.ClusterID))
+	h.Write(binary.BigEndian.AppendUint64(nil, s.Revision))
+	h.Write(binary.BigEndian.AppendUint64(nil, s.Age))
+	for _, n := range slices.Sorted(maps.Keys(s.Clients)) {
+		hashBytes(h, s.Clients[n].Encode())
 	}
 }
 
 func hashTables(h hash.Hash, v *view) error {
-	for t := range tableCount {
+	for t := range state.TableCount {
 		// Without a rollout the hash is that of programs that know none.
-		begun := t < tableRollouts
+		begun := t < state.TableRollouts
 		if begun {
 			h.Write([]byte{byte(t)})
 		}
@@ -69,7 +70,7 @@ func hashTables(h hash.Hash, v *view) error {
 			}
 			var b []byte
 			if err == nil {
-				b, err = encodeRecord(rec)
+				b, err = state.EncodeRecord(rec)
 			}
 			if err != nil {
 				bad = err
@@ -79,7 +80,7 @@ func hashTables(h hash.Hash, v *view) error {
 			hashBytes(h, b)
 			return true
 		}
-		if t == tableSessions {
+		if t == state.TableSessions {
 			v.sessions("", func(key string, load func() (*pb.Session, error)) bool {
 				x, err := load()
 				return add(key, x, err)

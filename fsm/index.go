@@ -7,10 +7,14 @@ import (
 	"hash/maphash"
 	"math"
 	"slices"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // head is what a write has to know of the session that it replaces.
 type head struct{ revision, created uint64 }
+
+func headOf(x *pb.Session) head { return head{x.GetRevision(), x.GetCreateRevision()} }
 
 // place says where the file has the newest record of a session; the zero place: nowhere.
 type place struct {
@@ -129,6 +133,28 @@ func (x *index) drop(n uint32) {
 	x.names.drop(e.name)
 	*e = entry{next: x.free, waiting: e.waiting}
 	x.free = n
+}
+
+// lookup returns the entry of a key, 0 if there is none, and the head of its session.
+func (x *index) lookup(key string) (n uint32, revision, created uint64) {
+	if n = x.find(key); n == 0 {
+		return 0, 0, 0
+	}
+	e := x.at(n)
+	return n, e.revision, e.created
+}
+
+// write notes that the session of entry n was written, or deleted if s is nil. It adds an entry if n is 0, and returns its number.
+func (x *index) write(n uint32, key string, s *pb.Session) uint32 {
+	if s == nil {
+		x.unset(n)
+		return n
+	}
+	if n == 0 {
+		n = x.add(key)
+	}
+	x.set(n, headOf(s), s.GetTtlMs() != 0)
+	return n
 }
 
 // set notes that a session was written.

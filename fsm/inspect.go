@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/hastate/hastate/internal/feature"
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -18,7 +19,7 @@ import (
 // and that no record is missing, counts the records and loads what a Machine keeps in memory. What the
 // sessions hold is left to scrub if their heads were read already; else read is nil.
 func inspect(tx *bolt.Tx, read *readBlocks) (contents, error) {
-	c := contents{counts: newCounts(), clients: map[uint64]*writer{}}
+	c := contents{counts: state.NewCounts(), clients: map[uint64]*state.Writer{}}
 	b := tx.Bucket(bucketMeta)
 	if b == nil {
 		return c, fmt.Errorf("%w: not a hastate state file", ErrDamaged)
@@ -29,19 +30,19 @@ func inspect(tx *bolt.Tx, read *readBlocks) (contents, error) {
 	}
 	var found tally
 	for t, name := range bucketNames {
-		if table(t) == tableSessions && c.meta.version >= headsVersion || table(t) == tableRollouts && c.meta.version < rolloutsVersion ||
-			table(t) == tableCluster && c.meta.version < newestVersion {
+		if state.Table(t) == state.TableSessions && c.meta.version >= headsVersion || state.Table(t) == state.TableRollouts && c.meta.version < rolloutsVersion ||
+			state.Table(t) == state.TableCluster && c.meta.version < newestVersion {
 			continue
 		}
 		err := eachKey(tx, name, func(k, v []byte) error {
-			if table(t) == tableSessions && c.meta.version == 5 && string(k) >= string(numberBytes(c.meta.nextBlock)) {
+			if state.Table(t) == state.TableSessions && c.meta.version == 5 && string(k) >= string(numberBytes(c.meta.nextBlock)) {
 				return nil
 			}
 			found.add(v)
-			if _, err := unsealed(table(t), string(k), v); err != nil {
+			if _, err := unsealed(state.Table(t), string(k), v); err != nil {
 				return err
 			}
-			c.counts.add(table(t), string(k), 1)
+			c.counts.Add(state.Table(t), string(k), 1)
 			return nil
 		})
 		if err != nil {
@@ -59,27 +60,27 @@ func inspect(tx *bolt.Tx, read *readBlocks) (contents, error) {
 		if err != nil {
 			return err
 		}
-		w, err := decodeWriter(v)
+		w, err := state.DecodeWriter(v)
 		if err != nil {
 			return fmt.Errorf("%w: %w", ErrDamaged, err)
 		}
-		if !bytes.Equal(k, clientKey(w.number)) {
-			return fmt.Errorf("%w: the record of client %d has the key %x", ErrDamaged, w.number, k)
+		if !bytes.Equal(k, clientKey(w.Number)) {
+			return fmt.Errorf("%w: the record of client %d has the key %x", ErrDamaged, w.Number, k)
 		}
-		c.clients[w.number] = w
-		c.answeredBytes += w.answeredBytes
+		c.clients[w.Number] = w
+		c.answeredBytes += w.AnsweredBytes
 		return nil
 	})
 	if err != nil {
 		return c, err
 	}
-	rec, err := inFile(tx, tableCluster, settingsKey)
+	rec, err := inFile(tx, state.TableCluster, state.SettingsKey)
 	if err != nil {
 		return c, err
 	}
 	stored, _ := rec.(*pb.ClusterRecord)
 	c.settings = stored.GetSettings()
-	if err := feature.CheckSupported(featureLevel(c.settings), "the state"); err != nil {
+	if err := feature.CheckSupported(state.FeatureLevel(c.settings), "the state"); err != nil {
 		return c, fmt.Errorf("%w: %w", ErrNewerFormat, err)
 	}
 	if c.meta.version < 2 {
@@ -94,11 +95,11 @@ func (c *contents) inspectSessions(tx *bolt.Tx, found *tally, read *readBlocks) 
 		c.unchecked = c.meta.nextBlock
 	} else {
 		read = newReadBlocks(c.meta.nextBlock)
-		err := eachKey(tx, bucketNames[tableSessions], func(k, v []byte) error {
+		err := eachKey(tx, bucketNames[state.TableSessions], func(k, v []byte) error {
 			if !read.counts(k) {
 				return nil
 			}
-			if _, err := unsealed(tableSessions, string(k), v); err != nil {
+			if _, err := unsealed(state.TableSessions, string(k), v); err != nil {
 				return err
 			}
 			return read.add(k, v, int64(len(v)))

@@ -10,6 +10,7 @@ import (
 
 	bolt "go.etcd.io/bbolt"
 
+	"github.com/hastate/hastate/internal/state"
 	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -39,7 +40,7 @@ type journal struct {
 func (p place) read(tx *bolt.Tx, key string) (x *pb.Session, err error) {
 	err = faultless(func() (err error) {
 		number := numberBytes(p.block)
-		x, err = p.readFrom(number, tx.Bucket(bucketNames[tableSessions]).Get(number), key)
+		x, err = p.readFrom(number, tx.Bucket(bucketNames[state.TableSessions]).Get(number), key)
 		return err
 	})
 	return x, err
@@ -116,7 +117,7 @@ type stored struct {
 }
 
 // sumOfTable is what each checksum begins with.
-var sumOfTable = crc32.Checksum([]byte{byte(tableSessions)}, castagnoli)
+var sumOfTable = crc32.Checksum([]byte{byte(state.TableSessions)}, castagnoli)
 
 func sessionSum(number, key, rec []byte) uint32 {
 	c := crc32.Update(sumOfTable, castagnoli, key)
@@ -179,7 +180,7 @@ func eachHead(number, tail []byte, size int64, fn func(f *foundHead)) error {
 		return damaged()
 	}
 	heads := tail[int64(len(tail))-headsBytes(tail) : end]
-	if sumOf(tableSessions, string(number), heads) != binary.BigEndian.Uint32(tail[end+4:]) {
+	if sumOf(state.TableSessions, string(number), heads) != binary.BigEndian.Uint32(tail[end+4:]) {
 		return damaged()
 	}
 	records := size - headsBytes(tail)

@@ -9,6 +9,8 @@ import (
 	"slices"
 
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/hastate/hastate/internal/state"
 )
 
 const (
@@ -99,7 +101,7 @@ func (w *journalWriter) sweep(slack, more, moreAgain int64) error {
 	for k, v := cur.Seek(numberBytes(w.next.swept)); k != nil && !enough(k) && swept < most && again < mostAgain; k, v = cur.Next() {
 		pageIn(v) // It is the oldest: nobody has read it for long.
 		// Also if nothing counts in it: its number says what is removed, and its checksum goes into the tally. A start may have left it to scrub.
-		if _, err := unsealed(tableSessions, string(k), v); err != nil {
+		if _, err := unsealed(state.TableSessions, string(k), v); err != nil {
 			return err
 		}
 		number := binary.BigEndian.Uint64(k)

@@ -17,6 +17,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 	"golang.org/x/sys/unix"
 
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -99,7 +100,7 @@ func TestSweep_FindsThatABlockIsGone(t *testing.T) {
 	must(t, m, put("g", "lost", "x"))
 	flush(t, m)
 	err := m.db.Update(func(tx *bolt.Tx) error {
-		return tx.Bucket(bucketNames[tableSessions]).Delete(numberBytes(m.state.index.at(1).block))
+		return tx.Bucket(bucketNames[state.TableSessions]).Delete(numberBytes(m.index.at(1).block))
 	})
 	for i := 0; i < 10 && err == nil; i++ {
 		must(t, m, put("g", "other", strings.Repeat("v", 500)))
@@ -126,7 +127,7 @@ func TestSweep_FindsDamageWhereNothingCounts(t *testing.T) {
 				return m.flush()
 			}
 			err := errors.Join(write(), m.db.Update(func(tx *bolt.Tx) error {
-				blocks := tx.Bucket(bucketNames[tableSessions])
+				blocks := tx.Bucket(bucketNames[state.TableSessions])
 				k, v := blocks.Cursor().First()
 				number, block := slices.Clone(k), slices.Clone(v)
 				damage(number, block)

@@ -20,6 +20,7 @@ import (
 
 	bolt "go.etcd.io/bbolt"
 
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -88,12 +89,12 @@ func TestJournal(t *testing.T) {
 			checkJournal(t, m, before)
 		}
 		if rnd.IntN(10) == 0 {
-			before := m.state
+			before := m
 			closeMachine(t, m)
 			m = open(t, options)
-			got, want := knownSessions(m.state.index), knownSessions(before.index)
-			if !maps.Equal(got, want) || !reflect.DeepEqual(m.state.counts, before.counts) {
-				t.Fatalf("a restart finds %v %v, want %v %v", got, m.state.counts, want, before.counts)
+			got, want := knownSessions(m.index), knownSessions(before.index)
+			if !maps.Equal(got, want) || !reflect.DeepEqual(m.state.Counts, before.state.Counts) {
+				t.Fatalf("a restart finds %v %v, want %v %v", got, m.state.Counts, want, before.state.Counts)
 			}
 		}
 		if got := listed(t, m); !maps.Equal(got, model) {
@@ -109,7 +110,7 @@ func checkJournal(t *testing.T, m *Machine, before *journal) {
 	// left is what the next flush does not remove.
 	var bytes, live, left, doomed int64
 	err := m.db.View(func(tx *bolt.Tx) error {
-		return tx.Bucket(bucketNames[tableSessions]).ForEach(func(k, v []byte) error {
+		return tx.Bucket(bucketNames[state.TableSessions]).ForEach(func(k, v []byte) error {
 			bytes += int64(len(v))
 			if binary.BigEndian.Uint64(k) < j.swept {
 				doomed += int64(len(v))
@@ -121,7 +122,7 @@ func checkJournal(t *testing.T, m *Machine, before *journal) {
 				if f.block >= j.swept {
 					left += int64(f.bytes)
 				}
-				if n := m.state.index.find(string(f.key)); n != 0 && m.state.index.at(n).place == f.place {
+				if n := m.index.find(string(f.key)); n != 0 && m.index.at(n).place == f.place {
 					live += int64(f.bytes)
 				}
 				checkHead(t, v, *f)
@@ -134,7 +135,7 @@ func checkJournal(t *testing.T, m *Machine, before *journal) {
 	if left > 2*live+m.opts.slack {
 		t.Errorf("%d bytes are left of which %d count", left, live)
 	}
-	x := m.state.index
+	x := m.index
 	entries := 0
 	for n := uint32(1); n <= x.used; n++ {
 		e := x.at(n)
@@ -146,7 +147,7 @@ func checkJournal(t *testing.T, m *Machine, before *journal) {
 			t.Errorf("after a flush, session %q has %+v; blocks below %d are swept", x.key(n), *e, j.swept)
 		}
 	}
-	if n := m.state.counts.tables[tableSessions]; n != entries {
+	if n := m.state.Counts.Tables[state.TableSessions]; n != entries {
 		t.Errorf("%d sessions, %d entries", n, entries)
 	}
 	checkSurvivors(t, j, x)
@@ -172,7 +173,7 @@ func uncounted(t *testing.T, m *Machine) (blocks int) {
 	t.Helper()
 	err := m.db.View(func(tx *bolt.Tx) error {
 		at, err := decodeMeta(tx.Bucket(bucketMeta).Get(keyMeta))
-		cur := tx.Bucket(bucketNames[tableSessions]).Cursor()
+		cur := tx.Bucket(bucketNames[state.TableSessions]).Cursor()
 		for k, _ := cur.Seek(numberBytes(at.nextBlock)); k != nil; k, _ = cur.Next() {
 			blocks++
 		}
@@ -247,7 +248,7 @@ func TestJournalKeepsUp(t *testing.T) {
 	}
 	defer db.Close()
 	const sessions = 12
-	rec, err := encodeRecord(&pb.Session{Revision: 1, CreateRevision: 1, Value: make([]byte, sweepBytes/sessions+1<<20)})
+	rec, err := state.EncodeRecord(&pb.Session{Revision: 1, CreateRevision: 1, Value: make([]byte, sweepBytes/sessions+1<<20)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -331,8 +332,8 @@ func TestFlush_BlocksOfSmallSessions(t *testing.T) {
 	must(t, m, puts...)
 	flush(t, m)
 	inBlock := map[uint64]int{}
-	for n := range m.state.index.used {
-		inBlock[m.state.index.at(n+1).block]++
+	for n := range m.index.used {
+		inBlock[m.index.at(n+1).block]++
 	}
 	if most := slices.Max(slices.Collect(maps.Values(inBlock))); most > 2500 {
 		t.Errorf("a block has %d sessions", most)
@@ -377,7 +378,7 @@ func TestASessionComesBackDuringAFlush(t *testing.T) {
 // TestReadHead reads what proto has written.
 func TestReadHead(t *testing.T) {
 	x := &pb.Session{Group: "g", Id: "s", Owner: "o", Value: []byte("v"), Labels: map[string]string{"a": "b"}, Epoch: 3, TtlMs: 4, Revision: 500, CreateRevision: 400, WrittenAgeMs: 7}
-	b, err := encodeRecord(x)
+	b, err := state.EncodeRecord(x)
 	if err != nil {
 		t.Fatal(err)
 	}

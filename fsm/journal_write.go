@@ -9,6 +9,7 @@ import (
 
 	bolt "go.etcd.io/bbolt"
 
+	"github.com/hastate/hastate/internal/state"
 	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -58,7 +59,7 @@ type journalWriter struct {
 
 // in goes on in a transaction. The one before must have ended with sweep, clean or end.
 func (w *journalWriter) in(tx *bolt.Tx) {
-	w.bucket = tx.Bucket(bucketNames[tableSessions])
+	w.bucket = tx.Bucket(bucketNames[state.TableSessions])
 	w.bucket.FillPercent = 1 // Blocks are only added at the end.
 	w.taken, w.free = nil, append(w.free, w.taken...)
 }
@@ -183,7 +184,7 @@ func (w *journalWriter) end() error {
 // add writes the next block, and returns it: the memory of records if that has room. It is bolt's until the commit.
 func (w *journalWriter) add(records, heads []byte) ([]byte, error) {
 	number := numberBytes(w.next.next)
-	value := sealed(tableSessions, string(number), appendHeads(records, number, heads))
+	value := sealed(state.TableSessions, string(number), appendHeads(records, number, heads))
 	if err := w.bucket.Put(number, value); err != nil {
 		return nil, fmt.Errorf("write block %d of the sessions: %w", w.next.next, err)
 	}
@@ -215,5 +216,5 @@ func (w *journalWriter) pad() error {
 func appendHeads(block, number, heads []byte) []byte {
 	block = append(block, heads...)
 	block = binary.BigEndian.AppendUint32(block, uint32(len(heads))) //nolint:gosec // as many as there are records
-	return binary.BigEndian.AppendUint32(block, sumOf(tableSessions, string(number), heads))
+	return binary.BigEndian.AppendUint32(block, sumOf(state.TableSessions, string(number), heads))
 }

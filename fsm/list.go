@@ -11,6 +11,7 @@ import (
 
 	bolt "go.etcd.io/bbolt"
 
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -48,7 +49,7 @@ type SessionPage struct {
 func (m *Machine) SessionGroups() []string {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return slices.Sorted(maps.Keys(m.state.counts.sessions))
+	return slices.Sorted(maps.Keys(m.state.Counts.Sessions))
 }
 
 // Sessions returns a page of sessions in order of id. A page may be shorter
@@ -57,9 +58,9 @@ func (m *Machine) Sessions(q SessionQuery) (SessionPage, error) {
 	if q.Limit <= 0 || q.Limit > MaxPage {
 		q.Limit = MaxPage
 	}
-	prefix := pairKey(q.Group, q.Prefix)
+	prefix := state.PairKey(q.Group, q.Prefix)
 	from := prefix
-	if after := pairKey(q.Group, q.After); q.After != "" && after+"\x00" > from {
+	if after := state.PairKey(q.Group, q.After); q.After != "" && after+"\x00" > from {
 		from = after + "\x00" // The first key behind it.
 	}
 	c, err := m.choose(from, prefix, q.Limit+1)
@@ -97,8 +98,8 @@ func (m *Machine) choose(from, prefix string, most int) (c chosen, err error) {
 			err = fmt.Errorf("read the state file: %w", err)
 			return
 		}
-		c.revision = m.state.revision
-		x := m.state.index
+		c.revision = m.state.Revision
+		x := m.index
 		x.order.ascend(x, from, func(n uint32) bool {
 			key := x.key(n)
 			if len(c.sessions) == most || !strings.HasPrefix(key, prefix) {
@@ -131,7 +132,7 @@ func (c *chosen) page(q SessionQuery) (page SessionPage, err error) {
 		}
 		bytes += len(x.GetValue()) // A value that is left out counts too: it was read.
 		if q.KeysOnly {
-			x = remake(x, nil)
+			x = state.Remake(x, nil)
 		}
 		page.Sessions = append(page.Sessions, x)
 	}

@@ -5,6 +5,8 @@ package fsm
 import (
 	"fmt"
 	"testing"
+
+	"github.com/hastate/hastate/internal/state"
 )
 
 // TestSessions_AreReadWhileOthersWrite: a page is of the moment at which it was chosen, although what it is made of is written
@@ -24,7 +26,7 @@ func TestSessions_AreReadWhileOthersWrite(t *testing.T) {
 		must(t, m, put("g", fmt.Sprintf("s%02d", i), "above it"))
 	}
 	revision := m.Revision()
-	prefix := pairKey("g", "")
+	prefix := state.PairKey("g", "")
 	c, err := m.choose(prefix, prefix, count)
 	if err != nil {
 		t.Fatal(err)

@@ -5,6 +5,8 @@ package fsm
 import (
 	"bytes"
 	"fmt"
+
+	"github.com/hastate/hastate/internal/state"
 )
 
 // loader makes the index of a file from the heads of its blocks, in the order in which they were written.
@@ -70,12 +72,12 @@ func (l *loader) count(key []byte, sessions int) {
 }
 
 // end counts the sessions, and returns how many bytes count in the file.
-func (l *loader) end(c *counts) (live int64) {
+func (l *loader) end(c *state.Counts) (live int64) {
 	l.counted[l.group] += l.uncounted
 	for group, n := range l.counted {
 		if n != 0 {
-			c.tables[tableSessions] += n
-			c.sessions[group] = n
+			c.Tables[state.TableSessions] += n
+			c.Sessions[group] = n
 		}
 	}
 	return l.live

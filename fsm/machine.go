@@ -20,6 +20,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/state"
 	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -155,7 +156,8 @@ type Machine struct {
 	active    *layer
 	sealed    *layer // nil unless a flush is under way.
 	journal   *journal
-	state     *state
+	state     *state.State
+	index     *index // Finds every session of state.
 	applied   uint64 // All entries up to here that concern the state are in it; set by reach.
 	term      uint64 // Term of that entry.
 	flushed   uint64 // The file includes all entries up to here.
@@ -247,7 +249,7 @@ func Open(opts Options) (*Machine, error) {
 	m := &Machine{opts: opts, streamed: streamed, unwritten: file.file, kick: make(chan struct{}, 1), ring: newRing(opts.RingEvents, opts.RingBytes)}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	m.adopt(file.db, found)
-	m.ring.reset(m.state.revision)
+	m.ring.reset(m.state.Revision)
 	m.tasks.Go(m.runFlusher)
 	if found.unchecked > 0 {
 		rest := min(scrubRest*time.Since(begun), maxFirstRest)
@@ -269,11 +271,11 @@ func (m *Machine) reach(index, term uint64) {
 func (m *Machine) adopt(db *bolt.DB, c contents) {
 	m.db, m.active, m.sealed = db, newLayer(0), nil
 	m.behind.Store(false)
-	m.state = newState(m)
-	m.state.clusterID, m.state.revision, m.state.age = c.meta.clusterID, c.meta.revision, c.meta.age
-	m.state.counts, m.state.index = c.counts, c.index
-	m.state.clients, m.state.answeredBytes = c.clients, c.answeredBytes
-	m.state.settings = c.settings
+	m.state = state.New(store{m})
+	m.state.ClusterID, m.state.Revision, m.state.Age = c.meta.clusterID, c.meta.revision, c.meta.age
+	m.state.Counts, m.index = c.counts, c.index
+	m.state.Clients, m.state.AnsweredBytes = c.clients, c.answeredBytes
+	m.state.Settings = c.settings
 	m.publishSettings()
 	m.reach(c.meta.applied, c.meta.term)
 	m.flushed, m.flushedRevision = c.meta.applied, c.meta.revision

@@ -12,6 +12,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -58,7 +59,7 @@ func (c *changes) ordered() *btree.BTreeG[string] {
 // is being written to the file and never changes.
 type layer struct {
 	// tables are all but the sessions.
-	tables   [tableCount]*changes
+	tables   [state.TableCount]*changes
 	sessions []sessionChange
 	// side is that of entry.above; the other layer has the other one.
 	side uint8
@@ -81,7 +82,7 @@ func newLayer(side uint8) *layer {
 	return l
 }
 
-func (l *layer) set(t table, key string, rec proto.Message) {
+func (l *layer) set(t state.Table, key string, rec proto.Message) {
 	c := l.tables[t]
 	next := change{rec: rec, size: changeOverhead + len(key) + recordSize(rec)}
 	old, replaced := c.byKey[key]
@@ -170,12 +171,12 @@ func (v *view) sessions(from string, fn func(key string, load func() (*pb.Sessio
 
 // ascend calls fn for the records of another table from a key on, in order of key,
 // until fn returns false. load decodes the record.
-func (v *view) ascend(t table, from string, fn func(key string, load func() (proto.Message, error)) bool) {
+func (v *view) ascend(t state.Table, from string, fn func(key string, load func() (proto.Message, error)) bool) {
 	sources := make([]source, 0, len(v.layers)+1)
 	for _, l := range v.layers {
 		sources = append(sources, &layerSource{byKey: l.tables[t].byKey, keys: l.tables[t].ordered()})
 	}
-	if bucket := v.tx.Bucket(bucketNames[t]); bucket != nil || t != tableCluster {
+	if bucket := v.tx.Bucket(bucketNames[t]); bucket != nil || t != state.TableCluster {
 		sources = append(sources, &fileSource{t: t, cursor: bucket.Cursor()})
 	}
 	for _, s := range sources {
@@ -245,7 +246,7 @@ func (s *layerSource) load() (proto.Message, error) { return s.byKey[s.key].rec,
 
 // fileSource is a table of the file.
 type fileSource struct {
-	t      table
+	t      state.Table
 	cursor *bolt.Cursor
 	key    string
 	value  []byte

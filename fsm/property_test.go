@@ -62,7 +62,7 @@ func (n *node) disturb(what int) {
 }
 
 func TestRandomCommandsAgainstModel(t *testing.T) {
-	base := t.TempDir()
+	base := memoryDir(t)
 	rapid.Check(t, func(t *rapid.T) {
 		dir, err := os.MkdirTemp(base, "case") //nolint:usetesting // one for each case of rapid, whose T has no TempDir
 		if err != nil {
@@ -100,7 +100,7 @@ func TestRandomCommandsAgainstModel(t *testing.T) {
 }
 
 func TestSameLogGivesSameHash(t *testing.T) {
-	base := t.TempDir()
+	base := memoryDir(t)
 	rapid.Check(t, func(t *rapid.T) {
 		dir, err := os.MkdirTemp(base, "case") //nolint:usetesting // one for each case of rapid, whose T has no TempDir
 		if err != nil {

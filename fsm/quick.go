@@ -10,6 +10,7 @@ import (
 	"io"
 
 	"github.com/hastate/hastate/internal/boltfile"
+	"github.com/hastate/hastate/internal/state"
 )
 
 // readBlocks are the blocks of sessions of a state file whose heads were read.
@@ -63,7 +64,7 @@ func verifyQuickly(file io.ReaderAt, size int64) (*readBlocks, error) {
 				found = newReadBlocks(m.nextBlock)
 			}
 			return nil
-		case found == nil || key == nil || !bytes.Equal(bucket, bucketNames[tableSessions]) || !found.counts(key):
+		case found == nil || key == nil || !bytes.Equal(bucket, bucketNames[state.TableSessions]) || !found.counts(key):
 			return nil
 		case v.Size() < headsTrailer+sumBytes:
 			return fmt.Errorf("%w: block %x of the sessions has %d bytes", ErrDamaged, key, v.Size())

@@ -17,6 +17,7 @@ import (
 
 	bolt "go.etcd.io/bbolt"
 
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -48,8 +49,8 @@ func TestAQuickLookFindsTheSame(t *testing.T) {
 	if whole.unchecked != 0 || quick.unchecked != quick.meta.nextBlock {
 		t.Errorf("%d and %d blocks are left to check", whole.unchecked, quick.unchecked)
 	}
-	if !reflect.DeepEqual(quick.journal, whole.journal) || quick.counts.sessions["g"] != 7996 || whole.counts.sessions["g"] != 7996 {
-		t.Errorf("%+v with %d sessions, want %+v with 7996", quick.journal, quick.counts.sessions["g"], whole.journal)
+	if !reflect.DeepEqual(quick.journal, whole.journal) || quick.counts.Sessions["g"] != 7996 || whole.counts.Sessions["g"] != 7996 {
+		t.Errorf("%+v with %d sessions, want %+v with 7996", quick.journal, quick.counts.Sessions["g"], whole.journal)
 	}
 	if !maps.Equal(knownSessions(quick.index), knownSessions(whole.index)) {
 		t.Error("other sessions")
@@ -78,7 +79,7 @@ func TestBlocksOfOtherLengths(t *testing.T) {
 	first := numberBytes(next - 1)
 	var records, heads []byte
 	err = db.View(func(tx *bolt.Tx) error {
-		block := slices.Clone(tx.Bucket(bucketNames[tableSessions]).Get(first))
+		block := slices.Clone(tx.Bucket(bucketNames[state.TableSessions]).Get(first))
 		length := len(block) - int(headsBytes(block))
 		records, heads = block[:length], block[length:len(block)-headsTrailer-sumBytes]
 		return nil
@@ -102,7 +103,7 @@ func TestBlocksOfOtherLengths(t *testing.T) {
 		{"a short number", first[:1], appendHeads(slices.Clip(records), first[:1], heads), ErrDamaged},
 	} {
 		err := db.Update(func(tx *bolt.Tx) error {
-			return tx.Bucket(bucketNames[tableSessions]).Put(c.key, sealed(tableSessions, string(c.key), c.value))
+			return tx.Bucket(bucketNames[state.TableSessions]).Put(c.key, sealed(state.TableSessions, string(c.key), c.value))
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -133,7 +134,7 @@ func TestRoomForWhatTheFileCanHave(t *testing.T) {
 	}
 	flush(t, m)
 	err := m.db.View(func(tx *bolt.Tx) error {
-		number, block := tx.Bucket(bucketNames[tableSessions]).Cursor().First()
+		number, block := tx.Bucket(bucketNames[state.TableSessions]).Cursor().First()
 		read := newReadBlocks(100_000)
 		if err := read.add(number, block, int64(len(block))); err != nil {
 			return err
@@ -174,11 +175,11 @@ func TestLargeIndex(t *testing.T) {
 		}
 		flush(t, m)
 	}
-	counted, before := m.state.counts.sessions, *m.journal
+	counted, before := m.state.Counts.Sessions, *m.journal
 	closeMachine(t, m)
 	m = open(t, options)
-	if before.swept == 0 || m.journal.live != before.live || !maps.Equal(m.state.counts.sessions, counted) {
-		t.Errorf("%+v with %v, before the start %+v with %v", *m.journal, m.state.counts.sessions, before, counted)
+	if before.swept == 0 || m.journal.live != before.live || !maps.Equal(m.state.Counts.Sessions, counted) {
+		t.Errorf("%+v with %v, before the start %+v with %v", *m.journal, m.state.Counts.Sessions, before, counted)
 	}
 	for i := range count {
 		if x, _, err := m.Session(groupOf(i), fmt.Sprint(i)); err != nil || string(x.GetValue()) != want[i] {

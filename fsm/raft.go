@@ -10,6 +10,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -38,7 +39,7 @@ func (m *Machine) applyLog(l *raft.Log) any {
 	if l.Type == raft.LogCommand {
 		defer m.decoder.Reset()
 		var err error
-		if entry, err = decodeEntry(&m.decoder, l.Data); err != nil {
+		if entry, err = state.DecodeEntry(&m.decoder, l.Data); err != nil {
 			return m.halt(fmt.Errorf("log entry %d of term %d: %w", l.Index, l.Term, err))
 		}
 	}
@@ -82,10 +83,10 @@ const maxPending = 4 << 20
 // applyEntry applies the commands of an entry. mu is held.
 func (m *Machine) applyEntry(index uint64, entry *pb.Entry) []*pb.Result {
 	results := make([]*pb.Result, 0, len(entry.GetCommands()))
-	e := env{index: index, wall: entry.GetWallUnixMs()}
+	e := state.Env{Index: index, Wall: entry.GetWallUnixMs()}
 	for _, cmd := range entry.GetCommands() {
-		results = append(results, m.state.apply(e, cmd))
-		if m.state.pending >= maxPending {
+		results = append(results, m.state.Apply(e, cmd))
+		if m.state.Pending >= maxPending {
 			m.publish()
 		}
 	}
@@ -99,20 +100,20 @@ func (m *Machine) applyEntry(index uint64, entry *pb.Entry) []*pb.Result {
 // entry: mu is held.
 func (m *Machine) publish() {
 	s := m.state
-	wake := s.renewed
-	for i := range s.events {
-		wake = wake || s.events[i].wakes()
-		if group := s.events[i].group(); group != "" {
+	wake := s.Renewed
+	for i := range s.Events {
+		wake = wake || wakes(&s.Events[i])
+		if group := changedGroup(&s.Events[i]); group != "" {
 			m.changedIn.wake(group)
 		}
 	}
 	if m.expiry != nil {
 		m.expiry.note(s)
 	}
-	m.ring.add(s.events)
-	clear(s.events)
-	s.events, s.opened, s.forgotten = s.events[:0], s.opened[:0], s.forgotten[:0]
-	s.pending, s.renewed, s.aged = 0, false, false
+	m.ring.add(s.Events)
+	clear(s.Events)
+	s.Events, s.Opened, s.Forgotten = s.Events[:0], s.Opened[:0], s.Forgotten[:0]
+	s.Pending, s.Renewed, s.Aged = 0, false, false
 	if wake {
 		m.changed.wake()
 	}
@@ -152,10 +153,15 @@ func (m *Machine) Configuration() (raft.Configuration, uint64) {
 	return raft.DecodeConfiguration(bytes.Clone(m.configuration)), m.configurationIndex
 }
 
-// The methods down to endApplyTx make the Machine the kv of its state. mu is held for writing.
+// store is the Machine as the Store of its state. mu is held for writing.
+type store struct{ *Machine }
 
-func (m *Machine) get(t table, key string) proto.Message {
-	if m.state.counts.tables[t] == 0 {
+func (m store) FindSession(key string) (n uint32, revision, created uint64) {
+	return m.index.lookup(key)
+}
+
+func (m store) Get(t state.Table, key string) proto.Message {
+	if m.state.Counts.Tables[t] == 0 {
 		return nil // Each write asks for its group, and many clusters have none.
 	}
 	if rec, known := m.aboveFile(t, key); known {
@@ -170,14 +176,14 @@ func (m *Machine) get(t table, key string) proto.Message {
 	return rec
 }
 
-func (m *Machine) session(n uint32) *pb.Session {
-	e := m.state.index.at(n)
+func (m store) ReadSession(n uint32) *pb.Session {
+	e := m.index.at(n)
 	if x, known := m.sessionAboveFile(e); known {
 		return x
 	}
-	x, err := e.read(m.beginApplyTx(), m.state.index.key(n))
+	x, err := e.read(m.beginApplyTx(), m.index.key(n))
 	if err != nil {
-		panic(m.damaged(err)) // as in get
+		panic(m.damaged(err)) // as in Get
 	}
 	return x
 }
@@ -193,15 +199,16 @@ func (m *Machine) beginApplyTx() *bolt.Tx {
 	return m.applyTx
 }
 
-func (m *Machine) setSession(n uint32, key string, x *pb.Session) {
-	m.active.setSession(m.state.index.at(n), n, key, x)
+func (m store) SetSession(n uint32, key string, x *pb.Session) {
+	n = m.index.write(n, key, x)
+	m.active.setSession(m.index.at(n), n, key, x)
 }
 
-func (m *Machine) put(t table, key string, rec proto.Message) {
+func (m store) Put(t state.Table, key string, rec proto.Message) {
 	m.active.set(t, key, rec)
 }
 
-func (m *Machine) del(t table, key string) { m.active.set(t, key, nil) }
+func (m store) Delete(t state.Table, key string) { m.active.set(t, key, nil) }
 
 // endApplyTx lets go of the file. mu is held.
 func (m *Machine) endApplyTx() {

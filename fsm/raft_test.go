@@ -165,7 +165,7 @@ func TestApply_ManyAppendsToALargeSession(t *testing.T) {
 		cmds[i] = sessions(opAppend(&pb.AppendRequest{Group: "g", Id: "s", Offset: uint64(size + i), Data: []byte{'y'}}))
 	}
 	must(t, m, cmds...)
-	if kept := cap(m.state.events) * size; kept > 3*maxPending {
+	if kept := cap(m.state.Events) * size; kept > 3*maxPending {
 		t.Errorf("%d bytes of values waited for the end of the entry, %d are enough", kept, maxPending)
 	}
 	x, _, err := m.Session("g", "s")

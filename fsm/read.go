@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -61,14 +62,14 @@ func (m *Machine) WaitApplied(ctx context.Context, index uint64) error {
 func (m *Machine) Revision() uint64 {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return m.state.revision
+	return m.state.Revision
 }
 
 // ClusterID is empty until the cluster was initialised.
 func (m *Machine) ClusterID() string {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return m.state.clusterID
+	return m.state.ClusterID
 }
 
 // Changed returns a channel that is closed at the next change of a group, an
@@ -103,7 +104,7 @@ const arrangeStep = 512
 // the disk.
 func (m *Machine) inOrder(fn func()) {
 	m.mu.RLock()
-	if m.state.index.arranged() {
+	if m.index.arranged() {
 		defer m.mu.RUnlock()
 		fn()
 		return
@@ -111,12 +112,12 @@ func (m *Machine) inOrder(fn func()) {
 	m.mu.RUnlock()
 	for step, left := arrangeStep, math.MaxInt; ; {
 		m.mu.Lock()
-		fresh := len(m.state.index.fresh)
+		fresh := len(m.index.fresh)
 		if fresh >= left {
 			step *= 2 // Others create them faster.
 		}
 		left = fresh
-		if m.state.index.arrange(step); m.state.index.arranged() {
+		if m.index.arrange(step); m.index.arranged() {
 			defer m.mu.Unlock() // Not again without: there may be more by then.
 			fn()
 			return
@@ -127,7 +128,7 @@ func (m *Machine) inOrder(fn func()) {
 
 // aboveFile looks for a record that was changed lately. known: it is rec, nil if it was
 // deleted. mu is held.
-func (m *Machine) aboveFile(t table, key string) (rec proto.Message, known bool) {
+func (m *Machine) aboveFile(t state.Table, key string) (rec proto.Message, known bool) {
 	if c, found := m.active.tables[t].byKey[key]; found {
 		return c.rec, true
 	}
@@ -147,10 +148,10 @@ func (m *Machine) sessionAboveFile(e *entry) (x *pb.Session, known bool) {
 }
 
 // inFile returns nil if there is no such record.
-func inFile(tx *bolt.Tx, t table, key string) (rec proto.Message, err error) {
+func inFile(tx *bolt.Tx, t state.Table, key string) (rec proto.Message, err error) {
 	err = faultless(func() (err error) {
 		bucket := tx.Bucket(bucketNames[t])
-		if bucket == nil && t == tableCluster {
+		if bucket == nil && t == state.TableCluster {
 			return nil
 		}
 		if stored := bucket.Get([]byte(key)); stored != nil {
@@ -163,7 +164,7 @@ func inFile(tx *bolt.Tx, t table, key string) (rec proto.Message, err error) {
 
 // record reads one record of another table than the sessions, nil if there is none. The file is asked only for what was not
 // changed lately.
-func (m *Machine) record(t table, key string) (rec proto.Message, err error) {
+func (m *Machine) record(t state.Table, key string) (rec proto.Message, err error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	if m.failed != nil {
@@ -180,14 +181,14 @@ func (m *Machine) record(t table, key string) (rec proto.Message, err error) {
 		return nil, fmt.Errorf("read the state file: %w", err)
 	}
 	defer func() { err = errors.Join(err, tx.Rollback()) }()
-	if rec, err = inFile(tx, t, key); err == nil && rec != nil && (t == tableGroups || t == tableInstances) {
+	if rec, err = inFile(tx, t, key); err == nil && rec != nil && (t == state.TableGroups || t == state.TableInstances) {
 		m.decoded.Store(recordKey{t, key}, rec)
 	}
 	return rec, err
 }
 
 type recordKey struct {
-	table table
+	table state.Table
 	key   string
 }
 
@@ -198,11 +199,11 @@ func (m *Machine) sessionRevision(key string) (uint64, error) {
 	if m.failed != nil {
 		return 0, m.failed
 	}
-	n := m.state.index.find(key)
+	n := m.index.find(key)
 	if n == 0 {
 		return 0, nil
 	}
-	return m.state.index.at(n).revision, nil
+	return m.index.at(n).revision, nil
 }
 
 // snapshotView returns a state that stays as it is now while others go on. end
@@ -228,7 +229,7 @@ func (m *Machine) snapshotView(also func(*view)) (v *view, end func() error, err
 
 // one reads a record of the small tables. A state file that cannot be read
 // halts the node.
-func one[M proto.Message](m *Machine, t table, key string) (rec M, found bool) {
+func one[M proto.Message](m *Machine, t state.Table, key string) (rec M, found bool) {
 	r, err := m.record(t, key)
 	if err == nil && r != nil {
 		rec, found = r.(M)
@@ -238,7 +239,7 @@ func one[M proto.Message](m *Machine, t table, key string) (rec M, found bool) {
 }
 
 // many reads all records of a table whose keys begin with prefix.
-func many[M proto.Message](m *Machine, t table, prefix string) []M {
+func many[M proto.Message](m *Machine, t state.Table, prefix string) []M {
 	var out []M
 	err := m.read(func(v *view) (err error) {
 		out, err = records[M](v, t, prefix)
@@ -248,7 +249,7 @@ func many[M proto.Message](m *Machine, t table, prefix string) []M {
 	return out
 }
 
-func records[M proto.Message](v *view, t table, prefix string) (out []M, bad error) {
+func records[M proto.Message](v *view, t state.Table, prefix string) (out []M, bad error) {
 	v.ascend(t, prefix, func(key string, load func() (proto.Message, error)) bool {
 		if !strings.HasPrefix(key, prefix) {
 			return false
@@ -282,20 +283,22 @@ func prefixOf(name string) string {
 	if name == "" {
 		return ""
 	}
-	return pairKey(name, "")
+	return state.PairKey(name, "")
 }
 
 // Group returns a group by name.
-func (m *Machine) Group(name string) (*pb.Group, bool) { return one[*pb.Group](m, tableGroups, name) }
+func (m *Machine) Group(name string) (*pb.Group, bool) {
+	return one[*pb.Group](m, state.TableGroups, name)
+}
 
 // Groups returns all groups in order of name.
-func (m *Machine) Groups() []*pb.Group { return many[*pb.Group](m, tableGroups, "") }
+func (m *Machine) Groups() []*pb.Group { return many[*pb.Group](m, state.TableGroups, "") }
 
 // GroupsAt is Groups and the revision of the state that they were read from.
 func (m *Machine) GroupsAt() (groups []*pb.Group, revision uint64) {
 	err := m.read(func(v *view) (err error) {
-		revision = m.state.revision
-		groups, err = records[*pb.Group](v, tableGroups, "")
+		revision = m.state.Revision
+		groups, err = records[*pb.Group](v, state.TableGroups, "")
 		return err
 	})
 	m.haltOn(err)
@@ -304,18 +307,18 @@ func (m *Machine) GroupsAt() (groups []*pb.Group, revision uint64) {
 
 // Instances returns the instances of a group, or all if the name is empty.
 func (m *Machine) Instances(group string) []*pb.Instance {
-	return many[*pb.Instance](m, tableInstances, prefixOf(group))
+	return many[*pb.Instance](m, state.TableInstances, prefixOf(group))
 }
 
 // Instance returns that of a group beside a node.
 func (m *Machine) Instance(group, node string) (*pb.Instance, bool) {
-	return one[*pb.Instance](m, tableInstances, pairKey(group, node))
+	return one[*pb.Instance](m, state.TableInstances, state.PairKey(group, node))
 }
 
 // History returns transitions of a group, newest first, at most limit; 0: all
 // that are kept.
 func (m *Machine) History(group string, limit int) []*pb.Transition {
-	all := many[*pb.Transition](m, tableHistory, prefixOf(group))
+	all := many[*pb.Transition](m, state.TableHistory, prefixOf(group))
 	if limit <= 0 {
 		limit = math.MaxInt
 	}
@@ -328,12 +331,12 @@ func (m *Machine) History(group string, limit int) []*pb.Transition {
 
 // Model returns one version of a model.
 func (m *Machine) Model(name, version string) (*pb.ModelVersion, bool) {
-	return one[*pb.ModelVersion](m, tableModels, pairKey(name, version))
+	return one[*pb.ModelVersion](m, state.TableModels, state.PairKey(name, version))
 }
 
 // ModelByAlias returns the version that an alias points to.
 func (m *Machine) ModelByAlias(name, alias string) (*pb.ModelVersion, bool) {
-	a, found := one[*pb.ModelAlias](m, tableAliases, pairKey(name, alias))
+	a, found := one[*pb.ModelAlias](m, state.TableAliases, state.PairKey(name, alias))
 	if !found {
 		return nil, false
 	}
@@ -343,34 +346,34 @@ func (m *Machine) ModelByAlias(name, alias string) (*pb.ModelVersion, bool) {
 // Models returns the versions and aliases of a model, or of all if the name is
 // empty.
 func (m *Machine) Models(name string) ([]*pb.ModelVersion, []*pb.ModelAlias) {
-	return many[*pb.ModelVersion](m, tableModels, prefixOf(name)), many[*pb.ModelAlias](m, tableAliases, prefixOf(name))
+	return many[*pb.ModelVersion](m, state.TableModels, prefixOf(name)), many[*pb.ModelAlias](m, state.TableAliases, prefixOf(name))
 }
 
 // Rollout returns the newest rollout of a group.
 func (m *Machine) Rollout(group string) (*pb.Rollout, bool) {
-	return one[*pb.Rollout](m, tableRollouts, group)
+	return one[*pb.Rollout](m, state.TableRollouts, group)
 }
 
 // Rollouts returns the newest rollout of each group that had one, in order of group.
 func (m *Machine) Rollouts() []*pb.Rollout {
 	m.mu.RLock()
-	none := m.state.counts.tables[tableRollouts] == 0
+	none := m.state.Counts.Tables[state.TableRollouts] == 0
 	m.mu.RUnlock()
 	if none { // most of the time, and it is asked for all the time
 		return nil
 	}
-	return many[*pb.Rollout](m, tableRollouts, "")
+	return many[*pb.Rollout](m, state.TableRollouts, "")
 }
 
 // Members returns the members in order of node id.
 func (m *Machine) Members() []*pb.Member {
 	m.mu.RLock()
-	now, failed := &listedMembers{revision: m.state.revision, restores: m.restores}, m.failed
+	now, failed := &listedMembers{revision: m.state.Revision, restores: m.restores}, m.failed
 	m.mu.RUnlock()
 	if last := m.members.Load(); failed == nil && last != nil && last.revision == now.revision && last.restores == now.restores {
 		return slices.Clone(last.all)
 	}
-	now.all = many[*pb.Member](m, tableMembers, "")
+	now.all = many[*pb.Member](m, state.TableMembers, "")
 	m.members.Store(now)
 	return slices.Clone(now.all)
 }
@@ -387,7 +390,7 @@ func (m *Machine) Records() int {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	n := 0
-	for _, rows := range m.state.counts.tables {
+	for _, rows := range m.state.Counts.Tables {
 		n += rows
 	}
 	return n

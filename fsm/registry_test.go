@@ -184,16 +184,3 @@ func TestConfigure_NewGroup(t *testing.T) {
 		t.Errorf("the rule cannot be turned off: %v", p)
 	}
 }
-
-func TestGroupNames(t *testing.T) {
-	for _, name := range []string{"a", "A-1_b.c", "default"} {
-		if bad := checkGroup(name); bad != nil {
-			t.Errorf("%q: %v", name, bad)
-		}
-	}
-	for _, name := range []string{"", "a b", "a/b", "gr\u00fcn", "a\x00", "a:b"} {
-		if checkGroup(name) == nil {
-			t.Errorf("%q is accepted", name)
-		}
-	}
-}

@@ -17,6 +17,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/feature"
 	"github.com/hastate/hastate/internal/fsutil"
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -102,7 +103,7 @@ func (m *Machine) receive(r io.Reader, h *pb.ArchiveHeader, temp string, maxLeve
 	if err := checkHeader(h, found.meta); err != nil {
 		return nil, contents{}, err
 	}
-	if err := feature.Require(maxLevel, featureLevel(found.settings), "restoring this archive"); err != nil {
+	if err := feature.Require(maxLevel, state.FeatureLevel(found.settings), "restoring this archive"); err != nil {
 		return nil, contents{}, err
 	}
 	if h.GetBackup() {
@@ -191,7 +192,7 @@ func (m *Machine) replace(db *bolt.DB, found contents, h *pb.ArchiveHeader, temp
 		// includes them.
 		m.reach(h.GetIndex(), h.GetTerm())
 	}
-	m.ring.reset(m.state.revision)
+	m.ring.reset(m.state.Revision)
 	if m.expiry != nil {
 		m.expiry.restart()
 	}
@@ -221,9 +222,9 @@ func (m *Machine) rebaseFile(path string, h *pb.ArchiveHeader, archived meta, ar
 	var live meta
 	var settings *pb.ClusterSettings
 	v, end, err := m.snapshotView(func(*view) {
-		settings = m.state.settings
+		settings = m.state.Settings
 		live = meta{
-			clusterID: m.state.clusterID, revision: m.state.revision, version: versionFor(settings),
+			clusterID: m.state.ClusterID, revision: m.state.Revision, version: versionFor(settings),
 			configuration: m.configuration, configurationIndex: m.configurationIndex,
 		}
 	})
@@ -241,7 +242,7 @@ func (m *Machine) rebaseFile(path string, h *pb.ArchiveHeader, archived meta, ar
 	live.nextBlock = archived.nextBlock
 	// A cluster that replaces a lost one often keeps its CA, so that cluster's revocations still matter.
 	if settings != nil && archived.clusterID != live.clusterID {
-		settings = withRevoked(settings, archivedSettings.GetRevoked()...)
+		settings = state.WithRevoked(settings, archivedSettings.GetRevoked()...)
 	}
 	return db.Update(func(tx *bolt.Tx) error {
 		r := rebase{tx: tx, live: v, meta: live, settings: settings, wall: h.GetCreatedUnixMs()}

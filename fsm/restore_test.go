@@ -16,6 +16,7 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -159,7 +160,7 @@ func TestFailedRestoreChangesNothing(t *testing.T) {
 	must(t, m, initCluster("c1"), put("g", "s", "mine"))
 	before := hashOf(t, m)
 	edit := func(fn func(h *pb.ArchiveHeader)) *pb.ArchiveHeader {
-		c := clone(h)
+		c := proto.CloneOf(h)
 		fn(c)
 		return c
 	}

@@ -15,6 +15,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 
 	"github.com/hastate/hastate/internal/fsutil"
+	"github.com/hastate/hastate/internal/state"
 )
 
 const (
@@ -70,7 +71,7 @@ func (m *Machine) scrubSome(next, end uint64) (_ uint64, err error) {
 	}
 	defer func() { err = errors.Join(err, tx.Rollback()) }()
 	err = faultless(func() (err error) {
-		next, err = checkBlocks(tx.Bucket(bucketNames[tableSessions]), next, end)
+		next, err = checkBlocks(tx.Bucket(bucketNames[state.TableSessions]), next, end)
 		return err
 	})
 	return next, err
@@ -105,7 +106,7 @@ func checkBlocks(sessions *bolt.Bucket, next, end uint64) (uint64, error) {
 			willNeed(v)
 			continue
 		}
-		if _, err := unsealed(tableSessions, string(k), v); err != nil {
+		if _, err := unsealed(state.TableSessions, string(k), v); err != nil {
 			return end, err
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -208,7 +209,7 @@ func TestNothingDamagedIsMoved(t *testing.T) {
 		t.Fatal(err)
 	}
 	number := numberBytes(6)
-	good := sealed(tableSessions, string(number), appendHeads(w.block, number, w.heads))
+	good := sealed(state.TableSessions, string(number), appendHeads(w.block, number, w.heads))
 	found := []counting{{placement: w.placed[0], key: "s"}}
 	if err := readRecords(found, number, good); err != nil || !bytes.Contains(found[0].rec, []byte("value")) {
 		t.Fatalf("%v, %v", found, err)

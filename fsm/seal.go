@@ -10,6 +10,8 @@ import (
 
 	bolt "go.etcd.io/bbolt"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/hastate/hastate/internal/state"
 )
 
 // sumBytes is the length of the checksum behind each value of the state file.
@@ -18,36 +20,36 @@ import (
 const sumBytes = 4
 
 // tableClients stands for the bucket of the writers in checksums.
-const tableClients = tableCount
+const tableClients = state.TableCount
 
 // sumNumber is the number of a table in checksums. That of the writers stands in files that
 // are older than the rollouts.
-func sumNumber(t table) byte {
+func sumNumber(t state.Table) byte {
 	switch t {
 	case tableClients:
 		return 7
-	case tableRollouts:
+	case state.TableRollouts:
 		return 8
-	case tableCluster:
+	case state.TableCluster:
 		return 9
 	}
 	return byte(t)
 }
 
 // sumOf covers the place of a value too.
-func sumOf(t table, key string, value []byte) uint32 {
+func sumOf(t state.Table, key string, value []byte) uint32 {
 	c := crc32.Update(0, castagnoli, []byte{sumNumber(t)})
 	c = crc32.Update(c, castagnoli, []byte(key))
 	return crc32.Update(c, castagnoli, value)
 }
 
 // sealed is a value as it is in the file.
-func sealed(t table, key string, value []byte) []byte {
+func sealed(t state.Table, key string, value []byte) []byte {
 	return binary.BigEndian.AppendUint32(value, sumOf(t, key, value))
 }
 
 // unsealed checks a value of the file and takes the checksum off.
-func unsealed(t table, key string, stored []byte) ([]byte, error) {
+func unsealed(t state.Table, key string, stored []byte) ([]byte, error) {
 	n := len(stored) - sumBytes
 	if n < 0 || sumOf(t, key, stored[:n]) != binary.BigEndian.Uint32(stored[n:]) {
 		return nil, fmt.Errorf("%w: the checksum of record %q of table %d is wrong", ErrDamaged, key, t)
@@ -56,12 +58,12 @@ func unsealed(t table, key string, stored []byte) ([]byte, error) {
 }
 
 // decodeStored reads a record of the state file.
-func decodeStored(t table, key string, stored []byte) (proto.Message, error) {
+func decodeStored(t state.Table, key string, stored []byte) (proto.Message, error) {
 	b, err := unsealed(t, key, stored)
 	if err != nil {
 		return nil, err
 	}
-	return decodeRecord(t, b)
+	return state.DecodeRecord(t, b)
 }
 
 // tally counts the records of a state file and adds up their checksums. Each

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -164,7 +165,7 @@ func TestBatchIsAtomic(t *testing.T) {
 	if r.GetConflictKey() != "g/b" || len(r.GetSessions()) != 0 || m.Revision() != revision || hashOf(t, m) != before {
 		t.Errorf("a refused batch left something: %v", r)
 	}
-	if n := m.state.counts.sessions["g"]; n != 1 {
+	if n := m.state.Counts.Sessions["g"]; n != 1 {
 		t.Errorf("%d sessions counted", n)
 	}
 	r = must(t, m, sessions(
@@ -240,22 +241,22 @@ func TestSessionLimits(t *testing.T) {
 func TestCountLimits(t *testing.T) {
 	m := newMachine(t)
 	must(t, m, put("g", "s", "v"))
-	m.state.counts.sessions["g"] = hastate.MaxSessionsPerGroup
+	m.state.Counts.Sessions["g"] = hastate.MaxSessionsPerGroup
 	want(t, apply(t, m, put("g", "t", "v")), codeLimit)
 	must(t, m, put("g", "s", "w")) // Not a new one.
 	want(t, apply(t, m, sessions(opAppend(&pb.AppendRequest{Group: "g", Id: "t"}))), codeLimit)
 	for i := range hastate.MaxGroups - 1 {
-		m.state.counts.sessions[fmt.Sprint("x", i)] = 1
+		m.state.Counts.Sessions[fmt.Sprint("x", i)] = 1
 	}
 	want(t, apply(t, m, put("h", "t", "v")), codeLimit)
-	m.state.counts.tables[tableGroups] = hastate.MaxGroups
+	m.state.Counts.Tables[state.TableGroups] = hastate.MaxGroups
 	want(t, apply(t, m, report("new", "n1")), codeLimit)
 	want(t, apply(t, m, configure("new", nil)), codeLimit)
-	m.state.counts.tables[tableInstances] = maxInstances
+	m.state.Counts.Tables[state.TableInstances] = maxInstances
 	want(t, apply(t, m, report("new", "n1")), codeLimit)
-	m.state.counts.tables[tableMembers] = maxMembers
+	m.state.Counts.Tables[state.TableMembers] = maxMembers
 	want(t, apply(t, m, setMember("n1")), codeLimit)
-	m.state.counts.tables[tableModels] = hastate.MaxModelVersions
+	m.state.Counts.Tables[state.TableModels] = hastate.MaxModelVersions
 	want(t, apply(t, m, registerModel("m", "1", digestA)), codeLimit)
 }
 
@@ -283,7 +284,7 @@ func TestExpire(t *testing.T) {
 	}
 	must(t, m, cmdExpire(&pb.Expire{Clients: []*pb.Expire_ClientItem{{Client: client, IfSeq: 5}}}))
 	want(t, apply(t, m, with(client, 6, 0, put("g", "c", "w"))), codeExpired)
-	want(t, apply(t, m, cmdExpire(&pb.Expire{Sessions: make([]*pb.Expire_SessionItem, maxExpire+1)})), codeLimit)
+	want(t, apply(t, m, cmdExpire(&pb.Expire{Sessions: make([]*pb.Expire_SessionItem, state.MaxExpire+1)})), codeLimit)
 }
 
 func TestListPages(t *testing.T) {

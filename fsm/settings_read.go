@@ -7,13 +7,14 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // publishSettings makes the settings visible to readers. mu is held, or m is new.
 func (m *Machine) publishSettings() {
-	if m.settings.Load() != m.state.settings {
-		m.settings.Store(m.state.settings)
+	if m.settings.Load() != m.state.Settings {
+		m.settings.Store(m.state.Settings)
 		m.settingsChanged.wake()
 		m.changed.wake()
 	}
@@ -24,14 +25,14 @@ func (m *Machine) publishSettings() {
 func (m *Machine) SettingsChanged() <-chan struct{} { return m.settingsChanged.wait() }
 
 // FeatureLevel returns the cluster's feature level. It never decreases.
-func (m *Machine) FeatureLevel() uint32 { return featureLevel(m.settings.Load()) }
+func (m *Machine) FeatureLevel() uint32 { return state.FeatureLevel(m.settings.Load()) }
 
 // AuthEnforced reports whether certificates without a role are refused.
 func (m *Machine) AuthEnforced() bool { return m.settings.Load().GetAuthEnforced() }
 
 // CertificateRevoked reports whether the certificate with this ID is revoked.
 func (m *Machine) CertificateRevoked(id string) bool {
-	_, found := findRevoked(m.settings.Load(), id)
+	_, found := state.FindRevoked(m.settings.Load(), id)
 	return found
 }
 
@@ -42,6 +43,16 @@ func (m *Machine) RevokedCertificates() []*pb.RevokedCertificate {
 
 // EraseBefore returns the log index of the newest EraseDeleted command, or 0 if there was none.
 func (m *Machine) EraseBefore() uint64 { return m.settings.Load().GetEraseBefore() }
+
+// Limits of the audit trail.
+const (
+	// MaxAuditEntries is how many entries are kept; older ones are dropped.
+	MaxAuditEntries = state.MaxAuditEntries
+	// MaxAuditBatch is the most entries that one command may append.
+	MaxAuditBatch = state.MaxAuditBatch
+	// MaxAuditFieldBytes is the length to which each text of an entry is truncated.
+	MaxAuditFieldBytes = state.MaxAuditFieldBytes
+)
 
 const defaultAuditPage, maxAuditPage = 100, 1000
 
@@ -88,7 +99,7 @@ func (m *Machine) Audit(q AuditQuery) (entries []*pb.AuditEntry, next uint64) {
 // auditFrom returns a few entries, newest first, whose numbers are at most from.
 func (m *Machine) auditFrom(from uint64) (entries []*pb.AuditEntry) {
 	m.haltOn(m.read(func(v *view) (err error) {
-		v.ascend(tableCluster, auditKey(from), func(_ string, load func() (proto.Message, error)) bool {
+		v.ascend(state.TableCluster, state.AuditKey(from), func(_ string, load func() (proto.Message, error)) bool {
 			var rec proto.Message
 			rec, err = load()
 			stored, _ := rec.(*pb.ClusterRecord)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/feature"
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -128,7 +129,7 @@ func TestUnsupportedLevelHalts(t *testing.T) {
 		o.Halt = func(err error) { halted = err }
 		m := open(t, o)
 		m.Apply(logOf(t, 1, cmd))
-		if CheckCommand(cmd) == nil || halted == nil || m.FeatureLevel() != 1 {
+		if state.CheckCommand(cmd) == nil || halted == nil || m.FeatureLevel() != 1 {
 			t.Errorf("%v: halted with %v at level %d", cmd, halted, m.FeatureLevel())
 		}
 		_ = m.Close() // returns the cause of the halt

@@ -10,6 +10,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 
 	"github.com/hastate/hastate/internal/boltfile"
+	"github.com/hastate/hastate/internal/state"
 )
 
 const (
@@ -58,12 +59,12 @@ func (s *StateStream) beginCopy(found *tally) (from *boltfile.Copy, err error) {
 			return nil
 		}
 		found.add(block)
-		_, err := unsealed(tableSessions, string(number), block)
+		_, err := unsealed(state.TableSessions, string(number), block)
 		return err
 	}
 	err = faultless(func() (err error) {
 		if err = checkTables(s.tx, found); err == nil {
-			from, err = boltfile.NewCopy(s.tx, s.file, s.tx.Bucket(bucketNames[tableSessions]), check)
+			from, err = boltfile.NewCopy(s.tx, s.file, s.tx.Bucket(bucketNames[state.TableSessions]), check)
 		}
 		return err
 	})
@@ -73,12 +74,12 @@ func (s *StateStream) beginCopy(found *tally) (from *boltfile.Copy, err error) {
 // checkTables checks all records but the sessions.
 func checkTables(tx *bolt.Tx, found *tally) error {
 	for t, name := range append(bucketNames[:], bucketClients) {
-		if table(t) == tableSessions || table(t) == tableCluster && tx.Bucket(name) == nil {
+		if state.Table(t) == state.TableSessions || state.Table(t) == state.TableCluster && tx.Bucket(name) == nil {
 			continue
 		}
 		err := eachKey(tx, name, func(k, v []byte) error {
 			found.add(v)
-			_, err := unsealed(table(t), string(k), v)
+			_, err := unsealed(state.Table(t), string(k), v)
 			return err
 		})
 		if err != nil {

@@ -7,11 +7,12 @@ import (
 	"slices"
 
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // crowdedBytes is how many results are kept for retries when writers that confirm none have to go. At twice as many nobody can write.
-const crowdedBytes = maxAnsweredBytes / 2
+const crowdedBytes = state.MaxAnsweredBytes / 2
 
 // unconfirmed is what the leader has seen of writers that confirm no results.
 type unconfirmed struct {
@@ -36,10 +37,10 @@ func (u *unconfirmed) due(m *Machine, now clock.Instant) *pb.Expire {
 	u.before = make(map[uint64]uint64, len(writers))
 	cmd := &pb.Expire{}
 	for _, w := range writers {
-		u.before[w.number] = w.ackedBelow
-		if acked, known := before[w.number]; known && acked == w.ackedBelow && over > 0 && len(cmd.GetClients()) < maxExpire {
-			cmd.Clients = append(cmd.Clients, &pb.Expire_ClientItem{Client: w.number, IfSeq: w.highestSeq})
-			over -= w.answeredBytes
+		u.before[w.Number] = w.AckedBelow
+		if acked, known := before[w.Number]; known && acked == w.AckedBelow && over > 0 && len(cmd.GetClients()) < state.MaxExpire {
+			cmd.Clients = append(cmd.Clients, &pb.Expire_ClientItem{Client: w.Number, IfSeq: w.HighestSeq})
+			over -= w.AnsweredBytes
 		}
 	}
 	if len(cmd.GetClients()) == 0 {
@@ -49,16 +50,16 @@ func (u *unconfirmed) due(m *Machine, now clock.Instant) *pb.Expire {
 }
 
 // crowd is by how many bytes more than crowdedBytes are kept, and of which writers, those with the most first.
-func (m *Machine) crowd() (over int, writers []writer) {
+func (m *Machine) crowd() (over int, writers []state.Writer) {
 	m.mu.RLock()
-	if over = m.state.answeredBytes - crowdedBytes; over > 0 {
-		for _, w := range m.state.clients {
-			if w.answeredBytes > 0 {
+	if over = m.state.AnsweredBytes - crowdedBytes; over > 0 {
+		for _, w := range m.state.Clients {
+			if w.AnsweredBytes > 0 {
 				writers = append(writers, *w)
 			}
 		}
 	}
 	m.mu.RUnlock()
-	slices.SortFunc(writers, func(a, b writer) int { return cmp.Compare(b.answeredBytes, a.answeredBytes) })
+	slices.SortFunc(writers, func(a, b state.Writer) int { return cmp.Compare(b.AnsweredBytes, a.AnsweredBytes) })
 	return over, writers
 }

@@ -23,8 +23,8 @@ func TestExpiryOfWritersThatConfirmNothing(t *testing.T) {
 		client := must(t, m, openClient("")).GetClient()
 		want(t, write(client, 1, 0), codeOK)
 		// As if it had been given many large results.
-		m.state.clients[client].answeredBytes += bytes
-		m.state.answeredBytes += bytes
+		m.state.Clients[client].AnsweredBytes += bytes
+		m.state.AnsweredBytes += bytes
 		clients = append(clients, client)
 	}
 	small, good, silent := clients[0], clients[1], clients[2:]
@@ -44,7 +44,7 @@ func TestExpiryOfWritersThatConfirmNothing(t *testing.T) {
 	for _, client := range silent {
 		want(t, write(client, 2, 0), codeExpired)
 	}
-	if kept := m.state.clients[good].answeredBytes + m.state.clients[small].answeredBytes; kept != m.state.answeredBytes {
-		t.Errorf("%d bytes are counted, %d are kept", m.state.answeredBytes, kept)
+	if kept := m.state.Clients[good].AnsweredBytes + m.state.Clients[small].AnsweredBytes; kept != m.state.AnsweredBytes {
+		t.Errorf("%d bytes are counted, %d are kept", m.state.AnsweredBytes, kept)
 	}
 }

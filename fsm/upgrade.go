@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/hastate/hastate/internal/state"
 )
 
 // upgradeBytes is how much of the sessions one transaction of an upgrade writes.
@@ -48,7 +50,7 @@ func upgradeFile(path string) error {
 			}
 			return db.Update(func(to *bolt.Tx) error {
 				for t, name := range append(baseBuckets(), bucketClients) {
-					if table(t) == tableSessions || from.Bucket(name) == nil {
+					if state.Table(t) == state.TableSessions || from.Bucket(name) == nil {
 						continue
 					}
 					err := from.Bucket(name).ForEach(func(k, v []byte) error { return m.tally.put(to.Bucket(name), k, v) })
@@ -86,7 +88,7 @@ func upgradeInPlace(db *bolt.DB) error {
 func upgradeSessions(db *bolt.DB, from *bolt.Tx, m *meta) error {
 	j := &journal{next: 1}
 	w := &journalWriter{before: j, next: j, tally: &m.tally, index: newIndex(), lock: &sync.Mutex{}, others: map[uint32]uint32{}}
-	cur := from.Bucket(bucketNames[tableSessions]).Cursor()
+	cur := from.Bucket(bucketNames[state.TableSessions]).Cursor()
 	k, v := cur.First()
 	end := func() bool { return k == nil || m.version == 5 && string(k) >= string(numberBytes(m.nextBlock)) }
 	for !end() {
@@ -109,7 +111,7 @@ func upgradeSessions(db *bolt.DB, from *bolt.Tx, m *meta) error {
 
 // upgradeValue adds what an older format has in one value of the sessions.
 func (w *journalWriter) upgradeValue(version uint32, k, v []byte) error {
-	value, err := unsealed(tableSessions, string(k), v)
+	value, err := unsealed(state.TableSessions, string(k), v)
 	if err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 
 	bolt "go.etcd.io/bbolt"
 
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -98,7 +99,7 @@ func TestAFileOfFormat1IsRead(t *testing.T) {
 	m := open(t, quiet(path))
 	must(t, m, put("g", "s", "v"))
 	closeMachine(t, m)
-	if found, err := inspectFile(path, math.MaxInt64); err != nil || found.meta.version != formatVersion || found.meta.tally.records == 0 || found.counts.sessions["g"] != 201 {
+	if found, err := inspectFile(path, math.MaxInt64); err != nil || found.meta.version != formatVersion || found.meta.tally.records == 0 || found.counts.Sessions["g"] != 201 {
 		t.Fatalf("%+v %v", found.meta, err)
 	}
 }
@@ -120,7 +121,7 @@ func TestAFileOfFormat6IsRead(t *testing.T) {
 		body := b[:len(b)-4]
 		binary.BigEndian.PutUint32(body[len(metaMagic):], 6)
 		b = binary.BigEndian.AppendUint32(body, crc32.Checksum(body, castagnoli))
-		return errors.Join(tx.DeleteBucket(bucketNames[tableRollouts]), tx.Bucket(bucketMeta).Put(keyMeta, b))
+		return errors.Join(tx.DeleteBucket(bucketNames[state.TableRollouts]), tx.Bucket(bucketMeta).Put(keyMeta, b))
 	})
 	if err = errors.Join(err, db.Close()); err != nil {
 		t.Fatal(err)

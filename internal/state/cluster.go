@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state
 
 import (
 	"google.golang.org/protobuf/proto"
@@ -11,18 +11,18 @@ import (
 )
 
 // initCluster fixes the cluster id for ever.
-func (s *state) initCluster(e env, c *pb.InitCluster) *pb.Result {
+func (s *State) initCluster(e Env, c *pb.InitCluster) *pb.Result {
 	if bad := checkName("cluster id", c.GetClusterId(), hastate.MaxNameBytes); bad != nil {
 		return bad
 	}
-	switch s.clusterID {
+	switch s.ClusterID {
 	case c.GetClusterId():
 		return ok()
 	case "":
 	default:
-		return invalid("the cluster has the id %s", s.clusterID)
+		return invalid("the cluster has the id %s", s.ClusterID)
 	}
-	s.clusterID = c.GetClusterId()
+	s.ClusterID = c.GetClusterId()
 	s.next()
 	s.change(e, Event{})
 	if c.GetFeatureLevel() < feature.Level2 {
@@ -34,14 +34,14 @@ func (s *state) initCluster(e env, c *pb.InitCluster) *pb.Result {
 	})
 }
 
-func (s *state) member(node string) *pb.Member {
-	r, _ := s.get(tableMembers, node).(*pb.Member)
+func (s *State) member(node string) *pb.Member {
+	r, _ := s.get(TableMembers, node).(*pb.Member)
 	return r
 }
 
 // setMember keeps what is agreed on about a member; what one node observes of
 // another is left out.
-func (s *state) setMember(e env, c *pb.SetMember) *pb.Result {
+func (s *State) setMember(e Env, c *pb.SetMember) *pb.Result {
 	m := c.GetMember()
 	if m == nil {
 		return invalid("member is missing")
@@ -63,16 +63,16 @@ func (s *state) setMember(e env, c *pb.SetMember) *pb.Result {
 	if cur != nil && proto.Equal(next, cur) {
 		return ok()
 	}
-	if n := s.counts.tables[tableMembers]; cur == nil && n >= maxMembers {
+	if n := s.Counts.Tables[TableMembers]; cur == nil && n >= maxMembers {
 		return overLimit("members", maxMembers, uint64(n)+1)
 	}
-	s.put(tableMembers, next.GetNodeId(), next)
+	s.put(TableMembers, next.GetNodeId(), next)
 	s.next()
 	s.change(e, Event{Member: next})
 	return ok()
 }
 
-func (s *state) deleteMember(e env, c *pb.DeleteMember) *pb.Result {
+func (s *State) deleteMember(e Env, c *pb.DeleteMember) *pb.Result {
 	if bad := checkNode(c.GetNodeId()); bad != nil {
 		return bad
 	}
@@ -80,7 +80,7 @@ func (s *state) deleteMember(e env, c *pb.DeleteMember) *pb.Result {
 	if cur == nil {
 		return notFound("member %q", c.GetNodeId())
 	}
-	s.del(tableMembers, c.GetNodeId())
+	s.del(TableMembers, c.GetNodeId())
 	s.next()
 	s.change(e, Event{Member: cur, Removed: true})
 	return ok()

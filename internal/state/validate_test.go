@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state
 
 import (
 	"testing"
@@ -14,6 +14,19 @@ func TestCheckText_EveryByte(t *testing.T) {
 		want := c < utf8.RuneSelf && !unicode.IsControl(rune(c))
 		if taken := checkText("text", string([]byte{'a', byte(c)}), 2) == nil; taken != want {
 			t.Errorf("%#x is taken: %v", c, taken)
+		}
+	}
+}
+
+func TestGroupNames(t *testing.T) {
+	for _, name := range []string{"a", "A-1_b.c", "default"} {
+		if bad := checkGroup(name); bad != nil {
+			t.Errorf("%q: %v", name, bad)
+		}
+	}
+	for _, name := range []string{"", "a b", "a/b", "gr\u00fcn", "a\x00", "a:b"} {
+		if checkGroup(name) == nil {
+			t.Errorf("%q is accepted", name)
 		}
 	}
 }

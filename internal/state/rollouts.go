@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state
 
 import (
 	"slices"
@@ -27,8 +27,8 @@ func precondition(why string) *pb.Result {
 	return &pb.Result{Code: pb.ResultCode_RESULT_CODE_PRECONDITION, Message: why}
 }
 
-func (s *state) rollout(group string) *pb.Rollout {
-	r, _ := s.get(tableRollouts, group).(*pb.Rollout)
+func (s *State) rollout(group string) *pb.Rollout {
+	r, _ := s.get(TableRollouts, group).(*pb.Rollout)
 	return r
 }
 
@@ -38,9 +38,9 @@ func moves(r *pb.Rollout) bool {
 }
 
 // storeRollout writes a rollout that nobody else refers to.
-func (s *state) storeRollout(e env, r *pb.Rollout) *pb.Result {
+func (s *State) storeRollout(e Env, r *pb.Rollout) *pb.Result {
 	r.Revision = s.next()
-	s.put(tableRollouts, r.GetGroup(), r)
+	s.put(TableRollouts, r.GetGroup(), r)
 	s.change(e, Event{Rollout: r})
 	return ok()
 }
@@ -88,7 +88,7 @@ func planWithDefaults(p *pb.RolloutPlan) *pb.RolloutPlan {
 }
 
 // startRollout makes the record. What the group has now becomes what it gets back.
-func (s *state) startRollout(e env, c *pb.StartRollout) *pb.Result {
+func (s *State) startRollout(e Env, c *pb.StartRollout) *pb.Result {
 	if bad := firstBad(checkGroup(c.GetGroup()), checkModelRef(c.GetTarget()), checkPlan(c.GetPlan())); bad != nil {
 		return bad
 	}
@@ -116,13 +116,13 @@ func (s *state) startRollout(e env, c *pb.StartRollout) *pb.Result {
 		s.storeGroup(e, n, nil)
 	}
 	return s.storeRollout(e, &pb.Rollout{
-		Group: g.GetName(), Number: e.index, Target: target, Previous: previous, Plan: planWithDefaults(c.GetPlan()),
-		Phase: rolloutRunning, PhaseIndex: e.index, StepIndex: e.index, StartedUnixMs: e.wall,
+		Group: g.GetName(), Number: e.Index, Target: target, Previous: previous, Plan: planWithDefaults(c.GetPlan()),
+		Phase: rolloutRunning, PhaseIndex: e.Index, StepIndex: e.Index, StartedUnixMs: e.Wall,
 	})
 }
 
 // registered completes a reference to a version that is in use.
-func (s *state) registered(ref *pb.ModelRef) (*pb.ModelRef, *pb.Result) {
+func (s *State) registered(ref *pb.ModelRef) (*pb.ModelRef, *pb.Result) {
 	m := s.model(ref.GetName(), ref.GetVersion())
 	switch {
 	case m == nil:
@@ -136,7 +136,7 @@ func (s *state) registered(ref *pb.ModelRef) (*pb.ModelRef, *pb.Result) {
 }
 
 // served is the model that a group has: what its primary says, or else what the group wants.
-func (s *state) served(g *pb.Group) *pb.ModelRef {
+func (s *State) served(g *pb.Group) *pb.ModelRef {
 	if g.GetHolder() != "" {
 		if has := s.instance(g.GetName(), g.GetHolder()).GetModel(); checkDigest(has.GetDigest()) == nil {
 			if want := g.GetDesiredModel(); want.GetDigest() == has.GetDigest() {
@@ -152,7 +152,7 @@ func (s *state) served(g *pb.Group) *pb.ModelRef {
 }
 
 // steerRollout does what an operator wants.
-func (s *state) steerRollout(e env, c *pb.SteerRollout) *pb.Result {
+func (s *State) steerRollout(e Env, c *pb.SteerRollout) *pb.Result {
 	if bad := firstBad(checkGroup(c.GetGroup()), checkReason(c.GetReason()), checkReason(c.GetPauseReason())); bad != nil {
 		return bad
 	}
@@ -176,7 +176,7 @@ func (s *state) steerRollout(e env, c *pb.SteerRollout) *pb.Result {
 		}
 		n.Paused, n.PauseReason = pause, c.GetPauseReason()
 		if !pause { // the times allowed begin anew
-			n.PhaseIndex, n.StepIndex = e.index, e.index
+			n.PhaseIndex, n.StepIndex = e.Index, e.Index
 		}
 	case pb.RolloutOrder_ROLLOUT_ORDER_ABORT, pb.RolloutOrder_ROLLOUT_ORDER_ROLL_BACK:
 		if order == pb.RolloutOrder_ROLLOUT_ORDER_ABORT && cur.GetPhase() == rolloutRollingBack {
@@ -194,7 +194,7 @@ func (s *state) steerRollout(e env, c *pb.SteerRollout) *pb.Result {
 }
 
 // checkWayBack refuses to take back what cannot be.
-func (s *state) checkWayBack(r *pb.Rollout, order pb.RolloutOrder) *pb.Result {
+func (s *State) checkWayBack(r *pb.Rollout, order pb.RolloutOrder) *pb.Result {
 	switch r.GetPhase() {
 	case rolloutRunning:
 		return nil
@@ -213,15 +213,15 @@ func (s *state) checkWayBack(r *pb.Rollout, order pb.RolloutOrder) *pb.Result {
 }
 
 // goBack turns a rollout round. It changes n.
-func goBack(e env, n *pb.Rollout, reason string) {
+func goBack(e Env, n *pb.Rollout, reason string) {
 	n.Phase, n.Paused, n.PauseReason, n.Reason, n.EndedUnixMs = rolloutRollingBack, false, "", reason, 0
-	n.PhaseIndex, n.StepIndex = e.index, e.index
+	n.PhaseIndex, n.StepIndex = e.Index, e.Index
 }
 
 // giveUp ends a rollout on its way back, wherever the instances are. It changes n.
-func (s *state) giveUp(e env, n *pb.Rollout, reason string) {
+func (s *State) giveUp(e Env, n *pb.Rollout, reason string) {
 	s.wantModel(e, n)
-	n.Phase, n.Paused, n.PauseReason, n.Reason, n.EndedUnixMs = rolloutFailed, false, "", reason, e.wall
+	n.Phase, n.Paused, n.PauseReason, n.Reason, n.EndedUnixMs = rolloutFailed, false, "", reason, e.Wall
 }
 
 // cutText shortens a text to what a record takes.
@@ -233,7 +233,7 @@ func cutText(s string) string {
 }
 
 // advanceRollout makes one step that the leader has decided on.
-func (s *state) advanceRollout(e env, c *pb.AdvanceRollout) *pb.Result {
+func (s *State) advanceRollout(e Env, c *pb.AdvanceRollout) *pb.Result {
 	if bad := firstBad(checkGroup(c.GetGroup()), checkReason(c.GetReason())); bad != nil {
 		return bad
 	}
@@ -247,7 +247,7 @@ func (s *state) advanceRollout(e env, c *pb.AdvanceRollout) *pb.Result {
 		return precondition("the rollout of group " + c.GetGroup() + " does not move")
 	}
 	n, forth := clone(cur), cur.GetPhase() == rolloutRunning
-	n.StepIndex = e.index
+	n.StepIndex = e.Index
 	switch c.GetStep() {
 	case pb.RolloutStep_ROLLOUT_STEP_TAKE, pb.RolloutStep_ROLLOUT_STEP_PASS:
 		if bad := s.stepInstance(n, c); bad != nil {
@@ -257,7 +257,7 @@ func (s *state) advanceRollout(e env, c *pb.AdvanceRollout) *pb.Result {
 		s.wantModel(e, n)
 	case pb.RolloutStep_ROLLOUT_STEP_END:
 		s.wantModel(e, n)
-		if n.Phase, n.EndedUnixMs = rolloutRolledBack, e.wall; forth {
+		if n.Phase, n.EndedUnixMs = rolloutRolledBack, e.Wall; forth {
 			n.Phase = rolloutDone
 		}
 	case pb.RolloutStep_ROLLOUT_STEP_GO_BACK:
@@ -285,7 +285,7 @@ func goalOf(r *pb.Rollout) *pb.ModelRef {
 }
 
 // wantModel lets the group want the model that the rollout is about now.
-func (s *state) wantModel(e env, r *pb.Rollout) {
+func (s *State) wantModel(e Env, r *pb.Rollout) {
 	g, goal := s.group(r.GetGroup()), goalOf(r)
 	if g == nil || g.GetDesiredModel().GetDigest() == goal.GetDigest() {
 		return
@@ -296,7 +296,7 @@ func (s *state) wantModel(e env, r *pb.Rollout) {
 }
 
 // stepInstance notes a TAKE or a PASS of one instance in n.
-func (s *state) stepInstance(n *pb.Rollout, c *pb.AdvanceRollout) *pb.Result {
+func (s *State) stepInstance(n *pb.Rollout, c *pb.AdvanceRollout) *pb.Result {
 	if bad := checkNode(c.GetNodeId()); bad != nil {
 		return bad
 	}
@@ -328,7 +328,7 @@ func instanceOf(r *pb.Rollout, node string) (int, bool) {
 
 // refuseModel notes that an instance could not be brought to what it should have. Late
 // news of an earlier rollout, or way, change nothing.
-func (s *state) refuseModel(e env, c *pb.RefuseModel) *pb.Result {
+func (s *State) refuseModel(e Env, c *pb.RefuseModel) *pb.Result {
 	if bad := firstBad(checkGroup(c.GetGroup()), checkNode(c.GetNodeId()), checkReason(c.GetReason())); bad != nil {
 		return bad
 	}
@@ -339,7 +339,7 @@ func (s *state) refuseModel(e env, c *pb.RefuseModel) *pb.Result {
 		return precondition("no rollout waits for this instance")
 	}
 	n := clone(cur)
-	n.StepIndex = e.index
+	n.StepIndex = e.Index
 	n.Instances[i].State, n.Instances[i].Reason = pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_FAILED, c.GetReason()
 	return s.storeRollout(e, n)
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state
 
 import (
 	"github.com/hastate/hastate"
@@ -33,38 +33,38 @@ func holds(g *pb.Group, holder string, epoch uint64) bool {
 
 // storeGroup writes a group that nobody else refers to, with the transition
 // that goes with the change, which may be nil.
-func (s *state) storeGroup(e env, g *pb.Group, t *pb.Transition) {
+func (s *State) storeGroup(e Env, g *pb.Group, t *pb.Transition) {
 	g.Revision = s.next()
-	s.put(tableGroups, g.GetName(), g)
+	s.put(TableGroups, g.GetName(), g)
 	s.storeTransition(t)
 	s.change(e, Event{Group: g, Transition: t})
 }
 
-func (s *state) storeTransition(t *pb.Transition) {
+func (s *State) storeTransition(t *pb.Transition) {
 	if t == nil {
 		return
 	}
-	s.put(tableHistory, numberKey(t.GetGroup(), t.GetNumber()), t)
+	s.put(TableHistory, NumberKey(t.GetGroup(), t.GetNumber()), t)
 	if t.GetNumber() > hastate.MaxHistory {
-		s.del(tableHistory, numberKey(t.GetGroup(), t.GetNumber()-hastate.MaxHistory))
+		s.del(TableHistory, NumberKey(t.GetGroup(), t.GetNumber()-hastate.MaxHistory))
 	}
 }
 
 // endPending ends the newest transition of a group if it has not ended. It
 // returns nil if there is nothing to end.
-func (s *state) endPending(e env, g *pb.Group, outcome pb.TransitionOutcome, detail string) *pb.Transition {
+func (s *State) endPending(e Env, g *pb.Group, outcome pb.TransitionOutcome, detail string) *pb.Transition {
 	t := s.transition(g.GetName(), g.GetTransitions())
 	if t.GetOutcome() != outcomePending || t.GetEpoch() != g.GetEpoch() {
 		return nil
 	}
 	t = clone(t)
-	t.Outcome, t.EndedUnixMs, t.Detail = outcome, e.wall, detail
+	t.Outcome, t.EndedUnixMs, t.Detail = outcome, e.Wall, detail
 	return t
 }
 
 // grant makes a holder. The compare-and-set on epoch and last_renew is what
 // lets a racing renewal win: the leader has decided on what it had seen.
-func (s *state) grant(e env, c *pb.Grant) *pb.Result {
+func (s *State) grant(e Env, c *pb.Grant) *pb.Result {
 	if bad := firstBad(checkGroup(c.GetGroup()), checkNode(c.GetHolder()), checkLeaseTTL(c.GetTtlMs()), checkKind(c.GetKind()),
 		checkReason(c.GetReason()), checkText("detected_by", c.GetDetectedBy(), hastate.MaxTextBytes)); bad != nil {
 		return bad
@@ -106,7 +106,7 @@ func lastHolder(g *pb.Group) string {
 }
 
 // handover is the fenced holder's own release and the grant to the target.
-func (s *state) handover(e env, c *pb.Handover) *pb.Result {
+func (s *State) handover(e Env, c *pb.Handover) *pb.Result {
 	if bad := firstBad(checkGroup(c.GetGroup()), checkNode(c.GetTo()), checkLeaseTTL(c.GetTtlMs()), checkKind(c.GetKind()),
 		checkReason(c.GetReason()), checkText("detected_by", c.GetDetectedBy(), hastate.MaxTextBytes)); bad != nil {
 		return bad
@@ -126,9 +126,9 @@ func (s *state) handover(e env, c *pb.Handover) *pb.Result {
 }
 
 // startEpoch makes the holder of a new epoch, which is the entry's log index.
-func (s *state) startEpoch(e env, g *pb.Group, t *pb.Transition, to string, ttlMs uint32, nomination uint64) *pb.Result {
+func (s *State) startEpoch(e Env, g *pb.Group, t *pb.Transition, to string, ttlMs uint32, nomination uint64) *pb.Result {
 	// Two grants of one group in one entry would be one epoch with two holders.
-	if e.index <= g.GetEpoch() {
+	if e.Index <= g.GetEpoch() {
 		return groupConflict(g, "the group was granted in this entry")
 	}
 	if failed := s.endPending(e, g, outcomeFailed, "lost before it served"); failed != nil {
@@ -137,13 +137,13 @@ func (s *state) startEpoch(e env, g *pb.Group, t *pb.Transition, to string, ttlM
 		s.change(e, Event{Group: g, Transition: failed})
 	}
 	n := clone(g)
-	n.Phase, n.Holder, n.Epoch, n.LastRenew = granted, to, e.index, e.index
+	n.Phase, n.Holder, n.Epoch, n.LastRenew = granted, to, e.Index, e.Index
 	n.TtlMs, n.Nomination, n.Revoked = ttlMs, nomination, false
 	n.LastHolder, n.ReleaseReason, n.ReleasedUnixMs, n.ReleaseDetectMs = "", "", 0, 0
 	n.Transitions++
 	t.Group, t.Number, t.Outcome = n.GetName(), n.GetTransitions(), outcomePending
-	t.From, t.To, t.EpochBefore, t.Epoch = lastHolder(g), to, g.GetEpoch(), e.index
-	t.GrantedUnixMs = e.wall
+	t.From, t.To, t.EpochBefore, t.Epoch = lastHolder(g), to, g.GetEpoch(), e.Index
+	t.GrantedUnixMs = e.Wall
 	switch t.GetKind() {
 	case pb.TransitionKind_TRANSITION_KIND_FAILOVER, pb.TransitionKind_TRANSITION_KIND_FORCED:
 		n.FailoversSinceCalm++
@@ -153,13 +153,13 @@ func (s *state) startEpoch(e env, g *pb.Group, t *pb.Transition, to string, ttlM
 	}
 	s.storeGroup(e, n, t)
 	res := ok()
-	res.Epoch, res.Holder = e.index, to
+	res.Epoch, res.Holder = e.Index, to
 	return res
 }
 
 // renew moves last_renew of each lease that the node still holds. It changes no
 // revision.
-func (s *state) renew(e env, c *pb.RenewBatch) *pb.Result {
+func (s *State) renew(e Env, c *pb.RenewBatch) *pb.Result {
 	if bad := checkNode(c.GetHolder()); bad != nil {
 		return bad
 	}
@@ -174,15 +174,15 @@ func (s *state) renew(e env, c *pb.RenewBatch) *pb.Result {
 			continue
 		}
 		n := clone(g)
-		n.LastRenew = e.index
-		s.put(tableGroups, n.GetName(), n)
-		s.renewed = true
+		n.LastRenew = e.Index
+		s.put(TableGroups, n.GetName(), n)
+		s.Renewed = true
 	}
 	return res
 }
 
 // release ends the holder's own lease.
-func (s *state) release(e env, c *pb.Release) *pb.Result {
+func (s *State) release(e Env, c *pb.Release) *pb.Result {
 	if bad := firstBad(checkGroup(c.GetGroup()), checkNode(c.GetHolder()), checkReason(c.GetReason())); bad != nil {
 		return bad
 	}
@@ -203,13 +203,13 @@ func (s *state) release(e env, c *pb.Release) *pb.Result {
 	n := clone(g)
 	n.Phase, n.Holder, n.LastHolder = vacant, "", g.GetHolder()
 	n.Revoked, n.Nomination = false, 0
-	n.ReleaseReason, n.ReleasedUnixMs, n.ReleaseDetectMs = c.GetReason(), e.wall, c.GetDetectMs()
+	n.ReleaseReason, n.ReleasedUnixMs, n.ReleaseDetectMs = c.GetReason(), e.Wall, c.GetDetectMs()
 	s.storeGroup(e, n, t)
 	return ok()
 }
 
 // revoke lets the lease of an epoch run out.
-func (s *state) revoke(e env, c *pb.Revoke) *pb.Result {
+func (s *State) revoke(e Env, c *pb.Revoke) *pb.Result {
 	if bad := firstBad(checkGroup(c.GetGroup()), checkReason(c.GetReason())); bad != nil {
 		return bad
 	}
@@ -223,13 +223,13 @@ func (s *state) revoke(e env, c *pb.Revoke) *pb.Result {
 		return ok() // Nobody can renew it.
 	}
 	n := clone(g)
-	n.Revoked, n.ReleaseReason, n.ReleasedUnixMs = true, c.GetReason(), e.wall
+	n.Revoked, n.ReleaseReason, n.ReleasedUnixMs = true, c.GetReason(), e.Wall
 	s.storeGroup(e, n, nil)
 	return ok()
 }
 
 // serving says that the promotion succeeded.
-func (s *state) serving(e env, c *pb.Serving) *pb.Result {
+func (s *State) serving(e Env, c *pb.Serving) *pb.Result {
 	if bad := firstBad(checkGroup(c.GetGroup()), checkNode(c.GetHolder()), checkModelText(c.GetModel())); bad != nil {
 		return bad
 	}
@@ -255,7 +255,7 @@ func (s *state) serving(e env, c *pb.Serving) *pb.Result {
 }
 
 // serves notes the model that the promoted instance has answered with.
-func (s *state) serves(e env, c *pb.Serving) {
+func (s *State) serves(e Env, c *pb.Serving) {
 	in := s.instance(c.GetGroup(), c.GetHolder())
 	if in == nil || c.GetModel() == nil || sameModel(in.GetModel(), c.GetModel()) {
 		return

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state
 
 import (
 	"google.golang.org/protobuf/proto"
@@ -29,14 +29,14 @@ func withDefaults(p *pb.GroupPolicy) *pb.GroupPolicy {
 }
 
 // checkNewGroup refuses one group too many.
-func (s *state) checkNewGroup() *pb.Result {
-	if n := s.counts.tables[tableGroups]; n >= hastate.MaxGroups {
+func (s *State) checkNewGroup() *pb.Result {
+	if n := s.Counts.Tables[TableGroups]; n >= hastate.MaxGroups {
 		return overLimit("groups", hastate.MaxGroups, uint64(n)+1)
 	}
 	return nil
 }
 
-func (s *state) configureGroup(e env, c *pb.ConfigureGroup) *pb.Result {
+func (s *State) configureGroup(e Env, c *pb.ConfigureGroup) *pb.Result {
 	if bad := firstBad(checkGroup(c.GetGroup()), checkPolicy(c.GetPolicy())); bad != nil {
 		return bad
 	}
@@ -78,7 +78,7 @@ func (s *state) configureGroup(e env, c *pb.ConfigureGroup) *pb.Result {
 }
 
 // desiredModel completes a reference with the digest from the registry.
-func (s *state) desiredModel(ref *pb.ModelRef) (*pb.ModelRef, *pb.Result) {
+func (s *State) desiredModel(ref *pb.ModelRef) (*pb.ModelRef, *pb.Result) {
 	if ref == nil {
 		return nil, nil
 	}
@@ -99,7 +99,7 @@ func (s *state) desiredModel(ref *pb.ModelRef) (*pb.ModelRef, *pb.Result) {
 	return ref, checkDigest(ref.GetDigest())
 }
 
-func (s *state) pauseGroup(e env, c *pb.PauseGroup) *pb.Result {
+func (s *State) pauseGroup(e Env, c *pb.PauseGroup) *pb.Result {
 	if bad := firstBad(checkGroup(c.GetGroup()), checkReason(c.GetReason())); bad != nil {
 		return bad
 	}
@@ -117,7 +117,7 @@ func (s *state) pauseGroup(e env, c *pb.PauseGroup) *pb.Result {
 }
 
 // resumeGroup ends a pause and acknowledges an anti-flap hold.
-func (s *state) resumeGroup(e env, c *pb.ResumeGroup) *pb.Result {
+func (s *State) resumeGroup(e Env, c *pb.ResumeGroup) *pb.Result {
 	if bad := checkGroup(c.GetGroup()); bad != nil {
 		return bad
 	}
@@ -135,7 +135,7 @@ func (s *state) resumeGroup(e env, c *pb.ResumeGroup) *pb.Result {
 }
 
 // calm resets the count of failovers. A hold stays until it is acknowledged.
-func (s *state) calm(e env, c *pb.Calm) *pb.Result {
+func (s *State) calm(e Env, c *pb.Calm) *pb.Result {
 	if bad := checkGroup(c.GetGroup()); bad != nil {
 		return bad
 	}

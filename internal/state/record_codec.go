@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state
 
 import (
 	"fmt"
@@ -10,14 +10,16 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// encodeRecord is the stored form of a record. Equal records give equal bytes:
+// checksumBytes is the length of the checksum that the state file appends to a record.
+const checksumBytes = 4
+
+// EncodeRecord is the stored form of a record. Equal records give equal bytes:
 // the state hash is made of them.
-func encodeRecord(rec proto.Message) ([]byte, error) {
-	// With room for the checksum that follows it in the file.
-	return appendRecord(make([]byte, 0, proto.Size(rec)+sumBytes), rec)
+func EncodeRecord(rec proto.Message) ([]byte, error) {
+	return appendRecord(make([]byte, 0, proto.Size(rec)+checksumBytes), rec)
 }
 
-// appendRecord is encodeRecord at the end of b.
+// appendRecord is EncodeRecord at the end of b.
 func appendRecord(b []byte, rec proto.Message) ([]byte, error) {
 	b, err := proto.MarshalOptions{Deterministic: true}.MarshalAppend(b, rec)
 	if err != nil {
@@ -26,27 +28,27 @@ func appendRecord(b []byte, rec proto.Message) ([]byte, error) {
 	return b, nil
 }
 
-// decodeRecord reads a record of a table.
-func decodeRecord(t table, b []byte) (proto.Message, error) {
+// DecodeRecord reads a record of a table.
+func DecodeRecord(t Table, b []byte) (proto.Message, error) {
 	var rec proto.Message
 	switch t {
-	case tableSessions:
+	case TableSessions:
 		rec = &pb.Session{}
-	case tableGroups:
+	case TableGroups:
 		rec = &pb.Group{}
-	case tableInstances:
+	case TableInstances:
 		rec = &pb.Instance{}
-	case tableHistory:
+	case TableHistory:
 		rec = &pb.Transition{}
-	case tableModels:
+	case TableModels:
 		rec = &pb.ModelVersion{}
-	case tableAliases:
+	case TableAliases:
 		rec = &pb.ModelAlias{}
-	case tableMembers:
+	case TableMembers:
 		rec = &pb.Member{}
-	case tableRollouts:
+	case TableRollouts:
 		rec = &pb.Rollout{}
-	case tableCluster:
+	case TableCluster:
 		rec = &pb.ClusterRecord{}
 	default:
 		return nil, fmt.Errorf("decode record: no table %d", t)

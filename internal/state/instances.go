@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state
 
 import (
 	"google.golang.org/protobuf/proto"
@@ -28,7 +28,7 @@ func checkInstance(in *pb.Instance) *pb.Result {
 
 // reportInstance writes what a node says of its instance, and makes the group
 // if it is the first of it.
-func (s *state) reportInstance(e env, c *pb.ReportInstance) *pb.Result {
+func (s *State) reportInstance(e Env, c *pb.ReportInstance) *pb.Result {
 	in := c.GetInstance()
 	if bad := checkInstance(in); bad != nil {
 		return bad
@@ -39,7 +39,7 @@ func (s *state) reportInstance(e env, c *pb.ReportInstance) *pb.Result {
 		if proto.Equal(in, cur) {
 			return ok()
 		}
-	} else if n := s.counts.tables[tableInstances]; n >= maxInstances {
+	} else if n := s.Counts.Tables[TableInstances]; n >= maxInstances {
 		return overLimit("instances", maxInstances, uint64(n)+1)
 	}
 	if s.group(in.GetGroup()) == nil {
@@ -53,13 +53,13 @@ func (s *state) reportInstance(e env, c *pb.ReportInstance) *pb.Result {
 }
 
 // storeInstance writes an instance that nobody else refers to.
-func (s *state) storeInstance(e env, in *pb.Instance) {
+func (s *State) storeInstance(e Env, in *pb.Instance) {
 	in.Revision = s.next()
-	s.put(tableInstances, pairKey(in.GetGroup(), in.GetNodeId()), in)
+	s.put(TableInstances, PairKey(in.GetGroup(), in.GetNodeId()), in)
 	s.change(e, Event{Instance: in})
 }
 
-func (s *state) removeInstance(e env, c *pb.RemoveInstance) *pb.Result {
+func (s *State) removeInstance(e Env, c *pb.RemoveInstance) *pb.Result {
 	if bad := firstBad(checkGroup(c.GetGroup()), checkNode(c.GetNodeId())); bad != nil {
 		return bad
 	}
@@ -67,7 +67,7 @@ func (s *state) removeInstance(e env, c *pb.RemoveInstance) *pb.Result {
 	if cur == nil {
 		return notFound("instance of node %q in group %q", c.GetNodeId(), c.GetGroup())
 	}
-	s.del(tableInstances, pairKey(c.GetGroup(), c.GetNodeId()))
+	s.del(TableInstances, PairKey(c.GetGroup(), c.GetNodeId()))
 	s.next()
 	s.change(e, Event{Instance: cur, Removed: true})
 	return ok()

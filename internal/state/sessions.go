@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state
 
 import (
 	"bytes"
@@ -12,7 +12,7 @@ import (
 )
 
 // sessionOps does several operations of one group, all or none.
-func (s *state) sessionOps(e env, c *pb.SessionOps) *pb.Result {
+func (s *State) sessionOps(e Env, c *pb.SessionOps) *pb.Result {
 	ops := c.GetOps()
 	if len(ops) == 0 {
 		return invalid("there is no operation")
@@ -53,7 +53,7 @@ func sessionOpGroup(op *pb.SessionOp) string {
 	return ""
 }
 
-func (s *state) sessionOp(e env, op *pb.SessionOp) (*pb.SessionOpResult, *pb.Result) {
+func (s *State) sessionOp(e Env, op *pb.SessionOp) (*pb.SessionOpResult, *pb.Result) {
 	switch o := op.GetOp().(type) {
 	case *pb.SessionOp_Put:
 		return s.putSession(e, o.Put)
@@ -64,12 +64,12 @@ func (s *state) sessionOp(e env, op *pb.SessionOp) (*pb.SessionOpResult, *pb.Res
 	case *pb.SessionOp_Touch:
 		return s.touchSession(e, o.Touch)
 	}
-	panic(fmt.Sprintf("fsm: session operation %T passed decodeEntry but is not applied", op.GetOp()))
+	panic(fmt.Sprintf("state: session operation %T passed DecodeEntry but is not applied", op.GetOp()))
 }
 
 // checkEpoch refuses a write under an epoch that is not the group's newest, or
 // whose holder has released it. A revoked epoch still counts: its lease runs.
-func (s *state) checkEpoch(group string, epoch uint64) *pb.Result {
+func (s *State) checkEpoch(group string, epoch uint64) *pb.Result {
 	if epoch == 0 {
 		return nil
 	}
@@ -84,7 +84,7 @@ func (s *state) checkEpoch(group string, epoch uint64) *pb.Result {
 }
 
 // valueLimit is the largest session value of a group.
-func (s *state) valueLimit(group string) uint64 {
+func (s *State) valueLimit(group string) uint64 {
 	if n := s.group(group).GetPolicy().GetSessionValueBytes(); n != 0 {
 		return uint64(n)
 	}
@@ -92,7 +92,7 @@ func (s *state) valueLimit(group string) uint64 {
 }
 
 // checkValue bounds the kept bytes of a session and their end offset.
-func (s *state) checkValue(group string, base uint64, n int) *pb.Result {
+func (s *State) checkValue(group string, base uint64, n int) *pb.Result {
 	if limit := s.valueLimit(group); uint64(n) > limit {
 		return overLimit(sessionValueLimitName, limit, uint64(n))
 	}
@@ -103,23 +103,24 @@ func (s *state) checkValue(group string, base uint64, n int) *pb.Result {
 }
 
 // checkRoom refuses one more session than a group may have.
-func (s *state) checkRoom(group string) *pb.Result {
-	n := s.counts.sessions[group]
+func (s *State) checkRoom(group string) *pb.Result {
+	n := s.Counts.Sessions[group]
 	if n >= hastate.MaxSessionsPerGroup {
 		return overLimit("sessions of the group", hastate.MaxSessionsPerGroup, uint64(n)+1)
 	}
-	if groups := len(s.counts.sessions); n == 0 && groups >= hastate.MaxGroups {
+	if groups := len(s.Counts.Sessions); n == 0 && groups >= hastate.MaxGroups {
 		return overLimit("groups with sessions", hastate.MaxGroups, uint64(groups)+1)
 	}
 	return nil
 }
 
-func sessionEnd(x *pb.Session) uint64 { return x.GetBaseOffset() + uint64(len(x.GetValue())) }
+// SessionEnd is the offset behind the last byte of a session.
+func SessionEnd(x *pb.Session) uint64 { return x.GetBaseOffset() + uint64(len(x.GetValue())) }
 
-func (s *state) sessionConflict(group, id, why string) *pb.Result {
+func (s *State) sessionConflict(group, id, why string) *pb.Result {
 	cur := s.session(group, id)
 	r := conflict(group+"/"+id, cur.GetRevision(), why)
-	r.CurrentOffset = sessionEnd(cur)
+	r.CurrentOffset = SessionEnd(cur)
 	return r
 }
 
@@ -136,7 +137,7 @@ func checkSession(x *pb.Session) *pb.Result {
 		checkMap("labels", x.GetLabels(), hastate.MaxTextBytes))
 }
 
-func (s *state) putSession(e env, c *pb.PutRequest) (*pb.SessionOpResult, *pb.Result) {
+func (s *State) putSession(e Env, c *pb.PutRequest) (*pb.SessionOpResult, *pb.Result) {
 	x := c.GetSession()
 	if bad := checkSession(x); bad != nil {
 		return nil, bad
@@ -160,12 +161,12 @@ func (s *state) putSession(e env, c *pb.PutRequest) (*pb.SessionOpResult, *pb.Re
 		}
 	}
 	s.storeSession(e, x, cur)
-	return &pb.SessionOpResult{Revision: x.GetRevision(), EndOffset: sessionEnd(x)}, nil
+	return &pb.SessionOpResult{Revision: x.GetRevision(), EndOffset: SessionEnd(x)}, nil
 }
 
 // storeSession writes next, which nobody else refers to, in place of cur, which is the zero
-// head if there was none.
-func (s *state) storeSession(e env, next *pb.Session, cur head) {
+// stamp if there was none.
+func (s *State) storeSession(e Env, next *pb.Session, cur stamp) {
 	next.Revision = s.next()
 	next.CreateRevision = next.Revision
 	if cur.created != 0 {
@@ -173,14 +174,14 @@ func (s *state) storeSession(e env, next *pb.Session, cur head) {
 	}
 	next.WrittenAgeMs = 0 // Not what a writer has sent.
 	if next.GetTtlMs() != 0 {
-		next.WrittenAgeMs = s.age
+		next.WrittenAgeMs = s.Age
 	}
-	s.put(tableSessions, s.sessionKey(next.GetGroup(), next.GetId()), next)
+	s.put(TableSessions, s.sessionKey(next.GetGroup(), next.GetId()), next)
 	s.change(e, Event{Session: &pb.SessionEvent{Revision: next.GetRevision(), Session: next}})
 }
 
-// remake copies a session but for its value.
-func remake(x *pb.Session, value []byte) *pb.Session {
+// Remake copies a session but for its value.
+func Remake(x *pb.Session, value []byte) *pb.Session {
 	return &pb.Session{
 		Group: x.GetGroup(), Id: x.GetId(), Owner: x.GetOwner(), Value: value, BaseOffset: x.GetBaseOffset(),
 		ModelDigest: x.GetModelDigest(), Adapter: x.GetAdapter(), Pointers: x.GetPointers(), Labels: x.GetLabels(),
@@ -191,7 +192,7 @@ func remake(x *pb.Session, value []byte) *pb.Session {
 // inPlace reports whether data is in the kept stream at offset already.
 func inPlace(cur *pb.Session, offset uint64, data []byte) bool {
 	base := cur.GetBaseOffset()
-	if cur == nil || offset < base || offset+uint64(len(data)) > sessionEnd(cur) {
+	if cur == nil || offset < base || offset+uint64(len(data)) > SessionEnd(cur) {
 		return false
 	}
 	at := offset - base
@@ -216,12 +217,12 @@ func checkAppend(c *pb.AppendRequest) *pb.Result {
 	return nil
 }
 
-func (s *state) appendSession(e env, c *pb.AppendRequest) (*pb.SessionOpResult, *pb.Result) {
+func (s *State) appendSession(e Env, c *pb.AppendRequest) (*pb.SessionOpResult, *pb.Result) {
 	if bad := firstBad(checkAppend(c), s.checkEpoch(c.GetGroup(), c.GetEpoch())); bad != nil {
 		return nil, bad
 	}
 	cur := s.session(c.GetGroup(), c.GetId())
-	end := sessionEnd(cur)
+	end := SessionEnd(cur)
 	if c.GetOffset() != end || (cur != nil && len(c.GetData()) == 0 && c.GetTrimBefore() <= cur.GetBaseOffset()) {
 		if !inPlace(cur, c.GetOffset(), c.GetData()) {
 			return nil, s.sessionConflict(c.GetGroup(), c.GetId(), "the offset is not the end of the stream")
@@ -240,12 +241,12 @@ func (s *state) appendSession(e env, c *pb.AppendRequest) (*pb.SessionOpResult, 
 		}
 	}
 	next := s.appended(c, cur, trim, kept)
-	s.storeSession(e, next, headOf(cur))
-	return &pb.SessionOpResult{Revision: next.GetRevision(), EndOffset: sessionEnd(next)}, nil
+	s.storeSession(e, next, stampOf(cur))
+	return &pb.SessionOpResult{Revision: next.GetRevision(), EndOffset: SessionEnd(next)}, nil
 }
 
 // appended is the session after the append, with the kept bytes from trim on.
-func (s *state) appended(c *pb.AppendRequest, cur *pb.Session, trim uint64, kept int) *pb.Session {
+func (s *State) appended(c *pb.AppendRequest, cur *pb.Session, trim uint64, kept int) *pb.Session {
 	value, data := cur.GetValue(), c.GetData()
 	head := int(min(trim-cur.GetBaseOffset(), uint64(len(value))))
 	value = value[head:]
@@ -258,7 +259,7 @@ func (s *state) appended(c *pb.AppendRequest, cur *pb.Session, trim uint64, kept
 	value = append(value, data...)
 	next := &pb.Session{Group: c.GetGroup(), Id: c.GetId(), TtlMs: c.GetTtlMs()}
 	if cur != nil {
-		next = remake(cur, nil)
+		next = Remake(cur, nil)
 	}
 	next.Value, next.BaseOffset = value, trim
 	if c.GetOwner() != "" {
@@ -268,7 +269,7 @@ func (s *state) appended(c *pb.AppendRequest, cur *pb.Session, trim uint64, kept
 	return next
 }
 
-func (s *state) deleteSession(e env, c *pb.DeleteRequest) (*pb.SessionOpResult, *pb.Result) {
+func (s *State) deleteSession(e Env, c *pb.DeleteRequest) (*pb.SessionOpResult, *pb.Result) {
 	if bad := firstBad(checkName("session id", c.GetId(), hastate.MaxSessionIDBytes), s.checkEpoch(c.GetGroup(), c.GetEpoch())); bad != nil {
 		return nil, bad
 	}
@@ -283,14 +284,14 @@ func (s *state) deleteSession(e env, c *pb.DeleteRequest) (*pb.SessionOpResult, 
 	return &pb.SessionOpResult{Deleted: true}, nil
 }
 
-func (s *state) removeSession(e env, group, id string, expired bool) {
-	s.del(tableSessions, s.sessionKey(group, id))
+func (s *State) removeSession(e Env, group, id string, expired bool) {
+	s.del(TableSessions, s.sessionKey(group, id))
 	s.change(e, Event{Session: &pb.SessionEvent{
 		Revision: s.next(), Session: &pb.Session{Group: group, Id: id}, Deleted: true, Expired: expired,
 	}})
 }
 
-func (s *state) touchSession(e env, c *pb.TouchRequest) (*pb.SessionOpResult, *pb.Result) {
+func (s *State) touchSession(e Env, c *pb.TouchRequest) (*pb.SessionOpResult, *pb.Result) {
 	if bad := firstBad(checkName("session id", c.GetId(), hastate.MaxSessionIDBytes), s.checkEpoch(c.GetGroup(), c.GetEpoch())); bad != nil {
 		return nil, bad
 	}
@@ -298,18 +299,18 @@ func (s *state) touchSession(e env, c *pb.TouchRequest) (*pb.SessionOpResult, *p
 	if cur == nil {
 		return nil, notFound("session %q of group %q", c.GetId(), c.GetGroup())
 	}
-	next := remake(cur, cur.GetValue())
+	next := Remake(cur, cur.GetValue())
 	if c.GetTtlMs() != 0 {
 		next.TtlMs = c.GetTtlMs()
 	}
-	s.storeSession(e, next, headOf(cur))
-	return &pb.SessionOpResult{Revision: next.GetRevision(), EndOffset: sessionEnd(next)}, nil
+	s.storeSession(e, next, stampOf(cur))
+	return &pb.SessionOpResult{Revision: next.GetRevision(), EndOffset: SessionEnd(next)}, nil
 }
 
 // expire removes what was idle, if it has not changed since.
-func (s *state) expire(e env, c *pb.Expire) *pb.Result {
-	if n := max(len(c.GetSessions()), len(c.GetClients())); n > maxExpire {
-		return overLimit("items of an expiry", maxExpire, uint64(n))
+func (s *State) expire(e Env, c *pb.Expire) *pb.Result {
+	if n := max(len(c.GetSessions()), len(c.GetClients())); n > MaxExpire {
+		return overLimit("items of an expiry", MaxExpire, uint64(n))
 	}
 	for _, it := range c.GetSessions() {
 		if cur, exists := s.head(it.GetGroup(), it.GetId()); exists && cur.revision == it.GetIfRevision() {
@@ -317,7 +318,7 @@ func (s *state) expire(e env, c *pb.Expire) *pb.Result {
 		}
 	}
 	for _, it := range c.GetClients() {
-		if w := s.clients[it.GetClient()]; w != nil && w.highestSeq == it.GetIfSeq() {
+		if w := s.Clients[it.GetClient()]; w != nil && w.HighestSeq == it.GetIfSeq() {
 			s.forget(e, w)
 		}
 	}

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state
 
 import (
 	"strings"
@@ -18,8 +18,8 @@ const (
 	maxInstances = 16_384
 	maxMembers   = 1_024
 	maxAliases   = hastate.MaxModelVersions
-	// maxExpire bounds each list of one Expire.
-	maxExpire = 1000
+	// MaxExpire bounds each list of one Expire.
+	MaxExpire = 1000
 )
 
 // Defaults of a group's policy.

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state
 
 import (
 	"math"
@@ -21,17 +21,17 @@ const (
 	MaxAuditFieldBytes = 256
 )
 
-// lastAuditKey is the key in tableCluster of the newest entry's number.
+// lastAuditKey is the key in TableCluster of the newest entry's number.
 const lastAuditKey = "last-audit"
 
-// auditKey sorts audit entries newest first.
-func auditKey(number uint64) string { return numberKey("audit", math.MaxUint64-number) }
+// AuditKey sorts audit entries newest first.
+func AuditKey(number uint64) string { return NumberKey("audit", math.MaxUint64-number) }
 
-func (s *state) appendAudit(e env, entries []*pb.AuditEntry) *pb.Result {
+func (s *State) appendAudit(e Env, entries []*pb.AuditEntry) *pb.Result {
 	if len(entries) > MaxAuditBatch {
 		return overLimit("audit entries in one command", MaxAuditBatch, uint64(len(entries)))
 	}
-	last, _ := s.get(tableCluster, lastAuditKey).(*pb.ClusterRecord)
+	last, _ := s.get(TableCluster, lastAuditKey).(*pb.ClusterRecord)
 	number := last.GetLastAudit()
 	for _, in := range entries {
 		number++
@@ -41,14 +41,14 @@ func (s *state) appendAudit(e env, entries []*pb.AuditEntry) *pb.Result {
 			Action: auditText(in.GetAction()), Target: auditText(in.GetTarget()), Outcome: auditText(in.GetOutcome()),
 		}
 		if entry.GetUnixMs() == 0 {
-			entry.UnixMs = e.wall
+			entry.UnixMs = e.Wall
 		}
-		s.put(tableCluster, auditKey(number), &pb.ClusterRecord{Kind: &pb.ClusterRecord_Audit{Audit: entry}})
+		s.put(TableCluster, AuditKey(number), &pb.ClusterRecord{Kind: &pb.ClusterRecord_Audit{Audit: entry}})
 		if number > MaxAuditEntries {
-			s.del(tableCluster, auditKey(number-MaxAuditEntries))
+			s.del(TableCluster, AuditKey(number-MaxAuditEntries))
 		}
 	}
-	s.put(tableCluster, lastAuditKey, &pb.ClusterRecord{Kind: &pb.ClusterRecord_LastAudit{LastAudit: number}})
+	s.put(TableCluster, lastAuditKey, &pb.ClusterRecord{Kind: &pb.ClusterRecord_LastAudit{LastAudit: number}})
 	return ok()
 }
 

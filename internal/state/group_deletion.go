@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state
 
 import (
 	"github.com/hastate/hastate"
@@ -11,7 +11,7 @@ import (
 // last epoch any more is what the proposer has seen: as in a Grant, a renewal or a grant
 // that came in between wins. The group may come back, and its epochs go on growing
 // then, since they are log indexes.
-func (s *state) deleteGroup(e env, c *pb.DeleteGroup) *pb.Result {
+func (s *State) deleteGroup(e Env, c *pb.DeleteGroup) *pb.Result {
 	if bad := checkGroup(c.GetGroup()); bad != nil {
 		return bad
 	}
@@ -23,20 +23,20 @@ func (s *state) deleteGroup(e env, c *pb.DeleteGroup) *pb.Result {
 		return groupConflict(g, "the group has another epoch")
 	case g.GetLastRenew() != c.GetIfLastRenew():
 		return groupConflict(g, "the lease was renewed")
-	case e.index <= g.GetEpoch():
+	case e.Index <= g.GetEpoch():
 		// Made anew and granted in the same entry it would have one epoch with two holders.
 		return groupConflict(g, "the group was granted in this entry")
-	case s.counts.instances[g.GetName()] > 0:
+	case s.Counts.instances[g.GetName()] > 0:
 		return precondition("group " + g.GetName() + " has instances")
-	case s.counts.sessions[g.GetName()] > 0:
+	case s.Counts.Sessions[g.GetName()] > 0:
 		return precondition("group " + g.GetName() + " has sessions")
 	case moves(s.rollout(g.GetName())):
 		return precondition("a rollout of group " + g.GetName() + " is under way")
 	}
-	s.del(tableGroups, g.GetName())
-	s.del(tableRollouts, g.GetName())
+	s.del(TableGroups, g.GetName())
+	s.del(TableRollouts, g.GetName())
 	for n, kept := g.GetTransitions(), 0; n > 0 && kept < hastate.MaxHistory; n, kept = n-1, kept+1 {
-		s.del(tableHistory, numberKey(g.GetName(), n))
+		s.del(TableHistory, NumberKey(g.GetName(), n))
 	}
 	last := clone(g)
 	if g.GetHolder() != "" {

@@ -1,19 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state
 
 import (
 	"github.com/hastate/hastate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-func (s *state) model(name, version string) *pb.ModelVersion {
-	r, _ := s.get(tableModels, pairKey(name, version)).(*pb.ModelVersion)
+func (s *State) model(name, version string) *pb.ModelVersion {
+	r, _ := s.get(TableModels, PairKey(name, version)).(*pb.ModelVersion)
 	return r
 }
 
-func (s *state) alias(name, alias string) *pb.ModelAlias {
-	r, _ := s.get(tableAliases, pairKey(name, alias)).(*pb.ModelAlias)
+func (s *State) alias(name, alias string) *pb.ModelAlias {
+	r, _ := s.get(TableAliases, PairKey(name, alias)).(*pb.ModelAlias)
 	return r
 }
 
@@ -22,7 +22,7 @@ func sameModel(a, b *pb.ModelRef) bool {
 }
 
 // registerModel adds a version. Versions are immutable.
-func (s *state) registerModel(e env, c *pb.RegisterModel) *pb.Result {
+func (s *State) registerModel(e Env, c *pb.RegisterModel) *pb.Result {
 	m := c.GetModel()
 	if m == nil {
 		return invalid("model is missing")
@@ -49,27 +49,27 @@ func (s *state) registerModel(e env, c *pb.RegisterModel) *pb.Result {
 			Message: "version " + ref.GetVersion() + " of model " + ref.GetName() + " is registered with digest " + cur.GetRef().GetDigest(),
 		}
 	}
-	if n := s.counts.tables[tableModels]; n >= hastate.MaxModelVersions {
+	if n := s.Counts.Tables[TableModels]; n >= hastate.MaxModelVersions {
 		return overLimit("model versions", hastate.MaxModelVersions, uint64(n)+1)
 	}
-	m.Revision, m.CreatedUnixMs, m.RetiredUnixMs = s.next(), e.wall, 0
-	s.put(tableModels, pairKey(ref.GetName(), ref.GetVersion()), m)
+	m.Revision, m.CreatedUnixMs, m.RetiredUnixMs = s.next(), e.Wall, 0
+	s.put(TableModels, PairKey(ref.GetName(), ref.GetVersion()), m)
 	s.change(e, Event{Model: m})
 	return ok()
 }
 
 // unretire brings a version that is registered again back into use.
-func (s *state) unretire(e env, cur *pb.ModelVersion) *pb.Result {
+func (s *State) unretire(e Env, cur *pb.ModelVersion) *pb.Result {
 	if cur.GetRetiredUnixMs() == 0 {
 		return ok()
 	}
 	return s.setRetired(e, cur, 0)
 }
 
-func (s *state) setRetired(e env, cur *pb.ModelVersion, wall int64) *pb.Result {
+func (s *State) setRetired(e Env, cur *pb.ModelVersion, wall int64) *pb.Result {
 	n := clone(cur)
 	n.Revision, n.RetiredUnixMs = s.next(), wall
-	s.put(tableModels, pairKey(n.GetRef().GetName(), n.GetRef().GetVersion()), n)
+	s.put(TableModels, PairKey(n.GetRef().GetName(), n.GetRef().GetVersion()), n)
 	s.change(e, Event{Model: n})
 	return ok()
 }
@@ -81,7 +81,7 @@ func retired(ref *pb.ModelRef) *pb.Result {
 
 // retireModel keeps a version from being referred to anew. What refers to it already goes
 // on: the state is not searched for it.
-func (s *state) retireModel(e env, c *pb.RetireModel) *pb.Result {
+func (s *State) retireModel(e Env, c *pb.RetireModel) *pb.Result {
 	if bad := checkModelRef(&pb.ModelRef{Name: c.GetName(), Version: c.GetVersion()}); bad != nil {
 		return bad
 	}
@@ -92,10 +92,10 @@ func (s *state) retireModel(e env, c *pb.RetireModel) *pb.Result {
 	case cur.GetRetiredUnixMs() != 0:
 		return ok()
 	}
-	return s.setRetired(e, cur, max(e.wall, 1))
+	return s.setRetired(e, cur, max(e.Wall, 1))
 }
 
-func (s *state) setModelAlias(e env, c *pb.SetModelAlias) *pb.Result {
+func (s *State) setModelAlias(e Env, c *pb.SetModelAlias) *pb.Result {
 	if bad := firstBad(
 		checkName("model name", c.GetName(), hastate.MaxNameBytes),
 		checkName("alias", c.GetAlias(), hastate.MaxNameBytes),
@@ -115,16 +115,16 @@ func (s *state) setModelAlias(e env, c *pb.SetModelAlias) *pb.Result {
 	case cur != nil && cur.GetVersion() == c.GetVersion():
 		return ok()
 	}
-	if n := s.counts.tables[tableAliases]; cur == nil && n >= maxAliases {
+	if n := s.Counts.Tables[TableAliases]; cur == nil && n >= maxAliases {
 		return overLimit("model aliases", maxAliases, uint64(n)+1)
 	}
 	a := &pb.ModelAlias{Name: c.GetName(), Alias: c.GetAlias(), Version: c.GetVersion(), Revision: s.next()}
-	s.put(tableAliases, pairKey(a.GetName(), a.GetAlias()), a)
+	s.put(TableAliases, PairKey(a.GetName(), a.GetAlias()), a)
 	s.change(e, Event{Alias: a})
 	return ok()
 }
 
-func (s *state) deleteModelAlias(e env, c *pb.DeleteModelAlias) *pb.Result {
+func (s *State) deleteModelAlias(e Env, c *pb.DeleteModelAlias) *pb.Result {
 	if bad := firstBad(
 		checkName("model name", c.GetName(), hastate.MaxNameBytes),
 		checkName("alias", c.GetAlias(), hastate.MaxNameBytes)); bad != nil {
@@ -134,7 +134,7 @@ func (s *state) deleteModelAlias(e env, c *pb.DeleteModelAlias) *pb.Result {
 	if cur == nil {
 		return notFound("alias %q of model %q", c.GetAlias(), c.GetName())
 	}
-	s.del(tableAliases, pairKey(c.GetName(), c.GetAlias()))
+	s.del(TableAliases, PairKey(c.GetName(), c.GetAlias()))
 	s.next()
 	s.change(e, Event{Alias: cur, Removed: true})
 	return ok()

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state
 
 import (
 	"slices"
@@ -14,31 +14,31 @@ import (
 // them all, which none of their clocks does. Records say how old the state was when
 // they were last written.
 const (
-	// ageStepMillis is the most that one Age adds.
-	ageStepMillis = 10_000
+	// AgeStepMillis is the most that one Age adds.
+	AgeStepMillis = 10_000
 	// evictMillis is how long a writer has been idle before it may have to make room
 	// for another one: longer than anybody waits for an answer.
 	evictMillis = 5 * 60_000
 )
 
-// idleMillis is a lower bound of how long ago something was written. The step that
+// IdleMillis is a lower bound of how long ago something was written. The step that
 // was under way then may have begun before the write, so it does not count.
-func idleMillis(age, written uint64) uint64 {
-	if age < written+ageStepMillis {
+func IdleMillis(age, written uint64) uint64 {
+	if age < written+AgeStepMillis {
 		return 0
 	}
-	return age - written - ageStepMillis
+	return age - written - AgeStepMillis
 }
 
-func (s *state) moveAge(c *pb.Age) *pb.Result {
-	if c.GetAddMs() > ageStepMillis {
-		return overLimit("milliseconds of a step of the age", ageStepMillis, c.GetAddMs())
+func (s *State) moveAge(c *pb.Age) *pb.Result {
+	if c.GetAddMs() > AgeStepMillis {
+		return overLimit("milliseconds of a step of the age", AgeStepMillis, c.GetAddMs())
 	}
-	if c.GetIfMs() != s.age {
-		return conflict("age", s.revision, "the age is another one")
+	if c.GetIfMs() != s.Age {
+		return conflict("age", s.Revision, "the age is another one")
 	}
-	s.age += c.GetAddMs()
-	s.aged = true
+	s.Age += c.GetAddMs()
+	s.Aged = true
 	return ok()
 }
 
@@ -55,19 +55,19 @@ type idlers struct {
 }
 
 // makeRoom forgets the writer that has been idle for longest if there are too many.
-func (s *state) makeRoom(e env) *pb.Result {
-	n := len(s.clients)
+func (s *State) makeRoom(e Env) *pb.Result {
+	n := len(s.Clients)
 	if n < hastate.MaxClients {
 		return nil
 	}
-	for len(s.idlers.list) > 0 || s.age >= s.idlers.again {
+	for len(s.idlers.list) > 0 || s.Age >= s.idlers.again {
 		if len(s.idlers.list) == 0 {
 			s.findIdlers() // It puts again above the age.
 			continue
 		}
 		it := s.idlers.list[0]
 		s.idlers.list = s.idlers.list[1:]
-		if w := s.clients[it.number]; w != nil && w.usedAge == it.used {
+		if w := s.Clients[it.number]; w != nil && w.UsedAge == it.used {
 			s.forget(e, w)
 			return nil
 		}
@@ -75,13 +75,13 @@ func (s *state) makeRoom(e env) *pb.Result {
 	return overLimit("clients", hastate.MaxClients, uint64(n)+1)
 }
 
-func (s *state) findIdlers() {
-	found := idlers{again: s.age + ageStepMillis + evictMillis}
-	for n, w := range s.clients {
-		if idleMillis(s.age, w.usedAge) >= evictMillis {
-			found.list = append(found.list, idler{n, w.usedAge})
+func (s *State) findIdlers() {
+	found := idlers{again: s.Age + AgeStepMillis + evictMillis}
+	for n, w := range s.Clients {
+		if IdleMillis(s.Age, w.UsedAge) >= evictMillis {
+			found.list = append(found.list, idler{n, w.UsedAge})
 		} else {
-			found.again = min(found.again, w.usedAge+ageStepMillis+evictMillis)
+			found.again = min(found.again, w.UsedAge+AgeStepMillis+evictMillis)
 		}
 	}
 	slices.SortFunc(found.list, func(a, b idler) int {

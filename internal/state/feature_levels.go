@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state
 
 import (
 	"slices"
@@ -30,19 +30,9 @@ var addedAtLevel = [feature.Highest + 1][]string{
 	},
 }
 
-// CheckCommand is the package's CheckCommand that also refuses, with hastate.ErrPrecondition, a
-// command above the cluster's feature level. A proposer calls it before appending to the log.
-func (m *Machine) CheckCommand(cmd *pb.Command) error {
-	if err := CheckCommand(cmd); err != nil {
-		return err
-	}
-	level, field := requiredLevel(cmd)
-	return feature.Require(m.FeatureLevel(), level, field)
-}
-
-// requiredLevel returns the feature level that a cluster needs before cmd may be appended to its
+// RequiredLevel returns the feature level that a cluster needs before cmd may be appended to its
 // log, and the name of the field or enum value that needs it (empty at feature.Level1).
-func requiredLevel(cmd *pb.Command) (level uint32, field string) {
+func RequiredLevel(cmd *pb.Command) (level uint32, field string) {
 	need := requirement{level: feature.Level1}
 	if cmd.GetSessions() == nil { // Session writes are the hot path. A test checks that they have nothing new.
 		need.message(cmd.ProtoReflect())

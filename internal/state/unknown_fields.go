@@ -1,10 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state
 
 import (
-	"sync"
-
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
@@ -52,7 +50,7 @@ func known(m protoreflect.Message) bool {
 	if len(m.GetUnknown()) > 0 {
 		return false
 	}
-	for _, field := range tellingFields(m.Descriptor()) {
+	for _, field := range tellingFields[m.Descriptor()] {
 		if m.Has(field) && !knownIn(field, m.Get(field)) {
 			return false
 		}
@@ -88,16 +86,17 @@ func knownValue(field protoreflect.FieldDescriptor, value protoreflect.Value) bo
 	return known(value.Message())
 }
 
-// fieldsOf has the fields that hold messages or enums, by the descriptor of their message: every
-// command is looked through, by its proposer and by every node.
-var fieldsOf sync.Map // protoreflect.MessageDescriptor -> []protoreflect.FieldDescriptor
+// tellingFields has, for each message that a command can contain, the fields that hold messages or
+// enums: every command is looked through, by its proposer and by every node.
+var tellingFields = fieldTable{}.with(pb.File_hastate_v1_log_proto.Messages().ByName("Command"))
 
-func tellingFields(d protoreflect.MessageDescriptor) []protoreflect.FieldDescriptor {
-	if known, there := fieldsOf.Load(d); there {
-		fields, _ := known.([]protoreflect.FieldDescriptor)
-		return fields
+type fieldTable map[protoreflect.MessageDescriptor][]protoreflect.FieldDescriptor
+
+func (t fieldTable) with(d protoreflect.MessageDescriptor) fieldTable {
+	if _, seen := t[d]; seen {
+		return t
 	}
-	var fields []protoreflect.FieldDescriptor
+	t[d] = nil
 	for i := range d.Fields().Len() {
 		f := d.Fields().Get(i)
 		value := f
@@ -105,9 +104,11 @@ func tellingFields(d protoreflect.MessageDescriptor) []protoreflect.FieldDescrip
 			value = f.MapValue()
 		}
 		if value.Message() != nil || value.Enum() != nil {
-			fields = append(fields, f)
+			t[d] = append(t[d], f)
+		}
+		if value.Message() != nil {
+			t.with(value.Message())
 		}
 	}
-	fieldsOf.Store(d, fields)
-	return fields
+	return t
 }

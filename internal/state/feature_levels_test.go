@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state
 
 import (
 	"os"
@@ -63,7 +63,7 @@ func TestSessionWritesNeedNoLevel(t *testing.T) {
 	}
 	for _, name := range slices.Concat(addedAtLevel[:]...) {
 		if schema[name] {
-			t.Errorf("%s can be part of a session write, which requiredLevel does not inspect", name)
+			t.Errorf("%s can be part of a session write, which RequiredLevel does not inspect", name)
 		}
 	}
 }
@@ -72,16 +72,20 @@ func TestRequiredLevel_FindsNestedFields(t *testing.T) {
 	saved := addedAtLevel
 	defer func() { addedAtLevel = saved }()
 	addedAtLevel[feature.Level2] = []string{"RenewBatch.Item.epoch", "MEMBER_ROLE_VOTER"}
+	renew := func(items ...*pb.RenewBatch_Item) *pb.Command {
+		return &pb.Command{Op: &pb.Command_Renew{Renew: &pb.RenewBatch{Items: items}}}
+	}
+	voter := &pb.SetMember{Member: &pb.Member{Role: pb.MemberRole_MEMBER_ROLE_VOTER}}
 	for _, c := range []struct {
 		cmd   *pb.Command
 		level uint32
 		field string
 	}{
-		{renew("n1", renewal("g", 0)), 1, ""},
-		{renew("n1", renewal("g", 0), renewal("h", 5)), 2, "epoch"},
-		{setMember("n1"), 2, "MEMBER_ROLE_VOTER"},
+		{renew(&pb.RenewBatch_Item{}), 1, ""},
+		{renew(&pb.RenewBatch_Item{}, &pb.RenewBatch_Item{Epoch: 5}), 2, "epoch"},
+		{&pb.Command{Op: &pb.Command_SetMember{SetMember: voter}}, 2, "MEMBER_ROLE_VOTER"},
 	} {
-		if level, field := requiredLevel(c.cmd); level != c.level || field != c.field {
+		if level, field := RequiredLevel(c.cmd); level != c.level || field != c.field {
 			t.Errorf("%v needs level %d for %q", c.cmd, level, field)
 		}
 	}

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state
 
 import (
 	"errors"
@@ -39,10 +39,10 @@ func hasOps(cmd *pb.Command) bool {
 	return cmd.GetOp() != nil
 }
 
-// decodeEntry reads the payload of a log entry. It refuses what it would not
-// apply completely: going on without it would silently make this node's state
+// DecodeEntry reads the payload of a log entry. It refuses what it would not
+// Apply completely: going on without it would silently make this node's state
 // another one than that of the others. The entry is good until d is reset.
-func decodeEntry(d *wire.Decoder, data []byte) (*pb.Entry, error) {
+func DecodeEntry(d *wire.Decoder, data []byte) (*pb.Entry, error) {
 	entry := &pb.Entry{}
 	if err := d.Entry(data, entry); err != nil {
 		return nil, fmt.Errorf("decode entry: %w", err)
@@ -61,14 +61,14 @@ func decodeEntry(d *wire.Decoder, data []byte) (*pb.Entry, error) {
 	return entry, nil
 }
 
-// apply runs one command. It takes over cmd: parts of it become records, but none that wire.Decoder uses again. The
+// Apply runs one command. It takes over cmd: parts of it become records, but none that wire.Decoder uses again. The
 // Result depends on the state before and on the arguments alone.
-func (s *state) apply(e env, cmd *pb.Command) *pb.Result {
+func (s *State) Apply(e Env, cmd *pb.Command) *pb.Result {
 	id := cmd.GetRequest()
 	if id != nil {
 		if answer := s.recall(id); answer != nil {
 			if answer.GetIndex() == 0 {
-				answer.Revision, answer.Index = s.revision, e.index
+				answer.Revision, answer.Index = s.Revision, e.Index
 			}
 			return answer
 		}
@@ -80,15 +80,15 @@ func (s *state) apply(e env, cmd *pb.Command) *pb.Result {
 	} else {
 		s.discard()
 	}
-	res.Revision, res.Index = s.revision, e.index
+	res.Revision, res.Index = s.Revision, e.Index
 	if id != nil {
 		s.remember(id, res)
 	}
 	return res
 }
 
-// run dispatches. decodeEntry has refused unknown operations.
-func (s *state) run(e env, cmd *pb.Command) *pb.Result {
+// run dispatches. DecodeEntry has refused unknown operations.
+func (s *State) run(e Env, cmd *pb.Command) *pb.Result {
 	switch op := cmd.GetOp().(type) {
 	case *pb.Command_Sessions:
 		return s.sessionOps(e, op.Sessions)
@@ -114,7 +114,7 @@ func (s *state) run(e env, cmd *pb.Command) *pb.Result {
 	return s.runRegistry(e, cmd)
 }
 
-func (s *state) runRegistry(e env, cmd *pb.Command) *pb.Result {
+func (s *State) runRegistry(e Env, cmd *pb.Command) *pb.Result {
 	switch op := cmd.GetOp().(type) {
 	case *pb.Command_ConfigureGroup:
 		return s.configureGroup(e, op.ConfigureGroup)
@@ -156,11 +156,11 @@ func (s *state) runRegistry(e env, cmd *pb.Command) *pb.Result {
 	return s.runSettings(e, cmd)
 }
 
-func (s *state) runSettings(e env, cmd *pb.Command) *pb.Result {
+func (s *State) runSettings(e Env, cmd *pb.Command) *pb.Result {
 	if raise := cmd.GetRaiseFeatureLevel(); raise != nil {
 		return s.raiseFeatureLevel(raise.GetLevel())
 	}
-	if err := feature.Require(featureLevel(s.settings), feature.Level2, "this command"); err != nil {
+	if err := feature.Require(FeatureLevel(s.Settings), feature.Level2, "this command"); err != nil {
 		return &pb.Result{Code: pb.ResultCode_RESULT_CODE_PRECONDITION, Message: err.Error()}
 	}
 	switch op := cmd.GetOp().(type) {
@@ -173,9 +173,9 @@ func (s *state) runSettings(e env, cmd *pb.Command) *pb.Result {
 	case *pb.Command_AppendAudit:
 		return s.appendAudit(e, op.AppendAudit.GetEntries())
 	case *pb.Command_EraseDeleted:
-		return s.updateSettings(func(c *pb.ClusterSettings) { c.EraseBefore = e.index })
+		return s.updateSettings(func(c *pb.ClusterSettings) { c.EraseBefore = e.Index })
 	}
-	panic(fmt.Sprintf("fsm: command %T passed decodeEntry but is not applied", cmd.GetOp()))
+	panic(fmt.Sprintf("state: command %T passed DecodeEntry but is not applied", cmd.GetOp()))
 }
 
 func ok() *pb.Result { return &pb.Result{Code: pb.ResultCode_RESULT_CODE_OK} }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state
 
 import (
 	"errors"
@@ -39,7 +39,7 @@ func TestKnown_EveryPlace(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _, err := decodeEntry(new(wire.Decoder), data); !errors.Is(err, errUnknownCommand) {
+			if _, err := DecodeEntry(new(wire.Decoder), data); !errors.Is(err, errUnknownCommand) {
 				t.Errorf("an unknown field of %s in the log is passed over: %v", m.Descriptor().FullName(), err)
 			}
 		})
