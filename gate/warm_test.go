@@ -168,3 +168,11 @@ func TestWarming_RefusedByStandbyThatIsNotReady(t *testing.T) {
 		t.Errorf("got %s with %v, and the model server got %d requests", res.Status, res.Header, len(w.received))
 	}
 }
+
+func TestWarming_ClientCannotReachStandby(t *testing.T) {
+	w := newWarmedWorld(t)
+	res, _ := ask(t, w.standby, http.MethodPost, "/v1/embeddings", "{}", headerWarming, "1", headerGroup, "default")
+	if res.StatusCode != http.StatusUnauthorized || w.warmed.Load() != 0 {
+		t.Errorf("got %s, want the primary's 401", res.Status)
+	}
+}
