@@ -42,7 +42,7 @@ var leaseMutants = []Mutant{
 		Name: "grant-without-compare",
 		What: "A Grant is applied without its compare-and-set: one that was decided on an older state takes the lease from whoever was granted or has renewed meanwhile.",
 		Changes: []Change{{
-			File: "fsm/leases.go",
+			File: "internal/state/leases.go",
 			Old: `	case g.GetEpoch() != c.GetIfEpoch():
 		return groupConflict(g, "the group has another epoch")
 	case g.GetLastRenew() != c.GetIfLastRenew():
@@ -226,7 +226,7 @@ var fencingMutants = []Mutant{{
 	Name: "stale-epoch-accepted",
 	What: "A session write under an older epoch is applied: a former primary that does not know better changes what the new one relies on.",
 	Changes: []Change{{
-		File: "fsm/sessions.go",
+		File: "internal/state/sessions.go",
 		Old: `	case g.GetEpoch() != epoch:
 		return fenced(g, "the epoch is not the newest of the group")
 `,

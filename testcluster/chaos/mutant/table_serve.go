@@ -37,7 +37,7 @@ var readMutants = []Mutant{
 		Name: "cas-ignores-revision",
 		What: "A put with if_revision is applied whatever the revision: of two writers that saw the same, both win.",
 		Changes: []Change{{
-			File: "fsm/sessions.go",
+			File: "internal/state/sessions.go",
 			Old: `	case c.GetIfRevision() != 0 && cur.revision != c.GetIfRevision():
 		return nil, s.sessionConflict(x.GetGroup(),`,
 			New: `	case c.GetIfRevision() != 0 && !exists:
@@ -55,7 +55,7 @@ var onceMutants = []Mutant{
 		Name: "retries-applied-again",
 		What: "The state machine does not look at request ids: a write that is retried after an unknown outcome is applied twice.",
 		Changes: []Change{{
-			File: "fsm/apply.go",
+			File: "internal/state/apply.go",
 			Old:  `	id := cmd.GetRequest()`,
 			New:  `	var id *pb.RequestId`,
 		}},
@@ -79,7 +79,7 @@ var onceMutants = []Mutant{
 		Name: "append-anywhere",
 		What: "An append does not compare its offset with the end of the stream: two at the same offset both succeed, one behind the other.",
 		Changes: []Change{{
-			File: "fsm/sessions.go",
+			File: "internal/state/sessions.go",
 			Old:  `	if c.GetOffset() != end || (cur != nil && len(c.GetData()) == 0 && c.GetTrimBefore() <= cur.GetBaseOffset()) {`,
 			New:  `	if cur != nil && len(c.GetData()) == 0 && c.GetTrimBefore() <= cur.GetBaseOffset() {`,
 		}},
@@ -122,16 +122,16 @@ var watchMutants = []Mutant{
 		Name: "failover-not-in-history",
 		What: "A failover writes no transition: operators do not see that it was.",
 		Changes: []Change{{
-			File: "fsm/leases.go",
+			File: "internal/state/leases.go",
 			Old: `	s.storeGroup(e, n, t)
 	res := ok()
-	res.Epoch, res.Holder = e.index, to`,
+	res.Epoch, res.Holder = e.Index, to`,
 			New: `	if t.GetKind() == pb.TransitionKind_TRANSITION_KIND_FAILOVER {
 		t = nil
 	}
 	s.storeGroup(e, n, t)
 	res := ok()
-	res.Epoch, res.Holder = e.index, to`,
+	res.Epoch, res.Holder = e.Index, to`,
 		}},
 		Guarantee: "G10", Check: History, Faults: "kill-model", Limit: time.Minute,
 		How:      "A primary is taken away and its group gets another epoch without a transition.",
