@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/hastate/hastate/internal/exhaustive"
 )
 
 // slowHolder is a lease of a slow clock under leaders with fast ones, with a length
@@ -41,7 +43,7 @@ func TestStateSpace_LogIsTheLease(t *testing.T) {
 	var total atomic.Int64
 	t.Run("configurations", func(t *testing.T) {
 		for _, c := range configs {
-			if testing.Short() {
+			if !exhaustive.Enabled() {
 				c.entries = 3
 			}
 			t.Run(c.name, func(t *testing.T) {
@@ -54,7 +56,7 @@ func TestStateSpace_LogIsTheLease(t *testing.T) {
 		}
 	})
 	fmt.Printf("lease protocol: %d distinct states visited, no violation\n", total.Load())
-	if !testing.Short() && !raceEnabled && !t.Failed() && total.Load() < 1_000_000 {
+	if exhaustive.Enabled() && !raceEnabled && !t.Failed() && total.Load() < 1_000_000 {
 		t.Fatalf("only %d states: the model has lost actions", total.Load())
 	}
 }

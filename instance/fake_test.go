@@ -5,6 +5,7 @@ package instance_test
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"net"
 	"os"
@@ -34,6 +35,9 @@ func TestMain(m *testing.M) {
 	if addr := os.Getenv(childEnv); addr != "" {
 		runChild(addr)
 		return
+	}
+	if err := flag.Set("test.parallel", "8"); err != nil { // these tests mostly wait
+		panic(err)
 	}
 	goleak.VerifyTestMain(m)
 }

@@ -229,6 +229,7 @@ func TestGRPC_Hung(t *testing.T) {
 }
 
 func TestGRPC_Demote(t *testing.T) {
+	t.Parallel()
 	f := newFake()
 	addr, stop := serve(t, "127.0.0.1:0", f, nil)
 	in := open(t, instance.Config{Kind: "grpc", Target: addr})

@@ -92,6 +92,7 @@ func TestGRPC_WatchKilledProcess(t *testing.T) {
 }
 
 func TestGRPC_WatchHung(t *testing.T) {
+	t.Parallel()
 	t.Run("never answers", func(t *testing.T) {
 		w := startWatch(t, open(t, instance.Config{Kind: "grpc", Target: deaf(t), Timeout: 50 * time.Millisecond}))
 		w.until(t, "down with the reason", func(st instance.Status) bool {

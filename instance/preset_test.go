@@ -155,6 +155,7 @@ func isFailed(reason string) func(instance.Status) bool {
 }
 
 func TestPreset_Watch(t *testing.T) {
+	t.Parallel()
 	t.Run("an engine that hangs behind a healthy look", func(t *testing.T) {
 		e := newEngine()
 		w := startWatch(t, attach(t, e, nil))

@@ -63,6 +63,7 @@ func startHealth(t *testing.T, addr string, code int) *healthServer {
 func (h *healthServer) url() string { return "http://" + h.addr + "/health" }
 
 func TestHTTP_Watch(t *testing.T) {
+	t.Parallel()
 	t.Run("life of a server", func(t *testing.T) {
 		h := startHealth(t, "127.0.0.1:0", 503)
 		w := startWatch(t, open(t, instance.Config{Kind: "http", Target: h.url(), Hooks: demoted}))
@@ -306,6 +307,7 @@ func wantDead(t *testing.T, pidFile string) {
 }
 
 func TestHooks_Hang(t *testing.T) {
+	t.Parallel()
 	h := startHealth(t, "127.0.0.1:0", 200)
 	t.Run("killed at the deadline", func(t *testing.T) {
 		pids := filepath.Join(t.TempDir(), "pids")

@@ -98,6 +98,7 @@ func isGone(st instance.Status) bool { return st.Gone }
 // The only way to demote an unmodified server without a hook is to end it: what was never promoted is
 // left alone.
 func TestAttach_Demote(t *testing.T) {
+	t.Parallel()
 	s := run(t, `trap "echo drained; exit 0" TERM; `+idle, nil)
 	in, found := attachTo(t, s)
 	ctx := within(t)
@@ -145,6 +146,7 @@ func (d *deaf) Silence(context.Context) error {
 
 // After a start the node demotes what the former one may have left, which is being ended: that nothing listens then is no failure.
 func TestAttach_DemoteAfterAStart(t *testing.T) {
+	t.Parallel()
 	c, err := New(Config{Command: []string{"sleep", "1000"}, Mark: t.TempDir(), StopTimeout: patience, Window: time.Hour})
 	if err != nil {
 		t.Fatal(err)
@@ -169,6 +171,7 @@ func TestAttach_DemoteAfterAStart(t *testing.T) {
 
 // A crash is reported at once, as the certain end that it is, although the port answers on.
 func TestAttach_Crash(t *testing.T) {
+	t.Parallel()
 	s := run(t, idle, func(c *Config) { c.Crashes = 2 })
 	_, found := attachTo(t, s)
 	from := found.until(t, "ready", 0, isReady)
@@ -211,6 +214,7 @@ func (e *engine) Close() error                  { return nil }
 
 // A standby that hangs as a whole is down, and its process is there: nobody else would start it again.
 func TestAttach_StandbyHangs(t *testing.T) {
+	t.Parallel()
 	s, e := run(t, idle, func(c *Config) { c.Crashes = 2 }), &engine{}
 	in, err := s.Attach(instance.Config{Kind: "fake", Target: "fake", Server: e, Interval: 20 * time.Millisecond, Killable: true})
 	if err != nil {
@@ -234,6 +238,7 @@ func TestAttach_StandbyHangs(t *testing.T) {
 
 // A server whose start hangs is started again; one that has been up is not taken for one that starts.
 func TestAttach_StartHangs(t *testing.T) {
+	t.Parallel()
 	s, e := run(t, idle, func(c *Config) { c.StartTimeout, c.Crashes = 200*time.Millisecond, maxCrashes }), &engine{}
 	e.silent.Store(true)
 	_, found := watch(t, s, instance.Config{Kind: "fake", Target: "fake", Server: e, Interval: 20 * time.Millisecond, Killable: true})
@@ -258,6 +263,7 @@ func TestAttach_StartHangs(t *testing.T) {
 
 // Whoever asks how the cluster stands sees for how long a server has been starting.
 func TestAttach_SaysHowLongItStarts(t *testing.T) {
+	t.Parallel()
 	s, e := run(t, idle, nil), &engine{}
 	e.silent.Store(true)
 	s.phase(Running, 1)
@@ -277,6 +283,7 @@ func TestAttach_SaysHowLongItStarts(t *testing.T) {
 // One that has just been started is not READY because the one before was: with another model it would pass for the
 // server of that.
 func TestAttach_StartedAnew(t *testing.T) {
+	t.Parallel()
 	s, e := run(t, idle, nil), &engine{}
 	_, found := watch(t, s, instance.Config{Kind: "fake", Target: "fake", Server: e, Interval: 20 * time.Millisecond, FailAfter: 1000, Killable: true})
 	from := found.until(t, "ready", 0, isReady)
@@ -316,6 +323,7 @@ func (l *lagging) Watch(ctx context.Context, report func(instance.Status)) error
 
 // What comes late of the life before says nothing of the next one.
 func TestAttach_LateReport(t *testing.T) {
+	t.Parallel()
 	s, adapter := run(t, idle, nil), &lagging{}
 	s.phase(Running, 1)
 	found := collect(t, &attached{Instance: adapter, child: s.Child})
@@ -338,6 +346,7 @@ func TestAttach_LateReport(t *testing.T) {
 // A standby that has failed is started again, or there would be none when it is needed. A primary is left to its
 // holder, and a server that has not worked yet to itself.
 func TestAttach_StandbyFails(t *testing.T) {
+	t.Parallel()
 	s, e := run(t, idle, func(c *Config) { c.Crashes = 2 }), &engine{}
 	in, found := watch(t, s, instance.Config{Kind: "fake", Target: "fake", Server: e, Interval: 20 * time.Millisecond, Killable: true})
 	hasFailed := func(st instance.Status) bool { return st.State == pb.InstanceState_INSTANCE_STATE_FAILED && !st.Gone }

@@ -129,6 +129,7 @@ func TestKill(t *testing.T) {
 
 // The node hangs: its keeper ends the server when the lease is over, and not before.
 func TestLease(t *testing.T) {
+	t.Parallel()
 	s := run(t, idle, func(c *Config) { c.Crashes = 1 })
 	server := pid(t, s.dir, "server")
 	machine := wait.Lateness(t)

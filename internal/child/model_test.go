@@ -39,6 +39,7 @@ func TestFill(t *testing.T) {
 
 // To load another model is to start the server anew with it; if that cannot serve the former one comes back.
 func TestAttach_Load(t *testing.T) {
+	t.Parallel()
 	s := run(t, `trap 'rm -f $DIR/ready; exit 0' TERM; [ {version} != broken ] || exit 3; touch $DIR/ready; `+idle,
 		func(c *Config) { c.Model, c.Crashes = version("7"), 2 })
 	health := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -79,6 +80,7 @@ func TestAttach_Load(t *testing.T) {
 
 // A server that ends again and again with one model gets another at once: it is not left alone for the sake of the former.
 func TestAttach_LoadAfterACrashLoop(t *testing.T) {
+	t.Parallel()
 	s := run(t, `[ {version} != broken ] || exit 3; `+idle, func(c *Config) { c.Model, c.Crashes = version("broken"), 2 })
 	in, found := attachTo(t, s)
 	from := found.until(t, "given up", 0, func(st instance.Status) bool {
