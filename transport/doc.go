@@ -54,4 +54,7 @@
 // for the time it came back, however long it was held up. The time is read
 // before the request can leave. The clock is this node's own, and it counts on
 // through a suspend.
+//
+// This package is kept for compatibility only: its exported names keep working, but new programs
+// should use packages node and client.
 package transport
