@@ -21,6 +21,7 @@ import (
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/api"
+	"github.com/hastate/hastate/internal/audit"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/coordinate"
 	"github.com/hastate/hastate/internal/datadir"
@@ -68,6 +69,7 @@ type Node struct {
 	instances []instance.Instance
 	tasks     *tasks.List
 	services  *api.Services
+	audit     *audit.Recorder
 
 	// gate is nil if there is none; gates are those of the others.
 	gate   *gate.Gate

@@ -3,6 +3,7 @@
 package node
 
 import (
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"time"
@@ -12,6 +13,8 @@ import (
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/api"
+	"github.com/hastate/hastate/internal/audit"
+	"github.com/hastate/hastate/internal/auth"
 	"github.com/hastate/hastate/internal/backup"
 	"github.com/hastate/hastate/internal/datadir"
 	"github.com/hastate/hastate/internal/discovery"
@@ -47,7 +50,8 @@ func (n *Node) openRaft() (err error) {
 		NodeID: c.NodeID, Listen: c.Listen, Advertise: n.advertise, Version: c.Version, Profile: c.Profile.Name, Dir: n.dir,
 		BootstrapExpect: c.BootstrapExpect, Join: c.Join, Replica: c.Replica, Dial: c.dialOptions(), AllowPlaintext: c.AllowPlaintext,
 		Ready: n.Ready, Answers: func(id raft.ServerID) bool { return n.members.Answers(id) },
-		MemberHello: n.helloToMember, OnHello: n.learnGate, OnForget: n.gates.forget, Clock: c.Clock, Logger: n.log,
+		RoleCertificate: auth.HasNodeRole(c.nodeCertificate()),
+		MemberHello:     n.helloToMember, OnHello: n.learnGate, OnForget: n.gates.forget, Clock: c.Clock, Logger: n.log,
 	})
 	if n.consensus, err = raftnode.Open(raftnode.Config{
 		NodeID: c.NodeID, Dir: n.dir, Profile: c.Profile, Snapshot: raftnode.SnapshotPolicy(c.Snapshot),
@@ -90,20 +94,23 @@ func (n *Node) openServices() error {
 	if n.services, err = api.New(api.Config{
 		NodeID: n.cfg.NodeID, Version: n.cfg.Version, Profile: n.cfg.Profile, State: api.Machine{Machine: n.machine}, Proposer: n.proposer,
 		Reader: n.reads, Raft: n.raft, Log: n.dir.Log, Peers: n.transport, Groups: groups{n}, Membership: n.discovery.Membership(n.members),
-		Snapshots: archives, Greeter: n.discovery, Holders: holders{n}, Clock: n.cfg.Clock, Address: n.discovery.AddressOf,
+		Snapshots: archives, Policy: n.machine, Greeter: n.discovery, Holders: holders{n}, Clock: n.cfg.Clock, Address: n.discovery.AddressOf,
 		InTouch: n.inTouch, Current: n.shownNew, Problems: n.Problems, OtherProfiles: n.discovery.OtherProfiles,
 		CheckRoutes: n.routes.CheckAll, Ineligible: n.unusableStandby, SilenceCause: n.discovery.SilenceCause, Suspended: n.discovery.Suspended,
 		HasGate: n.hasGate, ClientIdle: fsm.ClientIdle, Logger: n.log,
 	}); err != nil {
 		return err
 	}
+	n.audit = audit.NewRecorder(n.cfg.NodeID, n.machine, n.log)
 	n.grpcServer = rpc.NewServer(rpc.Config{
 		NodeID: n.cfg.NodeID, Credentials: n.cfg.ServerTLS, Options: transport.ServerOptions(), API: n.services, Logger: n.log,
 		CheckSuspended: n.discovery.CheckSuspended, CheckAdmitted: n.discovery.CheckAdmitted, CheckPeer: n.transport.CheckIncoming,
+		Policy: n.machine, Raft: n.raft, Certificate: n.cfg.nodeCertificate, Audit: n.recordCall,
 	})
 	n.transport.Register(n.grpcServer)
 	n.services.Register(n.grpcServer)
 	n.openErasure()
+	pb.RegisterAuditServiceServer(n.grpcServer, audit.Server{State: n.machine, Read: n.reads.Read})
 	return nil
 }
 
@@ -152,7 +159,7 @@ func (n *Node) openProposals() error {
 		ID: raft.ServerID(n.cfg.NodeID), Version: n.cfg.Version, Raft: n.consensus.Membership(), State: n.machine, Proposer: n.proposer,
 		Reach: n.transport, Barrier: n.consensus.Barrier, Seen: n.discovery.Seen, Greet: n.discovery.HelloTo, CanLead: n.discovery.CanLead, Address: n.discovery.AddressOf, Clock: n.cfg.Clock,
 		LeaseLeft: func(g *pb.Group) time.Duration { return n.services.LeaseLeft(g) }, // they are made after this
-		Heartbeat: n.cfg.Profile.Heartbeat, Logger: n.log,
+		Heartbeat: n.cfg.Profile.Heartbeat, RoleCertificate: auth.HasNodeRole(n.cfg.nodeCertificate()), Logger: n.log,
 	})
 	return err
 }
@@ -244,4 +251,15 @@ func (n *Node) Close() error {
 		n.closeErr = errors.Join(errs...)
 	})
 	return n.closeErr
+}
+
+// nodeCertificate returns the node's current certificate for mutual TLS, or nil if
+// Config.Certificates has none.
+func (c Config) nodeCertificate() *x509.Certificate {
+	for _, cert := range c.Certificates {
+		if leaf := cert.loaded.MutualLeaf(); leaf != nil {
+			return leaf
+		}
+	}
+	return nil
 }

@@ -43,6 +43,7 @@ func (n *Node) addTasks() error {
 	add(tasks.NodeOptional, "transfer leadership to a better connected node", reach.Monitor{
 		NodeID: n.cfg.NodeID, Members: n.members, MembersOf: n.services.MembersOf, Coordinator: n.coordinator.Load, Clock: n.cfg.Clock, Logger: n.log,
 	}.Run)
+	add(tasks.NodeOptional, "store audit entries", n.storeAudit)
 	if n.moved {
 		add(tasks.NodeOptional, "record the host", func(ctx context.Context) error { return n.dir.NotePlace(ctx, n.fingerprint(), n.opened) })
 	}

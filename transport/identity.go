@@ -58,6 +58,15 @@ func Incoming(ctx context.Context) (cluster string, from, to raft.ServerID) {
 	return get(mdCluster), raft.ServerID(get(mdFrom)), raft.ServerID(get(mdTo))
 }
 
+// Sender returns only the caller's ID of what Incoming returns. The caller declares it, so it
+// proves nothing without a certificate for that ID.
+func Sender(ctx context.Context) raft.ServerID {
+	if v := metadata.ValueFromIncomingContext(ctx, mdFrom); len(v) > 0 {
+		return raft.ServerID(v[0])
+	}
+	return ""
+}
+
 // CheckIncoming refuses an RPC that is meant for another node or comes from
 // another cluster. What the caller left out is not checked. The error matches
 // hastate.ErrPrecondition and is a gRPC status already.

@@ -20,6 +20,7 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/auth"
 	"github.com/hastate/hastate/internal/build"
 	"github.com/hastate/hastate/internal/input"
 	"github.com/hastate/hastate/internal/logstore"
@@ -275,6 +276,9 @@ func openTLS(all options) (*node.Certificate, error) {
 // checkNames refuses a certificate that the others would refuse: nodes are known
 // by their id, and are found by their address.
 func checkNames(leaf *x509.Certificate, o options) error {
+	if err := auth.CheckNodeRole(leaf); err != nil {
+		return fmt.Errorf("tls certificate %s cannot be used by a node: %w", o.TLS.Cert, err)
+	}
 	address := o.Advertise
 	if address == "" {
 		address = o.Listen

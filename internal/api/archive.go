@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/rpc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -114,7 +115,7 @@ func (x *clusterServer) RestoreSnapshot(stream pb.ClusterService_RestoreSnapshot
 		}
 		return stream.SendAndClose(&pb.RestoreSnapshotResponse{Records: records, EndedRollouts: ended})
 	}
-	if id == "" || string(id) == x.s.cfg.NodeID || wasForwarded(ctx) {
+	if id == "" || string(id) == x.s.cfg.NodeID || rpc.Forwarded(ctx) {
 		return x.s.notLeader()
 	}
 	conn, err := x.s.cfg.Peers.Conn(id)
@@ -129,7 +130,7 @@ func (x *clusterServer) RestoreSnapshot(stream pb.ClusterService_RestoreSnapshot
 }
 
 func passOn(stream pb.ClusterService_RestoreSnapshotServer, conn *grpc.ClientConn) (*pb.RestoreSnapshotResponse, error) {
-	to, err := pb.NewClusterServiceClient(conn).RestoreSnapshot(markForwarded(stream.Context()))
+	to, err := pb.NewClusterServiceClient(conn).RestoreSnapshot(rpc.MarkForwarded(stream.Context()))
 	if err != nil {
 		return nil, err
 	}

@@ -3,28 +3,14 @@
 package api
 
 import (
-	"context"
 	"fmt"
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
 )
-
-// forwardedKey marks a call that another node has sent on, so that it does not
-// travel in a circle while the nodes disagree about who leads.
-const forwardedKey = "hastate-forwarded"
-
-func markForwarded(ctx context.Context) context.Context {
-	return metadata.NewOutgoingContext(ctx, metadata.Pairs(forwardedKey, "1"))
-}
-
-func wasForwarded(ctx context.Context) bool {
-	return len(metadata.ValueFromIncomingContext(ctx, forwardedKey)) > 0
-}
 
 // fromLeader turns the answer of a call that was sent on back into what the
 // leader meant. A call that ended without the leader's word may have had its

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/rpc"
 	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -36,6 +37,7 @@ var (
 type pipeline struct {
 	s      *Services
 	stream pb.SessionService_PipelineServer
+	groups rpc.ItemCheck
 	// wake has room for one token: there is something to send, or the end.
 	wake chan struct{}
 
@@ -57,7 +59,7 @@ type pipeline struct {
 }
 
 func (x *sessionServer) Pipeline(stream pb.SessionService_PipelineServer) error {
-	p := &pipeline{s: x.s, stream: stream, wake: make(chan struct{}, 1), reader: make(chan struct{}, 1)}
+	p := &pipeline{s: x.s, stream: stream, groups: rpc.GroupCheck(stream.Context()), wake: make(chan struct{}, 1), reader: make(chan struct{}, 1)}
 	p.room = sync.NewCond(&p.mu)
 	var both sync.WaitGroup
 	both.Go(p.send)
@@ -142,7 +144,7 @@ func (p *pipeline) propose(item *pb.PipelineItem, size int) {
 		p.answer(id, size, nil, err, true)
 		return
 	}
-	if err := checkRequestID(item.GetRequest()); err != nil {
+	if err := first(p.groups.Allow(group), checkRequestID(item.GetRequest())); err != nil {
 		p.answer(id, size, nil, err, false)
 		return
 	}

@@ -36,7 +36,7 @@ func (p *pipeline) get(item *pb.PipelineItem, size int) {
 		err = first(err, invalid("an item with a get must not have a request or operations"))
 	}
 	local, wrong := wantsLocal(r.get.GetLevel())
-	if err = first(err, wrong); err != nil {
+	if err = first(err, wrong, p.groups.Allow(group)); err != nil {
 		p.answer(r.id, size, nil, err, true)
 		return
 	}

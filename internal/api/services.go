@@ -20,6 +20,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/rpc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -50,6 +51,7 @@ type Config struct {
 	Groups     Groups
 	Membership Membership
 	Snapshots  Snapshots
+	Policy     rpc.Policy
 	Greeter    Greeter
 	Holders    Holders
 	Clock      clock.Clock
@@ -89,7 +91,7 @@ func (c *Config) complete() error {
 		"NodeID": c.NodeID == "", "State": c.State == nil, "Proposer": c.Proposer == nil, "Reader": c.Reader == nil,
 		"Raft": c.Raft == nil, "Log": c.Log == nil, "Peers": c.Peers == nil, "Groups": c.Groups == nil,
 		"Membership": c.Membership == nil, "Snapshots": c.Snapshots == nil, "Greeter": c.Greeter == nil,
-		"Holders": c.Holders == nil, "Clock": c.Clock == nil,
+		"Holders": c.Holders == nil, "Policy": c.Policy == nil, "Clock": c.Clock == nil,
 	} {
 		if missing {
 			return fmt.Errorf("api: Config.%s is required", name)
@@ -162,6 +164,7 @@ func (s *Services) Register(r grpc.ServiceRegistrar) {
 	pb.RegisterModelServiceServer(r, &modelServer{s: s})
 	pb.RegisterClusterServiceServer(r, &clusterServer{s: s})
 	pb.RegisterFeatureServiceServer(r, &featureServer{s: s})
+	pb.RegisterAuthServiceServer(r, &authServer{s: s})
 	pb.RegisterPeerServiceServer(r, &peerServer{s: s})
 	healthpb.RegisterHealthServer(r, &healthServer{Server: s.health, s: s})
 }
@@ -252,7 +255,7 @@ func atLeader[R any](ctx context.Context, s *Services, here func(context.Context
 	backoff := retry.Backoff{First: retryMin, Max: retryMax, Jitter: true}
 	for {
 		res, err := onceAtLeader(ctx, s, here, there)
-		if err == nil || !isNotLeader(err) || wasForwarded(ctx) {
+		if err == nil || !isNotLeader(err) || rpc.Forwarded(ctx) {
 			return res, err
 		}
 		if backoff.Wait(ctx) != nil {
@@ -267,14 +270,14 @@ func onceAtLeader[R any](ctx context.Context, s *Services, here func(context.Con
 	switch {
 	case local:
 		return here(ctx)
-	case id == "" || string(id) == s.cfg.NodeID || wasForwarded(ctx):
+	case id == "" || string(id) == s.cfg.NodeID || rpc.Forwarded(ctx):
 		return zero, s.notLeader()
 	}
 	conn, err := s.cfg.Peers.Conn(id)
 	if err != nil {
 		return zero, fmt.Errorf("reach the leader %s: %w: %w", id, err, s.notLeader())
 	}
-	res, err := there(markForwarded(ctx), conn)
+	res, err := there(rpc.MarkForwarded(ctx), conn)
 	return res, fromLeader(id, err)
 }
 

@@ -11,7 +11,11 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/rpc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -33,8 +37,9 @@ const (
 // and a stream whose client does not read, stay behind, and are told so when what they have not
 // read is no longer kept.
 type sharedWatch struct {
-	s   *Services
-	ear *ear
+	groups rpc.ItemCheck
+	s      *Services
+	ear    *ear
 	// watches by id, and by topic.
 	watches map[uint64]*sharedMember
 	topics  map[*topic]map[*sharedMember]struct{}
@@ -68,6 +73,7 @@ func (x *sessionServer) SharedWatch(stream pb.SessionService_SharedWatchServer) 
 		}
 	})
 	w := newSharedWatch(x.s)
+	w.groups = rpc.GroupCheck(stream.Context())
 	defer w.close()
 	return w.run(stream.Context(), in, stream.Send)
 }
@@ -168,7 +174,8 @@ func (w *sharedWatch) request(msg *pb.SharedWatchRequest, b *sharedBatch) error 
 // ofOneWatch tells an error of one watch from one of this node, which all watches had better
 // leave.
 func ofOneWatch(err error) bool {
-	return errors.Is(err, hastate.ErrCompacted) || errors.Is(err, hastate.ErrInvalid) || errors.Is(err, hastate.ErrLimit)
+	return errors.Is(err, hastate.ErrCompacted) || errors.Is(err, hastate.ErrInvalid) || errors.Is(err, hastate.ErrLimit) ||
+		status.Code(err) == codes.PermissionDenied
 }
 
 func (w *sharedWatch) begin(begin *pb.SharedWatchBegin) error {
@@ -178,6 +185,9 @@ func (w *sharedWatch) begin(begin *pb.SharedWatchBegin) error {
 	req := begin.GetWatch()
 	if req == nil {
 		return invalid("begin: watch must be set")
+	}
+	if err := w.groups.Allow(req.GetGroup()); err != nil {
+		return err
 	}
 	r, err := w.s.readSessions(req, w.ear)
 	if err != nil {

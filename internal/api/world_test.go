@@ -258,7 +258,7 @@ func newRigWith(t testing.TB, id string, server rpc.Config, change ...func(*Conf
 	}
 	cfg := Config{
 		NodeID: id, Version: "v1", Profile: election.Fast, State: w.fakeState, Proposer: w, Reader: w, Raft: raftSide{w},
-		Log: w, Peers: w, Groups: w, Membership: memberSide{w}, Snapshots: w, Greeter: w, Holders: w, Clock: &w.clock,
+		Log: w, Peers: w, Groups: w, Membership: memberSide{w}, Snapshots: w, Policy: struct{ rpc.Policy }{}, Greeter: w, Holders: w, Clock: &w.clock,
 	}
 	for _, c := range change {
 		c(&cfg)

@@ -8,6 +8,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"net"
 	"net/url"
 	"slices"
 	"strings"
@@ -89,9 +90,27 @@ func CheckCertID(id string) error {
 }
 
 // NamesNode reports whether the certificate is valid for a node ID. It applies the rule by which
-// peers verify that node as a server, so wildcards match.
+// peers verify that node as a server, so wildcards match. The names that all node certificates
+// share identify a node only if they are the certificate's own name.
 func (p Principal) NamesNode(id string) bool {
-	return p.cert != nil && id != "" && p.cert.VerifyHostname(id) == nil
+	if p.cert == nil || id == "" || p.cert.VerifyHostname(id) != nil {
+		return false
+	}
+	host := strings.ToLower(strings.Trim(id, "[]."))
+	shared := host == ClusterDNSName || host == "localhost" || net.ParseIP(host).IsLoopback()
+	return !shared || p.Role == NoRole || id == p.Name
+}
+
+// MayBeNode reports whether the certificate has the role node or no role.
+func (p Principal) MayBeNode() bool { return p.cert != nil && (p.Role == Node || p.Role == NoRole) }
+
+// CanServe reports whether the certificate is valid for a TLS server, as a node's must be.
+func (p Principal) CanServe() bool {
+	if p.cert == nil {
+		return false
+	}
+	usages := p.cert.ExtKeyUsage
+	return len(usages) == 0 || slices.Contains(usages, x509.ExtKeyUsageServerAuth) || slices.Contains(usages, x509.ExtKeyUsageAny)
 }
 
 // InGroup reports whether the principal's group limit, if it has one, includes group.

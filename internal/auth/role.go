@@ -16,7 +16,7 @@ import (
 // Role is a set of rights.
 type Role string
 
-// The roles. Node, Admin and Operator each include the next; Operator includes App and Reader.
+// The roles. See Includes for how they nest.
 const (
 	// NoRole is that of a certificate without a role URI, and of a plaintext connection.
 	NoRole Role = ""
@@ -34,6 +34,23 @@ const (
 
 // Roles lists the roles that a certificate can have.
 func Roles() []Role { return []Role{Node, Admin, Operator, App, Reader} }
+
+// Includes reports whether r has all rights of other. Node includes Admin, Admin includes all
+// other roles, and Operator includes Reader.
+func (r Role) Includes(other Role) bool {
+	switch r {
+	case Node:
+		return true
+	case Admin:
+		return other != Node
+	case Operator:
+		return other == Operator || other == Reader
+	case App, Reader:
+		return other == r
+	case NoRole:
+	}
+	return false
+}
 
 // ParseRole returns the role with the given name.
 func ParseRole(name string) (Role, error) {

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -23,41 +24,69 @@ const maxReplyTime = 100 * time.Millisecond
 
 // unary runs a unary call. handle decodes the request with recv and calls the service.
 func (s *Server) unary(ctx context.Context, m *Method, recv func(any) error, handle func(context.Context, func(any) error) (any, error)) (reply any, err error) {
-	if err := s.admit(ctx, m); err != nil {
+	var req proto.Message
+	defer func() { s.audit(ctx, m, req, err) }()
+	caller := CallerOf(ctx)
+	if err := s.admit(ctx, m, caller); err != nil {
 		return nil, err
 	}
 	if !m.wrapped() {
 		return handle(ctx, recv)
 	}
-	ctx, cancel := m.unaryContext(ctx)
+	timed, cancel := m.unaryContext(ctx)
 	defer cancel()
 	defer s.finish(m, &err)
-	if reply, err = handle(ctx, func(req any) error { return s.receive(m, recv, req) }); err != nil {
+	reply, err = handle(timed, func(into any) error {
+		if err := s.receive(m, recv, into); err != nil {
+			return err
+		}
+		req = into.(proto.Message)
+		if err := caller.authorizeRequest(m, req); err != nil {
+			return err
+		}
+		return caller.catchUp(timed, m)
+	})
+	if err != nil {
 		return nil, err
 	}
+	caller.tailorReply(reply)
 	s.cfg.API.FillHeader(reply)
 	return reply, nil
 }
 
 // stream runs a streaming call.
-func (s *Server) stream(m *Method, stream grpc.ServerStream, handle func(grpc.ServerStream) error) error {
-	if err := s.admit(stream.Context(), m); err != nil {
+func (s *Server) stream(m *Method, stream grpc.ServerStream, handle func(grpc.ServerStream) error) (err error) {
+	defer func() { s.audit(stream.Context(), m, nil, err) }()
+	caller := CallerOf(stream.Context())
+	if err := s.admit(stream.Context(), m, caller); err != nil {
 		return err
 	}
 	ctx, cancel := m.withDeadline(stream.Context())
 	defer cancel()
-	t := &serverStream{ServerStream: stream, ctx: ctx, s: s, m: m}
+	t := &serverStream{ServerStream: stream, ctx: ctx, s: s, m: m, caller: caller}
 	if !m.wrapped() {
 		return handle(t)
 	}
+	if caller.limited() {
+		t.ctx = context.WithValue(ctx, limitedKey{}, t)
+	}
 	return t.run(func() (err error) {
 		defer s.finish(m, &err)
+		if err := caller.catchUp(ctx, m); err != nil {
+			return err
+		}
 		return handle(t)
 	})
 }
 
 // admit returns a gRPC status if this node does not take a call.
-func (s *Server) admit(ctx context.Context, m *Method) error {
+func (s *Server) admit(ctx context.Context, m *Method, caller *Caller) error {
+	if m.Audience == 0 {
+		return status.Errorf(codes.PermissionDenied, "method %s has no access policy, so no caller may use it", m.Name)
+	}
+	if err := caller.authorize(ctx, m); err != nil {
+		return err
+	}
 	if m.betweenMembers() {
 		if err := s.cfg.CheckSuspended(); err != nil {
 			return err
@@ -66,14 +95,20 @@ func (s *Server) admit(ctx context.Context, m *Method) error {
 	switch m.Audience {
 	case Public:
 		return s.checkCluster(ctx)
-	case Standard:
-		return nil
 	case Query, Peer:
 		return s.cfg.CheckPeer(ctx)
 	case Raft: // the transport checks the sender and the cluster itself
 		return s.cfg.CheckAdmitted()
+	case Standard:
 	}
-	return status.Errorf(codes.PermissionDenied, "method %s has no access policy, so no caller may use it", m.Name)
+	return nil
+}
+
+func remoteAddress(ctx context.Context) string {
+	if p, ok := peer.FromContext(ctx); ok && p.Addr != nil {
+		return p.Addr.String()
+	}
+	return ""
 }
 
 // checkCluster refuses a call that is meant for another cluster, whose address this node has now.

@@ -31,6 +31,7 @@ type fakeNode struct {
 
 func (*fakeNode) ClusterID() string                      { return "c1" }
 func (*fakeNode) Decode(b []byte, m proto.Message) error { return proto.Unmarshal(b, m) }
+func (*fakeNode) CatchUp(context.Context) error          { return nil }
 func (*fakeNode) FillHeader(any)                         {}
 
 func (n *fakeNode) config() Config {

@@ -10,6 +10,7 @@ import (
 	reflectionalphapb "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/auth"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -55,60 +56,75 @@ type Method struct {
 	Transfer bool
 	// Mutates reports whether a call can change the cluster.
 	Mutates bool
+	// Roles are the least roles that may call a Public or Standard method. The other audiences
+	// need a node's certificate.
+	Roles []auth.Role
+	// Audited reports whether Config.Audit is told of calls that were allowed, with their request.
+	Audited bool
 }
+
+// everyone admits every role.
+var everyone = []auth.Role{auth.Reader, auth.App}
 
 // methods has one row for each method of the server. A method without a row is refused.
 var methods = []Method{
-	read(pb.ClusterService_Status_FullMethodName),
-	read(pb.ClusterService_ListMembers_FullMethodName),
-	write(pb.ClusterService_AddMember_FullMethodName).within(MoveDeadline),
-	write(pb.ClusterService_RemoveMember_FullMethodName).within(MoveDeadline),
-	write(pb.ClusterService_PromoteMember_FullMethodName),
-	write(pb.ClusterService_DemoteMember_FullMethodName),
-	write(pb.ClusterService_TransferLeadership_FullMethodName),
-	read(pb.ClusterService_SaveSnapshot_FullMethodName).transfer(),
-	write(pb.ClusterService_RestoreSnapshot_FullMethodName).transfer(),
-	write(pb.FeatureService_UpgradeCluster_FullMethodName).within(MoveDeadline),
+	read(pb.ClusterService_Status_FullMethodName, auth.Reader, auth.App),
+	read(pb.ClusterService_ListMembers_FullMethodName, auth.Reader),
+	write(pb.ClusterService_AddMember_FullMethodName, auth.Admin).within(MoveDeadline),
+	write(pb.ClusterService_RemoveMember_FullMethodName, auth.Admin).within(MoveDeadline),
+	write(pb.ClusterService_PromoteMember_FullMethodName, auth.Admin),
+	write(pb.ClusterService_DemoteMember_FullMethodName, auth.Admin),
+	write(pb.ClusterService_TransferLeadership_FullMethodName, auth.Admin),
+	read(pb.ClusterService_SaveSnapshot_FullMethodName, auth.Admin).transfer(),
+	write(pb.ClusterService_RestoreSnapshot_FullMethodName, auth.Admin).transfer(),
+	write(pb.FeatureService_UpgradeCluster_FullMethodName, auth.Admin).within(MoveDeadline),
 
-	read(pb.GroupService_GetPrimary_FullMethodName),
-	read(pb.GroupService_GetGroup_FullMethodName),
-	read(pb.GroupService_ListGroups_FullMethodName),
-	read(pb.GroupService_Watch_FullMethodName).within(0),
-	read(pb.GroupService_History_FullMethodName),
-	write(pb.GroupService_Configure_FullMethodName),
-	write(pb.GroupService_DeleteGroup_FullMethodName).within(MoveDeadline),
+	read(pb.AuditService_ListAudit_FullMethodName, auth.Admin),
+	read(pb.AuthService_WhoAmI_FullMethodName, auth.Reader, auth.App),
+	read(pb.AuthService_ListRevoked_FullMethodName, auth.Admin),
+	write(pb.AuthService_Enforce_FullMethodName, auth.Admin),
+	write(pb.AuthService_Revoke_FullMethodName, auth.Admin),
+	write(pb.AuthService_Unrevoke_FullMethodName, auth.Admin),
+
+	read(pb.GroupService_GetPrimary_FullMethodName, auth.Reader, auth.App),
+	read(pb.GroupService_GetGroup_FullMethodName, auth.Reader, auth.App),
+	read(pb.GroupService_ListGroups_FullMethodName, auth.Reader, auth.App),
+	read(pb.GroupService_Watch_FullMethodName, auth.Reader, auth.App).within(0),
+	read(pb.GroupService_History_FullMethodName, auth.Reader),
+	write(pb.GroupService_Configure_FullMethodName, auth.Operator),
+	write(pb.GroupService_DeleteGroup_FullMethodName, auth.Operator).within(MoveDeadline),
 	// A switchover may be scheduled, so its handler sets the deadline.
-	write(pb.GroupService_Switchover_FullMethodName).within(0),
-	write(pb.GroupService_CancelSwitchover_FullMethodName),
-	write(pb.GroupService_Failover_FullMethodName).within(MoveDeadline),
-	write(pb.GroupService_Pause_FullMethodName),
-	write(pb.GroupService_Resume_FullMethodName),
+	write(pb.GroupService_Switchover_FullMethodName, auth.Operator).within(0),
+	write(pb.GroupService_CancelSwitchover_FullMethodName, auth.Operator),
+	write(pb.GroupService_Failover_FullMethodName, auth.Operator).within(MoveDeadline),
+	write(pb.GroupService_Pause_FullMethodName, auth.Operator),
+	write(pb.GroupService_Resume_FullMethodName, auth.Operator),
 
-	read(pb.ModelService_GetModel_FullMethodName),
-	read(pb.ModelService_ListModels_FullMethodName),
-	read(pb.ModelService_GetRollout_FullMethodName),
-	write(pb.ModelService_Register_FullMethodName),
-	write(pb.ModelService_SetAlias_FullMethodName),
-	write(pb.ModelService_DeleteAlias_FullMethodName),
-	write(pb.ModelService_RetireModel_FullMethodName),
-	write(pb.ModelService_StartRollout_FullMethodName),
-	write(pb.ModelService_SteerRollout_FullMethodName),
+	read(pb.ModelService_GetModel_FullMethodName, auth.Reader),
+	read(pb.ModelService_ListModels_FullMethodName, auth.Reader),
+	read(pb.ModelService_GetRollout_FullMethodName, auth.Reader),
+	write(pb.ModelService_Register_FullMethodName, auth.Operator),
+	write(pb.ModelService_SetAlias_FullMethodName, auth.Operator),
+	write(pb.ModelService_DeleteAlias_FullMethodName, auth.Operator),
+	write(pb.ModelService_RetireModel_FullMethodName, auth.Operator),
+	write(pb.ModelService_StartRollout_FullMethodName, auth.Operator),
+	write(pb.ModelService_SteerRollout_FullMethodName, auth.Operator),
 
-	write(pb.ErasureService_PurgeSessions_FullMethodName).within(10 * time.Minute),
-	read(pb.ErasureService_GetErasure_FullMethodName),
+	write(pb.ErasureService_PurgeSessions_FullMethodName, auth.Operator).within(10 * time.Minute),
+	read(pb.ErasureService_GetErasure_FullMethodName, auth.Operator),
 
-	read(pb.SessionService_Get_FullMethodName),
-	read(pb.SessionService_List_FullMethodName),
-	read(pb.SessionService_WatchSessions_FullMethodName).mustBeRead(),
-	read(pb.SessionService_SharedWatch_FullMethodName).mustBeRead(),
-	write(pb.SessionService_OpenClient_FullMethodName),
-	write(pb.SessionService_CloseClient_FullMethodName),
-	write(pb.SessionService_Put_FullMethodName),
-	write(pb.SessionService_Append_FullMethodName),
-	write(pb.SessionService_Delete_FullMethodName),
-	write(pb.SessionService_Touch_FullMethodName),
-	write(pb.SessionService_Batch_FullMethodName),
-	write(pb.SessionService_Pipeline_FullMethodName).mustBeRead(),
+	read(pb.SessionService_Get_FullMethodName, auth.App),
+	read(pb.SessionService_List_FullMethodName, auth.App),
+	read(pb.SessionService_WatchSessions_FullMethodName, auth.App).mustBeRead(),
+	read(pb.SessionService_SharedWatch_FullMethodName, auth.App).mustBeRead(),
+	sessionWrite(pb.SessionService_OpenClient_FullMethodName),
+	sessionWrite(pb.SessionService_CloseClient_FullMethodName),
+	sessionWrite(pb.SessionService_Put_FullMethodName),
+	sessionWrite(pb.SessionService_Append_FullMethodName),
+	sessionWrite(pb.SessionService_Delete_FullMethodName),
+	sessionWrite(pb.SessionService_Touch_FullMethodName),
+	sessionWrite(pb.SessionService_Batch_FullMethodName),
+	sessionWrite(pb.SessionService_Pipeline_FullMethodName).mustBeRead(),
 
 	{Name: pb.PeerService_Hello_FullMethodName, Audience: Query, Deadline: DefaultDeadline},
 	{Name: pb.PeerService_Drains_FullMethodName, Audience: Query, Deadline: DefaultDeadline},
@@ -129,21 +145,28 @@ var methods = []Method{
 	{Name: pb.RaftService_TimeoutNow_FullMethodName, Audience: Raft, Mutates: true},
 	{Name: pb.RaftService_InstallSnapshot_FullMethodName, Audience: Raft, Mutates: true},
 
-	{Name: healthpb.Health_Check_FullMethodName, Audience: Standard},
-	{Name: healthpb.Health_List_FullMethodName, Audience: Standard},
-	{Name: healthpb.Health_Watch_FullMethodName, Audience: Standard},
-	{Name: reflectionpb.ServerReflection_ServerReflectionInfo_FullMethodName, Audience: Standard},
-	{Name: reflectionalphapb.ServerReflection_ServerReflectionInfo_FullMethodName, Audience: Standard},
+	{Name: healthpb.Health_Check_FullMethodName, Audience: Standard, Roles: everyone},
+	{Name: healthpb.Health_List_FullMethodName, Audience: Standard, Roles: []auth.Role{auth.Reader}}, // it names all groups,
+	{Name: healthpb.Health_Watch_FullMethodName, Audience: Standard, Roles: everyone},
+	{Name: reflectionpb.ServerReflection_ServerReflectionInfo_FullMethodName, Audience: Standard, Roles: everyone},
+	{Name: reflectionalphapb.ServerReflection_ServerReflectionInfo_FullMethodName, Audience: Standard, Roles: everyone},
 }
 
 // read returns the row of a public method that changes nothing.
-func read(name string) Method {
-	return Method{Name: name, Audience: Public, Deadline: DefaultDeadline, MaxBytes: hastate.MaxMessageBytes}
+func read(name string, role auth.Role, others ...auth.Role) Method {
+	return Method{Name: name, Audience: Public, Deadline: DefaultDeadline, MaxBytes: hastate.MaxMessageBytes, Roles: append([]auth.Role{role}, others...)}
 }
 
-// write returns the row of a public method that changes the cluster.
-func write(name string) Method {
-	m := read(name)
+// write returns the row of an administrative change.
+func write(name string, role auth.Role) Method {
+	m := read(name, role)
+	m.Mutates, m.Audited = true, true
+	return m
+}
+
+// sessionWrite returns the row of an application's write, which is not audited.
+func sessionWrite(name string) Method {
+	m := read(name, auth.App)
 	m.Mutates = true
 	return m
 }
@@ -162,7 +185,7 @@ func (m Method) mustBeRead() Method {
 // transfer marks a snapshot stream. A stalled download keeps old pages of the state file in use,
 // and a stalled restore blocks other restores.
 func (m Method) transfer() Method {
-	m.Deadline, m.Stall, m.Transfer = archiveDeadline, maxStall, true
+	m.Deadline, m.Stall, m.Transfer, m.Audited = archiveDeadline, maxStall, true, true
 	return m
 }
 
@@ -172,6 +195,9 @@ func Methods() []Method { return append([]Method(nil), methods...) }
 // wrapped reports whether the chain recovers from panics, converts errors and sets reply headers.
 // The Raft transport and gRPC's own services handle their calls themselves.
 func (m *Method) wrapped() bool { return m.Audience != Raft && m.Audience != Standard }
+
+// betweenNodes reports whether only nodes may call the method.
+func (m *Method) betweenNodes() bool { return m.Audience == Query || m.betweenMembers() }
 
 // betweenMembers reports whether a call acts on this node as a member of its cluster.
 func (m *Method) betweenMembers() bool { return m.Audience == Peer || m.Audience == Raft }

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hashicorp/raft"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/reflection"
@@ -39,10 +40,13 @@ type API interface {
 	Decode(message []byte, into proto.Message) error
 	// FillHeader sets the header of a reply that lacks one.
 	FillHeader(reply any)
+	// CatchUp waits briefly until this node has applied all that the leader has committed.
+	CatchUp(ctx context.Context) error
 }
 
 // Policy is the cluster's access policy.
 type Policy interface {
+	FeatureLevel() uint32
 	AuthEnforced() bool
 	CertificateRevoked(id string) bool
 	RevokedCertificates() []*pb.RevokedCertificate
@@ -50,9 +54,16 @@ type Policy interface {
 	SettingsChanged() <-chan struct{}
 }
 
-// AuditFunc is told of a finished call. from is the caller's network address, and err is a gRPC
-// status or nil. req is nil for a stream and for a call that ended before it was decoded. The
-// function runs before the reply is sent and must not block; ctx may have ended.
+// Membership is the part of *raft.Raft that says who belongs to the cluster.
+type Membership interface {
+	GetConfiguration() raft.ConfigurationFuture
+	LeaderWithID() (raft.ServerAddress, raft.ServerID)
+}
+
+// AuditFunc is told of each denied call, and of each call of an audited method on the node that the
+// client called. from is the caller's network address, and err is a gRPC status or nil. req is nil
+// for a stream, for a method that is not audited, and for a call that ended before it was decoded.
+// The function runs before the reply is sent and must not block; ctx may have ended.
 type AuditFunc func(ctx context.Context, m *Method, who auth.Principal, from string, req proto.Message, err error)
 
 // Config configures a Server. All fields are required unless their comment says otherwise.
@@ -69,10 +80,13 @@ type Config struct {
 	CheckAdmitted func() error
 	// CheckPeer refuses a call that is meant for another node or comes from another cluster.
 	CheckPeer func(context.Context) error
-	// Policy is the replicated access policy.
-	Policy Policy
-	// Certificate returns this node's own certificate, or nil if it is not known.
+	// Policy, Raft and Certificate are needed only with Credentials. Certificate returns this node's
+	// own certificate, or nil if it is not known.
+	Policy      Policy
+	Raft        Membership
 	Certificate func() *x509.Certificate
+	// Audit is optional.
+	Audit AuditFunc
 	// MaxStall, if set, shortens the stall limits of the table.
 	MaxStall time.Duration
 	Logger   *slog.Logger
@@ -84,16 +98,18 @@ type Server struct {
 	grpc *grpc.Server
 	// detached counts goroutines that a stalled call has left behind. Each ends with its stream.
 	detached sync.WaitGroup
+	callers  callers
 }
 
 // NewServer returns a server that has the reflection service registered.
 func NewServer(cfg Config) *Server {
 	opts := append(slices.Clone(cfg.Options), encoded.ServerOption(),
 		grpc.MaxConcurrentStreams(maxStreams), grpc.WaitForHandlers(true), grpc.NumStreamWorkers(streamWorkers))
+	s := &Server{cfg: cfg, callers: callers{open: map[*Caller]struct{}{}, memberCerts: map[string]string{}}}
 	if cfg.Credentials != nil {
-		opts = append(opts, grpc.Creds(cfg.Credentials))
+		opts = append(opts, grpc.Creds(identifying{cfg.Credentials, s}))
 	}
-	s := &Server{cfg: cfg, grpc: grpc.NewServer(opts...)}
+	s.grpc = grpc.NewServer(opts...)
 	reflection.Register(s)
 	return s
 }
@@ -135,6 +151,13 @@ func (s *Server) GetServiceInfo() map[string]grpc.ServiceInfo { return s.grpc.Ge
 
 // Serve accepts connections until Stop is called.
 func (s *Server) Serve(l net.Listener) error {
+	if s.cfg.Credentials != nil {
+		ctx, cancel := context.WithCancel(context.Background())
+		var watcher sync.WaitGroup
+		watcher.Go(func() { s.closeBlocked(ctx) })
+		defer watcher.Wait()
+		defer cancel()
+	}
 	return s.grpc.Serve(LimitConnections(l, maxConnections(), "gRPC", s.cfg.Logger))
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
 )
@@ -15,9 +16,10 @@ import (
 // serverStream applies a method's policy to each message of a stream.
 type serverStream struct {
 	grpc.ServerStream
-	ctx context.Context
-	s   *Server
-	m   *Method
+	ctx    context.Context
+	s      *Server
+	m      *Method
+	caller *Caller
 	// unread fires when the client leaves a response unread for too long. It may be nil.
 	unread *time.Timer
 }
@@ -26,12 +28,22 @@ func (t *serverStream) Context() context.Context { return t.ctx }
 
 func (t *serverStream) RecvMsg(into any) error {
 	if t.m.Transfer {
-		return t.unlessStalled(func() error { return t.s.receive(t.m, t.ServerStream.RecvMsg, into) })
+		return t.unlessStalled(func() error { return t.receive(into) })
 	}
-	if err := t.s.receive(t.m, t.ServerStream.RecvMsg, into); err != nil || !t.m.betweenMembers() {
+	return t.receive(into)
+}
+
+func (t *serverStream) receive(into any) error {
+	if err := t.s.receive(t.m, t.ServerStream.RecvMsg, into); err != nil {
 		return err
 	}
-	return t.s.cfg.CheckSuspended()
+	if t.m.betweenMembers() {
+		return t.s.cfg.CheckSuspended()
+	}
+	if req, decoded := into.(proto.Message); decoded && t.m.wrapped() {
+		return t.caller.authorizeRequest(t.m, req)
+	}
+	return nil
 }
 
 func (t *serverStream) SendMsg(reply any) error {

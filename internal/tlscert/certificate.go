@@ -243,3 +243,11 @@ func (r renewed) Clone() credentials.TransportCredentials { return r }
 func (r renewed) OverrideServerName(string) error {
 	return errors.New("the TLS server name cannot be overridden: it is the node ID or the host name")
 }
+
+// MutualLeaf returns the current certificate if it is for mutual TLS, or else nil.
+func (c *Certificate) MutualLeaf() *x509.Certificate {
+	if c.files.CA == "" {
+		return nil
+	}
+	return c.now.Load().pair.Leaf
+}

@@ -1,0 +1,34 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package node
+
+import (
+	"cmp"
+	"context"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/audit"
+	"github.com/hastate/hastate/internal/auth"
+	"github.com/hastate/hastate/internal/rpc"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// recordCall is the rpc.AuditFunc.
+func (n *Node) recordCall(_ context.Context, m *rpc.Method, who auth.Principal, from string, req proto.Message, err error) {
+	n.audit.Record(audit.Call{Method: m.Name, Change: m.Audited && m.Mutates, Who: who, From: from, Request: req, Err: err})
+}
+
+// storeAudit moves audit entries to the replicated trail.
+func (n *Node) storeAudit(ctx context.Context) error {
+	return n.audit.Run(ctx, func(ctx context.Context, cmd *pb.Command) error {
+		ctx, cancel := context.WithTimeout(ctx, rpc.DefaultDeadline)
+		defer cancel()
+		res, err := n.proposer.Propose(ctx, cmd)
+		if err != nil {
+			return err
+		}
+		return cmp.Or(hastate.FromResult(res, "", 0), n.machine.WaitApplied(ctx, res.GetIndex()))
+	})
+}
