@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/auth"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -122,7 +123,7 @@ func endsNow(ctx context.Context, err error) bool {
 // lasting tells an error that stays the same everywhere: the caller asked wrongly, or the
 // client is closed.
 func lasting(err error) bool {
-	return status.Code(err) == codes.InvalidArgument || errors.Is(err, hastate.ErrClosed)
+	return status.Code(err) == codes.InvalidArgument || errors.Is(err, hastate.ErrClosed) || auth.Denied(err)
 }
 
 // probe asks a node again and again whether it still answers, and ends a stream to

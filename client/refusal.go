@@ -5,6 +5,8 @@ package client
 import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/hastate/hastate/internal/auth"
 )
 
 // refuses tells an error with which an endpoint may be alone: another program has its
@@ -13,7 +15,7 @@ import (
 func refuses(err error) bool {
 	switch status.Code(err) {
 	case codes.PermissionDenied, codes.Unauthenticated, codes.Unimplemented:
-		return true
+		return !auth.Denied(err)
 	}
 	return false
 }
