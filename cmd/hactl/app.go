@@ -25,7 +25,6 @@ import (
 	"github.com/spf13/pflag"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
@@ -105,7 +104,7 @@ func (a *app) root() *cobra.Command {
 		Long: `hactl shows and changes the state of a hastate cluster: primaries, members, models,
 sessions and snapshots. 'hactl preset test URL' checks a model server.
 
-Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown.`,
+Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown, 5 permission denied.`,
 		SilenceErrors: true, SilenceUsage: true, SuggestionsMinimumDistance: 2,
 		Args: cobra.ArbitraryArgs,
 		RunE: chooseCommand,
@@ -137,7 +136,7 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown.`,
 		a.statusCmd(), a.primaryCmd(), a.watchCmd(), a.switchoverCmd(), a.failoverCmd(),
 		a.groupCmd(), a.historyCmd(), a.memberCmd(), a.clusterCmd(), a.leaderCmd(), a.sessionCmd(),
 		a.modelCmd(), a.rolloutCmd(), a.presetCmd(), a.snapshotCmd(), a.contextCmd(), a.versionCmd(),
-		a.certCmd(), a.auditCmd(),
+		a.certCmd(), a.authCmd(), a.auditCmd(),
 	)
 	acceptInputForms(root)
 	root.InitDefaultCompletionCmd()
@@ -271,17 +270,6 @@ func (a *app) logger() *slog.Logger {
 		return slog.New(hints{a.err, new(atomic.Pointer[time.Time])})
 	}
 	return slog.New(slog.NewTextHandler(a.err, &slog.HandlerOptions{Level: slog.LevelDebug}))
-}
-
-// credentials are those of the connections to the cluster.
-func (a *app) credentials() (credentials.TransportCredentials, error) {
-	if err := a.locate(); err != nil {
-		return nil, err
-	}
-	if a.secure == nil {
-		return insecure.NewCredentials(), nil
-	}
-	return credentials.NewTLS(a.secure), nil
 }
 
 func (t target) tlsConfig() (*tls.Config, error) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/auth"
 )
 
 // The exit codes.
@@ -23,6 +24,7 @@ const (
 	exitUsage    = 2
 	exitNoLeader = 3
 	exitUnknown  = 4
+	exitDenied   = 5
 )
 
 // usageError is a command line that makes no sense. Nothing was done.
@@ -52,6 +54,8 @@ func exitCode(err error) int {
 		return exitUnknown
 	case errors.Is(err, hastate.ErrNoLeader), errors.Is(err, hastate.ErrNotLeader):
 		return exitNoLeader
+	case auth.Denied(err):
+		return exitDenied
 	}
 	return exitFailed
 }
@@ -72,6 +76,9 @@ var libraryWords = strings.NewReplacer(
 // inWords is an error's text in the words of hactl.
 func inWords(command string, err error) string {
 	text := libraryWords.Replace(hastate.Reason(err))
+	if auth.Denied(err) {
+		text = strings.Replace(text, "rpc error: code = PermissionDenied desc = ", "", 1)
+	}
 	var limit *hastate.LimitError
 	if errors.As(err, &limit) {
 		text = strings.Replace(text, limit.Error(), limitInWords(limit), 1)
@@ -150,7 +157,10 @@ func adviceByCode(err error) string {
 	case codes.DeadlineExceeded:
 		return "allow more time with --timeout, or try other nodes with --endpoints"
 	case codes.PermissionDenied, codes.Unauthenticated:
-		return "hanode never sends this error, so a proxy or another program is at that address: use the port of hanode's --listen"
+		if auth.Denied(err) {
+			return "nothing was done: use a certificate that allows it (--tls-cert and --tls-key, or --context); 'hactl cert issue' makes one"
+		}
+		return "this error is not from hanode, so a proxy or another program is at that address: use the port of hanode's --listen"
 	case codes.Unimplemented:
 		return "the node does not support this request: compare hactl version with the version in hactl status"
 	}
