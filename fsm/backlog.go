@@ -2,6 +2,8 @@
 
 package fsm
 
+import "github.com/hastate/hastate/internal/state"
+
 // backlog is events, first in first out, in a circular buffer. The zero value is empty.
 type backlog struct {
 	// slots are a power of two. Those from first on have the n events.
@@ -20,7 +22,7 @@ type sizedEvent struct {
 // at is an event by its position, the oldest first.
 func (b *backlog) at(i int) *sizedEvent { return &b.slots[(b.first+i)&(len(b.slots)-1)] }
 
-func (b *backlog) push(e *Event) {
+func (b *backlog) push(e *state.Event) {
 	if b.n == len(b.slots) {
 		slots := make([]sizedEvent, max(1, 2*b.n))
 		wrapped := copy(slots, b.slots[b.first:])
@@ -28,7 +30,7 @@ func (b *backlog) push(e *Event) {
 		b.slots, b.first = slots, 0
 	}
 	slot := b.at(b.n)
-	slot.Event, slot.bytes = *e, eventSize(e)
+	slot.Event, slot.bytes = Event(*e), eventSize(e)
 	b.n, b.bytes = b.n+1, b.bytes+slot.bytes
 }
 

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/hastate/hastate/internal/state"
 )
 
 // TestBacklog: it keeps the order wherever its first event is when it grows, and nothing that was dropped.
@@ -16,7 +18,7 @@ func TestBacklog(t *testing.T) {
 		for _, push := range rapid.SliceOfN(rapid.Bool(), 50, 200).Draw(t, "push") {
 			if push || dropped == pushed {
 				pushed++
-				b.push(&Event{Revision: pushed})
+				b.push(&state.Event{Revision: pushed})
 			} else if dropped++; b.drop() != dropped {
 				t.Fatalf("another than %d was dropped", dropped)
 			}

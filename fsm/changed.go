@@ -2,7 +2,11 @@
 
 package fsm
 
-import "sync"
+import (
+	"sync"
+
+	"github.com/hastate/hastate/internal/state"
+)
 
 // groupChanges wakes those who wait for one group alone: beside a node with a thousand of them, each change would wake
 // all the others otherwise.
@@ -53,7 +57,7 @@ func (c *groupChanges) wakeAll() {
 func (m *Machine) ChangedIn(group string) <-chan struct{} { return m.changedIn.wait(group) }
 
 // changedGroup is the group that ChangedIn is told of; empty: none.
-func changedGroup(e *Event) string {
+func changedGroup(e *state.Event) string {
 	switch {
 	case e.Group != nil:
 		return e.Group.GetName()

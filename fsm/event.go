@@ -11,13 +11,13 @@ import (
 // Event is one change of the replicated state: its Revision, the Index of its log entry, and the
 // changed Group, Transition, Instance, Member, Model, Alias, Rollout or Session. Every revision has
 // exactly one event.
-type Event = state.Event
+type Event state.Event
 
 // eventOverhead is what an event counts beside its records.
 const eventOverhead = 128
 
 // eventSize is about what the event keeps in memory.
-func eventSize(e *Event) int {
+func eventSize(e *state.Event) int {
 	n := eventOverhead
 	if s := e.Session.GetSession(); s != nil {
 		n += len(s.GetValue()) + len(s.GetId()) + len(s.GetGroup()) + eventOverhead
@@ -48,6 +48,6 @@ func eventSize(e *Event) int {
 }
 
 // wakes reports whether the event changes what Changed is about.
-func wakes(e *Event) bool {
+func wakes(e *state.Event) bool {
 	return e.Group != nil || e.Instance != nil || e.Member != nil || e.Rollout != nil
 }

@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/state"
 )
 
 const (
@@ -44,12 +45,12 @@ func newRing(maxEvents, maxBytes int) *ring {
 }
 
 // add appends events, whose revisions follow those before.
-func (r *ring) add(events []Event) {
+func (r *ring) add(events []state.Event) {
 	if len(events) == 0 {
 		return
 	}
 	newest := events[len(events)-1].Revision
-	var groups []Event
+	var groups []state.Event
 	for i := range events {
 		if events[i].Group != nil || events[i].Instance != nil {
 			groups = append(groups, events[i])
@@ -60,7 +61,7 @@ func (r *ring) add(events []Event) {
 }
 
 // keep appends what there is for the readers of this ring up to a revision.
-func (r *ring) keep(events []Event, newest uint64) {
+func (r *ring) keep(events []state.Event, newest uint64) {
 	r.mu.Lock()
 	for i := range events {
 		if want := r.floor + uint64(r.events.n) + 1; r.groups != nil && events[i].Revision != want {
