@@ -89,3 +89,24 @@ func TestEmbedding_EveryField(t *testing.T) {
 	}
 	check("Config", reflect.TypeFor[Config]())
 }
+
+// The comment of each importable package of the product says whether programs should use it.
+func TestPublicPackages_StateTheirSupport(t *testing.T) {
+	out, err := exec.CommandContext(t.Context(), "go", "list", "-find", "-f", `{{if ne .Name "main"}}{{.Dir}}{{end}}`, "../...").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	root, _ := filepath.Abs("..")
+	notProduct := regexp.MustCompile(`^/(examples|testcluster|bench)\b|/internal\b`)
+	says := regexp.MustCompile(`(?m)^//.*(supported[ /\n]+API|compatibility[ /\n]+only).*\n(//.*\n)*package `)
+	for dir := range strings.Lines(string(out)) {
+		dir = strings.TrimSpace(dir)
+		if notProduct.MatchString(strings.TrimPrefix(dir, root)) {
+			continue
+		}
+		files, _ := filepath.Glob(filepath.Join(dir, "*.go"))
+		if !slices.ContainsFunc(files, func(file string) bool { return says.Match(readFile(t, file)) }) {
+			t.Errorf(`%s: the package comment says neither "supported API" nor "compatibility only"`, dir)
+		}
+	}
+}

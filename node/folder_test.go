@@ -3,6 +3,7 @@
 package node
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/datadir"
 	"github.com/hastate/hastate/internal/logstore"
 	"github.com/hastate/hastate/internal/wait"
@@ -185,4 +187,20 @@ func TestProblems_DiskHangs(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+func TestRun_EndsWhenTheDiskHangs(t *testing.T) {
+	t.Parallel()
+	disk, cfg := make(hangs), single(t.TempDir())
+	cfg.BootstrapExpect, cfg.Faults.Log, cfg.Profile = 3, disk, election.Lan
+	cfg.Profile.Stall = 2 * time.Second
+	n := opens(t, cfg)
+	var write sync.WaitGroup
+	write.Go(func() { _ = n.dir.Log.StoreLog(&raft.Log{Index: 1, Term: 1}) })
+	defer write.Wait()
+	defer close(disk)
+	var stalled *StalledError
+	if err := n.Run(t.Context()); !errors.As(err, &stalled) || stalled.What != "a Raft log write" || stalled.For < cfg.Profile.Stall {
+		t.Errorf("Run returned %v", err)
+	}
 }
