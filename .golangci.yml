@@ -93,6 +93,23 @@ linters:
               desc: imports point down
             - pkg: github.com/hastate/hastate/testcluster
               desc: tests only
+        state:
+          files: ["**/internal/state/*.go", "**/internal/wire/*.go", "**/internal/feature/*.go", "!$test"]
+          list-mode: strict # the state machine reads no clock or randomness and does no I/O
+          allow:
+            - bytes$
+            - encoding/binary$
+            - errors$
+            - fmt$
+            - math$
+            - slices$
+            - strings$
+            - unicode
+            - github.com/hastate/hastate$
+            - github.com/hastate/hastate/internal/feature$
+            - github.com/hastate/hastate/internal/wire$
+            - github.com/hastate/hastate/proto/
+            - google.golang.org/protobuf/
         assembly:
           files: ["**/internal/**", "!**/internal/demo/**", "!$test"]
           deny:
