@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/aligned"
 	"github.com/hastate/hastate/internal/coordinate"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -51,14 +51,14 @@ func (n *Node) ensureCluster(ctx context.Context) error {
 func (n *Node) expire(ctx context.Context) error {
 	n.expiry.Reset(ctx, n.cfg.Clock.Now())
 	defer n.expiry.Stop()
-	tick := time.NewTimer(aligned.In(expireInterval))
+	tick := time.NewTimer(timeralign.In(expireInterval))
 	defer tick.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-tick.C:
-			tick.Reset(aligned.In(expireInterval))
+			tick.Reset(timeralign.In(expireInterval))
 		}
 		for {
 			next := n.expiry.Next(n.cfg.Clock.Now(), maxExpire)

@@ -10,8 +10,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/aligned"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/timeralign"
 )
 
 // What a leader says while nothing happens.
@@ -117,7 +117,7 @@ func (l *pipeline) keep(args *raft.AppendEntriesRequest) {
 		}
 		// What was sent just now is as good as what would be due at the next instant.
 		sent := l.p.t.opts.Clock.Now().Sub(l.told.at)
-		timer := time.NewTimer(aligned.After(max(l.p.t.opts.Quiet/4-sent, 0), l.p.t.opts.Quiet))
+		timer := time.NewTimer(timeralign.After(max(l.p.t.opts.Quiet/4-sent, 0), l.p.t.opts.Quiet))
 		due, over := false, false
 		l.send.Unlock()
 		select {
@@ -171,7 +171,7 @@ func (t *Transport) AskNow() {
 
 // heartbeatIn is when to look whether a heartbeat is due that is not for left: at a common instant, if one comes in time.
 func heartbeatIn(left, quiet time.Duration) time.Duration {
-	return min(aligned.After(left, quiet), left+quiet*grace/8)
+	return min(timeralign.After(left, quiet), left+quiet*grace/8)
 }
 
 // awaitDue waits until a heartbeat of a term to a peer is due. The error is why it never will be.

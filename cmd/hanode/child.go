@@ -21,8 +21,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/asyncwriter"
 	"github.com/hastate/hastate/internal/child"
-	"github.com/hastate/hastate/internal/unblocked"
 	"github.com/hastate/hastate/node"
 )
 
@@ -72,7 +72,7 @@ type server struct {
 	group string
 	log   *slog.Logger
 	// output passes on what it prints, to file if that is set.
-	output *unblocked.Writer
+	output *asyncwriter.Writer
 	file   io.Closer
 }
 
@@ -117,7 +117,7 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 	} else {
 		prefix = filepath.Base(prefix) + ": "
 	}
-	s.output = unblocked.New(to, outputMemory)
+	s.output = asyncwriter.New(to, outputMemory)
 	if s.Child, err = child.New(child.Config{
 		Command: c.Command, Model: version, Mark: o.NodeID + " " + mark, Once: c.Restart == restartNever, Crashes: c.Crashes, Window: c.Window,
 		StartTimeout: c.StartTimeout, StopTimeout: c.StopTimeout, Output: child.Lines(s.output, prefix), Logger: cfg.Logger,

@@ -18,11 +18,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/asyncwriter"
 	"github.com/hastate/hastate/internal/build"
 	"github.com/hastate/hastate/internal/child"
 	"github.com/hastate/hastate/internal/gcpace"
 	"github.com/hastate/hastate/internal/reaper"
-	"github.com/hastate/hastate/internal/unblocked"
 )
 
 // Exit codes.
@@ -51,7 +51,7 @@ func main() {
 		os.Exit(code)
 	}
 	gcpace.PaceCollector()
-	stderr := unblocked.New(os.Stderr, logMemory)
+	stderr := asyncwriter.New(os.Stderr, logMemory)
 	code := run(os.Args[1:], os.Stdout, stderr)
 	stderr.Close(logPatience)
 	os.Exit(code)

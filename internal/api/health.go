@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
-	"github.com/hastate/hastate/internal/aligned"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -39,7 +39,7 @@ const (
 // Run keeps grpc.health.v1 up to date until ctx ends, while anybody watches it. Then nothing
 // is serving.
 func (s *Services) Run(ctx context.Context) error {
-	tick := time.NewTimer(aligned.In(healthEvery))
+	tick := time.NewTimer(timeralign.In(healthEvery))
 	defer tick.Stop()
 	defer s.health.Shutdown()
 	s.noteHealth()
@@ -53,7 +53,7 @@ func (s *Services) Run(ctx context.Context) error {
 		}
 		changed := s.cfg.State.Changed()
 		s.noteHealth()
-		tick.Reset(aligned.In(healthEvery))
+		tick.Reset(timeralign.In(healthEvery))
 		select {
 		case <-ctx.Done():
 			return nil

@@ -11,12 +11,12 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/encoded"
+	"github.com/hastate/hastate/internal/grpccodec"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 func hubsOf(state State, keep int) *hubs {
-	return &hubs{state: state, keep: keep, keepBytes: keptBytes, encode: func(e *pb.SessionEvent) (encoded.Message, error) { return encoded.Encode(e) }}
+	return &hubs{state: state, keep: keep, keepBytes: keptBytes, encode: func(e *pb.SessionEvent) (grpccodec.Message, error) { return grpccodec.Encode(e) }}
 }
 
 // follow reads a subscription until it has seen a revision.
@@ -127,7 +127,7 @@ func TestHub_OneMessageForAll(t *testing.T) {
 	state := newFakeState()
 	x := hubsOf(state, 3)
 	encodings := 0
-	x.encode = func(e *pb.SessionEvent) (encoded.Message, error) { encodings++; return encoded.Encode(e) }
+	x.encode = func(e *pb.SessionEvent) (grpccodec.Message, error) { encodings++; return grpccodec.Encode(e) }
 	for i := range 10 {
 		s, err := x.subscribe("g", []string{"", "s"}[i%2], 0, nil)
 		if err != nil {
@@ -153,7 +153,7 @@ func TestBeats(t *testing.T) {
 	made := 0
 	get := func(groups string, seen uint64) {
 		t.Helper()
-		if _, err := b.get(beatName{groups: groups, seen: seen}, func() (encoded.Message, error) { made++; return encoded.Message("x"), nil }); err != nil {
+		if _, err := b.get(beatName{groups: groups, seen: seen}, func() (grpccodec.Message, error) { made++; return grpccodec.Message("x"), nil }); err != nil {
 			t.Fatal(err)
 		}
 	}

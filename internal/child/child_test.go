@@ -18,9 +18,9 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/asyncwriter"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/procgroup"
-	"github.com/hastate/hastate/internal/unblocked"
 	"github.com/hastate/hastate/internal/wait"
 )
 
@@ -279,7 +279,7 @@ func TestRun_ClearsUpFirst(t *testing.T) {
 // Nobody reads the output: the server goes on, and what is read later says what is missing.
 func TestRun_OutputFlood(t *testing.T) {
 	r, w := io.Pipe()
-	out := unblocked.New(w, 1<<16)
+	out := asyncwriter.New(w, 1<<16)
 	s := run(t, "head -c 4000000 /dev/zero | tr '\\0' x | fold -w 99; echo done > $DIR/done; "+idle, func(c *Config) { c.Output = Lines(out, "") })
 	wait.Until(t, patience, func() error { _, err := os.Stat(s.dir + "/done"); return err })
 	read := make(chan string)

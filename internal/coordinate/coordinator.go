@@ -14,9 +14,9 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/aligned"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -203,10 +203,10 @@ func (c *Coordinator) Run(ctx context.Context) error {
 // before is how long to sleep until something is due in next: until others in this process are awake, too, if that
 // is not much sooner.
 func before(next time.Duration) time.Duration {
-	if next < 2*aligned.Step {
+	if next < 2*timeralign.Step {
 		return next
 	}
-	return aligned.After(next-aligned.Step, aligned.Step)
+	return timeralign.After(next-timeralign.Step, timeralign.Step)
 }
 
 // scan looks at every group and says when it wants to look again.

@@ -12,8 +12,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/aligned"
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -38,7 +38,7 @@ func (c *Coordinator) Rollouts(ctx context.Context) error {
 		case <-ctx.Done():
 			continue
 		case <-tick.C:
-			tick.Reset(aligned.In(idleLook))
+			tick.Reset(timeralign.In(idleLook))
 		}
 		for group, ended := range under {
 			select {

@@ -16,9 +16,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/aligned"
 	"github.com/hastate/hastate/internal/datadir"
 	"github.com/hastate/hastate/internal/member"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -80,7 +80,7 @@ func (d *Discovery) Exchange(ctx context.Context) error {
 	var greetings errgroup.Group // one that waits for a dead node keeps up no other
 	greetings.SetLimit(maxGreetings)
 	defer func() { _ = greetings.Wait() }() // they return no errors
-	tick := time.NewTimer(aligned.In(d.GreetEvery))
+	tick := time.NewTimer(timeralign.In(d.GreetEvery))
 	defer tick.Stop()
 	for {
 		news := false
@@ -90,7 +90,7 @@ func (d *Discovery) Exchange(ctx context.Context) error {
 		case <-d.GreetDue:
 			news = true
 		case <-tick.C:
-			tick.Reset(aligned.In(d.GreetEvery))
+			tick.Reset(timeralign.In(d.GreetEvery))
 		}
 		if d.conflict.Load() != nil {
 			continue // its peers would learn this address for the ID

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/hastate/hastate/internal/aligned"
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/timeralign"
 )
 
 // maxSurveyInterval is the longest time between two searches for a member that does not respond.
@@ -53,7 +53,7 @@ func (d *Discovery) rediscover(ctx context.Context) error {
 	if _, err := d.search(ctx, true); err != nil {
 		return err
 	}
-	tick := time.NewTimer(aligned.In(strangerInterval))
+	tick := time.NewTimer(timeralign.In(strangerInterval))
 	defer tick.Stop()
 	var due time.Time
 	for alone, pause := 0, strangerInterval; ; {
@@ -61,7 +61,7 @@ func (d *Discovery) rediscover(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-tick.C:
-			tick.Reset(aligned.In(strangerInterval))
+			tick.Reset(timeralign.In(strangerInterval))
 		}
 		alone++
 		if _, leader := d.Leader(); leader != "" {

@@ -14,9 +14,9 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/aligned"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -146,10 +146,10 @@ func (l *loop) sleep() time.Duration {
 // followers an append anyway: the renewal is one. A short interval is kept exactly.
 func pace(interval time.Duration) time.Duration {
 	const early = 4 * time.Millisecond
-	if interval < 2*aligned.Step {
+	if interval < 2*timeralign.Step {
 		return interval
 	}
-	return aligned.In(interval+early) - early
+	return timeralign.In(interval+early) - early
 }
 
 // step gives the machine an event and does what it says. The clock is read

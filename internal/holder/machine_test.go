@@ -14,8 +14,8 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance/preset"
-	"github.com/hastate/hastate/internal/aligned"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -537,8 +537,8 @@ func TestFreshHold_LeavesTimeForAnElection(t *testing.T) {
 		for ttl := p.Lease * 3 / 4; ttl <= 2*p.Lease; ttl += p.Lease / 24 {
 			h := freshHold(p, ttl)
 			latest := h.renew
-			if latest >= 2*aligned.Step { // see pace
-				latest += aligned.Step / 2
+			if latest >= 2*timeralign.Step { // see pace
+				latest += timeralign.Step / 2
 			}
 			if left := election.HolderTTL(ttl) - latest - h.margin; left < ttl/2 {
 				t.Errorf("%s with a lease of %v: %v are left", p.Name, ttl, left)

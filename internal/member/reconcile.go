@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/aligned"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -24,7 +24,7 @@ const passTimeout = 10 * time.Second
 // replicas voters when they have caught up, while this node leads, until ctx
 // ends.
 func (m *Membership) Reconcile(ctx context.Context) error {
-	tick := time.NewTimer(aligned.In(m.cfg.Interval))
+	tick := time.NewTimer(timeralign.In(m.cfg.Interval))
 	defer tick.Stop()
 	var told string
 	for {
@@ -40,7 +40,7 @@ func (m *Membership) Reconcile(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-tick.C:
-			tick.Reset(aligned.In(m.pause(told != "")))
+			tick.Reset(timeralign.In(m.pause(told != "")))
 		}
 	}
 }

@@ -6,11 +6,11 @@ import (
 	"context"
 	"time"
 
-	"github.com/hastate/hastate/internal/aligned"
+	"github.com/hastate/hastate/internal/timeralign"
 )
 
 // sweepEvery is how exactly deadlines are kept that nothing else keeps. The first look is up to
-// aligned.Step later: mostly there is nothing left to look after by then.
+// timeralign.Step later: mostly there is nothing left to look after by then.
 const sweepEvery = 25 * time.Millisecond
 
 // sweeper looks after deadlines while there are any: a node that has nothing to do does
@@ -42,7 +42,7 @@ func (s sweeper) run(ctx context.Context, sweep func(now time.Time) (more bool))
 			return
 		case <-s.wake:
 		}
-		next.Reset(aligned.After(sweepEvery, aligned.Step))
+		next.Reset(timeralign.After(sweepEvery, timeralign.Step))
 		for more := true; more; {
 			select {
 			case <-ctx.Done():

@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/aligned"
+	"github.com/hastate/hastate/internal/timeralign"
 )
 
 const (
@@ -23,14 +23,14 @@ const (
 // Compact bounds the log in bytes, until ctx ends: it would take the disk, and the next
 // start would read all of it. Raft counts entries alone.
 func (n *Node) Compact(ctx context.Context) error {
-	tick := time.NewTimer(aligned.In(compactInterval))
+	tick := time.NewTimer(timeralign.In(compactInterval))
 	defer tick.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-tick.C:
-			tick.Reset(aligned.In(compactInterval))
+			tick.Reset(timeralign.In(compactInterval))
 		}
 		n.cfg.Dir.CheckPresent()
 		if n.fromStart.Swap(false) {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/aligned"
+	"github.com/hastate/hastate/internal/timeralign"
 )
 
 // kickStep spaces the early candidacies of the voters, so that they do not
@@ -39,7 +39,7 @@ func (n *Node) Kick(ctx context.Context) error {
 		}
 		if n.Raft.State() == raft.Leader {
 			// When it steps down raft notes a contact: nothing is due before the timer.
-			timer.Reset(aligned.In(heartbeat - aligned.Step/2))
+			timer.Reset(timeralign.In(heartbeat - timeralign.Step/2))
 			continue
 		}
 		last := n.Raft.LastContact()

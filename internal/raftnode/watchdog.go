@@ -6,7 +6,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/hastate/hastate/internal/aligned"
+	"github.com/hastate/hastate/internal/timeralign"
 )
 
 // Watchdog returns the error of Config.Stalled when a log write, or the state machine, makes
@@ -19,7 +19,7 @@ func (n *Node) Watchdog(ctx context.Context, transferStuck func() time.Duration)
 	var log, apply, transfer repeated
 	interval := n.cfg.Profile.Heartbeat / 3
 	return apart(ctx, interval, func() error {
-		if !n.stoodStill(interval + aligned.Step) { // else a write need not be slow that seems to be
+		if !n.stoodStill(interval + timeralign.Step) { // else a write need not be slow that seems to be
 			n.reportSlow()
 		}
 		if d := n.logs.Stalled(); log.seen(d > n.cfg.Profile.Stall) {
@@ -40,7 +40,7 @@ func (n *Node) Watchdog(ctx context.Context, transferStuck func() time.Duration)
 // between two calls. A ticker does not: after this process has stood still it makes up for
 // a tick, and the next one may be due at once.
 func apart(ctx context.Context, interval time.Duration, look func() error) error {
-	timer := time.NewTimer(aligned.After(interval, aligned.Step))
+	timer := time.NewTimer(timeralign.After(interval, timeralign.Step))
 	defer timer.Stop()
 	for {
 		select {
@@ -51,7 +51,7 @@ func apart(ctx context.Context, interval time.Duration, look func() error) error
 		if err := look(); err != nil {
 			return err
 		}
-		timer.Reset(aligned.After(interval, aligned.Step))
+		timer.Reset(timeralign.After(interval, timeralign.Step))
 	}
 }
 

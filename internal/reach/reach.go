@@ -10,10 +10,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/internal/aligned"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/coordinate"
 	"github.com/hastate/hastate/internal/member"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -42,7 +42,7 @@ type Monitor struct {
 // Run hands leadership over when a group has no primary, and another voter reaches an instance's node that this leader does
 // not. With one link cut the leader keeps its majority, and nobody else would be elected. It outlives the term, which the handover ends.
 func (r Monitor) Run(ctx context.Context) error {
-	tick := time.NewTimer(aligned.In(reachInterval))
+	tick := time.NewTimer(timeralign.In(reachInterval))
 	defer tick.Stop()
 	var (
 		notBefore clock.Instant
@@ -54,7 +54,7 @@ func (r Monitor) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-tick.C:
-			tick.Reset(aligned.In(reachInterval))
+			tick.Reset(timeralign.In(reachInterval))
 		}
 		to := ""
 		if c := r.Coordinator(); c != nil && r.Clock.Now() >= notBefore {

@@ -9,8 +9,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/aligned"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -108,7 +108,7 @@ func (n *Node) KeepFresh(ctx context.Context, every time.Duration) error {
 	for {
 		begun := time.Now() // the question takes a part of the interval
 		shown := n.refresh(ctx)
-		next.Reset(aligned.In(n.readers.pause(shown, every) - time.Since(begun)))
+		next.Reset(timeralign.In(n.readers.pause(shown, every) - time.Since(begun)))
 		select {
 		case <-ctx.Done():
 			return nil

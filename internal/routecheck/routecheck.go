@@ -17,10 +17,10 @@ import (
 
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/gate"
-	"github.com/hastate/hastate/internal/aligned"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/discovery"
 	"github.com/hastate/hastate/internal/holder"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -129,7 +129,7 @@ func (c *Checker) checkEach(ctx context.Context, routes []route) {
 // Run checks the routes that are not known to work, until ctx ends. A status request
 // cannot wait long enough to tell a slow network from an address that drops packets.
 func (c *Checker) Run(ctx context.Context) error {
-	tick := time.NewTimer(aligned.In(routeInterval))
+	tick := time.NewTimer(timeralign.In(routeInterval))
 	defer tick.Stop()
 	for {
 		select {
@@ -140,7 +140,7 @@ func (c *Checker) Run(ctx context.Context) error {
 		routes := c.neededRoutes()
 		c.routes.keep(routes)
 		c.checkEach(ctx, slices.DeleteFunc(routes, func(r route) bool { return c.routes.get(r).works }))
-		tick.Reset(aligned.In(routeInterval))
+		tick.Reset(timeralign.In(routeInterval))
 	}
 }
 

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/encoded"
+	"github.com/hastate/hastate/internal/grpccodec"
 )
 
 // maxReplyTime bounds the part of a caller's time that is set aside for the reply.
@@ -152,14 +152,14 @@ func (s *Server) finish(m *Method, err *error) {
 }
 
 // receive receives one request within the method's size limit. into is a protobuf message, or an
-// *encoded.Raw if the handler decodes the request itself.
+// *grpccodec.Raw if the handler decodes the request itself.
 func (s *Server) receive(m *Method, recv func(any) error, into any) error {
 	if m.MaxBytes == 0 {
 		return recv(into)
 	}
-	raw, undecoded := into.(*encoded.Raw)
+	raw, undecoded := into.(*grpccodec.Raw)
 	if !undecoded {
-		raw = &encoded.Raw{}
+		raw = &grpccodec.Raw{}
 		defer raw.Free()
 	}
 	raw.Max = m.MaxBytes

@@ -20,7 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate/internal/auth"
-	"github.com/hastate/hastate/internal/encoded"
+	"github.com/hastate/hastate/internal/grpccodec"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -103,7 +103,7 @@ type Server struct {
 
 // NewServer returns a server that has the reflection service registered.
 func NewServer(cfg Config) *Server {
-	opts := append(slices.Clone(cfg.Options), encoded.ServerOption(),
+	opts := append(slices.Clone(cfg.Options), grpccodec.ServerOption(),
 		grpc.MaxConcurrentStreams(maxStreams), grpc.WaitForHandlers(true), grpc.NumStreamWorkers(streamWorkers))
 	s := &Server{cfg: cfg, callers: callers{open: map[*Caller]struct{}{}, memberCerts: map[string]string{}}}
 	if cfg.Credentials != nil {

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hastate/hastate/internal/aligned"
+	"github.com/hastate/hastate/internal/timeralign"
 )
 
 // Reloader keeps certificates up to date with their files. It belongs to one goroutine.
@@ -31,7 +31,7 @@ const renewEvery = 10 * time.Second
 
 // Run reads the files of the certificates again, now and then.
 func (r *Reloader) Run(ctx context.Context) error {
-	tick := time.NewTimer(aligned.In(renewEvery))
+	tick := time.NewTimer(timeralign.In(renewEvery))
 	defer tick.Stop()
 	for {
 		r.Warn(time.Now())
@@ -39,7 +39,7 @@ func (r *Reloader) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-tick.C:
-			tick.Reset(aligned.In(renewEvery))
+			tick.Reset(timeralign.In(renewEvery))
 		}
 		r.Reload()
 	}

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package encoded is the gRPC codec of nodes. It lets a server send one message to many streams and encode it
+// Package grpccodec is the gRPC codec of nodes. It lets a server send one message to many streams and encode it
 // once.
-package encoded
+package grpccodec
 
 import (
 	"fmt"

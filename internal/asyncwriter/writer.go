@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package unblocked writes to where perhaps nobody reads.
-package unblocked
+// Package asyncwriter is a writer that never blocks, for output that may have no reader.
+package asyncwriter
 
 import (
 	"fmt"

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package aligned lets what a process does now and then happen at common instants. To wake
+// Package timeralign lets what a process does now and then happen at common instants. To wake
 // an idle processor costs far more than most of what it is woken for, so one wake-up is to
 // serve all that is due. The instants are those of the wall clock, so that hosts whose clocks
 // agree share them too: what one is asked for by another comes while it is awake. If they do
 // not agree, nothing but that is lost.
-package aligned
+package timeralign
 
 import "time"
 
