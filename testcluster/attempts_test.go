@@ -24,6 +24,7 @@ func steady() election.Profile {
 // attempts repeats a scenario that depends on timing until the loop's body leaves the loop or the test has failed.
 // If the scenario never occurs, the test fails with the given message: a test that has checked nothing must not pass.
 func attempts(t *testing.T, never string) iter.Seq[int] {
+	t.Helper()
 	return func(yield func(int) bool) {
 		t.Helper()
 		deadline := time.Now().Add(2 * Patience)

@@ -405,7 +405,7 @@ func TestStall_FollowersWriteMeanwhile(t *testing.T) {
 
 func TestStall_WithoutTheWatchdogNobodyLeads(t *testing.T) {
 	t.Parallel()
-	undisturbed(t, func(t *testing.T) string {
+	undisturbed(t, func(t *testing.T) string { //nolint:thelper // the body of a subtest
 		c := New(t, Options{NoInstances: true, Configure: offWatchdog})
 		leader := c.WaitLeader()
 		term := leader.Node().Raft().CurrentTerm()

@@ -165,7 +165,7 @@ func (s *textServers) waitGates(t *testing.T, gates []string) {
 // Planned switchovers cost no client anything, although the model servers know nothing of them.
 func TestGate_Switchovers(t *testing.T) {
 	t.Parallel()
-	undisturbed(t, func(t *testing.T) string {
+	undisturbed(t, func(t *testing.T) string { //nolint:thelper // the body of a subtest
 		s := &textServers{tb: t, events: 40, pause: 5 * time.Millisecond, servers: map[string]*httptest.Server{}}
 		c := New(t, Options{Profile: steady(), Configure: s.configure})
 		c.WaitReady()
@@ -197,7 +197,7 @@ func TestGate_Switchovers(t *testing.T) {
 // and the primary is the same under the same epoch.
 func TestGate_SwitchoverCancelled(t *testing.T) {
 	t.Parallel()
-	undisturbed(t, func(t *testing.T) string {
+	undisturbed(t, func(t *testing.T) string { //nolint:thelper // the body of a subtest
 		s := &textServers{tb: t, events: 1000, pause: 5 * time.Millisecond, servers: map[string]*httptest.Server{}}
 		c := New(t, Options{Profile: steady(), Configure: s.configure})
 		c.WaitReady()
@@ -315,7 +315,7 @@ func stopDrains(t *testing.T, drain, want uint32) {
 // whether the server had begun it.
 func TestGate_HostLost(t *testing.T) {
 	t.Parallel()
-	undisturbed(t, func(t *testing.T) string {
+	undisturbed(t, func(t *testing.T) string { //nolint:thelper // the body of a subtest
 		s := &textServers{tb: t, events: 40, pause: 5 * time.Millisecond, servers: map[string]*httptest.Server{}}
 		c := New(t, Options{Configure: s.configure})
 		c.WaitReady()

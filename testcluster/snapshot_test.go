@@ -209,7 +209,7 @@ func TestSnapshot_SlowToTheMajority(t *testing.T) {
 // After a restore all followers need a snapshot at the same time.
 func TestArchive_RestoreSlowly(t *testing.T) {
 	t.Parallel()
-	undisturbed(t, func(t *testing.T) string {
+	undisturbed(t, func(t *testing.T) string { //nolint:thelper // the body of a subtest
 		c := New(t, Options{NoInstances: true})
 		leader := c.WaitLeader()
 		stalled := wait.Lateness(t)

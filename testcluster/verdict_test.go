@@ -217,7 +217,7 @@ func recordSays(at, of *Member, why string) error {
 // another standby can take over.
 func TestSwitchover_EngineOfTheTargetHangs(t *testing.T) {
 	t.Parallel()
-	undisturbed(t, func(t *testing.T) string {
+	undisturbed(t, func(t *testing.T) string { //nolint:thelper // the body of a subtest
 		c, engines := withEngines(t, 100*time.Millisecond, instance.Stall{Prefill: time.Hour, Idle: 500 * time.Millisecond})
 		primary, epoch := c.WaitPrimary(0)
 		stuck := c.Others(primary)[0]
