@@ -28,6 +28,9 @@ func (s *Server) unary(ctx context.Context, m *Method, recv func(any) error, han
 	defer func() { s.audit(ctx, m, req, err) }()
 	caller := CallerOf(ctx)
 	if err := s.admit(ctx, m, caller); err != nil {
+		// Discard the request first. gRPC resets a stream whose request is still open, and some
+		// clients, such as curl, then lose the status.
+		_ = recv(&grpccodec.Raw{})
 		return nil, err
 	}
 	if !m.wrapped() {

@@ -204,3 +204,12 @@ func TestChain_Panic(t *testing.T) {
 		}
 	}
 }
+
+func TestChain_RefusalReadsTheRequest(t *testing.T) {
+	s, received := NewServer(new(fakeNode).config()), false
+	defer s.Stop()
+	_, err := s.unary(t.Context(), s.method("hastate.v1.SessionService", "WithoutRow"), func(any) error { received = true; return nil }, nil)
+	if status.Code(err) != codes.PermissionDenied || !received {
+		t.Errorf("got %v; the request was read: %v", err, received)
+	}
+}

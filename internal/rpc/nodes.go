@@ -34,7 +34,7 @@ func (c *Caller) authorizeNode(m *Method, id string) error {
 	switch {
 	case c.who.CertID == "" && !c.s.hasOwnCertificate():
 		return nil // an embedding program has set up TLS without client certificates
-	case !c.who.MayBeNode():
+	case !c.who.MayBeNode(), id == "" && c.who.Role != auth.Node:
 		return c.lacksRole(shortName(m), auth.Node)
 	case !c.who.NamesNode(id):
 		return c.deny(nil, "does not name the calling node %.128q, which %s needs", id, shortName(m))
