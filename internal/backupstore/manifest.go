@@ -71,8 +71,11 @@ func parseName(name string) (Backup, bool) {
 // List returns the backups of a cluster, or of all clusters if clusterID is empty, newest first.
 // A missing directory or bucket is an error, not an empty store.
 func (s *Store) List(ctx context.Context, clusterID string) ([]Backup, error) {
-	if d, ok := s.objects.(directory); ok {
-		if info := d.file(); info != nil {
+	switch o := s.objects.(type) {
+	case remote:
+		return o.backups(clusterID), nil
+	case directory:
+		if info := o.file(); info != nil {
 			b, _ := parseName(info.Name())
 			b.Name, b.Status, b.Bytes = info.Name(), Unverified, info.Size()
 			return []Backup{b}, nil
