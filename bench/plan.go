@@ -93,7 +93,10 @@ func (p *plan) system(name string) (system.System, error) {
 		hastate("bolt", false),
 		hastate("segments", true),
 		hastate("bolt", true),
+		system.Hastate{Program: p.hanode, LogStore: "segments", Nodes: p.nodes, Security: system.MutualTLS},
+		system.Hastate{Program: p.hanode, LogStore: "segments", Nodes: p.nodes, Security: system.Roles},
 		system.Etcd{},
+		system.Etcd{Security: system.MutualTLS},
 		system.ZooKeeper{},
 		system.Redis{},
 	}

@@ -4,6 +4,7 @@ package system
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -15,6 +16,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdmain"
 	"go.uber.org/zap"
 
+	"github.com/hastate/hastate/internal/auth"
 	"github.com/hastate/hastate/internal/proc"
 )
 
@@ -27,16 +29,16 @@ func EtcdMain(args []string) { etcdmain.Main(append([]string{EtcdVerb}, args...)
 
 // Etcd is etcd at its defaults, with room for the data. Its clients go to the leader:
 // a follower would forward what they write.
-type Etcd struct{}
+type Etcd struct{ Security Security }
 
 // Name is etcd.
-func (Etcd) Name() string { return "etcd" }
+func (e Etcd) Name() string { return "etcd" + string(e.Security) }
 
 // Missing is empty: it is part of this program.
 func (Etcd) Missing() string { return "" }
 
 // Start starts three servers.
-func (Etcd) Start(ctx context.Context, dir string) (*Cluster, error) {
+func (e Etcd) Start(ctx context.Context, dir string) (*Cluster, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -46,27 +48,45 @@ func (Etcd) Start(ctx context.Context, dir string) (*Cluster, error) {
 		return nil, err
 	}
 	clients, peers := all[:nodes], all[nodes:]
+	secure, err := e.Security.client(dir)
+	if err != nil {
+		return nil, err
+	}
+	scheme := "http://"
+	if secure != nil {
+		scheme = "https://"
+	}
 	var members []string
 	for i, peer := range peers {
-		members = append(members, fmt.Sprintf("e%d=http://%s", i+1, peer))
+		members = append(members, fmt.Sprintf("e%d=%s", i+1, scheme+peer))
 	}
 	c := &Cluster{}
 	for i := range nodes {
 		name := fmt.Sprintf("e%d", i+1)
-		err := c.run(proc.Spec{Name: "etcd " + name, Path: self, Args: []string{
+		var more []string
+		if secure != nil {
+			files, err := e.Security.issue(dir, name, auth.Node)
+			if err != nil {
+				return nil, c.fail(err)
+			}
+			for _, prefix := range []string{"--", "--peer-"} {
+				more = append(more, prefix+"client-cert-auth", prefix+"trusted-ca-file", files.ca, prefix+"cert-file", files.cert, prefix+"key-file", files.key)
+			}
+		}
+		err := c.run(proc.Spec{Name: "etcd " + name, Path: self, Args: append([]string{
 			EtcdVerb, "--name", name, "--data-dir", filepath.Join(dir, name), "--log-level", "error",
-			"--listen-client-urls", "http://" + clients[i], "--advertise-client-urls", "http://" + clients[i],
-			"--listen-peer-urls", "http://" + peers[i], "--initial-advertise-peer-urls", "http://" + peers[i],
+			"--listen-client-urls", scheme + clients[i], "--advertise-client-urls", scheme + clients[i],
+			"--listen-peer-urls", scheme + peers[i], "--initial-advertise-peer-urls", scheme + peers[i],
 			"--initial-cluster", strings.Join(members, ","), "--initial-cluster-state", "new",
 			"--quota-backend-bytes", "8589934592",
-		}})
+		}, more...)})
 		if err != nil {
 			return nil, c.fail(err)
 		}
 	}
-	c.Connect = func(ctx context.Context) (Conn, error) { return connectEtcd(ctx, clients) }
+	c.Connect = func(ctx context.Context) (Conn, error) { return connectEtcd(ctx, clients, secure) }
 	c.Snapshot = func(ctx context.Context) error {
-		conn, err := connectEtcd(ctx, clients)
+		conn, err := connectEtcd(ctx, clients, secure)
 		if err != nil {
 			return err
 		}
@@ -83,8 +103,8 @@ func (Etcd) Start(ctx context.Context, dir string) (*Cluster, error) {
 // etcdConn is a client of the leader.
 type etcdConn struct{ client *clientv3.Client }
 
-func connectEtcd(ctx context.Context, endpoints []string) (etcdConn, error) {
-	c, err := clientv3.New(clientv3.Config{Endpoints: endpoints, DialTimeout: opTimeout, Logger: zap.NewNop()})
+func connectEtcd(ctx context.Context, endpoints []string, secure *tls.Config) (etcdConn, error) {
+	c, err := clientv3.New(clientv3.Config{Endpoints: endpoints, TLS: secure, DialTimeout: opTimeout, Logger: zap.NewNop()})
 	if err != nil {
 		return etcdConn{}, err
 	}

@@ -5,6 +5,7 @@ package system
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -16,10 +17,12 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/auth"
 	"github.com/hastate/hastate/internal/proc"
 	"github.com/hastate/hastate/internal/rpc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -40,6 +43,8 @@ type Hastate struct {
 	PProf bool
 	// Model is the command of a model server, one of which is beside each node, so that there is a primary; nil: there is none.
 	Model []string
+	// Security applies to puts, gets and watches of the client library.
+	Security Security
 }
 
 // mortalPrefix is that of the sessions that expire.
@@ -51,7 +56,7 @@ func (h Hastate) Name() string {
 	if h.Unary {
 		name += "-unary"
 	}
-	return name
+	return name + string(h.Security)
 }
 
 // Missing is empty: it is always there.
@@ -81,6 +86,10 @@ func (h Hastate) Start(ctx context.Context, dir string) (*Cluster, error) {
 		return nil, err
 	}
 	endpoints, web := all[:nodes], make([]string, nodes)
+	secure, err := h.Security.client(dir)
+	if err != nil {
+		return nil, err
+	}
 	c := &Cluster{}
 	var more []string // not always: an older program does not know it
 	if h.PProf {
@@ -90,6 +99,11 @@ func (h Hastate) Start(ctx context.Context, dir string) (*Cluster, error) {
 	for i, endpoint := range endpoints {
 		id := fmt.Sprintf("n%d", i+1)
 		instance, err := h.startModel(c, dir, id)
+		if err == nil && secure != nil {
+			var files certificates
+			files, err = h.Security.issue(dir, id, auth.Node)
+			instance = append(instance, "--tls-ca", files.ca, "--tls-cert", files.cert, "--tls-key", files.key)
+		}
 		if err == nil {
 			err = c.run(proc.Spec{Name: "hanode " + id, Path: h.Program, Args: slices.Concat([]string{
 				"run", "--node-id", id, "--data-dir", filepath.Join(dir, id), "--listen", endpoint, "--http-listen", web[i],
@@ -100,8 +114,10 @@ func (h Hastate) Start(ctx context.Context, dir string) (*Cluster, error) {
 			return nil, c.fail(err)
 		}
 	}
-	c.Connect = func(ctx context.Context) (Conn, error) { return h.connect(ctx, endpoints) }
-	c.Snapshot = func(ctx context.Context) error { return readSnapshot(ctx, endpoints) }
+	c.Connect = func(ctx context.Context) (Conn, error) { return h.connect(ctx, endpoints, secure) }
+	if secure == nil {
+		c.Snapshot = func(ctx context.Context) error { return readSnapshot(ctx, endpoints) }
+	}
 	if h.Model != nil {
 		if err := c.await(ctx, func(ctx context.Context) error { return hasPrimary(ctx, endpoints[0]) }); err != nil {
 			return nil, c.fail(err)
@@ -135,7 +151,7 @@ func hasPrimary(ctx context.Context, endpoint string) error {
 	return errors.Join(u.Primary(ctx), u.Close())
 }
 
-func (h Hastate) connect(ctx context.Context, endpoints []string) (Conn, error) {
+func (h Hastate) connect(ctx context.Context, endpoints []string, secure *tls.Config) (Conn, error) {
 	if h.Unary {
 		leader, err := leaderOf(ctx, endpoints)
 		if err != nil {
@@ -147,7 +163,11 @@ func (h Hastate) connect(ctx context.Context, endpoints []string) (Conn, error) 
 		}
 		return newUnary(conn), nil
 	}
-	c, err := client.Dial(client.Options{Endpoints: endpoints, Name: "bench"})
+	options := client.Options{Endpoints: endpoints, Name: "bench"}
+	if secure != nil {
+		options.DialOptions = []grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(secure))}
+	}
+	c, err := client.Dial(options)
 	if err != nil {
 		return nil, err
 	}
