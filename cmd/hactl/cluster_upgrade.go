@@ -3,13 +3,11 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -66,9 +64,7 @@ func (a *app) upgradeCluster(cmd *cobra.Command, yes, dryRun bool) error {
 
 func (a *app) callUpgrade(cmd *cobra.Command, req *pb.UpgradeClusterRequest) (*pb.UpgradeClusterResponse, error) {
 	resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
-		func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.UpgradeClusterResponse, error) {
-			return pb.NewFeatureServiceClient(cc).UpgradeCluster(ctx, req)
-		})
+		unary(pb.NewFeatureServiceClient, pb.FeatureServiceClient.UpgradeCluster, req))
 	if status.Code(err) == codes.Unimplemented {
 		return nil, adviceError{errors.New("cannot upgrade the feature level: the node that answered supports only level 1"), "upgrade every member first; 'hactl member list' shows their versions"}
 	}

@@ -3,11 +3,9 @@
 package main
 
 import (
-	"context"
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/client"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -19,9 +17,7 @@ const completeTimeout = 2 * time.Second
 // clusterNow asks one node what there is, for completion.
 func (a *app) clusterNow(cmd *cobra.Command) (*pb.StatusResponse, cobra.ShellCompDirective) {
 	resp, err := call(a, cmd, client.Repeatable, completeTimeout,
-		func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.StatusResponse, error) {
-			return pb.NewClusterServiceClient(cc).Status(ctx, &pb.StatusRequest{})
-		})
+		unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.Status, &pb.StatusRequest{}))
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveError
 	}

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
@@ -138,9 +137,7 @@ func (a *app) toFailOver(cmd *cobra.Command, typed *pb.StatusResponse, group, fr
 	}
 	if g == nil || !leads(typed) {
 		resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
-			func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.GetGroupResponse, error) {
-				return pb.NewGroupServiceClient(cc).GetGroup(ctx, &pb.GetGroupRequest{Group: group})
-			})
+			unary(pb.NewGroupServiceClient, pb.GroupServiceClient.GetGroup, &pb.GetGroupRequest{Group: group}))
 		if err != nil {
 			return nil, fmt.Errorf("get primary of group %q: %w", group, err)
 		}
@@ -169,11 +166,8 @@ func (a *app) justMoved(ctx context.Context, g *pb.Group) *pb.Transition {
 	if err != nil {
 		return nil
 	}
-	var resp *pb.HistoryResponse
-	err = c.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
-		resp, err = pb.NewGroupServiceClient(cc).History(ctx, &pb.HistoryRequest{Group: g.GetName(), Limit: 2, Level: pb.ReadLevel_READ_LEVEL_LOCAL})
-		return err
-	})
+	resp, err := callOn(ctx, c, client.Repeatable,
+		unary(pb.NewGroupServiceClient, pb.GroupServiceClient.History, &pb.HistoryRequest{Group: g.GetName(), Limit: 2, Level: pb.ReadLevel_READ_LEVEL_LOCAL}))
 	if err != nil {
 		return nil
 	}
@@ -222,9 +216,7 @@ func whoHas(g *pb.Group) string {
 func (a *app) failover(cmd *cobra.Command, req *pb.FailoverRequest, timeout time.Duration) error {
 	defer a.tell(cmd.Context(), "until another instance serves")()
 	resp, err := call(a, cmd, client.Once, timeout,
-		func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.FailoverResponse, error) {
-			return pb.NewGroupServiceClient(cc).Failover(ctx, req)
-		})
+		unary(pb.NewGroupServiceClient, pb.GroupServiceClient.Failover, req))
 	if errors.Is(err, hastate.ErrPrecondition) { // the former primary may have been stopped all the same
 		return adviceError{fmt.Errorf("fail over group %q: %w", req.GetGroup(), err), whatWasDone}
 	}

@@ -3,13 +3,11 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"slices"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
@@ -97,9 +95,7 @@ func (a *app) groupNames(cmd *cobra.Command) ([]string, error) {
 
 func (a *app) allGroups(cmd *cobra.Command) (*pb.ListGroupsResponse, error) {
 	return call(a, cmd, client.Repeatable, client.DefaultTimeout,
-		func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.ListGroupsResponse, error) {
-			return pb.NewGroupServiceClient(cc).ListGroups(ctx, &pb.ListGroupsRequest{Level: readLevel(!needsLeader(cmd))})
-		})
+		unary(pb.NewGroupServiceClient, pb.GroupServiceClient.ListGroups, &pb.ListGroupsRequest{Level: readLevel(!needsLeader(cmd))}))
 }
 
 // confirmNew asks before a group is made beside others that have instances: its name may be a slip.

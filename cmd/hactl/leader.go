@@ -3,11 +3,9 @@
 package main
 
 import (
-	"context"
 	"fmt"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
@@ -56,9 +54,7 @@ func (a *app) showLeader(cmd *cobra.Command) error {
 
 func (a *app) transferLeader(cmd *cobra.Command, to string) error {
 	resp, err := call(a, cmd, client.Once, client.DefaultTimeout,
-		func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.TransferLeadershipResponse, error) {
-			return pb.NewClusterServiceClient(cc).TransferLeadership(ctx, &pb.TransferLeadershipRequest{To: to})
-		})
+		unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.TransferLeadership, &pb.TransferLeadershipRequest{To: to}))
 	if err != nil {
 		return fmt.Errorf("transfer leadership: %w", err)
 	}

@@ -51,9 +51,7 @@ when it has caught up, unless --replica is given.`,
 				return adviceError{fmt.Errorf("address %w", err), "nothing was done: use the address of the node's --advertise or --listen"}
 			}
 			resp, err := call(a, cmd, client.Once, client.DefaultTimeout,
-				func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.AddMemberResponse, error) {
-					return pb.NewClusterServiceClient(cc).AddMember(ctx, &pb.AddMemberRequest{NodeId: args[0], Address: address, Replica: replica})
-				})
+				unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.AddMember, &pb.AddMemberRequest{NodeId: args[0], Address: address, Replica: replica}))
 			if err != nil {
 				return fmt.Errorf("add member %q: %w", args[0], err)
 			}
@@ -73,9 +71,7 @@ func (a *app) memberRemoveCmd() *cobra.Command {
 				return err
 			}
 			resp, err := call(a, cmd, client.Once, client.DefaultTimeout,
-				func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.RemoveMemberResponse, error) {
-					return pb.NewClusterServiceClient(cc).RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: args[0], Force: force})
-				})
+				unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.RemoveMember, &pb.RemoveMemberRequest{NodeId: args[0], Force: force}))
 			if err != nil {
 				return fmt.Errorf("remove member %q: %w", args[0], err)
 			}
@@ -92,9 +88,7 @@ func (a *app) memberPromoteCmd() *cobra.Command {
 		Use: "promote NODE", Short: "Make a replica a voter", Args: exactly(1), ValidArgsFunction: a.completeNodes,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			resp, err := call(a, cmd, client.Once, client.DefaultTimeout,
-				func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.PromoteMemberResponse, error) {
-					return pb.NewClusterServiceClient(cc).PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: args[0]})
-				})
+				unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.PromoteMember, &pb.PromoteMemberRequest{NodeId: args[0]}))
 			if err != nil {
 				return fmt.Errorf("promote member %q: %w", args[0], err)
 			}
@@ -114,9 +108,7 @@ func (a *app) memberDemoteCmd() *cobra.Command {
 				}
 			}
 			resp, err := call(a, cmd, client.Once, client.DefaultTimeout,
-				func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.DemoteMemberResponse, error) {
-					return pb.NewClusterServiceClient(cc).DemoteMember(ctx, &pb.DemoteMemberRequest{NodeId: args[0]})
-				})
+				unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.DemoteMember, &pb.DemoteMemberRequest{NodeId: args[0]}))
 			if err != nil {
 				return fmt.Errorf("demote member %q: %w", args[0], err)
 			}
@@ -130,9 +122,7 @@ func (a *app) memberDemoteCmd() *cobra.Command {
 // confirmDemotion asks if fewer voters may fail afterwards than before.
 func (a *app) confirmDemotion(cmd *cobra.Command, node string) error {
 	resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
-		func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.StatusResponse, error) {
-			return pb.NewClusterServiceClient(cc).Status(ctx, &pb.StatusRequest{})
-		})
+		unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.Status, &pb.StatusRequest{}))
 	if err != nil {
 		return fmt.Errorf("count voters: %w", err)
 	}

@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/input"
@@ -40,11 +39,8 @@ func getModel(ctx context.Context, c *client.Client, text string) (*pb.ModelVers
 	if err != nil {
 		return nil, nil, err
 	}
-	var resp *pb.GetModelResponse
-	err = c.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
-		resp, err = pb.NewModelServiceClient(cc).GetModel(ctx, req)
-		return err
-	})
+	resp, err := callOn(ctx, c, client.Repeatable,
+		unary(pb.NewModelServiceClient, pb.ModelServiceClient.GetModel, req))
 	if err != nil {
 		return nil, nil, fmt.Errorf("get model %q: %w", text, err)
 	}
@@ -56,9 +52,7 @@ func (a *app) modelListCmd() *cobra.Command {
 		Use: "list [NAME]", Short: "List the versions of one model, or of all", Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
-				func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.ListModelsResponse, error) {
-					return pb.NewModelServiceClient(cc).ListModels(ctx, &pb.ListModelsRequest{Name: strings.Join(args, "")})
-				})
+				unary(pb.NewModelServiceClient, pb.ModelServiceClient.ListModels, &pb.ListModelsRequest{Name: strings.Join(args, "")}))
 			if err != nil {
 				return fmt.Errorf("list models: %w", err)
 			}
@@ -128,9 +122,7 @@ func (a *app) modelRegisterCmd() *cobra.Command {
 			m.Ref.Name, m.Ref.Version = name, version
 			// Repeatable: the same version with the same digest again is no error.
 			resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
-				func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.RegisterResponse, error) {
-					return pb.NewModelServiceClient(cc).Register(ctx, &pb.RegisterRequest{Model: m})
-				})
+				unary(pb.NewModelServiceClient, pb.ModelServiceClient.Register, &pb.RegisterRequest{Model: m}))
 			if err != nil {
 				return fmt.Errorf("register model %q: %w", args[0], err)
 			}
@@ -183,9 +175,7 @@ func (a *app) modelRetireCmd() *cobra.Command {
 			}
 			// Repeatable: one that is retired already is no error.
 			resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
-				func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.RetireModelResponse, error) {
-					return pb.NewModelServiceClient(cc).RetireModel(ctx, &pb.RetireModelRequest{Name: name, Version: version})
-				})
+				unary(pb.NewModelServiceClient, pb.ModelServiceClient.RetireModel, &pb.RetireModelRequest{Name: name, Version: version}))
 			if err != nil {
 				return fmt.Errorf("retire model %q: %w", args[0], err)
 			}
@@ -200,9 +190,7 @@ func (a *app) setAlias(cmd *cobra.Command, req *pb.SetAliasRequest) error {
 		kind = client.Once // a second attempt would find the version of the first
 	}
 	resp, err := call(a, cmd, kind, client.DefaultTimeout,
-		func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.SetAliasResponse, error) {
-			return pb.NewModelServiceClient(cc).SetAlias(ctx, req)
-		})
+		unary(pb.NewModelServiceClient, pb.ModelServiceClient.SetAlias, req))
 	if err != nil {
 		return fmt.Errorf("set alias %s@%s: %w", req.GetName(), req.GetAlias(), err)
 	}
@@ -211,9 +199,7 @@ func (a *app) setAlias(cmd *cobra.Command, req *pb.SetAliasRequest) error {
 
 func (a *app) deleteAlias(cmd *cobra.Command, name, alias string) error {
 	resp, err := call(a, cmd, client.Once, client.DefaultTimeout,
-		func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.DeleteAliasResponse, error) {
-			return pb.NewModelServiceClient(cc).DeleteAlias(ctx, &pb.DeleteAliasRequest{Name: name, Alias: alias})
-		})
+		unary(pb.NewModelServiceClient, pb.ModelServiceClient.DeleteAlias, &pb.DeleteAliasRequest{Name: name, Alias: alias}))
 	if err != nil {
 		return fmt.Errorf("delete alias %s@%s: %w", name, alias, err)
 	}

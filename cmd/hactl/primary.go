@@ -3,11 +3,9 @@
 package main
 
 import (
-	"context"
 	"fmt"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/client"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -35,9 +33,7 @@ func readLevel(local bool) pb.ReadLevel {
 
 func (a *app) primary(cmd *cobra.Command, group string, local bool) error {
 	resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
-		func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.GetPrimaryResponse, error) {
-			return pb.NewGroupServiceClient(cc).GetPrimary(ctx, &pb.GetPrimaryRequest{Group: group, Level: readLevel(local)})
-		})
+		unary(pb.NewGroupServiceClient, pb.GroupServiceClient.GetPrimary, &pb.GetPrimaryRequest{Group: group, Level: readLevel(local)}))
 	if err != nil {
 		return fmt.Errorf("get primary of group %q: %w", group, err)
 	}

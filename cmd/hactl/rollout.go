@@ -143,9 +143,7 @@ func (a *app) steerCmd(use, short string, order pb.RolloutOrder) *cobra.Command 
 		RunE: a.onGroup(changes, func(cmd *cobra.Command, group string) error {
 			req.Group = group
 			resp, err := call(a, cmd, client.Once, client.DefaultTimeout,
-				func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.SteerRolloutResponse, error) {
-					return pb.NewModelServiceClient(cc).SteerRollout(ctx, req)
-				})
+				unary(pb.NewModelServiceClient, pb.ModelServiceClient.SteerRollout, req))
 			if err != nil {
 				return fmt.Errorf("%s the rollout of group %q: %w", strings.ReplaceAll(use, "-", " "), req.GetGroup(), err)
 			}
@@ -188,9 +186,7 @@ func (a *app) rolloutStatusCmd() *cobra.Command {
 }
 
 func getRollout(group string) func(context.Context, grpc.ClientConnInterface) (*pb.GetRolloutResponse, error) {
-	return func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.GetRolloutResponse, error) {
-		return pb.NewModelServiceClient(cc).GetRollout(ctx, &pb.GetRolloutRequest{Group: group})
-	}
+	return unary(pb.NewModelServiceClient, pb.ModelServiceClient.GetRollout, &pb.GetRolloutRequest{Group: group})
 }
 
 func rolloutStatus(t table, resp *pb.GetRolloutResponse) {

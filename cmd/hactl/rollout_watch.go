@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
@@ -92,15 +91,10 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, group string,
 	}
 }
 
-func (a *app) lookAtRollout(ctx context.Context, c *client.Client, group string) (resp *pb.GetRolloutResponse, err error) {
+func (a *app) lookAtRollout(ctx context.Context, c *client.Client, group string) (*pb.GetRolloutResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, watchPatience)
 	defer cancel()
-	get := getRollout(group)
-	err = c.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
-		resp, err = get(ctx, cc)
-		return err
-	})
-	return resp, err
+	return callOn(ctx, c, client.Repeatable, getRollout(group))
 }
 
 // progressLine shows how far a rollout is: how many instances have what it is about now, and

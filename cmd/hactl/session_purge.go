@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/retry"
@@ -58,9 +57,7 @@ only when all members have finished. Backups are not changed. The default timeou
 }
 
 func (s *sessionNoun) purge(cmd *cobra.Command, req *pb.PurgeSessionsRequest, wait bool) error {
-	resp, err := call(s.app, cmd, client.Once, purgeTimeout, func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.PurgeSessionsResponse, error) {
-		return pb.NewErasureServiceClient(cc).PurgeSessions(ctx, req)
-	})
+	resp, err := call(s.app, cmd, client.Once, purgeTimeout, unary(pb.NewErasureServiceClient, pb.ErasureServiceClient.PurgeSessions, req))
 	if err != nil {
 		return fmt.Errorf("purge sessions: %w", err)
 	}
@@ -86,15 +83,12 @@ func (s *sessionNoun) awaitErasure(cmd *cobra.Command, index uint64, result *pur
 	err := s.with(cmd, purgeTimeout, func(ctx context.Context, c *client.Client) error {
 		lastSeen, started := map[string]time.Time{}, time.Now()
 		for {
-			if err := c.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-				resp, err := pb.NewErasureServiceClient(cc).GetErasure(ctx, &pb.GetErasureRequest{Index: index})
-				if err == nil {
-					members = resp.GetMembers()
-				}
-				return err
-			}); err != nil {
+			resp, err := callOn(ctx, c, client.Repeatable,
+				unary(pb.NewErasureServiceClient, pb.ErasureServiceClient.GetErasure, &pb.GetErasureRequest{Index: index}))
+			if err != nil {
 				return err
 			}
+			members = resp.GetMembers()
 			pending := false
 			for _, m := range members {
 				if !m.GetDown() {

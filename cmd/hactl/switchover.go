@@ -59,9 +59,7 @@ which cannot be undone. 'hactl failover --force' aborts the remaining requests.`
 
 func (a *app) cancelSwitchover(cmd *cobra.Command, group string) error {
 	resp, err := call(a, cmd, client.Once, client.DefaultTimeout,
-		func(ctx context.Context, cc grpc.ClientConnInterface) (*pb.CancelSwitchoverResponse, error) {
-			return pb.NewGroupServiceClient(cc).CancelSwitchover(ctx, &pb.CancelSwitchoverRequest{Group: group})
-		})
+		unary(pb.NewGroupServiceClient, pb.GroupServiceClient.CancelSwitchover, &pb.CancelSwitchoverRequest{Group: group}))
 	if errors.Is(err, hastate.ErrPrecondition) {
 		return adviceError{
 			fmt.Errorf("cancel the switchover of group %q: %w", group, err),
@@ -169,15 +167,9 @@ func notMoved(ctx context.Context, group string, err error) error {
 func groupNow(ctx context.Context, c *client.Client, name string, level pb.ReadLevel) (*pb.GetGroupResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*client.DefaultAttemptTimeout)
 	defer cancel()
-	resp := &pb.GetGroupResponse{}
-	err := c.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-		r, err := pb.NewGroupServiceClient(cc).GetGroup(ctx, &pb.GetGroupRequest{Group: name, Level: level})
-		if err == nil {
-			resp = r
-		}
-		return err
-	})
-	return resp, err
+	resp, err := callOn(ctx, c, client.Repeatable,
+		unary(pb.NewGroupServiceClient, pb.GroupServiceClient.GetGroup, &pb.GetGroupRequest{Group: name, Level: level}))
+	return cmp.Or(resp, &pb.GetGroupResponse{}), err
 }
 
 // drainOf is how long the requests of a primary may take in a switchover.

@@ -64,12 +64,8 @@ func (a *app) noteUnknown(ctx context.Context, c *client.Client, groups []string
 
 // knownGroups are the groups and instances as one node has them.
 func knownGroups(ctx context.Context, c *client.Client) (*pb.ListGroupsResponse, error) {
-	var resp *pb.ListGroupsResponse
-	err := c.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
-		resp, err = pb.NewGroupServiceClient(cc).ListGroups(ctx, &pb.ListGroupsRequest{Level: pb.ReadLevel_READ_LEVEL_LOCAL})
-		return err
-	})
-	return resp, err
+	return callOn(ctx, c, client.Repeatable,
+		unary(pb.NewGroupServiceClient, pb.GroupServiceClient.ListGroups, &pb.ListGroupsRequest{Level: pb.ReadLevel_READ_LEVEL_LOCAL}))
 }
 
 // stream runs a watch until it ends, --timeout has passed, or it is interrupted;
