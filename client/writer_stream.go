@@ -3,6 +3,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -58,10 +59,7 @@ func (w *writer) serve(ctx context.Context, ep *endpoint, patience time.Duration
 
 // because prefers the reason for which a context was ended to its consequence.
 func because(ctx context.Context, err error) error {
-	if cause := context.Cause(ctx); cause != nil {
-		return cause
-	}
-	return hastate.FromStatus(err)
+	return cmp.Or(context.Cause(ctx), hastate.FromStatus(err))
 }
 
 // watchOver returns errSilent when answers are due for longer than patience, also if nobody waits for them any

@@ -3,6 +3,7 @@
 package election
 
 import (
+	"cmp"
 	"math"
 	"strings"
 	"time"
@@ -157,10 +158,7 @@ func calmWait(v GroupView) (wait time.Duration, ok bool) {
 
 // LastHolder is who holds the group, or held it last; empty if nobody ever did.
 func LastHolder(g *pb.Group) string {
-	if g.GetHolder() != "" {
-		return g.GetHolder()
-	}
-	return g.GetLastHolder()
+	return cmp.Or(g.GetHolder(), g.GetLastHolder())
 }
 
 // ReasonStopping is the release_reason of a holder whose node was stopped in good order. It is in the log of clusters: another

@@ -3,6 +3,7 @@
 package fsm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -88,31 +89,22 @@ func (o *Options) fill() error {
 	if o.Clock == nil {
 		o.Clock = clock.Boot{}
 	}
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if o.Halt == nil {
 		o.Halt = func(err error) { panic(err) }
 	}
 	if o.commit == nil {
 		o.commit = func(_ *bolt.DB, tx *bolt.Tx) error { return tx.Commit() }
 	}
-	setDefault(&o.slack, journalSlack)
-	setDefault(&o.flushStep, flushStep)
-	setDefault(&o.quickBytes, quickBytes)
-	setDefault(&o.shrinkBytes, shrinkBytes)
-	setDefault(&o.FlushBytes, DefaultFlushBytes)
-	setDefault(&o.FlushInterval, DefaultFlushInterval)
-	setDefault(&o.RingEvents, DefaultRingEvents)
-	setDefault(&o.RingBytes, DefaultRingBytes)
+	o.slack = cmp.Or(o.slack, journalSlack)
+	o.flushStep = cmp.Or(o.flushStep, flushStep)
+	o.quickBytes = cmp.Or(o.quickBytes, quickBytes)
+	o.shrinkBytes = cmp.Or(o.shrinkBytes, shrinkBytes)
+	o.FlushBytes = cmp.Or(o.FlushBytes, DefaultFlushBytes)
+	o.FlushInterval = cmp.Or(o.FlushInterval, DefaultFlushInterval)
+	o.RingEvents = cmp.Or(o.RingEvents, DefaultRingEvents)
+	o.RingBytes = cmp.Or(o.RingBytes, DefaultRingBytes)
 	return nil
-}
-
-func setDefault[T comparable](v *T, d T) {
-	var zero T
-	if *v == zero {
-		*v = d
-	}
 }
 
 // Machine is the replicated state machine of one node. Raft calls Apply,

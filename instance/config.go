@@ -130,21 +130,15 @@ type Hooks struct {
 
 // withDefaults fills in what was left out.
 func (c Config) withDefaults() Config {
-	if c.Interval == 0 {
-		c.Interval = DefaultInterval
-	}
+	c.Interval = cmp.Or(c.Interval, DefaultInterval)
 	if c.Timeout == 0 {
 		c.Timeout = DefaultTimeout
 		if c.isPreset() {
 			c.Timeout = DefaultPresetTimeout
 		}
 	}
-	if c.FailAfter == 0 {
-		c.FailAfter = DefaultFailAfter
-	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.FailAfter = cmp.Or(c.FailAfter, DefaultFailAfter)
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	return c
 }
 

@@ -4,6 +4,7 @@ package instance
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -96,9 +97,7 @@ func orderOfDemotion(d Demotion) order {
 
 func (o order) environ() []string {
 	model := o.Model
-	if model == nil {
-		model = &orderModel{}
-	}
+	model = cmp.Or(model, &orderModel{})
 	return append(os.Environ(),
 		"HANODE_ACTION="+o.Action,
 		"HANODE_GROUP="+o.Group,

@@ -3,6 +3,7 @@
 package instance
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -132,9 +133,7 @@ func isReady(state pb.InstanceState, reason string) error {
 }
 
 func (p Promotion) checked() (Promotion, error) {
-	if p.Group == "" {
-		p.Group = hastate.DefaultGroup
-	}
+	p.Group = cmp.Or(p.Group, hastate.DefaultGroup)
 	if p.Epoch == 0 {
 		return p, fmt.Errorf("%w: a promotion needs the epoch of its grant, not 0", hastate.ErrInvalid)
 	}
@@ -145,15 +144,11 @@ func (p Promotion) checked() (Promotion, error) {
 }
 
 func (d Demotion) checked() (Demotion, error) {
-	if d.Group == "" {
-		d.Group = hastate.DefaultGroup
-	}
+	d.Group = cmp.Or(d.Group, hastate.DefaultGroup)
 	if d.Mode == pb.DemoteMode_DEMOTE_MODE_UNSPECIFIED {
 		d.Mode = pb.DemoteMode_DEMOTE_MODE_ABORT
 	}
-	if d.Deadline == 0 {
-		d.Deadline = DefaultDemoteTimeout
-	}
+	d.Deadline = cmp.Or(d.Deadline, DefaultDemoteTimeout)
 	if d.Epoch == 0 {
 		return d, fmt.Errorf("%w: a demotion needs the epoch being revoked, not 0", hastate.ErrInvalid)
 	}

@@ -35,9 +35,7 @@ type holders struct{ n *Node }
 
 // For returns the holder of a group.
 func (h holders) For(group string) (api.Holder, bool) {
-	if group == "" {
-		group = hastate.DefaultGroup
-	}
+	group = cmp.Or(group, hastate.DefaultGroup)
 	found, ok := h.n.holders[group]
 	return peerHolder{n: h.n, h: found}, ok
 }

@@ -3,6 +3,7 @@
 package snapshot
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -97,9 +98,7 @@ func Open(opts Options) (*Store, error) {
 		opts.CheckState = func(*io.SectionReader) error { return nil }
 	}
 	s := &Store{opts: opts, logger: opts.Logger, dir: folder{path: opts.Dir, fault: opts.Fault}}
-	if s.logger == nil {
-		s.logger = slog.New(slog.DiscardHandler)
-	}
+	s.logger = cmp.Or(s.logger, slog.New(slog.DiscardHandler))
 	if err := os.Mkdir(opts.Dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, fmt.Errorf("open snapshot store: %w", err)
 	}

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -53,9 +54,7 @@ func (t target) over(base target) target {
 		return t
 	}
 	t.Plaintext = base.Plaintext && !t.usesTLS()
-	if t.TLSCA == "" {
-		t.TLSCA = base.TLSCA
-	}
+	t.TLSCA = cmp.Or(t.TLSCA, base.TLSCA)
 	if t.TLSCert == "" && t.TLSKey == "" { // they belong together
 		t.TLSCert, t.TLSKey = base.TLSCert, base.TLSKey
 	}
@@ -141,9 +140,7 @@ func (a *app) resolveTarget() (target, error) {
 		return target{}, err
 	}
 	name := a.contextName
-	if name == "" {
-		name = cfg.Current
-	}
+	name = cmp.Or(name, cfg.Current)
 	if name != "" {
 		base, ok := cfg.Contexts[name]
 		if !ok {

@@ -4,6 +4,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"io"
 	"os"
@@ -97,9 +98,7 @@ func (t table) row(cells ...any) {
 			r.why = text
 			continue
 		}
-		if text == "" {
-			text = "-"
-		}
+		text = cmp.Or(text, "-")
 		r.cells = append(r.cells, text)
 	}
 	t.rows = append(t.rows, r)

@@ -68,9 +68,7 @@ func newClient(cfg Config) (*client, error) {
 	if _, ok := parseURL(cfg.Metrics); !ok && cfg.Metrics != "" {
 		return nil, fmt.Errorf("%w: metrics %q is not a URL like http://127.0.0.1:8002/metrics", hastate.ErrInvalid, cfg.Metrics)
 	}
-	if cfg.Timeout == 0 {
-		cfg.Timeout = DefaultTimeout
-	}
+	cfg.Timeout = cmp.Or(cfg.Timeout, DefaultTimeout)
 	secure, err := TLS(cfg.CAFile, cfg.ServerName, u.Hostname())
 	if err != nil {
 		return nil, err
@@ -106,9 +104,7 @@ func bound(ctx context.Context, timeout time.Duration) (context.Context, context
 	if _, ok := ctx.Deadline(); ok {
 		return context.WithCancel(ctx)
 	}
-	if timeout == 0 {
-		timeout = DefaultTimeout
-	}
+	timeout = cmp.Or(timeout, DefaultTimeout)
 	return context.WithTimeout(ctx, timeout)
 }
 
@@ -220,9 +216,7 @@ const asksForKey = " (API key missing or rejected: check api_key_file)"
 func (a *answer) String() string {
 	text := fmt.Sprintf("%s: %d", a.asked, a.status)
 	said := a.said()
-	if said == "" {
-		said = http.StatusText(a.status)
-	}
+	said = cmp.Or(said, http.StatusText(a.status))
 	switch {
 	case a.status >= 300 && a.status < 400:
 		said = fmt.Sprintf("redirect to %q not followed: use the final address", a.header.Get("Location"))

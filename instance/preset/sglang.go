@@ -173,9 +173,7 @@ func (s *sglang) model(ctx context.Context) (*answer, []*pb.ModelRef, error) {
 		return nil, nil, err
 	}
 	s.embeds.Store(info.Generates != nil && !*info.Generates)
-	if info.Served == "" {
-		info.Served = info.Path
-	}
+	info.Served = cmp.Or(info.Served, info.Path)
 	if info.Version == "default" {
 		info.Version = ""
 	}

@@ -3,6 +3,7 @@
 package verdict
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -79,15 +80,9 @@ func (l Limits) WithDefaults() Limits {
 			*f.field = f.value
 		}
 	}
-	if l.Decode == 0 {
-		l.Decode = min(Defaults.Decode, l.Prefill)
-	}
-	if l.Looks == 0 {
-		l.Looks = Defaults.Looks
-	}
-	if l.Canaries == 0 {
-		l.Canaries = Defaults.Canaries
-	}
+	l.Decode = cmp.Or(l.Decode, min(Defaults.Decode, l.Prefill))
+	l.Looks = cmp.Or(l.Looks, Defaults.Looks)
+	l.Canaries = cmp.Or(l.Canaries, Defaults.Canaries)
 	return l
 }
 

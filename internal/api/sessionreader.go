@@ -4,6 +4,7 @@ package api
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
 	"github.com/hastate/hastate"
@@ -135,12 +136,7 @@ func (r *sessionReader) merge(notices []*notice) []*pb.SessionEvent {
 			last[id] = n.event
 		}
 	}
-	out := make([]*pb.SessionEvent, 0, len(last))
-	for _, e := range last {
-		out = append(out, e)
-	}
-	slices.SortFunc(out, func(a, b *pb.SessionEvent) int { return cmp.Compare(a.GetRevision(), b.GetRevision()) })
-	return out
+	return slices.SortedFunc(maps.Values(last), func(a, b *pb.SessionEvent) int { return cmp.Compare(a.GetRevision(), b.GetRevision()) })
 }
 
 // forget drops what is known of listed sessions once all changes up to them are past.

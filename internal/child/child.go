@@ -3,6 +3,7 @@
 package child
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -125,18 +126,10 @@ type Child struct {
 
 // New checks the configuration; it starts nothing. The error matches hastate.ErrInvalid.
 func New(cfg Config) (*Child, error) {
-	if cfg.Crashes == 0 {
-		cfg.Crashes = DefaultCrashes
-	}
-	if cfg.Window == 0 {
-		cfg.Window = DefaultWindow
-	}
-	if cfg.StopTimeout == 0 {
-		cfg.StopTimeout = DefaultStopTimeout
-	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Crashes = cmp.Or(cfg.Crashes, DefaultCrashes)
+	cfg.Window = cmp.Or(cfg.Window, DefaultWindow)
+	cfg.StopTimeout = cmp.Or(cfg.StopTimeout, DefaultStopTimeout)
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	switch {
 	case len(cfg.Command) == 0 || cfg.Mark == "":
 		return nil, fmt.Errorf("%w: a model server needs a command and a mark", hastate.ErrInvalid)

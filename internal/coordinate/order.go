@@ -3,6 +3,7 @@
 package coordinate
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -255,8 +256,5 @@ func (c *Coordinator) whereNow(group string) string {
 }
 
 func groupName(name string) string {
-	if name == "" {
-		return hastate.DefaultGroup
-	}
-	return name
+	return cmp.Or(name, hastate.DefaultGroup)
 }

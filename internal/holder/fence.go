@@ -282,9 +282,7 @@ func (e evFence) apply(m *machine, now clock.Instant) {
 	default:
 		f.waiters = append(f.waiters, e.id)
 		reason := e.req.GetReason()
-		if reason == "" {
-			reason = "fenced by request of the leader"
-		}
+		reason = cmp.Or(reason, "fenced by request of the leader")
 		limit := time.Duration(e.req.GetDrainMs()) * time.Millisecond
 		switch {
 		case m.phase == phaseDraining && limit == 0:

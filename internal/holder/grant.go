@@ -183,9 +183,7 @@ func (m *machine) promote(q clock.Instant) {
 	// Serving.
 	h.nextRenew, h.asked = q.Add(h.renew), m.asks()
 	timeout := time.Duration(m.rec.GetPolicy().GetPromoteTimeoutMs()) * time.Millisecond
-	if timeout == 0 {
-		timeout = DefaultPromoteTimeout
-	}
+	timeout = cmp.Or(timeout, DefaultPromoteTimeout)
 	m.setRole(RoleStandby)
 	m.do(actPromote{lease: m.lease, margin: h.margin, model: h.asked, timeout: timeout})
 	m.logf("epoch %d granted: promoting the instance", m.lease.Epoch()) // clients wait for the other

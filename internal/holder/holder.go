@@ -3,6 +3,7 @@
 package holder
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -95,18 +96,12 @@ type Holder struct {
 
 // New checks the configuration; it does no I/O.
 func New(cfg Config) (*Holder, error) {
-	if cfg.Group == "" {
-		cfg.Group = hastate.DefaultGroup
-	}
+	cfg.Group = cmp.Or(cfg.Group, hastate.DefaultGroup)
 	if cfg.Clock == nil {
 		cfg.Clock = clock.Boot{}
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
-	if cfg.BareAfter == 0 {
-		cfg.BareAfter = defaultBareAfter
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	cfg.BareAfter = cmp.Or(cfg.BareAfter, defaultBareAfter)
 	if cfg.OnRole == nil {
 		cfg.OnRole = func(Role) {}
 	}

@@ -3,6 +3,7 @@
 package logstore
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -116,9 +117,7 @@ func Open(opts Options) (*Store, error) {
 	if s.clock == nil {
 		s.clock = clock.Boot{}
 	}
-	if s.logger == nil {
-		s.logger = slog.New(slog.DiscardHandler)
-	}
+	s.logger = cmp.Or(s.logger, slog.New(slog.DiscardHandler))
 	s.tail.limit = opts.CacheBytes
 	if s.tail.limit <= 0 {
 		s.tail.limit = DefaultCacheBytes

@@ -3,6 +3,7 @@
 package propose
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -80,22 +81,13 @@ func (c *BatcherConfig) complete() error {
 	if c.Wall == nil {
 		c.Wall = time.Now
 	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
-	setDefault(&c.Timeout, DefaultTimeout)
-	setDefault(&c.Enqueue, defaultEnqueue)
-	setDefault(&c.Drain, defaultDrain)
-	setDefault(&c.QueueCommands, DefaultQueueCommands)
-	setDefault(&c.QueueBytes, DefaultQueueBytes)
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	c.Timeout = cmp.Or(c.Timeout, DefaultTimeout)
+	c.Enqueue = cmp.Or(c.Enqueue, defaultEnqueue)
+	c.Drain = cmp.Or(c.Drain, defaultDrain)
+	c.QueueCommands = cmp.Or(c.QueueCommands, DefaultQueueCommands)
+	c.QueueBytes = cmp.Or(c.QueueBytes, DefaultQueueBytes)
 	return nil
-}
-
-func setDefault[T comparable](v *T, d T) {
-	var zero T
-	if *v == zero {
-		*v = d
-	}
 }
 
 // Batcher gathers commands into log entries. It may run on every node: where

@@ -4,6 +4,8 @@ package propose
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -113,10 +115,7 @@ func (l *lane) breakUp(cause error) {
 	if l.retired != nil {
 		l.retired.Stop()
 	}
-	items := make([]*item, 0, len(l.sent))
-	for _, it := range l.sent {
-		items = append(items, it)
-	}
+	items := slices.Collect(maps.Values(l.sent))
 	clear(l.sent)
 	l.mu.Unlock()
 	finishAll(items, unknown("the stream to the leader %s failed: %v", l.leader, cause))

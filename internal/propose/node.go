@@ -3,6 +3,7 @@
 package propose
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -70,15 +71,13 @@ func (c *NodeConfig) complete() error {
 	if c.Address == nil {
 		c.Address = func(id raft.ServerID) string { return string(id) }
 	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
-	setDefault(&c.Timeout, DefaultTimeout)
-	setDefault(&c.QueueCommands, DefaultQueueCommands)
-	setDefault(&c.QueueBytes, DefaultQueueBytes)
-	setDefault(&c.Outstanding, DefaultOutstanding)
-	setDefault(&c.Dial, defaultDial)
-	setDefault(&c.Grace, defaultGrace)
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	c.Timeout = cmp.Or(c.Timeout, DefaultTimeout)
+	c.QueueCommands = cmp.Or(c.QueueCommands, DefaultQueueCommands)
+	c.QueueBytes = cmp.Or(c.QueueBytes, DefaultQueueBytes)
+	c.Outstanding = cmp.Or(c.Outstanding, DefaultOutstanding)
+	c.Dial = cmp.Or(c.Dial, defaultDial)
+	c.Grace = cmp.Or(c.Grace, defaultGrace)
 	return nil
 }
 
@@ -132,19 +131,12 @@ func (n *Node) Propose(ctx context.Context, cmd *pb.Command) (*pb.Result, error)
 			}
 			uncertain = err
 		case !IsNotLeader(err):
-			return nil, firstOf(uncertain, err)
+			return nil, cmp.Or(uncertain, err)
 		}
 		if backoff.Wait(ctx) != nil {
-			return nil, firstOf(uncertain, err)
+			return nil, cmp.Or(uncertain, err)
 		}
 	}
-}
-
-func firstOf(a, b error) error {
-	if a != nil {
-		return a
-	}
-	return b
 }
 
 // ProposeOnce is one attempt: for commands that are harmless to repeat, whose

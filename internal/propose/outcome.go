@@ -3,6 +3,7 @@
 package propose
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -82,8 +83,5 @@ func IsNotLeader(err error) bool {
 
 // cause is why a context ended.
 func cause(ctx context.Context) error {
-	if err := context.Cause(ctx); err != nil {
-		return err
-	}
-	return context.DeadlineExceeded
+	return cmp.Or(context.Cause(ctx), context.DeadlineExceeded)
 }

@@ -3,6 +3,7 @@
 package readindex
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -91,9 +92,7 @@ func NewLeader(cfg LeaderConfig) (*Leader, error) {
 	if cfg.Round < 0 {
 		return nil, fmt.Errorf("readindex: round %v must not be negative", cfg.Round)
 	}
-	if cfg.Round == 0 {
-		cfg.Round = defaultRound
-	}
+	cfg.Round = cmp.Or(cfg.Round, defaultRound)
 	if cfg.Hint == nil {
 		cfg.Hint = func() (string, string) { return "", "" }
 	}

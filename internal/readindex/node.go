@@ -3,6 +3,7 @@
 package readindex
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -75,12 +76,8 @@ func New(cfg NodeConfig) (*Node, error) {
 	if cfg.Timeout < 0 || cfg.Ask < 0 {
 		return nil, errors.New("readindex: timeouts must not be negative")
 	}
-	if cfg.Timeout == 0 {
-		cfg.Timeout = DefaultTimeout
-	}
-	if cfg.Ask == 0 {
-		cfg.Ask = defaultRound
-	}
+	cfg.Timeout = cmp.Or(cfg.Timeout, DefaultTimeout)
+	cfg.Ask = cmp.Or(cfg.Ask, defaultRound)
 	if cfg.Address == nil {
 		cfg.Address = func(id raft.ServerID) string { return string(id) }
 	}

@@ -358,9 +358,5 @@ func NumberKey(name string, n uint64) string {
 
 // clone copies a record so that the copy can be changed.
 func clone[M proto.Message](m M) M {
-	c, ok := proto.Clone(m).(M)
-	if !ok {
-		panic("state: proto.Clone changed the type of a record")
-	}
-	return c
+	return proto.CloneOf(m)
 }
