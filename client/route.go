@@ -7,6 +7,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -138,8 +139,5 @@ func (w *writer) drain() {
 	if !w.moving || len(w.sent) > 0 {
 		return
 	}
-	select {
-	case w.drained <- struct{}{}:
-	default:
-	}
+	retry.Wake(w.drained)
 }

@@ -169,12 +169,7 @@ func (w *sessionWatch) take(handled []waitingChange) ([]waitingChange, error) {
 	return changes, nil
 }
 
-func (w *sessionWatch) wake() {
-	select {
-	case w.news <- struct{}{}:
-	default:
-	}
-}
+func (w *sessionWatch) wake() { retry.Wake(w.news) }
 
 // handled takes note that the function has returned. It reports whether the node is to be told
 // of the room.

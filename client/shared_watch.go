@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -46,12 +47,7 @@ func newSharedWatches(c *Client) *sharedWatches {
 	return &sharedWatches{c: c, wake: make(chan struct{}, 1), all: make(map[uint64]*sessionWatch), dirty: make(map[*sessionWatch]struct{})}
 }
 
-func (s *sharedWatches) poke() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
-}
+func (s *sharedWatches) poke() { retry.Wake(s.wake) }
 
 // add takes up a watch, and starts the stream if it is the first.
 func (s *sharedWatches) add(w *sessionWatch) error {

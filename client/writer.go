@@ -118,12 +118,7 @@ func newWriter(c *Client) *writer {
 	}
 }
 
-func (w *writer) poke() {
-	select {
-	case w.wake <- struct{}{}:
-	default:
-	}
-}
+func (w *writer) poke() { retry.Wake(w.wake) }
 
 func (c *Client) startWriter() error {
 	c.mu.Lock()

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -162,10 +163,7 @@ func (w *writer) numbered(it *item) bool {
 	case it.gen != nil:
 		return true
 	case w.gen == nil:
-		select {
-		case w.unnumbered <- struct{}{}:
-		default:
-		}
+		retry.Wake(w.unnumbered)
 		return false
 	case w.gen.next >= w.gen.acked+w.gen.window:
 		return false

@@ -11,6 +11,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/state"
 )
 
@@ -69,12 +70,7 @@ func (m *Machine) flushBytes() int {
 	return m.opts.FlushBytes
 }
 
-func (m *Machine) wakeFlusher() {
-	select {
-	case m.kick <- struct{}{}:
-	default:
-	}
-}
+func (m *Machine) wakeFlusher() { retry.Wake(m.kick) }
 
 // Behind reports whether changes come faster than the disk takes them. Who leads is to propose no more than leases need then: with twice
 // as much Apply stops until there is room, which can take longer than a lease.

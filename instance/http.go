@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -71,10 +72,7 @@ type wakingConn struct {
 func (c *wakingConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if err != nil && !c.closed.Load() {
-		select {
-		case c.wake <- struct{}{}:
-		default:
-		}
+		retry.Wake(c.wake)
 	}
 	return n, err
 }

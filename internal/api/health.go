@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -124,10 +125,7 @@ func (h *healthServer) Watch(req *healthpb.HealthCheckRequest, stream healthpb.H
 	h.s.healthWatches.Add(1)
 	defer h.s.healthWatches.Add(-1)
 	h.s.noteHealth() // for the first answer
-	select {
-	case h.s.healthWatched <- struct{}{}:
-	default:
-	}
+	retry.Wake(h.s.healthWatched)
 	return h.Server.Watch(req, stream)
 }
 

@@ -239,12 +239,7 @@ func (c *Child) rest(ctx context.Context, how *EndedError, wait time.Duration, l
 }
 
 // Again starts a server that waits for its next start at once.
-func (c *Child) Again() {
-	select {
-	case c.again <- struct{}{}:
-	default:
-	}
-}
+func (c *Child) Again() { retry.Wake(c.again) }
 
 // Leave lets the server run, and end, but not be started again: the node is stopping.
 func (c *Child) Leave() {

@@ -183,10 +183,7 @@ func (k *keeper) obey(orders io.Reader) {
 		switch {
 		case o[0] == orderLease:
 			if k.until.Swap(o.value()) == 0 {
-				select {
-				case k.leased <- struct{}{}:
-				default:
-				}
+				retry.Wake(k.leased)
 			}
 		case syscall.Signal(o.value()) == syscall.SIGKILL:
 			go k.endAll() // a lease may still be told of

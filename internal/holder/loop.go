@@ -214,10 +214,7 @@ func (l *loop) publishSnapshot() {
 	}
 	l.publish(s)
 	if bare(s) {
-		select {
-		case l.bared <- struct{}{}:
-		default:
-		}
+		retry.Wake(l.bared)
 	}
 }
 

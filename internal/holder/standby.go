@@ -163,10 +163,7 @@ func (h *Holder) reserve(req *pb.NominateRequest) (w *wake, refusal string) {
 		return nil, unwilling
 	case b.wake == nil:
 		b.wake = &wake{digest: s.Status.Model.GetDigest(), done: make(chan struct{})}
-		select {
-		case h.wakeRequested <- struct{}{}:
-		default:
-		}
+		retry.Wake(h.wakeRequested)
 	}
 	return b.wake, ""
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -299,10 +300,7 @@ func (b *Batcher) land(fl *flight, waiting int) {
 	defer b.mu.Unlock()
 	delete(b.flights, fl)
 	b.pace.landed(len(fl.items), waiting, time.Since(fl.begun))
-	select {
-	case b.landed <- struct{}{}:
-	default:
-	}
+	retry.Wake(b.landed)
 }
 
 func (b *Batcher) noteTransfer(refused bool, now time.Time) {

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -170,12 +171,7 @@ func (f *forwarder) giveUpFormer() {
 	}
 }
 
-func (f *forwarder) nudgeRoom() {
-	select {
-	case f.room <- struct{}{}:
-	default:
-	}
-}
+func (f *forwarder) nudgeRoom() { retry.Wake(f.room) }
 
 func (f *forwarder) current() *lane {
 	f.mu.Lock()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 )
 
 // queue holds items that nobody has sent yet, first in first out, bounded in
@@ -73,7 +74,7 @@ func (q *queue) push(it *item) error {
 	*line = append(*line, it)
 	q.nudge()
 	if it.lease {
-		tell(q.leased)
+		retry.Wake(q.leased)
 	}
 	return nil
 }
@@ -96,15 +97,7 @@ func (q *queue) again() {
 // nudge is called with mu held.
 func (q *queue) nudge() {
 	if n := len(q.items) + len(q.leases); n > 0 && (n >= q.called || q.bytes >= q.calledBytes || q.urgent > 0) {
-		tell(q.ready)
-	}
-}
-
-// tell puts a token into a channel that has room for one.
-func tell(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
+		retry.Wake(q.ready)
 	}
 }
 

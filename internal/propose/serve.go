@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -92,12 +93,7 @@ func (s *served) answer(a *pb.ForwardResponse_Item) {
 	s.nudge()
 }
 
-func (s *served) nudge() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
-}
+func (s *served) nudge() { retry.Wake(s.wake) }
 
 func (s *served) close(aborted bool) {
 	s.mu.Lock()

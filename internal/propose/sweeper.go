@@ -6,6 +6,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/timeralign"
 )
 
@@ -23,12 +24,7 @@ type sweeper struct {
 func newSweeper() sweeper { return sweeper{wake: make(chan struct{}, 1)} }
 
 // poke is to be called after something was added that has a deadline.
-func (s sweeper) poke() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
-}
+func (s sweeper) poke() { retry.Wake(s.wake) }
 
 // run calls sweep over and over, from a poke on until it has said that nothing is left, and
 // ends with ctx.

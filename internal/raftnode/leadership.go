@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/transport"
 )
 
@@ -33,12 +34,7 @@ type Duties func(ctx context.Context, term uint64) error
 // TermsLed counts the terms that this process has led.
 func (n *Node) TermsLed() uint64 { return n.leadership.terms.Load() }
 
-func (l *leadership) poke() {
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
-}
+func (l *leadership) poke() { retry.Wake(l.wake) }
 
 // WatchLeadership drains raft's notifications: raft blocks while nobody does.
 func (n *Node) WatchLeadership(ctx context.Context) error {

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -44,10 +45,7 @@ func (r *readers) note() {
 	if before := r.last.Swap(int64(now)); before != 0 && now-time.Duration(before) < attention {
 		return
 	}
-	select {
-	case r.came <- struct{}{}:
-	default:
-	}
+	retry.Wake(r.came)
 }
 
 // pause is how long to wait after a round that has shown something, or not.

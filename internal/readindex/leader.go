@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/retry"
 )
 
 const (
@@ -280,12 +281,7 @@ func (l *Leader) voters() []raft.ServerID {
 	return ids
 }
 
-func (l *Leader) requestKick() {
-	select {
-	case l.kicks <- struct{}{}:
-	default:
-	}
-}
+func (l *Leader) requestKick() { retry.Wake(l.kicks) }
 
 // kick makes heartbeats go out, one kick at a time: VerifyLeader may block while
 // Raft's main loop does. Its future is not waited for.

@@ -51,10 +51,7 @@ func (r *rounds) wait(ctx context.Context) (uint64, error) {
 	}
 	if r.next == nil {
 		r.next = &round{done: make(chan struct{})}
-		select {
-		case r.wake <- struct{}{}:
-		default:
-		}
+		retry.Wake(r.wake)
 	}
 	mine := r.next
 	mine.shared++
