@@ -271,11 +271,9 @@ func (m *Machine) pause(d time.Duration) {
 	if late || m.hurried.Load() > 0 {
 		return
 	}
-	timer := time.NewTimer(min(d, maxPause))
-	defer timer.Stop()
 	select {
 	case <-hurry:
-	case <-timer.C:
+	case <-time.After(min(d, maxPause)):
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 
 	"github.com/hastate/hastate/internal/fsutil"
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/state"
 )
 
@@ -34,14 +35,10 @@ const (
 // damaged. Nothing wrong is served until then: who reads a session checks it. But a damaged one that
 // is read next year may be the last copy by then. It rests first: a node that starts has more urgent things to do.
 func (m *Machine) scrub(end uint64, rest time.Duration) {
-	timer := time.NewTimer(rest)
-	defer timer.Stop()
 	defer m.unmap()
 	for next, steps := uint64(0), 1; next < end; steps++ {
-		select {
-		case <-m.ctx.Done():
+		if retry.Sleep(m.ctx, rest) != nil {
 			return
-		case <-timer.C:
 		}
 		begun := time.Now()
 		var err error
@@ -52,7 +49,7 @@ func (m *Machine) scrub(end uint64, rest time.Duration) {
 		if steps%unmapSteps == 0 {
 			m.unmap()
 		}
-		timer.Reset(scrubRest * time.Since(begun))
+		rest = scrubRest * time.Since(begun)
 	}
 	m.opts.Logger.Debug("state file verified")
 }

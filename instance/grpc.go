@@ -200,11 +200,9 @@ func (g *grpcInstance) gone(ctx context.Context) (bool, error) {
 	live := g.live
 	g.mu.Unlock()
 	if live != nil {
-		timer := time.NewTimer(g.cfg.Timeout)
-		defer timer.Stop()
 		select {
 		case <-live:
-		case <-timer.C:
+		case <-time.After(g.cfg.Timeout):
 			return false, fmt.Errorf("the model server is shutting down: it refuses new connections but still responds on an existing one: %w", err)
 		case <-ctx.Done():
 			return false, ctx.Err()

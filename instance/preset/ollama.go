@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -328,10 +329,8 @@ func (s *ollama) moved(ctx context.Context, m loaded) (bool, error) {
 			return true, nil
 		}
 		last = now.Expires
-		select {
-		case <-time.After(apart):
-		case <-ctx.Done():
-			return false, ctx.Err()
+		if err := retry.Sleep(ctx, apart); err != nil {
+			return false, err
 		}
 	}
 	return false, nil

@@ -40,8 +40,6 @@ const (
 // Run keeps grpc.health.v1 up to date until ctx ends, while anybody watches it. Then nothing
 // is serving.
 func (s *Services) Run(ctx context.Context) error {
-	tick := time.NewTimer(timeralign.In(healthEvery))
-	defer tick.Stop()
 	defer s.health.Shutdown()
 	s.noteHealth()
 	for {
@@ -54,12 +52,8 @@ func (s *Services) Run(ctx context.Context) error {
 		}
 		changed := s.cfg.State.Changed()
 		s.noteHealth()
-		tick.Reset(timeralign.In(healthEvery))
-		select {
-		case <-ctx.Done():
+		if retry.SleepOrWake(ctx, timeralign.In(healthEvery), changed) != nil {
 			return nil
-		case <-changed:
-		case <-tick.C:
 		}
 	}
 }

@@ -57,11 +57,9 @@ func (w *Writer) Close(patience time.Duration) {
 	w.closed = true
 	w.work.Signal()
 	w.mu.Unlock()
-	timer := time.NewTimer(patience)
-	defer timer.Stop()
 	select {
 	case <-w.done:
-	case <-timer.C:
+	case <-time.After(patience):
 	}
 }
 

@@ -176,15 +176,13 @@ func (l *life) end(ctx context.Context, grace time.Duration) error {
 	if grace > 0 {
 		l.signal(syscall.SIGTERM)
 		l.signal(syscall.SIGCONT) // one that is stopped does not hear the other
-		timer := time.NewTimer(grace)
-		defer timer.Stop()
 		select {
 		case <-l.gone:
 			return nil
 		case <-ctx.Done():
 			l.signal(syscall.SIGKILL) // nobody would do it later, and one that ignores the other signal is in the way
 			return ctx.Err()
-		case <-timer.C:
+		case <-time.After(grace):
 		}
 	}
 	l.signal(syscall.SIGKILL)

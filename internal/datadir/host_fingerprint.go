@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/fsutil"
+	"github.com/hastate/hastate/internal/retry"
 )
 
 // placeFile of a data folder says beside which model servers its node ran last, if nobody else can have been promoted there since. A
@@ -61,12 +62,8 @@ func (d *Dir) NotePlace(ctx context.Context, here string, opened clock.Instant) 
 	if here == "" {
 		return nil
 	}
-	tick := time.NewTicker(time.Second) // timers stand still while the host is suspended
-	defer tick.Stop()
 	for d.cfg.Clock.Now().Sub(opened) < LongestLease {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
+		if retry.Sleep(ctx, time.Second) != nil { // timers stand still while the host is suspended
 			return nil
 		}
 	}

@@ -35,12 +35,10 @@ func Wait(ctx context.Context, cmd *exec.Cmd) error {
 		return err
 	case <-ctx.Done():
 	}
-	timer := time.NewTimer(killed)
-	defer timer.Stop()
 	select {
 	case <-ended:
 		return err
-	case <-timer.C:
+	case <-time.After(killed):
 		return &HungError{Ended: ended}
 	}
 }

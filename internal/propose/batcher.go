@@ -362,11 +362,9 @@ func (b *Batcher) stop(inFlight *sync.WaitGroup) {
 		inFlight.Wait()
 		close(settled)
 	}()
-	timer := time.NewTimer(b.cfg.Drain)
-	defer timer.Stop()
 	select {
 	case <-settled:
-	case <-timer.C:
+	case <-time.After(b.cfg.Drain):
 		b.cfg.Logger.Warn("timed out waiting for Raft entries in flight; their outcome is unknown", "timeout", b.cfg.Drain)
 		b.giveUpFlights(func(*item) bool { return true })
 	}

@@ -98,12 +98,7 @@ func (n *Node) leadTerm(ctx context.Context, duties Duties) uint64 {
 	err := n.runAsLeader(ctx, term, duties)
 	if err != nil && ctx.Err() == nil {
 		n.log.Error("leader tasks stopped", "term", term, "error", err)
-		timer := time.NewTimer(n.cfg.Profile.Heartbeat)
-		defer timer.Stop()
-		select {
-		case <-ctx.Done():
-		case <-timer.C:
-		}
+		_ = retry.Sleep(ctx, n.cfg.Profile.Heartbeat)
 	}
 	return term
 }

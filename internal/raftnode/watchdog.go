@@ -6,6 +6,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/timeralign"
 )
 
@@ -40,19 +41,12 @@ func (n *Node) Watchdog(ctx context.Context, transferStuck func() time.Duration)
 // between two calls. A ticker does not: after this process has stood still it makes up for
 // a tick, and the next one may be due at once.
 func apart(ctx context.Context, interval time.Duration, look func() error) error {
-	timer := time.NewTimer(timeralign.After(interval, timeralign.Step))
-	defer timer.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-timer.C:
-		}
+	for retry.Sleep(ctx, timeralign.After(interval, timeralign.Step)) == nil {
 		if err := look(); err != nil {
 			return err
 		}
-		timer.Reset(timeralign.After(interval, timeralign.Step))
 	}
+	return nil
 }
 
 // repeated is something that counts when two looks in a row have seen it. Seen

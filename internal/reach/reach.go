@@ -13,6 +13,7 @@ import (
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/coordinate"
 	"github.com/hastate/hastate/internal/member"
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -42,20 +43,12 @@ type Monitor struct {
 // Run hands leadership over when a group has no primary, and another voter reaches an instance's node that this leader does
 // not. With one link cut the leader keeps its majority, and nobody else would be elected. It outlives the term, which the handover ends.
 func (r Monitor) Run(ctx context.Context) error {
-	tick := time.NewTimer(timeralign.In(reachInterval))
-	defer tick.Stop()
 	var (
 		notBefore clock.Instant
 		next      string
 		looks     int
 	)
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-			tick.Reset(timeralign.In(reachInterval))
-		}
+	for retry.Sleep(ctx, timeralign.In(reachInterval)) == nil {
 		to := ""
 		if c := r.Coordinator(); c != nil && r.Clock.Now() >= notBefore {
 			to = r.whoReachesMore(ctx, c.Stranded())
@@ -67,6 +60,7 @@ func (r Monitor) Run(ctx context.Context) error {
 			notBefore = r.Clock.Now().Add(reachRest)
 		}
 	}
+	return nil
 }
 
 // letLead reports whether leadership was handed over. If not it may be tried again: Transfer rests after what has failed.

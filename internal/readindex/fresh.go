@@ -101,19 +101,12 @@ func (n *Node) Shown() (clock.Instant, bool) {
 // a question to the leader. Reads that are linearizable do so too. While nobody asks
 // for FreshAsOf, four intervals are one.
 func (n *Node) KeepFresh(ctx context.Context, every time.Duration) error {
-	next := time.NewTimer(every)
-	defer next.Stop()
-	for {
+	for ctx.Err() == nil {
 		begun := time.Now() // the question takes a part of the interval
 		shown := n.refresh(ctx)
-		next.Reset(timeralign.In(n.readers.pause(shown, every) - time.Since(begun)))
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-next.C:
-		case <-n.readers.came:
-		}
+		_ = retry.SleepOrWake(ctx, timeralign.In(n.readers.pause(shown, every)-time.Since(begun)), n.readers.came)
 	}
+	return nil
 }
 
 // refresh is one round. One that fails shows nothing; the next may.

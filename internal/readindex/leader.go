@@ -112,11 +112,9 @@ func (l *Leader) Run(ctx context.Context) error {
 	}()
 	// A kick can hang while Raft's main loop does; it ends at the latest when
 	// Raft is shut down, for which the caller waits for this Run first.
-	timer := time.NewTimer(kickerGrace)
-	defer timer.Stop()
 	select {
 	case <-gone:
-	case <-timer.C:
+	case <-time.After(kickerGrace):
 	}
 	return nil
 }

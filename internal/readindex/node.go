@@ -188,17 +188,10 @@ func (n *Node) askFor(ctx context.Context, req *pb.ReadIndexRequest, look time.D
 // giveUp cancels a question to a node once it does not lead any more: if its host
 // hangs or is gone, all reads here would wait for the answer until Ask is over.
 func (n *Node) giveUp(ctx context.Context, cancel context.CancelFunc, asked raft.ServerID, look time.Duration) {
-	tick := time.NewTicker(look)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
+	for retry.Sleep(ctx, look) == nil {
+		if _, id := n.cfg.Raft.LeaderWithID(); id != asked {
+			cancel()
 			return
-		case <-tick.C:
-			if _, id := n.cfg.Raft.LeaderWithID(); id != asked {
-				cancel()
-				return
-			}
 		}
 	}
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/discovery"
 	"github.com/hastate/hastate/internal/holder"
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -129,19 +130,12 @@ func (c *Checker) checkEach(ctx context.Context, routes []route) {
 // Run checks the routes that are not known to work, until ctx ends. A status request
 // cannot wait long enough to tell a slow network from an address that drops packets.
 func (c *Checker) Run(ctx context.Context) error {
-	tick := time.NewTimer(timeralign.In(routeInterval))
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
+	for retry.Sleep(ctx, timeralign.In(routeInterval)) == nil {
 		routes := c.neededRoutes()
 		c.routes.keep(routes)
 		c.checkEach(ctx, slices.DeleteFunc(routes, func(r route) bool { return c.routes.get(r).works }))
-		tick.Reset(timeralign.In(routeInterval))
 	}
+	return nil
 }
 
 // checkRoute records a failure only if connecting fails both before and after the other end has

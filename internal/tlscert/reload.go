@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/timeralign"
 )
 
@@ -31,15 +32,10 @@ const renewEvery = 10 * time.Second
 
 // Run reads the files of the certificates again, now and then.
 func (r *Reloader) Run(ctx context.Context) error {
-	tick := time.NewTimer(timeralign.In(renewEvery))
-	defer tick.Stop()
 	for {
 		r.Warn(time.Now())
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, timeralign.In(renewEvery)) != nil {
 			return nil
-		case <-tick.C:
-			tick.Reset(timeralign.In(renewEvery))
 		}
 		r.Reload()
 	}
