@@ -174,12 +174,3 @@ func leaderOf(cfg *NodeConfig) (id raft.ServerID, local bool) {
 	_, id = cfg.Raft.LeaderWithID()
 	return id, false
 }
-
-// Leader tells who leads as far as this node knows, for NotLeaderError.
-func (n *Node) Leader() (id, address string) {
-	lid, _ := n.leader()
-	if lid == "" {
-		return "", ""
-	}
-	return string(lid), n.cfg.Address(lid)
-}
