@@ -122,8 +122,7 @@ func Dial(opts Options) (*Client, error) {
 		return nil, fmt.Errorf("dial: %w", err)
 	}
 	opts.AttemptTimeout = cmp.Or(opts.AttemptTimeout, DefaultAttemptTimeout)
-	log := opts.Logger
-	log = cmp.Or(log, slog.New(slog.DiscardHandler))
+	log := cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(context.Background())
 	c := &Client{
 		opts: opts, log: log, identity: &identity{}, now: now,

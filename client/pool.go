@@ -115,8 +115,7 @@ func (p *pool) within(some map[*endpoint]struct{}) bool {
 // blame tells the pool how an endpoint failed, so that best returns another one,
 // if there is another one. It reports whether the error named a leader to ask.
 func (p *pool) blame(failed *endpoint, err error) bool {
-	var notLeader *hastate.NotLeaderError
-	if errors.As(err, &notLeader) && notLeader.LeaderAddress != "" && notLeader.LeaderAddress != failed.addr {
+	if notLeader, ok := errors.AsType[*hastate.NotLeaderError](err); ok && notLeader.LeaderAddress != "" && notLeader.LeaderAddress != failed.addr {
 		if p.prefer(notLeader.LeaderAddress) {
 			return true
 		}

@@ -29,22 +29,7 @@ func eventSize(e *state.Event) int {
 		}
 		return n
 	}
-	if e.Group != nil {
-		n += proto.Size(e.Group)
-	}
-	if e.Transition != nil {
-		n += proto.Size(e.Transition)
-	}
-	if e.Instance != nil {
-		n += proto.Size(e.Instance)
-	}
-	if e.Model != nil {
-		n += proto.Size(e.Model)
-	}
-	if e.Rollout != nil {
-		n += proto.Size(e.Rollout)
-	}
-	return n
+	return n + proto.Size(e.Group) + proto.Size(e.Transition) + proto.Size(e.Instance) + proto.Size(e.Model) + proto.Size(e.Rollout)
 }
 
 // wakes reports whether the event changes what Changed is about.

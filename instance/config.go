@@ -204,10 +204,7 @@ func (c Config) address() (string, error) {
 	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Hostname() == "" {
 		return "", fmt.Errorf("target %q must be a health URL such as http://127.0.0.1:8000/health", c.Target)
 	}
-	port := u.Port()
-	if port == "" {
-		port = map[string]string{"http": "80", "https": "443"}[u.Scheme]
-	}
+	port := cmp.Or(u.Port(), map[string]string{"http": "80", "https": "443"}[u.Scheme])
 	addr := net.JoinHostPort(u.Hostname(), port)
 	return addr, validateHostPort(addr)
 }

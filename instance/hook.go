@@ -96,8 +96,7 @@ func orderOfDemotion(d Demotion) order {
 }
 
 func (o order) environ() []string {
-	model := o.Model
-	model = cmp.Or(model, &orderModel{})
+	model := cmp.Or(o.Model, &orderModel{})
 	return append(os.Environ(),
 		"HANODE_ACTION="+o.Action,
 		"HANODE_GROUP="+o.Group,
@@ -138,8 +137,7 @@ func runHook(ctx context.Context, argv []string, o order) error {
 			err = procgroup.Wait(ctx, cmd)
 		}
 	}
-	var hung *procgroup.HungError
-	if errors.As(err, &hung) {
+	if _, ok := errors.AsType[*procgroup.HungError](err); ok {
 		return fmt.Errorf("%w: %w", &hastate.OutcomeUnknownError{Reason: o.Action + " hook"}, err)
 	}
 	if cmd.ProcessState == nil {

@@ -139,8 +139,7 @@ func (a *app) resolveTarget() (target, error) {
 	if err != nil {
 		return target{}, err
 	}
-	name := a.contextName
-	name = cmp.Or(name, cfg.Current)
+	name := cmp.Or(a.contextName, cfg.Current)
 	if name != "" {
 		base, ok := cfg.Contexts[name]
 		if !ok {

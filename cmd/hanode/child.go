@@ -189,8 +189,7 @@ func serve(ctx context.Context, n *node.Node, s *server) error {
 	cancel(nil)
 	end()
 	tasks.Wait()
-	var how *child.EndedError
-	if errors.As(last, &how) && how.Code == 0 {
+	if how, ok := errors.AsType[*child.EndedError](last); ok && how.Code == 0 {
 		last = nil
 	}
 	return errors.Join(err, last, s.close())

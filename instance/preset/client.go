@@ -215,8 +215,7 @@ const asksForKey = " (API key missing or rejected: check api_key_file)"
 // String is the evidence for people: "GET /health: 503 Loading model".
 func (a *answer) String() string {
 	text := fmt.Sprintf("%s: %d", a.asked, a.status)
-	said := a.said()
-	said = cmp.Or(said, http.StatusText(a.status))
+	said := cmp.Or(a.said(), http.StatusText(a.status))
 	switch {
 	case a.status >= 300 && a.status < 400:
 		said = fmt.Sprintf("redirect to %q not followed: use the final address", a.header.Get("Location"))

@@ -117,8 +117,7 @@ func (s *monitor) run(ctx context.Context) (code int, output string, err error) 
 	}
 	_ = priority.Normal(cmd.Process.Pid) // a command at a wrong priority is better than none
 	err = procgroup.Wait(ctx, cmd)
-	var hung *procgroup.HungError
-	if errors.As(err, &hung) {
+	if hung, ok := errors.AsType[*procgroup.HungError](err); ok {
 		s.hung.Store(hung)
 		return 0, "", err
 	}

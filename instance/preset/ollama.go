@@ -446,11 +446,6 @@ func (s *ollama) Unload(ctx context.Context, model *pb.ModelRef) error {
 	}
 	return until(ctx, "Ollama to unload "+name, func(ctx context.Context) (bool, error) {
 		_, models, err := s.memory(ctx)
-		for _, m := range models {
-			if m.Name == name {
-				return false, err
-			}
-		}
-		return err == nil, err
+		return err == nil && !slices.ContainsFunc(models, func(m loaded) bool { return m.Name == name }), err
 	})
 }

@@ -55,8 +55,7 @@ func dial(ctx context.Context, network, addr string) (net.Conn, error) {
 // inWords is an error of the network or of TLS with what to do about it. The original stays in
 // the chain, without the URL, which the caller names.
 func inWords(err error) error {
-	var address *url.Error
-	if errors.As(err, &address) {
+	if address, ok := errors.AsType[*url.Error](err); ok {
 		err = address.Err
 	}
 	var (

@@ -96,8 +96,7 @@ func (s *vllm) look(ctx context.Context) Look {
 		return s.strange(ctx, "vllm", health)
 	}
 	cards, err := s.cards(ctx, "vllm")
-	var wrong *wrongPresetError
-	if errors.As(err, &wrong) {
+	if _, ok := errors.AsType[*wrongPresetError](err); ok {
 		return Look{Reach: Silent, Reason: err.Error()}
 	}
 	models := refs(cards) // without them it is no less healthy

@@ -281,8 +281,7 @@ func (e evFence) apply(m *machine, now clock.Instant) {
 		no("%d requests to fence epoch %d are already waiting", len(f.waiters), epoch)
 	default:
 		f.waiters = append(f.waiters, e.id)
-		reason := e.req.GetReason()
-		reason = cmp.Or(reason, "fenced by request of the leader")
+		reason := cmp.Or(e.req.GetReason(), "fenced by request of the leader")
 		limit := time.Duration(e.req.GetDrainMs()) * time.Millisecond
 		switch {
 		case m.phase == phaseDraining && limit == 0:

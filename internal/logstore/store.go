@@ -274,12 +274,10 @@ type Writes struct {
 
 // Stats of a store.
 type Stats struct {
-	First, Last  uint64
-	Entries      uint64
-	CacheEntries int
-	CacheBytes   int64
-	Spans        int // of the memory of StoredAt
-	Writes       Writes
+	First, Last uint64
+	Entries     uint64
+	CacheBytes  int64
+	Writes      Writes
 }
 
 // Stats returns the counters.
@@ -288,6 +286,6 @@ func (s *Store) Stats() Stats {
 	defer s.mu.RUnlock()
 	return Stats{
 		First: s.stored.First(), Last: s.stored.Last(), Entries: s.stored.Count(),
-		CacheEntries: s.tail.len(), CacheBytes: s.tail.bytes, Spans: len(s.times.spans), Writes: s.writes,
+		CacheBytes: s.tail.bytes, Writes: s.writes,
 	}
 }

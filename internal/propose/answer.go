@@ -35,8 +35,7 @@ func writeAnswer(id uint64, res *pb.Result, err error) *pb.ForwardResponse_Item 
 		a.Result = &pb.Result{Code: pb.ResultCode_RESULT_CODE_INVALID, Message: text(err.Error())}
 	default:
 		a.OutcomeUnknown, a.Message = true, text(err.Error())
-		var unknown *hastate.OutcomeUnknownError
-		if errors.As(err, &unknown) {
+		if unknown, ok := errors.AsType[*hastate.OutcomeUnknownError](err); ok {
 			a.Message = text(unknown.Reason)
 		}
 	}
