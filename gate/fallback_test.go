@@ -109,6 +109,16 @@ func TestFallback_LocalServesOnlyWithoutAQuorum(t *testing.T) {
 	<-done
 }
 
+// A load balancer that got no answer would stop sending requests to the only gate that still serves.
+func TestFallback_AnswersHealthChecksWithoutAQuorum(t *testing.T) {
+	n := newWorld(t).add("n1", tell("n1", nil), fallBackTo(FallbackLocal), shortHold, func(c *Config) { c.Quorum = func() bool { return false } })
+	for method, path := range map[string]string{"GET": "/health", "HEAD": "/"} {
+		if res, _ := ask(t, n, method, path, ""); res.StatusCode != http.StatusOK || res.Header.Get(headerFallback) != FallbackLocal {
+			t.Errorf("%s %s: %s with %v", method, path, res.Status, res.Header)
+		}
+	}
+}
+
 func TestFallback_RequestsLeaveAHungPrimaryWhenItsRenewalIsOverdue(t *testing.T) {
 	w, arrived := newWorld(t), make(chan struct{})
 	n1 := w.add("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {

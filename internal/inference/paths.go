@@ -40,11 +40,15 @@ var bound = mustParse(
 	"POST /v1/responses", "POST /responses", "GET /v1/responses/**", "POST /v1/responses/*/cancel", "POST /v1/responses/input_tokens",
 	"GET /v1/realtime", "POST /invocations", "POST /v2/models/*/infer_stream",
 	oip+"ModelStreamInfer", torchServe+"StreamPredictions",
-	"GET /", "GET /health", "GET /v1/health", "GET /ping", "GET /version", "GET /info", "GET /props", "GET /api/ps",
-	"GET /model_info", "GET /get_model_info", "GET /v2/health/live", "GET /v2/health/ready",
+	"GET /", "GET /version", "GET /info", "GET /props", "GET /api/ps", "GET /model_info", "GET /get_model_info",
+	"POST /grpc.health.v1.Health/Watch",
+)
+
+// health are the requests with which load balancers and clients check that inference is available.
+var health = mustParse(
+	"GET /health", "GET /v1/health", "GET /ping", "GET /v2/health/live", "GET /v2/health/ready",
 	"GET /v2/models/*/ready", "GET /v2/models/*/versions/*/ready",
-	oip+"ServerLive", oip+"ServerReady", oip+"ModelReady", torchServe+"Ping",
-	"POST /grpc.health.v1.Health/Check", "POST /grpc.health.v1.Health/Watch",
+	oip+"ServerLive", oip+"ServerReady", oip+"ModelReady", torchServe+"Ping", "POST /grpc.health.v1.Health/Check",
 )
 
 const (
@@ -54,12 +58,20 @@ const (
 
 // Stateless reports whether any server with the same model can serve a request, also twice. path is
 // percent-decoded.
-func Stateless(method, path string) bool { return stateless.match(method, path) }
+func Stateless(method, path string) bool {
+	return stateless.match(method, path) || HealthCheck(method, path)
+}
+
+// HealthCheck reports whether a request only asks if the server is up. path is percent-decoded.
+func HealthCheck(method, path string) bool {
+	// The Ollama CLI sends HEAD / before each command. GET / may be an application's own endpoint.
+	return health.match(method, path) || method == http.MethodHead && path == "/"
+}
 
 // Allowed reports whether a request is inference, a related read, or one of extra. path is
 // percent-decoded.
 func Allowed(method, path string, extra Rules) bool {
-	return stateless.match(method, path) || bound.match(method, path) || extra.match(method, path)
+	return Stateless(method, path) || bound.match(method, path) || extra.match(method, path)
 }
 
 var methods = []string{http.MethodGet, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete}

@@ -13,9 +13,10 @@ func TestRequests_AreClassified(t *testing.T) {
 		"stateless": {
 			"POST /v1/chat/completions", "OPTIONS /v1/chat/completions", "HEAD /v1/models", "GET /v1/models/org/llama:8b", "POST /api/generate",
 			"POST /v2/models/m/versions/2/infer", "POST /inference.GRPCInferenceService/ModelInfer",
+			"GET /health", "HEAD /", "GET /v2/health/ready", "POST /grpc.health.v1.Health/Check",
 		},
 		"allowed": {
-			"POST /v1/responses", "GET /", "GET /health", "POST /inference.GRPCInferenceService/ModelStreamInfer",
+			"POST /v1/responses", "GET /", "GET /props", "POST /inference.GRPCInferenceService/ModelStreamInfer",
 			"PUT /metrics", "POST /app/a/run", "GET /ui/a/b",
 		},
 		"refused": {
