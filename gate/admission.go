@@ -19,7 +19,8 @@ type ClientLimits struct {
 	// Key identifies a client: "address" (the default), "api-key" or "header:NAME". A request without
 	// the key or header is identified by its address, which Settings.TrustedProxies may supply.
 	Key string
-	// Rate is a number of requests per period, such as "100/s" or "5/day".
+	// Rate is a number of requests per period, such as "100/s" or "5/day". Health checks and CORS
+	// preflights do not count.
 	Rate string
 	// Burst is how many requests may come at once. The default is the number in Rate.
 	Burst int
@@ -75,10 +76,20 @@ func (g *Gate) admit(x *exchange, r *http.Request) *failure {
 		r.Body = http.MaxBytesReader(nil, r.Body, limit)
 	}
 	var refusal *clientlimit.Refusal
-	if x.client, refusal = g.admission.clients[x.Clients].Admit(r, x.began); refusal != nil {
+	if clients := g.admission.clients[x.Clients]; isPreflight(r) || inference.HealthCheck(r.Method, x.upstreamPath(r)) {
+		x.client, refusal = clients.AdmitUnrated(r)
+	} else {
+		x.client, refusal = clients.Admit(r, x.began)
+	}
+	if refusal != nil {
 		return g.rejected(x, refusal.Limit, &failure{status: http.StatusTooManyRequests, reason: refusal.Reason, retryAfter: refusal.RetryAfter})
 	}
 	return nil
+}
+
+// isPreflight reports whether r is a browser's CORS preflight, which precedes the request that the user made.
+func isPreflight(r *http.Request) bool {
+	return r.Method == http.MethodOptions && r.ContentLength == 0 && r.Header.Get("Access-Control-Request-Method") != ""
 }
 
 // enqueue takes one of the client's share of the hold queue. held includes this request.

@@ -186,3 +186,20 @@ func TestRouteOptions_AreValidated(t *testing.T) {
 		}
 	}
 }
+
+func TestClientLimits_HealthChecksAndPreflightsUseNoRate(t *testing.T) {
+	w := newWorld(t)
+	n := w.add("n1", echo, func(c *Config) { c.Clients = &ClientLimits{Rate: "1/day"} })
+	w.serve(n, 7)
+	for _, completion := range []int{http.StatusOK, http.StatusTooManyRequests} {
+		health, _ := ask(t, n, "GET", "/health", "")
+		preflight, _ := ask(t, n, "OPTIONS", chatPath, "", "Access-Control-Request-Method", "POST")
+		res, _ := ask(t, n, "POST", chatPath, "{}")
+		if health.StatusCode != http.StatusOK || preflight.StatusCode != http.StatusOK || res.StatusCode != completion {
+			t.Errorf("health check: %s, preflight: %s, completion: %s, want %d", health.Status, preflight.Status, res.Status, completion)
+		}
+	}
+	if res, _ := ask(t, n, "OPTIONS", chatPath, "{}", "Access-Control-Request-Method", "POST"); res.StatusCode != http.StatusTooManyRequests {
+		t.Errorf("a preflight with a body: %s", res.Status)
+	}
+}

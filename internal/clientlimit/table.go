@@ -89,6 +89,15 @@ func New(cfg Config) (*Table, error) {
 // Admit counts a request against its client's limits. Unless it is refused, the caller must call
 // Client.Done when the request ends. A refused request uses none of the client's rate.
 func (t *Table) Admit(r *http.Request, now time.Time) (*Client, *Refusal) {
+	return t.admit(r, now, true)
+}
+
+// AdmitUnrated is Admit for a request that the rate does not apply to.
+func (t *Table) AdmitUnrated(r *http.Request) (*Client, *Refusal) {
+	return t.admit(r, time.Time{}, false)
+}
+
+func (t *Table) admit(r *http.Request, now time.Time, rated bool) (*Client, *Refusal) {
 	key := t.identify(r)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -101,9 +110,9 @@ func (t *Table) Admit(r *http.Request, now time.Time) (*Client, *Refusal) {
 		t.clients[key] = c
 	}
 	if t.cfg.Concurrent > 0 && c.running >= t.cfg.Concurrent {
-		return nil, &Refusal{"concurrent", fmt.Sprintf("this client already has %d requests in progress", c.running), time.Second}
+		return nil, &Refusal{"concurrent", fmt.Sprintf("this client has reached its limit of concurrent requests (%d)", c.running), time.Second}
 	}
-	if c.bucket != nil && !c.bucket.AllowN(now, 1) {
+	if rated && c.bucket != nil && !c.bucket.AllowN(now, 1) {
 		if c.idle != nil {
 			t.idle.MoveToBack(c.idle) // eviction would refill its bucket
 		}
