@@ -16,31 +16,33 @@ import (
 // id is the hash of what identifies a client, so the table holds no secret and its entries have a fixed size.
 type id [sha256.Size]byte
 
-// parseKey returns the function that reads a client's name from its request's headers.
-func parseKey(key string) (func(http.Header) string, error) {
+// parseKey returns the function that reads a client's name from its request.
+func parseKey(key string) (func(*http.Request) string, error) {
 	kind, name, _ := strings.Cut(key, ":")
 	switch kind, name = strings.ToLower(strings.TrimSpace(kind)), strings.TrimSpace(name); {
 	case key == "", kind == "address" && name == "":
-		return func(http.Header) string { return "" }, nil
+		return func(*http.Request) string { return "" }, nil
 	case (kind == "api-key" || kind == "api_key") && name == "":
 		return apiKey, nil
+	case kind == "header" && strings.EqualFold(name, "Host"): // net/http removes it from the headers
+		return func(r *http.Request) string { return strings.ToLower(r.Host) }, nil
 	case kind == "header" && httpguts.ValidHeaderFieldName(name):
-		return func(h http.Header) string { return strings.Join(h.Values(name), ",") }, nil
+		return func(r *http.Request) string { return strings.Join(r.Header.Values(name), ",") }, nil
 	}
 	return nil, fmt.Errorf("invalid client key %q: use address, api-key or header:NAME", key)
 }
 
 // apiKey returns the key in the OpenAI or Anthropic form, without the scheme, whose spelling may vary.
-func apiKey(h http.Header) string {
-	if words := strings.Fields(h.Get("Authorization")); len(words) > 0 {
+func apiKey(r *http.Request) string {
+	if words := strings.Fields(r.Header.Get("Authorization")); len(words) > 0 {
 		return words[len(words)-1]
 	}
-	return h.Get("X-Api-Key")
+	return r.Header.Get("X-Api-Key")
 }
 
 // identify returns the client of a request. One without a name is identified by its address.
 func (t *Table) identify(r *http.Request) id {
-	if name := t.name(r.Header); name != "" {
+	if name := t.name(r); name != "" {
 		return sha256.Sum256([]byte("name " + name))
 	}
 	addr := address(r, t.cfg.Trusted)

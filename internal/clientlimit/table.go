@@ -37,7 +37,7 @@ type Config struct {
 // Table tracks clients. It is safe for concurrent use.
 type Table struct {
 	cfg   Config
-	name  func(http.Header) string
+	name  func(*http.Request) string
 	limit rate.Limit
 
 	// mu guards all below, and the running and idle fields of clients.

@@ -75,6 +75,7 @@ func TestIdentify(t *testing.T) {
 		"keys":               {"api-key", from(a, "Authorization", "Bearer k"), from(a, "Authorization", "Bearer l"), false},
 		"no key":             {"api-key", from(a), from(b), false},
 		"header":             {"header:x-user", from(a, "X-User", "u"), from(b, "X-User", "u"), true},
+		"hosts":              {"header:Host", &http.Request{RemoteAddr: a, Host: "x"}, &http.Request{RemoteAddr: a, Host: "y"}, false},
 		"address as a value": {"header:x-user", from(a), from(b, "X-User", "192.0.2.1"), false},
 	} {
 		limits := table(t, Config{Key: test.key, Trusted: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}})
