@@ -235,3 +235,26 @@ func TestFallback_TheURLIsNotUsedForASwitchover(t *testing.T) {
 		t.Errorf("after the delay: %+v", got)
 	}
 }
+
+func TestFallback_TheURLIsABaseURLAsSDKsTakeIt(t *testing.T) {
+	for _, test := range [][3]string{
+		{"http://v1", "/v1/completions", "http://v1/v1/completions"},
+		{"https://h/v1/", "/v1/completions", "https://h/v1/completions"},
+		{"https://h/vllm", "/v1/completions", "https://h/vllm/v1/completions"},
+		{"https://h/v1beta/openai/", "/v1/chat/completions", "https://h/v1beta/openai/chat/completions"},
+		{"https://h/api/paas/v4", "/v1/embeddings", "https://h/api/paas/v4/embeddings"},
+		{"https://h/v1", "/chat/completions", "https://h/v1/chat/completions"},
+		{"https://h/v1", "/api/chat", "https://h/api/chat"},
+		{"https://h/v1", "/v1/messages", "https://h/v1/messages"},
+		{"https://h/v1/account/anthropic", "/v1/messages", "https://h/v1/account/anthropic/v1/messages"},
+	} {
+		if got := joinURL(test[0], test[1]); got != test[2] || validateFallbackURL(test[0]) != nil {
+			t.Errorf("%s with %s is %s, want %s (%v)", test[0], test[1], got, test[2], validateFallbackURL(test[0]))
+		}
+	}
+	for _, endpoint := range []string{"https://h/v1/chat/completions", "https://h/v1/messages/", "https://h/api/chat"} {
+		if err := validateFallbackURL(endpoint); err == nil || !strings.Contains(err.Error(), "base URL") {
+			t.Errorf("%s: %v", endpoint, err)
+		}
+	}
+}

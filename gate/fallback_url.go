@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -33,8 +34,32 @@ func validateFallbackURL(text string) error {
 		return errors.New("invalid URL: write it as https://api.example.org/v1")
 	case u.User != nil || u.RawQuery != "" || u.Fragment != "":
 		return errors.New("the URL must not contain credentials, a query or a fragment: put the key in an API key file")
+	case slices.ContainsFunc(endpoints, func(e string) bool { return strings.HasSuffix(strings.TrimSuffix(u.Path, "/"), e) }):
+		return errors.New("the URL names an endpoint, but the gate appends the request's path: write the base URL, such as https://api.example.org/v1")
 	}
 	return nil
+}
+
+var (
+	// endpoints are the endings of URLs that were copied from a provider's example request.
+	endpoints = []string{"/completions", "/embeddings", "/v1/messages", "/v1/responses", "/api/chat", "/api/generate"}
+	// unversioned are the OpenAI endpoints that servers also accept without /v1.
+	unversioned = []string{"/chat/completions", "/completions", "/embeddings", "/rerank"}
+	// apiVersion finds the version in the path of a base URL, as in /v1, /v1beta/openai and /api/paas/v4.
+	apiVersion = regexp.MustCompile(`//[^/]+.*/v\d+((alpha|beta)\d*)?(/|$)`)
+)
+
+// joinURL returns the URL for a request's path. base is a server's root, or the base URL that an OpenAI SDK
+// takes, which includes the API version.
+func joinURL(base, path string) string {
+	base = strings.TrimSuffix(base, "/")
+	switch endpoint, isV1 := strings.CutPrefix(path, "/v1/"); {
+	case !apiVersion.MatchString(base), slices.Contains(unversioned, path):
+		return base + path
+	case isV1 && !strings.HasPrefix(endpoint, "messages"): // an Anthropic SDK appends the version itself
+		return base + "/" + endpoint
+	}
+	return strings.TrimSuffix(base, "/v1") + path
 }
 
 func newURLTransport() *http.Transport {
@@ -88,12 +113,8 @@ func copyHeaders(from http.Header, names []string) http.Header {
 
 // urlRequest builds a request from the client's path and body. It omits the query, which may hold a key.
 func (g *Gate) urlRequest(ctx context.Context, x *exchange, out *http.Request) (*http.Request, error) {
-	base := strings.TrimSuffix(x.Fallback.URL(), "/")
 	path := (&url.URL{Path: out.URL.Path}).EscapedPath()
-	if strings.HasPrefix(path, "/v1/") {
-		base = strings.TrimSuffix(base, "/v1") // SDKs take a base URL that includes it
-	}
-	req, err := http.NewRequestWithContext(ctx, out.Method, base+path, http.NoBody)
+	req, err := http.NewRequestWithContext(ctx, out.Method, joinURL(x.Fallback.URL(), path), http.NoBody)
 	if err != nil {
 		return nil, err
 	}
