@@ -3,6 +3,7 @@
 package gate
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -14,6 +15,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/gate/resume"
@@ -257,4 +259,22 @@ func TestFallback_TheURLIsABaseURLAsSDKsTakeIt(t *testing.T) {
 			t.Errorf("%s: %v", endpoint, err)
 		}
 	}
+}
+
+func TestFallback_AURLThatNeverRespondsTimesOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client, server := net.Pipe()
+		go func() { _, _ = io.Copy(io.Discard, server) }()
+		transport := newURLTransport()
+		transport.Proxy, transport.DialContext = nil, func(context.Context, string, string) (net.Conn, error) { return client, nil }
+		req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://fallback.invalid", http.NoBody)
+		began := time.Now()
+		res, err := transport.RoundTrip(req)
+		if err == nil {
+			res.Body.Close()
+		}
+		if err == nil || time.Since(began) != urlTimeout {
+			t.Errorf("%v after %v", err, time.Since(began))
+		}
+	})
 }

@@ -14,11 +14,16 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 )
 
 // viaFallback marks a request to a fallback URL. If the URL is another gate, that one does not send it to its
 // own URL, so two clusters can back each other up without a loop.
 const viaFallback = "1.1 hastate-fallback"
+
+// urlTimeout is how long the URL has to begin its response. Without streaming that includes the whole
+// generation, so it is as long as the default timeout of the OpenAI SDKs.
+const urlTimeout = 10 * time.Minute
 
 // Only these headers pass between a client and the fallback URL. Any other may hold a credential or
 // describe the cluster or the operator's account.
@@ -65,7 +70,7 @@ func joinURL(base, path string) string {
 func newURLTransport() *http.Transport {
 	return &http.Transport{
 		Proxy: http.ProxyFromEnvironment, DialContext: (&net.Dialer{Timeout: dialTimeout}).DialContext, TLSHandshakeTimeout: dialTimeout,
-		DisableCompression: true, IdleConnTimeout: instanceIdle, MaxIdleConnsPerHost: idleConnections,
+		DisableCompression: true, IdleConnTimeout: instanceIdle, MaxIdleConnsPerHost: idleConnections, ResponseHeaderTimeout: urlTimeout,
 	}
 }
 
