@@ -278,3 +278,13 @@ func TestFallback_AURLThatNeverRespondsTimesOut(t *testing.T) {
 		}
 	})
 }
+
+func TestFallback_CountersStartAtZero(t *testing.T) {
+	n := newWorld(t).add("n1", nil, fallBackTo(FallbackLocal, "https://fallback.invalid"))
+	counters := n.gate.metrics.fallbacks
+	for _, kind := range []string{FallbackLocal, fallbackURL} {
+		if !counters.DeleteLabelValues("default", kind, "served") || !counters.DeleteLabelValues("default", kind, "failed") {
+			t.Errorf("target %s is not exported before its first use", kind)
+		}
+	}
+}

@@ -30,7 +30,7 @@ func newMetrics(g *Gate) *metrics {
 		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return float64(read()) })
 	}
 	group := []string{"group"}
-	return &metrics{
+	m := &metrics{
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "hastate_gate_requests_total", Help: "Completed client requests, by status code (499: the client disconnected; a gRPC status counts as its HTTP equivalent).",
 		}, []string{"group", "code"}),
@@ -59,6 +59,25 @@ func newMetrics(g *Gate) *metrics {
 			gauge("hastate_gate_held_requests", "Requests waiting for a primary.", g.held.Load),
 			gauge("hastate_gate_kept_bytes", "Bytes of request bodies buffered for a retry.", g.kept.Load),
 		},
+	}
+	for _, r := range g.cfg.allRoutes() {
+		m.exportZeros(&r)
+	}
+	return m
+}
+
+// exportZeros creates the counters of a route's fallback. An alert on increase() would miss the first
+// outage if they appeared only then.
+func (m *metrics) exportZeros(r *Route) {
+	if r.Fallback == nil {
+		return
+	}
+	for _, name := range r.Fallback.Targets {
+		if name == r.Fallback.URL() {
+			name = fallbackURL
+		}
+		m.fallbacks.WithLabelValues(r.Group, name, "served")
+		m.fallbacks.WithLabelValues(r.Group, name, "failed")
 	}
 }
 
