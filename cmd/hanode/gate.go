@@ -119,6 +119,12 @@ func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
 	fs.DurationVar(&o.Limits.HoldTime, "gate-hold-time", o.Limits.HoldTime, "how long a request may wait for a primary")
 }
 
+// unused reports whether features of the gate are set although it is disabled. That is no error, because
+// a witness may share its configuration with the other nodes.
+func (o gateOptions) unused() bool {
+	return o.Listen == "" && (o.Warm || o.Protect || len(o.Fallback)+len(o.Routes) > 0 || o.Client != clientOptions{})
+}
+
 // config turns what people wrote into what the node takes.
 func (o gateOptions) config() (node.GateConfig, error) {
 	c := node.GateConfig{Listen: o.Listen, Advertise: o.Advertise}

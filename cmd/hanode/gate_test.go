@@ -89,3 +89,14 @@ func TestGateOptions_FallbackLimitsAndProtection(t *testing.T) {
 		}
 	}
 }
+
+func TestGateFeatures_WithoutAGateAreAWarning(t *testing.T) {
+	for _, flag := range []string{"--gate-warm", "--gate-fallback=standby", "--gate-client-rate=1/s", "--gate-protect"} {
+		for listen, warns := range map[string]bool{"": true, "127.0.0.1:8080": false} {
+			code, _, stderr := hanode("config", "check", "--node-id=n1", "--data-dir", t.TempDir(), "--bootstrap-expect=1", "--gate-listen="+listen, flag)
+			if code != exitOK || strings.Contains(stderr, "no gate without --gate-listen") != warns {
+				t.Errorf("%s with --gate-listen=%s: exit %d, %q", flag, listen, code, stderr)
+			}
+		}
+	}
+}

@@ -121,6 +121,9 @@ func prepare(o options, stderr io.Writer) (node.Config, *server, error) {
 		}
 		return cfg, nil, err
 	}
+	if o.Gate.unused() {
+		cfg.Logger.Warn("the gate's warm, fallback, client, protect and route settings have no effect on this node: it has no gate without --gate-listen")
+	}
 	return cfg, server, nil
 }
 
