@@ -61,6 +61,9 @@ type Config struct {
 	Instances []InstanceConfig
 	// Snapshot says when the log is compacted.
 	Snapshot SnapshotPolicy
+	// Backup schedules backups, and S3 says how s3:// locations are reached.
+	Backup BackupConfig
+	S3     S3Config
 	// ServerTLS and ClientTLS secure the gRPC port and the connections to other
 	// nodes; nil: plaintext, which is refused off loopback without AllowPlaintext.
 	ServerTLS, ClientTLS credentials.TransportCredentials

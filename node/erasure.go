@@ -9,10 +9,11 @@ import (
 )
 
 // openErasure adds the service and the task behind "hactl session purge".
-func (n *Node) openErasure() {
+func (n *Node) openErasure() *erase.Eraser {
 	eraser := erase.NewEraser(n.dir, n.consensus.CompactTo, n.log)
 	pb.RegisterErasureServiceServer(n.grpcServer, erase.Server{
 		NodeID: n.cfg.NodeID, Eraser: eraser, Read: n.reads.Read, Propose: n.proposer.Propose, Conn: n.transport.Conn,
 	})
 	n.tasks.Add(tasks.NodeOptional, "erase purged sessions", eraser.Run)
+	return eraser
 }

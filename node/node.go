@@ -22,6 +22,7 @@ import (
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/api"
 	"github.com/hastate/hastate/internal/audit"
+	"github.com/hastate/hastate/internal/autobackup"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/coordinate"
 	"github.com/hastate/hastate/internal/datadir"
@@ -70,6 +71,7 @@ type Node struct {
 	tasks     *tasks.List
 	services  *api.Services
 	audit     *audit.Recorder
+	backups   *autobackup.Scheduler
 
 	// gate is nil if there is none; gates are those of the others.
 	gate   *gate.Gate

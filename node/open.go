@@ -109,7 +109,9 @@ func (n *Node) openServices() error {
 	})
 	n.transport.Register(n.grpcServer)
 	n.services.Register(n.grpcServer)
-	n.openErasure()
+	if err := n.openBackups(archives, n.openErasure().Erased); err != nil {
+		return err
+	}
 	pb.RegisterAuditServiceServer(n.grpcServer, audit.Server{State: n.machine, Read: n.reads.Read})
 	return nil
 }
@@ -127,6 +129,7 @@ func (n *Node) openProbes() error {
 			cfg.Collectors = append(cfg.Collectors, in.Metrics)
 		}
 	}
+	cfg.Collectors = append(cfg.Collectors, n.backups)
 	n.httpServer = probe.New(cfg)
 	return nil
 }

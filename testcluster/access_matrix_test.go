@@ -48,6 +48,10 @@ var mayCall = map[string]string{
 	"hastate.v1.FeatureService/UpgradeCluster":     "node admin legacy",
 	"hastate.v1.AuditService/ListAudit":            "node admin legacy",
 
+	"hastate.v1.BackupService/TakeBackup":  "node admin legacy",
+	"hastate.v1.BackupService/ListBackups": "node admin operator legacy",
+	"hastate.v1.BackupService/ReadBackup":  "node admin legacy",
+
 	"hastate.v1.ErasureService/PurgeSessions": "node admin operator legacy",
 	"hastate.v1.ErasureService/GetErasure":    "node admin operator legacy",
 

@@ -237,6 +237,11 @@ func (a *app) restoreSnapshot(cmd *cobra.Command, path string, yes bool) error {
 		}
 		defer func() { _ = f.Close() }()
 	}
+	return a.restoreFile(cmd, f, path, yes)
+}
+
+// restoreFile verifies the archive in f, which path names to the user, and restores it.
+func (a *app) restoreFile(cmd *cobra.Command, f *os.File, path string, yes bool) error {
 	info, err := checkArchive(f)
 	if err != nil {
 		return fmt.Errorf("restore snapshot %s: %w", path, err)

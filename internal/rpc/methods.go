@@ -79,6 +79,10 @@ var methods = []Method{
 	write(pb.ClusterService_RestoreSnapshot_FullMethodName, auth.Admin).transfer(),
 	write(pb.FeatureService_UpgradeCluster_FullMethodName, auth.Admin).within(MoveDeadline),
 
+	write(pb.BackupService_TakeBackup_FullMethodName, auth.Admin).mustBeRead(),
+	read(pb.BackupService_ListBackups_FullMethodName, auth.Operator).within(time.Minute),
+	read(pb.BackupService_ReadBackup_FullMethodName, auth.Admin).transfer(),
+
 	read(pb.AuditService_ListAudit_FullMethodName, auth.Admin),
 	read(pb.AuthService_WhoAmI_FullMethodName, auth.Reader, auth.App),
 	read(pb.AuthService_ListRevoked_FullMethodName, auth.Admin),

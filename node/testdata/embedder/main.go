@@ -48,6 +48,8 @@ func run(dir string) error {
 		BootstrapExpect: 1, Join: []string{}, Replica: false, LogStore: node.LogStoreBolt, Profile: election.Lan,
 		Snapshot:  node.SnapshotPolicy{Interval: time.Minute, Threshold: 100, Trailing: 100, LogBytes: 64 << 20},
 		ServerTLS: cert.Mutual(), ClientTLS: cert.Mutual(), AllowPlaintext: false, Certificates: []*node.Certificate{cert},
+		Backup:  node.BackupConfig{To: filepath.Join(dir, "backups"), Every: "1h", Keep: 3, MaxAge: time.Hour, Timeout: time.Minute, Recipients: nil},
+		S3:      node.S3Config{Endpoint: "", Region: "", CAFile: ""},
 		Version: "embedded", Logger: slog.New(slog.DiscardHandler),
 		Gate: node.GateConfig{Listen: "127.0.0.1:0", Advertise: "", Certificate: cert, Settings: gate.Settings{Group: "chat", TLS: cert.Serving()}},
 		Instances: []node.InstanceConfig{{

@@ -1,0 +1,65 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package node
+
+import (
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/hastate/hastate/internal/autobackup"
+	"github.com/hastate/hastate/internal/backup"
+	"github.com/hastate/hastate/internal/backupstore"
+	"github.com/hastate/hastate/internal/tasks"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// BackupConfig schedules backups. The leader takes them, so give every voter the same one.
+type BackupConfig struct {
+	// To is a directory or s3://BUCKET/PREFIX; empty: no backups.
+	To string
+	// Every is a duration or a cron expression (UTC); empty: every hour.
+	Every string
+	// Keep is how many backups are kept, and MaxAge for how long. Zero is no limit, but if both are zero, 24 are kept.
+	// The newest good backup is always kept.
+	Keep   int
+	MaxAge time.Duration
+	// Timeout limits one backup; 0: 30 minutes.
+	Timeout time.Duration
+	// Recipients are the age public keys to encrypt to; none: no encryption.
+	Recipients []string
+}
+
+// S3Config says how s3:// locations are reached. Credentials come from the usual AWS sources.
+type S3Config struct {
+	// Endpoint is the server's URL; empty: $AWS_ENDPOINT_URL_S3, $AWS_ENDPOINT_URL, or Amazon S3.
+	Endpoint string
+	// Region is the bucket's; empty: $AWS_REGION, $AWS_DEFAULT_REGION, or what the server reports.
+	Region string
+	// CAFile has the CA of the server's certificate; empty: the system CAs.
+	CAFile string
+}
+
+func (c S3Config) store() backupstore.Config {
+	return backupstore.Config{Endpoint: c.Endpoint, Region: c.Region, CAFile: c.CAFile}
+}
+
+func (c Config) backupPlan() (*autobackup.Plan, error) {
+	return autobackup.NewPlan(autobackup.Settings(c.Backup), c.S3.store(), c.DataDir)
+}
+
+// openBackups adds the service behind "hactl backup", and the schedule.
+func (n *Node) openBackups(archives *backup.Archives, erased func(index uint64) bool) error {
+	plan, err := n.cfg.backupPlan()
+	if err != nil {
+		return err
+	}
+	n.backups = autobackup.New(plan, autobackup.NodeSource{Dir: n.dir, Read: n.reads.Read, Erased: erased, Archive: archives.Save}, n.log)
+	pb.RegisterBackupServiceServer(n.grpcServer, autobackup.Server{
+		Scheduler: n.backups, IsLeader: func() bool { return n.raft.State() == raft.Leader }, NotLeader: n.notLeader,
+	})
+	if plan != nil {
+		n.tasks.Add(tasks.LeaderOptional, "take backups", n.backups.Run)
+	}
+	return nil
+}
