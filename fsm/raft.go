@@ -110,7 +110,13 @@ func (m *Machine) publish() {
 	if m.expiry != nil {
 		m.expiry.note(s)
 	}
-	m.ring.add(s.Events)
+	if s.Leaped {
+		s.Leaped, wake = false, true
+		m.ring.reset(s.Revision)
+		m.changedIn.wakeAll()
+	} else {
+		m.ring.add(s.Events)
+	}
 	clear(s.Events)
 	s.Events, s.Opened, s.Forgotten = s.Events[:0], s.Opened[:0], s.Forgotten[:0]
 	s.Pending, s.Renewed, s.Aged = 0, false, false

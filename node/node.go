@@ -34,6 +34,7 @@ import (
 	"github.com/hastate/hastate/internal/propose"
 	"github.com/hastate/hastate/internal/raftnode"
 	"github.com/hastate/hastate/internal/readindex"
+	"github.com/hastate/hastate/internal/recovery"
 	"github.com/hastate/hastate/internal/routecheck"
 	"github.com/hastate/hastate/internal/rpc"
 	"github.com/hastate/hastate/internal/tasks"
@@ -50,9 +51,11 @@ type Node struct {
 	opened    clock.Instant
 	advertise string
 
-	dir       *datadir.Dir
-	consensus *raftnode.Node
-	discovery *discovery.Discovery
+	dir        *datadir.Dir
+	consensus  *raftnode.Node
+	discovery  *discovery.Discovery
+	generation *recovery.Generation
+	recovery   *recovery.Node
 	// machine, raft and transport belong to dir and consensus.
 	machine   *fsm.Machine
 	raft      *raft.Raft
@@ -102,7 +105,7 @@ func Open(cfg Config) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{cfg: cfg, log: cfg.Logger, holders: map[string]*holder.Holder{}, halt: make(chan error, 1), tasks: tasks.New(cfg.Logger)}
-	for _, step := range []func() error{n.openData, n.bind, n.openRaft, n.openServices, n.openProbes, n.addTasks} {
+	for _, step := range []func() error{n.openData, n.openGeneration, n.bind, n.openRaft, n.openServices, n.openProbes, n.addTasks} {
 		if err := step(); err != nil {
 			return nil, errors.Join(n.withRemedy(err), n.Close())
 		}

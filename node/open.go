@@ -47,7 +47,7 @@ func (n *Node) openData() (err error) {
 func (n *Node) openRaft() (err error) {
 	c := n.cfg
 	n.discovery = discovery.New(discovery.Config{
-		NodeID: c.NodeID, Listen: c.Listen, Advertise: n.advertise, Version: c.Version, Profile: c.Profile.Name, Dir: n.dir,
+		NodeID: c.NodeID, Listen: c.Listen, Advertise: n.advertise, Version: c.Version, Profile: c.Profile.Name, Dir: n.dir, Generation: n.generation,
 		BootstrapExpect: c.BootstrapExpect, Join: c.Join, Replica: c.Replica, Dial: c.dialOptions(), AllowPlaintext: c.AllowPlaintext,
 		Ready: n.Ready, Answers: func(id raft.ServerID) bool { return n.members.Answers(id) },
 		RoleCertificate: auth.HasNodeRole(c.nodeCertificate()),
@@ -55,9 +55,9 @@ func (n *Node) openRaft() (err error) {
 	})
 	if n.consensus, err = raftnode.Open(raftnode.Config{
 		NodeID: c.NodeID, Dir: n.dir, Profile: c.Profile, Snapshot: raftnode.SnapshotPolicy(c.Snapshot),
-		Transport:     transport.Options{Dial: c.dialOptions(), AllowPlaintext: c.AllowPlaintext, Fault: c.Faults.Network},
+		Transport:     transport.Options{Dial: append(c.dialOptions(), n.generation.DialOptions()...), AllowPlaintext: c.AllowPlaintext, Fault: c.Faults.Network},
 		Stalled:       func(what string, d time.Duration) error { return &StalledError{What: what, For: d} },
-		BeforeLeading: n.ensureCluster, Suspended: n.discovery.Suspended, IgnoreStalls: c.Faults.WatchdogOff, Halted: n.halt, Clock: c.Clock, Logger: n.log,
+		BeforeLeading: n.ensureCluster, Suspended: n.mustNotLead, IgnoreStalls: c.Faults.WatchdogOff, Halted: n.halt, Clock: c.Clock, Logger: n.log,
 	}); err != nil {
 		return err
 	}
@@ -105,13 +105,15 @@ func (n *Node) openServices() error {
 	n.grpcServer = rpc.NewServer(rpc.Config{
 		NodeID: n.cfg.NodeID, Credentials: n.cfg.ServerTLS, Options: transport.ServerOptions(), API: n.services, Logger: n.log,
 		CheckSuspended: n.discovery.CheckSuspended, CheckAdmitted: n.discovery.CheckAdmitted, CheckPeer: n.transport.CheckIncoming,
-		Policy: n.machine, Raft: n.raft, Certificate: n.cfg.nodeCertificate, Audit: n.recordCall,
+		CheckGeneration: n.generation.CheckIncoming,
+		Policy:          n.machine, Raft: n.raft, Certificate: n.cfg.nodeCertificate, Audit: n.recordCall,
 	})
 	n.transport.Register(n.grpcServer)
 	n.services.Register(n.grpcServer)
 	if err := n.openBackups(archives, n.openErasure().Erased); err != nil {
 		return err
 	}
+	n.openRecovery()
 	pb.RegisterAuditServiceServer(n.grpcServer, audit.Server{State: n.machine, Read: n.reads.Read})
 	return nil
 }

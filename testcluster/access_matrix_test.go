@@ -52,6 +52,12 @@ var mayCall = map[string]string{
 	"hastate.v1.BackupService/ListBackups": "node admin operator legacy",
 	"hastate.v1.BackupService/ReadBackup":  "node admin legacy",
 
+	"hastate.v1.RecoveryService/PlanRecovery": "node admin legacy",
+	"hastate.v1.RecoveryService/Recover":      "node admin legacy",
+	"hastate.v1.SurvivorService/Inspect":      "node",
+	"hastate.v1.SurvivorService/Prepare":      "node",
+	"hastate.v1.SurvivorService/Lead":         "node",
+
 	"hastate.v1.ErasureService/PurgeSessions": "node admin operator legacy",
 	"hastate.v1.ErasureService/GetErasure":    "node admin operator legacy",
 

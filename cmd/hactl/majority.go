@@ -42,7 +42,7 @@ func (e *majorityError) Error() string {
 }
 
 // forGood is where to read on when a majority will never come back.
-const forGood = "If their data is permanently lost, see hactl snapshot save --help"
+const forGood = "If their data is permanently lost, see hactl recover --help, or at feature level 1 hactl snapshot save --help"
 
 func (e *majorityError) Unwrap() error { return hastate.ErrNoLeader }
 

@@ -40,7 +40,7 @@ func (x *peerServer) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinRes
 	if leader, _ := x.s.leader(); leader == "" && req.GetEmpty() && x.s.votes(req.GetNodeId()) {
 		// It may ask again: a newer leader than this node knows of may have removed it.
 		return nil, status.Errorf(codes.Unavailable, "node %s is a voter and comes back without its data, so it cannot vote, and no leader is known that could readmit it: "+
-			"start the other voters; if a quorum of them has permanently lost its data, see hactl snapshot save --help", req.GetNodeId())
+			"start the other voters; if a quorum of them has permanently lost its data, see hactl recover --help", req.GetNodeId())
 	}
 	return nil, x.s.notLeader()
 }

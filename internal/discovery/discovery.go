@@ -22,6 +22,7 @@ import (
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/datadir"
+	"github.com/hastate/hastate/internal/recovery"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
 )
@@ -37,6 +38,8 @@ type Config struct {
 	// Dial has the credentials for other nodes; nil means plaintext.
 	Dial []grpc.DialOption
 	Dir  *datadir.Dir
+	// Generation separates the members from those that a recovery has removed.
+	Generation *recovery.Generation
 	// Ready reports whether this node has caught up with its cluster.
 	Ready func() (bool, string)
 	// Answers reports whether a member has responded recently.
@@ -108,7 +111,7 @@ func (d *Discovery) Bind(r *raft.Raft, t *transport.Transport) {
 }
 
 // Suspended reports whether this node must take no part in Raft: see Suspension.
-func (d *Discovery) Suspended() bool { return d.conflict.Load() != nil }
+func (d *Discovery) Suspended() bool { return d.conflict.Load() != nil || d.cfg.Generation.Removed() }
 
 // Problems has a line for a failed join, a suspension and each node of another cluster.
 func (d *Discovery) Problems() []string {

@@ -92,7 +92,7 @@ func (d *Discovery) Exchange(ctx context.Context) error {
 		case <-tick.C:
 			tick.Reset(timeralign.In(d.GreetEvery))
 		}
-		if d.conflict.Load() != nil {
+		if d.Suspended() {
 			continue // its peers would learn this address for the ID
 		}
 		configuration, _ := d.machine.Configuration()
@@ -120,6 +120,9 @@ func (d *Discovery) exchangeWith(ctx context.Context, id string) {
 		return
 	}
 	reply, err := client.Hello(ctx, d.cfg.MemberHello(), grpc.WaitForReady(true)) // it may have just started
+	if err == nil {
+		err = d.checkGeneration(reply)
+	}
 	defer d.diagnoseSilence(ctx, id, reply, err)
 	if err != nil {
 		return // unreachable, or it refuses us and says so in its own log

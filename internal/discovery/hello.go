@@ -31,6 +31,8 @@ type greeting interface {
 	GetFoundIndex() uint64
 	GetFeatureLevel() uint32
 	GetRoleCertificate() bool
+	GetGeneration() uint64
+	GetRecovered() uint64
 }
 
 // meet remembers what a node says of itself, and reports whether it is believed.
@@ -120,6 +122,7 @@ func (d *Discovery) Introduce() *pb.HelloRequest {
 		Version:         d.cfg.Version, AppliedIndex: applied, Profile: d.cfg.Profile,
 		Admission: d.identity.Admission(d.cfg.NodeID), FoundIndex: d.foundIndex,
 		FeatureLevel: feature.Highest, RoleCertificate: d.cfg.RoleCertificate,
+		Generation: d.cfg.Generation.Current(), Recovered: d.cfg.Generation.Recovered(),
 	}
 }
 
@@ -129,6 +132,10 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 	// First: a node of another cluster may have our id, and an address that was one of this cluster's. It must not end for that.
 	if err := d.checkStranger(req); err != nil {
 		return nil, err
+	}
+	if d.checkGeneration(req) != nil {
+		me := d.Introduce() // enough for the caller to find out which of the two was removed
+		return &pb.HelloResponse{ClusterId: me.GetClusterId(), Generation: me.GetGeneration(), Recovered: me.GetRecovered()}, nil
 	}
 	if req.GetNodeId() == d.cfg.NodeID && req.GetBootId() != d.bootID {
 		if req.GetAdmission() > d.identity.Admission(d.cfg.NodeID) {
@@ -168,6 +175,7 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 		BootstrapExpect: me.GetBootstrapExpect(), HasState: d.hasState(), LeaderId: leaderID, LeaderAddress: leaderAddress,
 		Version: me.GetVersion(), AppliedIndex: me.GetAppliedIndex(), Known: known, Admission: me.GetAdmission(), Profile: me.GetProfile(),
 		FoundIndex: me.GetFoundIndex(), FeatureLevel: me.GetFeatureLevel(), RoleCertificate: me.GetRoleCertificate(),
+		Generation: me.GetGeneration(), Recovered: me.GetRecovered(),
 	}, nil
 }
 

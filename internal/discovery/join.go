@@ -125,6 +125,9 @@ func (d *Discovery) joinExisting(ctx context.Context, seen *pb.HelloResponse) (s
 		if reply.GetClusterId() == "" {
 			return "the cluster is still bootstrapping", nil
 		}
+		if err := d.cfg.Generation.Join(reply.GetGeneration()); err != nil {
+			return "", err
+		}
 		if d.identity.Admitted() {
 			// It is one of those that began the cluster, and stays admitted until the leader has called, which pins it: it
 			// may have to be started again first, with another address.
@@ -190,7 +193,7 @@ func (d *Discovery) askToJoin(ctx context.Context, address string) (*pb.JoinResp
 	defer func() { _ = conn.Close() }()
 	// A node of another cluster at that address refuses the request by its metadata.
 	ctx = transport.Outgoing(ctx, d.identity.ClusterID(), raft.ServerID(d.cfg.NodeID), "")
-	return pb.NewPeerServiceClient(conn).Join(ctx, &pb.JoinRequest{
+	return pb.NewPeerServiceClient(conn).Join(d.cfg.Generation.Outgoing(ctx), &pb.JoinRequest{
 		NodeId: d.cfg.NodeID, Address: d.cfg.Advertise, Replica: d.cfg.Replica, Empty: !d.hasState() && !d.admission.is(), Version: d.cfg.Version,
 		Admission: d.identity.Admission(d.cfg.NodeID), FeatureLevel: feature.Highest,
 	})
@@ -213,6 +216,7 @@ func (m membership) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResp
 	if err == nil {
 		// What took it in is applied here, and came after all that was done about its id before.
 		reply.Admission, _ = m.d.machine.Applied()
+		reply.Generation = m.d.cfg.Generation.Current()
 	}
 	return reply, err
 }

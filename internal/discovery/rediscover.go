@@ -30,6 +30,14 @@ type conflict struct {
 // Suspension says why this node takes no part in Raft, empty if it does. A node with data does
 // not exit over a conflict, since the claim may be wrong or pass. It must not vote either.
 func (d *Discovery) Suspension() string {
+	if d.cfg.Generation.Removed() {
+		return "suspended, with its data kept: " + removedAdvice
+	}
+	return d.Conflict()
+}
+
+// Conflict is Suspension for a conflict over this node's ID alone.
+func (d *Discovery) Conflict() string {
 	if c := d.conflict.Load(); c != nil {
 		return fmt.Sprintf("suspended, with its data kept, for as long as %s reports: %s", c.at, c.reason)
 	}

@@ -199,7 +199,15 @@ func (d *Discovery) helloAt(ctx context.Context, e endpoint) response {
 	}
 	defer func() { _ = conn.Close() }()
 	hello, err := pb.NewPeerServiceClient(conn).Hello(ctx, d.Introduce())
+	if err == nil {
+		err = d.checkGeneration(hello)
+	}
 	return response{e, hello, err}
+}
+
+// Dial opens a connection to an address, which the caller closes.
+func (d *Discovery) Dial(address string) (*grpc.ClientConn, error) {
+	return d.dialEndpoint(endpoint{address, address})
 }
 
 // dialEndpoint connects directly: HTTPS_PROXY is for traffic that leaves the cluster.

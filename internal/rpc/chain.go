@@ -47,6 +47,9 @@ func (s *Server) unary(ctx context.Context, m *Method, recv func(any) error, han
 		if err := caller.authorizeRequest(m, req); err != nil {
 			return err
 		}
+		if m.Leaderless {
+			return nil
+		}
 		return caller.catchUp(timed, m)
 	})
 	if err != nil {
@@ -93,6 +96,11 @@ func (s *Server) admit(ctx context.Context, m *Method, caller *Caller) error {
 	if m.betweenMembers() {
 		if err := s.cfg.CheckSuspended(); err != nil {
 			return err
+		}
+		if check := s.cfg.CheckGeneration; check != nil {
+			if err := check(ctx); err != nil {
+				return err
+			}
 		}
 	}
 	switch m.Audience {

@@ -22,7 +22,7 @@ const (
 	Public Audience = iota + 1
 	// Standard methods are gRPC's health and reflection services.
 	Standard
-	// Query methods let another node ask a question. A suspended node answers them.
+	// Query methods let another node ask a question or run a recovery. A suspended node answers them.
 	Query
 	// Peer methods let another node act on this one as a member. A suspended node refuses them.
 	Peer
@@ -61,6 +61,8 @@ type Method struct {
 	Roles []auth.Role
 	// Audited reports whether Config.Audit is told of calls that were allowed, with their request.
 	Audited bool
+	// Leaderless marks a change that must work without a quorum. It is authorized by this node's own policy.
+	Leaderless bool
 }
 
 // everyone admits every role.
@@ -82,6 +84,9 @@ var methods = []Method{
 	write(pb.BackupService_TakeBackup_FullMethodName, auth.Admin).mustBeRead(),
 	read(pb.BackupService_ListBackups_FullMethodName, auth.Operator).within(time.Minute),
 	read(pb.BackupService_ReadBackup_FullMethodName, auth.Admin).transfer(),
+
+	read(pb.RecoveryService_PlanRecovery_FullMethodName, auth.Admin).within(MoveDeadline),
+	write(pb.RecoveryService_Recover_FullMethodName, auth.Admin).within(archiveDeadline).leaderless(),
 
 	read(pb.AuditService_ListAudit_FullMethodName, auth.Admin),
 	read(pb.AuthService_WhoAmI_FullMethodName, auth.Reader, auth.App),
@@ -141,6 +146,10 @@ var methods = []Method{
 	{Name: pb.PeerService_CancelDrain_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
 	{Name: pb.PeerService_Forward_FullMethodName, Audience: Peer, Mutates: true},
 
+	{Name: pb.SurvivorService_Inspect_FullMethodName, Audience: Query, Deadline: DefaultDeadline},
+	{Name: pb.SurvivorService_Prepare_FullMethodName, Audience: Query, Deadline: DefaultDeadline, Mutates: true},
+	{Name: pb.SurvivorService_Lead_FullMethodName, Audience: Query, Deadline: archiveDeadline, Mutates: true},
+
 	{Name: pb.RaftService_RequestPreVote_FullMethodName, Audience: Raft},
 	{Name: pb.RaftService_RequestVote_FullMethodName, Audience: Raft, Mutates: true},
 	{Name: pb.RaftService_Heartbeat_FullMethodName, Audience: Raft, Mutates: true},
@@ -172,6 +181,11 @@ func write(name string, role auth.Role) Method {
 func sessionWrite(name string) Method {
 	m := read(name, auth.App)
 	m.Mutates = true
+	return m
+}
+
+func (m Method) leaderless() Method {
+	m.Leaderless = true
 	return m
 }
 

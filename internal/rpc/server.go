@@ -76,6 +76,8 @@ type Config struct {
 	API     API
 	// CheckSuspended returns a gRPC status while this node takes no part in its cluster.
 	CheckSuspended func() error
+	// CheckGeneration, if set, refuses a member that a recovery has separated from this node.
+	CheckGeneration func(context.Context) error
 	// CheckAdmitted returns a gRPC status until this node may take part in Raft.
 	CheckAdmitted func() error
 	// CheckPeer refuses a call that is meant for another node or comes from another cluster.

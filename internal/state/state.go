@@ -146,6 +146,8 @@ type State struct {
 	Opened, Forgotten []uint64
 	// Aged: the entry moved the age.
 	Aged bool
+	// Leaped: the entry advanced the revision without events.
+	Leaped bool
 
 	// lastKey is what sessionKey has returned last.
 	lastKey string

@@ -69,7 +69,7 @@ type broken struct {
 
 // faults are all, by family.
 func faults() []fault {
-	return slices.Concat(processFaults(), networkFaults(), diskFaults(), clockFaults(), memberFaults(), lateFaults(), modelFaults(), operatorFaults())
+	return slices.Concat(processFaults(), networkFaults(), diskFaults(), clockFaults(), memberFaults(), lateFaults(), modelFaults(), operatorFaults(), recoveryFaults())
 }
 
 // chosen are the faults that a flag names: "all", "none", kinds, families, or

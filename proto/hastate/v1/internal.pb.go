@@ -1235,8 +1235,12 @@ type HelloRequest struct {
 	FeatureLevel uint32 `protobuf:"varint,12,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
 	// Its certificate has the node role. A new cluster enforces roles if that is true of all founders.
 	RoleCertificate bool `protobuf:"varint,13,opt,name=role_certificate,json=roleCertificate,proto3" json:"role_certificate,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The recovery from quorum loss that this node last took part in, 0 if none. Nodes of different generations refuse each other.
+	Generation uint64 `protobuf:"varint,20,opt,name=generation,proto3" json:"generation,omitempty"`
+	// The newest generation that it knows to have replaced the earlier ones.
+	Recovered     uint64 `protobuf:"varint,21,opt,name=recovered,proto3" json:"recovered,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HelloRequest) Reset() {
@@ -1360,6 +1364,20 @@ func (x *HelloRequest) GetRoleCertificate() bool {
 	return false
 }
 
+func (x *HelloRequest) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *HelloRequest) GetRecovered() uint64 {
+	if x != nil {
+		return x.Recovered
+	}
+	return 0
+}
+
 // Gate is how another node reaches the gate of this one.
 type Gate struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -1444,6 +1462,8 @@ type HelloResponse struct {
 	// As in HelloRequest.
 	FeatureLevel    uint32 `protobuf:"varint,15,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
 	RoleCertificate bool   `protobuf:"varint,16,opt,name=role_certificate,json=roleCertificate,proto3" json:"role_certificate,omitempty"`
+	Generation      uint64 `protobuf:"varint,20,opt,name=generation,proto3" json:"generation,omitempty"`
+	Recovered       uint64 `protobuf:"varint,21,opt,name=recovered,proto3" json:"recovered,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1590,6 +1610,20 @@ func (x *HelloResponse) GetRoleCertificate() bool {
 	return false
 }
 
+func (x *HelloResponse) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *HelloResponse) GetRecovered() uint64 {
+	if x != nil {
+		return x.Recovered
+	}
+	return 0
+}
+
 type JoinRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	NodeId  string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -1689,7 +1723,9 @@ type JoinResponse struct {
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// A number of this admission, higher than that of any earlier one. Of two nodes with one id the one with the lower
 	// number was removed. 0 for those that began the cluster, and from older leaders.
-	Admission     uint64 `protobuf:"varint,2,opt,name=admission,proto3" json:"admission,omitempty"`
+	Admission uint64 `protobuf:"varint,2,opt,name=admission,proto3" json:"admission,omitempty"`
+	// As in HelloRequest.
+	Generation    uint64 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1734,6 +1770,13 @@ func (x *JoinResponse) GetClusterId() string {
 func (x *JoinResponse) GetAdmission() uint64 {
 	if x != nil {
 		return x.Admission
+	}
+	return 0
+}
+
+func (x *JoinResponse) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
 	}
 	return 0
 }
@@ -2977,7 +3020,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x17InstallSnapshotResponse\x12.\n" +
 	"\x06header\x18\x01 \x01(\v2\x16.hastate.v1.RaftHeaderR\x06header\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x18\n" +
-	"\asuccess\x18\x03 \x01(\bR\asuccess\"\xb2\x03\n" +
+	"\asuccess\x18\x03 \x01(\bR\asuccess\"\xf0\x03\n" +
 	"\fHelloRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x1d\n" +
@@ -2994,11 +3037,15 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\vfound_index\x18\v \x01(\x04R\n" +
 	"foundIndex\x12#\n" +
 	"\rfeature_level\x18\f \x01(\rR\ffeatureLevel\x12)\n" +
-	"\x10role_certificate\x18\r \x01(\bR\x0froleCertificate\"c\n" +
+	"\x10role_certificate\x18\r \x01(\bR\x0froleCertificate\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x14 \x01(\x04R\n" +
+	"generation\x12\x1c\n" +
+	"\trecovered\x18\x15 \x01(\x04R\trecovered\"c\n" +
 	"\x04Gate\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04pass\x18\x02 \x01(\tR\x04pass\x12-\n" +
-	"\x12certificate_sha256\x18\x03 \x01(\fR\x11certificateSha256\"\xe4\x04\n" +
+	"\x12certificate_sha256\x18\x03 \x01(\fR\x11certificateSha256\"\xa2\x05\n" +
 	"\rHelloResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x1d\n" +
@@ -3018,7 +3065,11 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\vfound_index\x18\x0e \x01(\x04R\n" +
 	"foundIndex\x12#\n" +
 	"\rfeature_level\x18\x0f \x01(\rR\ffeatureLevel\x12)\n" +
-	"\x10role_certificate\x18\x10 \x01(\bR\x0froleCertificate\x1a8\n" +
+	"\x10role_certificate\x18\x10 \x01(\bR\x0froleCertificate\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x14 \x01(\x04R\n" +
+	"generation\x12\x1c\n" +
+	"\trecovered\x18\x15 \x01(\x04R\trecovered\x1a8\n" +
 	"\n" +
 	"KnownEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -3030,11 +3081,14 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x05empty\x18\x04 \x01(\bR\x05empty\x12\x18\n" +
 	"\aversion\x18\x05 \x01(\tR\aversion\x12\x1c\n" +
 	"\tadmission\x18\x06 \x01(\x04R\tadmission\x12#\n" +
-	"\rfeature_level\x18\a \x01(\rR\ffeatureLevel\"K\n" +
+	"\rfeature_level\x18\a \x01(\rR\ffeatureLevel\"k\n" +
 	"\fJoinResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1c\n" +
-	"\tadmission\x18\x02 \x01(\x04R\tadmission\"\x8e\x01\n" +
+	"\tadmission\x18\x02 \x01(\x04R\tadmission\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x03 \x01(\x04R\n" +
+	"generation\"\x8e\x01\n" +
 	"\x0eForwardRequest\x125\n" +
 	"\x05items\x18\x01 \x03(\v2\x1f.hastate.v1.ForwardRequest.ItemR\x05items\x1aE\n" +
 	"\x04Item\x12\x0e\n" +

@@ -272,6 +272,7 @@ type Command struct {
 	//	*Command_UnrevokeCertificate
 	//	*Command_AppendAudit
 	//	*Command_EraseDeleted
+	//	*Command_Recover
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -627,6 +628,15 @@ func (x *Command) GetEraseDeleted() *EraseDeleted {
 	return nil
 }
 
+func (x *Command) GetRecover() *Recover {
+	if x != nil {
+		if x, ok := x.Op.(*Command_Recover); ok {
+			return x.Recover
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -773,6 +783,10 @@ type Command_EraseDeleted struct {
 	EraseDeleted *EraseDeleted `protobuf:"bytes,64,opt,name=erase_deleted,json=eraseDeleted,proto3,oneof"`
 }
 
+type Command_Recover struct {
+	Recover *Recover `protobuf:"bytes,70,opt,name=recover,proto3,oneof"`
+}
+
 func (*Command_Sessions) isCommand_Op() {}
 
 func (*Command_OpenClient) isCommand_Op() {}
@@ -840,6 +854,8 @@ func (*Command_UnrevokeCertificate) isCommand_Op() {}
 func (*Command_AppendAudit) isCommand_Op() {}
 
 func (*Command_EraseDeleted) isCommand_Op() {}
+
+func (*Command_Recover) isCommand_Op() {}
 
 // SessionOps are operations of one group, done atomically.
 type SessionOps struct {
@@ -3137,6 +3153,69 @@ func (x *ClusterSettings) GetEraseBefore() uint64 {
 	return 0
 }
 
+// Recover is appended by a recovery from quorum loss, without a leader. It makes no events: watchers must list again.
+type Recover struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// All groups. Each becomes vacant under epoch.
+	Groups []string `protobuf:"bytes,1,rep,name=groups,proto3" json:"groups,omitempty"`
+	Epoch  uint64   `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// Added to the revision.
+	RevisionLeap  uint64 `protobuf:"varint,3,opt,name=revision_leap,json=revisionLeap,proto3" json:"revision_leap,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Recover) Reset() {
+	*x = Recover{}
+	mi := &file_hastate_v1_log_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Recover) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Recover) ProtoMessage() {}
+
+func (x *Recover) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Recover.ProtoReflect.Descriptor instead.
+func (*Recover) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *Recover) GetGroups() []string {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *Recover) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *Recover) GetRevisionLeap() uint64 {
+	if x != nil {
+		return x.RevisionLeap
+	}
+	return 0
+}
+
 // ClusterRecord is a stored record of the cluster table.
 type ClusterRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3152,7 +3231,7 @@ type ClusterRecord struct {
 
 func (x *ClusterRecord) Reset() {
 	*x = ClusterRecord{}
-	mi := &file_hastate_v1_log_proto_msgTypes[39]
+	mi := &file_hastate_v1_log_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3164,7 +3243,7 @@ func (x *ClusterRecord) String() string {
 func (*ClusterRecord) ProtoMessage() {}
 
 func (x *ClusterRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[39]
+	mi := &file_hastate_v1_log_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3177,7 +3256,7 @@ func (x *ClusterRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterRecord.ProtoReflect.Descriptor instead.
 func (*ClusterRecord) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{39}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ClusterRecord) GetKind() isClusterRecord_Kind {
@@ -3273,7 +3352,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_hastate_v1_log_proto_msgTypes[40]
+	mi := &file_hastate_v1_log_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3285,7 +3364,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[40]
+	mi := &file_hastate_v1_log_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3298,7 +3377,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{40}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Result) GetCode() ResultCode {
@@ -3425,7 +3504,7 @@ type RenewRefusal struct {
 
 func (x *RenewRefusal) Reset() {
 	*x = RenewRefusal{}
-	mi := &file_hastate_v1_log_proto_msgTypes[41]
+	mi := &file_hastate_v1_log_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3437,7 +3516,7 @@ func (x *RenewRefusal) String() string {
 func (*RenewRefusal) ProtoMessage() {}
 
 func (x *RenewRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[41]
+	mi := &file_hastate_v1_log_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3450,7 +3529,7 @@ func (x *RenewRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRefusal.ProtoReflect.Descriptor instead.
 func (*RenewRefusal) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{41}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RenewRefusal) GetGroup() string {
@@ -3493,7 +3572,7 @@ type ClientRecord struct {
 
 func (x *ClientRecord) Reset() {
 	*x = ClientRecord{}
-	mi := &file_hastate_v1_log_proto_msgTypes[42]
+	mi := &file_hastate_v1_log_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3505,7 +3584,7 @@ func (x *ClientRecord) String() string {
 func (*ClientRecord) ProtoMessage() {}
 
 func (x *ClientRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[42]
+	mi := &file_hastate_v1_log_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3518,7 +3597,7 @@ func (x *ClientRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientRecord.ProtoReflect.Descriptor instead.
 func (*ClientRecord) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{42}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ClientRecord) GetClient() uint64 {
@@ -3587,7 +3666,7 @@ type ArchiveHeader struct {
 
 func (x *ArchiveHeader) Reset() {
 	*x = ArchiveHeader{}
-	mi := &file_hastate_v1_log_proto_msgTypes[43]
+	mi := &file_hastate_v1_log_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3599,7 +3678,7 @@ func (x *ArchiveHeader) String() string {
 func (*ArchiveHeader) ProtoMessage() {}
 
 func (x *ArchiveHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[43]
+	mi := &file_hastate_v1_log_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3612,7 +3691,7 @@ func (x *ArchiveHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchiveHeader.ProtoReflect.Descriptor instead.
 func (*ArchiveHeader) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{43}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ArchiveHeader) GetFormat() uint32 {
@@ -3690,7 +3769,7 @@ type Expire_SessionItem struct {
 
 func (x *Expire_SessionItem) Reset() {
 	*x = Expire_SessionItem{}
-	mi := &file_hastate_v1_log_proto_msgTypes[44]
+	mi := &file_hastate_v1_log_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3702,7 +3781,7 @@ func (x *Expire_SessionItem) String() string {
 func (*Expire_SessionItem) ProtoMessage() {}
 
 func (x *Expire_SessionItem) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[44]
+	mi := &file_hastate_v1_log_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3750,7 +3829,7 @@ type Expire_ClientItem struct {
 
 func (x *Expire_ClientItem) Reset() {
 	*x = Expire_ClientItem{}
-	mi := &file_hastate_v1_log_proto_msgTypes[45]
+	mi := &file_hastate_v1_log_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3762,7 +3841,7 @@ func (x *Expire_ClientItem) String() string {
 func (*Expire_ClientItem) ProtoMessage() {}
 
 func (x *Expire_ClientItem) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[45]
+	mi := &file_hastate_v1_log_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3802,7 +3881,7 @@ type RenewBatch_Item struct {
 
 func (x *RenewBatch_Item) Reset() {
 	*x = RenewBatch_Item{}
-	mi := &file_hastate_v1_log_proto_msgTypes[46]
+	mi := &file_hastate_v1_log_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3814,7 +3893,7 @@ func (x *RenewBatch_Item) String() string {
 func (*RenewBatch_Item) ProtoMessage() {}
 
 func (x *RenewBatch_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[46]
+	mi := &file_hastate_v1_log_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3854,7 +3933,7 @@ type ClientRecord_Answered struct {
 
 func (x *ClientRecord_Answered) Reset() {
 	*x = ClientRecord_Answered{}
-	mi := &file_hastate_v1_log_proto_msgTypes[47]
+	mi := &file_hastate_v1_log_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3866,7 +3945,7 @@ func (x *ClientRecord_Answered) String() string {
 func (*ClientRecord_Answered) ProtoMessage() {}
 
 func (x *ClientRecord_Answered) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[47]
+	mi := &file_hastate_v1_log_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3879,7 +3958,7 @@ func (x *ClientRecord_Answered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientRecord_Answered.ProtoReflect.Descriptor instead.
 func (*ClientRecord_Answered) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{42, 0}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{43, 0}
 }
 
 func (x *ClientRecord_Answered) GetSeq() uint64 {
@@ -3905,7 +3984,7 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x05Entry\x12 \n" +
 	"\fwall_unix_ms\x18\x01 \x01(\x03R\n" +
 	"wallUnixMs\x12/\n" +
-	"\bcommands\x18\x02 \x03(\v2\x13.hastate.v1.CommandR\bcommands\"\xeb\x10\n" +
+	"\bcommands\x18\x02 \x03(\v2\x13.hastate.v1.CommandR\bcommands\"\x9c\x11\n" +
 	"\aCommand\x12/\n" +
 	"\arequest\x18\x01 \x01(\v2\x15.hastate.v1.RequestIdR\arequest\x124\n" +
 	"\bsessions\x18\n" +
@@ -3945,7 +4024,8 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x12revoke_certificate\x18= \x01(\v2\x1d.hastate.v1.RevokeCertificateH\x00R\x11revokeCertificate\x12T\n" +
 	"\x14unrevoke_certificate\x18> \x01(\v2\x1f.hastate.v1.UnrevokeCertificateH\x00R\x13unrevokeCertificate\x12<\n" +
 	"\fappend_audit\x18? \x01(\v2\x17.hastate.v1.AppendAuditH\x00R\vappendAudit\x12?\n" +
-	"\rerase_deleted\x18@ \x01(\v2\x18.hastate.v1.EraseDeletedH\x00R\feraseDeletedB\x04\n" +
+	"\rerase_deleted\x18@ \x01(\v2\x18.hastate.v1.EraseDeletedH\x00R\feraseDeleted\x12/\n" +
+	"\arecover\x18F \x01(\v2\x13.hastate.v1.RecoverH\x00R\arecoverB\x04\n" +
 	"\x02op\"5\n" +
 	"\n" +
 	"SessionOps\x12'\n" +
@@ -4125,7 +4205,11 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\rfeature_level\x18\x01 \x01(\rR\ffeatureLevel\x12#\n" +
 	"\rauth_enforced\x18\x02 \x01(\bR\fauthEnforced\x128\n" +
 	"\arevoked\x18\x03 \x03(\v2\x1e.hastate.v1.RevokedCertificateR\arevoked\x12!\n" +
-	"\ferase_before\x18\x04 \x01(\x04R\veraseBefore\"\xa3\x01\n" +
+	"\ferase_before\x18\x04 \x01(\x04R\veraseBefore\"\\\n" +
+	"\aRecover\x12\x16\n" +
+	"\x06groups\x18\x01 \x03(\tR\x06groups\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12#\n" +
+	"\rrevision_leap\x18\x03 \x01(\x04R\frevisionLeap\"\xa3\x01\n" +
 	"\rClusterRecord\x129\n" +
 	"\bsettings\x18\x01 \x01(\v2\x1b.hastate.v1.ClusterSettingsH\x00R\bsettings\x12.\n" +
 	"\x05audit\x18\x02 \x01(\v2\x16.hastate.v1.AuditEntryH\x00R\x05audit\x12\x1f\n" +
@@ -4214,7 +4298,7 @@ func file_hastate_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_hastate_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
+var file_hastate_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
 var file_hastate_v1_log_proto_goTypes = []any{
 	(RolloutStep)(0),              // 0: hastate.v1.RolloutStep
 	(ResultCode)(0),               // 1: hastate.v1.ResultCode
@@ -4257,30 +4341,31 @@ var file_hastate_v1_log_proto_goTypes = []any{
 	(*AuditEntry)(nil),            // 38: hastate.v1.AuditEntry
 	(*EraseDeleted)(nil),          // 39: hastate.v1.EraseDeleted
 	(*ClusterSettings)(nil),       // 40: hastate.v1.ClusterSettings
-	(*ClusterRecord)(nil),         // 41: hastate.v1.ClusterRecord
-	(*Result)(nil),                // 42: hastate.v1.Result
-	(*RenewRefusal)(nil),          // 43: hastate.v1.RenewRefusal
-	(*ClientRecord)(nil),          // 44: hastate.v1.ClientRecord
-	(*ArchiveHeader)(nil),         // 45: hastate.v1.ArchiveHeader
-	(*Expire_SessionItem)(nil),    // 46: hastate.v1.Expire.SessionItem
-	(*Expire_ClientItem)(nil),     // 47: hastate.v1.Expire.ClientItem
-	(*RenewBatch_Item)(nil),       // 48: hastate.v1.RenewBatch.Item
-	(*ClientRecord_Answered)(nil), // 49: hastate.v1.ClientRecord.Answered
-	(*RequestId)(nil),             // 50: hastate.v1.RequestId
-	(*SessionOp)(nil),             // 51: hastate.v1.SessionOp
-	(TransitionKind)(0),           // 52: hastate.v1.TransitionKind
-	(*ModelRef)(nil),              // 53: hastate.v1.ModelRef
-	(*GroupPolicy)(nil),           // 54: hastate.v1.GroupPolicy
-	(*Instance)(nil),              // 55: hastate.v1.Instance
-	(*ModelVersion)(nil),          // 56: hastate.v1.ModelVersion
-	(*RolloutPlan)(nil),           // 57: hastate.v1.RolloutPlan
-	(RolloutOrder)(0),             // 58: hastate.v1.RolloutOrder
-	(*Member)(nil),                // 59: hastate.v1.Member
-	(*SessionOpResult)(nil),       // 60: hastate.v1.SessionOpResult
+	(*Recover)(nil),               // 41: hastate.v1.Recover
+	(*ClusterRecord)(nil),         // 42: hastate.v1.ClusterRecord
+	(*Result)(nil),                // 43: hastate.v1.Result
+	(*RenewRefusal)(nil),          // 44: hastate.v1.RenewRefusal
+	(*ClientRecord)(nil),          // 45: hastate.v1.ClientRecord
+	(*ArchiveHeader)(nil),         // 46: hastate.v1.ArchiveHeader
+	(*Expire_SessionItem)(nil),    // 47: hastate.v1.Expire.SessionItem
+	(*Expire_ClientItem)(nil),     // 48: hastate.v1.Expire.ClientItem
+	(*RenewBatch_Item)(nil),       // 49: hastate.v1.RenewBatch.Item
+	(*ClientRecord_Answered)(nil), // 50: hastate.v1.ClientRecord.Answered
+	(*RequestId)(nil),             // 51: hastate.v1.RequestId
+	(*SessionOp)(nil),             // 52: hastate.v1.SessionOp
+	(TransitionKind)(0),           // 53: hastate.v1.TransitionKind
+	(*ModelRef)(nil),              // 54: hastate.v1.ModelRef
+	(*GroupPolicy)(nil),           // 55: hastate.v1.GroupPolicy
+	(*Instance)(nil),              // 56: hastate.v1.Instance
+	(*ModelVersion)(nil),          // 57: hastate.v1.ModelVersion
+	(*RolloutPlan)(nil),           // 58: hastate.v1.RolloutPlan
+	(RolloutOrder)(0),             // 59: hastate.v1.RolloutOrder
+	(*Member)(nil),                // 60: hastate.v1.Member
+	(*SessionOpResult)(nil),       // 61: hastate.v1.SessionOpResult
 }
 var file_hastate_v1_log_proto_depIdxs = []int32{
 	3,  // 0: hastate.v1.Entry.commands:type_name -> hastate.v1.Command
-	50, // 1: hastate.v1.Command.request:type_name -> hastate.v1.RequestId
+	51, // 1: hastate.v1.Command.request:type_name -> hastate.v1.RequestId
 	4,  // 2: hastate.v1.Command.sessions:type_name -> hastate.v1.SessionOps
 	5,  // 3: hastate.v1.Command.open_client:type_name -> hastate.v1.OpenClient
 	6,  // 4: hastate.v1.Command.expire:type_name -> hastate.v1.Expire
@@ -4315,37 +4400,38 @@ var file_hastate_v1_log_proto_depIdxs = []int32{
 	35, // 33: hastate.v1.Command.unrevoke_certificate:type_name -> hastate.v1.UnrevokeCertificate
 	37, // 34: hastate.v1.Command.append_audit:type_name -> hastate.v1.AppendAudit
 	39, // 35: hastate.v1.Command.erase_deleted:type_name -> hastate.v1.EraseDeleted
-	51, // 36: hastate.v1.SessionOps.ops:type_name -> hastate.v1.SessionOp
-	46, // 37: hastate.v1.Expire.sessions:type_name -> hastate.v1.Expire.SessionItem
-	47, // 38: hastate.v1.Expire.clients:type_name -> hastate.v1.Expire.ClientItem
-	52, // 39: hastate.v1.Grant.kind:type_name -> hastate.v1.TransitionKind
-	48, // 40: hastate.v1.RenewBatch.items:type_name -> hastate.v1.RenewBatch.Item
-	52, // 41: hastate.v1.Handover.kind:type_name -> hastate.v1.TransitionKind
-	53, // 42: hastate.v1.Serving.model:type_name -> hastate.v1.ModelRef
-	54, // 43: hastate.v1.ConfigureGroup.policy:type_name -> hastate.v1.GroupPolicy
-	53, // 44: hastate.v1.ConfigureGroup.desired_model:type_name -> hastate.v1.ModelRef
-	55, // 45: hastate.v1.ReportInstance.instance:type_name -> hastate.v1.Instance
-	56, // 46: hastate.v1.RegisterModel.model:type_name -> hastate.v1.ModelVersion
-	53, // 47: hastate.v1.StartRollout.target:type_name -> hastate.v1.ModelRef
-	57, // 48: hastate.v1.StartRollout.plan:type_name -> hastate.v1.RolloutPlan
-	58, // 49: hastate.v1.SteerRollout.order:type_name -> hastate.v1.RolloutOrder
-	0,  // 50: hastate.v1.AdvanceRollout.step:type_name -> hastate.v1.RolloutStep
-	59, // 51: hastate.v1.SetMember.member:type_name -> hastate.v1.Member
-	36, // 52: hastate.v1.RevokeCertificate.certificate:type_name -> hastate.v1.RevokedCertificate
-	38, // 53: hastate.v1.AppendAudit.entries:type_name -> hastate.v1.AuditEntry
-	36, // 54: hastate.v1.ClusterSettings.revoked:type_name -> hastate.v1.RevokedCertificate
-	40, // 55: hastate.v1.ClusterRecord.settings:type_name -> hastate.v1.ClusterSettings
-	38, // 56: hastate.v1.ClusterRecord.audit:type_name -> hastate.v1.AuditEntry
-	1,  // 57: hastate.v1.Result.code:type_name -> hastate.v1.ResultCode
-	60, // 58: hastate.v1.Result.sessions:type_name -> hastate.v1.SessionOpResult
-	43, // 59: hastate.v1.Result.refused:type_name -> hastate.v1.RenewRefusal
-	49, // 60: hastate.v1.ClientRecord.answered:type_name -> hastate.v1.ClientRecord.Answered
-	42, // 61: hastate.v1.ClientRecord.Answered.result:type_name -> hastate.v1.Result
-	62, // [62:62] is the sub-list for method output_type
-	62, // [62:62] is the sub-list for method input_type
-	62, // [62:62] is the sub-list for extension type_name
-	62, // [62:62] is the sub-list for extension extendee
-	0,  // [0:62] is the sub-list for field type_name
+	41, // 36: hastate.v1.Command.recover:type_name -> hastate.v1.Recover
+	52, // 37: hastate.v1.SessionOps.ops:type_name -> hastate.v1.SessionOp
+	47, // 38: hastate.v1.Expire.sessions:type_name -> hastate.v1.Expire.SessionItem
+	48, // 39: hastate.v1.Expire.clients:type_name -> hastate.v1.Expire.ClientItem
+	53, // 40: hastate.v1.Grant.kind:type_name -> hastate.v1.TransitionKind
+	49, // 41: hastate.v1.RenewBatch.items:type_name -> hastate.v1.RenewBatch.Item
+	53, // 42: hastate.v1.Handover.kind:type_name -> hastate.v1.TransitionKind
+	54, // 43: hastate.v1.Serving.model:type_name -> hastate.v1.ModelRef
+	55, // 44: hastate.v1.ConfigureGroup.policy:type_name -> hastate.v1.GroupPolicy
+	54, // 45: hastate.v1.ConfigureGroup.desired_model:type_name -> hastate.v1.ModelRef
+	56, // 46: hastate.v1.ReportInstance.instance:type_name -> hastate.v1.Instance
+	57, // 47: hastate.v1.RegisterModel.model:type_name -> hastate.v1.ModelVersion
+	54, // 48: hastate.v1.StartRollout.target:type_name -> hastate.v1.ModelRef
+	58, // 49: hastate.v1.StartRollout.plan:type_name -> hastate.v1.RolloutPlan
+	59, // 50: hastate.v1.SteerRollout.order:type_name -> hastate.v1.RolloutOrder
+	0,  // 51: hastate.v1.AdvanceRollout.step:type_name -> hastate.v1.RolloutStep
+	60, // 52: hastate.v1.SetMember.member:type_name -> hastate.v1.Member
+	36, // 53: hastate.v1.RevokeCertificate.certificate:type_name -> hastate.v1.RevokedCertificate
+	38, // 54: hastate.v1.AppendAudit.entries:type_name -> hastate.v1.AuditEntry
+	36, // 55: hastate.v1.ClusterSettings.revoked:type_name -> hastate.v1.RevokedCertificate
+	40, // 56: hastate.v1.ClusterRecord.settings:type_name -> hastate.v1.ClusterSettings
+	38, // 57: hastate.v1.ClusterRecord.audit:type_name -> hastate.v1.AuditEntry
+	1,  // 58: hastate.v1.Result.code:type_name -> hastate.v1.ResultCode
+	61, // 59: hastate.v1.Result.sessions:type_name -> hastate.v1.SessionOpResult
+	44, // 60: hastate.v1.Result.refused:type_name -> hastate.v1.RenewRefusal
+	50, // 61: hastate.v1.ClientRecord.answered:type_name -> hastate.v1.ClientRecord.Answered
+	43, // 62: hastate.v1.ClientRecord.Answered.result:type_name -> hastate.v1.Result
+	63, // [63:63] is the sub-list for method output_type
+	63, // [63:63] is the sub-list for method input_type
+	63, // [63:63] is the sub-list for extension type_name
+	63, // [63:63] is the sub-list for extension extendee
+	0,  // [0:63] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_log_proto_init() }
@@ -4393,8 +4479,9 @@ func file_hastate_v1_log_proto_init() {
 		(*Command_UnrevokeCertificate)(nil),
 		(*Command_AppendAudit)(nil),
 		(*Command_EraseDeleted)(nil),
+		(*Command_Recover)(nil),
 	}
-	file_hastate_v1_log_proto_msgTypes[39].OneofWrappers = []any{
+	file_hastate_v1_log_proto_msgTypes[40].OneofWrappers = []any{
 		(*ClusterRecord_Settings)(nil),
 		(*ClusterRecord_Audit)(nil),
 		(*ClusterRecord_LastAudit)(nil),
@@ -4405,7 +4492,7 @@ func file_hastate_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_log_proto_rawDesc), len(file_hastate_v1_log_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   48,
+			NumMessages:   49,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,40 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package discovery
+
+import (
+	"errors"
+	"fmt"
+)
+
+// removedAdvice is what a node says of itself after a recovery has removed it.
+const removedAdvice = "the cluster was recovered without this node ('hactl recover'), so it is no longer a member: " +
+	"to rejoin, stop it, move its data directory aside, and start it with --join and without --bootstrap-expect"
+
+var errGeneration = errors.New("a node that a recovery has separated from this one runs there")
+
+// checkGeneration returns an error for a node that must not be treated as a peer because of a
+// recovery. It suspends this node if the other knows of a recovery that left this one out.
+func (d *Discovery) checkGeneration(g greeting) error {
+	own := d.cfg.Generation
+	if mine := d.identity.ClusterID(); mine != "" && g.GetClusterId() == mine {
+		removed, err := own.Hear(g.GetRecovered())
+		if removed {
+			d.log.Error("this node stops voting and serving, and keeps its data", "reason", removedAdvice)
+		}
+		if err != nil {
+			d.log.Warn("cannot record that this node was removed; it is kept in memory", "error", err)
+		}
+		if g.GetGeneration() < own.Recovered() && !own.Removed() && g.GetNodeId() != "" {
+			d.noteForeign("former "+g.GetNodeId(), fmt.Sprintf("former member %.64q at %.256q, which 'hactl recover' removed, is running and is refused: "+
+				"to rejoin, stop it, move its data directory aside, and start it with --join", g.GetNodeId(), g.GetAddress()))
+		}
+		if g.GetGeneration() != own.Current() {
+			return errGeneration
+		}
+	}
+	if g.GetRecovered() > g.GetGeneration() {
+		return errGeneration
+	}
+	return nil
+}

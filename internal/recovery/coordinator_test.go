@@ -1,0 +1,88 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package recovery
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/test/bufconn"
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// fakePeers is n1's view of an in-memory network.
+type fakePeers struct {
+	Peers
+	listeners map[string]*bufconn.Listener
+}
+
+func (fakePeers) Introduce() *pb.HelloRequest {
+	return &pb.HelloRequest{NodeId: "n1", Address: "n1", ClusterId: "c"}
+}
+
+func (f fakePeers) Dial(address string) (*grpc.ClientConn, error) {
+	return grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			if l := f.listeners[address]; l != nil {
+				return l.DialContext(ctx)
+			}
+			return nil, errors.New("no route")
+		}))
+}
+
+type fakeSurvivor struct {
+	pb.UnimplementedSurvivorServiceServer
+	report  *pb.InspectResponse
+	reaches string
+}
+
+func (f fakeSurvivor) Inspect(_ context.Context, req *pb.InspectRequest) (*pb.InspectResponse, error) {
+	r := proto.CloneOf(f.report)
+	for _, address := range req.GetProbe() {
+		if address == f.reaches {
+			r.Reached = append(r.Reached, address)
+		}
+	}
+	return r, nil
+}
+
+func TestPlan_AMemberThatOnlyAnotherSurvivorReaches(t *testing.T) {
+	for reaches, want := range map[string]string{"": "", "n4": "node n2 reaches a member at n4, which node n1 does not"} {
+		peers := fakePeers{listeners: map[string]*bufconn.Listener{}}
+		for id, other := range map[string]string{"n1": "", "n2": reaches} {
+			server, l := grpc.NewServer(), bufconn.Listen(1<<16)
+			pb.RegisterSurvivorServiceServer(server, fakeSurvivor{report: report(id, 2, 10).InspectResponse, reaches: other})
+			go func() { _ = server.Serve(l) }()
+			t.Cleanup(server.Stop)
+			peers.listeners[id] = l
+		}
+		p, err := (&Node{Peers: peers}).plan(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, _, _ := strings.Cut(p.GetRefusal(), ":"); got != want || len(p.GetSurvivors()) != 2 {
+			t.Errorf("want refusal %q: %v", want, p.RecoveryPlan)
+		}
+	}
+}
+
+func TestOpenGeneration_Corrupt(t *testing.T) {
+	path := filepath.Join(t.TempDir(), File)
+	for _, content := range []string{"", `{"generation":`, `{"generatiom":5}`} {
+		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := OpenGeneration(path); err == nil || !strings.Contains(err.Error(), "is corrupt") {
+			t.Errorf("%q: %v", content, err)
+		}
+	}
+}

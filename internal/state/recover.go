@@ -1,0 +1,34 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package state
+
+import (
+	"math"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+const recoveredReason = "recovered from quorum loss"
+
+// recover leaps the revision and vacates the groups under a new epoch. Its proposer waits out the
+// leases and advances the log index to that epoch before any leader can grant.
+func (s *State) recover(e Env, c *pb.Recover) *pb.Result {
+	if c.GetRevisionLeap() == 0 || c.GetRevisionLeap() > math.MaxInt64-min(s.Revision, math.MaxInt64) {
+		return invalid("revision leap %d is out of range", c.GetRevisionLeap())
+	}
+	s.Revision += c.GetRevisionLeap()
+	for _, name := range c.GetGroups() {
+		g := s.group(name)
+		if g == nil {
+			continue
+		}
+		s.storeTransition(s.endPending(e, g, outcomeFailed, recoveredReason))
+		n := clone(g)
+		n.Phase, n.Holder, n.LastHolder, n.Revoked, n.Nomination = vacant, "", lastHolder(g), false, 0
+		n.ReleaseReason, n.ReleasedUnixMs, n.ReleaseDetectMs = recoveredReason, e.Wall, 0
+		n.Epoch, n.Revision = max(g.GetEpoch(), c.GetEpoch()), s.Revision
+		s.put(TableGroups, name, n)
+	}
+	s.Leaped = true
+	return ok()
+}
