@@ -3,6 +3,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -97,27 +98,17 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
-	duration := func(d *time.Duration, value time.Duration) {
-		if *d == 0 {
-			*d = value
-		}
-	}
-	number := func(n *int, value int) {
-		if *n == 0 {
-			*n = value
-		}
-	}
-	duration(&o.Heartbeat, 300*time.Millisecond)
-	duration(&o.Quiet, max(o.Heartbeat/quietFraction, time.Millisecond))
-	duration(&o.Election, o.Heartbeat)
-	duration(&o.AppendTimeout, 10*time.Second)
-	duration(&o.ParkLimit, 10*time.Minute)
-	duration(&o.SnapshotIdle, 10*time.Second)
-	duration(&o.SnapshotRestore, 10*time.Minute)
-	number(&o.PipelineDepth, 8)
-	number(&o.SplitBytes, 1<<20)
-	number(&o.CoalesceEntries, 2048)
-	number(&o.CoalesceBytes, 4<<20)
+	o.Heartbeat = cmp.Or(o.Heartbeat, 300*time.Millisecond)
+	o.Quiet = cmp.Or(o.Quiet, max(o.Heartbeat/quietFraction, time.Millisecond))
+	o.Election = cmp.Or(o.Election, o.Heartbeat)
+	o.AppendTimeout = cmp.Or(o.AppendTimeout, 10*time.Second)
+	o.ParkLimit = cmp.Or(o.ParkLimit, 10*time.Minute)
+	o.SnapshotIdle = cmp.Or(o.SnapshotIdle, 10*time.Second)
+	o.SnapshotRestore = cmp.Or(o.SnapshotRestore, 10*time.Minute)
+	o.PipelineDepth = cmp.Or(o.PipelineDepth, 8)
+	o.SplitBytes = cmp.Or(o.SplitBytes, 1<<20)
+	o.CoalesceEntries = cmp.Or(o.CoalesceEntries, 2048)
+	o.CoalesceBytes = cmp.Or(o.CoalesceBytes, 4<<20)
 	if o.ClusterID == nil {
 		o.ClusterID = func() string { return "" }
 	}
@@ -127,9 +118,7 @@ func (o Options) withDefaults() Options {
 	if o.Serving == nil {
 		o.Serving = func() bool { return true }
 	}
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if o.Clock == nil {
 		o.Clock = clock.Boot{}
 	}

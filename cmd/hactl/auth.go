@@ -28,9 +28,7 @@ func (a *app) authCmd() *cobra.Command {
 func callAuth[Req, Resp any](a *app, cmd *cobra.Command, kind client.Kind, req Req,
 	method func(pb.AuthServiceClient, context.Context, Req, ...grpc.CallOption) (Resp, error),
 ) (Resp, error) {
-	return call(a, cmd, kind, client.DefaultTimeout, func(ctx context.Context, cc grpc.ClientConnInterface) (Resp, error) {
-		return method(pb.NewAuthServiceClient(cc), ctx, req)
-	})
+	return call(a, cmd, kind, client.DefaultTimeout, unary(pb.NewAuthServiceClient, method, req))
 }
 
 func (a *app) whoamiCmd() *cobra.Command {

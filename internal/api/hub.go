@@ -13,6 +13,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/grpccodec"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -216,7 +217,7 @@ func wake(topics iter.Seq[*topic]) {
 		}
 	}
 	for e := range ears {
-		nudge(e.wake)
+		retry.Wake(e.wake)
 	}
 }
 

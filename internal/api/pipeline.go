@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/rpc"
 	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -171,20 +172,12 @@ func (p *pipeline) admit(size int) bool {
 	return !p.aborted
 }
 
-// nudge puts a token into a channel that has room for one.
-func nudge(wake chan struct{}) {
-	select {
-	case wake <- struct{}{}:
-	default:
-	}
-}
-
 func (p *pipeline) close(aborted bool) {
 	p.mu.Lock()
 	p.closed = true
 	p.aborted = p.aborted || aborted
 	p.room.Broadcast()
 	p.mu.Unlock()
-	nudge(p.wake)
-	nudge(p.reader)
+	retry.Wake(p.wake)
+	retry.Wake(p.reader)
 }

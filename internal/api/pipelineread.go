@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -49,7 +50,7 @@ func (p *pipeline) get(item *pb.PipelineItem, size int) {
 	p.mu.Lock()
 	p.reads = append(p.reads, r)
 	p.mu.Unlock()
-	nudge(p.reader)
+	retry.Wake(p.reader)
 }
 
 // read answers what get has kept, until the stream ends. All that has come in while

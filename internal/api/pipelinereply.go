@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -80,7 +81,7 @@ func describe(err error) (code uint32, message string, details [][]byte) {
 
 // reply keeps for the sender a copy of the result of an item that was counted as size. It is encoded, and in two parts.
 func (p *pipeline) reply(size int, head, tail []byte) {
-	defer nudge(p.wake)
+	defer retry.Wake(p.wake)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.aborted {

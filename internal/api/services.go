@@ -3,6 +3,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -103,9 +104,7 @@ func (c *Config) complete() error {
 	if c.ClientIdle < 0 {
 		return fmt.Errorf("api: ClientIdle %v must not be negative", c.ClientIdle)
 	}
-	if c.ClientIdle == 0 {
-		c.ClientIdle = DefaultClientIdle
-	}
+	c.ClientIdle = cmp.Or(c.ClientIdle, DefaultClientIdle)
 	if c.Address == nil {
 		c.Address = func(id raft.ServerID) string { return string(id) }
 	}
@@ -119,9 +118,7 @@ func (c *Config) complete() error {
 	if c.OtherProfiles == nil {
 		c.OtherProfiles = func() []string { return nil }
 	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	return nil
 }
 
