@@ -19,7 +19,8 @@ func (c Config) Check() error {
 	if err := c.Validate(); err != nil {
 		return err
 	}
-	errs := c.portClashes()
+	_, err := c.backupPlan()
+	errs := append(c.portClashes(), err)
 	if c.Snapshot.Interval < minSnapshotInterval {
 		errs = append(errs, fmt.Errorf("snapshot interval is %v: use at least %v", c.Snapshot.Interval, minSnapshotInterval))
 	}

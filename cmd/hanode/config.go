@@ -42,6 +42,8 @@ type options struct {
 	Profile         string            `yaml:"profile"`
 	AllowPlaintext  bool              `yaml:"allow_plaintext"`
 	TLS             tlsOptions        `yaml:"tls"`
+	Backup          backupOptions     `yaml:"backup"`
+	S3              s3Options         `yaml:"s3"`
 	Snapshot        snapshotOptions   `yaml:"snapshot"`
 	LogStore        string            `yaml:"log_store"`
 	Nice            int               `yaml:"nice"`
@@ -120,7 +122,7 @@ func defaultOptions() options {
 			LogBytes:  node.DefaultSnapshotPolicy.LogBytes,
 		},
 		Log: logOptions{Level: "info", Format: "text"}, Instances: []instanceOptions{},
-		Child: defaultChildOptions(),
+		Child: defaultChildOptions(), Backup: backupOptions{Recipients: []string{}},
 	}
 }
 
@@ -151,6 +153,7 @@ func bindFlags(fs *pflag.FlagSet, o *options, in *instanceOptions) {
 	fs.StringVar(&o.Log.Level, "log-level", o.Log.Level, "debug, info, warn or error")
 	fs.StringVar(&o.Log.Format, "log-format", o.Log.Format, "text or json")
 	bindChildFlags(fs, &o.Child)
+	bindBackupFlags(fs, &o.Backup, &o.S3)
 
 	fs.StringVar(&in.Group, "group", in.Group, "group of the instance")
 	fs.StringVar(&in.Kind, "instance-kind", in.Kind, "how the model server is attached: grpc, http, tcp, or the name of a preset such as vllm")

@@ -145,6 +145,31 @@ tls:
   key: ""
   ca: ""
 
+# Scheduled backups. The leader takes them, so use the same settings on every voter.
+backup:
+  # A directory outside data_dir, or s3://BUCKET/PREFIX. Empty: no backups.
+  to: ""
+  # A duration, or a cron expression in UTC such as "0 3 * * *". Empty: 1h.
+  every: ""
+  # Number of backups to keep. 0: 24, or no limit with max_age.
+  keep: 0
+  # Remove backups older than this, except the newest good one. 0: no limit.
+  max_age: 0s
+  # Timeout of one backup. 0: 30m.
+  timeout: 0s
+  # age public keys to encrypt backups to.
+  recipients: []
+
+# How s3:// locations are reached. Credentials come from the AWS_* environment variables, the shared
+# credentials file, a web identity token, or the container's or instance's role.
+s3:
+  # URL of the server. Empty: $AWS_ENDPOINT_URL_S3, $AWS_ENDPOINT_URL, or Amazon S3.
+  endpoint: ""
+  # Empty: $AWS_REGION, $AWS_DEFAULT_REGION, or what the server reports.
+  region: ""
+  # CA of the server's certificate, PEM. Empty: the system CAs.
+  ca_file: ""
+
 # Compaction of the Raft log.
 snapshot:
   # How often to check whether the log needs compaction.

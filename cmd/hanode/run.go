@@ -195,6 +195,8 @@ func nodeConfig(o options, logTo io.Writer) (node.Config, error) {
 		AllowPlaintext: o.AllowPlaintext,
 		Snapshot:       node.SnapshotPolicy{Interval: o.Snapshot.Interval, Threshold: o.Snapshot.Threshold, Trailing: o.Snapshot.Trailing, LogBytes: o.Snapshot.LogBytes},
 		LogStore:       logstore.Kind(o.LogStore),
+		Backup:         node.BackupConfig(o.Backup),
+		S3:             node.S3Config(o.S3),
 		Version:        build.Version(), Logger: logger,
 	}
 	if secure != nil {

@@ -1,0 +1,28 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestCheck_Backups(t *testing.T) {
+	dir := t.TempDir()
+	o := defaultOptions()
+	o.NodeID, o.DataDir = "n1", filepath.Join(dir, "data")
+	o.Backup = backupOptions{To: filepath.Join(dir, "backups"), Every: "0 3 * * *"}
+	if err := checkOptions(t.Context(), o, io.Discard); err != nil {
+		t.Error(err)
+	}
+	o.Backup.To, o.S3.Endpoint = "s3://bucket/prefix", "127.0.0.1:1"
+	if err := checkOptions(t.Context(), o, io.Discard); err == nil || !strings.Contains(err.Error(), "S3 endpoint") {
+		t.Errorf("an endpoint without a scheme: %v", err)
+	}
+	if made, _ := os.ReadDir(dir); len(made) > 0 {
+		t.Errorf("the check created %v", made)
+	}
+}
