@@ -64,13 +64,15 @@ func (p *peer) closeLifeless(ctx context.Context, args *raft.AppendEntriesReques
 	call, cancel := context.WithTimeout(lead, p.t.opts.Heartbeat)
 	defer cancel()
 	conn := p.dialledNow(appendConn)
+	progressed := watchProgress(conn)
 	_, err = p.clients[appendConn].Heartbeat(call, &pb.HeartbeatRequest{Append: in})
 	// Only what has no answer at all proves something: an error is one, or gRPC's, which
 	// then makes the connection anew by itself.
 	if err == nil || !errors.Is(call.Err(), context.DeadlineExceeded) || lead.Err() != nil {
 		return
 	}
-	if !p.forget(appendConn, conn) {
+	// On a slow link the heartbeat waits behind the appends. A new connection would start them over.
+	if progressed() || !p.forget(appendConn, conn) {
 		return
 	}
 	p.t.logger.Info("peer connection unresponsive, reconnecting", "peer", p.id)
