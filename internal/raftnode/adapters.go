@@ -34,6 +34,8 @@ type entryLog struct {
 	transport *transport.Transport
 	// scanned is false for as long as NewRaft looks for changes of the configuration, in all that the state does not have.
 	scanned *atomic.Bool
+	// sendsSnapshot is Node.sendsSnapshot.
+	sendsSnapshot func() bool
 }
 
 // GetLog reads an entry. NewRaft does not want to know what commands say.
@@ -52,11 +54,13 @@ type opening struct {
 	preVotes *preVotes
 	// fromStart is set when a node refuses the log from its first entry on.
 	fromStart *atomic.Bool
+	logs      raft.LogStore
 }
 
 // AppendEntries implements raft.Transport. The leader of a restore that has not reached the others stands on a state that they do not
 // have, and nothing of their log fits to it. Raft would send a snapshot if it lacked its first entry, and goes on with that for ever otherwise.
 func (o opening) AppendEntries(id raft.ServerID, at raft.ServerAddress, r *raft.AppendEntriesRequest, answer *raft.AppendEntriesResponse) error {
+	fill(o.logs, r)
 	err := o.Transport.AppendEntries(id, at, r, answer)
 	if err == nil && !answer.Success && answer.Term == r.Term && r.PrevLogEntry == 0 && len(r.Entries) > 0 {
 		o.fromStart.Store(true)
@@ -150,8 +154,8 @@ func (n *Node) startRaft() (err error) {
 		}
 	}()
 	scanned := new(atomic.Bool)
-	n.Raft, err = raft.NewRaft(n.raftConfig(), n.applier, entryLog{n.logs, n.Transport, scanned}, &stable{Store: n.logs, n: n}, n.cfg.Dir.Snapshots,
-		opening{n.Transport, scanned, &n.preVotes, &n.fromStart})
+	n.Raft, err = raft.NewRaft(n.raftConfig(), n.applier, entryLog{n.logs, n.Transport, scanned, n.sendsSnapshot}, &stable{Store: n.logs, n: n}, n.cfg.Dir.Snapshots,
+		opening{n.Transport, scanned, &n.preVotes, &n.fromStart, n.logs})
 	if err == nil {
 		close(n.raftReady)
 	}

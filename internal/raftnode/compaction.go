@@ -39,7 +39,7 @@ func (n *Node) Compact(ctx context.Context) error {
 			}
 		}
 		limit := n.cfg.Snapshot.LogBytes
-		if n.Raft.State() == raft.Leader && n.Transport.CatchingUp() {
+		if n.sendsSnapshot() {
 			// Who gets it goes on with the log after it: without that it would need
 			// another one, and so on.
 			limit *= patientLogs
