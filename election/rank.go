@@ -40,6 +40,8 @@ type Candidate struct {
 	Waking bool
 	// WarmedAgo is how long ago a gate last warmed its prefix cache, or 0 if it is not warmed.
 	WarmedAgo time.Duration
+	// OffSite is set if its node is a replica in a zone without voters.
+	OffSite bool
 }
 
 // Suspended reports whether the candidate is a standby that its node has put to sleep or stopped.
@@ -80,7 +82,13 @@ type Preference struct {
 	// Force also takes instances that have another model, are too far behind, are
 	// tagged no-failover or are unwilling, if nothing better is there.
 	Force bool
+	// AllowOffSite also takes off-site instances, after equally ready ones at the main site. Without
+	// it, they must be named by Only.
+	AllowOffSite bool
 }
+
+// OffSiteReason is the Refusal.Reason of an off-site instance.
+const OffSiteReason = "the instance is off-site: name it with --to, or allow it with 'hactl group set --off-site-failover'"
 
 // Refusal says why a candidate was left out.
 type Refusal struct {
@@ -167,6 +175,8 @@ func refusal(c Candidate, p Preference) string {
 	switch {
 	case p.Only != "" && c.NodeID != p.Only:
 		return "another node was requested"
+	case c.OffSite && !p.AllowOffSite && p.Only == "":
+		return OffSiteReason
 	case heat(c.State) == 0 && c.Reason == "":
 		return "the instance is " + stateName(c.State)
 	case heat(c.State) == 0:
@@ -205,6 +215,7 @@ func compare(a, b Candidate, p Preference) int {
 		cmp.Compare(yes(!a.Tags.GetNoFailover()), yes(!b.Tags.GetNoFailover())),
 		cmp.Compare(yes(!a.Unwilling), yes(!b.Unwilling)),
 		cmp.Compare(b.readiness(), a.readiness()),
+		cmp.Compare(yes(!a.OffSite), yes(!b.OffSite)),
 		cmp.Compare(yes(p.wantsModel(a)), yes(p.wantsModel(b))),
 		cmp.Compare(yes(!p.lags(a)), yes(!p.lags(b))),
 		cmp.Compare(yes(a.Waking), yes(b.Waking)),

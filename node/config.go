@@ -25,6 +25,7 @@ import (
 	"github.com/hastate/hastate/internal/holder"
 	"github.com/hastate/hastate/internal/input"
 	"github.com/hastate/hastate/internal/logstore"
+	"github.com/hastate/hastate/internal/member"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
 )
@@ -52,6 +53,9 @@ type Config struct {
 	Join []string
 	// Replica joins without a vote.
 	Replica bool
+	// DeadVoterTimeout, while this node leads, removes a voter that has been silent for so long, if
+	// another node has become a voter meanwhile. It is at least a minute; 0: never.
+	DeadVoterTimeout time.Duration
 	// LogStore is how the log is kept; empty: as it is in the data folder, and
 	// DefaultLogStore in a new one.
 	LogStore LogStoreKind
@@ -222,6 +226,9 @@ func (c Config) Validate() error {
 	}
 	if c.BootstrapExpect > 0 && c.Replica {
 		add("bootstrap expect is %d and replica is set: the nodes that bootstrap a cluster are voters", c.BootstrapExpect)
+	}
+	if c.DeadVoterTimeout != 0 && c.DeadVoterTimeout < member.MinDeadVoterTimeout {
+		add("dead voter timeout is %v: use at least %v, or 0 to never remove a voter", c.DeadVoterTimeout, member.MinDeadVoterTimeout)
 	}
 	if err := c.Profile.Validate(); err != nil {
 		errs = append(errs, fmt.Errorf("profile %s: %w", c.Profile.Name, err))

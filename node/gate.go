@@ -182,9 +182,19 @@ func (s groupsSeen) Primary(group string) gate.Primary {
 	return p
 }
 
-// Standbys implements gate.Cluster. Only its own node says how an instance is: what is recorded of one whose host is lost stays
-// as it was.
+// Standbys implements gate.Cluster. Gates at the main site send no read requests to another site.
 func (s groupsSeen) Standbys(group string) []string {
+	ready, offSite := s.ready(group), s.n.members.OffSite()
+	if len(offSite) == 0 || offSite.Has(s.n.cfg.NodeID) {
+		return ready
+	}
+	g, _ := s.n.machine.Group(group)
+	return slices.DeleteFunc(ready, offSite.In(g, s.n.machine.Instances(group)).Has)
+}
+
+// ready returns the ready standbys. Only its own node says how an instance is: what is recorded of one whose host is lost stays
+// as it was.
+func (s groupsSeen) ready(group string) []string {
 	primary := s.Primary(group).Node
 	var ready []string
 	for _, in := range s.n.machine.Instances(group) {
@@ -200,8 +210,8 @@ func (s groupsSeen) Standbys(group string) []string {
 func (s groupsSeen) candidates(group string) []string {
 	g, _ := s.n.machine.Group(group)
 	r, _ := s.n.machine.Rollout(group)
-	ready := s.Standbys(group)
-	return slices.DeleteFunc(eligibility.Substitutes(g, r, s.n.machine.Instances(group)), func(id string) bool { return !slices.Contains(ready, id) })
+	ready := s.ready(group)
+	return slices.DeleteFunc(eligibility.Substitutes(g, r, s.n.machine.Instances(group), s.n.members.OffSite()), func(id string) bool { return !slices.Contains(ready, id) })
 }
 
 // Peer implements gate.Cluster.

@@ -25,6 +25,7 @@ import (
 	"github.com/hastate/hastate/internal/propose"
 	"github.com/hastate/hastate/internal/raftnode"
 	"github.com/hastate/hastate/internal/readindex"
+	"github.com/hastate/hastate/internal/replicalag"
 	"github.com/hastate/hastate/internal/routecheck"
 	"github.com/hastate/hastate/internal/rpc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -132,6 +133,7 @@ func (n *Node) openProbes() error {
 		}
 	}
 	cfg.Collectors = append(cfg.Collectors, n.backups)
+	cfg.Collectors = append(cfg.Collectors, replicalag.Collector(n.members.ReplicaLag))
 	n.httpServer = probe.New(cfg)
 	return nil
 }
@@ -163,8 +165,10 @@ func (n *Node) openProposals() error {
 	n.members, err = member.New(member.Config{
 		ID: raft.ServerID(n.cfg.NodeID), Version: n.cfg.Version, Raft: n.consensus.Membership(), State: n.machine, Proposer: n.proposer,
 		Reach: n.transport, Barrier: n.consensus.Barrier, Seen: n.discovery.Seen, Greet: n.discovery.HelloTo, CanLead: n.discovery.CanLead, Address: n.discovery.AddressOf, Clock: n.cfg.Clock,
-		LeaseLeft: func(g *pb.Group) time.Duration { return n.services.LeaseLeft(g) }, // they are made after this
-		Heartbeat: n.cfg.Profile.Heartbeat, RoleCertificate: auth.HasNodeRole(n.cfg.nodeCertificate()), Logger: n.log,
+		LeaseLeft:        func(g *pb.Group) time.Duration { return n.services.LeaseLeft(g) }, // they are made after this
+		DeadVoterTimeout: n.cfg.DeadVoterTimeout,
+		Lag:              replicalag.Meter{FreshAsOf: n.reads.Shown, StoredAt: n.dir.Log.StoredAt, LoggedBy: n.dir.Found.LoggedBy},
+		Heartbeat:        n.cfg.Profile.Heartbeat, RoleCertificate: auth.HasNodeRole(n.cfg.nodeCertificate()), Logger: n.log,
 	})
 	return err
 }

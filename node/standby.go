@@ -24,7 +24,8 @@ func (n *Node) ineligible(ctx context.Context, group string, h *holder.Holder) s
 	}
 	g, _ := n.machine.Group(group)
 	r, _ := n.machine.Rollout(group)
-	_, refusals := election.Rank([]election.Candidate{eligibility.Candidate(n.cfg.NodeID, local)}, eligibility.Preference(g, r, newest))
+	own := n.members.OffSite().In(g, n.machine.Instances(group)).Mark([]election.Candidate{eligibility.Candidate(n.cfg.NodeID, local)})
+	_, refusals := election.Rank(own, eligibility.Preference(g, r, newest))
 	if len(refusals) > 0 {
 		return refusals[0].Reason
 	}

@@ -83,7 +83,9 @@ func (l *look) move() Decision {
 
 // successor is the best standby that has the goal, or why there is none.
 func (l *look) successor() (node, why string) {
-	ranked, refused := election.Rank(l.standbys, election.Preference{DesiredDigest: l.goal, Zone: l.Group.GetPolicy().GetPreferredZone()})
+	ranked, refused := election.Rank(l.standbys, election.Preference{
+		DesiredDigest: l.goal, Zone: l.Group.GetPolicy().GetPreferredZone(), AllowOffSite: l.Group.GetPolicy().GetOffSiteFailover(),
+	})
 	var tried []string
 	for _, c := range ranked {
 		switch {

@@ -271,7 +271,7 @@ func (l *look) standby() (Decision, bool) {
 		busy, lost       string // why more cannot be in hand, or out
 	)
 	for _, c := range l.standbys {
-		if !l.usable(c) {
+		if !l.usable(c) && !c.OffSite { // a dead link to another site must not block the rollout
 			out++
 			lost = fmt.Sprintf("%s is %s", c.NodeID, said(c))
 		}

@@ -82,6 +82,9 @@ func policyTable(t table, p *pb.GroupPolicy) {
 	t.head("LEASE", "MAX FAILOVERS", "CALM", "MAX LAG", "DRAIN", "PROMOTE TIMEOUT", "ZONE")
 	t.row(leaseText(p.GetTtlMs(), "default"), p.GetMaxFailovers(), millis(p.GetCalmMs()), p.GetMaxLag(), millis(p.GetDrainMs()),
 		millis(p.GetPromoteTimeoutMs()), p.GetPreferredZone())
+	if p.GetOffSiteFailover() {
+		t.line("off-site failover is allowed")
+	}
 }
 
 func (a *app) groupPauseCmd() *cobra.Command {

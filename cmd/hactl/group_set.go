@@ -24,11 +24,11 @@ type groupSettings struct {
 	maxFailovers, valueBytes  uint32
 	maxLag                    uint64
 	zone, model               string
-	clearModel, yes           bool
+	clearModel, yes, offSite  bool
 }
 
 // policyFlags are those that change the policy.
-var policyFlags = []string{"lease", "calm", "drain", "promote-timeout", "max-failovers", "max-lag", "preferred-zone", "session-value-bytes"}
+var policyFlags = []string{"lease", "calm", "drain", "promote-timeout", "max-failovers", "max-lag", "preferred-zone", "off-site-failover", "session-value-bytes"}
 
 func (a *app) groupSetCmd() *cobra.Command {
 	var s groupSettings
@@ -51,6 +51,7 @@ serving group to another model, use 'hactl rollout start'.`,
 	f.DurationVar(&s.drain, "drain", 0, "drain timeout: how long a switchover waits for in-flight requests, at most 1h (1m when the primary's node is stopped); new requests wait or are refused meanwhile (0: 10s)")
 	f.DurationVar(&s.promote, "promote-timeout", 0, "timeout of one promotion (0: 10s)")
 	f.StringVar(&s.zone, "preferred-zone", "", "zone whose instances are preferred")
+	f.BoolVar(&s.offSite, "off-site-failover", false, "let automatic failover choose replicas in a zone without voters when no other instance is ready (undo: --off-site-failover=false)")
 	f.Uint32Var(&s.valueBytes, "session-value-bytes", 0, "maximum `size` of a session value (0: 64KiB; at most 512KiB)")
 	f.StringVar(&s.model, "model", "", "model that the primary must have, `NAME:VERSION`, or NAME@ALIAS: an alias is resolved once, and later changes to it have no effect")
 	f.BoolVar(&s.clearModel, "clear-model", false, "accept any model")
@@ -179,6 +180,9 @@ func (s groupSettings) change(flags *pflag.FlagSet, p *pb.GroupPolicy) error {
 	}
 	if flags.Changed("preferred-zone") {
 		p.PreferredZone = s.zone
+	}
+	if flags.Changed("off-site-failover") {
+		p.OffSiteFailover = s.offSite
 	}
 	return errors.Join(errs...)
 }

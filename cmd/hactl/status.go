@@ -97,6 +97,7 @@ func statusTable(t table, resp *pb.StatusResponse) {
 	t.line("")
 	instancesTable(t, resp.GetInstances())
 	redundancyLines(t, resp)
+	replicaLines(t, resp.GetReplicas())
 	featureLines(t, resp)
 	for _, warning := range resp.GetWarnings() {
 		t.line("warning: %s", warning)
@@ -124,6 +125,19 @@ func redundancyLines(t table, resp *pb.StatusResponse) {
 			names = " (" + strings.Join(nodes, ", ") + ")"
 		}
 		t.line("standbys of %s: %d of %d eligible%s", s.GetGroup(), s.GetEligible(), len(s.GetEligibleNodes())+len(s.GetIneligible()), names)
+	}
+}
+
+func replicaLines(t table, replicas []*pb.ReplicaLag) {
+	for _, r := range replicas {
+		name, lag := r.GetNodeId(), "unknown"
+		if zone := r.GetOffSiteZone(); zone != "" {
+			name += " (off-site, zone " + zone + ")"
+		}
+		if r.GetKnown() {
+			lag = fmt.Sprintf("%d entries, %.1f s", r.GetEntries(), float64(r.GetMs())/1000)
+		}
+		t.line("lag of replica %s: %s", name, lag)
 	}
 }
 

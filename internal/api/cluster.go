@@ -82,6 +82,7 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 	age := s.staleness(&before)
 	res.LeaderContactMs, res.LeaderKnown = age.GetLeaderContactMs(), age.GetLeaderKnown()
 	res.Problems = s.problems(res, there)
+	s.addReplicas(res, there)
 	return res, nil
 }
 

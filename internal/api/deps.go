@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/eligibility"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -155,6 +156,9 @@ type Membership interface {
 	Transfer(ctx context.Context, to string) (string, error)
 	Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResponse, error)
 	FeatureLevels() *pb.FeatureLevels
+	OffSite() eligibility.OffSite
+	ReplicaLag() []*pb.ReplicaLag
+	DeadVoterWarnings() []string
 	Upgrade(ctx context.Context, req *pb.UpgradeClusterRequest) (*pb.UpgradeClusterResponse, error)
 }
 

@@ -48,7 +48,7 @@ func (s *Services) standbys(g *pb.Group, instances []*pb.Instance, asked canvass
 		}
 	}
 	r, _ := s.cfg.State.Rollout(g.GetName())
-	ranked, refusals := election.Rank(candidates, eligibility.Preference(g, r, newest))
+	ranked, refusals := election.Rank(s.cfg.Membership.OffSite().In(g, instances).Mark(candidates), eligibility.Preference(g, r, newest))
 	out := &pb.Standbys{Group: g.GetName(), Eligible: uint32(len(ranked))} //nolint:gosec // at most one per member
 	for _, in := range instances {
 		if mode := cmp.Or(asked[in.GetNodeId()][g.GetName()].GetStandbyMode(), string(instance.Suspended(in))); mode != "" {
@@ -95,8 +95,8 @@ func failoverProblems(st *pb.StatusResponse, g *pb.Group, instances []*pb.Instan
 		out = append(out, ": no standby can take over while "+noLeaderReason)
 	}
 	for _, no := range standbys.GetIneligible() {
-		// An instance that is not ready has its own line.
-		if !leaderless && slices.ContainsFunc(instances, func(in *pb.Instance) bool {
+		// An instance that is not ready has its own line, and one that is off-site is meant to wait.
+		if !leaderless && no.GetReason() != election.OffSiteReason && slices.ContainsFunc(instances, func(in *pb.Instance) bool {
 			return in.GetNodeId() == no.GetNodeId() && (in.GetState() == pb.InstanceState_INSTANCE_STATE_READY || instance.Suspended(in) != "")
 		}) {
 			out = append(out, fmt.Sprintf(": standby %s cannot take over: %s", no.GetNodeId(), no.GetReason()))

@@ -65,7 +65,7 @@ func TestStandbys_Causes(t *testing.T) {
 	const ready = pb.InstanceState_INSTANCE_STATE_READY
 	g := &pb.Group{Name: "chat", Holder: "n1", DesiredModel: &pb.ModelRef{Digest: "new"}, Policy: &pb.GroupPolicy{MaxLag: 10}}
 	instances := []*pb.Instance{{NodeId: "n1", State: ready}, {NodeId: "n2", State: ready}}
-	s := &Services{cfg: Config{State: newRig(t, "n1").world}}
+	s := &Services{cfg: Config{State: newRig(t, "n1").world, Membership: memberSide{}}}
 	for cause, change := range map[string]func(*pb.CanvassResponse){
 		"":                              func(*pb.CanvassResponse) {},
 		`the instance has model "old"`:  func(r *pb.CanvassResponse) { r.ModelDigest = "old" },

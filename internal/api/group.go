@@ -227,7 +227,7 @@ func (x *groupServer) History(ctx context.Context, req *pb.HistoryRequest) (*pb.
 	}
 	var others []*pb.Member
 	if req.GetLevel() != pb.ReadLevel_READ_LEVEL_LOCAL {
-		others = x.s.cfg.Membership.Members()
+		others = x.s.worthAsking(x.s.cfg.Membership.Members())
 	}
 	return &pb.HistoryResponse{Transitions: x.s.cfg.State.History(g.GetName(), limit), Cancelled: x.s.cancelled(ctx, g.GetName(), others)}, nil
 }

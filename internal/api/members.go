@@ -87,7 +87,7 @@ func (s *Services) around(ctx context.Context, checkRoutes bool) surroundings {
 		there  surroundings
 	)
 	asking.Go(func() {
-		all, candidates, silent := s.drains(ctx, s.cfg.Membership.Members(), &pb.DrainsRequest{CheckRoutes: checkRoutes})
+		all, candidates, silent := s.drains(ctx, s.worthAsking(s.cfg.Membership.Members()), &pb.DrainsRequest{CheckRoutes: checkRoutes})
 		there.candidates = candidates
 		there.drains, there.problems, there.silent = all.GetDrains(), all.GetProblems(), silent
 	})

@@ -13,16 +13,49 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// canvass asks all nodes with an instance in the group how it stands. Those that
-// do not answer in time are left out.
-func (c *Coordinator) canvass(ctx context.Context, group string) []election.Candidate {
+// offSite returns the nodes whose instances are off-site in a group.
+func (c *Coordinator) offSite(g *pb.Group) eligibility.OffSite {
+	if c.cfg.OffSite == nil {
+		return nil
+	}
+	return c.cfg.OffSite().In(g, c.cfg.State.Instances(g.GetName()))
+}
+
+// canvassFor returns the candidates for a choice. It asks an off-site node only if that one could be
+// chosen, so a slow or dead link does not delay a move within the main site.
+func (c *Coordinator) canvassFor(ctx context.Context, g *pb.Group, ch choice) []election.Candidate {
+	var near, far []*pb.Instance
+	offSite := c.offSite(g)
+	for _, in := range c.cfg.State.Instances(g.GetName()) {
+		if node := in.GetNodeId(); offSite.Has(node) && node != ch.only && node != ch.first {
+			far = append(far, in)
+		} else {
+			near = append(near, in)
+		}
+	}
+	candidates := c.canvass(ctx, near)
+	if !g.GetPolicy().GetOffSiteFailover() {
+		for _, in := range far { // rank refuses them, and tells the operator why
+			candidates = append(candidates, eligibility.FromRecord(in, 0))
+		}
+		return candidates
+	}
+	if ranked, _ := c.rank(g, candidates, ch); ch.only != "" || len(ranked) > 0 && ranked[0].State == pb.InstanceState_INSTANCE_STATE_READY {
+		return candidates
+	}
+	return append(candidates, c.canvass(ctx, far)...)
+}
+
+// canvass asks the nodes of the instances how they stand. Those that do not answer in time are
+// left out.
+func (c *Coordinator) canvass(ctx context.Context, instances []*pb.Instance) []election.Candidate {
 	var (
 		wg  sync.WaitGroup
 		mu  sync.Mutex // guards out
 		out []election.Candidate
 	)
-	for _, i := range c.cfg.State.Instances(group) {
-		node := i.GetNodeId()
+	for _, i := range instances {
+		group, node := i.GetGroup(), i.GetNodeId()
 		wg.Go(func() {
 			if cand, ok := c.canvassOne(ctx, group, node, probe{}); ok {
 				mu.Lock()

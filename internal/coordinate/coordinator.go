@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/eligibility"
 	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -70,7 +71,7 @@ type Peers interface {
 	CancelDrain(ctx context.Context, nodeID string, req *pb.CancelDrainRequest) (*pb.CancelDrainResponse, error)
 }
 
-// Config is what a Coordinator needs; all is required but LoggedBy, Clock and Logger.
+// Config is what a Coordinator needs; all is required but LoggedBy, OffSite, Clock and Logger.
 type Config struct {
 	NodeID string
 	// Term is the one in which this node leads.
@@ -84,6 +85,8 @@ type Config struct {
 	// LoggedBy is by when, on the wall clock of a leader, an entry was in the log that this node found there when it was started;
 	// the zero time: it came later, or nothing is known. nil: it never is.
 	LoggedBy func(index uint64) time.Time
+	// OffSite returns the off-site replicas; nil: there are none.
+	OffSite  func() eligibility.OffSite
 	Proposer Proposer
 	Peers    Peers
 	Profile  election.Profile

@@ -99,7 +99,7 @@ func movedAwayFrom(g *pb.Group) string {
 func (c *Coordinator) elect(ctx context.Context, g *pb.Group, ch choice) (uint64, error) {
 	// The answers are asked for while the lease runs out; consent is not: what it
 	// gives is counted from the answer.
-	candidates := c.canvass(ctx, g.GetName())
+	candidates := c.canvassFor(ctx, g, ch)
 	g, d, err := c.awaitLease(ctx, g, ch)
 	if err != nil {
 		return 0, err
@@ -294,7 +294,7 @@ func (c *Coordinator) rank(g *pb.Group, candidates []election.Candidate, ch choi
 	candidates = slices.DeleteFunc(slices.Clone(candidates), func(cand election.Candidate) bool {
 		return ch.never != "" && cand.NodeID == ch.never
 	})
-	ranked, refusals := election.Rank(candidates, preference)
+	ranked, refusals := election.Rank(c.offSite(g).Mark(candidates), preference)
 	if ch.only != "" { // why the others are not the one that was asked for is no news
 		refusals = slices.DeleteFunc(refusals, func(r election.Refusal) bool { return r.NodeID != ch.only })
 		if len(ranked)+len(refusals) == 0 {

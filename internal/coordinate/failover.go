@@ -124,7 +124,7 @@ func (c *Coordinator) replacement(ctx context.Context, g *pb.Group, req *pb.Fail
 	case holder == req.GetTo():
 		return ch, fmt.Errorf("%w: %s is already the primary of group %q: name another node", hastate.ErrPrecondition, holder, name)
 	}
-	candidates := c.canvass(ctx, name)
+	candidates := c.canvassFor(ctx, g, ch)
 	next, refusals := c.able(ctx, g, candidates, ch)
 	if next != "" {
 		ch.first = next

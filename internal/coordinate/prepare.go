@@ -45,7 +45,7 @@ func (c *Coordinator) ask(ctx context.Context, g *pb.Group, cand election.Candid
 func (c *Coordinator) awaitBetter(ctx context.Context, g *pb.Group, than election.Candidate, ch choice) (string, uint64) {
 	out := append(election.NotServed(c.cfg.State.History(g.GetName(), 10)), than.NodeID)
 	for tries := 0; retry.Sleep(ctx, retryAfter(tries)) == nil; tries++ {
-		others := slices.DeleteFunc(c.canvass(ctx, g.GetName()), func(cand election.Candidate) bool { return slices.Contains(out, cand.NodeID) })
+		others := slices.DeleteFunc(c.canvassFor(ctx, g, ch), func(cand election.Candidate) bool { return slices.Contains(out, cand.NodeID) })
 		ranked, _ := c.rank(g, append(others, than), ch)
 		for _, cand := range election.ReadyBefore(ranked, than.NodeID) {
 			if number, err := c.nominate(ctx, g, cand, ch.force, false); err == nil {

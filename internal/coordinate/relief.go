@@ -76,7 +76,8 @@ func (c *Coordinator) relieve(g *pb.Group, asleep sleeper) {
 			return
 		}
 		v := election.ReliefView{Group: g, Primary: primary, Asleep: asleep.since, Last: last}
-		v.Ranked, _ = c.rank(g, c.canvass(ctx, g.GetName()), choice{never: g.GetHolder()})
+		ch := choice{never: g.GetHolder()}
+		v.Ranked, _ = c.rank(g, c.canvassFor(ctx, g, ch), ch)
 		v.Now = c.cfg.Clock.Now()
 		if to := election.Relieve(v); to != "" {
 			what := "the primary is asleep: "

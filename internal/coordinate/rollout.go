@@ -101,7 +101,7 @@ func (c *Coordinator) viewRollout(ctx context.Context, r *pb.Rollout, seen *memo
 	if r.GetPaused() {
 		*seen = *newMemory(c.cfg.Clock.Now()) // nobody looks
 	} else {
-		for _, cand := range c.canvass(ctx, r.GetGroup()) {
+		for _, cand := range c.canvass(ctx, c.cfg.State.Instances(r.GetGroup())) {
 			answers[cand.NodeID] = cand
 		}
 		v.Died = seen.died(answers, c.cfg.Clock.Now())
@@ -114,6 +114,7 @@ func (c *Coordinator) viewRollout(ctx context.Context, r *pb.Rollout, seen *memo
 		}
 		v.Instances = append(v.Instances, cand)
 	}
+	c.offSite(g).Mark(v.Instances)
 	v.Traffic, v.Tried, v.Last = c.traffic(ctx, r, g), append(rollout.Tried(r, c.cfg.State.History), seen.refused...), seen.last
 	now := c.cfg.Clock.Now()
 	if rollout.Serves(v) {

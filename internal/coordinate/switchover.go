@@ -137,11 +137,10 @@ func (c *Coordinator) warmWhileServed(ctx context.Context, g *pb.Group, to strin
 // it, and after it the others that could take its place, and the target's consent.
 func (c *Coordinator) warm(ctx context.Context, g *pb.Group, to string) ([]election.Candidate, consent, error) {
 	name, digest := g.GetName(), g.GetDesiredModel().GetDigest()
-	candidates := c.canvass(ctx, name)
 	// A target that was asked for may still have another model: it is told to load
 	// the right one.
 	ch := choice{only: to, never: g.GetHolder(), force: to != ""}
-	ranked, refusals := c.rank(g, candidates, ch)
+	ranked, refusals := c.rank(g, c.canvassFor(ctx, g, ch), ch)
 	for i, cand := range ranked {
 		if cand.Unwilling {
 			refusals = append(refusals, election.Refusal{NodeID: cand.NodeID, Reason: cand.WhyUnwilling()})

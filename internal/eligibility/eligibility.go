@@ -31,7 +31,7 @@ func Preference(g *pb.Group, r *pb.Rollout, newest uint64) election.Preference {
 	}
 	return election.Preference{
 		DesiredDigest: desired.GetDigest(), OtherDigests: others, NewestIndex: newest, MaxLag: g.GetPolicy().GetMaxLag(),
-		Failed: election.Failed(g), Zone: g.GetPolicy().GetPreferredZone(),
+		Failed: election.Failed(g), Zone: g.GetPolicy().GetPreferredZone(), AllowOffSite: g.GetPolicy().GetOffSiteFailover(),
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 // Substitutes returns the nodes whose instances may serve requests in place of a group's primary,
 // best first. They are ready, could take over, and have the model of the current or last primary.
 // r is the group's newest rollout, or nil.
-func Substitutes(g *pb.Group, r *pb.Rollout, instances []*pb.Instance) []string {
+func Substitutes(g *pb.Group, r *pb.Rollout, instances []*pb.Instance, offSite OffSite) []string {
 	primary, digest := cmp.Or(g.GetHolder(), g.GetLastHolder()), ""
 	for _, in := range instances {
 		if in.GetNodeId() == primary {
@@ -26,7 +26,7 @@ func Substitutes(g *pb.Group, r *pb.Rollout, instances []*pb.Instance) []string 
 			candidates = append(candidates, FromRecord(in, 0))
 		}
 	}
-	ranked, _ := election.Rank(candidates, Preference(g, r, 0))
+	ranked, _ := election.Rank(offSite.In(g, instances).Mark(candidates), Preference(g, r, 0))
 	nodes := make([]string, len(ranked))
 	for i, c := range ranked {
 		nodes[i] = c.NodeID

@@ -27,7 +27,7 @@ func TestSubstitutes_AreReadyEligibleAndHaveThePrimarysModel(t *testing.T) {
 		"[upgraded]":                {Phase: vacant, DesiredModel: v2},
 		"[]":                        {Holder: "upgraded", Phase: serving},
 	} {
-		if got := fmt.Sprint(Substitutes(g, nil, instances)); got != want {
+		if got := fmt.Sprint(Substitutes(g, nil, instances, nil)); got != want {
 			t.Errorf("%v: got %s, want %s", g, got, want)
 		}
 	}

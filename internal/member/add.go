@@ -98,7 +98,7 @@ func (m *Membership) comeBack(ctx context.Context, p *plan, s raft.Server, req *
 	m.cfg.Logger.Info("member has moved", "peer", s.ID, "from", rec.GetAddress(), "to", req.GetAddress())
 	return m.record(ctx, &pb.Member{
 		NodeId: rec.GetNodeId(), Address: req.GetAddress(), Role: rec.GetRole(), PromoteWhenCaughtUp: rec.GetPromoteWhenCaughtUp(),
-		Version: cmp.Or(req.GetVersion(), rec.GetVersion()),
+		Version: cmp.Or(req.GetVersion(), rec.GetVersion()), Replaces: rec.GetReplaces(),
 	})
 }
 

@@ -70,14 +70,15 @@ func (m *Membership) awaitAnswers(ctx context.Context, conf raft.Configuration) 
 	term, _ := m.cfg.Barrier()
 	m.mu.Lock()
 	if m.lookedTerm != term {
-		m.lookedTerm, m.lookedAt = term, time.Now()
+		m.lookedTerm, m.lookedAt, m.leadingSince = term, time.Now(), m.cfg.Clock.Now()
 	}
 	left := 2*m.cfg.Heartbeat - time.Since(m.lookedAt)
 	m.mu.Unlock()
-	silent := func(s raft.Server) bool { return !m.reachable(s.ID) }
-	if left <= 0 || !slices.ContainsFunc(conf.Servers, silent) {
+	if left <= 0 {
 		return
 	}
+	offSite := m.OffSite()
+	silent := func(s raft.Server) bool { return !m.reachable(s.ID) && !offSite.Has(string(s.ID)) }
 	limit := time.NewTimer(left)
 	defer limit.Stop()
 	tick := time.NewTicker(5 * time.Millisecond)

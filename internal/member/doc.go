@@ -16,6 +16,8 @@
 //     acknowledged, and could let a majority forget it too.
 //   - Leadership is handed over only to a voter that answers, and once per term:
 //     a transfer that raft does not finish can block a later one for ever.
+//   - A dead voter is removed automatically only in exchange for a voter that was added
+//     while it was down and has caught up.
 //   - Every member supports the cluster's feature level: the level rises only when
 //     all confirm it, and a node below it is not admitted.
 //

@@ -242,6 +242,9 @@ func (w *world) Propose(_ context.Context, cmd *pb.Command) (*pb.Result, error) 
 	case *pb.Command_RaiseFeatureLevel:
 		w.level = op.RaiseFeatureLevel.GetLevel()
 		w.did = append(w.did, fmt.Sprint("raise ", w.level))
+	case *pb.Command_AppendAudit:
+		e := op.AppendAudit.GetEntries()[0]
+		w.did = append(w.did, strings.Join([]string{"audit", e.GetAction(), e.GetTarget(), e.GetOutcome()}, " "))
 	case *pb.Command_SetMember:
 		rec := op.SetMember.GetMember()
 		w.records[rec.GetNodeId()] = rec

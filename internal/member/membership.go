@@ -16,6 +16,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/eligibility"
+	"github.com/hastate/hastate/internal/replicalag"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -116,7 +118,12 @@ type Config struct {
 	CatchUp uint64
 	// Interval between two looks of Reconcile while members come or go; 0: 250 ms.
 	Interval time.Duration
-	Logger   *slog.Logger
+	// DeadVoterTimeout is how long a voter must be silent before it is removed in favor of its
+	// replacement; 0: never.
+	DeadVoterTimeout time.Duration
+	// Lag is what ReplicaLag measures with.
+	Lag    replicalag.Meter
+	Logger *slog.Logger
 }
 
 func (c *Config) complete() error {
@@ -150,6 +157,8 @@ type Membership struct {
 	// that was first asked. Guarded by mu.
 	lookedTerm uint64
 	lookedAt   time.Time
+	// leadingSince is lookedAt on Config.Clock. Guarded by mu.
+	leadingSince clock.Instant
 }
 
 // New does no I/O.
@@ -172,7 +181,7 @@ func (m *Membership) Members() []*pb.Member {
 		rec := records[s.ID]
 		one := &pb.Member{
 			NodeId: string(s.ID), Address: cmp.Or(rec.GetAddress(), m.cfg.Address(s.ID)), Role: roleOf(s.Suffrage),
-			PromoteWhenCaughtUp: rec.GetPromoteWhenCaughtUp(), Version: rec.GetVersion(), Leader: s.ID == leader,
+			PromoteWhenCaughtUp: rec.GetPromoteWhenCaughtUp(), Version: rec.GetVersion(), Leader: s.ID == leader, Replaces: rec.GetReplaces(),
 		}
 		if s.ID == m.cfg.ID {
 			one.Reachable, one.Version = true, m.cfg.Version
@@ -190,6 +199,14 @@ func (m *Membership) Members() []*pb.Member {
 	}
 	slices.SortFunc(out, func(a, b *pb.Member) int { return cmp.Compare(a.GetNodeId(), b.GetNodeId()) })
 	return out
+}
+
+// OffSite returns the replicas in zones without voters.
+func (m *Membership) OffSite() eligibility.OffSite { return eligibility.FindOffSite(m.cfg.State) }
+
+// ReplicaLag returns how far each replica is behind.
+func (m *Membership) ReplicaLag() []*pb.ReplicaLag {
+	return m.cfg.Lag.Replicas(m.cfg.ID, m.Members(), m.OffSite(), m.cfg.Clock.Now())
 }
 
 // leader is empty if none is known.

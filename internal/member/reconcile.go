@@ -20,8 +20,8 @@ import (
 // passTimeout bounds one pass of Reconcile.
 const passTimeout = 10 * time.Second
 
-// Reconcile keeps the member records in step with Raft's configuration and makes
-// replicas voters when they have caught up, while this node leads, until ctx
+// Reconcile keeps the member records in step with Raft's configuration, makes
+// replicas voters when they have caught up, and removes replaced voters, while this node leads, until ctx
 // ends.
 func (m *Membership) Reconcile(ctx context.Context) error {
 	tick := time.NewTimer(timeralign.In(m.cfg.Interval))
@@ -100,7 +100,7 @@ func (m *Membership) pass(ctx context.Context) error {
 				return nil
 			}
 		}
-		return last
+		return cmp.Or(m.removeDeadVoter(ctx, p), last)
 	})
 }
 
@@ -118,7 +118,7 @@ func agreed(rec *pb.Member) *pb.Member {
 	}
 	return &pb.Member{
 		NodeId: rec.GetNodeId(), Address: rec.GetAddress(), Role: rec.GetRole(),
-		PromoteWhenCaughtUp: rec.GetPromoteWhenCaughtUp(), Version: rec.GetVersion(),
+		PromoteWhenCaughtUp: rec.GetPromoteWhenCaughtUp(), Version: rec.GetVersion(), Replaces: rec.GetReplaces(),
 	}
 }
 
@@ -145,5 +145,8 @@ func (m *Membership) wanted(p *plan, s raft.Server) *pb.Member {
 		return nil // nobody knows where it is
 	}
 	want.PromoteWhenCaughtUp = s.Suffrage != raft.Voter && rec.GetPromoteWhenCaughtUp()
+	if s.Suffrage == raft.Voter {
+		want.Replaces = m.stillReplaces(p, rec)
+	}
 	return want
 }

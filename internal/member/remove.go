@@ -27,18 +27,22 @@ func (m *Membership) Remove(ctx context.Context, id string, force bool) error {
 		if err := m.mayLeave(p, s, force); err != nil {
 			return err
 		}
-		err := m.commit(ctx, func(timeout time.Duration) raft.IndexFuture {
-			return m.cfg.Raft.RemoveServer(s.ID, p.index, timeout)
-		})
-		if err != nil {
-			return fmt.Errorf("remove %s: %w", id, err)
-		}
-		m.cfg.Logger.Info("member removed", "peer", id)
-		if err := m.clearUp(ctx, s.ID); err != nil {
-			m.cfg.Logger.Warn("cannot delete the records of a removed member yet; will retry", "peer", id, "error", err)
-		}
-		return nil
+		return m.remove(ctx, p, s.ID)
 	})
+}
+
+func (m *Membership) remove(ctx context.Context, p *plan, id raft.ServerID) error {
+	err := m.commit(ctx, func(timeout time.Duration) raft.IndexFuture {
+		return m.cfg.Raft.RemoveServer(id, p.index, timeout)
+	})
+	if err != nil {
+		return fmt.Errorf("remove %s: %w", id, err)
+	}
+	m.cfg.Logger.Info("member removed", "peer", id)
+	if err := m.clearUp(ctx, id); err != nil {
+		m.cfg.Logger.Warn("cannot delete the records of a removed member yet; will retry", "peer", id, "error", err)
+	}
+	return nil
 }
 
 // mayLeave checks a removal. Force does not help against a change that could not
@@ -127,7 +131,7 @@ func (m *Membership) promote(ctx context.Context, p *plan, s raft.Server) error 
 	rec := p.records[s.ID]
 	return m.record(ctx, &pb.Member{
 		NodeId: string(s.ID), Address: cmp.Or(rec.GetAddress(), m.cfg.Address(s.ID)), Role: pb.MemberRole_MEMBER_ROLE_VOTER,
-		Version: cmp.Or(seen.Version, rec.GetVersion()),
+		Version: cmp.Or(seen.Version, rec.GetVersion()), Replaces: m.vacancy(p),
 	})
 }
 

@@ -52,12 +52,13 @@ func (s *State) setMember(e Env, c *pb.SetMember) *pb.Result {
 	if bad := firstBad(
 		checkNode(m.GetNodeId()),
 		checkName("address", m.GetAddress(), hastate.MaxURIBytes),
+		checkText("replaces", m.GetReplaces(), hastate.MaxNameBytes),
 		checkText("version", m.GetVersion(), hastate.MaxTextBytes)); bad != nil {
 		return bad
 	}
 	next := &pb.Member{
 		NodeId: m.GetNodeId(), Address: m.GetAddress(), Role: m.GetRole(),
-		PromoteWhenCaughtUp: m.GetPromoteWhenCaughtUp(), Version: m.GetVersion(),
+		PromoteWhenCaughtUp: m.GetPromoteWhenCaughtUp(), Version: m.GetVersion(), Replaces: m.GetReplaces(),
 	}
 	cur := s.member(m.GetNodeId())
 	if cur != nil && proto.Equal(next, cur) {

@@ -17,6 +17,7 @@ var addedAtLevel = [feature.Highest + 1][]string{
 	// The commands that leave level 1 must be allowed there. Their proposers check the members.
 	feature.Level1: {"Command.raise_feature_level", "RaiseFeatureLevel.level", "InitCluster.feature_level", "InitCluster.enforce_roles"},
 	feature.Level2: {
+		"GroupPolicy.off_site_failover", "Member.replaces",
 		"Command.set_auth_enforced", "SetAuthEnforced.enforced",
 		"Command.revoke_certificate", "RevokeCertificate.certificate",
 		"Command.unrevoke_certificate", "UnrevokeCertificate.id",

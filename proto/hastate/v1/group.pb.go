@@ -225,8 +225,11 @@ type GroupPolicy struct {
 	PreferredZone string `protobuf:"bytes,7,opt,name=preferred_zone,json=preferredZone,proto3" json:"preferred_zone,omitempty"`
 	// Largest session value of the group in bytes; 0: 65,536, at most 524,288.
 	SessionValueBytes uint32 `protobuf:"varint,8,opt,name=session_value_bytes,json=sessionValueBytes,proto3" json:"session_value_bytes,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Let automatic failover choose an off-site replica's instance if none at the main site is ready.
+	// It requires feature level 2.
+	OffSiteFailover bool `protobuf:"varint,9,opt,name=off_site_failover,json=offSiteFailover,proto3" json:"off_site_failover,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *GroupPolicy) Reset() {
@@ -313,6 +316,13 @@ func (x *GroupPolicy) GetSessionValueBytes() uint32 {
 		return x.SessionValueBytes
 	}
 	return 0
+}
+
+func (x *GroupPolicy) GetOffSiteFailover() bool {
+	if x != nil {
+		return x.OffSiteFailover
+	}
+	return false
 }
 
 // Group is the replicated record of one group.
@@ -2518,7 +2528,7 @@ var File_hastate_v1_group_proto protoreflect.FileDescriptor
 const file_hastate_v1_group_proto_rawDesc = "" +
 	"\n" +
 	"\x16hastate/v1/group.proto\x12\n" +
-	"hastate.v1\x1a\x17hastate/v1/common.proto\x1a\x19hastate/v1/instance.proto\"\x9b\x02\n" +
+	"hastate.v1\x1a\x17hastate/v1/common.proto\x1a\x19hastate/v1/instance.proto\"\xc7\x02\n" +
 	"\vGroupPolicy\x12\x15\n" +
 	"\x06ttl_ms\x18\x01 \x01(\rR\x05ttlMs\x12#\n" +
 	"\rmax_failovers\x18\x02 \x01(\rR\fmaxFailovers\x12\x17\n" +
@@ -2527,7 +2537,8 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\bdrain_ms\x18\x05 \x01(\rR\adrainMs\x12,\n" +
 	"\x12promote_timeout_ms\x18\x06 \x01(\rR\x10promoteTimeoutMs\x12%\n" +
 	"\x0epreferred_zone\x18\a \x01(\tR\rpreferredZone\x12.\n" +
-	"\x13session_value_bytes\x18\b \x01(\rR\x11sessionValueBytes\"\xb0\x05\n" +
+	"\x13session_value_bytes\x18\b \x01(\rR\x11sessionValueBytes\x12*\n" +
+	"\x11off_site_failover\x18\t \x01(\bR\x0foffSiteFailover\"\xb0\x05\n" +
 	"\x05Group\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12,\n" +
 	"\x05phase\x18\x02 \x01(\x0e2\x16.hastate.v1.GroupPhaseR\x05phase\x12\x16\n" +
