@@ -3,6 +3,7 @@
 package pki
 
 import (
+	"bytes"
 	"crypto"
 	"crypto/x509"
 	"encoding/pem"
@@ -72,12 +73,18 @@ func Read(path string) (Info, error) {
 	switch {
 	case err != nil:
 		info.Role = "invalid"
-	case p.Role == auth.NoRole && c.IsCA:
+	case p.Role == auth.NoRole && isAuthority(c):
 		info.Role = CAName
 	case p.Role == auth.NoRole:
 		info.Role = "none"
 	}
 	return info, nil
+}
+
+// isAuthority reports whether c is a root or an intermediate. The CA flag alone does not tell:
+// "openssl req -x509 -CA" sets it on client certificates by default.
+func isAuthority(c *x509.Certificate) bool {
+	return c.IsCA && (c.KeyUsage&x509.KeyUsageCertSign != 0 || bytes.Equal(c.RawIssuer, c.RawSubject))
 }
 
 func readCertificates(path string) ([]*x509.Certificate, error) {

@@ -4,6 +4,7 @@ package pki
 
 import (
 	"crypto/x509"
+	"crypto/x509/pkix"
 	"errors"
 	"os"
 	"slices"
@@ -102,5 +103,23 @@ func TestIssue_FindsItsCAInABundle(t *testing.T) {
 	}
 	if err := first(t, dir, "x").CheckSignatureFrom(ca); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestRead_TellsAuthoritiesFromClientsWithTheCAFlag(t *testing.T) {
+	dir := newCA(t)
+	ca, key, err := loadCA(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		name, role string
+		issuer     *x509.Certificate
+		usage      x509.KeyUsage
+	}{{"root", CAName, nil, 0}, {"intermediate", CAName, ca, x509.KeyUsageCertSign}, {"client", "none", ca, 0}} {
+		template := &x509.Certificate{Subject: pkix.Name{CommonName: c.name}, IsCA: true, KeyUsage: c.usage}
+		if info, err := create(dir, c.name, template, c.issuer, key); err != nil || info.Role != c.role {
+			t.Errorf("%s: role %q, error %v; want %q", c.name, info.Role, err, c.role)
+		}
 	}
 }
