@@ -3,7 +3,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 
 	"google.golang.org/protobuf/proto"
@@ -22,13 +21,18 @@ func (n *Node) recordCall(_ context.Context, m *rpc.Method, who auth.Principal, 
 
 // storeAudit moves audit entries to the replicated trail.
 func (n *Node) storeAudit(ctx context.Context) error {
-	return n.audit.Run(ctx, func(ctx context.Context, cmd *pb.Command) error {
+	read := func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, rpc.DefaultDeadline)
+		defer cancel()
+		return n.reads.Read(ctx)
+	}
+	return n.audit.Run(ctx, read, func(ctx context.Context, cmd *pb.Command) error {
 		ctx, cancel := context.WithTimeout(ctx, rpc.DefaultDeadline)
 		defer cancel()
 		res, err := n.proposer.Propose(ctx, cmd)
 		if err != nil {
 			return err
 		}
-		return cmp.Or(hastate.FromResult(res, "", 0), n.machine.WaitApplied(ctx, res.GetIndex()))
+		return hastate.FromResult(res, "", 0)
 	})
 }

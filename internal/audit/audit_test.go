@@ -24,13 +24,20 @@ import (
 type trail struct {
 	level   uint32
 	entries []*pb.AuditEntry
+	// unapplied entries are committed, and reach entries with the next read.
+	unapplied []*pb.AuditEntry
+}
+
+func (s *trail) read(context.Context) error {
+	s.entries, s.unapplied = append(s.entries, s.unapplied...), nil
+	return nil
 }
 
 func (s *trail) FeatureLevel() uint32                            { return s.level }
 func (s *trail) Audit(fsm.AuditQuery) ([]*pb.AuditEntry, uint64) { return s.entries, 0 }
 
 func (s *trail) propose(_ context.Context, cmd *pb.Command) error {
-	s.entries = append(s.entries, cmd.GetAppendAudit().GetEntries()...)
+	s.unapplied = append(s.unapplied, cmd.GetAppendAudit().GetEntries()...)
 	return nil
 }
 
@@ -39,7 +46,7 @@ func drain(t *testing.T, r *Recorder, s *trail) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := r.Run(ctx, s.propose); err != nil {
+	if err := errors.Join(r.Run(ctx, s.read, s.propose), s.read(ctx)); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -61,6 +68,7 @@ func TestDescribe_LeavesOutSecrets(t *testing.T) {
 		}},
 		"":                          &pb.RestoreSnapshotRequest{Chunk: []byte("secret")},
 		`group="a b\n" force=true`:  &pb.FailoverRequest{Group: "a b\n", Force: true, Reason: "secret"},
+		"certificate_id=0a1b":       &pb.UnrevokeRequest{CertificateId: "0a1b"},
 		"order=ROLLOUT_ORDER_ABORT": &pb.SteerRolloutRequest{Order: pb.RolloutOrder_ROLLOUT_ORDER_ABORT},
 	} {
 		if got := describe(req); got != want {
@@ -87,6 +95,19 @@ func TestRecord_OnlyChangesReachTheTrail(t *testing.T) {
 	}
 	if text := log.String(); strings.Count(text, "msg=audit") != 4 || !strings.Contains(text, "needs admin") || strings.Contains(text, "secret") {
 		t.Errorf("log:\n%s", text)
+	}
+}
+
+func TestRecord_OnlyLogsAttemptsWithoutALeader(t *testing.T) {
+	r, s, log := newRecorder(2)
+	for _, err := range []error{&hastate.NotLeaderError{}, &hastate.NotLeaderError{LeaderID: "n2"}, nil} {
+		attempt := pause
+		attempt.Err = hastate.ToStatus(err)
+		r.Record(attempt)
+	}
+	drain(t, r, s)
+	if len(s.entries) != 1 || s.entries[0].Outcome != "OK" || strings.Count(log.String(), "msg=audit") != 3 {
+		t.Errorf("trail %v, log %s", s.entries, log)
 	}
 }
 
@@ -120,7 +141,7 @@ func TestRun_RetriesWithoutLossOrDuplicates(t *testing.T) {
 	for _, committed := range []bool{false, true} {
 		r, s, _ := newRecorder(2)
 		r.Record(pause)
-		err := r.Run(t.Context(), func(ctx context.Context, cmd *pb.Command) error {
+		err := r.Run(t.Context(), s.read, func(ctx context.Context, cmd *pb.Command) error {
 			if committed {
 				_ = s.propose(ctx, cmd)
 			}

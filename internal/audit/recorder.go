@@ -73,7 +73,8 @@ func NewRecorder(nodeID string, state State, log *slog.Logger) *Recorder {
 }
 
 // Record logs a call and queues it for the trail. It never waits for the cluster. A refused call
-// is only logged, so that a caller without rights cannot push changes out of the trail.
+// is only logged, so that a caller without rights cannot push changes out of the trail. So is
+// a call that found no leader: it changed nothing, and clients repeat it throughout an outage.
 func (r *Recorder) Record(c Call) {
 	code := status.Code(c.Err)
 	refused := code == codes.PermissionDenied || code == codes.Unauthenticated
@@ -85,8 +86,11 @@ func (r *Recorder) Record(c Call) {
 		UnixMs: time.Now().UnixMilli(), Who: strings.ToValidUTF8(c.Who.Name, "?"), Role: string(c.Who.Role), From: c.From, Node: r.nodeID,
 		Action: strings.TrimPrefix(c.Method, "/hastate.v1."), Target: describe(c.Request), Outcome: code.String(), // an error text can quote the request
 	}
-	if errors.Is(hastate.FromStatus(c.Err), hastate.ErrOutcomeUnknown) {
+	cause, leaderless := hastate.FromStatus(c.Err), false
+	if errors.Is(cause, hastate.ErrOutcomeUnknown) {
 		e.Outcome = "OutcomeUnknown"
+	} else {
+		leaderless = errors.Is(cause, hastate.ErrNotLeader) || errors.Is(cause, hastate.ErrNoLeader)
 	}
 	attrs := []any{"who", e.Who, "role", e.Role, "certificate", c.Who.CertID, "from", e.From, "action", e.Action, "target", e.Target, "outcome", e.Outcome}
 	if refused {
@@ -94,7 +98,7 @@ func (r *Recorder) Record(c Call) {
 		return
 	}
 	r.log.Info("audit", attrs...)
-	if c.Change && r.state.FeatureLevel() >= feature.Level2 {
+	if c.Change && !leaderless && r.state.FeatureLevel() >= feature.Level2 {
 		r.enqueue(e)
 	}
 }
@@ -116,14 +120,18 @@ func (r *Recorder) enqueue(e *pb.AuditEntry) {
 }
 
 // Run moves queued entries to the replicated trail until ctx ends or a proposal fails. Entries stay
-// queued for the next Run. propose must return after the entry is applied here.
-func (r *Recorder) Run(ctx context.Context, propose func(context.Context, *pb.Command) error) error {
+// queued for the next Run. read returns when the local state has every committed entry.
+func (r *Recorder) Run(ctx context.Context, read func(context.Context) error, propose func(context.Context, *pb.Command) error) error {
 	for retried := true; ; retried = false {
 		r.mu.Lock()
 		batch := slices.Clone(r.pending[:min(len(r.pending), fsm.MaxAuditBatch)])
 		r.mu.Unlock()
 		taken := len(batch)
-		if retried {
+		if retried && taken > 0 {
+			// The next leader may still commit the proposal that failed.
+			if err := read(ctx); err != nil {
+				return fmt.Errorf("check whether %d audit entries are stored: %w", taken, err)
+			}
 			batch = slices.DeleteFunc(batch, r.stored)
 		}
 		if len(batch) > 0 {
@@ -149,6 +157,6 @@ func (r *Recorder) Run(ctx context.Context, propose func(context.Context, *pb.Co
 func (r *Recorder) stored(e *pb.AuditEntry) bool {
 	found, _ := r.state.Audit(fsm.AuditQuery{SinceUnixMs: e.UnixMs, UntilUnixMs: e.UnixMs + 1})
 	return slices.ContainsFunc(found, func(f *pb.AuditEntry) bool {
-		return f.UnixMs == e.UnixMs && f.Node == e.Node && f.From == e.From && f.Action == e.Action
+		return f.UnixMs == e.UnixMs && f.Node == e.Node && f.From == e.From && f.Action == e.Action && f.Target == e.Target
 	})
 }
