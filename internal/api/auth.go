@@ -29,6 +29,9 @@ func (s *Services) CatchUp(ctx context.Context) error {
 }
 
 func (x *authServer) WhoAmI(ctx context.Context, _ *pb.WhoAmIRequest) (*pb.WhoAmIResponse, error) {
+	if x.s.ClusterID() == "" { // the entry that sets the ID also says whether roles are enforced
+		return nil, x.s.notLeader()
+	}
 	who := rpc.CallerOf(ctx).Principal()
 	return &pb.WhoAmIResponse{
 		Name: strings.ToValidUTF8(who.Name, "?"), Role: string(who.Role), Groups: who.Groups, CertificateId: who.CertID, Enforced: x.s.cfg.Policy.AuthEnforced(),
