@@ -29,6 +29,10 @@ func (x *featureServer) UpgradeCluster(ctx context.Context, req *pb.UpgradeClust
 			leader, _ := x.s.leader()
 			return nil, hastate.ToStatus(fmt.Errorf("%w: cannot upgrade the feature level: the leader %s supports only level 1: upgrade every member first", hastate.ErrPrecondition, leader))
 		}
+		if err == nil {
+			// This node audits the call, and stores audit entries only once it has applied the level.
+			_ = x.s.confirm(ctx) // the upgrade has succeeded either way
+		}
 		return resp, err
 	})
 }
