@@ -45,12 +45,26 @@ func (s Server) PurgeSessions(ctx context.Context, req *pb.PurgeSessionsRequest)
 	if err := s.Read(ctx); err != nil {
 		return nil, err
 	}
-	state := s.Eraser.dir.State
-	if err := feature.Require(state.FeatureLevel(), feature.Level2, "purging sessions"); err != nil {
+	if err := feature.Require(s.Eraser.dir.State.FeatureLevel(), feature.Level2, "purging sessions"); err != nil {
 		return nil, err
 	}
+	committed, propose := false, s.Propose
+	s.Propose = func(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
+		result, err := propose(ctx, cmd)
+		committed = committed || err == nil
+		return result, err
+	}
+	resp, err := s.purge(ctx, req)
+	if err != nil && committed {
+		// The cause alone, such as a lost leader, would tell the caller and the audit trail that nothing was done.
+		return nil, &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("some sessions are deleted but not erased, so repeat the purge (%v)", err)}
+	}
+	return resp, err
+}
+
+func (s Server) purge(ctx context.Context, req *pb.PurgeSessionsRequest) (*pb.PurgeSessionsResponse, error) {
 	resp := &pb.PurgeSessionsResponse{}
-	for _, group := range state.SessionGroups() {
+	for _, group := range s.Eraser.dir.State.SessionGroups() {
 		if req.GetGroup() == "" || req.GetGroup() == group {
 			if err := s.purgeGroup(ctx, group, req, resp); err != nil {
 				return nil, err
