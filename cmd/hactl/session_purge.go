@@ -6,11 +6,13 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/retry"
@@ -34,6 +36,7 @@ type purgeResult struct {
 
 func (s *sessionNoun) purgeCmd() *cobra.Command {
 	var req pb.PurgeSessionsRequest
+	var labels []string
 	var wait bool
 	cmd := &cobra.Command{
 		Use: "purge --label KEY=VALUE", Short: "Delete sessions by label and erase their bytes from all members", Args: cobra.NoArgs,
@@ -42,18 +45,45 @@ member then rewrites its files without any deleted session. With --wait, the exi
 only when all members have finished. Backups are not changed. The default timeout is 10m.`,
 		Example: "  hactl session purge --label user=42 --wait",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if len(req.Selector) == 0 {
-				return usagef("session purge needs --label")
+			selector, err := parseSelector(labels)
+			if err != nil {
+				return err
 			}
-			req.Group = s.group
+			req.Group, req.Selector = s.group, selector
 			return s.purge(cmd, &req, wait)
 		},
 	}
 	f := cmd.Flags()
-	f.StringArrayVar(&req.Selector, "label", nil, "`key=value` that a session must have; repeatable")
+	f.StringArrayVar(&labels, "label", nil, "`key=value` that a session must have; repeatable or comma-separated")
 	f.BoolVar(&req.DryRun, "dry-run", false, "only count the matching sessions")
 	f.BoolVar(&wait, "wait", false, "return when the bytes are in no file of any member")
 	return cmd
+}
+
+// parseSelector reads --label values with the parser of "session put", so that the same text means
+// the same labels. A selector that no session can match would look like a successful erasure.
+func parseSelector(values []string) ([]string, error) {
+	var selector []string
+	seen := map[string]bool{}
+	for _, text := range values {
+		var flags pflag.FlagSet
+		labels := flags.StringToString("label", nil, "")
+		if err := flags.Set("label", text); err != nil {
+			return nil, usageError{err}
+		}
+		for _, key := range slices.Sorted(maps.Keys(*labels)) {
+			// The parser keeps only the last value of a key.
+			repeated := strings.Count(","+text, ","+key+"=") > 1
+			if seen[key] || repeated {
+				return nil, usagef("--label names the key %q twice, but a session must have all the labels: run one purge for each value", key)
+			}
+			seen[key], selector = true, append(selector, key+"="+(*labels)[key])
+		}
+	}
+	if len(selector) == 0 {
+		return nil, usagef("session purge needs --label")
+	}
+	return selector, nil
 }
 
 func (s *sessionNoun) purge(cmd *cobra.Command, req *pb.PurgeSessionsRequest, wait bool) error {
