@@ -110,7 +110,7 @@ func (s Server) ReadBackup(req *pb.ReadBackupRequest, stream pb.BackupService_Re
 	defer func() { _ = body.Close() }() // only read from
 	for chunk := make([]byte, chunkBytes); ; {
 		n, err := body.Read(chunk)
-		if sendErr := stream.Send(&pb.ReadBackupResponse{Chunk: chunk[:n]}); sendErr != nil || err == io.EOF { //nolint:errorlint // a wrapped io.EOF is a broken connection
+		if sendErr := stream.Send(&pb.ReadBackupResponse{Chunk: chunk[:n]}); sendErr != nil || err == io.EOF { // a wrapped io.EOF is a broken connection
 			return sendErr
 		}
 		if err != nil {

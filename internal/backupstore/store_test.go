@@ -61,8 +61,8 @@ func TestNewest_SkipsCorruptBackupsButNotAWrongKey(t *testing.T) {
 	if _, err := writer.Newest(ctx, "", nil, nil); !errors.Is(err, ErrNoBackup) {
 		t.Fatalf("empty store: %v", err)
 	}
-	want := archiveOf("c", 2, 100) // from a leader whose clock is behind
-	must(put(ctx, writer, archiveOf("c", 1, 200)))
+	want := archiveOf("c", 2, 100)                                            // from a leader whose clock is behind
+	must(put(ctx, must(Open(Config{Location: dir})), archiveOf("c", 1, 200))) // readable without a key
 	good := must(put(ctx, writer, want))
 	flip(filepath.Join(dir, must(put(ctx, writer, archiveOf("c", 3, 300))).Name), 200<<10)
 	flip(filepath.Join(dir, must(put(ctx, writer, archiveOf("c", 4, 400))).Name), 40) // in the wrapped key
