@@ -14,7 +14,7 @@ RELEASE := 59b1506
 SEED ?=
 ROUNDS ?= 50
 
-.PHONY: help build test exhaustive govulncheck race process test-serving test-ollama test-llamacpp test-traffic lint fmt proto verify breaking compat golden docs tidy soak soak-steady chaos chaos-mutants demo fuzz tools flaky bench bench-failover bench-first-token bench-fallback bench-saturation bench-gate bench-compare
+.PHONY: site-drill help build test exhaustive govulncheck race process test-serving test-ollama test-llamacpp test-traffic lint fmt proto verify breaking compat golden docs tidy soak soak-steady chaos chaos-mutants demo fuzz tools flaky bench bench-failover bench-first-token bench-fallback bench-saturation bench-gate bench-compare
 
 help: ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -156,6 +156,10 @@ bench-saturation: ## do primaries keep their leases for an hour while processor 
 
 bench-gate: ## what the gate costs, beside HAProxy and nginx; ARGS="-work small -clients 1 -repetitions 9"
 	@cd bench && go build -o ../bin/bench . && ../bin/bench gate $(ARGS)
+
+site-drill: ## as root: measure a second site 50 ms away, lose the main site, recover and move back; ARGS
+	go build -tags chaos -o bin/drill/ ./cmd/hanode ./cmd/hactl ./testcluster/chaos ./testcluster/sitedrill
+	bin/drill/sitedrill -bin bin/drill $(ARGS)
 
 bench-compare: ## this tree's nodes beside those of REF, by benchstat; REPETITIONS, ARGS="-clients 64 -work put"
 	@REF='$(REF)' REPETITIONS='$(REPETITIONS)' ARGS='$(ARGS)' scripts/bench-compare.sh
