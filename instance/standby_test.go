@@ -62,6 +62,7 @@ func (s sleeper) Sleep(ctx context.Context) error {
 
 // watchSleeper opens a sleeper in standby mode sleep. last returns its newest status.
 func watchSleeper(t *testing.T, s sleeper) (in instance.Instance, last func() instance.Status) {
+	t.Helper()
 	in, err := instance.Open(instance.Config{Kind: "fake", Target: "fake:1", Server: s, Standby: instance.StandbySleep})
 	if err != nil {
 		t.Fatal(err)

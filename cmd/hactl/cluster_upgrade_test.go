@@ -30,6 +30,7 @@ func (f *fakeLevels) UpgradeCluster(_ context.Context, req *pb.UpgradeClusterReq
 }
 
 func (f *fakeLevels) serve(t *testing.T) string {
+	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -55,7 +55,7 @@ type State interface {
 	SubscribeGroups(after uint64) (Feed, error)
 }
 
-// The state machine's types that State uses.
+// These are the state machine's types that State uses.
 type (
 	Event        = fsm.Event
 	SessionQuery = fsm.SessionQuery

@@ -53,7 +53,7 @@ func appendFields(pairs []string, m protoreflect.Message) []string {
 }
 
 func appendValue(pairs []string, f protoreflect.FieldDescriptor, v protoreflect.Value) []string {
-	text := ""
+	var text string
 	switch f.Kind() {
 	case protoreflect.MessageKind:
 		return appendFields(pairs, v.Message())

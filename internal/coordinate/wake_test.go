@@ -73,6 +73,7 @@ func (s *suspendable) expect(t *testing.T, when string, suspends, wakes int) {
 
 // standbyCluster starts nodes a, b, ... in the given modes, without a leader. Cold servers begin stopped.
 func standbyCluster(t *testing.T, modes ...instance.Standby) (*cluster, []*suspendable) {
+	t.Helper()
 	cl := newCluster(t)
 	var servers []*suspendable
 	for i, mode := range modes {
