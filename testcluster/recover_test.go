@@ -115,6 +115,9 @@ func TestRecover_TwoOfThree(t *testing.T) {
 		t.Errorf("plan: %v", plan)
 	}
 	_, epoch := c.WaitPrimary(unseen + recovery.Leap/2)
+	if before := transition(t, survivor, epoch).GetEpochBefore(); before >= unseen {
+		t.Errorf("the history says that epoch %d came before, which the survivor never saw granted", before)
+	}
 	awaitSession(t, "kept", survivor)
 	if revision, err := write("after", epoch); err != nil || revision < unseenRevision+recovery.Leap/2 {
 		t.Errorf("the running client wrote revision %d after %d: %v", revision, unseenRevision, err)
