@@ -55,6 +55,11 @@ func (r *rebase) run() error {
 	if err := r.groups(); err != nil {
 		return err
 	}
+	return r.finish()
+}
+
+// finish drops the blocks of an unfinished flush, and writes the meta record.
+func (r *rebase) finish() error {
 	err := removeFrom(r.tx.Bucket(bucketNames[state.TableSessions]), r.meta.nextBlock)
 	if err != nil {
 		return err

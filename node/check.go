@@ -20,7 +20,7 @@ func (c Config) Check() error {
 		return err
 	}
 	_, err := c.backupPlan()
-	errs := append(c.portClashes(), err)
+	errs := append(c.portClashes(), err, c.checkRestore())
 	if c.Snapshot.Interval < minSnapshotInterval {
 		errs = append(errs, fmt.Errorf("snapshot interval is %v: use at least %v", c.Snapshot.Interval, minSnapshotInterval))
 	}

@@ -51,6 +51,8 @@ type Config struct {
 	BootstrapExpect int
 	// Join are gRPC addresses of other nodes.
 	Join []string
+	// Restore makes a new cluster begin from a backup.
+	Restore RestoreConfig
 	// Replica joins without a vote.
 	Replica bool
 	// DeadVoterTimeout, while this node leads, removes a voter that has been silent for so long, if

@@ -59,7 +59,8 @@ func (n *Node) openGate() error {
 		return nil
 	}
 	cfg := gate.Config{Settings: n.cfg.Gate.Settings, Node: n.cfg.NodeID, Cluster: groupsSeen{n}, Logger: n.log, Candidates: groupsSeen{n}.candidates}
-	cfg.Quorum = func() bool { _, leader := n.Leader(); return leader != "" }
+	// Waiting for a restore is not a loss of quorum: the local instance may have the wrong model.
+	cfg.Quorum = func() bool { _, leader := n.Leader(); return leader != "" || n.discovery.CheckRestored() != nil }
 	for _, in := range n.cfg.Instances {
 		n.log.Info("fencing mode", "group", in.Group, "fence", in.Attach.Fence)
 		secure, err := in.Attach.TLS()

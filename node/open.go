@@ -51,6 +51,7 @@ func (n *Node) openRaft() (err error) {
 		NodeID: c.NodeID, Listen: c.Listen, Advertise: n.advertise, Version: c.Version, Profile: c.Profile.Name, Dir: n.dir, Generation: n.generation,
 		BootstrapExpect: c.BootstrapExpect, Join: c.Join, Replica: c.Replica, Dial: c.dialOptions(), AllowPlaintext: c.AllowPlaintext,
 		Ready: n.Ready, Answers: func(id raft.ServerID) bool { return n.members.Answers(id) },
+		Restore:         n.restoreFunc(),
 		RoleCertificate: auth.HasNodeRole(c.nodeCertificate()),
 		MemberHello:     n.helloToMember, OnHello: n.learnGate, OnForget: n.gates.forget, Clock: c.Clock, Logger: n.log,
 	})
@@ -106,8 +107,8 @@ func (n *Node) openServices() error {
 	n.grpcServer = rpc.NewServer(rpc.Config{
 		NodeID: n.cfg.NodeID, Credentials: n.cfg.ServerTLS, Options: transport.ServerOptions(), API: n.services, Logger: n.log,
 		CheckSuspended: n.discovery.CheckSuspended, CheckAdmitted: n.discovery.CheckAdmitted, CheckPeer: n.transport.CheckIncoming,
-		CheckGeneration: n.generation.CheckIncoming,
-		Policy:          n.machine, Raft: n.raft, Certificate: n.cfg.nodeCertificate, Audit: n.recordCall,
+		CheckGeneration: n.generation.CheckIncoming, CheckRestored: n.discovery.CheckRestored,
+		Policy: n.machine, Raft: n.raft, Certificate: n.cfg.nodeCertificate, Audit: n.recordCall,
 	})
 	n.transport.Register(n.grpcServer)
 	n.services.Register(n.grpcServer)

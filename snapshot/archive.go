@@ -188,12 +188,12 @@ func Inspect(r io.Reader) (Info, error) {
 // higher. It is three years of 10,000 entries a second, and what a JSON number holds has
 // room for 9,000 of them.
 //
-// The time since the backup is added at that rate: a backup may be restored a second time,
+// The time since the backup is added at entriesPerMilli: a backup may be restored a second time,
 // when the cluster that it was restored to is lost, too.
 const Leap = 1_000_000_000_000
 
-// entriesPerMilli is more than any cluster writes for long.
-const entriesPerMilli = 10
+// entriesPerMilli is more log entries, and more revisions, than any cluster writes for long.
+const entriesPerMilli = 1000
 
 // RestoreMeta is what raft.Restore has to be given with an archive: raft copies
 // exactly the bytes of its reader into the snapshot store, refuses them if their

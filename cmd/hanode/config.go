@@ -38,6 +38,7 @@ type options struct {
 	Gate            gateOptions       `yaml:"gate"`
 	BootstrapExpect int               `yaml:"bootstrap_expect"`
 	Join            []string          `yaml:"join" input:"list"`
+	Restore         restoreOptions    `yaml:"restore"`
 	Replica         bool              `yaml:"replica"`
 	Profile         string            `yaml:"profile"`
 	AllowPlaintext  bool              `yaml:"allow_plaintext"`
@@ -138,6 +139,7 @@ func bindFlags(fs *pflag.FlagSet, o *options, in *instanceOptions) {
 	bindGateFlags(fs, &o.Gate)
 	fs.IntVar(&o.BootstrapExpect, "bootstrap-expect", o.BootstrapExpect, "if there is no cluster yet, bootstrap one when this many nodes have found each other through --join")
 	fs.Var(input.ListValue(&o.Join), "join", "gRPC addresses of other nodes, comma-separated")
+	bindRestoreFlags(fs, &o.Restore)
 	fs.BoolVar(&o.Replica, "replica", o.Replica, "join as a non-voting replica")
 	fs.StringVar(&o.Profile, "profile", o.Profile, "timeout profile: fast, lan or wan; must be the same on every node")
 	fs.BoolVar(&o.AllowPlaintext, "allow-plaintext", o.AllowPlaintext, "allow connections without TLS on addresses other than loopback")

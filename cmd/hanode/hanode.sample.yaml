@@ -160,6 +160,16 @@ backup:
   # age public keys to encrypt backups to.
   recipients: []
 
+# Begin a new cluster from a backup. Use the same settings on every founder. They have no effect on
+# a node that has data or joins an existing cluster.
+restore:
+  # An archive, a directory or s3://BUCKET/PREFIX. Empty: a new cluster begins empty.
+  from: ""
+  # ID of the cluster whose newest good backup is used. Empty: the one that wrote last.
+  cluster: ""
+  # File with the age private keys for encrypted backups.
+  identity_file: ""
+
 # How s3:// locations are reached. Credentials come from the AWS_* environment variables, the shared
 # credentials file, a web identity token, or the container's or instance's role.
 s3:

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/fsm"
+	"github.com/hastate/hastate/snapshot"
 )
 
 // adviceLost is what helps a node that has lost a part of its data.
@@ -27,6 +29,9 @@ func (d *Dir) checkData() error {
 	}
 	// Raft writes a term before anything else, and it writes it to the log file.
 	term, err := d.Log.GetUint64([]byte("CurrentTerm"))
+	if term == 0 && d.justSeeded() {
+		return nil
+	}
 	if known := err == nil && term > 0; !known && (flushed > 0 || len(kept) > 0) {
 		return fmt.Errorf("%w: data directory %s: the log %s has no term, but the state reaches log entry %d: the log is missing, including this node's votes: %s", hastate.ErrPrecondition, dir, log, flushed, adviceLost)
 	}
@@ -51,4 +56,13 @@ func (d *Dir) checkData() error {
 		return fmt.Errorf("%w: data directory %s: the log %s ends at entry %d, but the state file state.db reaches %d: the log is older than the other files or truncated, and lacks entries that this node acknowledged: %s", hastate.ErrPrecondition, dir, log, last, flushed, adviceLost)
 	}
 	return nil
+}
+
+// justSeeded reports whether the state is a new cluster's first, made from a backup, with nothing
+// after it. The node that installs it has no term until the first election.
+func (d *Dir) justSeeded() bool {
+	applied, term := d.State.Applied()
+	_, configured := d.State.Configuration()
+	last, err := d.Log.LastIndex()
+	return err == nil && last <= applied && applied >= snapshot.Leap && applied == configured && term == fsm.SeedTerm && d.Snapshots.Covers() == applied
 }

@@ -3,6 +3,7 @@
 package discovery
 
 import (
+	"context"
 	"crypto/rand"
 	"encoding/hex"
 	"errors"
@@ -19,7 +20,7 @@ import (
 // bootstrap begins the cluster once exactly the expected nodes see each other.
 // Only the one with the smallest id writes the first configuration: there can be
 // no two first configurations. The others wait for its Raft messages.
-func (d *Discovery) bootstrap(answers map[string]*pb.HelloResponse, trouble string) (string, error) {
+func (d *Discovery) bootstrap(ctx context.Context, answers map[string]*pb.HelloResponse, trouble string) (string, error) {
 	ids := []string{d.cfg.NodeID}
 	for id, a := range answers {
 		if a.GetBootstrapExpect() == 0 {
@@ -37,6 +38,9 @@ func (d *Discovery) bootstrap(answers map[string]*pb.HelloResponse, trouble stri
 	if len(ids) < d.cfg.BootstrapExpect {
 		return fmt.Sprintf("%d of %d expected nodes discovered: %s%s", len(ids), d.cfg.BootstrapExpect, strings.Join(ids, ", "), trouble), nil
 	}
+	if why := d.restoreMismatch(ids, answers); why != "" {
+		return why, nil
+	}
 	for id, a := range answers {
 		for _, other := range ids {
 			if _, knows := a.GetKnown()[other]; !knows && a.GetBootstrapExpect() > 0 {
@@ -53,27 +57,36 @@ func (d *Discovery) bootstrap(answers map[string]*pb.HelloResponse, trouble stri
 		}
 	}
 	if ids[0] != d.cfg.NodeID {
-		return "waiting for node " + ids[0] + " to bootstrap the cluster", nil
+		return waitingFor(answers[ids[0]]), nil
+	}
+	if d.cfg.Restore != nil {
+		return d.beginRestored(ctx, ids, answers)
 	}
 	return "", d.begin(ids)
+}
+
+func newClusterID() string {
+	var raw [8]byte
+	_, _ = rand.Read(raw[:]) // it never fails
+	return hex.EncodeToString(raw[:])
+}
+
+// voters is the first configuration of a cluster.
+func voters(ids []string) (c raft.Configuration) {
+	for _, id := range ids {
+		c.Servers = append(c.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
+	}
+	return c
 }
 
 // begin writes the first configuration. The cluster id is on disk before it.
 func (d *Discovery) begin(ids []string) error {
 	if d.identity.ClusterID() == "" {
-		var raw [8]byte
-		if _, err := rand.Read(raw[:]); err != nil {
-			return fmt.Errorf("generate a cluster id: %w", err)
-		}
-		if err := d.identity.Pin(hex.EncodeToString(raw[:])); err != nil {
+		if err := d.identity.Pin(newClusterID()); err != nil {
 			return err
 		}
 	}
-	var configuration raft.Configuration
-	for _, id := range ids {
-		configuration.Servers = append(configuration.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
-	}
-	if err := d.raft.BootstrapCluster(configuration).Error(); err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
+	if err := d.raft.BootstrapCluster(voters(ids)).Error(); err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
 		return fmt.Errorf("bootstrap the cluster: %w", err)
 	}
 	d.admission.admit()

@@ -33,6 +33,8 @@ type Config struct {
 	BootstrapExpect                             int
 	Join                                        []string
 	Replica, AllowPlaintext                     bool
+	// Restore, if set, makes a new cluster begin from a backup.
+	Restore RestoreFunc
 	// RoleCertificate is whether this node's certificate has the node role.
 	RoleCertificate bool
 	// Dial has the credentials for other nodes; nil means plaintext.
@@ -79,6 +81,8 @@ type Discovery struct {
 	silences silences
 	// conflict is why this node is suspended, nil if it is not.
 	conflict atomic.Pointer[conflict]
+	// peerRestores: a founder without data had --restore-from.
+	peerRestores atomic.Bool
 	// lookupHost resolves a name to its IP addresses.
 	lookupHost func(ctx context.Context, host string) ([]string, error)
 	// full says once that there is no room for another address.

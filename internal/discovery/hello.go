@@ -172,6 +172,7 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 	leaderAddress, leaderID := d.Leader()
 	return &pb.HelloResponse{
 		NodeId: me.GetNodeId(), Address: me.GetAddress(), ClusterId: me.GetClusterId(), BootId: me.GetBootId(),
+		Restores: d.cfg.Restore != nil, JoinProblem: d.JoinProblem(),
 		BootstrapExpect: me.GetBootstrapExpect(), HasState: d.hasState(), LeaderId: leaderID, LeaderAddress: leaderAddress,
 		Version: me.GetVersion(), AppliedIndex: me.GetAppliedIndex(), Known: known, Admission: me.GetAdmission(), Profile: me.GetProfile(),
 		FoundIndex: me.GetFoundIndex(), FeatureLevel: me.GetFeatureLevel(), RoleCertificate: me.GetRoleCertificate(),

@@ -105,7 +105,7 @@ func (d *Discovery) enterOnce(ctx context.Context, round int) (string, error) {
 		if why := d.whyNotBootstrap(); why != "" {
 			return why + trouble, nil
 		}
-		return d.bootstrap(answers, trouble)
+		return d.bootstrap(ctx, answers, trouble)
 	}
 	if len(d.cfg.Join) == 0 {
 		return "", fmt.Errorf("%w: data directory %s is empty and there is no cluster to join: set --join, or --bootstrap-expect to bootstrap a new cluster", hastate.ErrPrecondition, d.cfg.Dir.Path())

@@ -110,7 +110,7 @@ func (d *Discovery) consider(s *survey, r response) (bool, error) {
 	reply := r.hello
 	s.answers[reply.GetNodeId()] = reply
 	d.existing.note(reply.GetNodeId(), reply.GetClusterId(), reply.GetHasState())
-	if !reply.GetHasState() && reply.GetBootstrapExpect() > 0 && d.admission.met(reply.GetNodeId(), d.cfg.BootstrapExpect) {
+	if !reply.GetHasState() && reply.GetBootstrapExpect() > 0 && d.foundsWith(reply) && d.admission.met(reply.GetNodeId(), d.cfg.BootstrapExpect) {
 		if err := d.identity.SetAdmitted(); err != nil {
 			return false, err
 		}

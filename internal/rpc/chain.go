@@ -17,6 +17,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/grpccodec"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // maxReplyTime bounds the part of a caller's time that is set aside for the reply.
@@ -105,6 +106,11 @@ func (s *Server) admit(ctx context.Context, m *Method, caller *Caller) error {
 	}
 	switch m.Audience {
 	case Public:
+		if s.cfg.CheckRestored != nil && m.Name != pb.ClusterService_Status_FullMethodName {
+			if err := s.cfg.CheckRestored(); err != nil {
+				return err
+			}
+		}
 		return s.checkCluster(ctx)
 	case Query, Peer:
 		return s.cfg.CheckPeer(ctx)

@@ -80,6 +80,8 @@ type Config struct {
 	CheckGeneration func(context.Context) error
 	// CheckAdmitted returns a gRPC status until this node may take part in Raft.
 	CheckAdmitted func() error
+	// CheckRestored, which is optional, returns a gRPC status while this node waits for a restored state.
+	CheckRestored func() error
 	// CheckPeer refuses a call that is meant for another node or comes from another cluster.
 	CheckPeer func(context.Context) error
 	// Policy, Raft and Certificate are needed only with Credentials. Certificate returns this node's

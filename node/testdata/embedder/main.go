@@ -49,6 +49,7 @@ func run(dir string) error {
 		Snapshot:  node.SnapshotPolicy{Interval: time.Minute, Threshold: 100, Trailing: 100, LogBytes: 64 << 20},
 		ServerTLS: cert.Mutual(), ClientTLS: cert.Mutual(), AllowPlaintext: false, Certificates: []*node.Certificate{cert},
 		Backup:  node.BackupConfig{To: filepath.Join(dir, "backups"), Every: "1h", Keep: 3, MaxAge: time.Hour, Timeout: time.Minute, Recipients: nil},
+		Restore: node.RestoreConfig{From: "", Cluster: "", IdentityFile: ""},
 		S3:      node.S3Config{Endpoint: "", Region: "", CAFile: ""},
 		Version: "embedded", Logger: slog.New(slog.DiscardHandler),
 		Gate: node.GateConfig{Listen: "127.0.0.1:0", Advertise: "", Certificate: cert, Settings: gate.Settings{Group: "chat", TLS: cert.Serving()}},

@@ -1462,10 +1462,14 @@ type HelloResponse struct {
 	// As in HelloRequest.
 	FeatureLevel    uint32 `protobuf:"varint,15,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
 	RoleCertificate bool   `protobuf:"varint,16,opt,name=role_certificate,json=roleCertificate,proto3" json:"role_certificate,omitempty"`
-	Generation      uint64 `protobuf:"varint,20,opt,name=generation,proto3" json:"generation,omitempty"`
-	Recovered       uint64 `protobuf:"varint,21,opt,name=recovered,proto3" json:"recovered,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// It has --restore-from. The founders of a cluster must agree on that.
+	Restores bool `protobuf:"varint,17,opt,name=restores,proto3" json:"restores,omitempty"`
+	// Why it is in no cluster yet, for people.
+	JoinProblem   string `protobuf:"bytes,18,opt,name=join_problem,json=joinProblem,proto3" json:"join_problem,omitempty"`
+	Generation    uint64 `protobuf:"varint,20,opt,name=generation,proto3" json:"generation,omitempty"`
+	Recovered     uint64 `protobuf:"varint,21,opt,name=recovered,proto3" json:"recovered,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HelloResponse) Reset() {
@@ -1608,6 +1612,20 @@ func (x *HelloResponse) GetRoleCertificate() bool {
 		return x.RoleCertificate
 	}
 	return false
+}
+
+func (x *HelloResponse) GetRestores() bool {
+	if x != nil {
+		return x.Restores
+	}
+	return false
+}
+
+func (x *HelloResponse) GetJoinProblem() string {
+	if x != nil {
+		return x.JoinProblem
+	}
+	return ""
 }
 
 func (x *HelloResponse) GetGeneration() uint64 {
@@ -3045,7 +3063,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x04Gate\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04pass\x18\x02 \x01(\tR\x04pass\x12-\n" +
-	"\x12certificate_sha256\x18\x03 \x01(\fR\x11certificateSha256\"\xa2\x05\n" +
+	"\x12certificate_sha256\x18\x03 \x01(\fR\x11certificateSha256\"\xe1\x05\n" +
 	"\rHelloResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x1d\n" +
@@ -3065,7 +3083,9 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\vfound_index\x18\x0e \x01(\x04R\n" +
 	"foundIndex\x12#\n" +
 	"\rfeature_level\x18\x0f \x01(\rR\ffeatureLevel\x12)\n" +
-	"\x10role_certificate\x18\x10 \x01(\bR\x0froleCertificate\x12\x1e\n" +
+	"\x10role_certificate\x18\x10 \x01(\bR\x0froleCertificate\x12\x1a\n" +
+	"\brestores\x18\x11 \x01(\bR\brestores\x12!\n" +
+	"\fjoin_problem\x18\x12 \x01(\tR\vjoinProblem\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x14 \x01(\x04R\n" +
 	"generation\x12\x1c\n" +
