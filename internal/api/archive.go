@@ -29,10 +29,7 @@ func (x *clusterServer) SaveSnapshot(req *pb.SaveSnapshotRequest, stream pb.Clus
 	if _, err := x.s.read(ctx, req.GetLevel()); err != nil {
 		return err
 	}
-	if err := x.s.cfg.Snapshots.Save(ctx, &pacedWriter{ctx: ctx, to: chunkWriter{stream}}); err != nil {
-		return fmt.Errorf("save snapshot: %w", err)
-	}
-	return nil
+	return x.s.cfg.Snapshots.Save(ctx, &pacedWriter{ctx: ctx, to: chunkWriter{stream}})
 }
 
 // chunkWriter sends what is written in messages.
@@ -111,7 +108,7 @@ func (x *clusterServer) RestoreSnapshot(stream pb.ClusterService_RestoreSnapshot
 		}
 		records, err := x.s.cfg.Snapshots.Restore(ctx, &chunkReader{stream: stream})
 		if err != nil {
-			return fmt.Errorf("restore snapshot: %w", err)
+			return err
 		}
 		return stream.SendAndClose(&pb.RestoreSnapshotResponse{Records: records, EndedRollouts: ended})
 	}

@@ -62,6 +62,8 @@ func TestArchive_Stalls(t *testing.T) {
 			}
 			if err := result(); err == nil || !strings.Contains(err.Error(), "transfer stalled") {
 				t.Errorf("the caller is told %v", err)
+			} else if strings.Contains(err.Error(), name+" snapshot:") {
+				t.Errorf("the error repeats the prefix that hactl adds: %v", err)
 			}
 		})
 	}
