@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/hastate/hastate/internal/feature"
 	"github.com/hastate/hastate/snapshot"
 )
 
@@ -40,6 +41,9 @@ func (a *app) inspectSnapshot(path string) error {
 		t.row("BACKUP", yesNo(h.GetBackup()))
 		t.row("WRITTEN", stamp(h.GetCreatedUnixMs()))
 		t.row("BY", h.GetVersion())
+		if h.GetBackup() {
+			t.row("FEATURE LEVEL", feature.Of(h.GetFeatureLevel()))
+		}
 	})
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/datadir"
+	"github.com/hastate/hastate/internal/feature"
 	"github.com/hastate/hastate/snapshot"
 )
 
@@ -66,7 +67,12 @@ func (a *Archives) Save(_ context.Context, w io.Writer) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, s.Body.Close()) }()
-	_, err = snapshot.WriteArchive(w, snapshot.NewHeader(s, true, time.Now(), a.Version), s.Body)
+	header := snapshot.NewHeader(s, true, time.Now(), a.Version)
+	// The level only rises, so reading it after the stream has begun never understates it.
+	if level := m.FeatureLevel(); level > feature.Level1 {
+		header.FeatureLevel = level
+	}
+	_, err = snapshot.WriteArchive(w, header, s.Body)
 	return err
 }
 

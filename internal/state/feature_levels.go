@@ -26,6 +26,7 @@ var addedAtLevel = [feature.Highest + 1][]string{
 		"AuditEntry.number", "AuditEntry.unix_ms", "AuditEntry.who", "AuditEntry.role", "AuditEntry.from", "AuditEntry.node",
 		"AuditEntry.action", "AuditEntry.target", "AuditEntry.outcome",
 		"Command.erase_deleted",
+		"ArchiveHeader.feature_level",
 		"Command.recover", "Recover.groups", "Recover.epoch", "Recover.revision_leap",
 		"ClusterSettings.feature_level", "ClusterSettings.auth_enforced", "ClusterSettings.revoked", "ClusterSettings.erase_before",
 		"ClusterRecord.settings", "ClusterRecord.audit", "ClusterRecord.last_audit",

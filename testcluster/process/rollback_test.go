@@ -53,6 +53,7 @@ func testRollback(t *testing.T, release string) {
 	level1 := filepath.Join(t.TempDir(), "level1.hasnap")
 	u.newHactl(n1, 0, "bytes", "snapshot", "save", level1)
 	u.oldHactl("snapshot", "inspect", level1)
+	u.newHactl(n1, 0, "FEATURE LEVEL  1", "snapshot", "inspect", level1)
 	u.awaitSnapshots()
 
 	u.replace(old, syscall.SIGKILL, n1) // the old binary replays the log of the new one
@@ -92,6 +93,7 @@ func testFounders(t *testing.T, release string) {
 	fresh.newHactl(fresh.hosts[2], 0, "already at feature level 2", "cluster", "upgrade")
 	level2 := filepath.Join(t.TempDir(), "level2.hasnap")
 	fresh.newHactl(fresh.hosts[0], 0, "bytes", "snapshot", "save", level2)
+	fresh.newHactl(fresh.hosts[0], 0, "FEATURE LEVEL  2", "snapshot", "inspect", level2)
 	kill(t, fresh.hosts[0].node, fresh.hosts[1].node, fresh.hosts[2].node)
 
 	// The same hosts without their data, and one of them on the release.
@@ -104,6 +106,7 @@ func testFounders(t *testing.T, release string) {
 	}
 	u.leader()
 	u.oldHactl("session", "put", "key", "kept")
+	u.oldHactl("snapshot", "inspect", level2)
 	eventually(t, "the write on n3", func() error {
 		if s, err := n3.status(t.Context()); err != nil || s.GetHeader().GetRevision() == 0 {
 			return fmt.Errorf("%v, %w", s, err)

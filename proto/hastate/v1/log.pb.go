@@ -3659,7 +3659,10 @@ type ArchiveHeader struct {
 	// Wall clock at writing, Unix milliseconds.
 	CreatedUnixMs int64 `protobuf:"varint,8,opt,name=created_unix_ms,json=createdUnixMs,proto3" json:"created_unix_ms,omitempty"`
 	// Version of the program that wrote it.
-	Version       string `protobuf:"bytes,9,opt,name=version,proto3" json:"version,omitempty"`
+	Version string `protobuf:"bytes,9,opt,name=version,proto3" json:"version,omitempty"`
+	// Feature level that a cluster needs to restore a backup. Absent at level 1, and in a
+	// transfer between nodes.
+	FeatureLevel  uint32 `protobuf:"varint,10,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3755,6 +3758,13 @@ func (x *ArchiveHeader) GetVersion() string {
 		return x.Version
 	}
 	return ""
+}
+
+func (x *ArchiveHeader) GetFeatureLevel() uint32 {
+	if x != nil {
+		return x.FeatureLevel
+	}
+	return 0
 }
 
 type Expire_SessionItem struct {
@@ -4249,7 +4259,7 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\vused_age_ms\x18\x06 \x01(\x04R\tusedAgeMs\x1aH\n" +
 	"\bAnswered\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12*\n" +
-	"\x06result\x18\x02 \x01(\v2\x12.hastate.v1.ResultR\x06result\"\x87\x02\n" +
+	"\x06result\x18\x02 \x01(\v2\x12.hastate.v1.ResultR\x06result\"\xac\x02\n" +
 	"\rArchiveHeader\x12\x16\n" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x1d\n" +
 	"\n" +
@@ -4261,7 +4271,9 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"stateBytes\x12\x16\n" +
 	"\x06backup\x18\a \x01(\bR\x06backup\x12&\n" +
 	"\x0fcreated_unix_ms\x18\b \x01(\x03R\rcreatedUnixMs\x12\x18\n" +
-	"\aversion\x18\t \x01(\tR\aversion*\xbc\x01\n" +
+	"\aversion\x18\t \x01(\tR\aversion\x12#\n" +
+	"\rfeature_level\x18\n" +
+	" \x01(\rR\ffeatureLevel*\xbc\x01\n" +
 	"\vRolloutStep\x12\x1c\n" +
 	"\x18ROLLOUT_STEP_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11ROLLOUT_STEP_TAKE\x10\x01\x12\x15\n" +
