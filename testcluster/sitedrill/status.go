@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -56,7 +57,9 @@ func worstLag(st *pb.StatusResponse) (lag time.Duration) {
 // replicas that have caught up.
 func (d *drill) awaitHealthy(ctx context.Context, h *rig.Host, wantReplicas int) error {
 	_, err := awaitStatus(ctx, h, false, func(st *pb.StatusResponse) bool {
-		return servesAfter(0)(st) && len(st.GetProblems()) == 0 && len(st.GetInstances()) == voters+replicas &&
+		// Two recovered replicas are too few voters, which is a problem in status until the others are back.
+		broken := slices.ContainsFunc(st.GetProblems(), func(p string) bool { return !strings.Contains(p, "at least 3 voters") })
+		return servesAfter(0)(st) && !broken && len(st.GetInstances()) == voters+replicas &&
 			len(st.GetReplicas()) == wantReplicas && worstLag(st) < time.Second
 	})
 	return err
