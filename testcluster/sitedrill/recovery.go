@@ -72,7 +72,8 @@ func (d *drill) moveBack(ctx context.Context) error {
 		steps = append(steps, []string{"member", "demote", h.NodeID(), "--yes"})
 	}
 	for _, step := range append(steps, []string{"switchover", "--to", d.main[0].NodeID()}) {
-		if err := d.hactl(ctx, d.rig.Hosts(), step...); err != nil {
+		// The leader may learn a second later than another node that a replica has caught up.
+		if err := until(ctx, func() error { return d.hactl(ctx, d.rig.Hosts(), step...) }); err != nil {
 			return err
 		}
 	}
