@@ -29,28 +29,29 @@ const maxConfigBytes = 1 << 20
 // options is the configuration as people write it: defaults, then the file, then
 // the environment, then flags.
 type options struct {
-	NodeID          string            `yaml:"node_id"`
-	DataDir         string            `yaml:"data_dir"`
-	Listen          string            `yaml:"listen"`
-	Advertise       string            `yaml:"advertise"`
-	HTTPListen      string            `yaml:"http_listen"`
-	PProf           bool              `yaml:"pprof"`
-	Gate            gateOptions       `yaml:"gate"`
-	BootstrapExpect int               `yaml:"bootstrap_expect"`
-	Join            []string          `yaml:"join" input:"list"`
-	Restore         restoreOptions    `yaml:"restore"`
-	Replica         bool              `yaml:"replica"`
-	Profile         string            `yaml:"profile"`
-	AllowPlaintext  bool              `yaml:"allow_plaintext"`
-	TLS             tlsOptions        `yaml:"tls"`
-	Backup          backupOptions     `yaml:"backup"`
-	S3              s3Options         `yaml:"s3"`
-	Snapshot        snapshotOptions   `yaml:"snapshot"`
-	LogStore        string            `yaml:"log_store"`
-	Nice            int               `yaml:"nice"`
-	Log             logOptions        `yaml:"log"`
-	Instances       []instanceOptions `yaml:"instances"`
-	Child           childOptions      `yaml:"child"`
+	NodeID           string            `yaml:"node_id"`
+	DataDir          string            `yaml:"data_dir"`
+	Listen           string            `yaml:"listen"`
+	Advertise        string            `yaml:"advertise"`
+	HTTPListen       string            `yaml:"http_listen"`
+	PProf            bool              `yaml:"pprof"`
+	Gate             gateOptions       `yaml:"gate"`
+	BootstrapExpect  int               `yaml:"bootstrap_expect"`
+	Join             []string          `yaml:"join" input:"list"`
+	Restore          restoreOptions    `yaml:"restore"`
+	Replica          bool              `yaml:"replica"`
+	DeadVoterTimeout time.Duration     `yaml:"dead_voter_timeout"`
+	Profile          string            `yaml:"profile"`
+	AllowPlaintext   bool              `yaml:"allow_plaintext"`
+	TLS              tlsOptions        `yaml:"tls"`
+	Backup           backupOptions     `yaml:"backup"`
+	S3               s3Options         `yaml:"s3"`
+	Snapshot         snapshotOptions   `yaml:"snapshot"`
+	LogStore         string            `yaml:"log_store"`
+	Nice             int               `yaml:"nice"`
+	Log              logOptions        `yaml:"log"`
+	Instances        []instanceOptions `yaml:"instances"`
+	Child            childOptions      `yaml:"child"`
 }
 
 type tlsOptions struct {
@@ -141,6 +142,7 @@ func bindFlags(fs *pflag.FlagSet, o *options, in *instanceOptions) {
 	fs.Var(input.ListValue(&o.Join), "join", "gRPC addresses of other nodes, comma-separated")
 	bindRestoreFlags(fs, &o.Restore)
 	fs.BoolVar(&o.Replica, "replica", o.Replica, "join as a non-voting replica")
+	fs.DurationVar(&o.DeadVoterTimeout, "dead-voter-timeout", o.DeadVoterTimeout, "remove a voter that has been down for this long, at least 1m, if a new voter has joined and caught up meanwhile; set it on every voter (0: never)")
 	fs.StringVar(&o.Profile, "profile", o.Profile, "timeout profile: fast, lan or wan; must be the same on every node")
 	fs.BoolVar(&o.AllowPlaintext, "allow-plaintext", o.AllowPlaintext, "allow connections without TLS on addresses other than loopback")
 	fs.StringVar(&o.TLS.Cert, "tls-cert", o.TLS.Cert, "TLS certificate of this node, PEM")

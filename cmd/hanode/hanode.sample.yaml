@@ -130,6 +130,9 @@ bootstrap_expect: 0
 join: []
 # Join as a non-voting replica.
 replica: false
+# Remove a voter that has been down for this long, at least 1m, if a new voter has joined and
+# caught up meanwhile. Set it on every voter. 0: never.
+dead_voter_timeout: 0s
 
 # Timeout profile, the same on every node: fast (lease 580ms), lan (1.18s), wan (4s).
 profile: lan

@@ -191,7 +191,7 @@ func nodeConfig(o options, logTo io.Writer) (node.Config, error) {
 	}
 	cfg := node.Config{
 		NodeID: o.NodeID, DataDir: o.DataDir, Listen: o.Listen, Advertise: o.Advertise, HTTPListen: o.HTTPListen, PProf: o.PProf, Gate: gate,
-		BootstrapExpect: o.BootstrapExpect, Join: o.Join, Replica: o.Replica, Profile: profile, Restore: node.RestoreConfig(o.Restore),
+		BootstrapExpect: o.BootstrapExpect, Join: o.Join, Replica: o.Replica, DeadVoterTimeout: o.DeadVoterTimeout, Profile: profile, Restore: node.RestoreConfig(o.Restore),
 		AllowPlaintext: o.AllowPlaintext,
 		Snapshot:       node.SnapshotPolicy{Interval: o.Snapshot.Interval, Threshold: o.Snapshot.Threshold, Trailing: o.Snapshot.Trailing, LogBytes: o.Snapshot.LogBytes},
 		LogStore:       logstore.Kind(o.LogStore),
