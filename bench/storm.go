@@ -11,6 +11,7 @@ import (
 
 	"github.com/hastate/hastate/bench/loop"
 	"github.com/hastate/hastate/bench/system"
+	"github.com/hastate/hastate/internal/retry"
 )
 
 const (
@@ -73,14 +74,14 @@ func (f *found) storm(ctx context.Context, name string) (err error) {
 	write := func(ctx context.Context, i int) error {
 		return conns[i%len(conns)].Put(ctx, keys[i].IntN(p.keys), value)
 	}
-	if err := pause(ctx, time.Until(end)-p.duration-time.Second); err != nil {
+	if err := retry.Sleep(ctx, time.Until(end)-p.duration-time.Second); err != nil {
 		return err
 	}
 	before, err := loop.Run(ctx, stateClients, p.duration, write)
 	if err != nil {
 		return err
 	}
-	if err := pause(ctx, time.Until(end)); err != nil {
+	if err := retry.Sleep(ctx, time.Until(end)); err != nil {
 		return err
 	}
 	writing, done := context.WithCancel(ctx)
@@ -120,19 +121,9 @@ func expired(ctx context.Context, e system.Expirer) error {
 		if done, err := e.Expired(ctx); done || err != nil {
 			return err
 		}
-		if err := pause(ctx, stormTick); err != nil {
+		if err := retry.Sleep(ctx, stormTick); err != nil {
 			return err
 		}
 	}
 }
 
-func pause(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-}

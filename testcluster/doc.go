@@ -5,4 +5,6 @@
 // hang, refuse or die. A test that uses it cannot finish without proving the
 // invariants: one leader per term, growing epochs, at most one valid lease at
 // any instant, equal states on all nodes, and no goroutine left behind.
+//
+// This package and those below it serve hastate's own tests, and are kept for compatibility only.
 package testcluster

@@ -18,6 +18,7 @@ import (
 
 	"github.com/hastate/hastate/bench/loop"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/retry"
 )
 
 const (
@@ -145,7 +146,7 @@ func (c *cluster) round(ctx context.Context, how fault) (Round, error) {
 		return Round{}, err
 	}
 	// Renewals and heartbeats tick: a kill comes at any time between two.
-	if err := pause(ctx, rand.N(time.Second)); err != nil { //nolint:gosec // not a secret
+	if err := retry.Sleep(ctx, rand.N(time.Second)); err != nil { //nolint:gosec // not a secret
 		return Round{}, err
 	}
 	m := c.measure(ctx, before.Epoch)
@@ -169,14 +170,3 @@ func (c *cluster) round(ctx context.Context, how fault) (Round, error) {
 	return r, nil
 }
 
-// pause waits.
-func pause(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-}

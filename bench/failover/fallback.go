@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/retry"
 )
 
 // arrivalInterval is the time between two new requests on one route.
@@ -67,7 +68,7 @@ func (c *cluster) fallbackRound(ctx context.Context, how fault) (with, without t
 	}
 	entry, epoch := c.survivor(primary), strconv.FormatUint(before.Epoch, 10)
 	// The fault comes at any time between two renewals.
-	if err := pause(ctx, time.Second/2+rand.N(time.Second/2)); err != nil { //nolint:gosec // not a secret
+	if err := retry.Sleep(ctx, time.Second/2+rand.N(time.Second/2)); err != nil { //nolint:gosec // not a secret
 		return 0, 0, err
 	}
 	for _, route := range []string{withPath, withoutPath} {

@@ -19,6 +19,7 @@ import (
 
 	"github.com/hastate/hastate/bench/system"
 	"github.com/hastate/hastate/testcluster/gguf"
+	"github.com/hastate/hastate/internal/retry"
 )
 
 const (
@@ -144,7 +145,7 @@ func (c *cluster) converse(ctx context.Context, name, route string, found *Warmi
 			err = answer.next()
 		}
 	case route == withPath: // on the other route nothing happens meanwhile
-		err = pause(ctx, think)
+		err = retry.Sleep(ctx, think)
 	}
 	_, standbysAfter, errStandbys := c.serverCPU(primary)
 	if err = errors.Join(err, errBefore, errAfter, errStandbys); err != nil {

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate/bench/system"
+	"github.com/hastate/hastate/internal/retry"
 )
 
 // settle is how long a new cluster has until it counts as idle: a node takes ten quiet seconds for that.
@@ -43,7 +44,7 @@ func MeasureIdle(ctx context.Context, o Options, d time.Duration) (idle Idle, er
 	if err != nil {
 		return idle, fmt.Errorf("start the cluster: %w%s", err, c.tails())
 	}
-	if err := pause(ctx, settle); err != nil {
+	if err := retry.Sleep(ctx, settle); err != nil {
 		return idle, err
 	}
 	begun := time.Now()
@@ -51,7 +52,7 @@ func MeasureIdle(ctx context.Context, o Options, d time.Duration) (idle Idle, er
 	if err != nil {
 		return idle, err
 	}
-	if err := pause(ctx, d); err != nil {
+	if err := retry.Sleep(ctx, d); err != nil {
 		return idle, err
 	}
 	after, flushes, err := c.cost(dir)

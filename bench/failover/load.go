@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/retry"
 )
 
 // LoadVerb makes a process of this program one that only takes from others: the processor without an argument, the disk
@@ -105,7 +106,7 @@ func watchMachine(ctx context.Context, each func()) (machine, error) {
 	}
 	var m machine
 	looks := 0.0
-	for pause(ctx, every) == nil {
+	for retry.Sleep(ctx, every) == nil {
 		text, err := os.ReadFile("/proc/loadavg")
 		if err != nil {
 			return m, err

@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/testcluster/chaos/model"
+	"github.com/hastate/hastate/internal/retry"
 )
 
 const (
@@ -102,7 +103,7 @@ func (m *measured) request(ctx context.Context, web *http.Client, address *addre
 			m.mu.Unlock()
 			served = to
 		}
-		_ = pause(moved, untilNext(err, to == served, clock.Boot{}.Now().Sub(since))) // a new primary is asked at once
+		_ = retry.Sleep(moved, untilNext(err, to == served, clock.Boot{}.Now().Sub(since))) // a new primary is asked at once
 	}
 }
 
@@ -220,7 +221,7 @@ func (c *cluster) probe(ctx context.Context, every time.Duration) (stop func()) 
 		all.Go(func() {
 			web := newWeb()
 			defer web.CloseIdleConnections()
-			for pause(ctx, every) == nil {
+			for retry.Sleep(ctx, every) == nil {
 				_, _ = ask(ctx, web, h.web) // its own record says what it did
 			}
 		})

@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate/client"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/internal/retry"
 )
 
 // Timing is how soon a cluster gives up a host.
@@ -75,7 +76,7 @@ func Saturate(ctx context.Context, o Options, timings []Timing, d time.Duration)
 			return found, fmt.Errorf("start the cluster for %v: %w", t, err)
 		}
 	}
-	if err := pause(ctx, startUp); err != nil {
+	if err := retry.Sleep(ctx, startUp); err != nil {
 		return found, err
 	}
 	for _, s := range all {
