@@ -126,4 +126,3 @@ func expired(ctx context.Context, e system.Expirer) error {
 		}
 	}
 }
-

@@ -169,4 +169,3 @@ func (c *cluster) round(ctx context.Context, how fault) (Round, error) {
 	}
 	return r, nil
 }
-

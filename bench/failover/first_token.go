@@ -18,8 +18,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/bench/system"
-	"github.com/hastate/hastate/testcluster/gguf"
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/testcluster/gguf"
 )
 
 const (

@@ -14,8 +14,8 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/testcluster/chaos/model"
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/testcluster/chaos/model"
 )
 
 const (

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/client"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/internal/retry"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // Timing is how soon a cluster gives up a host.
