@@ -169,6 +169,11 @@ var durabilityMutants = []Mutant{
 			File: "fsm/raft.go",
 			Old:  `	return index <= m.applied`,
 			New:  `	return index == 0`,
+		}, {
+			// The snapshot that a node registers at startup normally keeps Raft from replaying these entries.
+			File: "internal/datadir/datadir.go",
+			Old:  `	if err := d.noteState(); err != nil {`,
+			New:  `	if err := error(nil); err != nil {`,
 		}},
 		Guarantee: "G5", Check: Convergence, Faults: "kill-node,restart-node", Limit: 2 * time.Minute,
 		How:      "A node that was restarted has another state hash, and other revisions, than its peers: retried requests are recognised, but new clients, instances and renewals are not requests.",
