@@ -281,13 +281,18 @@ func TestRecover_Interrupted(t *testing.T) {
 		awaitProblem(t, m, "if 'hactl recover' was interrupted, run it again")
 	}
 	for name, interrupt := range map[string]func(t *testing.T, c *Cluster, survivors []string){
-		"one prepared": func(t *testing.T, c *Cluster, _ []string) { prepare(t, c.Members[1]) },
+		"one prepared": func(t *testing.T, c *Cluster, _ []string) {
+			t.Helper()
+			prepare(t, c.Members[1])
+		},
 		"all prepared, and a lost voter returns": func(t *testing.T, c *Cluster, _ []string) {
+			t.Helper()
 			prepare(t, c.Members[0])
 			prepare(t, c.Members[1])
 			c.Members[2].Start()
 		},
 		"after the leap": func(t *testing.T, c *Cluster, survivors []string) {
+			t.Helper()
 			ctx, cancel := context.WithCancel(t.Context())
 			done, conn := make(chan error), dial(t, c.Members[0])
 			go func() {

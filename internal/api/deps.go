@@ -55,11 +55,13 @@ type State interface {
 	SubscribeGroups(after uint64) (Feed, error)
 }
 
-// These are the state machine's types that State uses.
 type (
-	Event        = fsm.Event
+	// Event is one change of the state.
+	Event = fsm.Event
+	// SessionQuery selects a page of sessions.
 	SessionQuery = fsm.SessionQuery
-	SessionPage  = fsm.SessionPage
+	// SessionPage is the result of a SessionQuery.
+	SessionPage = fsm.SessionPage
 )
 
 // Feed delivers whole revisions in order.

@@ -40,7 +40,8 @@ func (m Meter) Replicas(self raft.ServerID, members []*pb.Member, offSite eligib
 		}
 		lag := &pb.ReplicaLag{NodeId: r.GetNodeId(), OffSiteZone: offSite[r.GetNodeId()]}
 		out = append(out, lag)
-		applied, age := r.GetAppliedIndex(), time.Duration(0)
+		applied := r.GetAppliedIndex()
+		var age time.Duration
 		asOf, fresh := m.FreshAsOf()
 		switch logged := m.LoggedBy(applied); {
 		case applied == 0:
