@@ -121,6 +121,14 @@ func (m *Membership) promote(ctx context.Context, p *plan, s raft.Server) error 
 	if err := m.canCommit(p.voters("", s.ID)); err != nil {
 		return err
 	}
+	rec, replaces := p.records[s.ID], m.vacancy(p)
+	if rec != nil && replaces != "" { // first, because the next leader may be the one to commit the promotion
+		marked := agreed(rec)
+		marked.Replaces = replaces
+		if err := m.record(ctx, marked); err != nil {
+			return fmt.Errorf("promote %s: %w", s.ID, err)
+		}
+	}
 	err := m.commit(ctx, func(timeout time.Duration) raft.IndexFuture {
 		return m.cfg.Raft.AddVoter(s.ID, s.Address, p.index, timeout)
 	})
@@ -128,10 +136,9 @@ func (m *Membership) promote(ctx context.Context, p *plan, s raft.Server) error 
 		return fmt.Errorf("promote %s: %w", s.ID, err)
 	}
 	m.cfg.Logger.Info("replica promoted to voter", "peer", s.ID)
-	rec := p.records[s.ID]
 	return m.record(ctx, &pb.Member{
 		NodeId: string(s.ID), Address: cmp.Or(rec.GetAddress(), m.cfg.Address(s.ID)), Role: pb.MemberRole_MEMBER_ROLE_VOTER,
-		Version: cmp.Or(seen.Version, rec.GetVersion()), Replaces: m.vacancy(p),
+		Version: cmp.Or(seen.Version, rec.GetVersion()), Replaces: replaces,
 	})
 }
 

@@ -146,3 +146,19 @@ func TestDeadVoter_Level1(t *testing.T) {
 		t.Errorf("a level-2 field was written: %q", got)
 	}
 }
+
+// With a voter down, the promotion itself can cost the leader its quorum.
+func TestDeadVoter_LeaderChangesDuringThePromotion(t *testing.T) {
+	o := newOutage(t, three, "n3")
+	o.add("n4", raft.Nonvoter)
+	o.records["n4"].PromoteWhenCaughtUp = true
+	o.raftErr = raft.ErrLeadershipLost
+	if err := o.m.pass(t.Context()); err == nil {
+		t.Fatal("the promotion was not interrupted")
+	}
+	o.raftErr, o.term, o.barrier = nil, 5, 5
+	o.AddVoter("n4", "n4", o.index, 0) // the next leader commits the entry
+	o.after(0)
+	o.after(time.Minute)
+	o.wantVoters("n1", "n2", "n4")
+}
