@@ -32,6 +32,7 @@ func (d *Discovery) checkGeneration(g greeting) error {
 		if g.GetGeneration() != own.Current() {
 			return errGeneration
 		}
+		d.foreign.clear("former " + g.GetNodeId()) // it has rejoined
 	}
 	if g.GetRecovered() > g.GetGeneration() {
 		return errGeneration
