@@ -3,6 +3,9 @@
 package node
 
 import (
+	"fmt"
+	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -45,6 +48,9 @@ func (c S3Config) store() backupstore.Config {
 }
 
 func (c Config) backupPlan() (*autobackup.Plan, error) {
+	if to := c.Backup.To; c.S3 != (S3Config{}) && filepath.IsLocal(to) && !strings.HasPrefix(to, "./") && !strings.Contains(to, ":") {
+		return nil, fmt.Errorf("S3 options are set, but --backup-to %q is a local directory: use s3://BUCKET/PREFIX, or an absolute path", to)
+	}
 	return autobackup.NewPlan(autobackup.Settings(c.Backup), c.S3.store(), c.DataDir)
 }
 

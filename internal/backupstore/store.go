@@ -16,6 +16,8 @@ import (
 	"strings"
 
 	"filippo.io/age"
+
+	"github.com/hastate/hastate/internal/input"
 )
 
 var (
@@ -81,6 +83,8 @@ func Open(c Config) (s *Store, err error) {
 		}
 	case strings.Contains(c.Location, "://"), strings.HasPrefix(strings.ToLower(c.Location), "s3:"):
 		return nil, errors.New("the backup location must be a path or s3://BUCKET/PREFIX")
+	case strings.HasPrefix(c.Location, "~/"):
+		return nil, fmt.Errorf("the backup location %q starts with ~, which only a shell expands: give the full path", c.Location)
 	default:
 		s.objects = directory(c.Location)
 	}
@@ -104,6 +108,9 @@ func Open(c Config) (s *Store, err error) {
 	return s, nil
 }
 
+const maxIdentityBytes = 1 << 20
+
+// readIdentities accepts what editors and secret stores do to a key file: byte order marks, UTF-16 and space around lines.
 func readIdentities(path string) ([]age.Identity, error) {
 	if strings.Contains(path, "AGE-SECRET-KEY-") {
 		return nil, errors.New("the backup identity must be the name of a file, not the key itself")
@@ -113,11 +120,27 @@ func readIdentities(path string) ([]age.Identity, error) {
 		return nil, fmt.Errorf("read the backup identity: %w", err)
 	}
 	defer func() { _ = f.Close() }() // only read from
-	identities, err := age.ParseIdentities(f)
-	if err != nil { // it may quote a part of a key
-		return nil, fmt.Errorf("%s is not an age identity file: create one with age-keygen", path)
+	data, err := io.ReadAll(io.LimitReader(f, maxIdentityBytes+1))
+	if err != nil {
+		return nil, fmt.Errorf("read the backup identity: %w", err)
 	}
-	return identities, nil
+	var text strings.Builder
+	for line := range strings.Lines(string(input.Text(data))) {
+		text.WriteString(strings.TrimSpace(line) + "\n")
+	}
+	identities, err := age.ParseIdentities(strings.NewReader(text.String())) // its error may quote a part of a key
+	cause := "it must have the private key (AGE-SECRET-KEY-...) on a line of its own, and otherwise only # comments"
+	switch start := strings.TrimSpace(text.String()); {
+	case len(data) > maxIdentityBytes:
+		cause = "it is larger than 1 MiB"
+	case err == nil:
+		return identities, nil
+	case strings.HasPrefix(start, "age1"):
+		cause = "it has a public key, but decrypting needs the private key (AGE-SECRET-KEY-...)"
+	case strings.HasPrefix(start, "age-encryption.org/"), strings.HasPrefix(start, "-----BEGIN AGE ENCRYPTED FILE"):
+		cause = "it is encrypted: decrypt it with 'age -d' first"
+	}
+	return nil, fmt.Errorf("%s is not an age identity file: %s", path, cause)
 }
 
 // String is the location. It holds no secret.
