@@ -3,11 +3,14 @@
 package main
 
 import (
+	"bufio"
 	"fmt"
 	"io"
+	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/feature"
 	"github.com/hastate/hastate/snapshot"
 )
@@ -47,9 +50,23 @@ func (a *app) inspectSnapshot(path string) error {
 	})
 }
 
+// A scheduled backup starts with one of these.
+const (
+	ageMagic  = "age-encryption.org/"
+	zstdMagic = "\x28\xb5\x2f\xfd"
+)
+
 // checkArchive reads an archive to its end and checks its sums.
 func checkArchive(r io.Reader) (snapshot.Info, error) {
-	info, err := snapshot.Inspect(r)
+	buffered := bufio.NewReader(r)
+	start, _ := buffered.Peek(len(ageMagic)) // Inspect reports a short or unreadable file
+	if s := string(start); s == ageMagic || strings.HasPrefix(s, zstdMagic) {
+		return snapshot.Info{}, adviceError{
+			fmt.Errorf("%w: the file is compressed or encrypted, like a scheduled backup, and not a plain archive", hastate.ErrInvalid),
+			"use hactl backup verify --from FILE, or hactl backup restore --from FILE",
+		}
+	}
+	info, err := snapshot.Inspect(buffered)
 	if err != nil {
 		return info, adviceError{err, "do not use this file: take another archive"}
 	}

@@ -4,6 +4,7 @@ package main
 
 import (
 	"bytes"
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -49,5 +50,14 @@ func TestSnapshotSave_WithoutALeader(t *testing.T) {
 	}
 	if code, _, stderr := runHere(t, strings.NewReader(""), "snapshot", "save", path, "--local", "--endpoints", at); code != exitOK {
 		t.Errorf("exit code %d: %s", code, stderr)
+	}
+}
+
+func TestCheckArchive_PointsToBackupCommands(t *testing.T) {
+	for start, want := range map[string]string{"\x28\xb5\x2f\xfd": "backup restore --from", "age-encryption.org/v1\n": "backup restore --from", "text": "do not use"} {
+		_, err := checkArchive(strings.NewReader(start + strings.Repeat("x", 100)))
+		if got, _ := errors.AsType[adviceError](err); !strings.Contains(got.advice, want) {
+			t.Errorf("a file that starts with %q: %v, with the advice %q", start, err, got.advice)
+		}
 	}
 }
