@@ -107,7 +107,7 @@ func (n *Node) openServices() error {
 	n.grpcServer = rpc.NewServer(rpc.Config{
 		NodeID: n.cfg.NodeID, Credentials: n.cfg.ServerTLS, Options: transport.ServerOptions(), API: n.services, Logger: n.log,
 		CheckSuspended: n.discovery.CheckSuspended, CheckAdmitted: n.discovery.CheckAdmitted, CheckPeer: n.transport.CheckIncoming,
-		CheckGeneration: n.generation.CheckIncoming, CheckRestored: n.discovery.CheckRestored,
+		CheckGeneration: n.generation.CheckIncoming, CheckRestored: n.discovery.CheckRestored, CheckMember: n.discovery.CheckMember,
 		Policy: n.machine, Raft: n.raft, Certificate: n.cfg.nodeCertificate, Audit: n.recordCall,
 	})
 	n.transport.Register(n.grpcServer)

@@ -5,6 +5,8 @@ package discovery
 import (
 	"errors"
 	"fmt"
+
+	"github.com/hastate/hastate"
 )
 
 // removedAdvice is what a node says of itself after a recovery has removed it.
@@ -12,6 +14,14 @@ const removedAdvice = "the cluster was recovered without this node ('hactl recov
 	"to rejoin, stop it, move its data directory aside, and start it with --join and without --bootstrap-expect"
 
 var errGeneration = errors.New("a node that a recovery has separated from this one runs there")
+
+// CheckMember sends a client on to its next endpoint if a recovery has removed this node, which will never have a leader again.
+func (d *Discovery) CheckMember() error {
+	if !d.cfg.Generation.Removed() {
+		return nil
+	}
+	return hastate.ToStatus(fmt.Errorf("node %s: %s: %w", d.cfg.NodeID, removedAdvice, &hastate.NotLeaderError{}))
+}
 
 // checkGeneration returns an error for a node that must not be treated as a peer because of a
 // recovery. It suspends this node if the other knows of a recovery that left this one out.

@@ -111,6 +111,11 @@ func (s *Server) admit(ctx context.Context, m *Method, caller *Caller) error {
 				return err
 			}
 		}
+		if s.cfg.CheckMember != nil && !servedByFormerMembers(m) {
+			if err := s.cfg.CheckMember(); err != nil {
+				return err
+			}
+		}
 		return s.checkCluster(ctx)
 	case Query, Peer:
 		return s.cfg.CheckPeer(ctx)
@@ -119,6 +124,16 @@ func (s *Server) admit(ctx context.Context, m *Method, caller *Caller) error {
 	case Standard:
 	}
 	return nil
+}
+
+// servedByFormerMembers reports whether a method explains a removed node's condition or rescues its data.
+func servedByFormerMembers(m *Method) bool {
+	switch m.Name {
+	case pb.ClusterService_Status_FullMethodName, pb.ClusterService_SaveSnapshot_FullMethodName,
+		pb.RecoveryService_PlanRecovery_FullMethodName, pb.RecoveryService_Recover_FullMethodName:
+		return true
+	}
+	return false
 }
 
 func remoteAddress(ctx context.Context) string {

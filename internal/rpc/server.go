@@ -82,6 +82,8 @@ type Config struct {
 	CheckAdmitted func() error
 	// CheckRestored, which is optional, returns a gRPC status while this node waits for a restored state.
 	CheckRestored func() error
+	// CheckMember, which is optional, returns a gRPC status once a recovery has removed this node.
+	CheckMember func() error
 	// CheckPeer refuses a call that is meant for another node or comes from another cluster.
 	CheckPeer func(context.Context) error
 	// Policy, Raft and Certificate are needed only with Credentials. Certificate returns this node's

@@ -6,6 +6,7 @@ package process
 
 import (
 	"fmt"
+	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -54,4 +55,12 @@ func TestHactlRecover(t *testing.T) {
 		return nil
 	})
 	h.fails(1, []string{"a quorum is reachable"}, "recover", "--yes")
+
+	// The former member serves no stale state and passes clients on, but its data can be saved.
+	former := hactl{t, []string{"--endpoints", lost[0].grpc}}
+	if r := former.run("session", "get", "kept", "--group", "default", "--local", "--timeout", "2s"); r.code != 3 {
+		t.Errorf("a stale read from the former member: %v", r)
+	}
+	hactl{t, []string{"--endpoints", lost[0].grpc + "," + survivor.grpc}}.ok("session", "put", "later", "value")
+	former.ok("snapshot", "save", "--local", filepath.Join(t.TempDir(), "former.snap"))
 }
