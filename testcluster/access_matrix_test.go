@@ -25,6 +25,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/dynamicpb"
 
+	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/auth"
 	"github.com/hastate/hastate/internal/rpc"
 	"github.com/hastate/hastate/internal/wait"
@@ -263,7 +264,9 @@ func (c *secureCluster) checkAccess(k accessCase, methods map[string]protoreflec
 		var err error
 		wait.Until(c.t, Patience, func() error { // an election or a closed connection decides nothing
 			err = callOnce(ctx, conn, method, harmlessRequest(method, k.enforced))
-			if code := status.Code(err); k.who != "other-ca" && (code == codes.Unavailable || code == codes.Aborted) {
+			// For backups, a follower redirects a caller that it has authorized.
+			redirected := strings.Contains(name, "BackupService") && errors.Is(hastate.FromStatus(err), hastate.ErrNotLeader)
+			if code := status.Code(err); k.who != "other-ca" && !redirected && (code == codes.Unavailable || code == codes.Aborted) {
 				return fmt.Errorf("%s: %w", name, err)
 			}
 			return nil
