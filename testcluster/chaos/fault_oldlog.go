@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/hastate/hastate/internal/logstore"
 	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
@@ -114,9 +116,21 @@ func putLogs(taken takenLogs) error {
 		if err == nil {
 			err = copyLog(log, path)
 		}
+		if err == nil {
+			err = syncFileSystem(h.DataDir())
+		}
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
+}
+
+// syncFileSystem keeps a later power cut from emptying copied files, which no node has synced.
+func syncFileSystem(dir string) error {
+	f, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(unix.Syncfs(int(f.Fd())), f.Close())
 }
 
 func dropLogs(taken ...takenLogs) {
