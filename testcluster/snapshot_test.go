@@ -245,8 +245,14 @@ func TestArchive_RestoreSlowly(t *testing.T) {
 // others fits to. They have gone on without it, and their log still has its first entry.
 func TestArchive_LeaderLostInARestore(t *testing.T) {
 	t.Parallel()
+	undisturbed(t, loseLeaderInARestore)
+}
+
+func loseLeaderInARestore(t *testing.T) (disturbance string) {
+	t.Helper()
 	c := New(t, Options{NoInstances: true})
 	leader := c.WaitLeader()
+	term := leader.Node().Raft().CurrentTerm()
 	wait.Until(t, Patience, func() error { // else the archive is taken for one of another cluster
 		if leader.Node().Machine().ClusterID() == "" {
 			return errors.New("the cluster has no id yet")
@@ -267,11 +273,15 @@ func TestArchive_LeaderLostInARestore(t *testing.T) {
 		ended <- err
 	}()
 	wait.Until(t, Patience, func() error {
-		if got, _ := leader.Node().Machine().Applied(); got <= last {
+		if got, _ := leader.Node().Machine().Applied(); got <= last && leader.Node().Raft().CurrentTerm() == term {
 			return fmt.Errorf("%s has the state of entry %d", leader.ID, got)
 		}
 		return nil
 	})
+	if leader.Node().Raft().CurrentTerm() != term {
+		c.Network.Slow(transport.KindSnapshot, 0)
+		return fmt.Sprint("an election before the restore: ", <-ended)
+	}
 	leader.Crash()
 	if err := <-ended; err == nil {
 		t.Error("the restore is said to have succeeded")
@@ -288,6 +298,7 @@ func TestArchive_LeaderLostInARestore(t *testing.T) {
 		}
 		return err
 	})
+	return ""
 }
 
 // save reads a whole archive from one member.

@@ -125,7 +125,8 @@ func TestStandby_CannotBeFenced(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) { attachDefault(t, cfg, tc.kind, tc.fence, tc.gate) }})
+			// After one expired lease, no instance could serve again.
+			c := New(t, Options{Profile: steady(), NoInstances: true, Configure: func(cfg *node.Config) { attachDefault(t, cfg, tc.kind, tc.fence, tc.gate) }})
 			wantIneligible(t, c, "cannot be fenced: use --gate-listen")
 		})
 	}

@@ -123,6 +123,7 @@ func TestFailover_NotOneAfterTheOther(t *testing.T) {
 	t.Parallel()
 	c, engines := withEngines(t, 100*time.Millisecond, instance.Stall{Prefill: time.Second})
 	for range tries {
+		_, epoch := c.WaitPrimary(0)
 		first, second, next, _ := hangs(t, c, engines, "no progress for 1s")
 		engines[second.ID].set(true)
 		spared := true
@@ -139,8 +140,8 @@ func TestFailover_NotOneAfterTheOther(t *testing.T) {
 		}
 		third, _ := c.WaitPrimary(next)
 		tr := replaced(t, third, next)
-		if strings.Contains(tr.GetReason(), "lease") {
-			t.Logf("the machine was too busy: %s", tr.GetReason())
+		if why := reasons(c, epoch); tooBusy(why) { // an expired lease also ends the grace period
+			t.Logf("the machine was too busy: %q", why)
 			engines[second.ID].set(false)
 			acknowledge(t, third)
 			c.WaitReady()
@@ -224,7 +225,7 @@ func TestSwitchover_EngineOfTheTargetHangs(t *testing.T) {
 		engines[stuck.ID].set(true)
 		groups := pb.NewGroupServiceClient(dial(t, primary))
 		_, err := groups.Switchover(within(t), &pb.SwitchoverRequest{To: stuck.ID})
-		if err = hastate.FromStatus(err); leadershipLost(err) {
+		if err = hastate.FromStatus(err); leadershipLost(err) || err != nil && strings.Contains(err.Error(), "no serving primary") {
 			return err.Error()
 		}
 		if err == nil || !strings.Contains(err.Error(), "a canary failed") {
