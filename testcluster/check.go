@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/state"
 	"github.com/hastate/hastate/internal/wait"
 	"github.com/hastate/hastate/node"
 )
@@ -89,7 +90,10 @@ func (m *monitor) look() {
 				m.violate("%s: epoch went back from %d to %d", member.ID, before, g.GetEpoch())
 			}
 			m.epochs[member.ID] = g.GetEpoch()
-			m.newest = max(m.newest, g.GetEpoch())
+			// A recovery raises the epoch without a grant, and only then waits out the leases.
+			if g.GetHolder() != "" || g.GetReleaseReason() != state.RecoveredReason {
+				m.newest = max(m.newest, g.GetEpoch())
+			}
 		}
 	}
 	m.lookAtLeases()

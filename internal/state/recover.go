@@ -8,7 +8,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-const recoveredReason = "recovered from quorum loss"
+// RecoveredReason is the release reason of a group that a recovery has vacated.
+const RecoveredReason = "recovered from quorum loss"
 
 // recover leaps the revision and vacates the groups under a new epoch. Its proposer waits out the
 // leases and advances the log index to that epoch before any leader can grant.
@@ -22,10 +23,10 @@ func (s *State) recover(e Env, c *pb.Recover) *pb.Result {
 		if g == nil {
 			continue
 		}
-		s.storeTransition(s.endPending(e, g, outcomeFailed, recoveredReason))
+		s.storeTransition(s.endPending(e, g, outcomeFailed, RecoveredReason))
 		n := clone(g)
 		n.Phase, n.Holder, n.LastHolder, n.Revoked, n.Nomination = vacant, "", lastHolder(g), false, 0
-		n.ReleaseReason, n.ReleasedUnixMs, n.ReleaseDetectMs = recoveredReason, e.Wall, 0
+		n.ReleaseReason, n.ReleasedUnixMs, n.ReleaseDetectMs = RecoveredReason, e.Wall, 0
 		n.Epoch, n.Revision = max(g.GetEpoch(), c.GetEpoch()), s.Revision
 		s.put(TableGroups, name, n)
 	}
