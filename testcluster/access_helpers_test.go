@@ -102,7 +102,7 @@ func (ca testCA) secure(cfg *node.Config) {
 	cfg.ServerTLS, cfg.ClientTLS, cfg.Certificates = cert.Mutual(), cert.Mutual(), []*node.Certificate{cert}
 }
 
-// dialOption presents cert, whoever has signed it.
+// dialOption presents cert, regardless of its issuer.
 func (ca testCA) dialOption(cert tls.Certificate) grpc.DialOption {
 	roots := x509.NewCertPool()
 	roots.AddCert(ca.load(pki.CAName).Leaf)

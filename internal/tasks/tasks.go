@@ -65,7 +65,7 @@ type task struct {
 func New(log *slog.Logger) *List { return &List{log: log} }
 
 // Add registers a task. It must precede all other methods. run must return when its context ends.
-// Returning nil earlier means that it is done: for good, or for this term if it is a leader task.
+// Returning nil earlier means that it is done: permanently, or for this term if it is a leader task.
 func (l *List) Add(class Class, name string, run func(context.Context) error) {
 	l.tasks = append(l.tasks, &task{Class: class, name: name, run: run, running: make(chan struct{}, 1)})
 }
