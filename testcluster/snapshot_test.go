@@ -34,7 +34,7 @@ func eager(c *node.Config) {
 }
 
 // writeUntilCompacted writes at the leader, one entry after the other, until its
-// newest snapshot is at an index.
+// log begins after an index. A snapshot alone does not mean that: compaction follows it, and waits for peers that catch up.
 func writeUntilCompacted(t *testing.T, leader *Member, index uint64) {
 	t.Helper()
 	conn := dial(t, leader)
@@ -49,10 +49,11 @@ func writeUntilCompacted(t *testing.T, leader *Member, index uint64) {
 		if err != nil {
 			return err
 		}
-		if snapshot < index {
-			return fmt.Errorf("the newest snapshot is at %d, want %d", snapshot, index)
+		first, err := leader.Node().FirstLogIndex()
+		if err == nil && (snapshot < index || first <= index) {
+			return fmt.Errorf("the newest snapshot is at %d and the log begins at %d, want both after %d", snapshot, first, index)
 		}
-		return nil
+		return err
 	})
 }
 
@@ -122,6 +123,8 @@ func TestSnapshot_FarBehindAndDivergent(t *testing.T) {
 			old.Crash()
 		}
 		writeUntilCompacted(t, next, common+60)
+		// The test network delivers on Heal what it has held, which may be an append of all entries so far.
+		writeUntilCompacted(t, next, next.Node().Raft().LastIndex()+1)
 		if restart {
 			old.Start()
 		}

@@ -41,8 +41,8 @@ type peer struct {
 	clients [connCount]pb.RaftServiceClient
 	ctx     context.Context // done when the peer is disconnected
 	cancel  context.CancelCauseFunc
-	// catchingUp: see Transport.CatchingUp.
-	catchingUp atomic.Bool
+	// catchingUp is the term in which the peer is catching up (see Transport.CatchingUp), or 0.
+	catchingUp atomic.Uint64
 	// pipeline is the newest, nil if it has ended.
 	pipeline atomic.Pointer[pipeline]
 
@@ -165,6 +165,7 @@ func (p *peer) answered() {
 
 // failed notes that a call has found no peer.
 func (p *peer) failed(err error) {
+	p.catchingUp.Store(0)
 	p.mu.Lock()
 	was := p.unreachable
 	p.unreachable = true

@@ -32,7 +32,7 @@ func (t *Transport) AppendEntriesPipeline(id raft.ServerID, _ raft.ServerAddress
 	if err != nil {
 		return nil, err
 	}
-	p.catchingUp.Store(false) // Raft opens a pipeline to a peer that has all but the newest
+	p.catchingUp.Store(0) // Raft opens a pipeline to a peer that has all but the newest
 	ctx, end := t.watch.lead(p.ctx, t.watch.term())
 	ctx, poison := context.WithCancelCause(ctx)
 	stream, err := p.clients[appendConn].AppendPipeline(ctx)

@@ -43,10 +43,10 @@ func (t *Transport) InstallSnapshot(id raft.ServerID, _ raft.ServerAddress, args
 		return err
 	}
 	// On success it stays set until the peer has what came after the snapshot.
-	p.catchingUp.Store(true)
+	p.catchingUp.Store(args.Term)
 	r, err := s.run(stream, data)
 	if err != nil {
-		p.catchingUp.Store(false)
+		p.catchingUp.Store(0)
 	}
 	if err == nil {
 		err = p.checkSender(r)
@@ -61,12 +61,13 @@ func (t *Transport) InstallSnapshot(id raft.ServerID, _ raft.ServerAddress, args
 }
 
 // CatchingUp reports whether a peer is sent a snapshot, or has one and not yet the log that
-// goes on after it.
+// goes on after it. That ends with the term, and when the peer is unreachable.
 func (t *Transport) CatchingUp() bool {
+	term := t.watch.term()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, p := range t.peers {
-		if p.catchingUp.Load() {
+		if in := p.catchingUp.Load(); in != 0 && in >= term {
 			return true
 		}
 	}

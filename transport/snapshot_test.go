@@ -99,6 +99,32 @@ func TestInstallSnapshot(t *testing.T) {
 	}
 }
 
+// The leader keeps its log while a peer catches up. A peer that is lost, or that an earlier term left, must not keep it from being compacted.
+func TestCatchingUpEnds(t *testing.T) {
+	for name, end := range map[string]func(*fakeRaft, *peer){
+		"with the term":                func(r *fakeRaft, _ *peer) { r.set(raft.Leader, 7) },
+		"when the peer is unreachable": func(_ *fakeRaft, p *peer) { p.failed(errNoPeer) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := newMesh()
+			a, b := m.add(t, "n1", nil), m.add(t, "n2", nil)
+			answer(t, b, afterHeartbeat(install(new(bytes.Buffer))))
+			leader := &fakeRaft{state: raft.Leader, term: 5}
+			leader.bind(a)
+			if err := a.InstallSnapshot("n2", "n2", snapshotOf(1), new(raft.InstallSnapshotResponse), strings.NewReader("x")); err != nil {
+				t.Fatal(err)
+			}
+			p, err := a.peer("n2")
+			if err != nil || !a.CatchingUp() {
+				t.Fatalf("after a snapshot, the peer is not catching up: %v", err)
+			}
+			if end(leader, p); a.CatchingUp() {
+				t.Error("the peer is still catching up")
+			}
+		})
+	}
+}
+
 func TestSnapshotReaderGivesDataAndEnd(t *testing.T) {
 	parts := make(chan snapshotPart, 3)
 	parts <- snapshotPart{msg: chunk("ab")}
