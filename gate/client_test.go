@@ -83,7 +83,11 @@ func TestSlow(t *testing.T) {
 			for range 3 {
 				_, _ = io.WriteString(w, "x")
 				_ = http.NewResponseController(w).Flush()
-				time.Sleep(200 * time.Millisecond) //nolint:forbidigo // a slow server on a real socket
+				select {
+				case <-r.Context().Done():
+					return // the gate has given up, and the client sees a short response
+				case <-time.After(200 * time.Millisecond):
+				}
 			}
 		case "/endless":
 			for {

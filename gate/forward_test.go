@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/hastate/hastate/internal/wait"
 )
 
 // A client that has left gets no answer, and its request is not made again.
@@ -326,10 +328,7 @@ func TestSwitchover_HalfBody(t *testing.T) {
 		return nil
 	})
 	n1.hold(0, false)
-	time.Sleep(50 * time.Millisecond) //nolint:forbidigo // a request that must not be sent gives no signal; a longer pause cannot fail the test
-	if err := n1.rests(); err != nil {
-		t.Error(err)
-	}
+	wait.Holds(t, 50*time.Millisecond, n1.rests)
 	n1.gate.Cut("default")
 	w.serve(n2, 8)
 	v.send("56789")

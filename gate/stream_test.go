@@ -23,6 +23,8 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/reflection"
 	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
+
+	"github.com/hastate/hastate/internal/wait"
 )
 
 // Each event arrives before the next one is made, and each line of the request before the next
@@ -228,10 +230,12 @@ func TestGRPC_ClientTakesNothing(t *testing.T) {
 		})
 		for last := int64(-1); last != sent.Load(); { // a busy machine may stop too soon, which does no harm
 			last = sent.Load()
-			time.Sleep(50 * time.Millisecond) //nolint:forbidigo // full kernel buffers give no signal
-		}
-		if sent.Load() >= answer {
-			t.Errorf("the gate has taken %d bytes", answer)
+			wait.Holds(t, 50*time.Millisecond, func() error {
+				if sent.Load() >= answer {
+					return fmt.Errorf("the gate has taken %d bytes", answer)
+				}
+				return nil
+			})
 		}
 	})
 }
@@ -269,10 +273,12 @@ func TestGRPC_ServerReadsNothing(t *testing.T) {
 		}
 		defer busy.Body.Close()
 		var taken atomic.Int64
+		var ended atomic.Bool
 		var sending sync.WaitGroup
 		defer sending.Wait()
 		defer sent.Close()
 		sending.Go(func() {
+			defer ended.Store(true)
 			for {
 				n, err := sender.Write(make([]byte, 16<<10))
 				if taken.Add(int64(n)); err != nil {
@@ -282,7 +288,12 @@ func TestGRPC_ServerReadsNothing(t *testing.T) {
 		})
 		for last := int64(-1); last != taken.Load() || last < nearWindow; { // until nobody takes any more; a busy machine may stop too soon
 			last = taken.Load()
-			time.Sleep(50 * time.Millisecond) //nolint:forbidigo // full kernel buffers give no signal
+			wait.Holds(t, 50*time.Millisecond, func() error {
+				if ended.Load() {
+					return errors.New("the busy call has ended")
+				}
+				return nil
+			})
 		}
 		res, err := call("/", strings.NewReader("12345"))
 		if err != nil {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"testing"
 	"time"
 
@@ -122,9 +123,16 @@ func waitHeld(t *testing.T, held ...*transport.Held) {
 
 // verify asks raft whether its leader leads, answers being under way that are
 // delivered by deliver only after it was asked.
-func verify(m *Member, deliver func()) bool {
+func verify(t *testing.T, m *Member, deliver func()) bool {
+	t.Helper()
 	future := m.Node().Raft().VerifyLeader()
-	time.Sleep(20 * time.Millisecond) //nolint:forbidigo // Raft does not signal when VerifyLeader has begun; if it has not, the attempt is repeated
+	queue := reflect.ValueOf(m.Node().Raft()).Elem().FieldByName("verifyCh")
+	wait.Until(t, Patience, func() error {
+		if queue.Len() > 0 {
+			return errors.New("the question is still in Raft's queue")
+		}
+		return nil
+	})
 	deliver()
 	return future.Error() == nil
 }
@@ -153,7 +161,7 @@ func TestLease_DeposedLeaderWithAnswersUnderWay(t *testing.T) {
 			}
 		}, others...) && s.leadsOn() {
 			judge := s.reads(old)
-			shown = verify(old, second.Release) && s.leadsOn()
+			shown = verify(t, old, second.Release) && s.leadsOn()
 			judge()
 		}
 		first.Release()
@@ -199,7 +207,7 @@ func TestLease_OnlyReplicasReachable(t *testing.T) {
 			}
 		}, others...) && s.leadsOn() {
 			judge := s.reads(append([]*Member{old}, replicas...)...)
-			shown = verify(old, func() {}) && s.leadsOn()
+			shown = verify(t, old, func() {}) && s.leadsOn()
 			judge()
 		}
 		contact.Release()
@@ -222,7 +230,7 @@ func TestLease_NewLeaderSoonAfterVerifyLeader(t *testing.T) {
 		old, epoch := c.WaitPrimary(0)
 		s := begin(t, c, old, try)
 		others := c.Others(old)
-		if !verify(old, func() {}) {
+		if !verify(t, old, func() {}) {
 			continue
 		}
 		verified := time.Now()

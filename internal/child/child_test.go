@@ -142,11 +142,13 @@ func TestLease(t *testing.T) {
 	}
 	s.phase(Running, 2)
 	s.Lease(clock.Boot{}.Now().Add(2 * time.Second))
-	s.Lease(0)                          // it is silent
-	time.Sleep(2100 * time.Millisecond) //nolint:forbidigo // the keeper is another process: its lease must really expire
-	if st, _ := s.State(); st.Life != 2 || st.Phase != Running {
-		t.Errorf("without a lease it is %+v", st)
-	}
+	s.Lease(0) // it is silent
+	wait.Holds(t, 2100*time.Millisecond, func() error {
+		if st, _ := s.State(); st.Life != 2 || st.Phase != Running {
+			return fmt.Errorf("without a lease it is %+v", st)
+		}
+		return nil
+	})
 }
 
 // A server whose own process has ended is gone when all that it has started has ended, too.

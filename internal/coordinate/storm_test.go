@@ -106,7 +106,12 @@ func (s *storm) run(steps int) {
 		n := []string{"n1", "n2", "n3"}[s.r.IntN(3)]
 		what := []func(string) string{s.order, s.order, s.breakServer, s.breakServer, s.breakNode, s.breakGroup}[s.r.IntN(6)](n)
 		s.said = append(s.said, time.Now().Format("05.000 ")+what)
-		time.Sleep(time.Duration(s.r.IntN(150)) * time.Millisecond) //nolint:forbidigo // random spacing of the faults is the test's input
+		wait.Holds(s.t, time.Duration(s.r.IntN(150))*time.Millisecond, func() error {
+			if s.t.Failed() {
+				return errors.New("a check has failed after: " + what)
+			}
+			return nil
+		})
 	}
 	s.said = append(s.said, time.Now().Format("05.000 ")+"all is well")
 	for _, stop := range s.leaders[:len(s.leaders)-1] {
