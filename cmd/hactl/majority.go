@@ -18,6 +18,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/describe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -42,7 +43,7 @@ func (e *majorityError) Error() string {
 }
 
 // forGood is where to read on when a majority will never come back.
-const forGood = "If their data is permanently lost, see hactl recover --help, or at feature level 1 hactl snapshot save --help"
+const forGood = describe.RecoveryHint
 
 func (e *majorityError) Unwrap() error { return hastate.ErrNoLeader }
 
@@ -61,19 +62,11 @@ func listed(names []string) string {
 
 // lacksMajority is nil if the node that st is from knows a leader, or could hear of one.
 func lacksMajority(st *pb.StatusResponse) *majorityError {
-	e := &majorityError{node: st.GetHeader().GetNodeId()}
-	for _, m := range st.GetMembers() {
-		if m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
-			continue
-		}
-		if e.voters++; !m.GetReachable() {
-			e.missing = append(e.missing, m.GetNodeId())
-		}
-	}
-	if st.GetLeaderId() != "" || len(e.missing) == 0 || e.voters-len(e.missing) > e.voters/2 {
+	missing, voters := describe.LostQuorum(st)
+	if missing == nil {
 		return nil
 	}
-	return e
+	return &majorityError{node: st.GetHeader().GetNodeId(), missing: missing, voters: voters}
 }
 
 // lacksLeader keeps in a.lost what is missing, and reports whether no node that answers can have a leader, now and at the look before.

@@ -154,11 +154,6 @@ func millis[N uint32 | uint64](ms N) string {
 	return (time.Duration(ms) * time.Millisecond).String()
 }
 
-// enum shows an enum value without its prefix, in lower case.
-func enum(prefix string, value fmt.Stringer) string {
-	return strings.ToLower(strings.TrimPrefix(value.String(), prefix))
-}
-
 func yesNo(b bool) string {
 	if b {
 		return "yes"

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/describe"
 	"github.com/hastate/hastate/internal/input"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -201,7 +202,7 @@ func rolloutStatus(t table, resp *pb.GetRolloutResponse) {
 	t.head(append(head, prose("REASON"))...)
 	for _, i := range resp.GetInstances() {
 		cells := []any{
-			i.GetNodeId(), roleText(i), enum("INSTANCE_STATE_", i.GetState()), modelText(i.GetDesired()), modelText(i.GetObserved()), stepText(i, resp.GetBakeLeftMs() > 0),
+			i.GetNodeId(), roleText(i), enum("INSTANCE_STATE_", i.GetState()), modelText(i.GetDesired()), modelText(i.GetObserved()), describe.RolloutStep(i, resp.GetBakeLeftMs() > 0),
 		}
 		if t.wide {
 			cells = append(cells, i.GetDesired().GetDigest(), i.GetObserved().GetDigest())
@@ -213,32 +214,10 @@ func rolloutStatus(t table, resp *pb.GetRolloutResponse) {
 // rolloutTable shows a rollout without its instances.
 func rolloutTable(t table, resp *pb.GetRolloutResponse) {
 	r := resp.GetRollout()
-	phase, why := phaseText(r), rolloutWhy(r)
-	if ms := resp.GetBakeLeftMs(); ms > 0 {
-		phase += fmt.Sprintf(" (%s)", bakeText(ms))
-	}
-	if waits := resp.GetWaitsFor(); waits != "" {
-		why = strings.TrimPrefix(why+"; "+waits, "; ")
-	}
+	phase, why := describe.Rollout(resp)
 	t.head("GROUP", "PHASE", "TO", "FROM", "STRATEGY", "STARTED", "ENDED", prose("REASON"))
 	t.row(r.GetGroup(), phase, modelText(r.GetTarget()), modelText(r.GetPrevious()),
 		strings.ReplaceAll(enum("ROLLOUT_STRATEGY_", r.GetPlan().GetStrategy()), "_", "-"), seconds(r.GetStartedUnixMs()), seconds(r.GetEndedUnixMs()), prose(why))
-}
-
-// rolloutWhy is why a rollout goes back or ended as it did, and why it is paused.
-func rolloutWhy(r *pb.Rollout) string {
-	if r.GetPauseReason() == "" {
-		return r.GetReason()
-	}
-	return strings.TrimPrefix(r.GetReason()+"; paused: "+r.GetPauseReason(), "; ")
-}
-
-func phaseText(r *pb.Rollout) string {
-	text := strings.ReplaceAll(enum("ROLLOUT_PHASE_", r.GetPhase()), "_", " ")
-	if r.GetPaused() {
-		text += " (paused)"
-	}
-	return text
 }
 
 func roleText(i *pb.InstanceModel) string {
@@ -246,21 +225,4 @@ func roleText(i *pb.InstanceModel) string {
 		return "primary"
 	}
 	return "standby"
-}
-
-// stepText is how far a rollout is with an instance. What has passed has to hold while the rollout bakes.
-func stepText(i *pb.InstanceModel, bakes bool) string {
-	switch step := i.GetStep(); {
-	case step == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_UNSPECIFIED:
-		return ""
-	case step == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_PASSED && bakes:
-		return "baking"
-	default:
-		return enum("ROLLOUT_INSTANCE_STATE_", step)
-	}
-}
-
-// bakeText says how long a step has still to hold.
-func bakeText(ms uint64) string {
-	return fmt.Sprintf("bakes for another %v", max(time.Second, wholeSeconds(ms)))
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/describe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -52,13 +53,13 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, group string,
 			return fmt.Errorf("%w: group %q has had no rollout: start one with hactl rollout start", hastate.ErrNotFound, group)
 		}
 		bakes := resp.GetBakeLeftMs() > 0
-		if line := progressLine(resp); line != last || rolloutWhy(r) != said || bakes && !baked {
+		if line := progressLine(resp); line != last || describe.RolloutReason(r) != said || bakes && !baked {
 			last = line
 			if bakes {
-				line += ", " + bakeText(resp.GetBakeLeftMs())
+				line += ", " + describe.Bake(resp.GetBakeLeftMs())
 			}
 			before := said
-			if said = rolloutWhy(r); said != "" && said != before { // once: it is long, and the same for the rest of the way
+			if said = describe.RolloutReason(r); said != "" && said != before { // once: it is long, and the same for the rest of the way
 				line += " (" + said + ")"
 			}
 			err := a.printLine(resp, func(w io.Writer) error {
@@ -119,7 +120,7 @@ func progressLine(resp *pb.GetRolloutResponse) string {
 		if i.GetObserved().GetDigest() == goal.GetDigest() && i.GetState() == pb.InstanceState_INSTANCE_STATE_READY {
 			have++
 		} else if i.GetStep() != pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_WAITING || i.GetState() != pb.InstanceState_INSTANCE_STATE_READY {
-			if step := stepText(i, false); step != "" {
+			if step := describe.RolloutStep(i, false); step != "" {
 				text += " " + step
 			}
 			text += " (" + enum("INSTANCE_STATE_", i.GetState()) + ")"
@@ -129,5 +130,5 @@ func progressLine(resp *pb.GetRolloutResponse) string {
 	all := max(len(resp.GetInstances()), 1)
 	full := barWidth * have / all
 	return fmt.Sprintf("[%s%s] %d/%d %s %s: %s", strings.Repeat("#", full), strings.Repeat(".", barWidth-full), have, all,
-		phaseText(r), modelText(goal), strings.Join(parts, ", "))
+		describe.RolloutPhase(r), modelText(goal), strings.Join(parts, ", "))
 }

@@ -3,10 +3,7 @@
 package main
 
 import (
-	"cmp"
 	"context"
-	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -15,7 +12,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/describe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -40,11 +37,7 @@ func (a *app) status(cmd *cobra.Command) error {
 		return err
 	}
 	if resp.GetLeaderId() == "" {
-		next := "fix the problems listed; right after a start or a failure, wait for the election"
-		if lacksMajority(resp) != nil {
-			next = "start the nodes that do not answer, or fix the network between them. " + forGood
-		}
-		return adviceError{&hastate.NotLeaderError{}, next}
+		return adviceError{&hastate.NotLeaderError{}, describe.NoLeaderAdvice(resp)}
 	}
 	return nil
 }
@@ -130,90 +123,34 @@ func redundancyLines(t table, resp *pb.StatusResponse) {
 
 func replicaLines(t table, replicas []*pb.ReplicaLag) {
 	for _, r := range replicas {
-		name, lag := r.GetNodeId(), "unknown"
+		name := r.GetNodeId()
 		if zone := r.GetOffSiteZone(); zone != "" {
 			name += " (off-site, zone " + zone + ")"
 		}
-		if r.GetKnown() {
-			lag = fmt.Sprintf("%d entries, %.1f s", r.GetEntries(), float64(r.GetMs())/1000)
-		}
-		t.line("lag of replica %s: %s", name, lag)
+		t.line("lag of replica %s: %s", name, describe.Lag(r))
 	}
 }
 
 func membersTable(t table, members []*pb.Member) {
 	t.head("MEMBER", "ADDRESS", "ROLE", "LEADER", "REACHABLE", "CONTACT", "APPLIED", "VERSION")
 	for _, m := range members {
-		role := enum("MEMBER_ROLE_", m.GetRole())
-		if m.GetPromoteWhenCaughtUp() {
-			role += " (catching up)"
-		}
-		t.row(m.GetNodeId(), m.GetAddress(), role, yesNo(m.GetLeader()), yesNo(m.GetReachable()),
+		t.row(m.GetNodeId(), m.GetAddress(), describe.MemberRole(m), yesNo(m.GetLeader()), yesNo(m.GetReachable()),
 			millis(m.GetLastContactMs()), m.GetAppliedIndex(), m.GetVersion())
 	}
-}
-
-// expired is the phase of a group whose lease has run out as far as the node that was asked knows. Its record stays as it
-// was until a majority can change it.
-const expired = "expired"
-
-// phaseNow is where a group stands, as far as the node that was asked knows.
-func phaseNow(p *pb.Primary) string {
-	if p.GetNodeId() == "" && p.GetPhase() != pb.GroupPhase_GROUP_PHASE_VACANT {
-		return expired
-	}
-	return enum("GROUP_PHASE_", p.GetPhase())
-}
-
-// draining is the phase of a group whose primary finishes its requests. Its record says serving until the next one has it.
-const draining = "draining"
-
-// drainText says how far a drain is, and where it leads.
-func drainText(d *pb.Drain) string {
-	return fmt.Sprintf("for %v, %s left, to %s within %v: %s",
-		wholeSeconds(d.GetForMs()), counted(d.GetRequests(), "request"), cmp.Or(d.GetTo(), "another"), wholeSeconds(d.GetLeftMs()), d.GetReason())
-}
-
-func wholeSeconds(ms uint64) time.Duration {
-	return (time.Duration(min(ms, hastate.MaxPolicyMillis)) * time.Millisecond).Round(time.Second)
 }
 
 func groupsTable(t table, groups []*pb.Group, primaries []*pb.Primary, drains []*pb.Drain) {
 	t.head("GROUP", "PHASE", "PRIMARY", "EPOCH", "LEASE", "AUTOMATIC", "MODEL", prose("REASON"))
 	for _, g := range groups {
-		automatic, why := "on", ""
-		switch {
-		case g.GetPaused():
-			automatic, why = "paused", g.GetPauseReason()
-		case g.GetHeld():
-			automatic, why = "held", "too many failovers: find the cause, then run hactl group resume "+g.GetName()
-		}
-		phase, holder := enum("GROUP_PHASE_", g.GetPhase()), g.GetHolder()
-		i := slices.IndexFunc(primaries, func(p *pb.Primary) bool { return p.GetGroup() == g.GetName() })
-		if i >= 0 && phaseNow(primaries[i]) == expired { // older nodes list none
-			phase, holder = expired, ""
-			why = strings.TrimSuffix("the lease of "+g.GetHolder()+" has expired, according to the queried node; "+why, "; ")
-		}
-		for _, d := range drains {
-			if d.GetGroup() == g.GetName() && d.GetNodeId() == holder {
-				phase, why = draining, strings.TrimSuffix(drainText(d)+"; "+why, "; ")
-			}
-		}
-		t.row(g.GetName(), phase, holder, g.GetEpoch(), leaseText(g.GetTtlMs(), ""), automatic, modelText(g.GetDesiredModel()), prose(why))
+		s := describe.Group(g, primaries, drains)
+		t.row(g.GetName(), s.Phase, s.Holder, g.GetEpoch(), leaseText(g.GetTtlMs(), ""), s.Automatic, modelText(g.GetDesiredModel()), prose(s.Reason))
 	}
 }
 
 func instancesTable(t table, instances []*pb.Instance) {
 	t.head("INSTANCE", "GROUP", "ADDRESS", "STATE", "MODEL", "ENGINE", "TAGS", prose("REASON"))
 	for _, i := range instances {
-		state := enum("INSTANCE_STATE_", i.GetState())
-		switch instance.Suspended(i) {
-		case instance.StandbySleep:
-			state = "asleep"
-		case instance.StandbyCold:
-			state = "cold"
-		}
-		t.row(i.GetNodeId(), i.GetGroup(), i.GetAddress(), state, modelText(i.GetModel()),
+		t.row(i.GetNodeId(), i.GetGroup(), i.GetAddress(), describe.InstanceState(i), modelText(i.GetModel()),
 			i.GetEngine(), tagsText(i.GetTags()), prose(i.GetReason()))
 	}
 }

@@ -8,19 +8,21 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hastate/hastate/internal/describe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// modelText shows a model version as name:version.
-func modelText(m *pb.ModelRef) string {
-	switch {
-	case m.GetName() == "":
-		return m.GetDigest()
-	case m.GetVersion() == "":
-		return m.GetName()
-	}
-	return m.GetName() + ":" + m.GetVersion()
-}
+// Short names for the wording that hactl shares with the dashboard.
+var (
+	enum         = describe.Enum
+	escape       = describe.Escape
+	isUnsafe     = describe.IsUnsafe
+	modelText    = describe.Model
+	phaseNow     = describe.Phase
+	wholeSeconds = describe.WholeSeconds
+)
+
+const expired = describe.Expired
 
 func tagsText(tags *pb.InstanceTags) string {
 	var parts []string
@@ -38,10 +40,7 @@ func tagsText(tags *pb.InstanceTags) string {
 
 // counted is a number of things: 1 group, 2 groups.
 func counted[N int | uint32](n N, what string) string {
-	if n == 1 {
-		return "1 " + what
-	}
-	return fmt.Sprintf("%d %ss", n, what)
+	return describe.Count(n, what)
 }
 
 // pairsText shows a map as k=v,k=v in order.

@@ -1,0 +1,77 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package describe puts API responses into words, so that hactl and the dashboard say the same.
+package describe
+
+import (
+	"fmt"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/hastate/hastate"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// Enum returns an enum value without its prefix, in lower case.
+func Enum(prefix string, value fmt.Stringer) string {
+	return strings.ToLower(strings.TrimPrefix(value.String(), prefix))
+}
+
+// Count returns a number with its noun: 1 group, 2 groups.
+func Count[N int | uint32](n N, what string) string {
+	if n == 1 {
+		return "1 " + what
+	}
+	return fmt.Sprintf("%d %ss", n, what)
+}
+
+// WholeSeconds rounds milliseconds to seconds.
+func WholeSeconds(ms uint64) time.Duration {
+	return (time.Duration(min(ms, hastate.MaxPolicyMillis)) * time.Millisecond).Round(time.Second)
+}
+
+// Model returns a model version as name:version.
+func Model(m *pb.ModelRef) string {
+	switch {
+	case m.GetName() == "":
+		return m.GetDigest()
+	case m.GetVersion() == "":
+		return m.GetName()
+	}
+	return m.GetName() + ":" + m.GetVersion()
+}
+
+// IsUnsafe reports whether a terminal or browser would act on r instead of showing it: control
+// characters, bidirectional overrides, and line separators.
+func IsUnsafe(r rune) bool {
+	return unicode.In(r, unicode.Cc, unicode.Bidi_Control, unicode.Zl, unicode.Zp)
+}
+
+// Escape writes unsafe characters other than newline and tab as \uXXXX, and bytes that are not
+// UTF-8 as \xXX. JSON and double-quoted YAML strings keep their value.
+func Escape(text string) string {
+	var b strings.Builder
+	for len(text) > 0 {
+		r, size := utf8.DecodeRuneInString(text)
+		switch {
+		case r == utf8.RuneError && size == 1:
+			fmt.Fprintf(&b, `\x%02x`, text[0])
+		case r != '\n' && r != '\t' && IsUnsafe(r):
+			fmt.Fprintf(&b, `\u%04x`, r)
+		default:
+			b.WriteString(text[:size])
+		}
+		text = text[size:]
+	}
+	return b.String()
+}
+
+// join joins the parts that are not empty with semicolons.
+func join(first, second string) string {
+	if first == "" || second == "" {
+		return first + second
+	}
+	return first + "; " + second
+}
