@@ -13,7 +13,6 @@ import (
 	"os/exec"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/hastate/hastate"
@@ -127,8 +126,7 @@ func runHook(ctx context.Context, argv []string, o order) error {
 	output := &tail{limit: maxHookOutput}
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...) //nolint:gosec // the operator configured it
 	cmd.Env, cmd.Stdin, cmd.Stderr = o.environ(), bytes.NewReader(append(input, '\n')), output
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	procgroup.Lead(cmd)
 	cmd.WaitDelay = hookPipes
 	if o.Action == "promote" {
 		err = runInGroup(ctx, cmd)

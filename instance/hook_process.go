@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build linux
+
 package instance
 
 import (
@@ -8,7 +10,6 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
-	"syscall"
 
 	"github.com/hastate/hastate/internal/procgroup"
 )
@@ -20,7 +21,7 @@ func runInGroup(ctx context.Context, cmd *exec.Cmd) error {
 	// thread, which must not end before the hook.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
+	procgroup.DieWithThread(cmd)
 	l, err := procgroup.NewKillPipe()
 	if err != nil {
 		return err

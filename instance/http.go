@@ -12,9 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/neterr"
 	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -118,7 +117,7 @@ func (h *httpProbe) probe(ctx context.Context) event {
 // unanswered asks the port whether the process is gone: the error of a request
 // may be that of an old connection, or of one address of several.
 func (h *httpProbe) unanswered(ctx context.Context, err error) event {
-	if !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, unix.ECONNREFUSED) {
+	if !errors.Is(err, context.DeadlineExceeded) || neterr.Refused(err) {
 		if where, lerr := look(ctx, h.addr, h.timeout); where == refused {
 			return event{kind: gone, reason: text(lerr.Error())}
 		}

@@ -4,12 +4,11 @@ package instance
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"github.com/hastate/hastate/internal/neterr"
 )
 
 // reach is what a bare TCP connection to a port tells.
@@ -50,7 +49,7 @@ func look(ctx context.Context, addr string, timeout time.Duration) (reach, error
 			return accepted, nil
 		}
 		err = derr
-		if !errors.Is(derr, unix.ECONNREFUSED) {
+		if !neterr.Refused(derr) {
 			verdict = unclear
 		}
 	}

@@ -10,10 +10,10 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/neterr"
 	"github.com/hastate/hastate/internal/retry"
 )
 
@@ -162,7 +162,7 @@ func (a *app) nobodyThere(ctx context.Context) error {
 		switch isWeb, err := speaksHTTP(ctx, e); {
 		case isWeb:
 			web = append(web, e)
-		case !errors.Is(err, syscall.ECONNREFUSED):
+		case !neterr.Refused(err):
 			if secure = checkTLS(ctx, e, a.secure); secure == nil {
 				return nil
 			}

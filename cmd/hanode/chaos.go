@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//go:build chaos
+//go:build linux && chaos
 
 package main
 

@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build linux
+
 // Command hanode runs one node of a hastate cluster beside a model server.
 package main
 

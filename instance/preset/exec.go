@@ -11,7 +11,6 @@ import (
 	"runtime"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/hastate/hastate"
@@ -109,8 +108,8 @@ func (s *monitor) run(ctx context.Context) (code int, output string, err error) 
 	cmd := exec.CommandContext(ctx, s.argv[0], s.argv[1:]...) //nolint:gosec // the operator configured it
 	cmd.Env, cmd.Stdin = append(os.Environ(), "HANODE_ACTION=monitor"), strings.NewReader(`{"action":"monitor"}`+"\n")
 	cmd.Stdout, cmd.Stderr = &head, &head
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	procgroup.Lead(cmd)
+	procgroup.DieWithThread(cmd)
 	cmd.WaitDelay = outputAfter
 	if err := cmd.Start(); err != nil {
 		return 0, "", fmt.Errorf("start the command: %w", err)

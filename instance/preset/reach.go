@@ -13,7 +13,7 @@ import (
 	"net/url"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"github.com/hastate/hastate/internal/neterr"
 )
 
 // errRefused: nothing listens on the port, on any address of the host.
@@ -30,7 +30,7 @@ const dialTimeout = 3 * time.Second
 func dial(ctx context.Context, network, addr string) (net.Conn, error) {
 	dialer := net.Dialer{Timeout: dialTimeout}
 	conn, err := dialer.DialContext(ctx, network, addr)
-	if err == nil || !errors.Is(err, unix.ECONNREFUSED) {
+	if err == nil || !neterr.Refused(err) {
 		return conn, err
 	}
 	host, port, serr := net.SplitHostPort(addr)
@@ -44,7 +44,7 @@ func dial(ctx context.Context, network, addr string) (net.Conn, error) {
 	if len(ips) > 1 {
 		for _, ip := range ips[:min(len(ips), maxAddresses)] {
 			conn, err = dialer.DialContext(ctx, network, net.JoinHostPort(ip, port))
-			if err == nil || !errors.Is(err, unix.ECONNREFUSED) {
+			if err == nil || !neterr.Refused(err) {
 				return conn, err
 			}
 		}

@@ -10,9 +10,6 @@ import (
 	"math"
 	"sync"
 	"time"
-	"unsafe"
-
-	"golang.org/x/sys/unix"
 )
 
 // Instant is a point on one machine's CLOCK_BOOTTIME, in nanoseconds. Instants
@@ -45,17 +42,6 @@ type Clock interface {
 
 // Boot is the machine's CLOCK_BOOTTIME.
 type Boot struct{}
-
-// Now reads the clock. It panics if the kernel has no CLOCK_BOOTTIME (before
-// Linux 2.6.39): without it no lease can be kept.
-func (Boot) Now() Instant {
-	var ts unix.Timespec
-	// Raw: Go need not prepare for a call that waits, as unix.ClockGettime has it.
-	if _, _, errno := unix.RawSyscall(unix.SYS_CLOCK_GETTIME, unix.CLOCK_BOOTTIME, uintptr(unsafe.Pointer(&ts)), 0); errno != 0 { //nolint:gosec // the kernel fills it
-		panic("clock: CLOCK_BOOTTIME is not available: " + errno.Error())
-	}
-	return Instant(ts.Nano())
-}
 
 // Fake is a clock that is moved by hand. Its zero value stands at 0.
 type Fake struct {

@@ -9,10 +9,14 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"runtime"
 )
 
 // SyncDir makes the names in a directory durable.
 func SyncDir(dir string) error {
+	if runtime.GOOS == "windows" {
+		return nil // Windows refuses to flush a directory that was opened for reading
+	}
 	d, err := os.Open(dir)
 	if err == nil {
 		err = errors.Join(d.Sync(), d.Close())

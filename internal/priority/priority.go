@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build linux
+
 // Package priority gives this process the processor before others. A node needs little of
 // it, but within a fraction of a lease.
 package priority

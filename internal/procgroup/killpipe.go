@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build linux
+
 // Package procgroup ends a group of processes when the process that started it ends, however
 // it does.
 package procgroup

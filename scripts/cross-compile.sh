@@ -1,0 +1,11 @@
+#!/bin/sh
+# SPDX-License-Identifier: Apache-2.0
+# cross-compile.sh [OS/ARCH...]: builds hactl, and the hanode that only says it needs Linux, for other
+# systems into bin/cross/. Optimization is off because it doubles the time; releases come from make dist.
+set -eu
+cd "$(dirname "$0")/.."
+[ $# -gt 0 ] || set -- darwin/arm64 windows/amd64
+for target; do
+  GOOS=${target%/*} GOARCH=${target#*/} CGO_ENABLED=0 GOGC=400 \
+    go build -gcflags='all=-N -l -dwarf=false' -ldflags='-s -w' -o "bin/cross/$target/" ./cmd/hactl ./cmd/hanode
+done
