@@ -29,6 +29,9 @@ var update = flag.Bool("update", false, "write the golden files; only for record
 func goldenCommands() map[string]*pb.Command {
 	ref := &pb.ModelRef{Name: "llama", Version: "3", Digest: digestA}
 	return map[string]*pb.Command{
+		"set_drill": {Op: &pb.Command_SetDrill{SetDrill: &pb.Drill{
+			Id: 1, Group: "g", Fault: 2, NodeId: "n1", Epoch: 3, Done: true, Failure: "f", TakeoverMs: 4, RecoveryMs: 5,
+		}}},
 		"sessions": with(7, 8, 3, sessions(
 			opPut(&pb.PutRequest{Session: &pb.Session{
 				Group: "g", Id: "s", Owner: "n1", Value: []byte("v"), BaseOffset: 4, ModelDigest: digestA, Adapter: "lora",

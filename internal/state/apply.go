@@ -172,6 +172,8 @@ func (s *State) runSettings(e Env, cmd *pb.Command) *pb.Result {
 		return s.unrevokeCertificate(op.UnrevokeCertificate.GetId())
 	case *pb.Command_AppendAudit:
 		return s.appendAudit(e, op.AppendAudit.GetEntries())
+	case *pb.Command_SetDrill:
+		return s.setDrill(e, op.SetDrill)
 	case *pb.Command_Recover:
 		return s.recover(e, op.Recover)
 	case *pb.Command_EraseDeleted:

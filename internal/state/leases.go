@@ -147,8 +147,12 @@ func (s *State) startEpoch(e Env, g *pb.Group, t *pb.Transition, to string, ttlM
 		t.EpochBefore = s.transition(g.GetName(), g.GetTransitions()).GetEpoch()
 	}
 	t.GrantedUnixMs = e.Wall
+	s.markDrill(g, t)
 	switch t.GetKind() {
 	case pb.TransitionKind_TRANSITION_KIND_FAILOVER, pb.TransitionKind_TRANSITION_KIND_FORCED:
+		if s.inDrill(g) {
+			break // a drill must not bring the group closer to a hold
+		}
 		n.FailoversSinceCalm++
 		if m := n.GetPolicy().GetMaxFailovers(); m > 0 && n.GetFailoversSinceCalm() >= m {
 			n.Held = true

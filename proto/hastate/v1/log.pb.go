@@ -273,6 +273,7 @@ type Command struct {
 	//	*Command_AppendAudit
 	//	*Command_EraseDeleted
 	//	*Command_Recover
+	//	*Command_SetDrill
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -637,6 +638,15 @@ func (x *Command) GetRecover() *Recover {
 	return nil
 }
 
+func (x *Command) GetSetDrill() *Drill {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetDrill); ok {
+			return x.SetDrill
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -787,6 +797,11 @@ type Command_Recover struct {
 	Recover *Recover `protobuf:"bytes,70,opt,name=recover,proto3,oneof"`
 }
 
+type Command_SetDrill struct {
+	// Starts a drill, or ends the running one if it is done. It needs feature level 2.
+	SetDrill *Drill `protobuf:"bytes,80,opt,name=set_drill,json=setDrill,proto3,oneof"`
+}
+
 func (*Command_Sessions) isCommand_Op() {}
 
 func (*Command_OpenClient) isCommand_Op() {}
@@ -856,6 +871,8 @@ func (*Command_AppendAudit) isCommand_Op() {}
 func (*Command_EraseDeleted) isCommand_Op() {}
 
 func (*Command_Recover) isCommand_Op() {}
+
+func (*Command_SetDrill) isCommand_Op() {}
 
 // SessionOps are operations of one group, done atomically.
 type SessionOps struct {
@@ -3090,7 +3107,9 @@ type ClusterSettings struct {
 	// Sorted by id.
 	Revoked []*RevokedCertificate `protobuf:"bytes,3,rep,name=revoked,proto3" json:"revoked,omitempty"`
 	// Log index of the newest EraseDeleted.
-	EraseBefore   uint64 `protobuf:"varint,4,opt,name=erase_before,json=eraseBefore,proto3" json:"erase_before,omitempty"`
+	EraseBefore uint64 `protobuf:"varint,4,opt,name=erase_before,json=eraseBefore,proto3" json:"erase_before,omitempty"`
+	// The newest drill.
+	Drill         *Drill `protobuf:"bytes,10,opt,name=drill,proto3" json:"drill,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3151,6 +3170,13 @@ func (x *ClusterSettings) GetEraseBefore() uint64 {
 		return x.EraseBefore
 	}
 	return 0
+}
+
+func (x *ClusterSettings) GetDrill() *Drill {
+	if x != nil {
+		return x.Drill
+	}
+	return nil
 }
 
 // Recover is appended by a recovery from quorum loss, without a leader. It makes no events: watchers must list again.
@@ -3990,11 +4016,11 @@ var File_hastate_v1_log_proto protoreflect.FileDescriptor
 const file_hastate_v1_log_proto_rawDesc = "" +
 	"\n" +
 	"\x14hastate/v1/log.proto\x12\n" +
-	"hastate.v1\x1a\x18hastate/v1/cluster.proto\x1a\x17hastate/v1/common.proto\x1a\x16hastate/v1/group.proto\x1a\x16hastate/v1/model.proto\x1a\x18hastate/v1/session.proto\"Z\n" +
+	"hastate.v1\x1a\x18hastate/v1/cluster.proto\x1a\x17hastate/v1/common.proto\x1a\x16hastate/v1/drill.proto\x1a\x16hastate/v1/group.proto\x1a\x16hastate/v1/model.proto\x1a\x18hastate/v1/session.proto\"Z\n" +
 	"\x05Entry\x12 \n" +
 	"\fwall_unix_ms\x18\x01 \x01(\x03R\n" +
 	"wallUnixMs\x12/\n" +
-	"\bcommands\x18\x02 \x03(\v2\x13.hastate.v1.CommandR\bcommands\"\x9c\x11\n" +
+	"\bcommands\x18\x02 \x03(\v2\x13.hastate.v1.CommandR\bcommands\"\xce\x11\n" +
 	"\aCommand\x12/\n" +
 	"\arequest\x18\x01 \x01(\v2\x15.hastate.v1.RequestIdR\arequest\x124\n" +
 	"\bsessions\x18\n" +
@@ -4035,7 +4061,8 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x14unrevoke_certificate\x18> \x01(\v2\x1f.hastate.v1.UnrevokeCertificateH\x00R\x13unrevokeCertificate\x12<\n" +
 	"\fappend_audit\x18? \x01(\v2\x17.hastate.v1.AppendAuditH\x00R\vappendAudit\x12?\n" +
 	"\rerase_deleted\x18@ \x01(\v2\x18.hastate.v1.EraseDeletedH\x00R\feraseDeleted\x12/\n" +
-	"\arecover\x18F \x01(\v2\x13.hastate.v1.RecoverH\x00R\arecoverB\x04\n" +
+	"\arecover\x18F \x01(\v2\x13.hastate.v1.RecoverH\x00R\arecover\x120\n" +
+	"\tset_drill\x18P \x01(\v2\x11.hastate.v1.DrillH\x00R\bsetDrillB\x04\n" +
 	"\x02op\"5\n" +
 	"\n" +
 	"SessionOps\x12'\n" +
@@ -4210,12 +4237,14 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x06action\x18\a \x01(\tR\x06action\x12\x16\n" +
 	"\x06target\x18\b \x01(\tR\x06target\x12\x18\n" +
 	"\aoutcome\x18\t \x01(\tR\aoutcome\"\x0e\n" +
-	"\fEraseDeleted\"\xb8\x01\n" +
+	"\fEraseDeleted\"\xe1\x01\n" +
 	"\x0fClusterSettings\x12#\n" +
 	"\rfeature_level\x18\x01 \x01(\rR\ffeatureLevel\x12#\n" +
 	"\rauth_enforced\x18\x02 \x01(\bR\fauthEnforced\x128\n" +
 	"\arevoked\x18\x03 \x03(\v2\x1e.hastate.v1.RevokedCertificateR\arevoked\x12!\n" +
-	"\ferase_before\x18\x04 \x01(\x04R\veraseBefore\"\\\n" +
+	"\ferase_before\x18\x04 \x01(\x04R\veraseBefore\x12'\n" +
+	"\x05drill\x18\n" +
+	" \x01(\v2\x11.hastate.v1.DrillR\x05drill\"\\\n" +
 	"\aRecover\x12\x16\n" +
 	"\x06groups\x18\x01 \x03(\tR\x06groups\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12#\n" +
@@ -4364,16 +4393,17 @@ var file_hastate_v1_log_proto_goTypes = []any{
 	(*RenewBatch_Item)(nil),       // 49: hastate.v1.RenewBatch.Item
 	(*ClientRecord_Answered)(nil), // 50: hastate.v1.ClientRecord.Answered
 	(*RequestId)(nil),             // 51: hastate.v1.RequestId
-	(*SessionOp)(nil),             // 52: hastate.v1.SessionOp
-	(TransitionKind)(0),           // 53: hastate.v1.TransitionKind
-	(*ModelRef)(nil),              // 54: hastate.v1.ModelRef
-	(*GroupPolicy)(nil),           // 55: hastate.v1.GroupPolicy
-	(*Instance)(nil),              // 56: hastate.v1.Instance
-	(*ModelVersion)(nil),          // 57: hastate.v1.ModelVersion
-	(*RolloutPlan)(nil),           // 58: hastate.v1.RolloutPlan
-	(RolloutOrder)(0),             // 59: hastate.v1.RolloutOrder
-	(*Member)(nil),                // 60: hastate.v1.Member
-	(*SessionOpResult)(nil),       // 61: hastate.v1.SessionOpResult
+	(*Drill)(nil),                 // 52: hastate.v1.Drill
+	(*SessionOp)(nil),             // 53: hastate.v1.SessionOp
+	(TransitionKind)(0),           // 54: hastate.v1.TransitionKind
+	(*ModelRef)(nil),              // 55: hastate.v1.ModelRef
+	(*GroupPolicy)(nil),           // 56: hastate.v1.GroupPolicy
+	(*Instance)(nil),              // 57: hastate.v1.Instance
+	(*ModelVersion)(nil),          // 58: hastate.v1.ModelVersion
+	(*RolloutPlan)(nil),           // 59: hastate.v1.RolloutPlan
+	(RolloutOrder)(0),             // 60: hastate.v1.RolloutOrder
+	(*Member)(nil),                // 61: hastate.v1.Member
+	(*SessionOpResult)(nil),       // 62: hastate.v1.SessionOpResult
 }
 var file_hastate_v1_log_proto_depIdxs = []int32{
 	3,  // 0: hastate.v1.Entry.commands:type_name -> hastate.v1.Command
@@ -4413,37 +4443,39 @@ var file_hastate_v1_log_proto_depIdxs = []int32{
 	37, // 34: hastate.v1.Command.append_audit:type_name -> hastate.v1.AppendAudit
 	39, // 35: hastate.v1.Command.erase_deleted:type_name -> hastate.v1.EraseDeleted
 	41, // 36: hastate.v1.Command.recover:type_name -> hastate.v1.Recover
-	52, // 37: hastate.v1.SessionOps.ops:type_name -> hastate.v1.SessionOp
-	47, // 38: hastate.v1.Expire.sessions:type_name -> hastate.v1.Expire.SessionItem
-	48, // 39: hastate.v1.Expire.clients:type_name -> hastate.v1.Expire.ClientItem
-	53, // 40: hastate.v1.Grant.kind:type_name -> hastate.v1.TransitionKind
-	49, // 41: hastate.v1.RenewBatch.items:type_name -> hastate.v1.RenewBatch.Item
-	53, // 42: hastate.v1.Handover.kind:type_name -> hastate.v1.TransitionKind
-	54, // 43: hastate.v1.Serving.model:type_name -> hastate.v1.ModelRef
-	55, // 44: hastate.v1.ConfigureGroup.policy:type_name -> hastate.v1.GroupPolicy
-	54, // 45: hastate.v1.ConfigureGroup.desired_model:type_name -> hastate.v1.ModelRef
-	56, // 46: hastate.v1.ReportInstance.instance:type_name -> hastate.v1.Instance
-	57, // 47: hastate.v1.RegisterModel.model:type_name -> hastate.v1.ModelVersion
-	54, // 48: hastate.v1.StartRollout.target:type_name -> hastate.v1.ModelRef
-	58, // 49: hastate.v1.StartRollout.plan:type_name -> hastate.v1.RolloutPlan
-	59, // 50: hastate.v1.SteerRollout.order:type_name -> hastate.v1.RolloutOrder
-	0,  // 51: hastate.v1.AdvanceRollout.step:type_name -> hastate.v1.RolloutStep
-	60, // 52: hastate.v1.SetMember.member:type_name -> hastate.v1.Member
-	36, // 53: hastate.v1.RevokeCertificate.certificate:type_name -> hastate.v1.RevokedCertificate
-	38, // 54: hastate.v1.AppendAudit.entries:type_name -> hastate.v1.AuditEntry
-	36, // 55: hastate.v1.ClusterSettings.revoked:type_name -> hastate.v1.RevokedCertificate
-	40, // 56: hastate.v1.ClusterRecord.settings:type_name -> hastate.v1.ClusterSettings
-	38, // 57: hastate.v1.ClusterRecord.audit:type_name -> hastate.v1.AuditEntry
-	1,  // 58: hastate.v1.Result.code:type_name -> hastate.v1.ResultCode
-	61, // 59: hastate.v1.Result.sessions:type_name -> hastate.v1.SessionOpResult
-	44, // 60: hastate.v1.Result.refused:type_name -> hastate.v1.RenewRefusal
-	50, // 61: hastate.v1.ClientRecord.answered:type_name -> hastate.v1.ClientRecord.Answered
-	43, // 62: hastate.v1.ClientRecord.Answered.result:type_name -> hastate.v1.Result
-	63, // [63:63] is the sub-list for method output_type
-	63, // [63:63] is the sub-list for method input_type
-	63, // [63:63] is the sub-list for extension type_name
-	63, // [63:63] is the sub-list for extension extendee
-	0,  // [0:63] is the sub-list for field type_name
+	52, // 37: hastate.v1.Command.set_drill:type_name -> hastate.v1.Drill
+	53, // 38: hastate.v1.SessionOps.ops:type_name -> hastate.v1.SessionOp
+	47, // 39: hastate.v1.Expire.sessions:type_name -> hastate.v1.Expire.SessionItem
+	48, // 40: hastate.v1.Expire.clients:type_name -> hastate.v1.Expire.ClientItem
+	54, // 41: hastate.v1.Grant.kind:type_name -> hastate.v1.TransitionKind
+	49, // 42: hastate.v1.RenewBatch.items:type_name -> hastate.v1.RenewBatch.Item
+	54, // 43: hastate.v1.Handover.kind:type_name -> hastate.v1.TransitionKind
+	55, // 44: hastate.v1.Serving.model:type_name -> hastate.v1.ModelRef
+	56, // 45: hastate.v1.ConfigureGroup.policy:type_name -> hastate.v1.GroupPolicy
+	55, // 46: hastate.v1.ConfigureGroup.desired_model:type_name -> hastate.v1.ModelRef
+	57, // 47: hastate.v1.ReportInstance.instance:type_name -> hastate.v1.Instance
+	58, // 48: hastate.v1.RegisterModel.model:type_name -> hastate.v1.ModelVersion
+	55, // 49: hastate.v1.StartRollout.target:type_name -> hastate.v1.ModelRef
+	59, // 50: hastate.v1.StartRollout.plan:type_name -> hastate.v1.RolloutPlan
+	60, // 51: hastate.v1.SteerRollout.order:type_name -> hastate.v1.RolloutOrder
+	0,  // 52: hastate.v1.AdvanceRollout.step:type_name -> hastate.v1.RolloutStep
+	61, // 53: hastate.v1.SetMember.member:type_name -> hastate.v1.Member
+	36, // 54: hastate.v1.RevokeCertificate.certificate:type_name -> hastate.v1.RevokedCertificate
+	38, // 55: hastate.v1.AppendAudit.entries:type_name -> hastate.v1.AuditEntry
+	36, // 56: hastate.v1.ClusterSettings.revoked:type_name -> hastate.v1.RevokedCertificate
+	52, // 57: hastate.v1.ClusterSettings.drill:type_name -> hastate.v1.Drill
+	40, // 58: hastate.v1.ClusterRecord.settings:type_name -> hastate.v1.ClusterSettings
+	38, // 59: hastate.v1.ClusterRecord.audit:type_name -> hastate.v1.AuditEntry
+	1,  // 60: hastate.v1.Result.code:type_name -> hastate.v1.ResultCode
+	62, // 61: hastate.v1.Result.sessions:type_name -> hastate.v1.SessionOpResult
+	44, // 62: hastate.v1.Result.refused:type_name -> hastate.v1.RenewRefusal
+	50, // 63: hastate.v1.ClientRecord.answered:type_name -> hastate.v1.ClientRecord.Answered
+	43, // 64: hastate.v1.ClientRecord.Answered.result:type_name -> hastate.v1.Result
+	65, // [65:65] is the sub-list for method output_type
+	65, // [65:65] is the sub-list for method input_type
+	65, // [65:65] is the sub-list for extension type_name
+	65, // [65:65] is the sub-list for extension extendee
+	0,  // [0:65] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_log_proto_init() }
@@ -4453,6 +4485,7 @@ func file_hastate_v1_log_proto_init() {
 	}
 	file_hastate_v1_cluster_proto_init()
 	file_hastate_v1_common_proto_init()
+	file_hastate_v1_drill_proto_init()
 	file_hastate_v1_group_proto_init()
 	file_hastate_v1_model_proto_init()
 	file_hastate_v1_session_proto_init()
@@ -4492,6 +4525,7 @@ func file_hastate_v1_log_proto_init() {
 		(*Command_AppendAudit)(nil),
 		(*Command_EraseDeleted)(nil),
 		(*Command_Recover)(nil),
+		(*Command_SetDrill)(nil),
 	}
 	file_hastate_v1_log_proto_msgTypes[40].OneofWrappers = []any{
 		(*ClusterRecord_Settings)(nil),
