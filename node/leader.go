@@ -10,6 +10,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/coordinate"
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -51,15 +52,7 @@ func (n *Node) ensureCluster(ctx context.Context) error {
 func (n *Node) expire(ctx context.Context) error {
 	n.expiry.Reset(ctx, n.cfg.Clock.Now())
 	defer n.expiry.Stop()
-	tick := time.NewTimer(timeralign.In(expireInterval))
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-			tick.Reset(timeralign.In(expireInterval))
-		}
+	for retry.Sleep(ctx, timeralign.In(expireInterval)) == nil {
 		for {
 			next := n.expiry.Next(n.cfg.Clock.Now(), maxExpire)
 			if next == nil || !n.proposeExpiry(ctx, next) {
@@ -67,6 +60,7 @@ func (n *Node) expire(ctx context.Context) error {
 			}
 		}
 	}
+	return nil
 }
 
 // proposeExpiry reports whether the command was applied. What was not is proposed again.

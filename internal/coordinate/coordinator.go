@@ -17,7 +17,6 @@ import (
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/eligibility"
 	"github.com/hastate/hastate/internal/retry"
-	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -187,7 +186,7 @@ func (c *Coordinator) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		// A renewal gives nobody anything to do but later, and with many groups there is always one.
 		changed := c.cfg.State.ChangedIn("")
-		timer.Reset(before(c.scan()))
+		timer.Reset(c.scan())
 		c.lookForSleepers()
 		select {
 		case <-ctx.Done():
@@ -201,15 +200,6 @@ func (c *Coordinator) Run(ctx context.Context) error {
 	c.mu.Unlock()
 	c.wg.Wait()
 	return ctx.Err()
-}
-
-// before is how long to sleep until something is due in next: until others in this process are awake, too, if that
-// is not much sooner.
-func before(next time.Duration) time.Duration {
-	if next < 2*timeralign.Step {
-		return next
-	}
-	return timeralign.After(next-timeralign.Step, timeralign.Step)
 }
 
 // scan looks at every group and says when it wants to look again.

@@ -18,6 +18,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/datadir"
 	"github.com/hastate/hastate/internal/member"
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -64,52 +65,29 @@ const ExchangeInterval = time.Second
 // maxGreetings is how many may be under way: each is over after helloTimeout.
 const maxGreetings = 256
 
-// asks reports whether it is for this node to say hello to another now. The two do so by turns, since both learn from each, unless
-// their clocks or the network keep one from its turn.
-func (d *Discovery) asks(other string) bool {
-	if seen, known := d.Seen(raft.ServerID(other)); !known || seen.Age > d.GreetEvery*3/2 {
-		return true
-	}
-	turn := time.Now().Add(d.GreetEvery/2).UnixNano() / int64(d.GreetEvery)
-	return (turn%2 == 0) == (d.cfg.NodeID < other)
-}
-
 // Exchange says hello to every other member over and over: it carries addresses
 // that changed, applied indexes for the promotion of replicas, versions, and gates, for which others may wait: see GreetSoon.
 func (d *Discovery) Exchange(ctx context.Context) error {
 	var greetings errgroup.Group // one that waits for a dead node keeps up no other
 	greetings.SetLimit(maxGreetings)
 	defer func() { _ = greetings.Wait() }() // they return no errors
-	tick := time.NewTimer(timeralign.In(d.GreetEvery))
-	defer tick.Stop()
-	for {
-		news := false
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-d.GreetDue:
-			news = true
-		case <-tick.C:
-			tick.Reset(timeralign.In(d.GreetEvery))
-		}
+	for retry.SleepOrWake(ctx, timeralign.In(d.GreetEvery), d.GreetDue) == nil {
 		if d.Suspended() {
 			continue // its peers would learn this address for the ID
 		}
 		configuration, _ := d.machine.Configuration()
 		for _, server := range configuration.Servers {
-			if id := string(server.ID); id != d.cfg.NodeID && (news || d.asks(id)) {
+			if string(server.ID) != d.cfg.NodeID {
 				greetings.TryGo(func() error { d.exchangeWith(ctx, string(server.ID)); return nil })
 			}
 		}
 	}
+	return nil
 }
 
 // GreetSoon has exchange say hello now.
 func (d *Discovery) GreetSoon() {
-	select {
-	case d.GreetDue <- struct{}{}:
-	default:
-	}
+	retry.Wake(d.GreetDue)
 }
 
 func (d *Discovery) exchangeWith(ctx context.Context, id string) {

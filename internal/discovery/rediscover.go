@@ -61,16 +61,8 @@ func (d *Discovery) rediscover(ctx context.Context) error {
 	if _, err := d.search(ctx, true); err != nil {
 		return err
 	}
-	tick := time.NewTimer(timeralign.In(strangerInterval))
-	defer tick.Stop()
 	var due time.Time
-	for alone, pause := 0, strangerInterval; ; {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-			tick.Reset(timeralign.In(strangerInterval))
-		}
+	for alone, pause := 0, strangerInterval; retry.Sleep(ctx, timeralign.In(strangerInterval)) == nil; {
 		alone++
 		if _, leader := d.Leader(); leader != "" {
 			alone = 0
@@ -91,6 +83,7 @@ func (d *Discovery) rediscover(ctx context.Context) error {
 			return err
 		}
 	}
+	return nil
 }
 
 // missesMember reports whether a member has not exchanged a Hello with this node lately.

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -38,7 +37,7 @@ func (e evLooked) apply(m *machine, now clock.Instant) {
 // follow brings what the log says to the loop, on every change of its group and once in checkEvery,
 // until ctx ends.
 func (l *loop) follow(ctx context.Context) {
-	tick := time.NewTimer(timeralign.In(checkEvery))
+	tick := time.NewTicker(checkEvery)
 	defer tick.Stop()
 	for {
 		changed := l.cfg.State.ChangedIn(l.cfg.Group)
@@ -48,7 +47,6 @@ func (l *loop) follow(ctx context.Context) {
 		select {
 		case <-changed:
 		case <-tick.C:
-			tick.Reset(timeralign.In(checkEvery))
 		case <-ctx.Done():
 			return
 		}

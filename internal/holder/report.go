@@ -36,11 +36,6 @@ type reporter struct {
 	tries     int
 	notBefore clock.Instant
 	nextCheck clock.Instant
-	// compared is what pace has found last: to compare two records takes longer than all else here.
-	compared struct {
-		want, there *pb.Instance
-		pace        time.Duration
-	}
 }
 
 // at is when want is to be sent; never if nothing is to be.
@@ -48,16 +43,14 @@ func (r *reporter) at() clock.Instant {
 	if r.want == nil || r.sent != nil {
 		return never
 	}
-	if c := &r.compared; c.want != r.want || c.there != r.there {
-		c.want, c.there, c.pace = r.want, r.there, reportPace(r.want, r.there)
-	}
-	switch r.compared.pace {
+	switch pace := reportPace(r.want, r.there); pace {
 	case nothingNew:
 		return never
 	case 0:
 		return r.notBefore
+	default:
+		return max(r.notBefore, r.sentAt.Add(pace))
 	}
-	return max(r.notBefore, r.sentAt.Add(r.compared.pace))
 }
 
 // nothingNew is the pace of what need not be sent.

@@ -6,13 +6,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -24,8 +24,6 @@ const passTimeout = 10 * time.Second
 // replicas voters when they have caught up, and removes replaced voters, while this node leads, until ctx
 // ends.
 func (m *Membership) Reconcile(ctx context.Context) error {
-	tick := time.NewTimer(timeralign.In(m.cfg.Interval))
-	defer tick.Stop()
 	var told string
 	for {
 		if m.leads() {
@@ -36,30 +34,10 @@ func (m *Membership) Reconcile(ctx context.Context) error {
 				}
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, timeralign.In(m.cfg.Interval)) != nil {
 			return nil
-		case <-tick.C:
-			tick.Reset(timeralign.In(m.pause(told != "")))
 		}
 	}
-}
-
-// calm is how many times as long the pauses of Reconcile are while nothing is to be expected: a look wakes the processor.
-const calm = 4
-
-// pause is the time until the next look.
-func (m *Membership) pause(troubled bool) time.Duration {
-	conf, _ := m.cfg.State.Configuration()
-	records := m.records()
-	awaited := func(s raft.Server) bool {
-		rec := records[s.ID]
-		return rec == nil || (s.Suffrage != raft.Voter && rec.GetPromoteWhenCaughtUp())
-	}
-	if troubled || len(records) != len(conf.Servers) || slices.ContainsFunc(conf.Servers, awaited) {
-		return m.cfg.Interval
-	}
-	return calm * m.cfg.Interval
 }
 
 // describe is the text of an error that is worth a line in the log.

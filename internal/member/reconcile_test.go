@@ -111,31 +111,3 @@ func TestMembers_NeverAnswered(t *testing.T) {
 		}
 	}
 }
-
-// Members that come or go are looked after more often than those that stay.
-func TestReconcile_Pauses(t *testing.T) {
-	for name, c := range map[string]struct {
-		change   func(*world)
-		troubled bool
-		calm     bool
-	}{
-		"nothing to do":         {calm: true},
-		"the last look failed":  {troubled: true},
-		"a replica that stays":  {change: func(w *world) { w.add("n4", raft.Nonvoter) }, calm: true},
-		"one that is to vote":   {change: func(w *world) { w.add("n4", raft.Nonvoter); w.records["n4"].PromoteWhenCaughtUp = true }},
-		"one without a record":  {change: func(w *world) { delete(w.records, "n3") }},
-		"a record that is over": {change: func(w *world) { w.conf.Servers = w.conf.Servers[:2] }},
-		"one for another": {change: func(w *world) {
-			w.records["n3"].NodeId = "n9"
-		}},
-	} {
-		w := newWorld("n1", "n2", "n3")
-		if c.change != nil {
-			c.change(w)
-		}
-		m := newMembership(t, w)
-		if pause := m.pause(c.troubled); (pause == calm*m.cfg.Interval) != c.calm || pause < m.cfg.Interval {
-			t.Errorf("%s: %v", name, pause)
-		}
-	}
-}

@@ -94,9 +94,8 @@ func (c *BatcherConfig) complete() error {
 // Batcher gathers commands into log entries. It may run on every node: where
 // Raft does not lead, commands end with NotLeaderError at once.
 type Batcher struct {
-	cfg     BatcherConfig
-	queue   *queue
-	sweeper sweeper
+	cfg   BatcherConfig
+	queue *queue
 
 	// landed has room for one token: an entry was answered.
 	landed chan struct{}
@@ -126,7 +125,6 @@ func NewBatcher(cfg BatcherConfig) (*Batcher, error) {
 	return &Batcher{
 		cfg:     cfg,
 		queue:   newQueue("propose_queue", cfg.QueueCommands, cfg.QueueBytes),
-		sweeper: newSweeper(),
 		landed:  make(chan struct{}, 1),
 		flights: make(map[*flight]struct{}),
 	}, nil
@@ -151,7 +149,6 @@ func (b *Batcher) push(it *item) error {
 			return fmt.Errorf("%w: %w", hastate.ErrInvalid, err)
 		}
 	}
-	defer b.sweeper.poke()
 	return b.queue.push(it)
 }
 
@@ -206,7 +203,7 @@ func withDeadline(ctx context.Context, timeout time.Duration) (context.Context, 
 // returned, because it leaves futures unanswered when it stops.
 func (b *Batcher) Run(ctx context.Context) error {
 	var inFlight, sweeping sync.WaitGroup
-	sweeping.Go(func() { b.sweeper.run(ctx, b.sweep) })
+	sweeping.Go(func() { keepSweeping(ctx, b.sweep) })
 	defer sweeping.Wait()
 
 	slots := make(chan struct{}, MaxInFlight)
@@ -291,7 +288,6 @@ func (b *Batcher) track(fl *flight) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.flights[fl] = struct{}{}
-	b.sweeper.poke() // between the queue and here nobody saw the items
 }
 
 // land notes that Raft has answered an entry, and how many commands waited then.
@@ -331,16 +327,14 @@ func (b *Batcher) TransferStuck() time.Duration {
 }
 
 // sweep enforces deadlines while Raft does not answer.
-func (b *Batcher) sweep(now time.Time) (more bool) {
-	waiting := b.queue.expire(now)
-	underWay := b.giveUpFlights(func(it *item) bool { return now.After(it.deadline) })
-	return waiting || underWay
+func (b *Batcher) sweep(now time.Time) {
+	b.queue.expire(now)
+	b.giveUpFlights(func(it *item) bool { return now.After(it.deadline) })
 }
 
-// giveUpFlights gives up the late items of all flights. some: there are flights.
-func (b *Batcher) giveUpFlights(late func(*item) bool) (some bool) {
+// giveUpFlights gives up the late items of all flights.
+func (b *Batcher) giveUpFlights(late func(*item) bool) {
 	b.mu.Lock()
-	some = len(b.flights) > 0
 	var items []*item
 	for fl := range b.flights {
 		items = append(items, fl.items...)
@@ -351,7 +345,6 @@ func (b *Batcher) giveUpFlights(late func(*item) bool) (some bool) {
 			it.giveUp(context.DeadlineExceeded)
 		}
 	}
-	return some
 }
 
 // stop ends what is queued and waits, bounded, for what is in flight.

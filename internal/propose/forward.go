@@ -26,9 +26,8 @@ const (
 // forwarder sends commands to the leader over one stream. What is queued while
 // a message is being sent goes into the next one.
 type forwarder struct {
-	cfg     *NodeConfig
-	queue   *queue
-	sweeper sweeper
+	cfg   *NodeConfig
+	queue *queue
 	// room has place for one token: the lane has been answered. Never closed.
 	room chan struct{}
 	// wg waits for the receivers of all lanes.
@@ -48,22 +47,20 @@ type forwarder struct {
 
 func newForwarder(cfg *NodeConfig) *forwarder {
 	return &forwarder{
-		cfg:     cfg,
-		queue:   newQueue("forward_queue", cfg.QueueCommands, cfg.QueueBytes),
-		sweeper: newSweeper(),
-		room:    make(chan struct{}, 1),
+		cfg:   cfg,
+		queue: newQueue("forward_queue", cfg.QueueCommands, cfg.QueueBytes),
+		room:  make(chan struct{}, 1),
 	}
 }
 
 // push queues an item for the leader.
 func (f *forwarder) push(it *item) error {
-	defer f.sweeper.poke()
 	return f.queue.push(it)
 }
 
 // run sends until ctx ends; it leaves no goroutine behind.
 func (f *forwarder) run(ctx context.Context) error {
-	f.wg.Go(func() { f.sweeper.run(ctx, f.sweep) })
+	f.wg.Go(func() { keepSweeping(ctx, f.sweep) })
 	for {
 		select {
 		case <-ctx.Done():
@@ -152,7 +149,7 @@ func (f *forwarder) open(ctx context.Context, leader raft.ServerID) (*lane, erro
 		cancel()
 		return nil, fmt.Errorf("no stream within %v", f.cfg.Dial)
 	}
-	return &lane{leader: leader, stream: stream, cancel: cancel, answered: f.nudgeRoom, sweeper: f.sweeper, sent: make(map[uint64]*item)}, nil
+	return &lane{leader: leader, stream: stream, cancel: cancel, answered: f.nudgeRoom, sent: make(map[uint64]*item)}, nil
 }
 
 func (f *forwarder) setOpening(to raft.ServerID, giveUp context.CancelFunc) {
@@ -194,12 +191,12 @@ func (f *forwarder) setLane(l *lane) {
 
 // sweep enforces deadlines and cuts a lane to a node that leads no more; the
 // sender may be blocked in it and could not notice by itself.
-func (f *forwarder) sweep(now time.Time) (more bool) {
-	more = f.queue.expire(now)
+func (f *forwarder) sweep(now time.Time) {
+	f.queue.expire(now)
 	f.giveUpFormer()
 	l := f.current()
 	if l == nil {
-		return more
+		return
 	}
 	if leader, _ := leaderOf(f.cfg); leader != l.leader {
 		if l.isStuck(now) {
@@ -208,5 +205,4 @@ func (f *forwarder) sweep(now time.Time) (more bool) {
 		l.retire(f.cfg.Grace)
 	}
 	l.expire(now)
-	return more || l.outstanding() > 0
 }

@@ -23,8 +23,6 @@ type lane struct {
 	cancel context.CancelFunc
 	// answered is called after each message of answers.
 	answered func()
-	// sweeper looks after what is sent.
-	sweeper sweeper
 
 	// mu guards the fields below.
 	mu sync.Mutex
@@ -66,7 +64,6 @@ func (l *lane) send(items []*item, nextID *uint64) {
 	}
 	l.sending = time.Now()
 	l.mu.Unlock()
-	l.sweeper.poke() // before Send, which may block; between the queue and here nobody saw the items
 	// If Send fails the stream is over: the receiver gets its error and ends
 	// what was sent.
 	_ = l.stream.Send(msg)

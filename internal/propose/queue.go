@@ -146,8 +146,8 @@ func (q *queue) claim(line *[]*item, maxItems, maxBytes int) (out []*item, size 
 }
 
 // expire gives up the items whose deadline has passed and drops those that were
-// given up, so that they do not take room while nothing can be sent. more: some are left.
-func (q *queue) expire(now time.Time) (more bool) {
+// given up, so that they do not take room while nothing can be sent.
+func (q *queue) expire(now time.Time) {
 	var late []*item
 	q.mu.Lock()
 	for _, line := range []*[]*item{&q.items, &q.leases} {
@@ -165,13 +165,11 @@ func (q *queue) expire(now time.Time) (more bool) {
 		}
 		clear((*line)[len(kept):])
 		*line = kept
-		more = more || len(kept) > 0
 	}
 	q.mu.Unlock()
 	for _, it := range late {
 		it.giveUp(context.DeadlineExceeded)
 	}
-	return more
 }
 
 // drain ends all queued items; none of them was sent.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/timeralign"
 )
 
@@ -23,15 +24,7 @@ const (
 // Compact bounds the log in bytes, until ctx ends: it would take the disk, and the next
 // start would read all of it. Raft counts entries alone.
 func (n *Node) Compact(ctx context.Context) error {
-	tick := time.NewTimer(timeralign.In(compactInterval))
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-			tick.Reset(timeralign.In(compactInterval))
-		}
+	for retry.Sleep(ctx, timeralign.In(compactInterval)) == nil {
 		n.cfg.Dir.CheckPresent()
 		if n.fromStart.Swap(false) {
 			if err := n.CompactTo(1); err != nil && ctx.Err() == nil {
@@ -51,6 +44,7 @@ func (n *Node) Compact(ctx context.Context) error {
 			n.log.Warn("log compaction failed", "bytes", n.logs.Bytes(), "error", err)
 		}
 	}
+	return nil
 }
 
 // CompactTo takes a snapshot and removes the log up to an index, as Raft does: nothing that the snapshot does not have.

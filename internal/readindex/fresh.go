@@ -20,43 +20,6 @@ import (
 // this never learns how old its state is, and the wait costs nothing.
 const catchUpLimit = time.Minute
 
-// While nobody reads here, the leader is asked once in seldom intervals: each question wakes
-// up two nodes. Who has read within attention may read again.
-const (
-	seldom    = 4
-	attention = 5 * time.Second
-)
-
-// born has a monotonic reading: time.Since then never goes back.
-var born = time.Now()
-
-// readers is whether anybody wants to know how old the state is.
-type readers struct {
-	// last is when somebody did, since born; 0: nobody has.
-	last atomic.Int64
-	// came has room for one: somebody does after a time without. Never closed.
-	came chan struct{}
-}
-
-func newReaders() readers { return readers{came: make(chan struct{}, 1)} }
-
-func (r *readers) note() {
-	now := time.Since(born)
-	if before := r.last.Swap(int64(now)); before != 0 && now-time.Duration(before) < attention {
-		return
-	}
-	retry.Wake(r.came)
-}
-
-// pause is how long to wait after a round that has shown something, or not.
-func (r *readers) pause(shown bool, every time.Duration) time.Duration {
-	last := r.last.Load()
-	if !shown || last != 0 && time.Since(born)-time.Duration(last) < attention {
-		return every
-	}
-	return seldom * every
-}
-
 // fresh is the newest instant for which it was shown that the state of this node
 // has every write that was acknowledged, anywhere, before it. A state loses nothing
 // that it has, so what was shown stays true and the instant only moves forward. 0:
@@ -83,12 +46,6 @@ func (f *fresh) asOf() (clock.Instant, bool) {
 // time since then only after. False if nothing was shown since the start, however
 // long ago that is. It asks nobody and does not wait.
 func (n *Node) FreshAsOf() (clock.Instant, bool) {
-	n.readers.note()
-	return n.Shown()
-}
-
-// Shown is FreshAsOf for who does not read: for its sake the leader is not asked more often.
-func (n *Node) Shown() (clock.Instant, bool) {
 	// Noted too: once this node leads no more, Confirmed knows nothing of it.
 	if at, ok := n.cfg.Leader.Confirmed(); ok {
 		n.fresh.advance(at)
@@ -96,33 +53,35 @@ func (n *Node) Shown() (clock.Instant, bool) {
 	return n.fresh.asOf()
 }
 
+// Shown is FreshAsOf.
+func (n *Node) Shown() (clock.Instant, bool) { return n.FreshAsOf() }
+
 // KeepFresh moves FreshAsOf forward once per interval until ctx ends, one round
 // after the other: at a leader by what a majority has answered anyway, elsewhere by
-// a question to the leader. Reads that are linearizable do so too. While nobody asks
-// for FreshAsOf, four intervals are one.
+// a question to the leader. Reads that are linearizable do so too.
 func (n *Node) KeepFresh(ctx context.Context, every time.Duration) error {
 	for ctx.Err() == nil {
 		begun := time.Now() // the question takes a part of the interval
-		shown := n.refresh(ctx)
-		_ = retry.SleepOrWake(ctx, timeralign.In(n.readers.pause(shown, every)-time.Since(begun)), n.readers.came)
+		n.refresh(ctx)
+		_ = retry.Sleep(ctx, timeralign.In(every-time.Since(begun)))
 	}
 	return nil
 }
 
 // refresh is one round. One that fails shows nothing; the next may.
-func (n *Node) refresh(ctx context.Context) (shown bool) {
+func (n *Node) refresh(ctx context.Context) {
 	if n.cfg.Raft.State() == raft.Leader {
-		_, shown = n.Shown()
-		return shown
+		n.FreshAsOf()
+		return
 	}
 	asOf := n.now()
 	index, err := n.askLeader(ctx)
 	if err != nil {
-		return false
+		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, catchUpLimit)
 	defer cancel()
-	return n.reach(ctx, index, asOf) == nil
+	_ = n.reach(ctx, index, asOf)
 }
 
 // askLeader asks the leader, but lets it take its time: no message is sent to others for it.

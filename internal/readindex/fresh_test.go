@@ -170,36 +170,6 @@ func TestNode_KeepFresh(t *testing.T) {
 	}
 }
 
-// TestNode_KeepFreshSeldom: while nobody reads there is less to ask, and who begins to read is
-// not kept waiting for the next question.
-func TestNode_KeepFreshSeldom(t *testing.T) {
-	w, n := newFollower(t, newWorld())
-	if got := n.readers.pause(true, time.Second); got != seldom*time.Second {
-		t.Errorf("the next question after %v while nobody reads, want %v", got, seldom*time.Second)
-	}
-	if got := n.readers.pause(false, time.Second); got != time.Second {
-		t.Errorf("the next question after %v when one has failed, want %v", got, time.Second)
-	}
-	runUntilCleanup(t, func(ctx context.Context) error { return n.KeepFresh(ctx, time.Hour) })
-	later := func(than clock.Instant) {
-		t.Helper()
-		wait.Until(t, 15*time.Second, func() error {
-			if at, ok := n.fresh.asOf(); !ok || at <= than {
-				return fmt.Errorf("fresh as of %v, %v, want later than %v", at, ok, than)
-			}
-			return nil
-		})
-	}
-	later(0)
-	began := w.clock.Now()
-	w.clock.Advance(time.Second)
-	n.FreshAsOf()
-	later(began)
-	if got := n.readers.pause(true, time.Second); got != time.Second {
-		t.Errorf("the next question after %v while somebody reads, want %v", got, time.Second)
-	}
-}
-
 // TestFresh_OnlyForward: a round that was overtaken takes nothing back.
 func TestFresh_OnlyForward(t *testing.T) {
 	var f fresh

@@ -64,8 +64,6 @@ type Node struct {
 	// remote are the questions to a leader elsewhere.
 	remote *rounds
 	fresh  fresh
-	// readers are those of FreshAsOf.
-	readers readers
 }
 
 // New does no I/O; reads wait until Run is called.
@@ -81,7 +79,7 @@ func New(cfg NodeConfig) (*Node, error) {
 	if cfg.Address == nil {
 		cfg.Address = func(id raft.ServerID) string { return string(id) }
 	}
-	return &Node{cfg: cfg, remote: newRounds(), readers: newReaders()}, nil
+	return &Node{cfg: cfg, remote: newRounds()}, nil
 }
 
 // Run serves reads until ctx ends; it runs the Leader too.
