@@ -5,7 +5,7 @@
 # cannot read the library of a Go that is newer than its own.
 set -eu
 cd "$(dirname "$0")/.."
-bin=$(pwd)/bin package=$1 version=$2 name=${1##*/}
+bin=$(pwd)/bin package=$1 version=$2 name=$(basename "${1%/v[0-9]}")
 mkdir -p "$bin"
 rm -rf "$bin/$name"-v* "$bin/$name.conda"
 

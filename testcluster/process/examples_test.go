@@ -61,7 +61,7 @@ func TestExamples_Units(t *testing.T) {
 	for _, unit := range found(t, "*/*.service") {
 		r := runProgram(t, nil, systemd, "verify", unit)
 		for _, line := range strings.Split(r.stderr+r.stdout, "\n") {
-			if strings.HasPrefix(line, filepath.Base(unit)) && !strings.Contains(line, "/usr/local/bin/hanode is not executable") {
+			if strings.HasPrefix(line, filepath.Base(unit)) && !strings.Contains(line, "/usr/bin/hanode is not executable") {
 				t.Errorf("%s: %s", unit, line)
 			}
 		}

@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: Apache-2.0
+# make dist builds all of this into dist/. make release also publishes it.
+version: 2
+project_name: hastate
+
+before:
+  hooks:
+    - deploy/packages/completions.sh
+
+builds:
+  - &build
+    id: hanode
+    main: ./cmd/hanode
+    binary: hanode
+    targets: [linux_amd64_v1, linux_arm64_v8.0]
+    env: [CGO_ENABLED=0]
+    flags: [-trimpath]
+    ldflags:
+      - -s -w
+      - -X github.com/hastate/hastate/internal/build.version=v{{ .Version }}
+      - -X github.com/hastate/hastate/internal/build.checkout={{ .FullCommit }}
+    mod_timestamp: "{{ .CommitTimestamp }}"
+  - <<: *build
+    id: hactl
+    main: ./cmd/hactl
+    binary: hactl
+  - <<: *build
+    id: hactl-desktop
+    main: ./cmd/hactl
+    binary: hactl
+    targets: [darwin_amd64_v1, darwin_arm64_v8.0, windows_amd64_v1]
+
+archives:
+  - id: hastate
+    ids: [hanode, hactl]
+    files:
+      - LICENSE
+      - README.md
+      - {src: bin/completions, dst: completions}
+      - {src: deploy/packages/hanode.service, dst: systemd/hanode.service}
+      - {src: deploy/packages/gpu.conf, dst: systemd/gpu.conf}
+      - {src: deploy/packages/hanode.yaml, dst: hanode.yaml}
+  - id: hactl
+    ids: [hactl-desktop]
+    name_template: "hactl_{{ .Version }}_{{ .Os }}_{{ .Arch }}"
+    format_overrides: [{goos: windows, formats: [zip]}]
+    files: [LICENSE]
+
+nfpms:
+  - ids: [hanode, hactl]
+    formats: [deb, rpm]
+    description: High availability for AI model servers
+    homepage: https://github.com/hastate/hastate
+    maintainer: The hastate project
+    license: Apache-2.0
+    section: net
+    contents:
+      - {src: deploy/packages/hanode.service, dst: /usr/lib/systemd/system/hanode.service}
+      - {src: deploy/packages/gpu.conf, dst: /usr/share/hastate/gpu.conf}
+      - {dst: /usr/share/hastate, type: dir}
+      - {dst: /etc/hanode, type: dir, file_info: {group: hanode, mode: 0750}}
+      - src: deploy/packages/hanode.yaml
+        dst: /etc/hanode/hanode.yaml
+        type: config|noreplace
+        file_info: {group: hanode, mode: 0640}
+      - {src: bin/completions/bash/*, dst: /usr/share/bash-completion/completions/}
+      - {src: bin/completions/fish/*, dst: /usr/share/fish/vendor_completions.d/}
+      - {src: bin/completions/zsh/*, dst: /usr/share/zsh/vendor-completions/, packager: deb}
+      - {src: bin/completions/zsh/*, dst: /usr/share/zsh/site-functions/, packager: rpm}
+      - {src: LICENSE, dst: /usr/share/doc/hastate/copyright, packager: deb}
+      - {src: LICENSE, dst: /usr/share/licenses/hastate/LICENSE, type: license, packager: rpm}
+    scripts:
+      preinstall: deploy/packages/preinstall.sh
+      postinstall: deploy/packages/reload.sh
+      preremove: deploy/packages/preremove.sh
+      postremove: deploy/packages/reload.sh
+    overrides:
+      deb:
+        dependencies: [passwd]
+      rpm:
+        dependencies: [/usr/sbin/useradd]
+
+checksum:
+  name_template: checksums.txt
+
+snapshot:
+  version_template: "{{ incpatch .Version }}-snapshot.g{{ .ShortCommit }}"
+
+changelog:
+  disable: true
+
+release:
+  github: {owner: hastate, name: hastate}
+  prerelease: auto
+  header: See [CHANGELOG.md](https://github.com/hastate/hastate/blob/{{ .Tag }}/CHANGELOG.md).

@@ -1,0 +1,11 @@
+#!/bin/sh
+# SPDX-License-Identifier: Apache-2.0
+# Stops the node on removal (dpkg passes "remove", rpm 0), but not on an upgrade. The data
+# directory and the user stay.
+case $1 in
+remove | 0)
+  if [ -d /run/systemd/system ]; then
+    systemctl disable --now hanode.service || true
+  fi
+  ;;
+esac

@@ -1,0 +1,38 @@
+# SPDX-License-Identifier: Apache-2.0
+# The release targets of the Makefile.
+
+GORELEASER_VERSION := v2.11.2
+ACTIONLINT_VERSION := v1.7.12
+IMAGE ?= localhost/hastate:dev
+CONTAINER_TOOL ?= $(shell command -v docker || echo podman)
+
+.PHONY: dist release image cross check-release test-install
+
+dist: $(TOOLS)/goreleaser-$(GORELEASER_VERSION) ## archives, .deb, .rpm and checksums into dist/; publishes nothing
+	$(TOOLS)/goreleaser release --clean --snapshot $(ARGS)
+
+release: $(TOOLS)/goreleaser-$(GORELEASER_VERSION) ## the same for the tag at HEAD, published on GitHub; needs GITHUB_TOKEN
+	$(TOOLS)/goreleaser release --clean $(ARGS)
+
+image: ## the container image for this machine's architecture; IMAGE, CONTAINER_TOOL
+	CGO_ENABLED=0 GOOS=linux go build -trimpath -ldflags '-s -w -X github.com/hastate/hastate/internal/build.checkout=$(CHECKOUT)' \
+		-o bin/static/ ./cmd/hanode ./cmd/hactl
+	deploy/container/context.sh bin/static bin/image
+	$(CONTAINER_TOOL) build -f deploy/container/Containerfile -t $(IMAGE) bin/image
+
+cross: ## check that hactl and hanode compile for macOS and Windows; TARGETS="windows/amd64"
+	scripts/cross-compile.sh $(TARGETS)
+
+check-release: $(TOOLS)/actionlint-$(ACTIONLINT_VERSION) ## lint the workflow, release scripts and systemd units; needs shellcheck and systemd
+	$(TOOLS)/actionlint .github/workflows/*.yaml
+	shellcheck deploy/packages/*.sh deploy/container/*.sh scripts/cross-compile.sh
+	deploy/packages/check-units.sh
+
+test-install: ## after make dist: the demo from the .deb, from the tarball and after go install
+	deploy/packages/test-install.sh
+
+$(TOOLS)/goreleaser-$(GORELEASER_VERSION):
+	CI=true scripts/tool.sh github.com/goreleaser/goreleaser/v2 $(GORELEASER_VERSION) # from conda-forge if possible: it is a large build
+
+$(TOOLS)/actionlint-$(ACTIONLINT_VERSION):
+	scripts/tool.sh github.com/rhysd/actionlint/cmd/actionlint $(ACTIONLINT_VERSION)
