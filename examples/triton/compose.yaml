@@ -1,7 +1,7 @@
 # Triton and the hanode that keeps it available, in one container on each of three hosts.
 #
 # hanode starts the server, watches it, and restarts it if it fails: from another container it could not. Put the
-# program hanode (built with CGO_ENABLED=0) beside this file, the certificates into ./tls, the models into ./models, and
+# static hanode (see docs/install.md) beside this file, the certificates into ./tls, the models into ./models, and
 # what differs from host to host into .env (see ../node.env.sample), then: docker compose up -d
 #
 # Clients ask port 8080 of any host: the gate there brings them to the primary. The server itself listens on this host only.
