@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/dashboard"
 	"github.com/hastate/hastate/internal/proc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -323,18 +324,24 @@ func (c *cluster) phases(ctx context.Context, r *Result, faulted time.Time) erro
 	})
 }
 
-// hints says what a person may try on the cluster that was kept.
-func (c *cluster) hints(w interface{ Write([]byte) (int, error) }) {
+// keep serves the dashboard until ctx ends, and says what to try on the cluster.
+func (c *cluster) keep(ctx context.Context) error {
 	var up []string
 	for _, h := range c.hosts {
 		if h.node.Running() {
 			up = append(up, h.grpc)
 		}
 	}
-	hactl := c.options.Hactl
+	server, err := dashboard.Listen("127.0.0.1:0", client.Options{Endpoints: up}, nil)
+	if err != nil {
+		return fmt.Errorf("start the dashboard: %w", err)
+	}
+	w, hactl := c.options.Out, c.options.Hactl
+	fmt.Fprintf(w, "\nDashboard: %s\n", server.URL())
 	fmt.Fprintf(w, "\nThe cluster is left running; Ctrl-C stops it. Three things to try:\n")
 	fmt.Fprintf(w, "  export HACTL_ENDPOINTS=%s\n", strings.Join(up, ","))
 	fmt.Fprintf(w, "  %s status\n  %s history\n  %s switchover\n", hactl, hactl, hactl)
+	return server.Serve(ctx)
 }
 
 // stop ends everything that start has started.

@@ -143,8 +143,7 @@ func runOne(ctx context.Context, o Options, fault string, keep bool) (err error)
 		return err
 	}
 	if keep {
-		c.hints(o.Out)
-		<-ctx.Done()
+		return c.keep(ctx)
 	}
 	return nil
 }
