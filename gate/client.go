@@ -85,6 +85,8 @@ type reply struct {
 	// code is that of the answer, 0 before there is one; bytes are those of its body.
 	code  int
 	bytes int64
+	// firstByte is when the first byte of the body was written, zero before that.
+	firstByte time.Time
 	// length is what the headers say of it, 0 if they say nothing: the reverse proxy flushes such answers itself.
 	length int64
 	// request is the client's. closing: the connection ends after this response, possibly with unread input.
@@ -147,6 +149,9 @@ func (w *reply) finishHTTP1(x *exchange, broken bool) {
 func (w *reply) Write(p []byte) (int, error) {
 	if w.code == 0 {
 		w.code = http.StatusOK
+	}
+	if w.bytes == 0 && len(p) > 0 {
+		w.firstByte = time.Now()
 	}
 	w.patience.begin()
 	defer w.patience.end()

@@ -222,7 +222,7 @@ func (g *Gate) done(x *exchange, r *http.Request, w *reply, broken bool) {
 		}
 	}
 	code := x.outcome(cmp.Or(w.code, x.status, codeGone), w.Header())
-	g.metrics.count(x, code, broken)
+	g.metrics.count(x, code, w.firstByte, broken)
 	x.spans.end(x, code, broken)
 	x.judge(w.Header(), broken)
 	if g.cfg.AccessLog {

@@ -17,6 +17,8 @@ import (
 type metrics struct {
 	requests   *prometheus.CounterVec
 	duration   *prometheus.HistogramVec
+	firstByte  *prometheus.HistogramVec
+	hold       *prometheus.HistogramVec
 	retries    *prometheus.CounterVec
 	broken     *prometheus.CounterVec
 	resumes    *prometheus.CounterVec
@@ -37,6 +39,14 @@ func newMetrics(g *Gate) *metrics {
 		duration: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "hastate_gate_request_seconds", Help: "Time from a request's headers to the end of its response.",
 			Buckets: []float64{.001, .005, .025, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300},
+		}, group),
+		firstByte: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+			Name: "hastate_gate_first_byte_seconds", Help: "Time from a request's headers to the first body byte of a successful response, including time held. Recorded when the response ends.",
+			Buckets: []float64{.005, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60},
+		}, group),
+		hold: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+			Name: "hastate_gate_held_seconds", Help: "Time that a request waited for a primary. Requests that did not wait are not counted.",
+			Buckets: []float64{.025, .1, .25, .5, 1, 2.5, 5, 10, 30, 60},
 		}, group),
 		retries: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "hastate_gate_retries_total", Help: "Request retries (attempts after the first).",
@@ -62,6 +72,7 @@ func newMetrics(g *Gate) *metrics {
 	}
 	for _, r := range g.cfg.allRoutes() {
 		m.exportZeros(&r)
+		m.hold.WithLabelValues(r.Group) // so that rate() sees the first failover
 	}
 	return m
 }
@@ -84,7 +95,7 @@ func (m *metrics) exportZeros(r *Route) {
 // Collectors are the figures of the gate, to be registered once.
 func (g *Gate) Collectors() []prometheus.Collector {
 	m := g.metrics
-	return slices.Concat([]prometheus.Collector{m.requests, m.duration, m.retries, m.broken, m.resumes, m.fallbacks, m.rejections}, m.current, g.warmer.Collectors())
+	return slices.Concat([]prometheus.Collector{m.requests, m.duration, m.firstByte, m.hold, m.retries, m.broken, m.resumes, m.fallbacks, m.rejections}, m.current, g.warmer.Collectors())
 }
 
 // label is the group for the metrics. Clients cannot make new ones up.
@@ -114,13 +125,19 @@ func (x *exchange) outcome(code int, h http.Header) int {
 	}
 }
 
-func (m *metrics) count(x *exchange, code int, broken bool) {
+func (m *metrics) count(x *exchange, code int, firstByte time.Time, broken bool) {
 	if x.peer {
 		return
 	}
 	group := x.label()
 	m.requests.WithLabelValues(group, strconv.Itoa(code)).Inc()
 	m.duration.WithLabelValues(group).Observe(time.Since(x.began).Seconds())
+	if !firstByte.IsZero() && code < http.StatusBadRequest {
+		m.firstByte.WithLabelValues(group).Observe(firstByte.Sub(x.began).Seconds())
+	}
+	if x.held > 0 {
+		m.hold.WithLabelValues(group).Observe(x.held.Seconds())
+	}
 	if x.retries > 0 {
 		m.retries.WithLabelValues(group).Add(float64(x.retries))
 	}

@@ -136,6 +136,7 @@ func (n *Node) openProbes() error {
 	cfg.Collectors = append(cfg.Collectors, n.backups)
 	cfg.Collectors = append(cfg.Collectors, replicalag.Collector(n.members.ReplicaLag))
 	n.httpServer = probe.New(cfg)
+	n.openMetrics()
 	return nil
 }
 

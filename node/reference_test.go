@@ -19,7 +19,7 @@ import (
 const metricsIntro = "# Metrics reference\n\n" +
 	"Each node serves these at `/metrics` on its HTTP port, with the standard `go_*` and `process_*` metrics.\n" +
 	"Names that end in `_total` are counters. `hastate_gate_*` needs a gate, and `hastate_child_*` a model server\n" +
-	"that hanode starts. See [Operations](../operations.md#alerts) for alerts.\n\n" +
+	"that hanode starts. See [Monitoring](../monitoring.md) for alerts.\n\n" +
 	"| Metric | Labels | Description |\n|---|---|---|\n"
 
 // descFields matches Desc.String, the only way to read a Desc. A scrape would miss series without samples.

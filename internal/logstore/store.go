@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/clock"
@@ -73,6 +74,8 @@ type Store struct {
 	running running
 	disk    backend
 
+	syncLatency prometheus.Histogram
+
 	// writing is held for the whole of a write, so that the order of the writes on
 	// disk is the order in which stored, times and tail change.
 	writing sync.Mutex
@@ -113,7 +116,7 @@ func Open(opts Options) (*Store, error) {
 	if opts.Path == "" {
 		return nil, fmt.Errorf("%w: the log store needs a path", hastate.ErrInvalid)
 	}
-	s := &Store{path: opts.Path, clock: opts.Clock, logger: opts.Logger, fault: opts.Fault, halt: opts.Halt}
+	s := &Store{path: opts.Path, clock: opts.Clock, logger: opts.Logger, fault: opts.Fault, halt: opts.Halt, syncLatency: newSyncLatency()}
 	if s.clock == nil {
 		s.clock = clock.Boot{}
 	}

@@ -67,6 +67,9 @@ func (s *Store) commit(op string, fn func() error) (err error) {
 			return
 		}
 		took := time.Since(begin)
+		if op == OpStore {
+			s.syncLatency.Observe(took.Seconds())
+		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.writes.Count++

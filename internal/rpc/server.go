@@ -105,13 +105,14 @@ type Server struct {
 	// detached counts goroutines that a stalled call has left behind. Each ends with its stream.
 	detached sync.WaitGroup
 	callers  callers
+	metrics  metrics
 }
 
 // NewServer returns a server that has the reflection service registered.
 func NewServer(cfg Config) *Server {
 	opts := append(slices.Clone(cfg.Options), grpccodec.ServerOption(),
 		grpc.MaxConcurrentStreams(maxStreams), grpc.WaitForHandlers(true), grpc.NumStreamWorkers(streamWorkers))
-	s := &Server{cfg: cfg, callers: callers{open: map[*Caller]struct{}{}, memberCerts: map[string]string{}}}
+	s := &Server{cfg: cfg, metrics: newMetrics(), callers: callers{open: map[*Caller]struct{}{}, memberCerts: map[string]string{}}}
 	if cfg.Credentials != nil {
 		opts = append(opts, grpc.Creds(identifying{cfg.Credentials, s}))
 	}
@@ -127,13 +128,15 @@ func (s *Server) RegisterService(desc *grpc.ServiceDesc, impl any) {
 	chained.Methods, chained.Streams = slices.Clone(desc.Methods), slices.Clone(desc.Streams)
 	for i, d := range desc.Methods {
 		m := s.method(desc.ServiceName, d.MethodName)
-		chained.Methods[i].Handler = func(srv any, ctx context.Context, recv func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
+		chained.Methods[i].Handler = func(srv any, ctx context.Context, recv func(any) error, _ grpc.UnaryServerInterceptor) (_ any, err error) {
+			defer func(began time.Time) { s.metrics.record(m, began, err) }(time.Now())
 			return s.unary(ctx, m, recv, func(ctx context.Context, recv func(any) error) (any, error) { return d.Handler(srv, ctx, recv, nil) })
 		}
 	}
 	for i, d := range desc.Streams {
 		m := s.method(desc.ServiceName, d.StreamName)
-		chained.Streams[i].Handler = func(srv any, stream grpc.ServerStream) error {
+		chained.Streams[i].Handler = func(srv any, stream grpc.ServerStream) (err error) {
+			defer func() { s.metrics.record(m, time.Time{}, err) }()
 			return s.stream(m, stream, func(stream grpc.ServerStream) error { return d.Handler(srv, stream) })
 		}
 	}
