@@ -92,7 +92,8 @@ verify: tools ## what is generated or tidied must be what is committed
 	PATH="$(TOOLS):$$PATH" buf format --diff --exit-code >/dev/null
 	PATH="$(TOOLS):$$PATH" buf generate
 	go mod tidy
-	git diff --exit-code -- proto internal/oippb go.mod go.sum
+	git diff --exit-code -- proto internal/oippb internal/httpapi/generated go.mod go.sum
+	! git ls-files --others --exclude-standard -- proto internal/httpapi/generated | grep .
 	$(MAKE) breaking
 
 breaking: tools ## the API and the log records may only grow

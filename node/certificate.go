@@ -55,6 +55,16 @@ func (c Config) certificates() (all []*tlscert.Certificate) {
 	return all
 }
 
+// mutualCertificate returns the one of Certificates that is for mutual TLS, or nil.
+func (c Config) mutualCertificate() *tlscert.Certificate {
+	for _, cert := range c.Certificates {
+		if cert.loaded.MutualLeaf() != nil {
+			return cert.loaded
+		}
+	}
+	return nil
+}
+
 // reloader tells the other nodes of a new certificate at once: their gates know the one here by its hash.
 func (n *Node) reloader() *tlscert.Reloader {
 	return tlscert.NewReloader(n.cfg.certificates(), n.discovery.GreetSoon, n.log)

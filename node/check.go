@@ -41,7 +41,7 @@ func (c Config) Check() error {
 
 // portClashes finds listeners of this node that could not both be bound.
 func (c Config) portClashes() []error {
-	listeners := []struct{ name, address string }{{"listen", c.Listen}, {"http listen", c.HTTPListen}, {"gate listen", c.Gate.Listen}}
+	listeners := []struct{ name, address string }{{"listen", c.Listen}, {"http listen", c.HTTPListen}, {"api listen", c.APIListen}, {"gate listen", c.Gate.Listen}}
 	var errs []error
 	for i, a := range listeners {
 		for _, b := range listeners[:i] {

@@ -42,6 +42,9 @@ type Config struct {
 	Advertise string
 	// HTTPListen is the address of the HTTP port; empty: none.
 	HTTPListen string
+	// APIListen is the address of the HTTP/JSON API; empty: none. With ServerTLS, it uses the one of
+	// Certificates that has a CA, and requires client certificates from that CA.
+	APIListen string
 	// PProf serves profiles of this process on the HTTP port.
 	PProf bool
 	// Gate forwards requests of clients to primaries.
@@ -305,6 +308,15 @@ func (c Config) validateAddresses() []error {
 	}
 	if c.HTTPListen != "" {
 		check("http listen", c.HTTPListen, true)
+	}
+	if c.APIListen != "" {
+		check("api listen", c.APIListen, true)
+		if host, _, err := net.SplitHostPort(c.APIListen); err == nil && c.ServerTLS == nil && !c.AllowPlaintext && !input.Loopback(host) {
+			errs = append(errs, fmt.Errorf("api listen address %q is not loopback and there is no TLS: configure certificates, or allow plaintext explicitly", c.APIListen))
+		}
+		if c.ServerTLS != nil && c.mutualCertificate() == nil {
+			errs = append(errs, errors.New("api listen with ServerTLS needs a certificate with a CA in Certificates"))
+		}
 	}
 	for _, j := range c.Join {
 		check("join", j, false)

@@ -5,6 +5,7 @@ package node
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net"
 	"net/url"
 	"slices"
@@ -232,6 +233,12 @@ func (g *gates) find(node string) (gate.Peer, bool) {
 	defer g.mu.RUnlock()
 	p, ok := g.known[node]
 	return p, ok
+}
+
+func (g *gates) all() map[string]gate.Peer {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	return maps.Clone(g.known)
 }
 
 // learn reports whether that is news.

@@ -83,6 +83,7 @@ type Node struct {
 
 	listener, httpListener net.Listener
 	gateListener           net.Listener
+	apiListener            net.Listener
 	grpcServer             *rpc.Server
 	httpServer             *probe.Server
 
@@ -144,6 +145,11 @@ func (n *Node) bind() error {
 	if n.cfg.HTTPListen != "" {
 		if n.httpListener, err = net.Listen("tcp", n.cfg.HTTPListen); err != nil {
 			return fmt.Errorf("bind the HTTP port: %w: choose another http listen address, or stop the process that uses the port", err)
+		}
+	}
+	if n.cfg.APIListen != "" {
+		if n.apiListener, err = net.Listen("tcp", n.cfg.APIListen); err != nil {
+			return fmt.Errorf("bind the API port: %w: choose another api listen address, or stop the process that uses the port", err)
 		}
 	}
 	if n.cfg.Gate.Listen != "" {

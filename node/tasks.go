@@ -17,6 +17,9 @@ func (n *Node) addTasks() error {
 	if n.httpListener != nil {
 		add(tasks.NodeCritical, "serve HTTP", n.serveHTTP) // load balancers find the primary there
 	}
+	if n.apiListener != nil {
+		add(tasks.NodeOptional, "serve the HTTP API", n.serveAPI)
+	}
 	if n.gate != nil {
 		add(tasks.NodeCritical, "serve the gate", func(ctx context.Context) error { return n.gate.Run(ctx, n.gateListener) })
 		add(tasks.NodeOptional, "check the gate's groups", func(ctx context.Context) error { return n.missGroups(ctx, missEvery) })

@@ -34,6 +34,7 @@ type options struct {
 	Listen           string            `yaml:"listen"`
 	Advertise        string            `yaml:"advertise"`
 	HTTPListen       string            `yaml:"http_listen"`
+	APIListen        string            `yaml:"api_listen"`
 	PProf            bool              `yaml:"pprof"`
 	Gate             gateOptions       `yaml:"gate"`
 	BootstrapExpect  int               `yaml:"bootstrap_expect"`
@@ -136,6 +137,7 @@ func bindFlags(fs *pflag.FlagSet, o *options, in *instanceOptions) {
 	fs.StringVar(&o.Listen, "listen", o.Listen, "gRPC listen address, for the API and traffic between nodes")
 	fs.StringVar(&o.Advertise, "advertise", o.Advertise, "gRPC address that other nodes and clients dial; not 0.0.0.0 (default: --listen)")
 	fs.StringVar(&o.HTTPListen, "http-listen", o.HTTPListen, "HTTP listen address for probes and metrics; empty disables it")
+	fs.StringVar(&o.APIListen, "api-listen", o.APIListen, "listen address of the HTTP/JSON API, which has the TLS and roles of gRPC; empty disables it")
 	fs.BoolVar(&o.PProf, "pprof", o.PProf, "serve profiles at /debug/pprof/ on the HTTP port, without authentication")
 	bindGateFlags(fs, &o.Gate)
 	fs.IntVar(&o.BootstrapExpect, "bootstrap-expect", o.BootstrapExpect, "if there is no cluster yet, bootstrap one when this many nodes have found each other through --join")

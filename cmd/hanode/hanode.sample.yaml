@@ -18,6 +18,8 @@ advertise: ""
 http_listen: 127.0.0.1:7101
 # Serve profiles at /debug/pprof/ on the HTTP port, without authentication.
 pprof: false
+# Listen address of the HTTP/JSON API, which has the TLS and roles of gRPC; empty disables it.
+api_listen: ""
 
 # The gate is a proxy for the clients of the model servers. The gate of any node sends requests
 # to the primary, and holds them while there is none.

@@ -21,7 +21,7 @@ func (o options) normalized() options {
 	if o.Log.Level == "warning" {
 		o.Log.Level = "warn"
 	}
-	for _, address := range []*string{&o.Listen, &o.Advertise, &o.HTTPListen, &o.Gate.Listen, &o.Gate.Advertise} {
+	for _, address := range []*string{&o.Listen, &o.Advertise, &o.HTTPListen, &o.APIListen, &o.Gate.Listen, &o.Gate.Advertise} {
 		*address = input.Address(*address)
 	}
 	o.Join = input.List(strings.Join(o.Join, ",")) // an item of a YAML list may be a list itself

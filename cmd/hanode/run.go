@@ -156,6 +156,9 @@ func runNode(ctx context.Context, o options, stdout, stderr io.Writer) error {
 	// it for minutes, and let as much garbage gather again.
 	debug.FreeOSMemory()
 	fmt.Fprintf(stdout, "hanode %s is up: gRPC %s, HTTP %s, data %s\n", cfg.NodeID, n.Address(), cmp.Or(n.HTTPAddress(), "none"), cfg.DataDir)
+	if api := n.APIAddress(); api != "" {
+		fmt.Fprintf(stdout, "the HTTP/JSON API is at %s\n", api)
+	}
 	if gate := n.GateAddress(); gate != "" {
 		fmt.Fprintf(stdout, "clients of the model servers: %s\n", gate)
 	}
@@ -190,7 +193,7 @@ func nodeConfig(o options, logTo io.Writer) (node.Config, error) {
 		return node.Config{}, err
 	}
 	cfg := node.Config{
-		NodeID: o.NodeID, DataDir: o.DataDir, Listen: o.Listen, Advertise: o.Advertise, HTTPListen: o.HTTPListen, PProf: o.PProf, Gate: gate,
+		NodeID: o.NodeID, DataDir: o.DataDir, Listen: o.Listen, Advertise: o.Advertise, HTTPListen: o.HTTPListen, APIListen: o.APIListen, PProf: o.PProf, Gate: gate,
 		BootstrapExpect: o.BootstrapExpect, Join: o.Join, Replica: o.Replica, DeadVoterTimeout: o.DeadVoterTimeout, Profile: profile, Restore: node.RestoreConfig(o.Restore),
 		AllowPlaintext: o.AllowPlaintext,
 		Snapshot:       node.SnapshotPolicy{Interval: o.Snapshot.Interval, Threshold: o.Snapshot.Threshold, Trailing: o.Snapshot.Trailing, LogBytes: o.Snapshot.LogBytes},

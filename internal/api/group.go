@@ -44,7 +44,7 @@ func (x *groupServer) GetPrimary(ctx context.Context, req *pb.GetPrimaryRequest)
 		return nil, err
 	}
 	primary := x.s.primaryOf(g)
-	return &pb.GetPrimaryResponse{Primary: primary, Staleness: x.s.staleness(local)}, nil
+	return &pb.GetPrimaryResponse{Primary: primary, Staleness: x.s.staleness(local), Gates: x.s.gateURLs(ctx, primary.GetNodeId())}, nil
 }
 
 func (x *groupServer) GetGroup(ctx context.Context, req *pb.GetGroupRequest) (*pb.GetGroupResponse, error) {

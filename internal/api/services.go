@@ -81,6 +81,8 @@ type Config struct {
 	// HasGate says whether a node has a gate, which counts the requests that its instance fails;
 	// nil: none has.
 	HasGate func(nodeID string) bool
+	// Gates returns a new list of the gates that this node knows; nil: none.
+	Gates func() []Gate
 	// ClientIdle is told to writers; 0: DefaultClientIdle. The leader forgets
 	// them accordingly.
 	ClientIdle time.Duration

@@ -24,8 +24,12 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// maxBodyBytes leaves room for the largest gRPC message in base64.
-const maxBodyBytes = hastate.MaxMessageBytes * 3 / 2
+const (
+	// maxBodyBytes leaves room for the largest gRPC message in base64.
+	maxBodyBytes = hastate.MaxMessageBytes * 3 / 2
+	// maxCommas bounds the elements of a body, each of which takes far more memory once decoded.
+	maxCommas = 1 << 17
+)
 
 //go:embed generated/openapi.swagger.json
 var openAPI []byte
@@ -91,6 +95,9 @@ func prepare(w http.ResponseWriter, r *http.Request) (*http.Request, error) {
 		return nil, bodyTooLarge(maxBodyBytes + 1)
 	} else if err != nil {
 		return nil, status.Errorf(codes.InvalidArgument, "reading the request body: %v", err)
+	}
+	if n := bytes.Count(body, []byte(",")); n > maxCommas {
+		return nil, hastate.ToStatus(&hastate.LimitError{Limit: "commas in a request body", Maximum: maxCommas, Actual: uint64(n)})
 	}
 	// The gateway would ignore a misplaced argument, which may be an epoch or a dry run.
 	switch takesBody := r.Method == http.MethodPost || r.Method == http.MethodPut; {

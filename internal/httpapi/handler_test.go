@@ -129,6 +129,7 @@ func TestBadRequestsAreRefusedBeforeACall(t *testing.T) {
 		{"POST", "/v1/groups/g/purge-sessions", `{"dryrun":true}`, nil, 400, `"dryrun"`},
 		{"POST", "/v1/groups/g/purge-sessions", `{} {"dry_run":true}`, nil, 400, "one JSON"},
 		{"PUT", "/v1/groups/g/sessions/s", strings.Repeat(" ", maxBodyBytes+1), nil, 413, "request body"},
+		{"POST", "/v1/sessions/batch", `{"ops":[{}` + strings.Repeat(",{}", maxCommas+1) + "]}", nil, 422, "commas"},
 		{"GET", "/v1/groups/g/pause", "", nil, 405, "no route"},
 		{"GET", "/v1/nothing", "", nil, 404, "no route"},
 		{"POST", "/v1/groups/g/pause", "", []string{"Origin", "http://other.example"}, 403, "cross-origin"},

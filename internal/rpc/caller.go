@@ -68,16 +68,24 @@ func (i identifying) Clone() credentials.TransportCredentials {
 }
 
 func (i identifying) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	if r, ok := raw.(relayed); ok {
+		return r.handshake(i.s)
+	}
 	conn, info, err := i.TransportCredentials.ServerHandshake(raw)
 	secure, isTLS := info.(credentials.TLSInfo)
 	if err != nil || !isTLS {
 		return conn, info, err //nolint:wrapcheck // gRPC compares it
 	}
-	c := &Caller{TLSInfo: secure, conn: raw, s: i.s}
+	c := i.s.newCaller(raw, secure)
+	return callerConn{conn, c}, c, nil
+}
+
+func (s *Server) newCaller(raw net.Conn, secure credentials.TLSInfo) *Caller {
+	c := &Caller{TLSInfo: secure, conn: raw, s: s}
 	if chains := secure.State.VerifiedChains; len(chains) > 0 {
 		c.who, c.invalid = auth.FromCertificate(chains[0][0])
 	}
-	return callerConn{conn, c}, c, nil
+	return c
 }
 
 // callerConn removes its Caller from the server's list when it is closed.

@@ -47,6 +47,7 @@ type credential struct {
 	pair          tls.Certificate
 	mutual        credentials.TransportCredentials
 	serving       *tls.Config
+	mutualHTTP    *tls.Config
 	// until is when others cease to accept it.
 	until time.Time
 	// rejection is why peers with the same CA file reject the certificate; empty if they accept it.
@@ -112,9 +113,11 @@ func (c *credential) parse(files Files) error {
 	}
 	c.rejection = rejection(files, c.pair, roots, now)
 	own := []tls.Certificate{c.pair}
-	c.mutual = credentials.NewTLS(&tls.Config{
+	mutual := &tls.Config{
 		Certificates: own, RootCAs: roots, ClientCAs: roots, ClientAuth: tls.RequireAndVerifyClientCert, MinVersion: tls.VersionTLS13,
-	})
+	}
+	c.mutual, c.mutualHTTP = credentials.NewTLS(mutual), mutual.Clone()
+	c.mutualHTTP.NextProtos, c.mutualHTTP.SessionTicketsDisabled = []string{"http/1.1"}, true
 	c.serving = &tls.Config{Certificates: own, MinVersion: tls.VersionTLS12, NextProtos: []string{"h2", "http/1.1"}}
 	return nil
 }
@@ -222,6 +225,13 @@ func (c *Certificate) Mutual() credentials.TransportCredentials { return renewed
 func (c *Certificate) Serving() *tls.Config {
 	first := c.now.Load().serving.Clone()
 	first.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return c.now.Load().serving, nil }
+	return first
+}
+
+// MutualHTTP is Mutual for an HTTP/1.1 server.
+func (c *Certificate) MutualHTTP() *tls.Config {
+	first := c.now.Load().mutualHTTP.Clone()
+	first.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return c.now.Load().mutualHTTP, nil }
 	return first
 }
 

@@ -1064,7 +1064,12 @@ type GetPrimaryResponse struct {
 	Header  *ReplyHeader           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Primary *Primary               `protobuf:"bytes,2,opt,name=primary,proto3" json:"primary,omitempty"`
 	// Set for local reads.
-	Staleness     *Staleness `protobuf:"bytes,3,opt,name=staleness,proto3" json:"staleness,omitempty"`
+	Staleness *Staleness `protobuf:"bytes,3,opt,name=staleness,proto3" json:"staleness,omitempty"`
+	// Base URLs of the cluster's gates, for example "https://10.0.0.5:8080". Each forwards to the
+	// primary, whose own address is often loopback. The primary's gate is first, and those of nodes
+	// that do not answer are last. Only a caller on loopback gets loopback addresses.
+	// The header X-HA-Group selects a group other than the gate's own.
+	Gates         []string `protobuf:"bytes,4,rep,name=gates,proto3" json:"gates,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1116,6 +1121,13 @@ func (x *GetPrimaryResponse) GetPrimary() *Primary {
 func (x *GetPrimaryResponse) GetStaleness() *Staleness {
 	if x != nil {
 		return x.Staleness
+	}
+	return nil
+}
+
+func (x *GetPrimaryResponse) GetGates() []string {
+	if x != nil {
+		return x.Gates
 	}
 	return nil
 }
@@ -2613,11 +2625,12 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\x06detail\x18\x11 \x01(\tR\x06detail\"V\n" +
 	"\x11GetPrimaryRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12+\n" +
-	"\x05level\x18\x02 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"\xa9\x01\n" +
+	"\x05level\x18\x02 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"\xbf\x01\n" +
 	"\x12GetPrimaryResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12-\n" +
 	"\aprimary\x18\x02 \x01(\v2\x13.hastate.v1.PrimaryR\aprimary\x123\n" +
-	"\tstaleness\x18\x03 \x01(\v2\x15.hastate.v1.StalenessR\tstaleness\"T\n" +
+	"\tstaleness\x18\x03 \x01(\v2\x15.hastate.v1.StalenessR\tstaleness\x12\x14\n" +
+	"\x05gates\x18\x04 \x03(\tR\x05gates\"T\n" +
 	"\x0fGetGroupRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12+\n" +
 	"\x05level\x18\x02 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"\xf8\x01\n" +
