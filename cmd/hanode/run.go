@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build linux
+
 package main
 
 import (
@@ -162,6 +164,7 @@ func runNode(ctx context.Context, o options, stdout, stderr io.Writer) error {
 	if gate := n.GateAddress(); gate != "" {
 		fmt.Fprintf(stdout, "clients of the model servers: %s\n", gate)
 	}
+	notifyReady(cfg.Logger)
 	err = serve(ctx, n, server)
 	var stalled *node.StalledError
 	if errors.As(err, &stalled) {
