@@ -227,7 +227,7 @@ func (r *rebase) endPending(g *pb.Group) error {
 }
 
 // restoredReason is why the leases of before a restore are not renewed.
-const restoredReason = "state restored from a snapshot"
+const restoredReason = state.RestoredReason
 
 // rebased is a group of the backup with the lease that the live cluster has
 // given. live is nil if the live cluster does not know the group: then the

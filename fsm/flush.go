@@ -36,7 +36,7 @@ const maxIdle, idleEntries = 15, 1000
 func (m *Machine) isIdle() bool {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return m.state.Revision == m.flushedRevision && m.applied-m.flushed < idleEntries && len(m.active.tables[state.TableCluster].byKey) == 0
+	return m.state.Revision == m.flushedRevision && m.applied-m.flushed < idleEntries && m.onlyCursorsChanged()
 }
 
 // runFlusher writes the changes to the file when there are many, and from time

@@ -99,6 +99,7 @@ func goldenCommands() map[string]*pb.Command {
 			Number: 1, UnixMs: 2, Who: "w", Role: "r", From: "f", Node: "n", Action: "a", Target: "t", Outcome: "o",
 		}),
 		"erase_deleted": eraseDeleted(),
+		"report_expiry": {Op: &pb.Command_ReportExpiry{ReportExpiry: &pb.ReportExpiry{Group: "g", IfLastRenew: 3}}},
 		"recover":       {Op: &pb.Command_Recover{Recover: &pb.Recover{Groups: []string{"g"}, Epoch: 1, RevisionLeap: 2}}},
 	}
 }

@@ -8,17 +8,20 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/describe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 func (a *app) historyCmd() *cobra.Command {
 	var limit uint32
 	var local bool
+	var since string
 	cmd := &cobra.Command{
 		Use: "history [GROUP]", Short: "Show who was primary when, why it changed and how long it took",
 		Long: `Show each change of the primary, its reason, and the downtime (TOOK). -o wide splits
@@ -26,14 +29,24 @@ the downtime into detection, grant, promotion and announcement. Only time during
 which nodes were running is measured; if all were down, REASON says since when.
 A canceled switchover has no number, and is listed only until its primary's node exits.`,
 		Args: cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
-		RunE: a.onGroup(reads, func(cmd *cobra.Command, group string) error { return a.history(cmd, group, limit, local) }),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			from, err := parseSince(since, time.Now())
+			if err != nil {
+				return err
+			}
+			if since != "" && !cmd.Flags().Changed("limit") {
+				limit = hastate.MaxHistory
+			}
+			return a.onGroup(reads, func(cmd *cobra.Command, group string) error { return a.history(cmd, group, limit, from, local) })(cmd, args)
+		},
 	}
+	cmd.Flags().StringVar(&since, "since", "", "only entries after this `time`, and without --limit all of them: a duration such as 24h or 7d, a UTC date, or an RFC 3339 time")
 	cmd.Flags().Uint32Var(&limit, "limit", 20, "maximum number of entries, newest first")
 	cmd.Flags().BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
 	return cmd
 }
 
-func (a *app) history(cmd *cobra.Command, group string, limit uint32, local bool) error {
+func (a *app) history(cmd *cobra.Command, group string, limit uint32, since int64, local bool) error {
 	resp, old, err := read(a, cmd, local,
 		func(ctx context.Context, cc grpc.ClientConnInterface, level pb.ReadLevel) (*pb.HistoryResponse, error) {
 			return pb.NewGroupServiceClient(cc).History(ctx, &pb.HistoryRequest{Group: group, Limit: limit, Level: level})
@@ -41,16 +54,17 @@ func (a *app) history(cmd *cobra.Command, group string, limit uint32, local bool
 	if err != nil {
 		return fmt.Errorf("read history of group %q: %w", group, err)
 	}
+	if all := resp.GetTransitions(); since > 0 {
+		before := func(t *pb.Transition) bool { return max(t.GetGrantedUnixMs(), t.GetEndedUnixMs()) < since }
+		if n := len(all); n > 0 && !before(all[n-1]) && all[n-1].GetNumber() > 1 {
+			a.notef("the period may have older entries than these: a group keeps its last %d, and 'hactl availability' covers 400 days", hastate.MaxHistory)
+		}
+		resp.Transitions, resp.Cancelled = slices.DeleteFunc(all, before), slices.DeleteFunc(resp.GetCancelled(), before)
+	}
 	return cmp.Or(a.print(resp, func(t table) { transitionsTable(t, withCancelled(resp, int(limit))) }), old)
 }
 
-// withCancelled are the transitions and, where they belong, the switchovers that were cancelled: after the grant of their epoch, whatever
-// the clocks of the nodes say.
-func withCancelled(resp *pb.HistoryResponse, limit int) []*pb.Transition {
-	all := slices.Concat(resp.GetCancelled(), resp.GetTransitions())
-	slices.SortStableFunc(all, func(a, b *pb.Transition) int { return cmp.Compare(b.GetEpoch(), a.GetEpoch()) })
-	return all[:min(len(all), max(limit, len(resp.GetTransitions())))]
-}
+var withCancelled, detail = describe.History, describe.TransitionDetail
 
 func transitionsTable(t table, transitions []*pb.Transition) {
 	head := []any{"#", "GRANTED", "KIND", "OUTCOME", "FROM", "TO", "EPOCH", "TOOK"}
@@ -59,10 +73,7 @@ func transitionsTable(t table, transitions []*pb.Transition) {
 	}
 	t.head(append(head, prose("REASON"))...)
 	for _, tr := range transitions {
-		why := tr.GetReason()
-		if more := detail(tr); more != "" {
-			why = strings.TrimPrefix(why+"; "+more, "; ")
-		}
+		why := describe.TransitionReason(tr)
 		number := ""
 		if tr.GetNumber() > 0 { // what was cancelled has none
 			number = strconv.FormatUint(tr.GetNumber(), 10)
@@ -76,13 +87,4 @@ func transitionsTable(t table, transitions []*pb.Transition) {
 		}
 		t.row(append(cells, prose(why))...)
 	}
-}
-
-// detail is why a transition ended as it did. Both the node of the instance and the log say that a promotion has failed.
-func detail(tr *pb.Transition) string {
-	const failed = "promotion failed: "
-	if rest, ok := strings.CutPrefix(tr.GetDetail(), failed); ok {
-		return failed + strings.TrimPrefix(rest, failed)
-	}
-	return tr.GetDetail()
 }

@@ -174,6 +174,8 @@ func (s *State) runSettings(e Env, cmd *pb.Command) *pb.Result {
 		return s.appendAudit(e, op.AppendAudit.GetEntries())
 	case *pb.Command_SetDrill:
 		return s.setDrill(e, op.SetDrill)
+	case *pb.Command_ReportExpiry:
+		return s.reportExpiry(e, op.ReportExpiry)
 	case *pb.Command_Recover:
 		return s.recover(e, op.Recover)
 	case *pb.Command_EraseDeleted:

@@ -33,6 +33,13 @@ var addedAtLevel = [feature.Highest + 1][]string{
 		"Command.recover", "Recover.groups", "Recover.epoch", "Recover.revision_leap",
 		"ClusterSettings.feature_level", "ClusterSettings.auth_enforced", "ClusterSettings.revoked", "ClusterSettings.erase_before",
 		"ClusterRecord.settings", "ClusterRecord.audit", "ClusterRecord.last_audit",
+		"Command.report_expiry", "ReportExpiry.group", "ReportExpiry.if_last_renew",
+		"ClusterRecord.availability_cursor", "AvailabilityCursor.since_unix_ms", "AvailabilityCursor.seen_unix_ms", "AvailabilityCursor.cause",
+		"AvailabilityCursor.resumed_unix_ms", "AvailabilityCursor.epoch", "AvailabilityCursor.recent", "AvailabilityCursor.older",
+		"ClusterRecord.availability_span", "AvailabilitySpan.start_unix_ms", "AvailabilitySpan.end_unix_ms", "AvailabilitySpan.up_ms",
+		"AvailabilitySpan.down", "AvailabilitySpan.merged", "CauseTotal.cause", "CauseTotal.planned", "CauseTotal.outages", "CauseTotal.down_ms",
+		"OUTAGE_CAUSE_UNSPECIFIED", "OUTAGE_CAUSE_NODE_LOST", "OUTAGE_CAUSE_SERVER_FAILED", "OUTAGE_CAUSE_NO_QUORUM", "OUTAGE_CAUSE_FORCED_FAILOVER",
+		"OUTAGE_CAUSE_SWITCHOVER", "OUTAGE_CAUSE_SHUTDOWN", "OUTAGE_CAUSE_DRILL", "OUTAGE_CAUSE_RESTORE",
 	},
 }
 

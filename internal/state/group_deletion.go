@@ -35,6 +35,7 @@ func (s *State) deleteGroup(e Env, c *pb.DeleteGroup) *pb.Result {
 	}
 	s.del(TableGroups, g.GetName())
 	s.del(TableRollouts, g.GetName())
+	s.deleteAvailability(g.GetName())
 	for n, kept := g.GetTransitions(), 0; n > 0 && kept < hastate.MaxHistory; n, kept = n-1, kept+1 {
 		s.del(TableHistory, NumberKey(g.GetName(), n))
 	}

@@ -94,6 +94,7 @@ func (s *State) grant(e Env, c *pb.Grant) *pb.Result {
 	if g.GetPhase() == vacant && t.GetDetectedBy() == "" {
 		t.DetectedBy = g.GetLastHolder()
 	}
+	s.trackLoss(e, g, loss{cause: causeNodeLost, agoMs: c.GetDetectMs() + c.GetGrantMs(), expired: true, epoch: e.Index})
 	return s.startEpoch(e, g, t, c.GetHolder(), c.GetTtlMs(), c.GetNomination())
 }
 
@@ -122,6 +123,7 @@ func (s *State) handover(e Env, c *pb.Handover) *pb.Result {
 	if t.GetDetectedBy() == "" {
 		t.DetectedBy = "operator"
 	}
+	s.trackLoss(e, g, loss{cause: causeSwitchover, agoMs: c.GetGrantMs(), epoch: e.Index})
 	return s.startEpoch(e, g, t, c.GetTo(), c.GetTtlMs(), c.GetNomination())
 }
 
@@ -183,6 +185,7 @@ func (s *State) renew(e Env, c *pb.RenewBatch) *pb.Result {
 		n := clone(g)
 		n.LastRenew = e.Index
 		s.put(TableGroups, n.GetName(), n)
+		s.trackRenewal(e, g)
 		s.Renewed = true
 	}
 	return res
@@ -206,6 +209,7 @@ func (s *State) release(e Env, c *pb.Release) *pb.Result {
 		// same state.
 		detail = "promotion failed: " + c.GetReason()
 	}
+	s.trackLoss(e, g, loss{cause: releaseCause(c.GetReason()), agoMs: c.GetDetectMs(), epoch: g.GetEpoch()})
 	t := s.endPending(e, g, outcomeFailed, detail)
 	n := clone(g)
 	n.Phase, n.Holder, n.LastHolder = vacant, "", g.GetHolder()
@@ -257,6 +261,7 @@ func (s *State) serving(e Env, c *pb.Serving) *pb.Result {
 	n := clone(g)
 	n.Phase = serving
 	s.storeGroup(e, n, t)
+	s.trackServing(e, g, c.GetPromoteMs()+c.GetServeMs())
 	s.serves(e, c)
 	return ok()
 }

@@ -28,6 +28,7 @@ func (s *State) recover(e Env, c *pb.Recover) *pb.Result {
 		n.Phase, n.Holder, n.LastHolder, n.Revoked, n.Nomination = vacant, "", lastHolder(g), false, 0
 		n.ReleaseReason, n.ReleasedUnixMs, n.ReleaseDetectMs = RecoveredReason, e.Wall, 0
 		n.Epoch, n.Revision = max(g.GetEpoch(), c.GetEpoch()), s.Revision
+		s.trackLoss(e, g, loss{cause: causeNoQuorum, expired: true, epoch: n.GetEpoch()})
 		s.put(TableGroups, name, n)
 	}
 	s.Leaped = true

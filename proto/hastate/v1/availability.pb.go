@@ -42,6 +42,8 @@ const (
 	OutageCause_OUTAGE_CAUSE_SHUTDOWN OutageCause = 6
 	// Planned: a fault that a drill injected.
 	OutageCause_OUTAGE_CAUSE_DRILL OutageCause = 7
+	// Planned: a backup was restored into the running cluster.
+	OutageCause_OUTAGE_CAUSE_RESTORE OutageCause = 8
 )
 
 // Enum value maps for OutageCause.
@@ -55,6 +57,7 @@ var (
 		5: "OUTAGE_CAUSE_SWITCHOVER",
 		6: "OUTAGE_CAUSE_SHUTDOWN",
 		7: "OUTAGE_CAUSE_DRILL",
+		8: "OUTAGE_CAUSE_RESTORE",
 	}
 	OutageCause_value = map[string]int32{
 		"OUTAGE_CAUSE_UNSPECIFIED":     0,
@@ -65,6 +68,7 @@ var (
 		"OUTAGE_CAUSE_SWITCHOVER":      5,
 		"OUTAGE_CAUSE_SHUTDOWN":        6,
 		"OUTAGE_CAUSE_DRILL":           7,
+		"OUTAGE_CAUSE_RESTORE":         8,
 	}
 )
 
@@ -718,7 +722,7 @@ const file_hastate_v1_availability_proto_rawDesc = "" +
 	"\x11objective_percent\x18\x01 \x01(\x01R\x10objectivePercent\x12\x1d\n" +
 	"\n" +
 	"allowed_ms\x18\x02 \x01(\x04R\tallowedMs\x12\x17\n" +
-	"\aleft_ms\x18\x03 \x01(\x03R\x06leftMs*\xf5\x01\n" +
+	"\aleft_ms\x18\x03 \x01(\x03R\x06leftMs*\x8f\x02\n" +
 	"\vOutageCause\x12\x1c\n" +
 	"\x18OUTAGE_CAUSE_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16OUTAGE_CAUSE_NODE_LOST\x10\x01\x12\x1e\n" +
@@ -727,7 +731,8 @@ const file_hastate_v1_availability_proto_rawDesc = "" +
 	"\x1cOUTAGE_CAUSE_FORCED_FAILOVER\x10\x04\x12\x1b\n" +
 	"\x17OUTAGE_CAUSE_SWITCHOVER\x10\x05\x12\x19\n" +
 	"\x15OUTAGE_CAUSE_SHUTDOWN\x10\x06\x12\x16\n" +
-	"\x12OUTAGE_CAUSE_DRILL\x10\a2q\n" +
+	"\x12OUTAGE_CAUSE_DRILL\x10\a\x12\x18\n" +
+	"\x14OUTAGE_CAUSE_RESTORE\x10\b2q\n" +
 	"\x13AvailabilityService\x12Z\n" +
 	"\x0fGetAvailability\x12\".hastate.v1.GetAvailabilityRequest\x1a#.hastate.v1.GetAvailabilityResponseB7Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1b\x06proto3"
 

@@ -273,6 +273,7 @@ type Command struct {
 	//	*Command_AppendAudit
 	//	*Command_EraseDeleted
 	//	*Command_Recover
+	//	*Command_ReportExpiry
 	//	*Command_SetDrill
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
@@ -638,6 +639,15 @@ func (x *Command) GetRecover() *Recover {
 	return nil
 }
 
+func (x *Command) GetReportExpiry() *ReportExpiry {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ReportExpiry); ok {
+			return x.ReportExpiry
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetSetDrill() *Drill {
 	if x != nil {
 		if x, ok := x.Op.(*Command_SetDrill); ok {
@@ -797,6 +807,10 @@ type Command_Recover struct {
 	Recover *Recover `protobuf:"bytes,70,opt,name=recover,proto3,oneof"`
 }
 
+type Command_ReportExpiry struct {
+	ReportExpiry *ReportExpiry `protobuf:"bytes,71,opt,name=report_expiry,json=reportExpiry,proto3,oneof"`
+}
+
 type Command_SetDrill struct {
 	// Starts a drill, or ends the running one if it is done. It needs feature level 2.
 	SetDrill *Drill `protobuf:"bytes,80,opt,name=set_drill,json=setDrill,proto3,oneof"`
@@ -871,6 +885,8 @@ func (*Command_AppendAudit) isCommand_Op() {}
 func (*Command_EraseDeleted) isCommand_Op() {}
 
 func (*Command_Recover) isCommand_Op() {}
+
+func (*Command_ReportExpiry) isCommand_Op() {}
 
 func (*Command_SetDrill) isCommand_Op() {}
 
@@ -3250,6 +3266,8 @@ type ClusterRecord struct {
 	//	*ClusterRecord_Settings
 	//	*ClusterRecord_Audit
 	//	*ClusterRecord_LastAudit
+	//	*ClusterRecord_AvailabilityCursor
+	//	*ClusterRecord_AvailabilitySpan
 	Kind          isClusterRecord_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3319,6 +3337,24 @@ func (x *ClusterRecord) GetLastAudit() uint64 {
 	return 0
 }
 
+func (x *ClusterRecord) GetAvailabilityCursor() *AvailabilityCursor {
+	if x != nil {
+		if x, ok := x.Kind.(*ClusterRecord_AvailabilityCursor); ok {
+			return x.AvailabilityCursor
+		}
+	}
+	return nil
+}
+
+func (x *ClusterRecord) GetAvailabilitySpan() *AvailabilitySpan {
+	if x != nil {
+		if x, ok := x.Kind.(*ClusterRecord_AvailabilitySpan); ok {
+			return x.AvailabilitySpan
+		}
+	}
+	return nil
+}
+
 type isClusterRecord_Kind interface {
 	isClusterRecord_Kind()
 }
@@ -3336,11 +3372,254 @@ type ClusterRecord_LastAudit struct {
 	LastAudit uint64 `protobuf:"varint,3,opt,name=last_audit,json=lastAudit,proto3,oneof"`
 }
 
+type ClusterRecord_AvailabilityCursor struct {
+	AvailabilityCursor *AvailabilityCursor `protobuf:"bytes,4,opt,name=availability_cursor,json=availabilityCursor,proto3,oneof"`
+}
+
+type ClusterRecord_AvailabilitySpan struct {
+	AvailabilitySpan *AvailabilitySpan `protobuf:"bytes,5,opt,name=availability_span,json=availabilitySpan,proto3,oneof"`
+}
+
 func (*ClusterRecord_Settings) isClusterRecord_Kind() {}
 
 func (*ClusterRecord_Audit) isClusterRecord_Kind() {}
 
 func (*ClusterRecord_LastAudit) isClusterRecord_Kind() {}
+
+func (*ClusterRecord_AvailabilityCursor) isClusterRecord_Kind() {}
+
+func (*ClusterRecord_AvailabilitySpan) isClusterRecord_Kind() {}
+
+// ReportExpiry tells the availability record that a lease has expired while the cluster had a
+// leader. It does not change the group. It needs feature level 2.
+type ReportExpiry struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// The group's last_renew must still be this.
+	IfLastRenew   uint64 `protobuf:"varint,2,opt,name=if_last_renew,json=ifLastRenew,proto3" json:"if_last_renew,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportExpiry) Reset() {
+	*x = ReportExpiry{}
+	mi := &file_hastate_v1_log_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportExpiry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportExpiry) ProtoMessage() {}
+
+func (x *ReportExpiry) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportExpiry.ProtoReflect.Descriptor instead.
+func (*ReportExpiry) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *ReportExpiry) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *ReportExpiry) GetIfLastRenew() uint64 {
+	if x != nil {
+		return x.IfLastRenew
+	}
+	return 0
+}
+
+// AvailabilityCursor is the open end of a group's availability record.
+type AvailabilityCursor struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Start of the open uptime or outage; 0 if there is none.
+	SinceUnixMs int64 `protobuf:"varint,1,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
+	// The latest log entry that confirmed it.
+	SeenUnixMs int64 `protobuf:"varint,2,opt,name=seen_unix_ms,json=seenUnixMs,proto3" json:"seen_unix_ms,omitempty"`
+	// Unspecified while the group is up.
+	Cause OutageCause `protobuf:"varint,3,opt,name=cause,proto3,enum=hastate.v1.OutageCause" json:"cause,omitempty"`
+	// The first renewal after a gap, until it is known whether the wall clock has jumped.
+	ResumedUnixMs int64 `protobuf:"varint,4,opt,name=resumed_unix_ms,json=resumedUnixMs,proto3" json:"resumed_unix_ms,omitempty"`
+	// The group's epoch.
+	Epoch uint64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// The numbers of the newest recent span and of the newest older span.
+	Recent        uint64 `protobuf:"varint,6,opt,name=recent,proto3" json:"recent,omitempty"`
+	Older         uint64 `protobuf:"varint,7,opt,name=older,proto3" json:"older,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AvailabilityCursor) Reset() {
+	*x = AvailabilityCursor{}
+	mi := &file_hastate_v1_log_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AvailabilityCursor) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AvailabilityCursor) ProtoMessage() {}
+
+func (x *AvailabilityCursor) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AvailabilityCursor.ProtoReflect.Descriptor instead.
+func (*AvailabilityCursor) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *AvailabilityCursor) GetSinceUnixMs() int64 {
+	if x != nil {
+		return x.SinceUnixMs
+	}
+	return 0
+}
+
+func (x *AvailabilityCursor) GetSeenUnixMs() int64 {
+	if x != nil {
+		return x.SeenUnixMs
+	}
+	return 0
+}
+
+func (x *AvailabilityCursor) GetCause() OutageCause {
+	if x != nil {
+		return x.Cause
+	}
+	return OutageCause_OUTAGE_CAUSE_UNSPECIFIED
+}
+
+func (x *AvailabilityCursor) GetResumedUnixMs() int64 {
+	if x != nil {
+		return x.ResumedUnixMs
+	}
+	return 0
+}
+
+func (x *AvailabilityCursor) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *AvailabilityCursor) GetRecent() uint64 {
+	if x != nil {
+		return x.Recent
+	}
+	return 0
+}
+
+func (x *AvailabilityCursor) GetOlder() uint64 {
+	if x != nil {
+		return x.Older
+	}
+	return 0
+}
+
+// AvailabilitySpan is one finished uptime, one finished outage, or the total of several in one UTC day.
+type AvailabilitySpan struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	StartUnixMs   int64                  `protobuf:"varint,1,opt,name=start_unix_ms,json=startUnixMs,proto3" json:"start_unix_ms,omitempty"`
+	EndUnixMs     int64                  `protobuf:"varint,2,opt,name=end_unix_ms,json=endUnixMs,proto3" json:"end_unix_ms,omitempty"`
+	UpMs          uint64                 `protobuf:"varint,3,opt,name=up_ms,json=upMs,proto3" json:"up_ms,omitempty"`
+	Down          []*CauseTotal          `protobuf:"bytes,4,rep,name=down,proto3" json:"down,omitempty"`
+	Merged        bool                   `protobuf:"varint,5,opt,name=merged,proto3" json:"merged,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AvailabilitySpan) Reset() {
+	*x = AvailabilitySpan{}
+	mi := &file_hastate_v1_log_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AvailabilitySpan) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AvailabilitySpan) ProtoMessage() {}
+
+func (x *AvailabilitySpan) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AvailabilitySpan.ProtoReflect.Descriptor instead.
+func (*AvailabilitySpan) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *AvailabilitySpan) GetStartUnixMs() int64 {
+	if x != nil {
+		return x.StartUnixMs
+	}
+	return 0
+}
+
+func (x *AvailabilitySpan) GetEndUnixMs() int64 {
+	if x != nil {
+		return x.EndUnixMs
+	}
+	return 0
+}
+
+func (x *AvailabilitySpan) GetUpMs() uint64 {
+	if x != nil {
+		return x.UpMs
+	}
+	return 0
+}
+
+func (x *AvailabilitySpan) GetDown() []*CauseTotal {
+	if x != nil {
+		return x.Down
+	}
+	return nil
+}
+
+func (x *AvailabilitySpan) GetMerged() bool {
+	if x != nil {
+		return x.Merged
+	}
+	return false
+}
 
 // Result is what a command returns to its proposer.
 type Result struct {
@@ -3378,7 +3657,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_hastate_v1_log_proto_msgTypes[41]
+	mi := &file_hastate_v1_log_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3390,7 +3669,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[41]
+	mi := &file_hastate_v1_log_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3403,7 +3682,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{41}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Result) GetCode() ResultCode {
@@ -3530,7 +3809,7 @@ type RenewRefusal struct {
 
 func (x *RenewRefusal) Reset() {
 	*x = RenewRefusal{}
-	mi := &file_hastate_v1_log_proto_msgTypes[42]
+	mi := &file_hastate_v1_log_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3542,7 +3821,7 @@ func (x *RenewRefusal) String() string {
 func (*RenewRefusal) ProtoMessage() {}
 
 func (x *RenewRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[42]
+	mi := &file_hastate_v1_log_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3555,7 +3834,7 @@ func (x *RenewRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRefusal.ProtoReflect.Descriptor instead.
 func (*RenewRefusal) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{42}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RenewRefusal) GetGroup() string {
@@ -3598,7 +3877,7 @@ type ClientRecord struct {
 
 func (x *ClientRecord) Reset() {
 	*x = ClientRecord{}
-	mi := &file_hastate_v1_log_proto_msgTypes[43]
+	mi := &file_hastate_v1_log_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3610,7 +3889,7 @@ func (x *ClientRecord) String() string {
 func (*ClientRecord) ProtoMessage() {}
 
 func (x *ClientRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[43]
+	mi := &file_hastate_v1_log_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3623,7 +3902,7 @@ func (x *ClientRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientRecord.ProtoReflect.Descriptor instead.
 func (*ClientRecord) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{43}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ClientRecord) GetClient() uint64 {
@@ -3695,7 +3974,7 @@ type ArchiveHeader struct {
 
 func (x *ArchiveHeader) Reset() {
 	*x = ArchiveHeader{}
-	mi := &file_hastate_v1_log_proto_msgTypes[44]
+	mi := &file_hastate_v1_log_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3707,7 +3986,7 @@ func (x *ArchiveHeader) String() string {
 func (*ArchiveHeader) ProtoMessage() {}
 
 func (x *ArchiveHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[44]
+	mi := &file_hastate_v1_log_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3720,7 +3999,7 @@ func (x *ArchiveHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchiveHeader.ProtoReflect.Descriptor instead.
 func (*ArchiveHeader) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{44}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ArchiveHeader) GetFormat() uint32 {
@@ -3805,7 +4084,7 @@ type Expire_SessionItem struct {
 
 func (x *Expire_SessionItem) Reset() {
 	*x = Expire_SessionItem{}
-	mi := &file_hastate_v1_log_proto_msgTypes[45]
+	mi := &file_hastate_v1_log_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3817,7 +4096,7 @@ func (x *Expire_SessionItem) String() string {
 func (*Expire_SessionItem) ProtoMessage() {}
 
 func (x *Expire_SessionItem) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[45]
+	mi := &file_hastate_v1_log_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3865,7 +4144,7 @@ type Expire_ClientItem struct {
 
 func (x *Expire_ClientItem) Reset() {
 	*x = Expire_ClientItem{}
-	mi := &file_hastate_v1_log_proto_msgTypes[46]
+	mi := &file_hastate_v1_log_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3877,7 +4156,7 @@ func (x *Expire_ClientItem) String() string {
 func (*Expire_ClientItem) ProtoMessage() {}
 
 func (x *Expire_ClientItem) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[46]
+	mi := &file_hastate_v1_log_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3917,7 +4196,7 @@ type RenewBatch_Item struct {
 
 func (x *RenewBatch_Item) Reset() {
 	*x = RenewBatch_Item{}
-	mi := &file_hastate_v1_log_proto_msgTypes[47]
+	mi := &file_hastate_v1_log_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3929,7 +4208,7 @@ func (x *RenewBatch_Item) String() string {
 func (*RenewBatch_Item) ProtoMessage() {}
 
 func (x *RenewBatch_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[47]
+	mi := &file_hastate_v1_log_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3969,7 +4248,7 @@ type ClientRecord_Answered struct {
 
 func (x *ClientRecord_Answered) Reset() {
 	*x = ClientRecord_Answered{}
-	mi := &file_hastate_v1_log_proto_msgTypes[48]
+	mi := &file_hastate_v1_log_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3981,7 +4260,7 @@ func (x *ClientRecord_Answered) String() string {
 func (*ClientRecord_Answered) ProtoMessage() {}
 
 func (x *ClientRecord_Answered) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[48]
+	mi := &file_hastate_v1_log_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3994,7 +4273,7 @@ func (x *ClientRecord_Answered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientRecord_Answered.ProtoReflect.Descriptor instead.
 func (*ClientRecord_Answered) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{43, 0}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{46, 0}
 }
 
 func (x *ClientRecord_Answered) GetSeq() uint64 {
@@ -4016,11 +4295,11 @@ var File_hastate_v1_log_proto protoreflect.FileDescriptor
 const file_hastate_v1_log_proto_rawDesc = "" +
 	"\n" +
 	"\x14hastate/v1/log.proto\x12\n" +
-	"hastate.v1\x1a\x18hastate/v1/cluster.proto\x1a\x17hastate/v1/common.proto\x1a\x16hastate/v1/drill.proto\x1a\x16hastate/v1/group.proto\x1a\x16hastate/v1/model.proto\x1a\x18hastate/v1/session.proto\"Z\n" +
+	"hastate.v1\x1a\x1dhastate/v1/availability.proto\x1a\x18hastate/v1/cluster.proto\x1a\x17hastate/v1/common.proto\x1a\x16hastate/v1/drill.proto\x1a\x16hastate/v1/group.proto\x1a\x16hastate/v1/model.proto\x1a\x18hastate/v1/session.proto\"Z\n" +
 	"\x05Entry\x12 \n" +
 	"\fwall_unix_ms\x18\x01 \x01(\x03R\n" +
 	"wallUnixMs\x12/\n" +
-	"\bcommands\x18\x02 \x03(\v2\x13.hastate.v1.CommandR\bcommands\"\xce\x11\n" +
+	"\bcommands\x18\x02 \x03(\v2\x13.hastate.v1.CommandR\bcommands\"\x8f\x12\n" +
 	"\aCommand\x12/\n" +
 	"\arequest\x18\x01 \x01(\v2\x15.hastate.v1.RequestIdR\arequest\x124\n" +
 	"\bsessions\x18\n" +
@@ -4061,7 +4340,8 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x14unrevoke_certificate\x18> \x01(\v2\x1f.hastate.v1.UnrevokeCertificateH\x00R\x13unrevokeCertificate\x12<\n" +
 	"\fappend_audit\x18? \x01(\v2\x17.hastate.v1.AppendAuditH\x00R\vappendAudit\x12?\n" +
 	"\rerase_deleted\x18@ \x01(\v2\x18.hastate.v1.EraseDeletedH\x00R\feraseDeleted\x12/\n" +
-	"\arecover\x18F \x01(\v2\x13.hastate.v1.RecoverH\x00R\arecover\x120\n" +
+	"\arecover\x18F \x01(\v2\x13.hastate.v1.RecoverH\x00R\arecover\x12?\n" +
+	"\rreport_expiry\x18G \x01(\v2\x18.hastate.v1.ReportExpiryH\x00R\freportExpiry\x120\n" +
 	"\tset_drill\x18P \x01(\v2\x11.hastate.v1.DrillH\x00R\bsetDrillB\x04\n" +
 	"\x02op\"5\n" +
 	"\n" +
@@ -4248,13 +4528,33 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\aRecover\x12\x16\n" +
 	"\x06groups\x18\x01 \x03(\tR\x06groups\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12#\n" +
-	"\rrevision_leap\x18\x03 \x01(\x04R\frevisionLeap\"\xa3\x01\n" +
+	"\rrevision_leap\x18\x03 \x01(\x04R\frevisionLeap\"\xc3\x02\n" +
 	"\rClusterRecord\x129\n" +
 	"\bsettings\x18\x01 \x01(\v2\x1b.hastate.v1.ClusterSettingsH\x00R\bsettings\x12.\n" +
 	"\x05audit\x18\x02 \x01(\v2\x16.hastate.v1.AuditEntryH\x00R\x05audit\x12\x1f\n" +
 	"\n" +
-	"last_audit\x18\x03 \x01(\x04H\x00R\tlastAuditB\x06\n" +
-	"\x04kind\"\x9a\x04\n" +
+	"last_audit\x18\x03 \x01(\x04H\x00R\tlastAudit\x12Q\n" +
+	"\x13availability_cursor\x18\x04 \x01(\v2\x1e.hastate.v1.AvailabilityCursorH\x00R\x12availabilityCursor\x12K\n" +
+	"\x11availability_span\x18\x05 \x01(\v2\x1c.hastate.v1.AvailabilitySpanH\x00R\x10availabilitySpanB\x06\n" +
+	"\x04kind\"H\n" +
+	"\fReportExpiry\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\"\n" +
+	"\rif_last_renew\x18\x02 \x01(\x04R\vifLastRenew\"\xf5\x01\n" +
+	"\x12AvailabilityCursor\x12\"\n" +
+	"\rsince_unix_ms\x18\x01 \x01(\x03R\vsinceUnixMs\x12 \n" +
+	"\fseen_unix_ms\x18\x02 \x01(\x03R\n" +
+	"seenUnixMs\x12-\n" +
+	"\x05cause\x18\x03 \x01(\x0e2\x17.hastate.v1.OutageCauseR\x05cause\x12&\n" +
+	"\x0fresumed_unix_ms\x18\x04 \x01(\x03R\rresumedUnixMs\x12\x14\n" +
+	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\x12\x16\n" +
+	"\x06recent\x18\x06 \x01(\x04R\x06recent\x12\x14\n" +
+	"\x05older\x18\a \x01(\x04R\x05older\"\xaf\x01\n" +
+	"\x10AvailabilitySpan\x12\"\n" +
+	"\rstart_unix_ms\x18\x01 \x01(\x03R\vstartUnixMs\x12\x1e\n" +
+	"\vend_unix_ms\x18\x02 \x01(\x03R\tendUnixMs\x12\x13\n" +
+	"\x05up_ms\x18\x03 \x01(\x04R\x04upMs\x12*\n" +
+	"\x04down\x18\x04 \x03(\v2\x16.hastate.v1.CauseTotalR\x04down\x12\x16\n" +
+	"\x06merged\x18\x05 \x01(\bR\x06merged\"\x9a\x04\n" +
 	"\x06Result\x12*\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x16.hastate.v1.ResultCodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1a\n" +
@@ -4339,7 +4639,7 @@ func file_hastate_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_hastate_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
+var file_hastate_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
 var file_hastate_v1_log_proto_goTypes = []any{
 	(RolloutStep)(0),              // 0: hastate.v1.RolloutStep
 	(ResultCode)(0),               // 1: hastate.v1.ResultCode
@@ -4384,30 +4684,35 @@ var file_hastate_v1_log_proto_goTypes = []any{
 	(*ClusterSettings)(nil),       // 40: hastate.v1.ClusterSettings
 	(*Recover)(nil),               // 41: hastate.v1.Recover
 	(*ClusterRecord)(nil),         // 42: hastate.v1.ClusterRecord
-	(*Result)(nil),                // 43: hastate.v1.Result
-	(*RenewRefusal)(nil),          // 44: hastate.v1.RenewRefusal
-	(*ClientRecord)(nil),          // 45: hastate.v1.ClientRecord
-	(*ArchiveHeader)(nil),         // 46: hastate.v1.ArchiveHeader
-	(*Expire_SessionItem)(nil),    // 47: hastate.v1.Expire.SessionItem
-	(*Expire_ClientItem)(nil),     // 48: hastate.v1.Expire.ClientItem
-	(*RenewBatch_Item)(nil),       // 49: hastate.v1.RenewBatch.Item
-	(*ClientRecord_Answered)(nil), // 50: hastate.v1.ClientRecord.Answered
-	(*RequestId)(nil),             // 51: hastate.v1.RequestId
-	(*Drill)(nil),                 // 52: hastate.v1.Drill
-	(*SessionOp)(nil),             // 53: hastate.v1.SessionOp
-	(TransitionKind)(0),           // 54: hastate.v1.TransitionKind
-	(*ModelRef)(nil),              // 55: hastate.v1.ModelRef
-	(*GroupPolicy)(nil),           // 56: hastate.v1.GroupPolicy
-	(*Instance)(nil),              // 57: hastate.v1.Instance
-	(*ModelVersion)(nil),          // 58: hastate.v1.ModelVersion
-	(*RolloutPlan)(nil),           // 59: hastate.v1.RolloutPlan
-	(RolloutOrder)(0),             // 60: hastate.v1.RolloutOrder
-	(*Member)(nil),                // 61: hastate.v1.Member
-	(*SessionOpResult)(nil),       // 62: hastate.v1.SessionOpResult
+	(*ReportExpiry)(nil),          // 43: hastate.v1.ReportExpiry
+	(*AvailabilityCursor)(nil),    // 44: hastate.v1.AvailabilityCursor
+	(*AvailabilitySpan)(nil),      // 45: hastate.v1.AvailabilitySpan
+	(*Result)(nil),                // 46: hastate.v1.Result
+	(*RenewRefusal)(nil),          // 47: hastate.v1.RenewRefusal
+	(*ClientRecord)(nil),          // 48: hastate.v1.ClientRecord
+	(*ArchiveHeader)(nil),         // 49: hastate.v1.ArchiveHeader
+	(*Expire_SessionItem)(nil),    // 50: hastate.v1.Expire.SessionItem
+	(*Expire_ClientItem)(nil),     // 51: hastate.v1.Expire.ClientItem
+	(*RenewBatch_Item)(nil),       // 52: hastate.v1.RenewBatch.Item
+	(*ClientRecord_Answered)(nil), // 53: hastate.v1.ClientRecord.Answered
+	(*RequestId)(nil),             // 54: hastate.v1.RequestId
+	(*Drill)(nil),                 // 55: hastate.v1.Drill
+	(*SessionOp)(nil),             // 56: hastate.v1.SessionOp
+	(TransitionKind)(0),           // 57: hastate.v1.TransitionKind
+	(*ModelRef)(nil),              // 58: hastate.v1.ModelRef
+	(*GroupPolicy)(nil),           // 59: hastate.v1.GroupPolicy
+	(*Instance)(nil),              // 60: hastate.v1.Instance
+	(*ModelVersion)(nil),          // 61: hastate.v1.ModelVersion
+	(*RolloutPlan)(nil),           // 62: hastate.v1.RolloutPlan
+	(RolloutOrder)(0),             // 63: hastate.v1.RolloutOrder
+	(*Member)(nil),                // 64: hastate.v1.Member
+	(OutageCause)(0),              // 65: hastate.v1.OutageCause
+	(*CauseTotal)(nil),            // 66: hastate.v1.CauseTotal
+	(*SessionOpResult)(nil),       // 67: hastate.v1.SessionOpResult
 }
 var file_hastate_v1_log_proto_depIdxs = []int32{
 	3,  // 0: hastate.v1.Entry.commands:type_name -> hastate.v1.Command
-	51, // 1: hastate.v1.Command.request:type_name -> hastate.v1.RequestId
+	54, // 1: hastate.v1.Command.request:type_name -> hastate.v1.RequestId
 	4,  // 2: hastate.v1.Command.sessions:type_name -> hastate.v1.SessionOps
 	5,  // 3: hastate.v1.Command.open_client:type_name -> hastate.v1.OpenClient
 	6,  // 4: hastate.v1.Command.expire:type_name -> hastate.v1.Expire
@@ -4443,39 +4748,44 @@ var file_hastate_v1_log_proto_depIdxs = []int32{
 	37, // 34: hastate.v1.Command.append_audit:type_name -> hastate.v1.AppendAudit
 	39, // 35: hastate.v1.Command.erase_deleted:type_name -> hastate.v1.EraseDeleted
 	41, // 36: hastate.v1.Command.recover:type_name -> hastate.v1.Recover
-	52, // 37: hastate.v1.Command.set_drill:type_name -> hastate.v1.Drill
-	53, // 38: hastate.v1.SessionOps.ops:type_name -> hastate.v1.SessionOp
-	47, // 39: hastate.v1.Expire.sessions:type_name -> hastate.v1.Expire.SessionItem
-	48, // 40: hastate.v1.Expire.clients:type_name -> hastate.v1.Expire.ClientItem
-	54, // 41: hastate.v1.Grant.kind:type_name -> hastate.v1.TransitionKind
-	49, // 42: hastate.v1.RenewBatch.items:type_name -> hastate.v1.RenewBatch.Item
-	54, // 43: hastate.v1.Handover.kind:type_name -> hastate.v1.TransitionKind
-	55, // 44: hastate.v1.Serving.model:type_name -> hastate.v1.ModelRef
-	56, // 45: hastate.v1.ConfigureGroup.policy:type_name -> hastate.v1.GroupPolicy
-	55, // 46: hastate.v1.ConfigureGroup.desired_model:type_name -> hastate.v1.ModelRef
-	57, // 47: hastate.v1.ReportInstance.instance:type_name -> hastate.v1.Instance
-	58, // 48: hastate.v1.RegisterModel.model:type_name -> hastate.v1.ModelVersion
-	55, // 49: hastate.v1.StartRollout.target:type_name -> hastate.v1.ModelRef
-	59, // 50: hastate.v1.StartRollout.plan:type_name -> hastate.v1.RolloutPlan
-	60, // 51: hastate.v1.SteerRollout.order:type_name -> hastate.v1.RolloutOrder
-	0,  // 52: hastate.v1.AdvanceRollout.step:type_name -> hastate.v1.RolloutStep
-	61, // 53: hastate.v1.SetMember.member:type_name -> hastate.v1.Member
-	36, // 54: hastate.v1.RevokeCertificate.certificate:type_name -> hastate.v1.RevokedCertificate
-	38, // 55: hastate.v1.AppendAudit.entries:type_name -> hastate.v1.AuditEntry
-	36, // 56: hastate.v1.ClusterSettings.revoked:type_name -> hastate.v1.RevokedCertificate
-	52, // 57: hastate.v1.ClusterSettings.drill:type_name -> hastate.v1.Drill
-	40, // 58: hastate.v1.ClusterRecord.settings:type_name -> hastate.v1.ClusterSettings
-	38, // 59: hastate.v1.ClusterRecord.audit:type_name -> hastate.v1.AuditEntry
-	1,  // 60: hastate.v1.Result.code:type_name -> hastate.v1.ResultCode
-	62, // 61: hastate.v1.Result.sessions:type_name -> hastate.v1.SessionOpResult
-	44, // 62: hastate.v1.Result.refused:type_name -> hastate.v1.RenewRefusal
-	50, // 63: hastate.v1.ClientRecord.answered:type_name -> hastate.v1.ClientRecord.Answered
-	43, // 64: hastate.v1.ClientRecord.Answered.result:type_name -> hastate.v1.Result
-	65, // [65:65] is the sub-list for method output_type
-	65, // [65:65] is the sub-list for method input_type
-	65, // [65:65] is the sub-list for extension type_name
-	65, // [65:65] is the sub-list for extension extendee
-	0,  // [0:65] is the sub-list for field type_name
+	43, // 37: hastate.v1.Command.report_expiry:type_name -> hastate.v1.ReportExpiry
+	55, // 38: hastate.v1.Command.set_drill:type_name -> hastate.v1.Drill
+	56, // 39: hastate.v1.SessionOps.ops:type_name -> hastate.v1.SessionOp
+	50, // 40: hastate.v1.Expire.sessions:type_name -> hastate.v1.Expire.SessionItem
+	51, // 41: hastate.v1.Expire.clients:type_name -> hastate.v1.Expire.ClientItem
+	57, // 42: hastate.v1.Grant.kind:type_name -> hastate.v1.TransitionKind
+	52, // 43: hastate.v1.RenewBatch.items:type_name -> hastate.v1.RenewBatch.Item
+	57, // 44: hastate.v1.Handover.kind:type_name -> hastate.v1.TransitionKind
+	58, // 45: hastate.v1.Serving.model:type_name -> hastate.v1.ModelRef
+	59, // 46: hastate.v1.ConfigureGroup.policy:type_name -> hastate.v1.GroupPolicy
+	58, // 47: hastate.v1.ConfigureGroup.desired_model:type_name -> hastate.v1.ModelRef
+	60, // 48: hastate.v1.ReportInstance.instance:type_name -> hastate.v1.Instance
+	61, // 49: hastate.v1.RegisterModel.model:type_name -> hastate.v1.ModelVersion
+	58, // 50: hastate.v1.StartRollout.target:type_name -> hastate.v1.ModelRef
+	62, // 51: hastate.v1.StartRollout.plan:type_name -> hastate.v1.RolloutPlan
+	63, // 52: hastate.v1.SteerRollout.order:type_name -> hastate.v1.RolloutOrder
+	0,  // 53: hastate.v1.AdvanceRollout.step:type_name -> hastate.v1.RolloutStep
+	64, // 54: hastate.v1.SetMember.member:type_name -> hastate.v1.Member
+	36, // 55: hastate.v1.RevokeCertificate.certificate:type_name -> hastate.v1.RevokedCertificate
+	38, // 56: hastate.v1.AppendAudit.entries:type_name -> hastate.v1.AuditEntry
+	36, // 57: hastate.v1.ClusterSettings.revoked:type_name -> hastate.v1.RevokedCertificate
+	55, // 58: hastate.v1.ClusterSettings.drill:type_name -> hastate.v1.Drill
+	40, // 59: hastate.v1.ClusterRecord.settings:type_name -> hastate.v1.ClusterSettings
+	38, // 60: hastate.v1.ClusterRecord.audit:type_name -> hastate.v1.AuditEntry
+	44, // 61: hastate.v1.ClusterRecord.availability_cursor:type_name -> hastate.v1.AvailabilityCursor
+	45, // 62: hastate.v1.ClusterRecord.availability_span:type_name -> hastate.v1.AvailabilitySpan
+	65, // 63: hastate.v1.AvailabilityCursor.cause:type_name -> hastate.v1.OutageCause
+	66, // 64: hastate.v1.AvailabilitySpan.down:type_name -> hastate.v1.CauseTotal
+	1,  // 65: hastate.v1.Result.code:type_name -> hastate.v1.ResultCode
+	67, // 66: hastate.v1.Result.sessions:type_name -> hastate.v1.SessionOpResult
+	47, // 67: hastate.v1.Result.refused:type_name -> hastate.v1.RenewRefusal
+	53, // 68: hastate.v1.ClientRecord.answered:type_name -> hastate.v1.ClientRecord.Answered
+	46, // 69: hastate.v1.ClientRecord.Answered.result:type_name -> hastate.v1.Result
+	70, // [70:70] is the sub-list for method output_type
+	70, // [70:70] is the sub-list for method input_type
+	70, // [70:70] is the sub-list for extension type_name
+	70, // [70:70] is the sub-list for extension extendee
+	0,  // [0:70] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_log_proto_init() }
@@ -4483,6 +4793,7 @@ func file_hastate_v1_log_proto_init() {
 	if File_hastate_v1_log_proto != nil {
 		return
 	}
+	file_hastate_v1_availability_proto_init()
 	file_hastate_v1_cluster_proto_init()
 	file_hastate_v1_common_proto_init()
 	file_hastate_v1_drill_proto_init()
@@ -4525,12 +4836,15 @@ func file_hastate_v1_log_proto_init() {
 		(*Command_AppendAudit)(nil),
 		(*Command_EraseDeleted)(nil),
 		(*Command_Recover)(nil),
+		(*Command_ReportExpiry)(nil),
 		(*Command_SetDrill)(nil),
 	}
 	file_hastate_v1_log_proto_msgTypes[40].OneofWrappers = []any{
 		(*ClusterRecord_Settings)(nil),
 		(*ClusterRecord_Audit)(nil),
 		(*ClusterRecord_LastAudit)(nil),
+		(*ClusterRecord_AvailabilityCursor)(nil),
+		(*ClusterRecord_AvailabilitySpan)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -4538,7 +4852,7 @@ func file_hastate_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_log_proto_rawDesc), len(file_hastate_v1_log_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   49,
+			NumMessages:   52,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

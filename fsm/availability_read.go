@@ -1,0 +1,52 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package fsm
+
+import (
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hastate/hastate/internal/state"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// Availability returns the availability record of a group: its finished spans in the order in
+// which they were written, and the cursor with the open span, which is nil if nothing is recorded.
+func (m *Machine) Availability(group string) (spans []*pb.AvailabilitySpan, cursor *pb.AvailabilityCursor) {
+	m.haltOn(m.read(func(v *view) (err error) {
+		scan := func(from string, match func(key string) bool) {
+			v.ascend(state.TableCluster, from, func(key string, load func() (proto.Message, error)) bool {
+				if err != nil || !match(key) {
+					return false
+				}
+				var rec proto.Message
+				rec, err = load()
+				if stored, _ := rec.(*pb.ClusterRecord); stored.GetAvailabilitySpan() != nil {
+					spans = append(spans, stored.GetAvailabilitySpan())
+				} else {
+					cursor = stored.GetAvailabilityCursor()
+				}
+				return true
+			})
+		}
+		for _, name := range []string{state.OlderSpans(group), state.RecentSpans(group)} {
+			prefix := state.PairKey(name, "")
+			scan(prefix, func(key string) bool { return strings.HasPrefix(key, prefix) })
+		}
+		scan(state.CursorPrefix+group, func(key string) bool { return key == state.CursorPrefix+group })
+		return err
+	}))
+	return spans, cursor
+}
+
+// onlyCursorsChanged reports whether the cluster table has no unflushed change other than those
+// that renewals make. mu is held.
+func (m *Machine) onlyCursorsChanged() bool {
+	for key := range m.active.tables[state.TableCluster].byKey {
+		if !strings.HasPrefix(key, state.CursorPrefix) {
+			return false
+		}
+	}
+	return true
+}
