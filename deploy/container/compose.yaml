@@ -4,7 +4,7 @@
 #   make image
 #   docker compose -f deploy/container/compose.yaml up -d --wait
 #   docker compose -f deploy/container/compose.yaml exec n1 hactl status
-#   curl 127.0.0.1:8081/v1/completions -d '{"prompt": "The leader", "max_tokens": 20}'
+#   curl 127.0.0.1:8081/v1/chat/completions -d '{"messages": [{"role": "user", "content": "Hello"}]}'
 #
 # Any gate works (8081 to 8083), also after `docker compose kill` of the primary's node.
 # This is for trying hastate: it has no TLS. examples/ has Compose files for real hosts.
