@@ -18,7 +18,7 @@ builds:
     ldflags:
       - -s -w
       - -X github.com/hastate/hastate/internal/build.version=v{{ .Version }}
-      - -X github.com/hastate/hastate/internal/build.checkout={{ .FullCommit }}
+      - -X github.com/hastate/hastate/internal/build.checkout={{ envOrDefault "CHECKOUT" .FullCommit }}
     mod_timestamp: "{{ .CommitTimestamp }}"
   - <<: *build
     id: hactl
@@ -84,7 +84,7 @@ checksum:
   name_template: checksums.txt
 
 snapshot:
-  version_template: "{{ incpatch .Version }}-snapshot.g{{ .ShortCommit }}"
+  version_template: '{{ incpatch .Version }}-snapshot.g{{ printf "%.12s" (envOrDefault "CHECKOUT" .FullCommit) }}'
 
 changelog:
   disable: true

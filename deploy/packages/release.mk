@@ -8,8 +8,9 @@ CONTAINER_TOOL ?= $(shell command -v docker || echo podman)
 
 .PHONY: dist release image cross check-release test-install
 
+# In a repository without a remote, goreleaser does not know the commit by itself.
 dist: $(TOOLS)/goreleaser-$(GORELEASER_VERSION) ## archives, .deb, .rpm and checksums into dist/; publishes nothing
-	$(TOOLS)/goreleaser release --clean --snapshot $(ARGS)
+	CHECKOUT=$(CHECKOUT) $(TOOLS)/goreleaser release --clean --snapshot $(ARGS)
 
 release: $(TOOLS)/goreleaser-$(GORELEASER_VERSION) ## the same for the tag at HEAD, published on GitHub; needs GITHUB_TOKEN
 	$(TOOLS)/goreleaser release --clean $(ARGS)
