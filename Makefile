@@ -164,3 +164,5 @@ site-drill: ## as root: measure a second site 50 ms away, lose the main site, re
 
 bench-compare: ## this tree's nodes beside those of REF, by benchstat; REPETITIONS, ARGS="-clients 64 -work put"
 	@REF='$(REF)' REPETITIONS='$(REPETITIONS)' ARGS='$(ARGS)' scripts/bench-compare.sh
+
+include deploy/packages/release.mk
