@@ -75,14 +75,15 @@ func (s *Scheduler) Problems() (lines []string) {
 var (
 	ageDesc = prometheus.NewDesc("hastate_backup_age_seconds",
 		"Time since the newest good backup last matched the state; +Inf if none is known. Only on the leader.", nil, nil)
-	bytesDesc    = prometheus.NewDesc("hastate_backup_bytes", "Stored size of the newest good backup. Only on the leader.", nil, nil)
-	backupsDesc  = prometheus.NewDesc("hastate_backups_total", "Backups by result: taken, or skipped because the state was unchanged.", []string{"result"}, nil)
-	failuresDesc = prometheus.NewDesc("hastate_backup_failures_total", "Failed attempts to take a backup or remove old ones, and backups found corrupt.", nil, nil)
+	configuredDesc = prometheus.NewDesc("hastate_backup_configured", "1 if this node would take scheduled backups as the leader.", nil, nil)
+	bytesDesc      = prometheus.NewDesc("hastate_backup_bytes", "Stored size of the newest good backup. Only on the leader.", nil, nil)
+	backupsDesc    = prometheus.NewDesc("hastate_backups_total", "Backups by result: taken, or skipped because the state was unchanged.", []string{"result"}, nil)
+	failuresDesc   = prometheus.NewDesc("hastate_backup_failures_total", "Failed attempts to take a backup or remove old ones, and backups found corrupt.", nil, nil)
 )
 
 // Describe implements prometheus.Collector.
 func (*Scheduler) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{ageDesc, bytesDesc, backupsDesc, failuresDesc} {
+	for _, d := range []*prometheus.Desc{ageDesc, configuredDesc, bytesDesc, backupsDesc, failuresDesc} {
 		ch <- d
 	}
 }
@@ -90,8 +91,10 @@ func (*Scheduler) Describe(ch chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (s *Scheduler) Collect(ch chan<- prometheus.Metric) {
 	if s.plan == nil {
+		ch <- prometheus.MustNewConstMetric(configuredDesc, prometheus.GaugeValue, 0)
 		return
 	}
+	ch <- prometheus.MustNewConstMetric(configuredDesc, prometheus.GaugeValue, 1)
 	st := s.current()
 	ch <- prometheus.MustNewConstMetric(backupsDesc, prometheus.CounterValue, float64(st.taken), "taken")
 	ch <- prometheus.MustNewConstMetric(backupsDesc, prometheus.CounterValue, float64(st.unchanged), "unchanged")

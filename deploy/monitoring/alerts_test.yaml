@@ -1,0 +1,223 @@
+# SPDX-License-Identifier: Apache-2.0
+# Run with: promtool test rules alerts_test.yaml
+# Each check lists all alerts that fire. Cluster b is healthy and must not hide a fault of cluster a.
+rule_files: [alerts.yaml]
+evaluation_interval: 30s
+tests:
+  - name: all nodes are down, or their targets are gone
+    interval: 30s
+    input_series:
+      - {series: 'up{hastate_cluster="a", instance="a1"}', values: 1 1 0x20}
+      - {series: 'up{hastate_cluster="a", instance="a2"}', values: 1 1 0x20}
+      - {series: 'up{hastate_cluster="b", instance="b1"}', values: 1x22}
+      - {series: 'up{hastate_cluster="gone", instance="c1"}', values: 1 1 stale}
+      - {series: 'up{instance="other"}', values: 0x22}
+    promql_expr_test:
+      - expr: &firing count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="HastateClusterDown", hastate_cluster="a"}', value: 1}
+          - {labels: '{alertname="HastateClusterDown", hastate_cluster="gone"}', value: 1}
+  - name: a leader that cannot be scraped is still the leader and primary
+    interval: 30s
+    input_series:
+      - {series: 'up{hastate_cluster="a", instance="a1"}', values: 0x20}
+      - {series: 'up{hastate_cluster="a", instance="a2"}', values: 1x20}
+      - {series: 'hastate_raft_leader{hastate_cluster="a", instance="a2"}', values: 0x20}
+      - {series: 'hastate_ready{hastate_cluster="a", instance="a2"}', values: 1x20}
+      - {series: 'hastate_primary{hastate_cluster="a", instance="a2", group="g"}', values: 0x20}
+      - {series: 'hastate_group_vacant{hastate_cluster="a", instance="a2", group="g"}', values: 0x20}
+      - {series: 'hastate_group_no_primary_seconds_total{hastate_cluster="a", instance="a2", group="g"}', values: 3x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="HastateScrapeFailing", hastate_cluster="a", instance="a1"}', value: 1}
+  - name: quorum is lost
+    interval: 30s
+    input_series:
+      - {series: 'hastate_raft_leader{hastate_cluster="a", instance="a1"}', values: 0x20}
+      - {series: 'hastate_ready{hastate_cluster="a", instance="a1"}', values: 0x20}
+      - {series: 'hastate_voters{hastate_cluster="a", instance="a1"}', values: 3x20}
+      - {series: 'hastate_failure_tolerance{hastate_cluster="a", instance="a1"}', values: 0x20}
+      - {series: 'hastate_group_vacant{hastate_cluster="a", instance="a1", group="g"}', values: 0x20}
+      - {series: 'hastate_group_no_primary_seconds_total{hastate_cluster="a", instance="a1", group="g"}', values: 0+30x20}
+      - {series: 'hastate_raft_leader{hastate_cluster="b", instance="b1"}', values: 1x20}
+      - {series: 'hastate_ready{hastate_cluster="b", instance="b1"}', values: 1x20}
+      - {series: 'hastate_primary{hastate_cluster="b", instance="b1", group="g"}', values: 1x20}
+      - {series: 'hastate_group_no_primary_seconds_total{hastate_cluster="b", instance="b1", group="g"}', values: 0x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="HastateNoLeader", hastate_cluster="a"}', value: 1}
+          - {labels: '{alertname="HastateNoPrimary", hastate_cluster="a", group="g"}', value: 1}
+  - name: a group never gets its first primary; one without instances needs none
+    interval: 30s
+    input_series:
+      - {series: 'hastate_group_vacant{hastate_cluster="a", instance="a1", group="g"}', values: 1x10}
+      - {series: 'hastate_primary{hastate_cluster="a", instance="a1", group="g"}', values: 0x10}
+      - {series: 'hastate_group_vacant{hastate_cluster="a", instance="a1", group="unused"}', values: 1x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="HastateNoPrimary", hastate_cluster="a", group="g"}', value: 1}
+  - name: n3 is isolated
+    interval: 30s
+    input_series:
+      - {series: 'hastate_raft_leader{hastate_cluster="a", instance="a1"}', values: 1x20}
+      - {series: 'hastate_ready{hastate_cluster="a", instance="a1"}', values: 1x20}
+      - {series: 'hastate_voters{hastate_cluster="a", instance="a1"}', values: 3x20}
+      - {series: 'hastate_failure_tolerance{hastate_cluster="a", instance="a1"}', values: 0x20}
+      - {series: 'hastate_raft_leader{hastate_cluster="a", instance="a3"}', values: 0x20}
+      - {series: 'hastate_ready{hastate_cluster="a", instance="a3"}', values: 0x20}
+      - {series: 'hastate_peer_reachable{hastate_cluster="a", instance="a1", peer="n3"}', values: 0x20}
+      - {series: 'hastate_peer_lag_seconds{hastate_cluster="a", instance="a1", peer="n3"}', values: 0+30x20}
+      - {series: 'hastate_peer_reachable{hastate_cluster="a", instance="a1", peer="n2"}', values: 1x20}
+      - {series: 'hastate_peer_reachable{hastate_cluster="a", instance="a3", peer="n2"}', values: 0x20}
+      - {series: 'hastate_group_no_primary_seconds_total{hastate_cluster="a", instance="a1", group="g"}', values: 0x20}
+      - {series: 'hastate_group_no_primary_seconds_total{hastate_cluster="a", instance="a3", group="g"}', values: 0+30x20}
+      - {series: 'hastate_peer_reachable{hastate_cluster="b", instance="b1", peer="n3"}', values: 1x20}
+      - {series: 'hastate_failure_tolerance{hastate_cluster="b", instance="b1"}', values: 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="HastateMemberDown", hastate_cluster="a", peer="n3"}', value: 1}
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="HastateMemberDown", hastate_cluster="a", peer="n3"}', value: 1}
+          - {labels: '{alertname="HastateNoFailureTolerance", hastate_cluster="a"}', value: 1}
+          - {labels: '{alertname="HastateNodeNotReady", hastate_cluster="a", instance="a3"}', value: 1}
+  - name: a single node has no tolerance to lose
+    interval: 30s
+    input_series:
+      - {series: 'hastate_raft_leader{hastate_cluster="a", instance="a1"}', values: 1x20}
+      - {series: 'hastate_voters{hastate_cluster="a", instance="a1"}', values: 1x20}
+      - {series: 'hastate_failure_tolerance{hastate_cluster="a", instance="a1"}', values: 0x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+  - name: alerts keep firing while the leader changes, and resolve at once
+    interval: 30s
+    input_series:
+      - {series: 'hastate_group_eligible_standbys{hastate_cluster="a", instance="a1", group="g"}', values: 0x69 stale}
+      - {series: 'hastate_group_eligible_standbys{hastate_cluster="a", instance="a2", group="g"}', values: _x71 0x8 2x5}
+      - {series: 'hastate_group_eligible_standbys{hastate_cluster="b", instance="b1", group="g"}', values: 2x85}
+      - {series: 'hastate_peer_lag_seconds{hastate_cluster="a", instance="a1", peer="n3"}', values: 60x69 stale}
+      - {series: 'hastate_peer_lag_seconds{hastate_cluster="a", instance="a2", peer="n3"}', values: _x71 60x8 1x5}
+      - {series: 'hastate_peer_lag_seconds{hastate_cluster="b", instance="b1", peer="n3"}', values: 1x85}
+      - {series: 'hastate_backup_age_seconds{hastate_cluster="a", instance="a1"}', values: 9000x69 stale}
+      - {series: 'hastate_backup_age_seconds{hastate_cluster="a", instance="a2"}', values: _x71 9000x8 60x5}
+      - {series: 'hastate_backup_age_seconds{hastate_cluster="b", instance="b1"}', values: 60x85}
+      - {series: 'hastate_status_problems{hastate_cluster="a", instance="a1"}', values: 1x69 stale}
+      - {series: 'hastate_status_problems{hastate_cluster="a", instance="a2"}', values: _x71 1x8 0x5}
+      - {series: 'hastate_status_problems{hastate_cluster="b", instance="b1"}', values: 0x85}
+      - {series: 'hastate_peer_reachable{hastate_cluster="a", instance="a2", peer="n3"}', values: 1x85}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 35m
+        exp_samples:
+          - {labels: '{alertname="HastateNoStandby", hastate_cluster="a", group="g"}', value: 1}
+          - {labels: '{alertname="HastateMemberLagging", hastate_cluster="a", peer="n3"}', value: 1}
+          - {labels: '{alertname="HastateBackupStale", hastate_cluster="a"}', value: 1}
+          - {labels: '{alertname="HastateStatusProblem", hastate_cluster="a"}', value: 1}
+      - expr: *firing
+        eval_time: 36m
+        exp_samples:
+          - {labels: '{alertname="HastateNoStandby", hastate_cluster="a", group="g"}', value: 1}
+          - {labels: '{alertname="HastateMemberLagging", hastate_cluster="a", peer="n3"}', value: 1}
+          - {labels: '{alertname="HastateBackupStale", hastate_cluster="a"}', value: 1}
+          - {labels: '{alertname="HastateStatusProblem", hastate_cluster="a"}', value: 1}
+      - expr: *firing
+        eval_time: 40m
+        exp_samples: []
+  - name: failovers count once, and switchovers not at all
+    interval: 30s
+    input_series:
+      - {series: 'hastate_group_failover_seconds_count{hastate_cluster="a", instance="a1", cause="lease_expired", group="g"}', values: 0x40 1x20 2x60}
+      - {series: 'hastate_group_failover_seconds_count{hastate_cluster="a", instance="a2", cause="lease_expired", group="g"}', values: 0x40 1x20 2x60}
+      - {series: 'hastate_group_failover_seconds_count{hastate_cluster="a", instance="a1", cause="instance_failed", group="g"}', values: 0x100 1x20}
+      - {series: 'hastate_group_failover_seconds_count{hastate_cluster="a", instance="a1", cause="switchover", group="g"}', values: 0+1x120}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 45m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 55m
+        exp_samples:
+          - {labels: '{alertname="HastateFrequentFailovers", hastate_cluster="a", group="g"}', value: 1}
+  - name: model servers
+    interval: 30s
+    input_series:
+      - {series: 'hastate_group_paused{hastate_cluster="a", instance="a1", group="g"}', values: 1x40}
+      - {series: 'hastate_instance_state{hastate_cluster="a", instance="a1", state="down", cause="exit", group="g"}', values: 1x20 stale}
+      - {series: 'hastate_instance_state{hastate_cluster="a", instance="a1", state="loading", cause="probe", group="g"}', values: _x21 1x20}
+      - {series: 'hastate_instance_state{hastate_cluster="a", instance="a2", state="warm", group="g"}', values: 1x40}
+      - {series: 'hastate_instance_state{hastate_cluster="a", instance="a3", state="ready", group="g"}', values: 1x40}
+      - {series: 'hastate_child_failed{hastate_cluster="a", instance="a1", group="g"}', values: 1x40}
+      - {series: 'hastate_gate_requests_total{hastate_cluster="a", instance="a1", code="200", group="g"}', values: 0+90x40}
+      - {series: 'hastate_gate_requests_total{hastate_cluster="a", instance="a2", code="503", group="g"}', values: 0+10x40}
+      - {series: 'hastate_gate_requests_total{hastate_cluster="b", instance="b1", code="200", group="g"}', values: 0+9000x40}
+      - {series: 'hastate_gate_requests_total{hastate_cluster="b", instance="b1", code="503", group="g"}', values: 0+10x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="HastateFailoverPaused", hastate_cluster="a", group="g"}', value: 1}
+          - {labels: '{alertname="HastateInstanceDown", hastate_cluster="a", group="g", instance="a1"}', value: 1}
+          - {labels: '{alertname="HastateCrashLoop", hastate_cluster="a", group="g", instance="a1"}', value: 1}
+          - {labels: '{alertname="HastateGateErrors", hastate_cluster="a", group="g"}', value: 1}
+  - name: hosts
+    interval: 30s
+    input_series:
+      - {series: 'hastate_log_fsync_seconds_bucket{hastate_cluster="a", instance="a1", le="0.1"}', values: 0+90x20}
+      - {series: 'hastate_log_fsync_seconds_bucket{hastate_cluster="a", instance="a1", le="1"}', values: 0+100x20}
+      - {series: 'hastate_log_fsync_seconds_bucket{hastate_cluster="a", instance="a1", le="+Inf"}', values: 0+100x20}
+      - {series: 'hastate_log_slow_writes_total{hastate_cluster="a", instance="a2"}', values: 0x4 1x16}
+      - {series: 'hastate_log_slow_writes_total{hastate_cluster="a", instance="a3"}', values: 4x20}
+      - {series: 'hastate_standstills_total{hastate_cluster="a", instance="a1"}', values: 0x10 1x10}
+      - {series: 'hastate_certificate_expires_seconds{hastate_cluster="a", instance="a1", file="soon"}', values: 500000x20}
+      - {series: 'hastate_certificate_expires_seconds{hastate_cluster="a", instance="a1", file="later"}', values: 700000x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="HastateSlowDisk", hastate_cluster="a", instance="a1"}', value: 1}
+          - {labels: '{alertname="HastateSlowDisk", hastate_cluster="a", instance="a2"}', value: 1}
+          - {labels: '{alertname="HastateProcessPaused", hastate_cluster="a", instance="a1"}', value: 1}
+          - {labels: '{alertname="HastateCertificateExpiring", hastate_cluster="a", instance="a1", file="soon"}', value: 1}
+  - name: the leader lacks the backup settings; cluster b takes no backups
+    interval: 30s
+    input_series:
+      - {series: 'hastate_raft_leader{hastate_cluster="a", instance="a1"}', values: 1x40}
+      - {series: 'hastate_backup_configured{hastate_cluster="a", instance="a1"}', values: 0x40}
+      - {series: 'hastate_backup_configured{hastate_cluster="a", instance="a2"}', values: 1x40}
+      - {series: 'hastate_raft_leader{hastate_cluster="b", instance="b1"}', values: 1x40}
+      - {series: 'hastate_backup_configured{hastate_cluster="b", instance="b1"}', values: 0x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="HastateBackupsNotScheduled", hastate_cluster="a"}', value: 1}
+  - name: the cluster label is missing
+    interval: 30s
+    input_series:
+      - {series: 'hastate_ready{instance="a1", job="j"}', values: 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="HastateClusterLabelMissing", job="j"}', value: 1}
