@@ -96,7 +96,9 @@ func (p *pace) rest(now time.Time, n int) time.Duration {
 }
 
 // RestoreSnapshot restores on the leader; any other node passes the stream on.
-func (x *clusterServer) RestoreSnapshot(stream pb.ClusterService_RestoreSnapshotServer) error {
+func (x *clusterServer) RestoreSnapshot(upload pb.ClusterService_RestoreSnapshotServer) error {
+	stream := &auditedUpload{ClusterService_RestoreSnapshotServer: upload}
+	defer stream.setTarget()
 	ctx := stream.Context()
 	id, local := x.s.leader()
 	if local {

@@ -18,6 +18,7 @@ import (
 // that a new field is safe by default: a model's URI or labels can hold credentials.
 var recordedText = []protoreflect.Name{
 	"group", "node_id", "address", "to", "name", "version", "digest", "alias", "if_version", "preferred_zone", "id", "certificate_id", "selector",
+	"cluster_id",
 }
 
 // maxValueRunes shortens each text, so that one long value cannot push the others out of an entry.

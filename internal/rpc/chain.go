@@ -63,13 +63,17 @@ func (s *Server) unary(ctx context.Context, m *Method, recv func(any) error, han
 
 // stream runs a streaming call.
 func (s *Server) stream(m *Method, stream grpc.ServerStream, handle func(grpc.ServerStream) error) (err error) {
-	defer func() { s.audit(stream.Context(), m, nil, err) }()
+	var target proto.Message
+	defer func() { s.audit(stream.Context(), m, target, err) }()
 	caller := CallerOf(stream.Context())
 	if err := s.admit(stream.Context(), m, caller); err != nil {
 		return err
 	}
 	ctx, cancel := m.withDeadline(stream.Context())
 	defer cancel()
+	if m.Audited && m.Transfer {
+		ctx = context.WithValue(ctx, auditTargetKey{}, &target)
+	}
 	t := &serverStream{ServerStream: stream, ctx: ctx, s: s, m: m, caller: caller}
 	if !m.wrapped() {
 		return handle(t)

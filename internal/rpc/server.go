@@ -62,7 +62,7 @@ type Membership interface {
 
 // AuditFunc is told of each denied call, and of each call of an audited method on the node that the
 // client called. from is the caller's network address, and err is a gRPC status or nil. req is nil
-// for a stream, for a method that is not audited, and for a call that ended before it was decoded.
+// for a stream without SetAuditTarget, for a method that is not audited, and for a call that ended before it was decoded.
 // The function runs before the reply is sent and must not block; ctx may have ended.
 type AuditFunc func(ctx context.Context, m *Method, who auth.Principal, from string, req proto.Message, err error)
 
