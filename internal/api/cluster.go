@@ -83,6 +83,7 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 	res.LeaderContactMs, res.LeaderKnown = age.GetLeaderContactMs(), age.GetLeaderKnown()
 	res.Problems = s.problems(res, there)
 	s.addReplicas(res, there)
+	addBackupSettings(res, there.backups)
 	return res, nil
 }
 

@@ -5,6 +5,7 @@ package api
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -30,7 +31,11 @@ func (s *Services) drains(ctx context.Context, members []*pb.Member, req *pb.Dra
 	}
 	asking.Wait()
 	all, candidates = s.cfg.Holders.Drains(), canvasses{}
+	configured := map[string]bool{}
+	maps.Copy(configured, all.GetBackupsConfigured())
+	all.BackupsConfigured = configured
 	for i, resp := range answers {
+		maps.Copy(configured, resp.GetBackupsConfigured())
 		if resp == nil {
 			silent = append(silent, others[i].GetNodeId())
 		}

@@ -65,6 +65,8 @@ type surroundings struct {
 	problems, silent []string
 	// candidates are the instances of the nodes that have answered.
 	candidates canvasses
+	// backups says which of the nodes that responded have backup settings.
+	backups map[string]bool
 }
 
 // known is around without a question to anybody.
@@ -88,7 +90,7 @@ func (s *Services) around(ctx context.Context, checkRoutes bool) surroundings {
 	)
 	asking.Go(func() {
 		all, candidates, silent := s.drains(ctx, s.worthAsking(s.cfg.Membership.Members()), &pb.DrainsRequest{CheckRoutes: checkRoutes})
-		there.candidates = candidates
+		there.candidates, there.backups = candidates, all.GetBackupsConfigured()
 		there.drains, there.problems, there.silent = all.GetDrains(), all.GetProblems(), silent
 	})
 	if checkRoutes {

@@ -2756,9 +2756,11 @@ type DrainsResponse struct {
 	// What is wrong with the node, one line each that names it.
 	Problems []string `protobuf:"bytes,3,rep,name=problems,proto3" json:"problems,omitempty"`
 	// How the node's instances stand as candidates, by group. Empty from nodes that are older than this field.
-	Candidates    map[string]*CanvassResponse `protobuf:"bytes,15,rep,name=candidates,proto3" json:"candidates,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Candidates map[string]*CanvassResponse `protobuf:"bytes,15,rep,name=candidates,proto3" json:"candidates,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Whether the node has backup settings, under its own ID. Empty from nodes that are older than this field.
+	BackupsConfigured map[string]bool `protobuf:"bytes,16,rep,name=backups_configured,json=backupsConfigured,proto3" json:"backups_configured,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *DrainsResponse) Reset() {
@@ -2815,6 +2817,13 @@ func (x *DrainsResponse) GetProblems() []string {
 func (x *DrainsResponse) GetCandidates() map[string]*CanvassResponse {
 	if x != nil {
 		return x.Candidates
+	}
+	return nil
+}
+
+func (x *DrainsResponse) GetBackupsConfigured() map[string]bool {
+	if x != nil {
+		return x.BackupsConfigured
 	}
 	return nil
 }
@@ -3186,17 +3195,21 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x06serves\x18\x01 \x01(\bR\x06serves\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"2\n" +
 	"\rDrainsRequest\x12!\n" +
-	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\"\xb5\x02\n" +
+	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\"\xdd\x03\n" +
 	"\x0eDrainsResponse\x12)\n" +
 	"\x06drains\x18\x01 \x03(\v2\x11.hastate.v1.DrainR\x06drains\x124\n" +
 	"\tcancelled\x18\x02 \x03(\v2\x16.hastate.v1.TransitionR\tcancelled\x12\x1a\n" +
 	"\bproblems\x18\x03 \x03(\tR\bproblems\x12J\n" +
 	"\n" +
 	"candidates\x18\x0f \x03(\v2*.hastate.v1.DrainsResponse.CandidatesEntryR\n" +
-	"candidates\x1aZ\n" +
+	"candidates\x12`\n" +
+	"\x12backups_configured\x18\x10 \x03(\v21.hastate.v1.DrainsResponse.BackupsConfiguredEntryR\x11backupsConfigured\x1aZ\n" +
 	"\x0fCandidatesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x121\n" +
-	"\x05value\x18\x02 \x01(\v2\x1b.hastate.v1.CanvassResponseR\x05value:\x028\x01*\xec\x01\n" +
+	"\x05value\x18\x02 \x01(\v2\x1b.hastate.v1.CanvassResponseR\x05value:\x028\x01\x1aD\n" +
+	"\x16BackupsConfiguredEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01*\xec\x01\n" +
 	"\vRaftLogType\x12\x1d\n" +
 	"\x19RAFT_LOG_TYPE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15RAFT_LOG_TYPE_COMMAND\x10\x01\x12\x16\n" +
@@ -3239,7 +3252,7 @@ func file_hastate_v1_internal_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_internal_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_internal_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_hastate_v1_internal_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_hastate_v1_internal_proto_goTypes = []any{
 	(RaftLogType)(0),                // 0: hastate.v1.RaftLogType
 	(*RaftHeader)(nil),              // 1: hastate.v1.RaftHeader
@@ -3284,13 +3297,14 @@ var file_hastate_v1_internal_proto_goTypes = []any{
 	(*ForwardRequest_Item)(nil),     // 40: hastate.v1.ForwardRequest.Item
 	(*ForwardResponse_Item)(nil),    // 41: hastate.v1.ForwardResponse.Item
 	nil,                             // 42: hastate.v1.DrainsResponse.CandidatesEntry
-	(InstanceState)(0),              // 43: hastate.v1.InstanceState
-	(*InstanceTags)(nil),            // 44: hastate.v1.InstanceTags
-	(*Group)(nil),                   // 45: hastate.v1.Group
-	(*Drain)(nil),                   // 46: hastate.v1.Drain
-	(*Transition)(nil),              // 47: hastate.v1.Transition
-	(*Command)(nil),                 // 48: hastate.v1.Command
-	(*Result)(nil),                  // 49: hastate.v1.Result
+	nil,                             // 43: hastate.v1.DrainsResponse.BackupsConfiguredEntry
+	(InstanceState)(0),              // 44: hastate.v1.InstanceState
+	(*InstanceTags)(nil),            // 45: hastate.v1.InstanceTags
+	(*Group)(nil),                   // 46: hastate.v1.Group
+	(*Drain)(nil),                   // 47: hastate.v1.Drain
+	(*Transition)(nil),              // 48: hastate.v1.Transition
+	(*Command)(nil),                 // 49: hastate.v1.Command
+	(*Result)(nil),                  // 50: hastate.v1.Result
 }
 var file_hastate_v1_internal_proto_depIdxs = []int32{
 	0,  // 0: hastate.v1.RaftLog.type:type_name -> hastate.v1.RaftLogType
@@ -3314,54 +3328,55 @@ var file_hastate_v1_internal_proto_depIdxs = []int32{
 	39, // 18: hastate.v1.HelloResponse.known:type_name -> hastate.v1.HelloResponse.KnownEntry
 	40, // 19: hastate.v1.ForwardRequest.items:type_name -> hastate.v1.ForwardRequest.Item
 	41, // 20: hastate.v1.ForwardResponse.items:type_name -> hastate.v1.ForwardResponse.Item
-	43, // 21: hastate.v1.CanvassResponse.state:type_name -> hastate.v1.InstanceState
-	44, // 22: hastate.v1.CanvassResponse.tags:type_name -> hastate.v1.InstanceTags
-	45, // 23: hastate.v1.GrantedRequest.group:type_name -> hastate.v1.Group
-	46, // 24: hastate.v1.DrainsResponse.drains:type_name -> hastate.v1.Drain
-	47, // 25: hastate.v1.DrainsResponse.cancelled:type_name -> hastate.v1.Transition
+	44, // 21: hastate.v1.CanvassResponse.state:type_name -> hastate.v1.InstanceState
+	45, // 22: hastate.v1.CanvassResponse.tags:type_name -> hastate.v1.InstanceTags
+	46, // 23: hastate.v1.GrantedRequest.group:type_name -> hastate.v1.Group
+	47, // 24: hastate.v1.DrainsResponse.drains:type_name -> hastate.v1.Drain
+	48, // 25: hastate.v1.DrainsResponse.cancelled:type_name -> hastate.v1.Transition
 	42, // 26: hastate.v1.DrainsResponse.candidates:type_name -> hastate.v1.DrainsResponse.CandidatesEntry
-	48, // 27: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
-	49, // 28: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
-	28, // 29: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
-	5,  // 30: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
-	3,  // 31: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
-	7,  // 32: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
-	9,  // 33: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
-	11, // 34: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
-	13, // 35: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
-	15, // 36: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
-	18, // 37: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
-	21, // 38: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
-	23, // 39: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
-	25, // 40: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
-	27, // 41: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
-	29, // 42: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
-	31, // 43: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
-	33, // 44: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
-	35, // 45: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
-	37, // 46: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
-	6,  // 47: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
-	4,  // 48: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
-	8,  // 49: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
-	10, // 50: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
-	12, // 51: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
-	14, // 52: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
-	17, // 53: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
-	20, // 54: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
-	22, // 55: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
-	24, // 56: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
-	26, // 57: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
-	28, // 58: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
-	30, // 59: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
-	32, // 60: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
-	34, // 61: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
-	36, // 62: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
-	38, // 63: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
-	47, // [47:64] is the sub-list for method output_type
-	30, // [30:47] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	43, // 27: hastate.v1.DrainsResponse.backups_configured:type_name -> hastate.v1.DrainsResponse.BackupsConfiguredEntry
+	49, // 28: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
+	50, // 29: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
+	28, // 30: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
+	5,  // 31: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
+	3,  // 32: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
+	7,  // 33: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
+	9,  // 34: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
+	11, // 35: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
+	13, // 36: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
+	15, // 37: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
+	18, // 38: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
+	21, // 39: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
+	23, // 40: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
+	25, // 41: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
+	27, // 42: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
+	29, // 43: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
+	31, // 44: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
+	33, // 45: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
+	35, // 46: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
+	37, // 47: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
+	6,  // 48: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
+	4,  // 49: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
+	8,  // 50: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
+	10, // 51: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
+	12, // 52: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
+	14, // 53: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
+	17, // 54: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
+	20, // 55: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
+	22, // 56: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
+	24, // 57: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
+	26, // 58: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
+	28, // 59: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
+	30, // 60: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
+	32, // 61: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
+	34, // 62: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
+	36, // 63: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
+	38, // 64: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
+	48, // [48:65] is the sub-list for method output_type
+	31, // [31:48] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_internal_proto_init() }
@@ -3382,7 +3397,7 @@ func file_hastate_v1_internal_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_internal_proto_rawDesc), len(file_hastate_v1_internal_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   42,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
