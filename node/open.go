@@ -99,7 +99,7 @@ func (n *Node) openServices() error {
 		Snapshots: archives, Policy: n.machine, Greeter: n.discovery, Holders: holders{n}, Clock: n.cfg.Clock, Address: n.discovery.AddressOf,
 		InTouch: n.inTouch, Current: n.shownNew, Problems: n.Problems, OtherProfiles: n.discovery.OtherProfiles,
 		CheckRoutes: n.routes.CheckAll, Ineligible: n.unusableStandby, SilenceCause: n.discovery.SilenceCause, Suspended: n.discovery.Suspended,
-		HasGate: n.hasGate, ClientIdle: fsm.ClientIdle, Logger: n.log,
+		HasGate: n.hasGate, Gates: n.knownGates, ClientIdle: fsm.ClientIdle, Logger: n.log,
 	}); err != nil {
 		return err
 	}
@@ -245,7 +245,7 @@ func (n *Node) Close() error {
 			n.grpcServer.Stop() // streams of peers never end by themselves
 			n.services.Wait()
 		}
-		for _, l := range []interface{ Close() error }{n.listener, n.httpListener, n.gateListener} {
+		for _, l := range []interface{ Close() error }{n.listener, n.httpListener, n.apiListener, n.gateListener} {
 			if l != nil {
 				_ = l.Close() // a served listener is closed already
 			}
@@ -267,10 +267,8 @@ func (n *Node) Close() error {
 // nodeCertificate returns the node's current certificate for mutual TLS, or nil if
 // Config.Certificates has none.
 func (c Config) nodeCertificate() *x509.Certificate {
-	for _, cert := range c.Certificates {
-		if leaf := cert.loaded.MutualLeaf(); leaf != nil {
-			return leaf
-		}
+	if cert := c.mutualCertificate(); cert != nil {
+		return cert.MutualLeaf()
 	}
 	return nil
 }
