@@ -57,6 +57,7 @@ func NewHandler(conn grpc.ClientConnInterface) http.Handler {
 		gw.RegisterAvailabilityServiceHandlerClient(ctx, mux, pb.NewAvailabilityServiceClient(c)),
 		gw.RegisterBackupServiceHandlerClient(ctx, mux, pb.NewBackupServiceClient(c)),
 		gw.RegisterClusterServiceHandlerClient(ctx, mux, pb.NewClusterServiceClient(c)),
+		gw.RegisterDrillServiceHandlerClient(ctx, mux, pb.NewDrillServiceClient(c)),
 		gw.RegisterErasureServiceHandlerClient(ctx, mux, pb.NewErasureServiceClient(c)),
 		gw.RegisterFeatureServiceHandlerClient(ctx, mux, pb.NewFeatureServiceClient(c)),
 		gw.RegisterGroupServiceHandlerClient(ctx, mux, pb.NewGroupServiceClient(c)),

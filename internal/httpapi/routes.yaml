@@ -27,6 +27,8 @@ http:
     - {selector: hastate.v1.GroupService.Failover, post: "/v1/groups/{group}/failover", body: "*"}
     - {selector: hastate.v1.GroupService.Pause, post: "/v1/groups/{group}/pause", body: "*"}
     - {selector: hastate.v1.GroupService.Resume, post: "/v1/groups/{group}/resume", body: "*"}
+    - {selector: hastate.v1.DrillService.StartDrill, post: "/v1/groups/{group}/drill", body: "*"}
+    - {selector: hastate.v1.DrillService.GetDrill, get: "/v1/drill"}
 
     - {selector: hastate.v1.ModelService.ListModels, get: "/v1/models"}
     - {selector: hastate.v1.ModelService.Register, post: "/v1/models", body: "*"}
