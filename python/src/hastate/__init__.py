@@ -1,0 +1,53 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Find a group's primary, keep sessions that survive failovers, and make a Python server a hastate instance."""
+
+from ._client import AsyncClient, AsyncSessions, Client, Sessions
+from ._errors import (
+    Closed,
+    Conflict,
+    Error,
+    Fenced,
+    InvalidArgument,
+    LimitExceeded,
+    NoLeader,
+    NoPrimary,
+    NotFound,
+    NotPrimary,
+    OtherCluster,
+    OutcomeUnknown,
+    PermissionDenied,
+    Unavailable,
+)
+from ._instance import Instance, Work
+from ._role import Lease
+from ._target import TLS
+from ._types import Change, Model, Primary, Session
+
+__all__ = [
+    "TLS",
+    "AsyncClient",
+    "AsyncSessions",
+    "Change",
+    "Client",
+    "Closed",
+    "Conflict",
+    "Error",
+    "Fenced",
+    "Instance",
+    "InvalidArgument",
+    "Lease",
+    "LimitExceeded",
+    "Model",
+    "NoLeader",
+    "NoPrimary",
+    "NotFound",
+    "NotPrimary",
+    "OtherCluster",
+    "OutcomeUnknown",
+    "PermissionDenied",
+    "Primary",
+    "Session",
+    "Sessions",
+    "Unavailable",
+    "Work",
+]

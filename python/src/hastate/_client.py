@@ -1,0 +1,177 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Client and AsyncClient."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Sequence
+
+from ._errors import NoPrimary, Unavailable
+from ._pool import Pool
+from ._sessions import SessionOperations, deadline_in, seconds
+from ._steps import Steps, Stream, async_iterable, awaitable, blocking, iterable
+from ._target import TLS, resolve
+from ._types import Primary, to_primary
+from ._writer import Writer
+from .v1 import group_pb2 as pb
+
+DEFAULT_GROUP = "default"
+STALE_AFTER = 1.0  # seconds that a reader of watch_primary may take before buffered messages are dropped
+_PHASES = {pb.GROUP_PHASE_GRANTED: 1, pb.GROUP_PHASE_SERVING: 2, pb.GROUP_PHASE_VACANT: 3}  # the life of an epoch
+
+
+class Sessions(SessionOperations):
+    """The sessions of one group. Each write is applied at most once, and carries `epoch` unless that is 0."""
+
+    get = blocking(SessionOperations._get)
+    put = blocking(SessionOperations._put)
+    append = blocking(SessionOperations._append)
+    touch = blocking(SessionOperations._touch)
+    delete = blocking(SessionOperations._delete)
+    list = iterable(SessionOperations._list)
+    watch = iterable(SessionOperations._watch)
+
+
+class AsyncSessions(SessionOperations):
+    """Sessions for asyncio. A write that is canceled may still be applied."""
+
+    get = awaitable(SessionOperations._get)
+    put = awaitable(SessionOperations._put)
+    append = awaitable(SessionOperations._append)
+    touch = awaitable(SessionOperations._touch)
+    delete = awaitable(SessionOperations._delete)
+    list = async_iterable(SessionOperations._list)
+    watch = async_iterable(SessionOperations._watch)
+
+
+class _SlowReader(Exception):
+    """Restarts a watch, whose buffered messages are stale."""
+
+
+class _ClientOperations:
+    def __init__(
+        self,
+        endpoints: str | Sequence[str] | None = None,
+        *,
+        context: str | None = None,
+        tls: TLS | None = None,
+        allow_plaintext: bool = False,
+        timeout: float = 10.0,
+        attempt_timeout: float = 1.0,
+        name: str = "python",
+    ) -> None:
+        """Creates a client without connecting.
+
+        Like hactl, it uses `endpoints`, or else `context`, HACTL_ENDPOINTS, hactl's current context or 127.0.0.1:7001.
+        Plaintext to another host needs `allow_plaintext`. A call is retried across the nodes for `timeout` seconds,
+        and leaves a node that has not responded after `attempt_timeout`. Operators see `name` as the writer's name.
+        """
+        self._timeout = seconds("timeout", timeout)
+        target = resolve(endpoints, context, tls, allow_plaintext)
+        self.endpoints = target.endpoints
+        self._pool = Pool(target, seconds("attempt_timeout", attempt_timeout))
+        self._writer = Writer(self._pool, name)
+        self._lock = threading.Lock()
+        self._newest: dict[str, tuple[int, int]] = {}
+
+    def _is_current(self, group: str, primary: pb.Primary) -> bool:
+        """Records a primary, and returns False if this client has already seen a newer one."""
+        position = (primary.epoch, _PHASES.get(primary.phase, 0))
+        with self._lock:
+            self._newest[group] = max(position, self._newest.get(group, position))
+            return self._newest[group] == position
+
+    def _primary(self, group: str = DEFAULT_GROUP, *, timeout: float | None = None) -> Steps[Primary]:
+        """Asks the cluster for a group's primary. Raises NoPrimary if none serves, and NotFound without the group."""
+        group = group or DEFAULT_GROUP
+
+        def verify(reply: pb.GetPrimaryResponse) -> None:
+            if not self._is_current(group, reply.primary):
+                raise Unavailable(f"node {reply.header.node_id!r} is behind, at epoch {reply.primary.epoch}")
+
+        request, deadline = pb.GetPrimaryRequest(group=group), deadline_in(timeout, self._timeout)
+        reply = yield from self._pool.call(
+            "GroupService/GetPrimary", request, pb.GetPrimaryResponse, deadline, verify=verify
+        )
+        primary = to_primary(group, reply.primary)
+        if not primary.serving:
+            cause = f"node {primary.node_id!r} is being promoted" if primary.node_id else "it is vacant"
+            raise NoPrimary(f"group {group!r} has no primary: {cause}")
+        return primary
+
+    def _watch_primary(self, group: str = DEFAULT_GROUP) -> Stream[Primary]:
+        """Yields the primary now and on every change, including vacancies: check `serving`.
+
+        Epochs never go back. A slow reader skips to the newest state. An unknown group is vacant.
+        """
+        group = group or DEFAULT_GROUP
+        last: Primary | None = None
+        existed_at = 0
+
+        def handle(response: pb.WatchResponse) -> Stream[Primary]:
+            nonlocal last, existed_at
+            found = next((p for p in (*response.primaries, response.primary) if p.group == group), None)
+            current = last
+            if found is not None:
+                existed_at = max(existed_at, response.revision, response.group.revision)
+                if self._is_current(group, found):
+                    current = to_primary(group, found)
+            elif response.heartbeat and (last is None or response.revision > existed_at):
+                current = Primary(group, epoch=last.epoch if last else 0)
+            if current and current != last:
+                last, since = current, time.monotonic()
+                yield current
+                if time.monotonic() - since > STALE_AFTER:
+                    raise _SlowReader
+
+        while True:
+            try:
+                yield from self._pool.follow(
+                    "GroupService/Watch", pb.WatchResponse, lambda: pb.WatchRequest(groups=[group]), handle
+                )
+            except _SlowReader:
+                continue
+
+    def _close(self) -> Steps[None]:
+        """Ends all calls and watches. Writes in flight raise OutcomeUnknown, and everything else Closed."""
+        try:
+            yield from self._writer.release()
+        finally:
+            self._pool.close()
+
+
+class Client(_ClientOperations):
+    """A blocking client of one cluster. Threads can share it; forked processes cannot."""
+
+    primary = blocking(_ClientOperations._primary)
+    watch_primary = iterable(_ClientOperations._watch_primary)
+    close = blocking(_ClientOperations._close)
+
+    def sessions(self, group: str = DEFAULT_GROUP, *, epoch: int = 0) -> Sessions:
+        """Returns a group's sessions. With `epoch`, writes raise Fenced once that epoch is over."""
+        return Sessions(self._pool, self._writer, self._timeout, group or DEFAULT_GROUP, epoch)
+
+    def __enter__(self) -> Client:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class AsyncClient(_ClientOperations):
+    """Client for asyncio. It is not tied to an event loop, so it can be created at import time."""
+
+    primary = awaitable(_ClientOperations._primary)
+    watch_primary = async_iterable(_ClientOperations._watch_primary)
+    close = awaitable(_ClientOperations._close)
+
+    def sessions(self, group: str = DEFAULT_GROUP, *, epoch: int = 0) -> AsyncSessions:
+        """Returns a group's sessions. With `epoch`, writes raise Fenced once that epoch is over."""
+        return AsyncSessions(self._pool, self._writer, self._timeout, group or DEFAULT_GROUP, epoch)
+
+    async def __aenter__(self) -> AsyncClient:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

@@ -1,0 +1,173 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Decides where and how to connect, from arguments, the environment and hactl's contexts."""
+
+from __future__ import annotations
+
+import codecs
+import contextlib
+import ipaddress
+import json
+import os
+import re
+import ssl
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import grpc
+
+from . import _yaml
+from ._errors import InvalidArgument
+
+DEFAULT_ENDPOINT = "127.0.0.1:7001"
+_HOST_PORT = re.compile(r"(?:\[(?P<v6>[^\]\s]+)\]|(?P<host>[^\s:/\[\]]+)):(?P<port>[0-9]{1,5})")
+_TRUE, _FALSE = ("true", "t", "yes", "y", "on", "1"), ("false", "f", "no", "n", "off", "0", "")
+
+
+@dataclass(frozen=True)
+class TLS:
+    """Paths of PEM files: the cluster's CA, and the client's certificate and key."""
+
+    ca: str | os.PathLike[str] | None = None
+    cert: str | os.PathLike[str] | None = None
+    key: str | os.PathLike[str] | None = None
+
+    def credentials(self) -> grpc.ChannelCredentials:
+        if bool(self.cert) != bool(self.key):
+            raise InvalidArgument("the TLS certificate and key must be given together")
+        ca, key, cert = _pem(self.ca, "CERTIFICATE"), _pem(self.key, "PRIVATE KEY"), _pem(self.cert, "CERTIFICATE")
+        if key and (b"BEGIN ENCRYPTED" in key or b"4,ENCRYPTED" in key):
+            raise InvalidArgument(f"{self.key} is encrypted: decrypt it with 'openssl pkey -in KEY -out NEW_KEY'")
+        if self.cert and self.key:
+            try:  # gRPC would report a wrong key only as a failure to connect
+                ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(self.cert, self.key)
+            except ssl.SSLError as error:
+                if error.reason in ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH"):
+                    raise InvalidArgument(f"{self.key} is not the key of {self.cert}") from None
+        return grpc.ssl_channel_credentials(ca, key, cert)
+
+
+@dataclass(frozen=True)
+class Target:
+    endpoints: tuple[str, ...] = ()
+    tls: TLS | None = None
+    plaintext: bool = False
+
+    def over(self, base: Target) -> Target:
+        """Fills in from `base` what this target leaves open."""
+        endpoints = self.endpoints or base.endpoints
+        if self.plaintext:
+            return replace(self, endpoints=endpoints)
+        if not (self.tls and base.tls):
+            return Target(endpoints, self.tls or base.tls, base.plaintext and not self.tls)
+        pair = self.tls if self.tls.cert or self.tls.key else base.tls
+        return Target(endpoints, replace(pair, ca=self.tls.ca or base.tls.ca))
+
+
+def resolve(endpoints: str | Sequence[str] | None, context: str | None, tls: TLS | None, plaintext: bool) -> Target:
+    if endpoints is None and not context:
+        endpoints = os.environ.get("HACTL_ENDPOINTS") or None
+    target = Target(_split([endpoints] if isinstance(endpoints, str) else endpoints or ()), tls, plaintext)
+    if endpoints is not None and not target.endpoints:  # the default endpoint may be another cluster
+        raise InvalidArgument("the list of endpoints is empty: give the host:port of at least one node")
+    path = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "hactl", "config.yaml")
+    current, contexts = _load(path)
+    if name := context or current:
+        if name not in contexts:
+            raise InvalidArgument(f"context {name!r} is not in {path}: see hactl context list")
+        base = contexts[name]
+        # The current context's credentials are not for other endpoints than its own.
+        if context or not base.endpoints or set(target.endpoints) <= set(base.endpoints):
+            target = target.over(base)
+    if context and not target.endpoints:
+        raise InvalidArgument(f"context {name!r} has no endpoints: add them with hactl context set")
+    target = replace(target, endpoints=target.endpoints or (DEFAULT_ENDPOINT,))
+    for endpoint in target.endpoints:
+        if not is_local(endpoint) and not target.tls and not target.plaintext:
+            raise InvalidArgument(f"plaintext to {endpoint} is refused: pass tls, or allow_plaintext=True")
+    return target
+
+
+def is_local(endpoint: str) -> bool:
+    """Validates an endpoint, and returns whether it is on this host."""
+    if endpoint.startswith("unix:"):
+        return True
+    match = _HOST_PORT.fullmatch(endpoint.removeprefix("dns:///"))
+    if not match or int(match["port"]) > 65535:
+        raise InvalidArgument(f"endpoint {endpoint!r} is not host:port, such as 10.0.0.1:7001")
+    try:
+        return ipaddress.ip_address(match["v6"] or match["host"]).is_loopback
+    except ValueError:
+        return match["host"] == "localhost"
+
+
+def _split(items: Sequence[str]) -> tuple[str, ...]:
+    """Splits items that are lists themselves: JSON arrays, or endpoints separated by commas or spaces."""
+    endpoints: list[str] = []
+    for item in map(str.strip, items):
+        parts = [item] if item.startswith("unix:") else item.replace(",", " ").split()
+        if item.startswith("["):
+            with contextlib.suppress(ValueError):  # an IPv6 address
+                parts = [str(part).strip() for part in json.loads(item)]
+        endpoints += (part.rstrip("/") for part in parts)
+    return tuple(endpoints)
+
+
+def _text(path: str | os.PathLike[str]) -> str:
+    """Reads a file as editors save it: UTF-8, or UTF-16 with a byte order mark, with any line ending."""
+    data = Path(path).read_bytes()
+    text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def _pem(path: str | os.PathLike[str] | None, kind: str) -> bytes | None:
+    if not path:
+        return None
+    try:
+        text = _text(path).replace("\ufeff", "\n").replace("----------BEGIN ", "-----\n-----BEGIN ")
+    except (OSError, UnicodeError) as error:
+        raise InvalidArgument(f"cannot read the TLS file {path}: {error}") from None
+    if f"{kind}-----" not in text:
+        raise InvalidArgument(f"{path} holds no PEM {kind.lower()}")
+    return "".join(line.strip() + "\n" for line in text.splitlines()).encode()
+
+
+def _load(path: Path) -> tuple[str, dict[str, Target]]:
+    try:
+        config = _mapping(_yaml.parse(_text(path)), "top level", "current", "contexts")
+        contexts = _mapping(config.get("contexts"), "contexts")
+        return _scalar(config.get("current"), "current"), {n: _context(n, c) for n, c in contexts.items()}
+    except (FileNotFoundError, NotADirectoryError):
+        return "", {}
+    except (OSError, ValueError, RecursionError) as error:
+        raise InvalidArgument(f"configuration file {path}: {error}") from None
+
+
+def _context(name: str, node: _yaml.Node) -> Target:
+    where = f"contexts.{name}"
+    values = _mapping(node, where, "endpoints", "tls_ca", "tls_cert", "tls_key", "plaintext")
+    listed = values.get("endpoints")
+    items = listed if isinstance(listed, list) else [listed]
+    endpoints = _split([_scalar(item, f"{where}.endpoints") for item in items])
+    files = [_scalar(values.get(key), f"{where}.{key}") or None for key in ("tls_ca", "tls_cert", "tls_key")]
+    plaintext = _scalar(values.get("plaintext"), f"{where}.plaintext").strip().lower()
+    if plaintext not in _TRUE + _FALSE:
+        raise ValueError(f"{where}.plaintext: expected true or false, not {plaintext!r}")
+    return Target(endpoints, TLS(*files) if any(files) else None, plaintext in _TRUE)
+
+
+def _mapping(node: _yaml.Node, where: str, *keys: str) -> dict[str, _yaml.Node]:
+    if node is None:
+        return {}
+    if not isinstance(node, dict):
+        raise ValueError(f'{where}: expected a mapping ("key: value" lines)')
+    for key in node:
+        if keys and key not in keys:
+            raise ValueError(f"{where}: key {key!r} is not known (valid keys: {', '.join(keys)})")
+    return node
+
+
+def _scalar(node: _yaml.Node, where: str) -> str:
+    if isinstance(node, list | dict):
+        raise ValueError(f"{where}: expected a single value, not a list or mapping")
+    return node or ""

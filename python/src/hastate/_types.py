@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The values that the client returns."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from .v1 import common_pb2, group_pb2, session_pb2
+
+
+@dataclass(frozen=True)
+class Model:
+    """One version of a model. The digest has the form "sha256:HEX"."""
+
+    name: str
+    version: str = ""
+    digest: str = ""
+
+
+@dataclass(frozen=True)
+class Primary:
+    """The instance that serves a group. A vacant group has no node_id, and the epoch of its last primary."""
+
+    group: str
+    node_id: str = ""
+    address: str = ""
+    epoch: int = 0
+    serving: bool = False
+    """False while the group is vacant or its instance is being promoted."""
+    model: Model | None = None
+
+
+@dataclass(frozen=True)
+class Session:
+    """A small record that survives failovers."""
+
+    id: str
+    value: bytes
+    """The bytes of the session's stream from base_offset on."""
+    base_offset: int
+    revision: int
+    create_revision: int
+    epoch: int
+    ttl: float | None
+    owner: str
+    labels: Mapping[str, str]
+    pointers: Mapping[str, str]
+    model_digest: str
+    adapter: str
+
+    @property
+    def end_offset(self) -> int:
+        """The offset for the next append. It is not meaningful after list(keys_only=True)."""
+        return self.base_offset + len(self.value)
+
+
+@dataclass(frozen=True)
+class Change:
+    """One item of a session watch. Without a session, it reports progress or a resync."""
+
+    session: Session | None = None
+    """The session after the change. Only its ID is set after a deletion."""
+    deleted: bool = False
+    expired: bool = False
+    resync: bool = False
+    """Changes were missed. Drop cached state: the current sessions follow."""
+    revision: int = 0
+    """Another watch can resume after this revision. It is 0 while the current sessions are listed."""
+
+
+def to_model(ref: common_pb2.ModelRef) -> Model | None:
+    return Model(ref.name, ref.version, ref.digest) if ref.ByteSize() else None
+
+
+def to_primary(group: str, primary: group_pb2.Primary) -> Primary:
+    serving = bool(primary.node_id) and primary.phase == group_pb2.GROUP_PHASE_SERVING
+    return Primary(group, primary.node_id, primary.address, primary.epoch, serving, to_model(primary.model))
+
+
+def to_session(session: session_pb2.Session) -> Session:
+    return Session(
+        id=session.id,
+        value=session.value,
+        base_offset=session.base_offset,
+        revision=session.revision,
+        create_revision=session.create_revision,
+        epoch=session.epoch,
+        ttl=session.ttl_ms / 1000 or None,
+        owner=session.owner,
+        labels=dict(session.labels),
+        pointers=dict(session.pointers),
+        model_digest=session.model_digest,
+        adapter=session.adapter,
+    )

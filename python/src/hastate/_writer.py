@@ -1,0 +1,110 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Exactly-once writes: each gets a request ID, and the cluster answers a retry with the first attempt's result."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+
+from ._errors import ClientExpired, Conflict, Error, Fenced, LimitExceeded, NotFound, OutcomeUnknown, Unavailable
+from ._pool import MAX_MESSAGE_BYTES, Doubt, Pool
+from ._steps import Semaphore, Steps, Wait
+from .v1 import common_pb2
+from .v1 import session_pb2 as pb
+
+MAX_IN_FLIGHT = 128  # further writes wait in their callers
+MAX_REGISTRATIONS = 4  # for one write
+RELEASE_TIMEOUT = 0.5
+
+
+class _Registration:
+    """One client ID and its sequence numbers."""
+
+    def __init__(self, client: int, window: int) -> None:
+        self.client, self._window = client, window
+        self._lock = threading.RLock()
+        self.last = 0
+        self.pending: dict[int, None] = {}  # in ascending order
+
+    def begin(self) -> common_pb2.RequestId | None:
+        """Returns the next request ID, or None while the cluster has no room for another result."""
+        with self._lock:
+            oldest = next(iter(self.pending), self.last + 1)
+            if self.last + 1 - oldest >= self._window:
+                return None
+            self.last += 1
+            self.pending[self.last] = None
+            return common_pb2.RequestId(client=self.client, seq=self.last, acked_below=oldest)
+
+    def end(self, seq: int) -> None:
+        with self._lock:
+            del self.pending[seq]
+
+
+class Writer:
+    def __init__(self, pool: Pool, name: str) -> None:
+        self._pool, self._name = pool, name
+        self._slots, self._registering = Semaphore(MAX_IN_FLIGHT), Semaphore(1)
+        self._registration: _Registration | None = None
+
+    def write(self, op: pb.SessionOp, deadline: float) -> Steps[pb.SessionOpResult]:
+        if (size := op.ByteSize()) > MAX_MESSAGE_BYTES:
+            message = f"the request has {size} bytes, the limit is {MAX_MESSAGE_BYTES}"
+            raise LimitExceeded(message, "message_bytes", MAX_MESSAGE_BYTES, size)
+        if not (yield from self._slots.acquire(deadline)):
+            raise Unavailable(f"timed out behind {MAX_IN_FLIGHT} other writes")
+        try:
+            for _ in range(MAX_REGISTRATIONS):
+                with contextlib.suppress(ClientExpired):  # nothing was applied, so a new client ID is safe
+                    return (yield from self._send((yield from self._register(deadline)), op, deadline))
+            raise Unavailable("the cluster keeps dropping this client's ID: it has too many writers")
+        finally:
+            self._slots.release()
+
+    def _send(self, registration: _Registration, op: pb.SessionOp, deadline: float) -> Steps[pb.SessionOpResult]:
+        while (request_id := registration.begin()) is None:
+            if time.monotonic() >= deadline:
+                raise Unavailable("timed out behind an earlier write that has no response yet")
+            yield Wait(self._pool.closed, 0.02)
+        doubt = Doubt()
+        try:
+            request = pb.BatchRequest(request=request_id, ops=[op])
+            reply = yield from self._pool.call("SessionService/Batch", request, pb.BatchResponse, deadline, doubt=doubt)
+            return reply.results[0]
+        except (Conflict, Fenced, NotFound):
+            raise  # the state machine decides these after deduplication, so they hold for all attempts
+        except Error as error:
+            if isinstance(error, ClientExpired) and self._registration is registration:
+                self._registration = None
+            if doubt.maybe_applied:
+                raise OutcomeUnknown(f"the write may have been applied, so read the session back: {error}") from error
+            raise
+        finally:
+            registration.end(request_id.seq)
+
+    def _register(self, deadline: float) -> Steps[_Registration]:
+        if registration := self._registration:
+            return registration
+        if not (yield from self._registering.acquire(deadline)):
+            raise Unavailable("timed out waiting for the cluster to register this client")
+        try:
+            if not (registration := self._registration):
+                request = pb.OpenClientRequest(name=self._name)
+                reply = yield from self._pool.call(
+                    "SessionService/OpenClient", request, pb.OpenClientResponse, deadline
+                )
+                registration = self._registration = _Registration(reply.client, reply.window)
+            return registration
+        finally:
+            self._registering.release()
+
+    def release(self) -> Steps[None]:
+        """Frees the client ID, unless a write is in flight. The cluster would otherwise keep it for an hour."""
+        registration = self._registration
+        if registration and not registration.pending:
+            self._registration = None
+            request = pb.CloseClientRequest(client=registration.client, last_seq=registration.last)
+            deadline = time.monotonic() + RELEASE_TIMEOUT
+            with contextlib.suppress(Error):
+                yield from self._pool.call("SessionService/CloseClient", request, pb.CloseClientResponse, deadline)

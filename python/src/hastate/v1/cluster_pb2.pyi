@@ -1,0 +1,316 @@
+# SPDX-License-Identifier: Apache-2.0
+from hastate.v1 import common_pb2 as _common_pb2
+from hastate.v1 import group_pb2 as _group_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class MemberRole(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    MEMBER_ROLE_UNSPECIFIED: _ClassVar[MemberRole]
+    MEMBER_ROLE_VOTER: _ClassVar[MemberRole]
+    MEMBER_ROLE_REPLICA: _ClassVar[MemberRole]
+MEMBER_ROLE_UNSPECIFIED: MemberRole
+MEMBER_ROLE_VOTER: MemberRole
+MEMBER_ROLE_REPLICA: MemberRole
+
+class UpgradeClusterRequest(_message.Message):
+    __slots__ = ("dry_run", "level")
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    dry_run: bool
+    level: int
+    def __init__(self, dry_run: _Optional[bool] = ..., level: _Optional[int] = ...) -> None: ...
+
+class UpgradeClusterResponse(_message.Message):
+    __slots__ = ("header", "previous_level", "level", "dry_run")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ReplyHeader
+    previous_level: int
+    level: int
+    dry_run: bool
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., previous_level: _Optional[int] = ..., level: _Optional[int] = ..., dry_run: _Optional[bool] = ...) -> None: ...
+
+class FeatureLevels(_message.Message):
+    __slots__ = ("cluster", "members", "available")
+    class MembersEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    AVAILABLE_FIELD_NUMBER: _ClassVar[int]
+    cluster: int
+    members: _containers.ScalarMap[str, int]
+    available: int
+    def __init__(self, cluster: _Optional[int] = ..., members: _Optional[_Mapping[str, int]] = ..., available: _Optional[int] = ...) -> None: ...
+
+class Member(_message.Message):
+    __slots__ = ("node_id", "address", "role", "promote_when_caught_up", "leader", "reachable", "last_contact_ms", "applied_index", "version", "replaces")
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    ROLE_FIELD_NUMBER: _ClassVar[int]
+    PROMOTE_WHEN_CAUGHT_UP_FIELD_NUMBER: _ClassVar[int]
+    LEADER_FIELD_NUMBER: _ClassVar[int]
+    REACHABLE_FIELD_NUMBER: _ClassVar[int]
+    LAST_CONTACT_MS_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_INDEX_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    REPLACES_FIELD_NUMBER: _ClassVar[int]
+    node_id: str
+    address: str
+    role: MemberRole
+    promote_when_caught_up: bool
+    leader: bool
+    reachable: bool
+    last_contact_ms: int
+    applied_index: int
+    version: str
+    replaces: str
+    def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., role: _Optional[_Union[MemberRole, str]] = ..., promote_when_caught_up: _Optional[bool] = ..., leader: _Optional[bool] = ..., reachable: _Optional[bool] = ..., last_contact_ms: _Optional[int] = ..., applied_index: _Optional[int] = ..., version: _Optional[str] = ..., replaces: _Optional[str] = ...) -> None: ...
+
+class StatusRequest(_message.Message):
+    __slots__ = ("with_hash", "ask_others", "only_leader")
+    WITH_HASH_FIELD_NUMBER: _ClassVar[int]
+    ASK_OTHERS_FIELD_NUMBER: _ClassVar[int]
+    ONLY_LEADER_FIELD_NUMBER: _ClassVar[int]
+    with_hash: bool
+    ask_others: bool
+    only_leader: bool
+    def __init__(self, with_hash: _Optional[bool] = ..., ask_others: _Optional[bool] = ..., only_leader: _Optional[bool] = ...) -> None: ...
+
+class StatusResponse(_message.Message):
+    __slots__ = ("header", "raft_state", "leader_id", "leader_address", "last_log_index", "commit_index", "applied_index", "leader_contact_ms", "state_hash", "members", "groups", "instances", "primaries", "version", "uptime_ms", "profile", "problems", "hash_index", "leader_known", "drains", "quorum", "standbys", "feature_levels", "warnings", "replicas")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    RAFT_STATE_FIELD_NUMBER: _ClassVar[int]
+    LEADER_ID_FIELD_NUMBER: _ClassVar[int]
+    LEADER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    LAST_LOG_INDEX_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_INDEX_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_INDEX_FIELD_NUMBER: _ClassVar[int]
+    LEADER_CONTACT_MS_FIELD_NUMBER: _ClassVar[int]
+    STATE_HASH_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    INSTANCES_FIELD_NUMBER: _ClassVar[int]
+    PRIMARIES_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    UPTIME_MS_FIELD_NUMBER: _ClassVar[int]
+    PROFILE_FIELD_NUMBER: _ClassVar[int]
+    PROBLEMS_FIELD_NUMBER: _ClassVar[int]
+    HASH_INDEX_FIELD_NUMBER: _ClassVar[int]
+    LEADER_KNOWN_FIELD_NUMBER: _ClassVar[int]
+    DRAINS_FIELD_NUMBER: _ClassVar[int]
+    QUORUM_FIELD_NUMBER: _ClassVar[int]
+    STANDBYS_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_LEVELS_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ReplyHeader
+    raft_state: str
+    leader_id: str
+    leader_address: str
+    last_log_index: int
+    commit_index: int
+    applied_index: int
+    leader_contact_ms: int
+    state_hash: str
+    members: _containers.RepeatedCompositeFieldContainer[Member]
+    groups: _containers.RepeatedCompositeFieldContainer[_group_pb2.Group]
+    instances: _containers.RepeatedCompositeFieldContainer[_group_pb2.Instance]
+    primaries: _containers.RepeatedCompositeFieldContainer[_group_pb2.Primary]
+    version: str
+    uptime_ms: int
+    profile: str
+    problems: _containers.RepeatedScalarFieldContainer[str]
+    hash_index: int
+    leader_known: bool
+    drains: _containers.RepeatedCompositeFieldContainer[_group_pb2.Drain]
+    quorum: Quorum
+    standbys: _containers.RepeatedCompositeFieldContainer[Standbys]
+    feature_levels: FeatureLevels
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    replicas: _containers.RepeatedCompositeFieldContainer[ReplicaLag]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., raft_state: _Optional[str] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., last_log_index: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., leader_contact_ms: _Optional[int] = ..., state_hash: _Optional[str] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[_group_pb2.Group, _Mapping]]] = ..., instances: _Optional[_Iterable[_Union[_group_pb2.Instance, _Mapping]]] = ..., primaries: _Optional[_Iterable[_Union[_group_pb2.Primary, _Mapping]]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., profile: _Optional[str] = ..., problems: _Optional[_Iterable[str]] = ..., hash_index: _Optional[int] = ..., leader_known: _Optional[bool] = ..., drains: _Optional[_Iterable[_Union[_group_pb2.Drain, _Mapping]]] = ..., quorum: _Optional[_Union[Quorum, _Mapping]] = ..., standbys: _Optional[_Iterable[_Union[Standbys, _Mapping]]] = ..., feature_levels: _Optional[_Union[FeatureLevels, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., replicas: _Optional[_Iterable[_Union[ReplicaLag, _Mapping]]] = ...) -> None: ...
+
+class ReplicaLag(_message.Message):
+    __slots__ = ("node_id", "off_site_zone", "known", "entries", "ms")
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    OFF_SITE_ZONE_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_FIELD_NUMBER: _ClassVar[int]
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    MS_FIELD_NUMBER: _ClassVar[int]
+    node_id: str
+    off_site_zone: str
+    known: bool
+    entries: int
+    ms: int
+    def __init__(self, node_id: _Optional[str] = ..., off_site_zone: _Optional[str] = ..., known: _Optional[bool] = ..., entries: _Optional[int] = ..., ms: _Optional[int] = ...) -> None: ...
+
+class Quorum(_message.Message):
+    __slots__ = ("voters", "reachable", "can_lose")
+    VOTERS_FIELD_NUMBER: _ClassVar[int]
+    REACHABLE_FIELD_NUMBER: _ClassVar[int]
+    CAN_LOSE_FIELD_NUMBER: _ClassVar[int]
+    voters: int
+    reachable: int
+    can_lose: int
+    def __init__(self, voters: _Optional[int] = ..., reachable: _Optional[int] = ..., can_lose: _Optional[int] = ...) -> None: ...
+
+class Standbys(_message.Message):
+    __slots__ = ("group", "eligible", "eligible_nodes", "ineligible", "modes")
+    class ModesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    ELIGIBLE_FIELD_NUMBER: _ClassVar[int]
+    ELIGIBLE_NODES_FIELD_NUMBER: _ClassVar[int]
+    INELIGIBLE_FIELD_NUMBER: _ClassVar[int]
+    MODES_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    eligible: int
+    eligible_nodes: _containers.RepeatedScalarFieldContainer[str]
+    ineligible: _containers.RepeatedCompositeFieldContainer[IneligibleStandby]
+    modes: _containers.ScalarMap[str, str]
+    def __init__(self, group: _Optional[str] = ..., eligible: _Optional[int] = ..., eligible_nodes: _Optional[_Iterable[str]] = ..., ineligible: _Optional[_Iterable[_Union[IneligibleStandby, _Mapping]]] = ..., modes: _Optional[_Mapping[str, str]] = ...) -> None: ...
+
+class IneligibleStandby(_message.Message):
+    __slots__ = ("node_id", "reason")
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    node_id: str
+    reason: str
+    def __init__(self, node_id: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
+
+class ListMembersRequest(_message.Message):
+    __slots__ = ("level",)
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    level: _common_pb2.ReadLevel
+    def __init__(self, level: _Optional[_Union[_common_pb2.ReadLevel, str]] = ...) -> None: ...
+
+class ListMembersResponse(_message.Message):
+    __slots__ = ("header", "members")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ReplyHeader
+    members: _containers.RepeatedCompositeFieldContainer[Member]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ...) -> None: ...
+
+class AddMemberRequest(_message.Message):
+    __slots__ = ("node_id", "address", "replica")
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    REPLICA_FIELD_NUMBER: _ClassVar[int]
+    node_id: str
+    address: str
+    replica: bool
+    def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., replica: _Optional[bool] = ...) -> None: ...
+
+class AddMemberResponse(_message.Message):
+    __slots__ = ("header", "member")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    MEMBER_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ReplyHeader
+    member: Member
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., member: _Optional[_Union[Member, _Mapping]] = ...) -> None: ...
+
+class RemoveMemberRequest(_message.Message):
+    __slots__ = ("node_id", "force")
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
+    node_id: str
+    force: bool
+    def __init__(self, node_id: _Optional[str] = ..., force: _Optional[bool] = ...) -> None: ...
+
+class RemoveMemberResponse(_message.Message):
+    __slots__ = ("header",)
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ReplyHeader
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ...) -> None: ...
+
+class PromoteMemberRequest(_message.Message):
+    __slots__ = ("node_id",)
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    node_id: str
+    def __init__(self, node_id: _Optional[str] = ...) -> None: ...
+
+class PromoteMemberResponse(_message.Message):
+    __slots__ = ("header",)
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ReplyHeader
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ...) -> None: ...
+
+class DemoteMemberRequest(_message.Message):
+    __slots__ = ("node_id",)
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    node_id: str
+    def __init__(self, node_id: _Optional[str] = ...) -> None: ...
+
+class DemoteMemberResponse(_message.Message):
+    __slots__ = ("header",)
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ReplyHeader
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ...) -> None: ...
+
+class TransferLeadershipRequest(_message.Message):
+    __slots__ = ("to",)
+    TO_FIELD_NUMBER: _ClassVar[int]
+    to: str
+    def __init__(self, to: _Optional[str] = ...) -> None: ...
+
+class TransferLeadershipResponse(_message.Message):
+    __slots__ = ("header", "leader_id")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    LEADER_ID_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ReplyHeader
+    leader_id: str
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., leader_id: _Optional[str] = ...) -> None: ...
+
+class SaveSnapshotRequest(_message.Message):
+    __slots__ = ("level", "data_connection")
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    DATA_CONNECTION_FIELD_NUMBER: _ClassVar[int]
+    level: _common_pb2.ReadLevel
+    data_connection: bool
+    def __init__(self, level: _Optional[_Union[_common_pb2.ReadLevel, str]] = ..., data_connection: _Optional[bool] = ...) -> None: ...
+
+class SaveSnapshotResponse(_message.Message):
+    __slots__ = ("chunk", "ticket", "taken")
+    CHUNK_FIELD_NUMBER: _ClassVar[int]
+    TICKET_FIELD_NUMBER: _ClassVar[int]
+    TAKEN_FIELD_NUMBER: _ClassVar[int]
+    chunk: bytes
+    ticket: bytes
+    taken: bool
+    def __init__(self, chunk: _Optional[bytes] = ..., ticket: _Optional[bytes] = ..., taken: _Optional[bool] = ...) -> None: ...
+
+class RestoreSnapshotRequest(_message.Message):
+    __slots__ = ("chunk",)
+    CHUNK_FIELD_NUMBER: _ClassVar[int]
+    chunk: bytes
+    def __init__(self, chunk: _Optional[bytes] = ...) -> None: ...
+
+class RestoreSnapshotResponse(_message.Message):
+    __slots__ = ("header", "records", "ended_rollouts")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    ENDED_ROLLOUTS_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ReplyHeader
+    records: int
+    ended_rollouts: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., records: _Optional[int] = ..., ended_rollouts: _Optional[_Iterable[str]] = ...) -> None: ...
