@@ -97,10 +97,11 @@ def test_internal_error_leaves_the_outcome_unknown(proxy):
 def test_primary_never_goes_back(proxy):
     def answer(epoch, phase=group_pb2.GROUP_PHASE_SERVING):
         primary = group_pb2.Primary(group="default", node_id="n", epoch=epoch, phase=phase)
-        return lambda *_: group_pb2.GetPrimaryResponse(primary=primary).SerializeToString()
+        return lambda *_: group_pb2.GetPrimaryResponse(primary=primary, gates=[f"http://g{epoch}"]).SerializeToString()
 
     proxy.scripts["GetPrimary"] = [answer(7), answer(6), answer(8), answer(9, group_pb2.GROUP_PHASE_GRANTED)]
-    assert [proxy.client.primary().epoch for _ in range(2)] == [7, 8]
+    answers = [proxy.client.primary() for _ in range(2)]
+    assert [(primary.epoch, primary.gates) for primary in answers] == [(7, ("http://g7",)), (8, ("http://g8",))]
     with pytest.raises(hastate.NoPrimary, match="being promoted"):
         proxy.client.primary()
 

@@ -94,7 +94,7 @@ class _ClientOperations:
         reply = yield from self._pool.call(
             "GroupService/GetPrimary", request, pb.GetPrimaryResponse, deadline, verify=verify
         )
-        primary = to_primary(group, reply.primary)
+        primary = to_primary(group, reply.primary, reply.gates)
         if not primary.serving:
             cause = f"node {primary.node_id!r} is being promoted" if primary.node_id else "it is vacant"
             raise NoPrimary(f"group {group!r} has no primary: {cause}")

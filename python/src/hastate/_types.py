@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from .v1 import common_pb2, group_pb2, session_pb2
@@ -29,6 +29,8 @@ class Primary:
     serving: bool = False
     """False while the group is vacant or its instance is being promoted."""
     model: Model | None = None
+    gates: tuple[str, ...] = ()
+    """Base URLs that forward to the primary, its own gate first. Only primary() sets them, not a watch."""
 
 
 @dataclass(frozen=True)
@@ -73,9 +75,10 @@ def to_model(ref: common_pb2.ModelRef) -> Model | None:
     return Model(ref.name, ref.version, ref.digest) if ref.ByteSize() else None
 
 
-def to_primary(group: str, primary: group_pb2.Primary) -> Primary:
+def to_primary(group: str, primary: group_pb2.Primary, gates: Iterable[str] = ()) -> Primary:
     serving = bool(primary.node_id) and primary.phase == group_pb2.GROUP_PHASE_SERVING
-    return Primary(group, primary.node_id, primary.address, primary.epoch, serving, to_model(primary.model))
+    model = to_model(primary.model)
+    return Primary(group, primary.node_id, primary.address, primary.epoch, serving, model, tuple(gates))
 
 
 def to_session(session: session_pb2.Session) -> Session:

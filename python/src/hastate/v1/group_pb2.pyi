@@ -211,14 +211,16 @@ class GetPrimaryRequest(_message.Message):
     def __init__(self, group: _Optional[str] = ..., level: _Optional[_Union[_common_pb2.ReadLevel, str]] = ...) -> None: ...
 
 class GetPrimaryResponse(_message.Message):
-    __slots__ = ("header", "primary", "staleness")
+    __slots__ = ("header", "primary", "staleness", "gates")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     PRIMARY_FIELD_NUMBER: _ClassVar[int]
     STALENESS_FIELD_NUMBER: _ClassVar[int]
+    GATES_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ReplyHeader
     primary: Primary
     staleness: _common_pb2.Staleness
-    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., primary: _Optional[_Union[Primary, _Mapping]] = ..., staleness: _Optional[_Union[_common_pb2.Staleness, _Mapping]] = ...) -> None: ...
+    gates: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., primary: _Optional[_Union[Primary, _Mapping]] = ..., staleness: _Optional[_Union[_common_pb2.Staleness, _Mapping]] = ..., gates: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class GetGroupRequest(_message.Message):
     __slots__ = ("group", "level")
