@@ -59,6 +59,8 @@ var mayCall = map[string]string{
 	"hastate.v1.SurvivorService/Prepare":      "node",
 	"hastate.v1.SurvivorService/Lead":         "node",
 
+	"hastate.v1.AvailabilityService/GetAvailability": "node admin operator reader legacy",
+
 	"hastate.v1.ErasureService/PurgeSessions": "node admin operator legacy",
 	"hastate.v1.ErasureService/GetErasure":    "node admin operator legacy",
 

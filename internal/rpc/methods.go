@@ -100,6 +100,7 @@ var methods = []Method{
 	read(pb.GroupService_ListGroups_FullMethodName, auth.Reader, auth.App),
 	read(pb.GroupService_Watch_FullMethodName, auth.Reader, auth.App).within(0),
 	read(pb.GroupService_History_FullMethodName, auth.Reader),
+	read(pb.AvailabilityService_GetAvailability_FullMethodName, auth.Reader),
 	write(pb.GroupService_Configure_FullMethodName, auth.Operator),
 	write(pb.GroupService_DeleteGroup_FullMethodName, auth.Operator).within(MoveDeadline),
 	// A switchover may be scheduled, so its handler sets the deadline.

@@ -1,0 +1,133 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+func (a *app) availabilityCmd() *cobra.Command {
+	var since string
+	var objective float64
+	var local bool
+	cmd := &cobra.Command{
+		Use: "availability [GROUP]", Short: "Show a group's availability, its outages by cause and its error budget",
+		Long: `Show the share of the recorded time in which the group had a serving primary.
+Downtime includes lost quorums and times when all nodes were off. Time without a
+record is unknown, and counts neither as up nor as down. The cluster keeps 400 days.
+-o wide also lists the newest outages and each day.`,
+		Example: "  hactl availability chat --since 7d --objective 99.9",
+		Args:    cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			from, err := parseSince(since, time.Now())
+			if err != nil {
+				return err
+			}
+			if valid := objective > 0 && objective < 100; !valid && cmd.Flags().Changed("objective") {
+				return usagef("--objective %v is not a percentage above 0 and below 100, such as 99.9", objective)
+			}
+			return a.onGroup(reads, func(cmd *cobra.Command, group string) error {
+				// The API takes 0 for its default period, but here it means all time.
+				return a.availability(cmd, &pb.GetAvailabilityRequest{Group: group, SinceUnixMs: max(from, 1), ObjectivePercent: objective}, local)
+			})(cmd, args)
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&since, "since", "30d", "start at this `time`: a duration such as 24h or 7d, a UTC date, or an RFC 3339 time")
+	f.Float64Var(&objective, "objective", 0, "show the error budget for this availability `percent`, such as 99.9")
+	f.BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
+	return cmd
+}
+
+func (a *app) availability(cmd *cobra.Command, req *pb.GetAvailabilityRequest, local bool) error {
+	resp, stale, err := read(a, cmd, local,
+		func(ctx context.Context, cc grpc.ClientConnInterface, level pb.ReadLevel) (*pb.GetAvailabilityResponse, error) {
+			req.Level = level
+			return pb.NewAvailabilityServiceClient(cc).GetAvailability(ctx, req)
+		})
+	if err != nil {
+		return fmt.Errorf("read availability of group %q: %w", req.GetGroup(), err)
+	}
+	return cmp.Or(a.print(resp, func(t table) { availabilityTable(t, resp) }), stale)
+}
+
+func availabilityTable(t table, r *pb.GetAvailabilityResponse) {
+	all := r.GetTotals()
+	t.row("Group:", r.GetGroup())
+	t.row("Period:", seconds(r.GetSinceUnixMs())+" to "+seconds(r.GetUntilUnixMs()))
+	t.row("Availability:", percentUp(all))
+	t.row("Up:", longMillis(all.GetUpMs()))
+	t.row("Down, unplanned:", longMillis(all.GetUnplannedDownMs())+" in "+counted(all.GetUnplannedOutages(), "outage"))
+	t.row("Down, planned:", longMillis(all.GetPlannedDownMs())+" in "+counted(all.GetPlannedOutages(), "outage"))
+	t.row("Unknown:", longMillis(all.GetUnknownMs()))
+	if all.GetUnplannedOutages() > 0 {
+		t.row("MTTF:", longMillis(r.GetMttfMs()))
+		t.row("MTTR:", longMillis(r.GetMttrMs()))
+	}
+	if b := r.GetBudget(); b != nil {
+		left := longMillis(uint64(max(b.GetLeftMs(), 0))) + " left"
+		if b.GetLeftMs() < 0 {
+			left = "exceeded by " + longMillis(uint64(-b.GetLeftMs()))
+		}
+		t.row("Error budget:", fmt.Sprintf("%s (%v%% allows %s)", left, b.GetObjectivePercent(), longMillis(b.GetAllowedMs())))
+	}
+	if o := r.GetOutages(); len(o) > 0 && o[0].GetOngoing() {
+		t.row("Down now:", "since "+seconds(o[0].GetStartUnixMs()))
+	}
+	if len(r.GetCauses()) > 0 {
+		t.line("")
+		t.head("CAUSE", "PLANNED", "OUTAGES", "DOWNTIME")
+		for _, c := range r.GetCauses() {
+			t.row(enum("OUTAGE_CAUSE_", c.GetCause()), yesNo(c.GetPlanned()), c.GetOutages(), longMillis(c.GetDownMs()))
+		}
+	}
+	if t.wide {
+		availabilityDetails(t, r)
+	}
+}
+
+func availabilityDetails(t table, r *pb.GetAvailabilityResponse) {
+	if len(r.GetOutages()) > 0 {
+		t.line("")
+		t.head("START", "DOWNTIME", "CAUSE")
+		for _, o := range r.GetOutages() {
+			t.row(stamp(o.GetStartUnixMs()), longMillis(o.GetDownMs()), enum("OUTAGE_CAUSE_", o.GetCause()))
+		}
+	}
+	t.line("")
+	t.head("DAY", "AVAILABILITY", "UNPLANNED", "PLANNED", "UNKNOWN")
+	for _, day := range r.GetDays() {
+		d := day.GetTotals()
+		t.row(time.UnixMilli(day.GetStartUnixMs()).UTC().Format(time.DateOnly), percentUp(d),
+			longMillis(d.GetUnplannedDownMs()), longMillis(d.GetPlannedDownMs()), longMillis(d.GetUnknownMs()))
+	}
+}
+
+// percentUp rounds down, so that a period with downtime never shows 100%.
+func percentUp(t *pb.AvailabilityTotals) string {
+	if t == nil || t.AvailabilityPercent == nil {
+		return "unknown"
+	}
+	return fmt.Sprintf("%.4f%%", math.Floor(t.GetAvailabilityPercent()*1e4+1e-7)/1e4)
+}
+
+// longMillis shows a duration that may last days.
+func longMillis(ms uint64) string {
+	const minute, day = 60_000, 24 * 60 * 60_000
+	if ms >= minute {
+		ms -= ms % 1000
+	}
+	if ms < day {
+		return millis(ms)
+	}
+	return fmt.Sprintf("%dd%s", ms/day, millis(ms%day))
+}
