@@ -130,6 +130,8 @@ type standing struct {
 	tries   int
 	nextTry clock.Instant
 	newest  uint64
+	// expired is the last renewal of the lease that the last failed attempt tried to replace.
+	expired uint64
 	// unserved counts grants in a row that did not end in SERVING.
 	unserved int
 	alarmed  bool
@@ -252,7 +254,8 @@ func (c *Coordinator) consider(g *pb.Group) time.Duration {
 
 // remember notes what g tells about past attempts. The caller holds mu.
 func (c *Coordinator) remember(s *standing, g *pb.Group) {
-	if g.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING {
+	// The phase stays SERVING after a lease has expired, so only a new renewal shows that there is a primary.
+	if g.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING && g.GetLastRenew() != s.expired {
 		if s.alarmed {
 			c.log.Info("the group has a primary again", "group", g.GetName(), "primary", g.GetHolder())
 		}
@@ -320,7 +323,7 @@ func (c *Coordinator) elected(s *standing, g *pb.Group, err error) {
 		} else {
 			c.log.Info("the group has no primary yet: its grant could not be committed", "group", g.GetName(), "error", err)
 		}
-		s.alarmed = true
+		s.alarmed, s.expired = true, g.GetLastRenew()
 		s.nextTry = now.Add(retryAfter(s.tries))
 		if s.newest == 0 {
 			s.nextTry = now.Add(noInstance)
