@@ -103,6 +103,7 @@ func TestHTTP_Probes(t *testing.T) {
 	m.Instance.SetState(pb.InstanceState_INSTANCE_STATE_FAILED)
 	probe(t, m, "/primary", false, "this instance is not the primary")
 	probe(t, m, "/standby", false, "failed")
+	probe(t, m, "/readyz?instances=true", false, "the model server is failed")
 	probe(t, m, "/readyz", true, "ready")
 	if code, metrics := get(t, m, "/metrics"); code != http.StatusOK || !strings.Contains(metrics, "\n"+`hastate_primary{group="default"} 0`+"\n") ||
 		!strings.Contains(metrics, "\n"+`hastate_instance_state{cause="",group="default",state="failed"} 1`+"\n") {
@@ -110,6 +111,7 @@ func TestHTTP_Probes(t *testing.T) {
 	}
 	m.Instance.SetState(pb.InstanceState_INSTANCE_STATE_READY)
 	probe(t, m, "/primary", true, "this instance is the primary")
+	probe(t, m, "/readyz?instances=true", true, "ready")
 
 	// Nothing else is served, and nothing but GET.
 	if code, _ := get(t, m, "/"); code != http.StatusNotFound {

@@ -7,8 +7,10 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"maps"
 	"net/http"
 	"net/http/pprof"
+	"slices"
 	"strings"
 	"time"
 
@@ -110,11 +112,33 @@ func (s *Server) probeLive(w http.ResponseWriter, _ *http.Request) {
 	writeProbe(w, p)
 }
 
-// probeReady answers whether this node can serve the API.
-func (s *Server) probeReady(w http.ResponseWriter, _ *http.Request) {
+// probeReady answers whether this node can serve the API. With instances=true, its model servers
+// must also have loaded, which is what a rolling restart has to wait for.
+func (s *Server) probeReady(w http.ResponseWriter, r *http.Request) {
 	p := s.newProbe()
 	p.OK, p.Reason = s.cfg.Ready()
+	if p.OK && r.URL.Query().Get("instances") == "true" {
+		for _, group := range slices.Sorted(maps.Keys(s.cfg.Holders)) {
+			if why := whyNotLoaded(s.cfg.Holders[group]); why != "" {
+				p.OK, p.Reason, p.Group = false, why, group
+				break
+			}
+		}
+	}
 	writeProbe(w, p)
+}
+
+// whyNotLoaded is empty if a model server is ready, or is a sleeping or cold standby.
+func whyNotLoaded(h *holder.Holder) string {
+	st := h.Status()
+	switch state := st.Status.State; {
+	case !st.Known:
+		return "the model server has not responded yet"
+	case state == pb.InstanceState_INSTANCE_STATE_READY, state == pb.InstanceState_INSTANCE_STATE_WARM && h.StandbyMode().Suspends():
+		return ""
+	default:
+		return "the model server is " + stateWord(state) + ": " + st.Status.Reason
+	}
 }
 
 // probeRole answers for the instance beside this node: /primary is 200 only
