@@ -4,6 +4,7 @@ package input
 
 import (
 	"fmt"
+	"net"
 	"net/netip"
 	"net/url"
 	"slices"
@@ -11,11 +12,18 @@ import (
 )
 
 // Address removes surrounding space and trailing slashes from a host:port. A URL keeps its slashes.
+// It also removes brackets around an IPv4 address, so that a template can write [$IP]:PORT for both families.
 func Address(text string) string {
 	if text = strings.TrimSpace(text); strings.Contains(text, "://") {
 		return text
 	}
-	return strings.TrimRight(text, "/")
+	text = strings.TrimRight(text, "/")
+	if host, port, err := net.SplitHostPort(text); err == nil {
+		if ip, err := netip.ParseAddr(host); err == nil && ip.Is4() {
+			return net.JoinHostPort(host, port)
+		}
+	}
+	return text
 }
 
 // RefuseURL returns an error if text is a URL, for places that expect host:port.
