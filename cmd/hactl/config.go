@@ -74,6 +74,9 @@ type config struct {
 
 // configPath is where the configuration file is.
 func configPath() (string, error) {
+	if path := os.Getenv("HACTL_CONFIG"); path != "" {
+		return path, nil
+	}
 	dir := os.Getenv("XDG_CONFIG_HOME")
 	if dir == "" {
 		home, err := os.UserHomeDir()

@@ -27,7 +27,8 @@ func (a *app) contextCmd() *cobra.Command {
 	set := &cobra.Command{
 		Use: "set NAME --endpoints ...", Short: "Create or update a context from the global flags", Args: exactly(1),
 		Long: `Create or update a context with the endpoints and TLS settings from this command's
-global flags. The first context becomes the current one.`,
+global flags. The first context becomes the current one. Contexts are stored in
+$HACTL_CONFIG, or else in hactl/config.yaml under $XDG_CONFIG_HOME or ~/.config.`,
 		Example: "  hactl context set prod --endpoints a:7001,b:7001 --tls-ca ca.pem --tls-cert admin.pem --tls-key admin.key",
 		RunE:    func(_ *cobra.Command, args []string) error { return a.setContext(args[0]) },
 	}

@@ -17,7 +17,7 @@ import (
 
 func (a *app) memberCmd() *cobra.Command {
 	return noun("member", "Show and change the nodes of the cluster",
-		a.memberListCmd(), a.memberAddCmd(), a.memberRemoveCmd(), a.memberPromoteCmd(), a.memberDemoteCmd())
+		a.memberListCmd(), a.memberAddCmd(), a.memberRemoveCmd(), a.memberPromoteCmd(), a.memberDemoteCmd(), a.memberRetireCmd())
 }
 
 func (a *app) memberListCmd() *cobra.Command {
