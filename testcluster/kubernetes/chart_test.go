@@ -1,0 +1,207 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build kubernetes
+
+package kubernetes
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"reflect"
+	"strconv"
+	"strings"
+	"testing"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/hastate/hastate"
+)
+
+// manifests are the rendered objects by KIND/NAME.
+type manifests map[string]any
+
+func render(t *testing.T, flags string) manifests {
+	t.Helper()
+	out := run(t, "helm", append([]string{"template", "llm", chart, "--namespace", "ai"}, strings.Fields(flags)...)...)
+	all := manifests{}
+	for decoder := yaml.NewDecoder(strings.NewReader(out)); ; {
+		var object any
+		if err := decoder.Decode(&object); errors.Is(err, io.EOF) {
+			return all
+		} else if err != nil {
+			t.Fatal(err)
+		}
+		all[fmt.Sprintf("%v/%v", dig(object, "kind"), dig(object, "metadata.name"))] = object
+	}
+}
+
+// dig follows a dotted path of keys and indexes, also into text that is YAML. A slash stands for a dot in a key.
+func dig(value any, path string) any {
+	for key := range strings.SplitSeq(path, ".") {
+		if text, ok := value.(string); ok {
+			value = nil
+			_ = yaml.Unmarshal([]byte(text), &value) // other text has no keys
+		}
+		switch v := value.(type) {
+		case map[string]any:
+			value = v[strings.ReplaceAll(key, "/", ".")]
+		case []any:
+			value = nil
+			if i, err := strconv.Atoi(key); err == nil && i < len(v) {
+				value = v[i]
+			}
+		default:
+			return nil
+		}
+	}
+	return value
+}
+
+func (m manifests) get(objectAndPath string) any {
+	object, path, _ := strings.Cut(objectAndPath, " ")
+	return dig(m[object], path)
+}
+
+func (m manifests) list(objectAndPath string) []string {
+	var words []string
+	items, _ := m.get(objectAndPath).([]any)
+	for _, item := range items {
+		words = append(words, fmt.Sprint(item))
+	}
+	return words
+}
+
+const (
+	pod    = "StatefulSet/llm spec.template.spec."
+	server = pod + "containers.0."
+	config = "ConfigMap/llm data.hanode/yaml"
+	absent = "<nil>"
+	// stopSeconds is the longest drain, the handoff, and the margin for killing the model server.
+	stopSeconds = hastate.MaxStopDrainMillis/1000 + 5 + 5
+)
+
+func TestChart_Lint(t *testing.T) {
+	t.Parallel()
+	run(t, "helm", "lint", "--strict", chart)
+	run(t, "helm", "lint", "--strict", chart, "-f", chart+"/values-vllm.yaml")
+}
+
+// TestChart_Values also has hanode check each configuration, with a certificate for the chart's names.
+func TestChart_Values(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	run(t, "go", "build", "-o", dir, "../../cmd/hanode", "../../cmd/hactl")
+	run(t, dir+"/hactl", "cert", "init", "--dir", dir)
+	issue := []string{"cert", "issue", "llm", "--role", "node", "--dir", dir}
+	for _, name := range render(t, "--set tls.mode=certManager").list("Certificate/llm spec.dnsNames") {
+		issue = append(issue, "--host", name)
+	}
+	run(t, dir+"/hactl", issue...)
+
+	for name, c := range map[string]struct {
+		flags string
+		want  map[string]any
+	}{
+		"defaults": {"", map[string]any{
+			pod + "terminationGracePeriodSeconds": 5 + stopSeconds + 10 + 5,
+			pod + "affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution.0.topologyKey": "kubernetes.io/hostname",
+			pod + "volumes.2.secret.secretName":                      "llm-tls",
+			"PodDisruptionBudget/llm spec.maxUnavailable":            1,
+			"Service/llm-nodes spec.publishNotReadyAddresses":        true,
+			"Job/llm-remove spec.template.spec.containers.0.command": "[/usr/local/bin/hactl member retire llm-3 llm-4 --yes --timeout=255s]",
+			"Job/llm-demote kind":                                    absent, "ServiceMonitor/llm kind": absent, "Certificate/llm kind": absent, config + ".backup": absent,
+		}},
+		"vllm": {"-f " + chart + "/values-vllm.yaml", map[string]any{
+			server + "args.0": "vllm", server + "securityContext.runAsNonRoot": false, config + ".instances.0.kind": "vllm",
+			config + ".child.stop_timeout": "35s", pod + "terminationGracePeriodSeconds": 5 + stopSeconds + 35 + 5, pod + "volumes.3.name": "shm",
+		}},
+		"five in plaintext": {"--set replicas=5,tls.mode=none,antiAffinity.mode=preferred,podDisruptionBudget.enabled=false", map[string]any{
+			"ConfigMap/llm data.bootstrap-expect": 5, config + ".tls": absent, "Job/llm-remove kind": absent, "PodDisruptionBudget/llm kind": absent,
+			pod + "affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution": absent,
+		}},
+		"cert-manager and HTTPS": {"--set tls.mode=certManager,service.tlsSecretName=web", map[string]any{
+			"Certificate/llm spec.issuerRef.name": "llm-ca", "Issuer/llm-ca spec.ca.secretName": "llm-ca", "Certificate/llm spec.uris": "[hastate://role/node]",
+			config + ".allow_plaintext": false, pod + "volumes.3.secret.secretName": "web",
+		}},
+		"own issuer": {"--set tls.mode=certManager,tls.secretName=nodes,tls.certManager.issuerRef.name=corp", map[string]any{
+			"Certificate/llm spec.issuerRef.name": "corp", "Issuer/llm-ca kind": absent,
+			"Certificate/llm spec.secretName": "nodes", pod + "volumes.2.secret.secretName": "nodes",
+		}},
+		"backups and monitoring": {
+			"--set backup.enabled=true,backup.s3.url=s3://bucket/prod,backup.s3.endpoint=http://127.0.0.1:1,backup.s3.region=test,backup.s3.credentialsSecretName=s3," +
+				"backup.maxAge=30d,serviceMonitor.enabled=true,config.gate.resume=same,config.gate.limits.kept_bytes=134217728",
+			map[string]any{
+				config + ".backup.to": "s3://bucket/prod", config + ".gate.resume": "same", config + ".gate.protect": true, pod + "volumes.3.secret.secretName": "s3",
+				"ServiceMonitor/llm spec.endpoints.0.relabelings.0.replacement": "ai/llm",
+			},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			m := render(t, c.flags)
+			for path, want := range c.want {
+				if got := m.get(path); fmt.Sprint(got) != fmt.Sprint(want) {
+					t.Errorf("%s is %v, want %v", path, got, want)
+				}
+			}
+			checkConfig(t, m, dir)
+		})
+	}
+}
+
+// checkConfig runs hanode config check as the last pod would run hanode. dir has the binary and the certificates.
+func checkConfig(t *testing.T, m manifests, dir string) {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "hanode.yaml")
+	local := strings.NewReplacer("/etc/hanode/config/hanode.yaml", file, "/var/lib/hanode", dir, "/etc/hanode/tls/ca.crt", dir+"/ca.pem",
+		"/etc/hanode/tls/tls.crt", dir+"/llm.pem", "/etc/hanode/tls/tls.key", dir+"/llm.key",
+		"/etc/hanode/gate-tls/tls.crt", dir+"/llm.pem", "/etc/hanode/gate-tls/tls.key", dir+"/llm.key",
+		"$(POD_NAME)", "llm-4", "$(POD_IP)", "127.0.0.1")
+	if err := os.WriteFile(file, []byte(local.Replace(fmt.Sprint(m.get(config)))), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	args := []string{"AWS_ACCESS_KEY_ID=test", "AWS_SECRET_ACCESS_KEY=test", dir + "/hanode", "config", "check"}
+	for _, arg := range m.list(server + "command")[2:] {
+		args = append(args, local.Replace(arg))
+	}
+	run(t, "env", append(args, "true")...)
+}
+
+func TestChart_RestartsOnlyForConfiguration(t *testing.T) {
+	t.Parallel()
+	const template = "StatefulSet/llm spec.template"
+	three := render(t, "").get(template)
+	if !reflect.DeepEqual(three, render(t, "--set replicas=5").get(template)) {
+		t.Error("scaling would restart the pods")
+	}
+	if reflect.DeepEqual(three, render(t, "--set config.log.level=debug").get(template)) {
+		t.Error("a new configuration would not restart the pods")
+	}
+}
+
+func TestChart_BadValues(t *testing.T) {
+	t.Parallel()
+	for set, want := range map[string]string{
+		"replicas=4":                           "replicas",
+		"replicaCount=5":                       "replicaCount",
+		"tls.mode=off":                         "mode",
+		"tls.certManager.issuerRef.name=a":     "unless tls.mode is certManager",
+		"server.image=vllm":                    "server.image and server.command together",
+		"server.stopTimeoutSeconds=30s":        "stopTimeoutSeconds",
+		"backup.enabled=true":                  "exactly one of",
+		"backup.s3.url=s3://bucket":            "without backup.enabled",
+		"config.bootstrap_expect=1":            "config.bootstrap_expect is set by the chart",
+		"config.gate.listen=:80":               "config.gate.listen is set by the chart",
+		"fullnameOverride=1.llm":               "must start with a letter",
+		`podLabels.app\.kubernetes\.io/name=x`: "selects the pods",
+	} {
+		if _, err := try(t, "", "helm", "template", "llm", chart, "--set", set); err == nil {
+			t.Errorf("--set %s was accepted", set)
+		} else if _, message, _ := strings.Cut(err.Error(), "\n"); !strings.Contains(message, want) {
+			t.Errorf("--set %s: %v, want %q", set, err, want)
+		}
+	}
+}

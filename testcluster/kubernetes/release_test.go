@@ -1,0 +1,120 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build kubernetes
+
+package kubernetes
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+const (
+	patience = 3 * time.Minute
+	selector = "app.kubernetes.io/component=node"
+)
+
+// release is the installed chart, named llm.
+type release struct {
+	url     string
+	cluster string
+}
+
+// eventually polls slowly, because each check starts processes.
+func eventually(t *testing.T, check func() error) {
+	t.Helper()
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	for deadline := time.Now().Add(patience); ; <-tick.C {
+		err := check()
+		if err == nil {
+			return
+		}
+		if time.Now().After(deadline) {
+			t.Fatalf("not within %v: %v", patience, err)
+		}
+	}
+}
+
+// hactl returns the kubectl arguments that run hactl in a pod, as the chart's notes describe.
+func hactl(args ...string) []string {
+	return append([]string{"exec", "llm-0", "-c", "server", "--", "/hastate/hactl"}, args...)
+}
+
+func hactlJSON(t *testing.T, into proto.Message, args ...string) error {
+	t.Helper()
+	out, err := try(t, "", "kubectl", hactl(append(args, "-o", "json")...)...)
+	if err != nil {
+		return err
+	}
+	return protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal([]byte(out), into)
+}
+
+// pods returns a field of each pod, in the order of their names.
+func pods(t *testing.T, field string) []string {
+	t.Helper()
+	return strings.Fields(run(t, "kubectl", "get", "pods", "-l", selector, "-o", "jsonpath={.items[*]"+field+"}"))
+}
+
+func upgrade(t *testing.T, args ...string) {
+	t.Helper()
+	run(t, "helm", append([]string{"upgrade", "llm", chart, "--reuse-values", "--wait", "--timeout", "5m"}, args...)...)
+}
+
+// settled waits until exactly n pods are ready voters of the same cluster as before, and returns the primary.
+func (r *release) settled(t *testing.T, n int) (primary string) {
+	t.Helper()
+	var want []string
+	for i := range n {
+		want = append(want, fmt.Sprintf("llm-%d", i))
+	}
+	eventually(t, func() error {
+		if ready := pods(t, `.status.conditions[?(@.type=="Ready")].status`); !slices.Equal(ready, slices.Repeat([]string{"True"}, n)) {
+			return fmt.Errorf("pods are ready: %v", ready)
+		}
+		var status pb.StatusResponse
+		if err := hactlJSON(t, &status, "status"); err != nil {
+			return err
+		}
+		var voters []string
+		for _, m := range status.GetMembers() {
+			if m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER && m.GetReachable() {
+				voters = append(voters, m.GetNodeId())
+			}
+		}
+		if !slices.Equal(voters, want) || len(status.GetMembers()) != n || len(status.GetInstances()) != n {
+			return fmt.Errorf("want the members %v, have %v with the instances %v", want, status.GetMembers(), status.GetInstances())
+		}
+		if id := status.GetHeader().GetClusterId(); r.cluster == "" {
+			r.cluster = id
+		} else if id != r.cluster {
+			t.Fatalf("the cluster ID changed from %s to %s", r.cluster, id)
+		}
+		primary = status.GetGroups()[0].GetHolder()
+		return complete(t.Context(), newClient(false), r.url)
+	})
+	if restarts := pods(t, ".status.containerStatuses[0].restartCount"); !slices.Equal(restarts, slices.Repeat([]string{"0"}, n)) {
+		t.Errorf("containers were restarted: %v", restarts)
+	}
+	return primary
+}
+
+// wantRemovals checks how many members the audit trail shows as removed.
+func wantRemovals(t *testing.T, want int) {
+	t.Helper()
+	eventually(t, func() error {
+		trail, err := try(t, "", "kubectl", hactl("audit", "-o", "wide")...)
+		if got := strings.Count(trail, "RemoveMember"); err == nil && got != want {
+			err = fmt.Errorf("%d removals, want %d:\n%s", got, want, trail)
+		}
+		return err
+	})
+}
