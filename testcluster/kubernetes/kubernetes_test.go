@@ -7,6 +7,7 @@ package kubernetes
 import (
 	"flag"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -33,7 +34,9 @@ func TestKubernetes(t *testing.T) {
 		{"upgrade", r.rollingUpgrade},
 		{"scale", r.scale},
 		{"scale-again", r.scaleAgain},
+		{"rollback", r.rollback},
 		{"lose-volume", r.loseVolume},
+		{"custom-resources", customResources},
 		{"example-server", exampleServer},
 	} {
 		if i > 0 && *only != "" && !slices.Contains(strings.Split(*only, ","), step.name) {
@@ -150,6 +153,28 @@ func (r *release) scaleAgain(t *testing.T) {
 		r.settled(t, 3)
 	})
 	wantSession(t)
+}
+
+// rollback scales down without the hook that demotes first.
+func (r *release) rollback(t *testing.T) {
+	r.underLoad(t, func() {
+		upgrade(t, "--set", "replicas=5")
+		r.settled(t, 5)
+		run(t, "helm", "rollback", "llm")
+		r.settled(t, 3)
+	})
+}
+
+// customResources has the API server validate what no controller or GPU here could run.
+func customResources(t *testing.T) {
+	run(t, "kubectl", "create", "-f", os.Getenv("WORK")+"/state/crds")
+	run(t, "kubectl", "wait", "--for", "condition=Established", "crd", "--all")
+	objects := run(t, "helm", "template", "vllm", chart, "-f", chart+"/values-vllm.yaml", "--set", "tls.mode=certManager,serviceMonitor.enabled=true")
+	if out, err := try(t, objects, "kubectl", "create", "--dry-run=server", "--validate=strict", "-f", "-"); err != nil {
+		t.Error(err)
+	} else if strings.Count(out, "cert-manager.io/") != 4 || !strings.Contains(out, "servicemonitor") {
+		t.Errorf("validated only:\n%s", out)
+	}
 }
 
 // loseVolume follows the manual: the empty pod is refused until its member is removed.

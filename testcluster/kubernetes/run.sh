@@ -25,6 +25,12 @@ CGO_ENABLED=0 go build -o "$WORK/bin/" ./cmd/hanode ./cmd/hactl ./examples/fakee
 go test -c -tags kubernetes -o "$WORK/bin/kubernetes.test" ./testcluster/kubernetes
 deploy/container/context.sh "$WORK/bin" "$WORK/image"
 
+# The definitions of the chart's custom resources, from the Go modules of their projects.
+module() { go -C / mod download -json "github.com/$1" | sed -n 's/.*"Dir": "\(.*\)".*/\1/p'; }
+mkdir "$WORK/state/crds"
+cp "$(module cert-manager/cert-manager@v1.21.3)"/deploy/crds/cert-manager.io_{certificates,issuers}.yaml \
+  "$(module prometheus-operator/prometheus-operator@v0.85.0)"/example/prometheus-operator-crd/*_servicemonitors.yaml "$WORK/state/crds"
+
 cleanup() {
   cgroups | while read -r group; do find "$group" -depth -type d -exec rmdir {} +; done
   rm -rf --one-file-system "$WORK/state" "$WORK/image"
@@ -32,4 +38,4 @@ cleanup() {
 trap cleanup EXIT
 cd testcluster/kubernetes
 unshare --net --mount --pid --fork --mount-proc --kill-child \
-  ./cluster.sh kubernetes.test -test.run '^TestKubernetes$' -test.v -test.timeout 15m -cluster "$@"
+  ./cluster.sh kubernetes.test -test.run '^TestKubernetes$' -test.v -test.timeout 25m -cluster "$@"
