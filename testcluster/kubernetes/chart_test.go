@@ -191,6 +191,7 @@ func TestChart_BadValues(t *testing.T) {
 		"tls.certManager.issuerRef.name=a":     "unless tls.mode is certManager",
 		"server.image=vllm":                    "server.image and server.command together",
 		"server.stopTimeoutSeconds=30s":        "stopTimeoutSeconds",
+		"server.image=a,server.command={b}":    "server.instance.kind",
 		"backup.enabled=true":                  "exactly one of",
 		"backup.s3.url=s3://bucket":            "without backup.enabled",
 		"config.bootstrap_expect=1":            "config.bootstrap_expect is set by the chart",

@@ -201,7 +201,7 @@ func exampleServer(t *testing.T) {
 	run(t, "kubectl", "get", "pvc", "data-llm-0", "data-llm-1", "data-llm-2")
 	run(t, "helm", "install", "demo", chart, "--wait", "--timeout", "3m", "--set", "tls.mode=none,antiAffinity.mode=preferred,server.resources.requests.cpu=100m",
 		"--set", "image.repository=localhost/hastate,image.tag=test,image.pullPolicy=Never")
-	run(t, "kubectl", "exec", "demo-0", "-c", "server", "--", "/hastate/hactl", "switchover")
 	url := "http://" + run(t, "kubectl", "get", "service", "demo", "-o", "jsonpath={.spec.clusterIP}:{.spec.ports[0].port}")
 	eventually(t, func() error { return complete(t.Context(), newClient(false), url) })
+	run(t, "kubectl", "exec", "demo-0", "-c", "server", "--", "/hastate/hactl", "switchover")
 }

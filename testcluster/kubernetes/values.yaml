@@ -6,7 +6,7 @@ server:
   pullPolicy: Never
   # It loads for longer than a pod's replacement takes, so an update that does not wait causes an outage.
   command: [/fakeengine, -dialect, vllm, -models, test, -load-time, 15s]
-  instance: {kind: vllm}
+  instance: {kind: vllm, target: "http://127.0.0.1:8000"}
   resources:
     requests: {cpu: 350m, memory: 64Mi}
 antiAffinity: {mode: preferred}

@@ -18,15 +18,14 @@ imagePullSecrets: []
 
 # The model server, which hanode starts. It should listen on 127.0.0.1, so that clients must use a gate.
 server:
-  # Set image and command together. Empty: a small example server from the hastate image.
+  # Set image, command and instance together. Empty: a small example server from the hastate image.
   image: ""
   # The whole command line. The image's entrypoint is not used.
   command: []
   pullPolicy: IfNotPresent
   # An entry of instances in hanode.yaml: kind (see hactl preset list), target, standby, and so on.
-  instance:
-    kind: openai
-    target: http://127.0.0.1:8000
+  # For example: {kind: sglang, target: "http://127.0.0.1:30000"}
+  instance: {}
   # Time between SIGTERM and SIGKILL for the server. The pod's grace period follows from it.
   stopTimeoutSeconds: 10
   # Time for the model to load and the node to join, after which the container is restarted.

@@ -30,7 +30,7 @@ gate:
   {{- end }}
 child:
   stop_timeout: {{ int .Values.server.stopTimeoutSeconds }}s
-instances: [{{ toJson .Values.server.instance }}]
+instances: [{{ .Values.server.instance | default (dict "kind" "grpc" "target" "127.0.0.1:9001" "address" "127.0.0.1:9000") | toJson }}]
 {{- with .Values.backup }}
 {{- if .enabled }}
 {{- if eq (empty .s3.url) (empty .existingClaim) }}

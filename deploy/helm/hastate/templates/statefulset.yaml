@@ -4,6 +4,9 @@
 {{- if ne (empty $server.image) (empty $server.command) }}
 {{- fail "set server.image and server.command together: hanode starts the server, so the image's entrypoint is not used" }}
 {{- end }}
+{{- if and (or $server.image $server.instance) (not (and $server.image $server.instance $server.instance.kind)) }}
+{{- fail "set server.image, server.instance.kind and server.instance.target together" }}
+{{- end }}
 {{- range $key, $_ := include "hastate.selector" . | fromYaml }}
 {{- if hasKey ($.Values.podLabels | default dict) $key }}
 {{- fail (printf "podLabels must not set %s, which selects the pods" $key) }}
@@ -80,7 +83,7 @@ spec:
             # The IP address, so that requests never wait for a DNS cache. The brackets are for IPv6.
             - --gate-advertise=[$(POD_IP)]:8080
             - --
-          args: {{ $server.command | default (list "/hastate/hanode" "textserver" "-http" "127.0.0.1:8000") | toJson }}
+          args: {{ $server.command | default (list "/hastate/hanode" "textserver") | toJson }}
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
