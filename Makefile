@@ -14,7 +14,7 @@ RELEASE := 59b1506
 SEED ?=
 ROUNDS ?= 50
 
-.PHONY: site-drill help build test exhaustive govulncheck race process test-serving test-ollama test-llamacpp test-traffic lint fmt proto verify breaking compat golden docs tidy soak soak-steady chaos chaos-mutants demo fuzz tools flaky bench bench-failover bench-first-token bench-fallback bench-saturation bench-gate bench-compare
+.PHONY: test-chart test-kubernetes site-drill help build test exhaustive govulncheck race process test-serving test-ollama test-llamacpp test-traffic lint fmt proto verify breaking compat golden docs tidy soak soak-steady chaos chaos-mutants demo fuzz tools flaky bench bench-failover bench-first-token bench-fallback bench-saturation bench-gate bench-compare
 
 help: ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -50,6 +50,12 @@ test-llamacpp: ## the same with llama.cpp's llama-server; LLAMA_SERVER=/PATH/PRO
 	@program='$(LLAMA_SERVER)'; program=$${program:-$$(scripts/model-server.sh llama-server)} && \
 		go test -count=1 -tags process -timeout 10m -run 'TestLlama' -v ./testcluster/process -args -llama-server "$$program"
 
+test-chart: ## lint the Helm chart, and check its templates with good and bad values
+	@helm=$$(testcluster/kubernetes/tools.sh helm) && PATH="$$helm:$$PATH" go test -count=1 -tags kubernetes -run '^TestChart' ./testcluster/kubernetes
+
+test-kubernetes: ## as root: the Helm chart on a real kubelet, in private namespaces; ARGS="-steps upgrade,scale"
+	@testcluster/kubernetes/run.sh $(ARGS)
+
 STREAMS ?= 200
 RATE ?= 500
 SWITCHOVERS ?= 20
@@ -82,7 +88,7 @@ fmt: tools ## format
 	$(TOOLS)/golangci-lint fmt ./...
 
 lint: tools ## linters, import laws included
-	$(TOOLS)/golangci-lint run --build-tags process,chaos ./...
+	$(TOOLS)/golangci-lint run --build-tags kubernetes,process,chaos ./...
 
 proto: tools ## regenerate the protocol code
 	PATH="$(TOOLS):$$PATH" buf generate
