@@ -73,7 +73,7 @@ func (n *Node) openGate() error {
 			// An Ollama on loopback responds with 403 to a Host header that is not a local name.
 			RewriteHost: in.Attach.Kind == "ollama",
 			// The holder is there before anything is served.
-			Lease:  func() (uint64, bool) { return n.holders[in.Group].Primary() },
+			Lease:  func() (uint64, bool) { return n.gateLease(in.Group) },
 			Holds:  func(epoch uint64) bool { return n.holders[in.Group].Holds(epoch) },
 			Ready:  func() bool { return n.holders[in.Group].Awake() },
 			Warmed: func() { n.holders[in.Group].NoteWarmed() },

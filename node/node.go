@@ -75,6 +75,7 @@ type Node struct {
 	services  *api.Services
 	audit     *audit.Recorder
 	backups   *autobackup.Scheduler
+	drills    drillFaults
 
 	// gate is nil if there is none; gates are those of the others.
 	gate   *gate.Gate

@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -57,7 +58,7 @@ func (n *Node) openRaft() (err error) {
 	})
 	if n.consensus, err = raftnode.Open(raftnode.Config{
 		NodeID: c.NodeID, Dir: n.dir, Profile: c.Profile, Snapshot: raftnode.SnapshotPolicy(c.Snapshot),
-		Transport:     transport.Options{Dial: append(c.dialOptions(), n.generation.DialOptions()...), AllowPlaintext: c.AllowPlaintext, Fault: c.Faults.Network},
+		Transport:     transport.Options{Dial: slices.Concat(c.dialOptions(), n.generation.DialOptions(), n.drills.isolation.DialOptions()), AllowPlaintext: c.AllowPlaintext, Fault: c.Faults.Network},
 		Stalled:       func(what string, d time.Duration) error { return &StalledError{What: what, For: d} },
 		BeforeLeading: n.ensureCluster, Suspended: n.mustNotLead, IgnoreStalls: c.Faults.WatchdogOff, Halted: n.halt, Clock: c.Clock, Logger: n.log,
 	}); err != nil {
@@ -106,7 +107,7 @@ func (n *Node) openServices() error {
 	n.audit = audit.NewRecorder(n.cfg.NodeID, n.machine, n.log)
 	n.grpcServer = rpc.NewServer(rpc.Config{
 		NodeID: n.cfg.NodeID, Credentials: n.cfg.ServerTLS, Options: transport.ServerOptions(), API: n.services, Logger: n.log,
-		CheckSuspended: n.discovery.CheckSuspended, CheckAdmitted: n.discovery.CheckAdmitted, CheckPeer: n.transport.CheckIncoming,
+		CheckSuspended: n.checkSuspended, CheckAdmitted: n.discovery.CheckAdmitted, CheckPeer: n.checkPeer,
 		CheckGeneration: n.generation.CheckIncoming, CheckRestored: n.discovery.CheckRestored, CheckMember: n.discovery.CheckMember,
 		Policy: n.machine, Raft: n.raft, Certificate: n.cfg.nodeCertificate, Audit: n.recordCall,
 	})
@@ -116,6 +117,7 @@ func (n *Node) openServices() error {
 		return err
 	}
 	n.openRecovery()
+	n.openDrills()
 	pb.RegisterAuditServiceServer(n.grpcServer, audit.Server{State: n.machine, Read: n.reads.Read})
 	return nil
 }
@@ -197,6 +199,7 @@ func (n *Node) openHolders() (err error) {
 		if err != nil {
 			return fmt.Errorf("attach the instance of group %s: %w", in.Group, err)
 		}
+		n.drills.addInstance(in.Group, attached)
 		suspender, _ := attached.(instance.Suspender)
 		if in.Attach.Kind != instance.KindGRPC {
 			attached = modeldigest.Wrap(attached, n.machine.Model, in.Version)

@@ -61,6 +61,9 @@ var mayCall = map[string]string{
 
 	"hastate.v1.AvailabilityService/GetAvailability": "node admin operator reader legacy",
 
+	"hastate.v1.DrillService/StartDrill": "node admin legacy",
+	"hastate.v1.DrillService/GetDrill":   "node admin operator reader legacy",
+
 	"hastate.v1.ErasureService/PurgeSessions": "node admin operator legacy",
 	"hastate.v1.ErasureService/GetErasure":    "node admin operator legacy",
 

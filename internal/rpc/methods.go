@@ -120,6 +120,9 @@ var methods = []Method{
 	write(pb.ModelService_StartRollout_FullMethodName, auth.Operator),
 	write(pb.ModelService_SteerRollout_FullMethodName, auth.Operator),
 
+	write(pb.DrillService_StartDrill_FullMethodName, auth.Admin),
+	read(pb.DrillService_GetDrill_FullMethodName, auth.Reader),
+
 	write(pb.ErasureService_PurgeSessions_FullMethodName, auth.Operator).within(10 * time.Minute),
 	read(pb.ErasureService_GetErasure_FullMethodName, auth.Operator),
 
