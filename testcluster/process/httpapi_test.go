@@ -32,6 +32,8 @@ const httpAPICluster = `
   until curl -sf 127.0.0.1:7101/primary || curl -sf 127.0.0.1:7102/primary || curl -sf 127.0.0.1:7103/primary; do sleep 0.1; done
   for n in 1 2 3; do
     until curl -sf 127.0.0.1:710$n/primary || curl -sf 127.0.0.1:710$n/standby; do sleep 0.1; done
+    until curl -s --cacert certs/ca.pem --cert certs/chat.pem --key certs/chat.key https://127.0.0.1:7201/v1/groups/default/primary |
+      grep ":808$n\""; do sleep 0.1; done
   done
 } >setup.log 2>&1
 `
