@@ -104,7 +104,7 @@ func (n *nodes) status(ctx context.Context) (*pb.StatusResponse, error) {
 	for range clients {
 		switch r := <-responses; {
 		case r.err != nil && r.address == current:
-			failure = fmt.Errorf("no node responds; %s: %w", current, r.err)
+			failure = fmt.Errorf("no node responds: check that the nodes are running and reachable.\n%w", r.err)
 		case r.err != nil:
 		case r.status.GetLeaderId() != "":
 			return n.use(r.address, r.status), nil

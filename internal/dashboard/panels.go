@@ -42,7 +42,7 @@ var templates = template.Must(template.New("").Funcs(template.FuncMap{
 	},
 	"date":       func(unixMs int64) string { return time.UnixMilli(unixMs).UTC().Format("Jan 2") },
 	"time":       func(unixMs int64) string { return time.UnixMilli(unixMs).UTC().Format("2006-01-02 15:04:05 UTC") },
-	"mebibytes":  func(n int64) string { return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20)) },
+	"size":       size,
 	"relative":   relative,
 	"duration":   duration,
 	"percent":    percent,
@@ -87,10 +87,20 @@ func (s *Server) servePanel(w http.ResponseWriter, r *http.Request) {
 // fail responds with an error of the cluster as plain text.
 func fail(w http.ResponseWriter, err error) {
 	code := http.StatusBadGateway
-	if auth.Denied(err) {
+	switch {
+	case auth.Denied(err):
 		code = http.StatusForbidden
+	case errors.Is(err, hastate.ErrNoLeader): // the status panel says what to do
+		err = errors.New("the cluster has no leader")
 	}
 	http.Error(w, describe.Escape(hastate.Reason(err)), code)
+}
+
+func size(bytes int64) string {
+	if bytes < 1<<20 {
+		return fmt.Sprintf("%.1f KiB", float64(bytes)/(1<<10))
+	}
+	return fmt.Sprintf("%.1f MiB", float64(bytes)/(1<<20))
 }
 
 // duration formats milliseconds in the largest unit that suits them.

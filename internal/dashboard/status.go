@@ -77,7 +77,10 @@ func newStatusView(st *pb.StatusResponse) statusView {
 	case len(down) > 1:
 		v.Level, v.Headline = bad, describe.Count(len(down), "group")+" have no serving primary"
 	case len(st.GetProblems()) > 0:
-		v.Level, v.Headline = warning, describe.Count(len(st.GetProblems()), "problem")+" to fix"
+		v.Level, v.Headline = warning, describe.Count(len(st.GetProblems()), "problem")
+		if len(v.Cards) > 0 {
+			v.Headline = "Serving, with " + v.Headline
+		}
 	}
 	return v
 }
@@ -99,15 +102,13 @@ func newGroupView(g *pb.Group, st *pb.StatusResponse) groupView {
 			continue
 		}
 		row := instanceView{Instance: in, Role: "standby", Level: unknown, Health: describe.InstanceState(in), Why: in.GetReason()}
-		// The record of an instance keeps its last state when its node dies.
-		lost := slices.ContainsFunc(st.GetMembers(), func(m *pb.Member) bool { return m.GetNodeId() == in.GetNodeId() && !m.GetReachable() })
-		if lost {
-			row.Health = "node unreachable"
-		}
 		if in.GetNodeId() == v.State.Holder {
 			row.Role, row.Level = "primary", v.Level
 			v.Instances = slices.Insert(v.Instances, 0, row)
 			continue
+		}
+		if in.GetNodeId() == g.GetHolder() {
+			row.Role = "former primary"
 		}
 		if slices.Contains(standbys.GetEligibleNodes(), in.GetNodeId()) {
 			row.Role, row.Level = "eligible standby", planned
@@ -118,7 +119,7 @@ func newGroupView(g *pb.Group, st *pb.StatusResponse) groupView {
 			}
 		}
 		// An operator may also choose a ready instance that automatic failover would not.
-		row.Target = v.Level == good && !lost && (row.Level == planned || in.GetState() == pb.InstanceState_INSTANCE_STATE_READY)
+		row.Target = v.Level == good && (row.Level == planned || in.GetState() == pb.InstanceState_INSTANCE_STATE_READY)
 		v.Instances = append(v.Instances, row)
 	}
 	return v

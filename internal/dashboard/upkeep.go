@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -31,7 +32,7 @@ func (s *Server) backups(ctx context.Context, _ string) (any, error) {
 		return nil, notice("Listing backups needs the operator role.")
 	}
 	resp, err := call(ctx, s.nodes.client(), client.Once, pb.NewBackupServiceClient, pb.BackupServiceClient.ListBackups, &pb.ListBackupsRequest{})
-	if errors.Is(err, hastate.ErrPrecondition) {
+	if errors.Is(err, hastate.ErrPrecondition) && strings.Contains(err.Error(), "not configured") { // a store's failure has that code too
 		return nil, notice(hastate.Reason(err))
 	}
 	if err != nil {
@@ -53,7 +54,7 @@ func newCertificateView(name string, cert *x509.Certificate) certificateView {
 	switch left := time.Until(cert.NotAfter); {
 	case left <= 0:
 		v.Level = bad
-	case left < expiryWarning:
+	case left < min(expiryWarning, cert.NotAfter.Sub(cert.NotBefore)/4): // as the nodes do
 		v.Level = warning
 	}
 	return v

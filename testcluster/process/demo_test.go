@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -190,6 +191,25 @@ func TestDemo_Keep(t *testing.T) {
 	if out, err := shell.CombinedOutput(); err != nil {
 		t.Errorf("%v:\n%s", err, out)
 	}
+	_, url, _ := strings.Cut(p.Tail(), "Dashboard: ")
+	url, _, _ = strings.Cut(url, "\n")
+	page, token, _ := strings.Cut(url, "#")
+	eventually(t, "the dashboard", func() error {
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, page+"panels/status", nil)
+		if err != nil {
+			return err
+		}
+		req.Header.Set("Authorization", "Bearer "+token)
+		resp, err := http.DefaultClient.Do(req)
+		if err != nil {
+			return err
+		}
+		defer resp.Body.Close()
+		if text := readAll(resp.Body); !strings.Contains(text, "Group default") {
+			return errors.New(text)
+		}
+		return nil
+	})
 	send(t, p, syscall.SIGINT)
 	if code := ended(t, p); code != 0 {
 		t.Errorf("exit code %d:\n%s", code, p.Tail())

@@ -35,8 +35,9 @@ export class Cluster {
   log = "";
   env = { PATH: process.env.PATH, XDG_CONFIG_HOME: this.dir };
 
-  constructor(group) {
+  constructor(group, ...nodeArgs) {
     this.group = group;
+    this.nodeArgs = nodeArgs;
   }
 
   address(id, base = 17000) {
@@ -62,14 +63,14 @@ export class Cluster {
   spawn(program, ...args) {
     const child = spawn(join(bin, program), args, { cwd: this.dir, env: this.env });
     child.stderr.on("data", (data) => (this.log = (this.log + data).slice(-20000)));
-    child.closed = once(child, "close");
+    child.closed = once(child, "exit");
     this.children.push(child);
     return child;
   }
 
   async start() {
     await this.run("cert", "init");
-    for (const role of ["admin", "operator", "reader"]) await this.run("cert", "issue", role, "--role", role, "--valid-for", "90d");
+    for (const role of ["admin", "operator"]) await this.run("cert", "issue", role, "--role", role, "--valid-for", "90d");
     for (const id of this.ids) {
       await this.run("cert", "issue", id, "--role", "node", "--host", this.ip);
       this.spawn("hanode", "textserver", "--http", this.address(id, 18000), "--grpc", this.address(id, 19000), "--group", this.group);
@@ -82,7 +83,19 @@ export class Cluster {
     this.nodes[id] = this.spawn("hanode", "run", "--node-id", id, "--data-dir", id, "--listen", this.address(id), "--http-listen", "",
       "--bootstrap-expect", "3", "--join", this.endpoints(), ...this.tls(id), "--profile", "wan", "--group", this.group,
       "--backup-to", join(this.dir, "backups"), "--instance-kind", "grpc", "--instance-target", this.address(id, 19000),
-      "--instance-address", this.address(id, 18000), "--instance-interval", "200ms");
+      "--instance-address", this.address(id, 18000), "--instance-interval", "200ms", ...this.nodeArgs);
+  }
+
+  /** Waits until the group has a primary, and returns its node. */
+  async primary() {
+    const watch = this.spawn("hactl", "watch", "--endpoints", this.endpoints(), ...this.tls("admin"), "--timeout", "1m", "-o", "json");
+    for await (const line of createInterface(watch.stdout)) {
+      const { primary } = JSON.parse(line);
+      if (primary?.phase !== "GROUP_PHASE_SERVING") continue;
+      watch.kill();
+      return primary.node_id;
+    }
+    throw new Error(`the group has no primary:\n${this.log}`);
   }
 
   async kill(child) {

@@ -101,13 +101,15 @@ class Panel {
 
   /**
    * Shows whether the data is stale. A failed refresh counts at once, a slow one when it is overdue.
+   * @param {boolean} [offline] the status panel is stale and already gives the cause
    * @returns {boolean}
    */
-  markStale() {
+  markStale(offline = false) {
     const overdue = this.updated > 0 && Date.now() - this.updated > this.interval + OVERDUE_MS;
     const prefix = this.updated ? `Stale data from ${new Date(this.updated).toLocaleTimeString()}` : "No data";
-    const stale = overdue || this.error !== "";
-    show(`#${this.name} > .stale`, stale ? `${prefix}: ${this.error || "waiting for a response"}` : "");
+    const stale = offline || overdue || this.error !== "";
+    const cause = offline ? "" : `: ${this.error || "waiting for a response"}`;
+    show(`#${this.name} > .stale`, stale ? prefix + cause : "");
     return stale;
   }
 }
@@ -140,7 +142,7 @@ function listGroups() {
 /** Updates all that depends on the status panel or on the time. */
 function render() {
   const stale = overview.markStale();
-  for (const panel of details) panel.markStale();
+  for (const panel of details) panel.markStale(stale);
   if (!stale && !overview.updated) return;
   show("#live", stale ? "stale" : "live", `badge end ${stale ? "warning" : "good"}`);
   document.title = `${stale ? "Stale" : document.querySelector("h1")?.textContent} · hastate`;

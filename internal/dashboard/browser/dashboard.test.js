@@ -1,0 +1,159 @@
+// SPDX-License-Identifier: Apache-2.0
+// Tests the page in headless Chromium against a real cluster. Run it with `make test-dashboard`.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Cluster, launchChromium } from "./cluster.js";
+
+const GROUP = "chat";
+// Node and group names cannot contain markup, but zone names and reasons can.
+const NAME = `z&b"'><img src=x onerror=alert(1)>`;
+const REASON = `</p><script>alert(2)</script><i>kernel</i>`;
+
+test("dashboard", async (t) => {
+  const cluster = new Cluster(GROUP, "--zone", NAME);
+  t.after(() => cluster.stop());
+  const browser = await launchChromium();
+  t.after(() => browser.close());
+  await cluster.start();
+  const page = await browser.newPage();
+  page.setDefaultTimeout(60000);
+
+  let failed = false;
+  // Each step builds on the one before.
+  const step = (name, body) =>
+    t.test(name, { skip: failed }, async () => {
+      try {
+        await body();
+      } catch (error) {
+        failed = true;
+        console.log(await page.locator("body").innerText(), "\n", cluster.log);
+        throw error;
+      }
+    });
+  const see = (selector, hasText) => page.locator(selector, { hasText }).first().waitFor();
+  const button = (name) => page.getByRole("button", { name, exact: true });
+  const primary = page.locator("[data-group] li:has(.badge.good) > b");
+  const group = async () => (await cluster.hactl("group", "show", GROUP)).group;
+
+  const surprises = [];
+  let loads = 0;
+  page.on("load", () => loads++);
+  page.on("pageerror", (error) => surprises.push(error.message));
+  page.on("dialog", (dialog) => surprises.push(`script ran: ${dialog.message()}`));
+  page.on("console", (message) => /Content Security Policy/.test(message.text()) && surprises.push(message.text()));
+
+  // The dashboard's only endpoint is a standby, which later becomes the primary and is killed.
+  const first = await cluster.primary();
+  const victim = cluster.ids.find((id) => id !== first);
+  await cluster.hactl("backup", "now");
+  const dashboard = await cluster.dashboard(victim, "operator");
+  page.on("request", (request) => request.url().startsWith(new URL(dashboard.url).origin + "/") || surprises.push(request.url()));
+
+  await step("shows nothing without the token", async () => {
+    await page.goto(dashboard.url.split("#")[0]);
+    await see("#status > .stale", "access token");
+    assert.equal(await page.locator("h1").count(), 0);
+    await page.goto(dashboard.url); // only the fragment changes, so this is no reload
+  });
+
+  await step("shows a healthy cluster", async () => {
+    await see("h1", "All is well");
+    await see("#status .badge", "leader");
+    await see("#timeline li", "first primary");
+    await see("#rollout", "no rollout");
+    await see("#backups li", "good");
+    await see("#certificates li", /Yours \(operator\)\s+expires in 89 days/);
+    await see("#availability .figure", "%");
+    assert.equal(await page.locator("#availability .days svg").count(), 30);
+  });
+
+  await step("pauses only after confirmation, and resumes", async () => {
+    await button("Pause failover").click();
+    await button("Cancel").click();
+    assert.equal((await group()).paused, false);
+    await button("Pause failover").click();
+    await page.getByLabel("Reason").fill(REASON);
+    await page.locator("#confirm").click();
+    await see("#result", "is paused");
+    await button("Close").click();
+    await see(".verdict li", `group ${GROUP} is paused: ${REASON}`);
+    assert.equal((await group()).pause_reason, REASON);
+    await button("Resume failover").click();
+    await page.locator("#confirm").click();
+    await see("#result", "is on");
+    await button("Close").click();
+    await see("h1", "All is well");
+  });
+
+  await step("switches over by keyboard", async () => {
+    await button(`Switch over to ${victim}`).focus();
+    await page.waitForResponse(/panels\/status/); // the focus must survive a refresh
+    await page.keyboard.press("Enter");
+    await see("#question", `Switch ${GROUP} over from ${first} to ${victim}?`);
+    await page.keyboard.press("Shift+Tab");
+    await page.keyboard.type(REASON);
+    await page.keyboard.press("Enter");
+    await see("#result", `${victim} is now the primary`);
+    await page.keyboard.press("Escape");
+    await primary.filter({ hasText: victim }).waitFor();
+    assert.equal((await group()).holder, victim);
+  });
+
+  await step("shows markup in names and reasons as text", async () => {
+    await see("[data-group] li", `zone ${NAME}`);
+    await see("#timeline li", REASON);
+    assert.equal(await page.locator("body :is(script, i), main img, dialog img").count(), 0);
+  });
+
+  await step("shows a second group and its history", async () => {
+    await cluster.hactl("group", "set", "embed", "--max-lag", "9", "--yes");
+    await see("h1", "Group embed has no serving primary");
+    await page.getByLabel("Show history of group").selectOption("embed");
+    await see("#timeline", "has not had a primary");
+    await cluster.hactl("group", "delete", "embed", "--yes");
+    await see("#timeline li", "first primary");
+  });
+
+  await step("shows a killed primary and survives the loss of its only endpoint", async () => {
+    await see("h1", "All is well");
+    await cluster.kill(cluster.nodes[victim]);
+    await see("#timeline li", new RegExp(`failover\\s+${victim} → n[\\s\\S]*detect \\d[\\s\\S]*promote \\d`));
+    await see(".verdict li", `member ${victim} at`);
+    await see("#status li", new RegExp(`${victim}\\s+unreachable`));
+    await primary.filter({ hasText: (await group()).holder }).waitFor();
+    await see("#live", "live");
+  });
+
+  await step("fits a phone and has a dark theme", async () => {
+    await page.setViewportSize({ width: 320, height: 640 });
+    assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 320);
+    const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
+    const light = await background();
+    await page.emulateMedia({ colorScheme: "dark" });
+    assert.notEqual(await background(), light);
+  });
+
+  await step("says that data is stale while no node responds, and recovers", async () => {
+    const survivors = cluster.ids.filter((id) => id !== victim).map((id) => cluster.nodes[id]);
+    for (const node of survivors) node.kill("SIGSTOP");
+    await see("#status > .stale", /Stale data from .*no node responds/);
+    await see("#timeline > .stale", "Stale data from");
+    assert.equal(await page.locator("#status button:enabled").count(), 0);
+    assert.match(await page.title(), /^Stale/);
+    await cluster.kill(survivors[0]);
+    survivors[1].kill("SIGCONT");
+    await see("h1", "Quorum is lost");
+    await see(".verdict", "What to do: start the nodes");
+    await see("#live", "live");
+  });
+
+  await step("says so when hactl has exited", async () => {
+    dashboard.child.kill("SIGINT");
+    assert.deepEqual(await dashboard.child.closed, [0, null]);
+    await see("#status > .stale", "check that the command is still running");
+  });
+
+  await step("had no reload, script error or request to another origin", () => {
+    assert.deepEqual({ loads, surprises }, { loads: 1, surprises: [] });
+  });
+});

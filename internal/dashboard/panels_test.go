@@ -1,0 +1,107 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package dashboard
+
+import (
+	"crypto/x509"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+var tags = regexp.MustCompile(`<[^>]*>`)
+
+// shows renders a panel and checks its visible text.
+func shows(t *testing.T, name string, data any, texts ...string) {
+	t.Helper()
+	var html strings.Builder
+	if err := templates.ExecuteTemplate(&html, name, data); err != nil {
+		t.Fatal(err)
+	}
+	visible := strings.Join(strings.Fields(tags.ReplaceAllString(html.String(), " ")), " ")
+	for _, text := range texts {
+		if !strings.Contains(visible, text) {
+			t.Errorf("%q is not in: %s", text, visible)
+		}
+	}
+}
+
+func TestStatusPanel(t *testing.T) {
+	const ready, serving = pb.InstanceState_INSTANCE_STATE_READY, pb.GroupPhase_GROUP_PHASE_SERVING
+	for want, change := range map[string]func(*pb.StatusResponse){
+		"All is well|n2 primary ready n1 eligible standby Switch over|lag 3 entries": func(*pb.StatusResponse) {},
+		"Serving, with 1 problem|&lt;b&gt;disk":                                      func(st *pb.StatusResponse) { st.Problems = []string{"<b>disk"} },
+		"Group chat has no serving primary|n1 eligible standby ready n2 former primary": func(st *pb.StatusResponse) {
+			st.Primaries[0].NodeId = ""
+		},
+		"All is well|draining|2 requests left": func(st *pb.StatusResponse) { st.Drains = []*pb.Drain{{Group: "chat", NodeId: "n2", Requests: 2}} },
+		"No leader|wait for the election":      func(st *pb.StatusResponse) { st.LeaderId = "" },
+		"n1 ineligible standby|it lags": func(st *pb.StatusResponse) {
+			st.Standbys = []*pb.Standbys{{Group: "chat", Ineligible: []*pb.IneligibleStandby{{NodeId: "n1", Reason: "it lags"}}}}
+		},
+		"n1 standby Switch over": func(st *pb.StatusResponse) { st.Standbys = nil }, // from a 0.1.0 node
+	} {
+		st := &pb.StatusResponse{
+			LeaderId:  "n1",
+			Members:   []*pb.Member{{NodeId: "n1", Reachable: true}},
+			Replicas:  []*pb.ReplicaLag{{NodeId: "n1", Known: true, Entries: 3}},
+			Groups:    []*pb.Group{{Name: "chat", Holder: "n2", Phase: serving}},
+			Primaries: []*pb.Primary{{Group: "chat", NodeId: "n2", Phase: serving}},
+			Instances: []*pb.Instance{{Group: "chat", NodeId: "n1", State: ready}, {Group: "chat", NodeId: "n2", State: ready}},
+			Standbys:  []*pb.Standbys{{Group: "chat", EligibleNodes: []string{"n1"}}},
+		}
+		change(st)
+		shows(t, "status", newStatusView(st), strings.Split(want, "|")...)
+	}
+}
+
+func TestTimelinePanel(t *testing.T) {
+	views := newTimeline([]*pb.Transition{
+		{Kind: pb.TransitionKind_TRANSITION_KIND_FAILOVER, Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED, DetectMs: 1500, PromoteMs: 500, Reason: "a", Detail: "b"},
+		{GrantMs: 200},
+	})
+	shows(t, "timeline", views, "failover, failed", "2.0 s a; b detect 1.5 s grant 0 ms promote 500 ms")
+	if promote, grant := views[0].Phases[2], views[1].Phases[1]; promote.Start != 75 || promote.Width != 25 || grant.Width != 10 {
+		t.Errorf("the bars are not to one scale: %+v, %+v", promote, grant)
+	}
+}
+
+func TestRolloutPanel_InProgress(t *testing.T) {
+	shows(t, "rollout", rolloutView{GetRolloutResponse: &pb.GetRolloutResponse{
+		Rollout: &pb.Rollout{Target: &pb.ModelRef{Name: "llama", Version: "v2"}}, BakeLeftMs: 1,
+		Instances: []*pb.InstanceModel{{NodeId: "n1", Step: pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_PASSED}},
+	}}, "llama:v2", "n1 baking")
+}
+
+func TestAvailabilityDay(t *testing.T) {
+	for _, c := range []struct {
+		totals  *pb.AvailabilityTotals
+		level   string
+		height  uint64
+		percent string
+	}{
+		{&pb.AvailabilityTotals{UnknownMs: 9}, unknown, 0, "no record"},
+		{&pb.AvailabilityTotals{UpMs: 5, UnknownMs: 5, AvailabilityPercent: proto.Float64(100)}, good, 50, "100%"},
+		{&pb.AvailabilityTotals{UpMs: 1, PlannedDownMs: 1, UnknownMs: 98, AvailabilityPercent: proto.Float64(50)}, planned, minBar, "50%"},
+		{&pb.AvailabilityTotals{UpMs: 1e8, UnplannedDownMs: 1, AvailabilityPercent: proto.Float64(99.999999)}, warning, 100, "99.999%"},
+	} {
+		v := newDayView(&pb.AvailabilityDay{Totals: c.totals})
+		if v.Level != c.level || v.Height != c.height {
+			t.Errorf("%v: %s, height %d", c.totals, v.Level, v.Height)
+		}
+		shows(t, "availability", availabilityView{&pb.GetAvailabilityResponse{Totals: c.totals}, []dayView{v}}, "Jan 1: "+c.percent)
+	}
+}
+
+func TestCertificateExpiry(t *testing.T) {
+	for left, level := range map[time.Duration]string{30 * day: good, 3 * day: warning, -day: bad} {
+		if v := newCertificateView("", &x509.Certificate{NotBefore: time.Now().Add(-90 * day), NotAfter: time.Now().Add(left)}); v.Level != level {
+			t.Errorf("%v left: %s", left, v.Level)
+		}
+	}
+}
