@@ -64,6 +64,18 @@ test-traffic: ## clients at the gates while primaries move, hosts die and a mode
 	go test -count=1 -tags process -timeout 20m -run 'TestTraffic' -v ./testcluster/process -args -streams $(STREAMS) -rate $(RATE) \
 		-switchovers $(SWITCHOVERS) -failovers $(FAILOVERS) -resumed $(FAILOVERS) $(if $(SEED),-seed $(SEED)) $(ARGS)
 
+# The dashboard has no build step. Only its checks need Node.js, and its test needs chromium.
+DASHBOARD := internal/dashboard
+.PHONY: lint-dashboard test-dashboard
+$(DASHBOARD)/node_modules/.package-lock.json: $(DASHBOARD)/package-lock.json
+	cd $(DASHBOARD) && npm ci --ignore-scripts --no-audit --no-fund
+
+lint-dashboard: $(DASHBOARD)/node_modules/.package-lock.json ## eslint and tsc on the dashboard's JavaScript
+	cd $(DASHBOARD) && node_modules/.bin/eslint . && node_modules/.bin/tsc
+
+test-dashboard: build $(DASHBOARD)/node_modules/.package-lock.json ## the dashboard in headless Chromium against a real cluster; CHROMIUM=/PATH/PROGRAM
+	BIN='$(abspath $(BIN))' node --test-reporter=spec $(DASHBOARD)/browser/dashboard.test.js
+
 soak: ## three real processes, ROUNDS kill -9 under load, SEED to repeat a run
 	go run ./testcluster/soak -rounds $(ROUNDS) $(if $(SEED),-seed $(SEED))
 

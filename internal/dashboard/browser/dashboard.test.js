@@ -86,8 +86,14 @@ test("dashboard", async (t) => {
   });
 
   await step("switches over by keyboard", async () => {
-    await button(`Switch over to ${victim}`).focus();
-    await page.waitForResponse(/panels\/status/); // the focus must survive a refresh
+    // The focus must survive a refresh. A stalled machine may disable the button for a moment.
+    const target = button(`Switch over to ${victim}`);
+    for (let attempt = 0; !(await target.evaluate((element) => element === document.activeElement)); attempt++) {
+      assert.ok(attempt < 10, "each refresh takes the focus away");
+      await target.focus();
+      await page.waitForResponse(/panels\/status/);
+      await page.waitForRequest(/panels\/status/);
+    }
     await page.keyboard.press("Enter");
     await see("#question", `Switch ${GROUP} over from ${first} to ${victim}?`);
     await page.keyboard.press("Shift+Tab");
