@@ -1,7 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//go:build linux
-
 package rpc
 
 import (
@@ -10,8 +8,6 @@ import (
 	"net"
 	"slices"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 const (
@@ -22,15 +18,6 @@ const (
 	// evictionWarning is the time between two warnings of that.
 	evictionWarning = time.Minute
 )
-
-// maxConnections is a quarter of the files that the process may have. A gate may take two thirds, and a log that cannot open a file ends the node.
-func maxConnections() int {
-	var files unix.Rlimit
-	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err != nil {
-		files.Cur = 1024 // what most systems begin with
-	}
-	return int(max(min(files.Cur/4, connectionsCap), evictedShare)) //nolint:gosec // it is small
-}
 
 // evicting is the listener of the gRPC port and of the HTTP port, for one goroutine. Near its limit it closes the connections that have been silent for longest. It
 // cannot let new ones wait, as the gate does: the next one may be a new leader or a liveness probe. Those that carry appends or watches are never silent for
@@ -90,18 +77,4 @@ func (l *evicting) makeRoom() {
 	for _, s := range open[stay:] {
 		_ = s.conn.Close() // gRPC sees it as lost
 	}
-}
-
-// silence is for how many milliseconds a connection has carried nothing either way; 0 if the kernel does not say.
-func silence(conn *net.TCPConn) (ms uint32, open bool) {
-	raw, err := conn.SyscallConn()
-	if err != nil {
-		return 0, false
-	}
-	err = raw.Control(func(fd uintptr) {
-		if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil { //nolint:gosec // a descriptor
-			ms = min(info.Last_data_recv, info.Last_data_sent)
-		}
-	})
-	return ms, err == nil
 }

@@ -4,14 +4,10 @@
 
 package rpc
 
-import (
-	"log/slog"
-	"net"
-)
+import "net"
 
 // Outside Linux this package is only linked into hactl, which runs no gRPC server.
 
-func maxConnections() int { return 0 }
+func maxConnections() int { return connectionsCap }
 
-// LimitConnections returns l unchanged: finding idle connections needs the TCP_INFO of Linux.
-func LimitConnections(l net.Listener, _ int, _ string, _ *slog.Logger) net.Listener { return l }
+func silence(*net.TCPConn) (ms uint32, open bool) { return 0, true }
