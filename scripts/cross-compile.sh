@@ -1,7 +1,7 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
 # cross-compile.sh [OS/ARCH...]: builds hactl, and the hanode that only says it needs Linux, for other
-# systems into bin/cross/. Optimization is off because it doubles the time; releases come from make dist.
+# systems into bin/cross/. Optimization is off to save time; releases come from make dist.
 set -eu
 cd "$(dirname "$0")/.."
 [ $# -gt 0 ] || set -- darwin/arm64 windows/amd64

@@ -29,9 +29,21 @@ jobs:
           init-shell: none
       - run: .ci/run
 
+  cross:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+      - run: make cross
+
   release:
     if: github.ref_type == 'tag'
-    needs: test
+    needs: [test, cross]
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     permissions:
