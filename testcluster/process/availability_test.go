@@ -119,6 +119,7 @@ func TestAvailabilityAgreesWithAProber(t *testing.T) {
 		}
 		kill(t, processes...)
 		if outage.noQuorum {
+			p.awaitSample(t, false, time.Now()) // a surviving leader may log one more renewal until then
 			p.awaitSample(t, false, time.Now().Add(long))
 		} else {
 			c.moved(primary, epoch)
