@@ -89,3 +89,13 @@ def test_precedence(config_file, monkeypatch):
 def test_refuses_endpoints(endpoints, message):
     with pytest.raises(hastate.InvalidArgument, match=message):
         resolve(endpoints, None, None, False)
+
+
+def test_unreadable_file_matters_only_without_endpoints(monkeypatch):
+    def deny(_):
+        raise PermissionError("permission denied")
+
+    monkeypatch.setattr("hastate._target._text", deny)
+    assert resolve("localhost:1", None, None, False) == Target(("localhost:1",))
+    with pytest.raises(hastate.InvalidArgument, match="permission denied"):
+        resolve(None, None, None, False)

@@ -210,9 +210,11 @@ def test_progress_and_stalls(make_node):
         with node.instance.work() as lease:
             lease.progress()
             node.instance.progress(2, queued=4)
+            with pytest.raises(hastate.InvalidArgument):
+                lease.progress(-1)
             status = node.status()
             assert (status.in_flight, status.steps_total, status.queued) == (1, 3, 4)
-            wait_for(lambda: node.status().state == pb.INSTANCE_STATE_FAILED)
+            wait_for(lambda: lease.progress(0) or node.status().state == pb.INSTANCE_STATE_FAILED)
         assert node.status().state == pb.INSTANCE_STATE_READY
         node.instance.set_failed("out of memory")
         assert (node.status().state, node.status().reason) == (pb.INSTANCE_STATE_FAILED, "out of memory")

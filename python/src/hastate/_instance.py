@@ -104,11 +104,7 @@ class Instance(Generic[S]):
 
     def progress(self, steps: int = 1, *, queued: int | None = None) -> None:
         """Reports units of work from the engine's loop, and optionally how many requests are waiting."""
-        if steps < 0 or not 0 <= (queued or 0) < 2**32:
-            raise InvalidArgument(f"steps and queued must be counts, not {steps} and {queued}")
-        if queued is not None:
-            self._role.queued = queued
-        self._role.progress(steps)
+        self._role.progress(steps, queued)
 
     def _notify(self, name: str, argument: object) -> None:
         result = self._callbacks[name](argument) if name in self._callbacks else None

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import logging
 import math
+import operator
 import sys
 import threading
 import time
@@ -12,7 +13,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Generic, TypeVar
 
-from ._errors import Error, Fenced, NotPrimary
+from ._errors import Error, Fenced, InvalidArgument, NotPrimary
 from ._sessions import SessionOperations
 from ._steps import Signal
 from ._types import Model
@@ -89,10 +90,15 @@ class Role(Generic[S]):
             self.state, self.reason = state, reason
             self.touch()
 
-    def progress(self, steps: int) -> None:
+    def progress(self, steps: int, queued: int | None = None) -> None:
+        if not all(0 <= operator.index(count) < 2**32 for count in (steps, queued or 0)):
+            raise InvalidArgument(f"steps and queued must be counts, not {steps} and {queued}")
         with self.changed:
-            self.steps += steps
-            self.progressed_at = time.monotonic()
+            if queued is not None:
+                self.queued = queued
+            if steps:
+                self.steps += steps
+                self.progressed_at = time.monotonic()
 
     def enter(self) -> Lease[S]:
         with self.changed:

@@ -71,7 +71,7 @@ def resolve(endpoints: str | Sequence[str] | None, context: str | None, tls: TLS
     if endpoints is not None and not target.endpoints:  # the default endpoint may be another cluster
         raise InvalidArgument("the list of endpoints is empty: give the host:port of at least one node")
     path = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "hactl", "config.yaml")
-    current, contexts = _load(path)
+    current, contexts = _load(path, required=bool(context) or not target.endpoints)
     if name := context or current:
         if name not in contexts:
             raise InvalidArgument(f"context {name!r} is not in {path}: see hactl context list")
@@ -132,7 +132,7 @@ def _pem(path: str | os.PathLike[str] | None, kind: str) -> bytes | None:
     return "".join(line.strip() + "\n" for line in text.splitlines()).encode()
 
 
-def _load(path: Path) -> tuple[str, dict[str, Target]]:
+def _load(path: Path, required: bool) -> tuple[str, dict[str, Target]]:
     try:
         config = _mapping(_yaml.parse(_text(path)), "top level", "current", "contexts")
         contexts = _mapping(config.get("contexts"), "contexts")
@@ -140,6 +140,8 @@ def _load(path: Path) -> tuple[str, dict[str, Target]]:
     except (FileNotFoundError, NotADirectoryError):
         return "", {}
     except (OSError, ValueError, RecursionError) as error:
+        if isinstance(error, PermissionError) and not required:  # services often run with another user's HOME
+            return "", {}
         raise InvalidArgument(f"configuration file {path}: {error}") from None
 
 
