@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Whole hosts fail: a node and the Python server beside it."""
 
+import contextlib
 import http.client
 import itertools
 import json
@@ -75,15 +76,18 @@ def test_conversations_survive_kills(tmp_path, pytestconfig):
         return sum(map(len, list(chats.values())))
 
     with Cluster(tmp_path, server=agent) as cluster, cluster.client() as client, ThreadPoolExecutor(4) as pool:
-        primary = serving(client)
+        serving(client)
+        wait_for(lambda: cluster.hactl("group", "set", "default", "--max-failovers", 0), AssertionError)
         workers = [pool.submit(count), *(pool.submit(talk, user) for user in "abc")]
         try:
-            for _ in range(pytestconfig.getoption("kills")):
+            for kill in range(pytestconfig.getoption("kills")):
                 wait_for(lambda: all(request(host.http, "GET", "/chats/none") == [] for host in cluster.hosts))
                 goal = turns() + 10
                 wait_for(lambda goal=goal: turns() > goal)
-                primary = serving(client)
-                victim = cluster.host(primary.node_id)
+                victim = cluster.host(serving(client).node_id)
+                if kill % 2:  # these kills also take the Raft leader, unless the transfer fails
+                    with contextlib.suppress(AssertionError):
+                        cluster.hactl("leader", "transfer", "--to", victim.name)
                 victim.kill()
                 wait_for(lambda victim=victim: serving(client).node_id != victim.name)
                 goal = turns() + 10
@@ -113,6 +117,7 @@ def test_paused_primary_is_fenced(tmp_path):
 
     with Cluster(tmp_path, server=lambda _: [ROOT / "tests/appender.py"]) as cluster, cluster.client() as client:
         old = wait_for(lambda: append_as_primary(0, "old"))
+        wait_for(lambda: set(serving(client).gates) == {f"http://{host.gate}" for host in cluster.hosts})
         watch = client.watch_primary()
         assert next(watch).epoch >= old.epoch
         with cluster.host(old.node_id).paused():
