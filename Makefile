@@ -76,6 +76,22 @@ lint-dashboard: $(DASHBOARD)/node_modules/.package-lock.json ## eslint and tsc o
 test-dashboard: build $(DASHBOARD)/node_modules/.package-lock.json ## the dashboard in headless Chromium against a real cluster; CHROMIUM=/PATH/PROGRAM
 	BIN='$(abspath $(BIN))' node --test-reporter=spec $(DASHBOARD)/browser/dashboard.test.js
 
+.PHONY: test-python test-python-oldest proto-python
+KILLS ?= 2
+test-python: ## the Python package: ruff, mypy, its stubs, and pytest against real nodes; KILLS=20, ARGS
+	go build -o bin/ ./cmd/hanode ./cmd/hactl
+	@python=$$(python/scripts/environment.sh) && cd python && \
+		"$$python" -m ruff check -q && "$$python" -m ruff format -q --diff && "$$python" -m mypy && \
+		"$$python" scripts/stubs.py --check && "$$python" -m pytest -q --kills $(KILLS) $(ARGS)
+
+test-python-oldest: ## pytest with the oldest supported Python, grpcio and protobuf
+	go build -o bin/ ./cmd/hanode ./cmd/hactl
+	@python=$$(python/scripts/environment.sh oldest) && cd python && \
+		"$$python" -m pytest -q --kills $(KILLS) --ignore tests/test_package.py $(ARGS)
+
+proto-python: ## regenerate the Python stubs
+	@python=$$(python/scripts/environment.sh) && "$$python" python/scripts/stubs.py
+
 soak: ## three real processes, ROUNDS kill -9 under load, SEED to repeat a run
 	go run ./testcluster/soak -rounds $(ROUNDS) $(if $(SEED),-seed $(SEED))
 
