@@ -56,6 +56,7 @@ const backupClaim = `{"apiVersion": "v1", "kind": "PersistentVolumeClaim", "meta
   "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}`
 
 func (r *release) install(t *testing.T) {
+	t.Helper()
 	run(t, "kubectl", "label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
 	if _, err := try(t, backupClaim, "kubectl", "create", "-f", "-"); err != nil {
 		t.Fatal(err)
@@ -85,6 +86,7 @@ func evict(t *testing.T, pod string) error {
 }
 
 func (r *release) deletePrimary(t *testing.T) {
+	t.Helper()
 	before := r.settled(t, 3)
 	r.underLoad(t, func() {
 		run(t, "kubectl", "delete", "pod", before)
@@ -100,6 +102,7 @@ func (r *release) deletePrimary(t *testing.T) {
 }
 
 func (r *release) deleteAll(t *testing.T) {
+	t.Helper()
 	before := pods(t, ".status.podIP")
 	run(t, "kubectl", "delete", "pods", "-l", selector)
 	start := time.Now()
@@ -114,6 +117,7 @@ func (r *release) deleteAll(t *testing.T) {
 }
 
 func (r *release) rollingUpgrade(t *testing.T) {
+	t.Helper()
 	before := pods(t, ".metadata.uid")
 	r.underLoad(t, func() {
 		upgrade(t, "--set", "config.log.format=json")
@@ -127,6 +131,7 @@ func (r *release) rollingUpgrade(t *testing.T) {
 
 // scale goes from 3 to 5 to 3. A pod that leaves is both the primary and the Raft leader.
 func (r *release) scale(t *testing.T) {
+	t.Helper()
 	before := pods(t, ".metadata.uid")
 	r.underLoad(t, func() {
 		upgrade(t, "--set", "replicas=5")
@@ -146,6 +151,7 @@ func (r *release) scale(t *testing.T) {
 // scaleAgain reuses the names of removed members, and then scales down while it restarts all pods.
 // With five voters, that would leave two running.
 func (r *release) scaleAgain(t *testing.T) {
+	t.Helper()
 	r.underLoad(t, func() {
 		upgrade(t, "--set", "replicas=5")
 		r.settled(t, 5)
@@ -157,6 +163,7 @@ func (r *release) scaleAgain(t *testing.T) {
 
 // rollback scales down without the hook that demotes first.
 func (r *release) rollback(t *testing.T) {
+	t.Helper()
 	r.underLoad(t, func() {
 		upgrade(t, "--set", "replicas=5")
 		r.settled(t, 5)
@@ -167,6 +174,7 @@ func (r *release) rollback(t *testing.T) {
 
 // customResources has the API server validate what no controller or GPU here could run.
 func customResources(t *testing.T) {
+	t.Helper()
 	run(t, "kubectl", "create", "-f", os.Getenv("WORK")+"/state/crds")
 	run(t, "kubectl", "wait", "--for", "condition=Established", "crd", "--all")
 	objects := run(t, "helm", "template", "vllm", chart, "-f", chart+"/values-vllm.yaml", "--set", "tls.mode=certManager,serviceMonitor.enabled=true")
@@ -179,6 +187,7 @@ func customResources(t *testing.T) {
 
 // loseVolume follows the manual: the empty pod is refused until its member is removed.
 func (r *release) loseVolume(t *testing.T) {
+	t.Helper()
 	r.underLoad(t, func() {
 		run(t, "kubectl", "delete", "pvc/data-llm-2", "pod/llm-2")
 		eventually(t, func() error {
@@ -197,6 +206,7 @@ func (r *release) loseVolume(t *testing.T) {
 
 // exampleServer installs the chart's default server, in plaintext.
 func exampleServer(t *testing.T) {
+	t.Helper()
 	run(t, "helm", "uninstall", "llm", "--wait")
 	run(t, "kubectl", "get", "pvc", "data-llm-0", "data-llm-1", "data-llm-2")
 	run(t, "helm", "install", "demo", chart, "--wait", "--timeout", "3m", "--set", "tls.mode=none,antiAffinity.mode=preferred,server.resources.requests.cpu=100m",

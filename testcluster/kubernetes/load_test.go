@@ -35,8 +35,11 @@ func complete(ctx context.Context, client *http.Client, url string) error {
 	}
 	defer res.Body.Close()
 	body, err := io.ReadAll(res.Body)
-	if err != nil || res.StatusCode != http.StatusOK || !strings.HasSuffix(strings.TrimSpace(string(body)), "data: [DONE]") {
-		return fmt.Errorf("%s, read error %v, body ends with %q", res.Status, err, body[max(0, len(body)-300):])
+	if err != nil {
+		return fmt.Errorf("%s, then after %q: %w", res.Status, body[max(0, len(body)-300):], err)
+	}
+	if res.StatusCode != http.StatusOK || !strings.HasSuffix(strings.TrimSpace(string(body)), "data: [DONE]") {
+		return fmt.Errorf("%s, body ends with %q", res.Status, body[max(0, len(body)-300):])
 	}
 	return nil
 }
