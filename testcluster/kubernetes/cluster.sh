@@ -31,6 +31,8 @@ done
 for dir in /run /var/lib /var/log /opt; do mount -t tmpfs tmpfs "$dir"; done
 mkdir -p /var/log/pods "$logs/pods"
 mount --bind "$logs/pods" /var/log/pods
+# The kubelet deletes a pod's logs with the pod.
+while sleep 2; do cp -rln "$logs/pods/." "$logs/all-pods" 2>/dev/null || true; done &
 
 ip link set lo up
 # A fixed MAC address: a bridge would otherwise change it as pods come and go.
@@ -134,9 +136,10 @@ cluster.local {
 EOF
 start coredns -conf Corefile
 
-# There is no provisioner, and a released volume is not used again.
+# There is no provisioner, and a released volume is not used again. The volumes are in memory: on a disk
+# shared with other work, a slow fsync stalls all nodes at once and ends the primary's lease.
 for i in $(seq 16); do
-  mkdir -p "volumes/$i"
+  mkdir -p "/var/lib/volumes/$i"
   cat <<EOF
 ---
 apiVersion: v1
@@ -145,7 +148,7 @@ metadata: {name: volume-$i}
 spec:
   capacity: {storage: 10Gi}
   accessModes: [ReadWriteOnce]
-  local: {path: "$state/volumes/$i"}
+  local: {path: "/var/lib/volumes/$i"}
   nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: Exists}]}]}}
 EOF
 done | kubectl create -f - >/dev/null
