@@ -118,6 +118,7 @@ func (n *Node) openServices() error {
 	}
 	n.openRecovery()
 	n.openDrills()
+	n.openAvailability()
 	pb.RegisterAuditServiceServer(n.grpcServer, audit.Server{State: n.machine, Read: n.reads.Read})
 	return nil
 }
@@ -171,7 +172,7 @@ func (n *Node) openProposals() error {
 		Reach: n.transport, Barrier: n.consensus.Barrier, Seen: n.discovery.Seen, Greet: n.discovery.HelloTo, CanLead: n.discovery.CanLead, Address: n.discovery.AddressOf, Clock: n.cfg.Clock,
 		LeaseLeft:        func(g *pb.Group) time.Duration { return n.services.LeaseLeft(g) }, // they are made after this
 		DeadVoterTimeout: n.cfg.DeadVoterTimeout,
-		Lag:              replicalag.Meter{FreshAsOf: n.reads.Shown, StoredAt: n.dir.Log.StoredAt, LoggedBy: n.dir.Found.LoggedBy},
+		Lag:              replicalag.Meter{FreshAsOf: n.reads.FreshAsOf, StoredAt: n.dir.Log.StoredAt, LoggedBy: n.dir.Found.LoggedBy},
 		Heartbeat:        n.cfg.Profile.Heartbeat, RoleCertificate: auth.HasNodeRole(n.cfg.nodeCertificate()), Logger: n.log,
 	})
 	return err

@@ -60,7 +60,7 @@ func (n *Node) inTouch() bool {
 
 // shownNew reports whether the state of this node was as new as the leader's a short while ago.
 func (n *Node) shownNew() bool {
-	asOf, known := n.reads.Shown()
+	asOf, known := n.reads.FreshAsOf()
 	return known && n.cfg.Clock.Now().Sub(asOf) < staleLeases*n.cfg.Profile.Lease
 }
 

@@ -59,6 +59,5 @@ func (n *Node) addTasks() error {
 	add(tasks.LeaderCritical, "rollouts", func(ctx context.Context) error { return n.coordinator.Load().Rollouts(ctx) })
 	add(tasks.LeaderOptional, "reconcile membership", n.members.Reconcile)
 	add(tasks.LeaderOptional, "expire sessions", n.expire)
-	n.openAvailability()
 	return nil
 }

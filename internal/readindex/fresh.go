@@ -53,9 +53,6 @@ func (n *Node) FreshAsOf() (clock.Instant, bool) {
 	return n.fresh.asOf()
 }
 
-// Shown is FreshAsOf.
-func (n *Node) Shown() (clock.Instant, bool) { return n.FreshAsOf() }
-
 // KeepFresh moves FreshAsOf forward once per interval until ctx ends, one round
 // after the other: at a leader by what a majority has answered anyway, elsewhere by
 // a question to the leader. Reads that are linearizable do so too.
