@@ -26,7 +26,7 @@ cross: ## check that hactl and hanode compile for macOS and Windows; TARGETS="wi
 
 check-release: $(TOOLS)/actionlint-$(ACTIONLINT_VERSION) ## lint the workflow, release scripts and systemd units; needs shellcheck and systemd
 	$(TOOLS)/actionlint .github/workflows/*.yaml
-	shellcheck deploy/packages/*.sh deploy/container/*.sh scripts/cross-compile.sh
+	shellcheck deploy/packages/*.sh deploy/container/*.sh scripts/cross-compile.sh scripts/ci-packages.sh
 	deploy/packages/check-units.sh
 
 test-install: ## after make dist: the demo from the .deb, from the tarball and after go install
