@@ -98,7 +98,7 @@ groups:
       - alert: HastateFrequentFailovers
         expr: |
           max by (hastate_cluster, group) (
-            sum without (cause) (increase(hastate_group_failover_seconds_count{cause!~"switchover|forced"}[1h]))
+            sum without (cause) (increase(hastate_group_failover_seconds_count{cause!~"switchover|forced|drill"}[1h]))
           ) > 2.5
         labels: {severity: warning}
         annotations:

@@ -144,13 +144,14 @@ tests:
       - expr: *firing
         eval_time: 40m
         exp_samples: []
-  - name: failovers count once, and switchovers not at all
+  - name: failovers count once, and switchovers and drills not at all
     interval: 30s
     input_series:
       - {series: 'hastate_group_failover_seconds_count{hastate_cluster="a", instance="a1", cause="lease_expired", group="g"}', values: 0x40 1x20 2x60}
       - {series: 'hastate_group_failover_seconds_count{hastate_cluster="a", instance="a2", cause="lease_expired", group="g"}', values: 0x40 1x20 2x60}
       - {series: 'hastate_group_failover_seconds_count{hastate_cluster="a", instance="a1", cause="instance_failed", group="g"}', values: 0x100 1x20}
       - {series: 'hastate_group_failover_seconds_count{hastate_cluster="a", instance="a1", cause="switchover", group="g"}', values: 0+1x120}
+      - {series: 'hastate_group_failover_seconds_count{hastate_cluster="a", instance="a1", cause="drill", group="g"}', values: 0+1x120}
     promql_expr_test:
       - expr: *firing
         eval_time: 45m

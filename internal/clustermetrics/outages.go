@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/state"
 	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -24,6 +25,7 @@ const (
 	causeSwitchover     = "switchover"
 	causeForced         = "forced"
 	causeRegrant        = "regrant"
+	causeDrill          = "drill"
 )
 
 // State is the part of *fsm.Machine that Outages reads.
@@ -58,9 +60,9 @@ type groupOutages struct {
 
 // NewOutages returns metrics that advance while Run runs. expired reports whether a group's lease
 // has expired, and current whether this node has caught up with the leader.
-func NewOutages(state State, expired func(*pb.Group) bool, current func() bool) *Outages {
+func NewOutages(groups State, expired func(*pb.Group) bool, current func() bool) *Outages {
 	return &Outages{
-		state: state, expired: expired, current: current, groups: map[string]*groupOutages{},
+		state: groups, expired: expired, current: current, groups: map[string]*groupOutages{},
 		downtime: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "hastate_group_no_primary_seconds_total",
 			Help: "Time for which the group had no serving primary, as this node saw it. It also grows while quorum is lost or this node is isolated.",
@@ -68,7 +70,7 @@ func NewOutages(state State, expired func(*pb.Group) bool, current func() bool) 
 		failovers: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "hastate_group_failover_seconds",
 			Help: "Time from the old primary's last sign of life until the new one served, by cause: lease_expired, instance_failed, " +
-				"switchover, forced or regrant. Every node counts every failover.",
+				"switchover, forced, regrant or drill. Every node counts every failover.",
 			Buckets: []float64{.1, .25, .5, 1, 2.5, 5, 10, 30, 120, 600},
 		}, []string{"group", "cause"}),
 	}
@@ -113,7 +115,7 @@ func (o *Outages) sampleGroup(g *pb.Group, now time.Time, current bool) {
 		o.groups[name] = s
 		// increase() would miss the first failover if the series appeared only then.
 		o.downtime.WithLabelValues(name)
-		for _, cause := range []string{causeLeaseExpired, causeInstanceFailed, causeSwitchover, causeForced, causeRegrant} {
+		for _, cause := range []string{causeLeaseExpired, causeInstanceFailed, causeSwitchover, causeForced, causeRegrant, causeDrill} {
 			o.failovers.WithLabelValues(name, cause)
 		}
 	}
@@ -159,6 +161,8 @@ func (o *Outages) observe(g *pb.Group, after uint64) (total float64) {
 // causeOf maps a transition to a fixed word. Its reason is free text and must not become a label.
 func causeOf(t *pb.Transition) string {
 	switch kind := t.GetKind(); {
+	case strings.HasPrefix(t.GetReason(), state.DrillReason):
+		return causeDrill
 	case kind == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER:
 		return causeSwitchover
 	case kind == pb.TransitionKind_TRANSITION_KIND_FORCED:

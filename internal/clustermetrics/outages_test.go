@@ -96,6 +96,17 @@ func TestOutages(t *testing.T) {
 	}
 }
 
+func TestOutages_DrillsHaveTheirOwnCause(t *testing.T) {
+	f := newFakeGroup()
+	f.run(1)
+	f.move(pb.TransitionKind_TRANSITION_KIND_FAILOVER, "drill: isolate-node; lease expired", 250)
+	f.move(pb.TransitionKind_TRANSITION_KIND_FAILOVER, "drill: kill-server; process exited", 250)
+	f.move(pb.TransitionKind_TRANSITION_KIND_SWITCHOVER, "drill: switchover; operator: switchover", 250)
+	f.run(1)
+	f.expect(t, 3, "drill", 3)
+	f.expect(t, 3, "instance_failed", 0)
+}
+
 func TestOutages_RestartDoesNotCountHistory(t *testing.T) {
 	f := newFakeGroup()
 	f.current = false

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -14,6 +15,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/describe"
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -64,7 +66,7 @@ func newTimeline(transitions []*pb.Transition) []transitionView {
 		switch {
 		case tr.GetOutcome() == pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED:
 			v.Level = bad
-		case tr.GetKind() == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER:
+		case tr.GetKind() == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER, strings.HasPrefix(tr.GetReason(), state.DrillReason):
 			v.Level = planned
 		case tr.GetKind() == pb.TransitionKind_TRANSITION_KIND_INITIAL:
 			v.Level = unknown
