@@ -7,6 +7,9 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -16,24 +19,30 @@ import (
 )
 
 func (a *app) availabilityCmd() *cobra.Command {
-	var since string
-	var objective float64
+	var since, percent string
 	var local bool
 	cmd := &cobra.Command{
 		Use: "availability [GROUP]", Short: "Show a group's availability, its outages by cause and its error budget",
 		Long: `Show the share of the recorded time in which the group had a serving primary.
 Downtime includes lost quorums and times when all nodes were off. Time without a
 record is unknown, and counts neither as up nor as down. The cluster keeps 400 days.
--o wide also lists the newest outages and each day.`,
+-o wide also lists the newest outages and each day since the record began.`,
 		Example: "  hactl availability chat --since 7d --objective 99.9",
 		Args:    cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			from, err := parseSince(since, time.Now())
+			now := time.Now()
+			from, err := parseSince(since, now)
 			if err != nil {
 				return err
 			}
-			if valid := objective > 0 && objective < 100; !valid && cmd.Flags().Changed("objective") {
-				return usagef("--objective %v is not a percentage above 0 and below 100, such as 99.9", objective)
+			if from >= now.UnixMilli() {
+				return usagef("--since %s is not in the past", since)
+			}
+			var objective float64
+			if cmd.Flags().Changed("objective") {
+				if objective, err = parseObjective(percent); err != nil {
+					return err
+				}
 			}
 			return a.onGroup(reads, func(cmd *cobra.Command, group string) error {
 				// The API takes 0 for its default period, but here it means all time.
@@ -43,9 +52,18 @@ record is unknown, and counts neither as up nor as down. The cluster keeps 400 d
 	}
 	f := cmd.Flags()
 	f.StringVar(&since, "since", "30d", "start at this `time`: a duration such as 24h or 7d, a UTC date, or an RFC 3339 time")
-	f.Float64Var(&objective, "objective", 0, "show the error budget for this availability `percent`, such as 99.9")
+	f.StringVar(&percent, "objective", "", "show the error budget for this availability `percent`, such as 99.9")
 	f.BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
 	return cmd
+}
+
+// parseObjective reads a percentage. It refuses 0.999, which would allow a thousand times the intended downtime.
+func parseObjective(text string) (float64, error) {
+	percent, err := strconv.ParseFloat(strings.TrimSuffix(strings.TrimSpace(text), "%"), 64)
+	if valid := percent >= 1 && percent < 100; err != nil || !valid {
+		return 0, usagef("--objective %s is not a percentage from 1 to below 100, such as 99.9", text)
+	}
+	return percent, nil
 }
 
 func (a *app) availability(cmd *cobra.Command, req *pb.GetAvailabilityRequest, local bool) error {
@@ -78,7 +96,7 @@ func availabilityTable(t table, r *pb.GetAvailabilityResponse) {
 		if b.GetLeftMs() < 0 {
 			left = "exceeded by " + longMillis(uint64(-b.GetLeftMs()))
 		}
-		t.row("Error budget:", fmt.Sprintf("%s (%v%% allows %s)", left, b.GetObjectivePercent(), longMillis(b.GetAllowedMs())))
+		t.row("Error budget:", fmt.Sprintf("%s (%v%% allows %s in the recorded time)", left, b.GetObjectivePercent(), longMillis(b.GetAllowedMs())))
 	}
 	if o := r.GetOutages(); len(o) > 0 && o[0].GetOngoing() {
 		t.row("Down now:", "since "+seconds(o[0].GetStartUnixMs()))
@@ -105,7 +123,10 @@ func availabilityDetails(t table, r *pb.GetAvailabilityResponse) {
 	}
 	t.line("")
 	t.head("DAY", "AVAILABILITY", "UNPLANNED", "PLANNED", "UNKNOWN")
-	for _, day := range r.GetDays() {
+	recorded := func(d *pb.AvailabilityDay) bool {
+		return d.GetTotals() != nil && d.GetTotals().AvailabilityPercent != nil
+	}
+	for _, day := range r.GetDays()[max(0, slices.IndexFunc(r.GetDays(), recorded)):] {
 		d := day.GetTotals()
 		t.row(time.UnixMilli(day.GetStartUnixMs()).UTC().Format(time.DateOnly), percentUp(d),
 			longMillis(d.GetUnplannedDownMs()), longMillis(d.GetPlannedDownMs()), longMillis(d.GetUnknownMs()))
@@ -128,6 +149,9 @@ func longMillis(ms uint64) string {
 	}
 	if ms < day {
 		return millis(ms)
+	}
+	if ms%day == 0 {
+		return fmt.Sprintf("%dd", ms/day)
 	}
 	return fmt.Sprintf("%dd%s", ms/day, millis(ms%day))
 }

@@ -57,7 +57,11 @@ func (a *app) history(cmd *cobra.Command, group string, limit uint32, since int6
 	if all := resp.GetTransitions(); since > 0 {
 		before := func(t *pb.Transition) bool { return max(t.GetGrantedUnixMs(), t.GetEndedUnixMs()) < since }
 		if n := len(all); n > 0 && !before(all[n-1]) && all[n-1].GetNumber() > 1 {
-			a.notef("the period may have older entries than these: a group keeps its last %d, and 'hactl availability' covers 400 days", hastate.MaxHistory)
+			why := fmt.Sprintf("a group keeps its last %d, and 'hactl availability' covers 400 days", hastate.MaxHistory)
+			if n == int(limit) && n < hastate.MaxHistory {
+				why = "raise or omit --limit"
+			}
+			a.notef("the period may have older entries than these: %s", why)
 		}
 		resp.Transitions, resp.Cancelled = slices.DeleteFunc(all, before), slices.DeleteFunc(resp.GetCancelled(), before)
 	}
