@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
+import signal
+
 import pytest
-from cluster import Cluster
+from cluster import PATIENCE, Cluster
 
 
 def pytest_addoption(parser):
@@ -11,8 +13,18 @@ def pytest_addoption(parser):
 def _no_user_settings(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_CONFIG_HOME", str(tmp_path_factory.mktemp("config")))
-        patch.delenv("HACTL_ENDPOINTS", raising=False)
+        for name in ("HACTL_CONFIG", "HACTL_ENDPOINTS"):
+            patch.delenv(name, raising=False)
         yield
+
+
+@pytest.fixture(autouse=True)
+def _watchdog(pytestconfig):
+    """Fails a test that hangs, such as one that waits for a change that a watch never delivers."""
+    signal.signal(signal.SIGALRM, lambda *_: pytest.fail("the test hangs"))
+    signal.alarm(PATIENCE * (3 + pytestconfig.getoption("kills")))
+    yield
+    signal.alarm(0)
 
 
 @pytest.fixture

@@ -72,6 +72,17 @@ def test_names_the_mistake(config_file, text, message):
     assert str(config_file) in str(error.value)
 
 
+def test_hactl_config_selects_the_file(config_file, monkeypatch):
+    config_file.write_text(PLAIN)
+    monkeypatch.setenv("HACTL_CONFIG", str(config_file.with_name("pod.yaml")))
+    hactl("context", "set", "pod", "--endpoints", "localhost:1")
+    assert resolve(None, None, None, False) == Target(("localhost:1",))
+
+
+def test_brackets_around_ipv4():
+    assert resolve("[127.0.0.1]:1,[::1]:2", None, None, False).endpoints == ("127.0.0.1:1", "[::1]:2")
+
+
 def test_precedence(config_file, monkeypatch):
     assert resolve(None, None, None, False) == Target(("127.0.0.1:7001",))
     config_file.write_text(PLAIN)

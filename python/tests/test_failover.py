@@ -15,12 +15,14 @@ import hastate
 TURNS = 40  # in one chat
 
 
-def serving(client, after=0):
-    def ask():
-        primary = client.primary()
-        return primary.epoch > after and primary
+def serving(client):
+    return wait_for(client.primary, hastate.NoPrimary, hastate.NotFound)
 
-    return wait_for(ask, hastate.NoPrimary, hastate.NotFound)
+
+def allow_failovers(cluster, client):
+    """Turns off the anti-flap hold, which leases that expire on a busy machine can also trigger."""
+    serving(client)
+    wait_for(lambda: cluster.hactl("group", "set", "default", "--max-failovers", 0), AssertionError)
 
 
 def request(address, method, path, body=None):
@@ -76,8 +78,7 @@ def test_conversations_survive_kills(tmp_path, pytestconfig):
         return sum(map(len, list(chats.values())))
 
     with Cluster(tmp_path, server=agent) as cluster, cluster.client() as client, ThreadPoolExecutor(4) as pool:
-        serving(client)
-        wait_for(lambda: cluster.hactl("group", "set", "default", "--max-failovers", 0), AssertionError)
+        allow_failovers(cluster, client)
         workers = [pool.submit(count), *(pool.submit(talk, user) for user in "abc")]
         try:
             for kill in range(pytestconfig.getoption("kills")):
@@ -111,11 +112,14 @@ def append(cluster, primary, offset, data):
 
 
 def test_paused_primary_is_fenced(tmp_path):
-    def append_as_primary(offset, data, after=0):
-        primary = serving(client, after)
+    def append_as_primary(offset, data, paused=None):
+        primary = serving(client)
+        if primary.node_id == paused:
+            return None
         return append(cluster, primary, offset, data) == str(offset + len(data)) and primary
 
     with Cluster(tmp_path, server=lambda _: [ROOT / "tests/appender.py"]) as cluster, cluster.client() as client:
+        allow_failovers(cluster, client)
         old = wait_for(lambda: append_as_primary(0, "old"))
         wait_for(lambda: set(serving(client).gates) == {f"http://{host.gate}" for host in cluster.hosts})
         watch = client.watch_primary()
@@ -123,6 +127,6 @@ def test_paused_primary_is_fenced(tmp_path):
         with cluster.host(old.node_id).paused():
             announced = next(primary for primary in watch if primary.serving and primary.node_id != old.node_id)
             assert announced.address == cluster.host(announced.node_id).http
-            wait_for(lambda: append_as_primary(3, "new", old.epoch))
+            wait_for(lambda: append_as_primary(3, "new", paused=old.node_id))
         assert append(cluster, old, 6, "late") == "Fenced ended"
         assert client.sessions().get("log").value == b"oldnew"

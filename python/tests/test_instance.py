@@ -159,6 +159,14 @@ def test_failing_callbacks(node):
         assert node.status().state == pb.INSTANCE_STATE_READY
 
 
+def test_wrong_callbacks_are_refused_before_a_failover(node):
+    with pytest.raises(TypeError, match="one argument, the lease"):
+        node.instance.on_demote(lambda: None)
+    node.instance.on_demote(asyncio.sleep)
+    with pytest.raises(hastate.Error, match="on_demote is asynchronous"), node.instance:
+        pass
+
+
 def test_demote_waits_for_work(node):
     with node.instance, ThreadPoolExecutor(1) as pool:
         node.promote(1)

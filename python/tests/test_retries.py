@@ -46,9 +46,16 @@ class Proxy(grpc.GenericRpcHandler):
         return grpc.unary_unary_rpc_method_handler(handle)
 
 
+@pytest.fixture(scope="module")
+def single_node(tmp_path_factory):
+    """Has no elections, whose errors would use up a proxy's script."""
+    with Cluster(tmp_path_factory.mktemp("single"), 1) as running:
+        yield running
+
+
 @pytest.fixture
-def proxy(cluster):
-    proxy = Proxy(cluster.endpoints[0])
+def proxy(single_node):
+    proxy = Proxy(single_node.endpoints[0])
     with hastate.Client(proxy.address, timeout=PATIENCE, attempt_timeout=PATIENCE) as proxy.client:
         proxy.client.sessions().put("registered", b"")
         yield proxy
@@ -128,9 +135,9 @@ def test_watch_resyncs_after_compaction_and_after_a_cut_listing(proxy):
 def test_leaves_a_node_that_hangs(cluster):
     with cluster.client(attempt_timeout=0.3) as watcher, cluster.client(attempt_timeout=0.3) as writer:
         sessions = writer.sessions("hang")
-        sessions.put("a", b"1")
+        first = sessions.put("a", b"1")
         watch = watcher.sessions("hang").watch()
-        next(change for change in watch if change.revision)
+        next(change for change in watch if change.revision >= first)  # the watched node may be behind
         watched = watcher._pool._current().address
         with next(host for host in cluster.hosts if host.address == watched).paused():
             revision = sessions.put("b", b"2", if_revision=0)
@@ -152,7 +159,7 @@ def test_without_a_quorum(tmp_path):
         sessions = client.sessions()
         sessions.put("a", b"1")
         with hastate.Client(cluster.endpoints[0], timeout=PATIENCE) as first:
-            first.sessions().get("a")
+            wait_for(lambda: first.sessions().get("a", local=True))
         for host in cluster.hosts[1:]:
             host.kill()
         eventually_raises(hastate.NoLeader, lambda: sessions.put("b", b"", timeout=0.5))
@@ -193,5 +200,5 @@ def test_mutual_tls_through_a_context(tmp_path, config_file):
         with pytest.raises(hastate.InvalidArgument, match="is not the key of"):
             hastate.Client(context="prod", tls=hastate.TLS(cert=certs / "chat.pem", key=certs / "n1.key"))
         config_file.unlink()
-        with cluster.client(timeout=0.3) as plain, pytest.raises(hastate.Unavailable):
+        with cluster.client(timeout=0.3) as plain, pytest.raises(hastate.Unavailable, match="use TLS"):
             plain.sessions("llm").put("a", b"2")

@@ -114,7 +114,19 @@ def test_bad_input(sessions):
     ):
         with pytest.raises(hastate.InvalidArgument):
             call()
+    for message, call in {
+        "value must be bytes, not NoneType": lambda: sessions.put("a", None),
+        "data must be bytes, not str": lambda: sessions.append("a", "token", offset=0),
+        "offset must be int, not NoneType": lambda: sessions.append("a", b"x", offset=None),
+    }.items():
+        with pytest.raises(TypeError, match=message):
+            call()
     assert sessions.get("a") is None
+
+
+def test_missing_epoch_does_not_turn_off_fencing(cluster):
+    with cluster.client() as client, pytest.raises(TypeError, match="epoch must be int"):
+        client.sessions(epoch=None)
 
 
 def test_threads_share_a_client(cluster):

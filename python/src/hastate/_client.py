@@ -142,7 +142,7 @@ class _ClientOperations:
 
 
 class Client(_ClientOperations):
-    """A blocking client of one cluster. Threads can share it; forked processes cannot."""
+    """A blocking client of one cluster. Threads can share it. A process that has used it must not fork."""
 
     primary = blocking(_ClientOperations._primary)
     watch_primary = iterable(_ClientOperations._watch_primary)

@@ -9,7 +9,7 @@ import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Any, Generic, Protocol, TypeVar
 
 from ._client import DEFAULT_GROUP
@@ -86,6 +86,12 @@ class Instance(Generic[S]):
     def _register(self, name: str, callback: Callable[[Any], T]) -> Callable[[Any], T]:
         if self._server:
             raise Error(f"register {name} before the instance starts")
+        try:  # a wrong callback would otherwise fail only in a failover
+            with suppress(ValueError):  # some built-in functions have no signature
+                inspect.signature(callback).bind(None)
+        except TypeError:
+            argument = "model" if name == "on_load" else "lease"
+            raise TypeError(f"{name} needs a function with one argument, the {argument}") from None
         self._callbacks[name] = callback
         return callback
 
@@ -129,6 +135,9 @@ class Instance(Generic[S]):
     def __enter__(self) -> Instance[S]:
         if self._server:
             raise Error("an Instance can be started only once")
+        for name, callback in self._callbacks.items():
+            if inspect.iscoroutinefunction(callback) and not self._loop:
+                raise Error(f"{name} is asynchronous: start the instance with `async with`")
         load = (lambda model: self._notify("on_load", model)) if "on_load" in self._callbacks else None
         self._server, port = Service(self._role, self.group, self._stalled, load).serve(self.address)
         if self.address.endswith(":0"):

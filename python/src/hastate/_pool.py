@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import logging
+import os
 import queue
 import threading
 import time
@@ -35,6 +36,7 @@ T = TypeVar("T")
 log = logging.getLogger("hastate")
 
 MAX_MESSAGE_BYTES = 4 << 20
+DEADLINE_GRACE = 1.0  # seconds that gRPC gets to report a deadline itself
 MAX_PATIENCE = 8  # the most attempt timeouts that one attempt gets when all nodes are slow
 SILENCE = 3  # attempt timeouts without a message after which a stream's node is probed
 CHANNEL_OPTIONS = (
@@ -54,8 +56,13 @@ CHANNEL_OPTIONS = (
 @dataclass(eq=False)
 class Node:
     address: str
-    channel: grpc.Channel
+    channel: grpc.Channel | None = None  # opened on first use, so that an unused client survives a fork
     healthy: bool = False  # its last response showed that it is up and knows a leader
+
+    def disconnect(self) -> None:
+        if self.channel:
+            self.channel.close()
+            self.channel = None
 
 
 @dataclass
@@ -72,8 +79,10 @@ class Pool:
         self._credentials = target.tls.credentials() if target.tls else None
         self._attempt_timeout = attempt_timeout
         self._lock = threading.RLock()
-        self._nodes = [Node(address, self._dial(address)) for address in dict.fromkeys(target.endpoints)]
+        self._nodes = [Node(address) for address in dict.fromkeys(target.endpoints)]
         self._cluster = ""
+        self._pid = 0  # of the process that has used it
+        self._has_certificate = bool(target.tls and target.tls.cert)
         self.closed = Signal()
 
     def _dial(self, address: str) -> grpc.Channel:
@@ -81,11 +90,17 @@ class Pool:
             return grpc.secure_channel(address, self._credentials, CHANNEL_OPTIONS)
         return grpc.insecure_channel(address, CHANNEL_OPTIONS)
 
+    def _inherited(self) -> bool:
+        """Whether a parent process opened the connections. Calls on them would never return."""
+        return self._pid not in (0, os.getpid())
+
     def close(self) -> None:
+        if self._inherited():
+            return
         with self._lock:
             self.closed.set()
             for node in self._nodes:
-                node.channel.close()
+                node.disconnect()
 
     def call(
         self,
@@ -125,6 +140,8 @@ class Pool:
                 yield Wait(self.closed, min(backoff.next(), deadline - time.monotonic()))
         kind = next((k for k in (NoLeader, OtherCluster) if any(isinstance(e, k) for e in failures.values())), None)
         causes = "; ".join(map(str, failures.values())) or "the request was not sent"
+        if failures and not (kind or self._cluster or self._has_certificate):  # gRPC reports only a closed socket
+            causes += " (if the nodes use TLS, pass a context, or tls with a client certificate)"
         raise (kind or Unavailable)(f"timed out after {attempts} attempts: {causes}")
 
     def follow(
@@ -176,10 +193,13 @@ class Pool:
         done = Signal()
         future.add_done_callback(done.set)
         try:
-            yield Wait(done)
+            yield Wait(done, timeout + DEADLINE_GRACE)
+            future.cancel()  # if it is still running: in a forked process, gRPC misses its own deadline
             reply: M = future.result()
         except (grpc.RpcError, grpc.FutureCancelledError) as failure:
-            error = from_rpc(failure, node.address) if isinstance(failure, grpc.RpcError) else Interrupted("canceled")
+            error: Error = TimedOut(f"{node.address}: gRPC missed its deadline: is this process overloaded or forked?")
+            if isinstance(failure, grpc.RpcError):
+                error = from_rpc(failure, node.address)
             if doubt and (isinstance(error, Interrupted) or type(error) is Error):
                 doubt.maybe_applied = True
             raise error from None
@@ -196,12 +216,16 @@ class Pool:
         node.healthy = True
 
     def _current(self) -> Node:
+        if self._inherited():
+            raise Error("this client was used before a fork, which gRPC does not survive: fork first, or use spawn")
         with self._lock:
             return self._nodes[0]
 
     def _channel(self, node: Node) -> grpc.Channel:
         if self.closed.is_set:
             raise Closed("the client is closed")
+        if not node.channel:
+            self._pid, node.channel = os.getpid(), self._dial(node.address)
         return node.channel
 
     def _blame(self, node: Node, error: Unavailable) -> None:
@@ -213,8 +237,7 @@ class Pool:
             if self._nodes[0] is node:  # concurrent calls may have moved on already
                 self._nodes.append(self._nodes.pop(0))
             if isinstance(error, OtherCluster):  # gRPC resolves a name again only for a new connection
-                node.channel.close()
-                node.channel = self._dial(node.address)
+                node.disconnect()
 
     def _check_refusals(self, failures: dict[Node, Unavailable]) -> None:
         if sum(isinstance(error, Refused) for error in failures.values()) == len(self._nodes):

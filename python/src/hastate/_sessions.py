@@ -6,6 +6,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Mapping
+from typing import TypeVar
 
 from ._errors import Compacted, Fenced, InvalidArgument, NotFound
 from ._pool import Pool
@@ -15,6 +16,7 @@ from ._writer import Writer
 from .v1 import common_pb2
 from .v1 import session_pb2 as pb
 
+T = TypeVar("T")
 PAGE_SIZE = 1000
 
 
@@ -25,6 +27,13 @@ def deadline_in(timeout: float | None, default: float) -> float:
 def seconds(name: str, value: float) -> float:
     if not 0 < value < 1e9:
         raise InvalidArgument(f"{name} must be a positive number of seconds below 1e9, not {value!r}")
+    return value
+
+
+def _required(name: str, value: T, kind: type[T]) -> T:
+    """Checks an argument's type. Protobuf would take None for an empty value, which overwrites a session."""
+    if not isinstance(value, kind):
+        raise TypeError(f"{name} must be {kind.__name__}, not {type(value).__name__}")
     return value
 
 
@@ -39,7 +48,7 @@ def _level(local: bool) -> common_pb2.ReadLevel:
 class SessionOperations:
     def __init__(self, pool: Pool, writer: Writer, timeout: float, group: str, epoch: int) -> None:
         self._pool, self._writer, self._timeout = pool, writer, timeout
-        self.group, self.epoch = group, epoch
+        self.group, self.epoch = group, _required("epoch", epoch, int)
         self._on_fenced: Callable[[Fenced], None] | None = None
 
     def _write(self, op: pb.SessionOp, timeout: float | None) -> Steps[pb.SessionOpResult]:
@@ -73,7 +82,7 @@ class SessionOperations:
         session = pb.Session(
             group=self.group,
             id=id,
-            value=value,
+            value=_required("value", value, bytes),
             base_offset=base_offset,
             epoch=self.epoch,
             ttl_ms=_ttl_ms(ttl),
@@ -105,8 +114,8 @@ class SessionOperations:
         append = pb.AppendRequest(
             group=self.group,
             id=id,
-            offset=offset,
-            data=data,
+            offset=_required("offset", offset, int),
+            data=_required("data", data, bytes),
             epoch=self.epoch,
             trim_before=trim_before,
             owner=owner,

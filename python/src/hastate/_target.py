@@ -21,6 +21,7 @@ from ._errors import InvalidArgument
 
 DEFAULT_ENDPOINT = "127.0.0.1:7001"
 _HOST_PORT = re.compile(r"(?:\[(?P<v6>[^\]\s]+)\]|(?P<host>[^\s:/\[\]]+)):(?P<port>[0-9]{1,5})")
+_BRACKETED_IPV4 = re.compile(r"^\[([0-9.]+)\]")  # templates write [$IP]:PORT for both families
 _TRUE, _FALSE = ("true", "t", "yes", "y", "on", "1"), ("false", "f", "no", "n", "off", "0", "")
 
 
@@ -70,7 +71,8 @@ def resolve(endpoints: str | Sequence[str] | None, context: str | None, tls: TLS
     target = Target(_split([endpoints] if isinstance(endpoints, str) else endpoints or ()), tls, plaintext)
     if endpoints is not None and not target.endpoints:  # the default endpoint may be another cluster
         raise InvalidArgument("the list of endpoints is empty: give the host:port of at least one node")
-    path = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "hactl", "config.yaml")
+    directory = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
+    path = Path(os.environ.get("HACTL_CONFIG") or Path(directory, "hactl", "config.yaml"))
     current, contexts = _load(path, required=bool(context) or not target.endpoints)
     if name := context or current:
         if name not in contexts:
@@ -109,7 +111,7 @@ def _split(items: Sequence[str]) -> tuple[str, ...]:
         if item.startswith("["):
             with contextlib.suppress(ValueError):  # an IPv6 address
                 parts = [str(part).strip() for part in json.loads(item)]
-        endpoints += (part.rstrip("/") for part in parts)
+        endpoints += (_BRACKETED_IPV4.sub(r"\1", part.rstrip("/")) for part in parts)
     return tuple(endpoints)
 
 
