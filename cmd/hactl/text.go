@@ -14,12 +14,11 @@ import (
 
 // Short names for the wording that hactl shares with the dashboard.
 var (
-	enum         = describe.Enum
-	escape       = describe.Escape
-	isUnsafe     = describe.IsUnsafe
-	modelText    = describe.Model
-	phaseNow     = describe.Phase
-	wholeSeconds = describe.WholeSeconds
+	enum      = describe.Enum
+	escape    = describe.Escape
+	isUnsafe  = describe.IsUnsafe
+	modelText = describe.Model
+	phaseNow  = describe.Phase
 )
 
 const expired = describe.Expired

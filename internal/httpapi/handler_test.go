@@ -180,7 +180,7 @@ type compacting struct {
 
 func (compacting) Watch(req *pb.WatchRequest, stream pb.GroupService_WatchServer) error {
 	for revision := req.GetAfterRevision() + 1; revision <= 2; revision++ {
-		stream.Send(&pb.WatchResponse{Revision: revision})
+		_ = stream.Send(&pb.WatchResponse{Revision: revision})
 	}
 	return hastate.ToStatus(hastate.ErrCompacted)
 }
@@ -188,7 +188,7 @@ func (compacting) Watch(req *pb.WatchRequest, stream pb.GroupService_WatchServer
 func TestStreamsAreJSONLines(t *testing.T) {
 	l, server := bufconn.Listen(1<<10), grpc.NewServer()
 	pb.RegisterGroupServiceServer(server, compacting{})
-	go server.Serve(l)
+	go func() { _ = server.Serve(l) }()
 	defer server.Stop()
 	conn, err := grpc.NewClient("passthrough:///test", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }))

@@ -54,10 +54,10 @@ func TestStalledClientsAreDisconnected(t *testing.T) {
 				var serving sync.WaitGroup
 				defer serving.Wait()
 				defer cancel()
-				serving.Go(func() { s.Serve(ctx, l) })
+				serving.Go(func() { _ = s.Serve(ctx, l) })
 				conn, _ := l.Dial()
 				defer conn.Close()
-				conn.Write([]byte(request))
+				_, _ = conn.Write([]byte(request))
 				if !relay.WaitForStateChange(ctx, connectivity.Idle) || ctx.Err() != nil {
 					t.Error("the connection and its relay are still open")
 				}

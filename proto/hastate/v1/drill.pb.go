@@ -23,6 +23,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// DrillFault is the fault that a drill injects.
 type DrillFault int32
 
 const (
