@@ -386,3 +386,23 @@ func TestBadRequests(t *testing.T) {
 		t.Errorf("unknown group: %v", err)
 	}
 }
+
+func TestOnlyALocalReadWorksWithoutAQuorum(t *testing.T) {
+	l := newTimeline(t, 2)
+	noQuorum := errors.New("no quorum")
+	s := Server{State: l.m, Read: func(context.Context) error { return noQuorum }, Now: func() time.Time { return time.UnixMilli(l.now) }}
+	for level, want := range map[pb.ReadLevel]error{pb.ReadLevel_READ_LEVEL_UNSPECIFIED: noQuorum, pb.ReadLevel_READ_LEVEL_LOCAL: nil} {
+		if _, err := s.GetAvailability(t.Context(), &pb.GetAvailabilityRequest{Group: "g", Level: level}); !errors.Is(err, want) {
+			t.Errorf("%v: got %v, want %v", level, err, want)
+		}
+	}
+}
+
+func TestAValidLeaseIsNotReportedAsExpired(t *testing.T) {
+	l := newTimeline(t, 2)
+	r := ExpiryReporter{State: l.m, Expired: func(*pb.Group) bool { return false }, Propose: func(_ context.Context, cmd *pb.Command) (*pb.Result, error) {
+		t.Errorf("proposed %v", cmd)
+		return l.apply(cmd), nil
+	}}
+	r.check(t.Context(), nil)
+}
