@@ -100,6 +100,7 @@ test("dashboard", async (t) => {
     await page.keyboard.type(REASON);
     await page.keyboard.press("Enter");
     await see("#result", `${victim} is now the primary`);
+    assert.equal(await page.locator("#result").innerText(), `${victim} is now the primary of ${GROUP}.`); // in the name's own case
     await page.keyboard.press("Escape");
     await primary.filter({ hasText: victim }).waitFor();
     assert.equal((await group()).holder, victim);
