@@ -106,6 +106,8 @@ func prepare(w http.ResponseWriter, r *http.Request) (*http.Request, error) {
 		return nil, status.Errorf(codes.InvalidArgument, "%s takes its arguments in a JSON body, not in the query", r.Method)
 	case !takesBody && len(body) > 0:
 		return nil, status.Errorf(codes.InvalidArgument, "%s takes its arguments in the query, not in a body", r.Method)
+	case r.Method == http.MethodPut && len(body) == 0: // it would replace a value with an empty one
+		return nil, status.Error(codes.InvalidArgument, "PUT needs a JSON body")
 	case len(body) > 0 && !json.Valid(body):
 		return nil, status.Errorf(codes.InvalidArgument, "the request body is not one JSON value: %v", json.Unmarshal(body, new(struct{})))
 	}

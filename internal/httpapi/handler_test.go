@@ -76,7 +76,7 @@ func TestEveryPublicMethodHasARouteOrAReason(t *testing.T) {
 	for path, operations := range document.Get("paths").Map() {
 		for verb, operation := range operations.Map() {
 			conn.method, verb = "", strings.ToUpper(verb)
-			do(h, verb, regexp.MustCompile(`\{.*?\}`).ReplaceAllString(path, "1"), "")
+			do(h, verb, regexp.MustCompile(`\{.*?\}`).ReplaceAllString(path, "1"), map[string]string{"PUT": "{}"}[verb])
 			if want := "/hastate.v1." + strings.Replace(operation.Get("operationId").String(), "_", "/", 1); conn.method != want {
 				t.Errorf("%s %s calls %q, want %s: is its service registered in handler.go?", verb, path, conn.method, want)
 			}
@@ -131,6 +131,7 @@ func TestBadRequestsAreRefusedBeforeACall(t *testing.T) {
 		{"PUT", "/v1/groups/g/sessions/s", strings.Repeat(" ", maxBodyBytes+1), nil, 413, "request body"},
 		{"POST", "/v1/sessions/batch", `{"ops":[{}` + strings.Repeat(",{}", maxCommas+1) + "]}", nil, 422, "commas"},
 		{"GET", "/v1/groups/g/pause", "", nil, 405, "no route"},
+		{"PUT", "/v1/groups/g/sessions/s", "", nil, 400, "needs a JSON body"},
 		{"GET", "/v1/nothing", "", nil, 404, "no route"},
 		{"POST", "/v1/groups/g/pause", "", []string{"Origin", "http://other.example"}, 403, "cross-origin"},
 		{"POST", "/v1/groups/g/pause", "", []string{"Sec-Fetch-Site", "same-site"}, 403, "cross-origin"},
