@@ -106,7 +106,7 @@ func oneWay(t *testing.T, answer string, beside, small bool) string {
 		n.stop()
 		figures := n.figures(t)
 		for _, name := range slices.Sorted(maps.Keys(figures)) {
-			if name != "hastate_gate_request_seconds" {
+			if !strings.Contains(figures[name], "histogram:") { // durations differ from run to run
 				fmt.Fprintln(&seen, name, timestamps.ReplaceAllString(figures[name], ""))
 			}
 		}

@@ -92,7 +92,7 @@ func TestEmbedding_EveryField(t *testing.T) {
 
 // The comment of each importable package of the product says whether programs should use it.
 func TestPublicPackages_StateTheirSupport(t *testing.T) {
-	out, err := exec.CommandContext(t.Context(), "go", "list", "-find", "-f", `{{if ne .Name "main"}}{{.Dir}}{{end}}`, "../...").Output()
+	out, err := exec.CommandContext(t.Context(), "go", "list", "-find", "-f", `{{if and (ne .Name "main") .GoFiles}}{{.Dir}}{{end}}`, "../...").Output()
 	if err != nil {
 		t.Fatal(err)
 	}

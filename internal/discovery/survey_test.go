@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -99,7 +100,8 @@ func TestEnter_AdmittedNodeDoesNotBootstrap(t *testing.T) {
 // A peer that moves while node.json cannot be written is followed, and no error results.
 func TestHello_WhileTheDiskRefusesWrites(t *testing.T) {
 	n := inCluster(t)
-	if err := os.RemoveAll(n.cfg.Dir.File("")); err != nil {
+	// In one step: the log may be creating a segment, which would make a removal fail.
+	if err := os.Rename(n.cfg.Dir.File(""), filepath.Join(t.TempDir(), "moved")); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := n.heard(t, "n2", "moved:1", 3); err != nil {
