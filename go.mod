@@ -2,7 +2,10 @@ module github.com/hastate/hastate
 
 go 1.26.0
 
-ignore node_modules
+ignore (
+	./bin
+	node_modules
+)
 
 require (
 	filippo.io/age v1.3.2
