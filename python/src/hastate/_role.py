@@ -49,7 +49,7 @@ class Lease(Generic[S]):
 
     @property
     def ended(self) -> bool:
-        """Whether this period is over for good."""
+        """Whether this period has ended permanently."""
         return self._ended.is_set
 
     def check(self) -> None:
@@ -211,7 +211,7 @@ class Role(Generic[S]):
         return not self.lease and not self.in_flight and (not self._demotion or self._demotion[1].done())
 
     def demote(self, epoch: int, grace: float, timeout: float) -> None:
-        """Ends an epoch for good, and returns when its work has stopped. That work may finish within `grace`."""
+        """Ends an epoch permanently, and returns when its work has stopped. That work may finish within `grace`."""
         deadline = time.monotonic() + timeout
         with self.changed:
             if epoch < self.newest:
