@@ -11,6 +11,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/wait"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // steady is the profile for tests in which no lease should expire: Calm with a lease that outlasts the stalls of a busy machine.
@@ -32,11 +34,24 @@ func attempts(t *testing.T, never string) iter.Seq[int] {
 			if try >= tries && time.Now().After(deadline) {
 				t.Fatalf("in %d attempts %s", try, never)
 			}
+			if try > 0 {
+				t.Logf("attempt %d", try+1)
+			}
 			if !yield(try) {
 				return
 			}
 		}
 	}
+}
+
+// resetFailovers clears the group's failover count. Attempts that share a cluster call it first: after ten failovers the group
+// would be held, and the next attempt would wait for a failover that never happens.
+func resetFailovers(t *testing.T, c *Cluster) {
+	t.Helper()
+	wait.Until(t, Patience, func() error {
+		_, err := pb.NewGroupServiceClient(dial(t, c.WaitLeader())).Resume(within(t), &pb.ResumeRequest{})
+		return err
+	})
 }
 
 // undisturbed runs a scenario, each time in a subtest with its own cluster, until one run is not disturbed.

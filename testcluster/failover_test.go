@@ -67,6 +67,7 @@ func TestStop_HandsOver(t *testing.T) {
 	c := New(t, Options{})
 	for range attempts(t, "the stopped node always lost its lease or its leadership before it could hand them over") {
 		c.WaitReady()
+		resetFailovers(t, c)
 		first, epoch := c.WaitPrimary(0)
 		makeLead(t, c, first)
 		term, before := first.Node().Raft().CurrentTerm(), offers(c, first)

@@ -39,6 +39,7 @@ type scene struct {
 func begin(t *testing.T, c *Cluster, old *Member, try int) *scene {
 	t.Helper()
 	s := &scene{t: t, c: c, old: old, key: fmt.Sprintf("try-%d", try)}
+	resetFailovers(t, c)
 	makeLead(t, c, old)
 	put(t, old, s.key, "old")
 	s.term = old.Node().Raft().CurrentTerm()
@@ -126,6 +127,8 @@ func waitHeld(t *testing.T, held ...*transport.Held) {
 func verify(t *testing.T, m *Member, deliver func()) bool {
 	t.Helper()
 	future := m.Node().Raft().VerifyLeader()
+	// Raft handles one request at a time: once it has taken a second one, the first is registered and counts responses.
+	m.Node().Raft().VerifyLeader()
 	queue := reflect.ValueOf(m.Node().Raft()).Elem().FieldByName("verifyCh")
 	wait.Until(t, Patience, func() error {
 		if queue.Len() > 0 {
