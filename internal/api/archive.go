@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
@@ -19,8 +20,13 @@ import (
 	"github.com/hastate/hastate/rollout"
 )
 
-// maxChunk bounds the bytes of one message of an archive.
-const maxChunk = 256 << 10
+const (
+	// maxChunk bounds the bytes of one message of an archive.
+	maxChunk = 256 << 10
+	// archiveRate limits a download in bytes per second, so that writes do not queue behind its bursts.
+	archiveRate  = 440 << 20
+	archiveBurst = 8 * maxChunk
+)
 
 // SaveSnapshot sends the state of this node, once it reflects every write that
 // was acknowledged before the call.
@@ -29,70 +35,30 @@ func (x *clusterServer) SaveSnapshot(req *pb.SaveSnapshotRequest, stream pb.Clus
 	if _, err := x.s.read(ctx, req.GetLevel()); err != nil {
 		return err
 	}
-	return x.s.cfg.Snapshots.Save(ctx, &pacedWriter{ctx: ctx, to: chunkWriter{stream}})
+	return x.s.cfg.Snapshots.Save(ctx, newChunkWriter(stream))
 }
 
-// chunkWriter sends what is written in messages.
+// chunkWriter sends what is written in messages, at archiveRate.
 type chunkWriter struct {
 	stream pb.ClusterService_SaveSnapshotServer
+	limit  *rate.Limiter
+}
+
+func newChunkWriter(stream pb.ClusterService_SaveSnapshotServer) chunkWriter {
+	return chunkWriter{stream, rate.NewLimiter(archiveRate, archiveBurst)}
 }
 
 func (w chunkWriter) Write(p []byte) (written int, err error) {
 	for part := range slices.Chunk(p, maxChunk) {
+		if ctx := w.stream.Context(); retry.Sleep(ctx, w.limit.ReserveN(time.Now(), len(part)).Delay()) != nil {
+			return written, context.Cause(ctx)
+		}
 		if err := w.stream.Send(&pb.SaveSnapshotResponse{Chunk: part}); err != nil {
 			return written, err
 		}
 		written += len(part)
 	}
 	return written, nil
-}
-
-// pacedWriter writes evenly, until ctx ends.
-type pacedWriter struct {
-	ctx  context.Context //nolint:containedctx // that of one call
-	to   io.Writer
-	pace pace
-}
-
-func (w *pacedWriter) Write(p []byte) (int, error) {
-	if wait := w.pace.rest(time.Now(), len(p)); wait > 0 {
-		if retry.Sleep(w.ctx, wait) != nil {
-			return 0, context.Cause(w.ctx)
-		}
-	}
-	return w.to.Write(p)
-}
-
-const (
-	// archiveRate is how many bytes of an archive a node sends in a second, at most. Without
-	// a limit it sends in bursts of as much as the reader's window takes, and those who write
-	// meanwhile wait behind each; it is hardly done any sooner.
-	archiveRate = 440 << 20
-	// maxLag is how far behind the rate it may be and catch up: what comes from the disk is slower, what is in memory makes up for it.
-	maxLag = 250 * time.Millisecond
-	// minRest is how far ahead of it the next bytes may go. After each rest the threads have to be
-	// woken, and the caches are full of other things: with rests of 2 ms an archive took a sixth more
-	// of the processor, to rest after each chunk cost as much again as to send it.
-	minRest = 5 * time.Millisecond
-)
-
-// pace spreads an archive evenly.
-type pace struct {
-	// next is when the next bytes are due.
-	next time.Time
-}
-
-// rest is how long n bytes have to wait from now on.
-func (p *pace) rest(now time.Time, n int) time.Duration {
-	if earliest := now.Add(-maxLag); p.next.Before(earliest) {
-		p.next = earliest
-	}
-	wait := p.next.Sub(now)
-	p.next = p.next.Add(time.Duration(n) * time.Second / archiveRate)
-	if wait < minRest {
-		return 0
-	}
-	return wait
 }
 
 // RestoreSnapshot restores on the leader; any other node passes the stream on.

@@ -8,9 +8,11 @@ import (
 	"io"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -81,28 +83,31 @@ func saving(c pb.ClusterServiceClient) (func() error, error) {
 	}, err
 }
 
-// TestPace: no second has more than its bytes and what was late, however slow the reader was
-// before, and a reader that keeps up waits no longer than it must.
-func TestPace(t *testing.T) {
-	begun := time.Unix(1000, 0)
-	for name, pause := range map[string]time.Duration{"from the beginning": 0, "after a pause": time.Minute} {
-		var p pace
-		p.rest(begun, maxChunk)
-		now := begun.Add(pause)
-		sent, end := 0, now.Add(time.Second)
-		for now.Before(end) {
-			wait := p.rest(now, maxChunk)
-			if wait > 0 && wait < minRest {
-				t.Fatalf("%s: a rest of %v", name, wait)
+// discardingStream drops the chunks of a download.
+type discardingStream struct {
+	pb.ClusterService_SaveSnapshotServer
+}
+
+func (discardingStream) Context() context.Context            { return context.Background() }
+func (discardingStream) Send(*pb.SaveSnapshotResponse) error { return nil }
+
+// A download runs at archiveRate, and a pause earns it no more than one burst.
+func TestArchive_RateLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, burst := newChunkWriter(discardingStream{}), make([]byte, archiveBurst)
+		for range 2 {
+			start := time.Now()
+			for range 1 + archiveRate/archiveBurst {
+				if _, err := w.Write(burst); err != nil {
+					t.Fatal(err)
+				}
 			}
-			now = now.Add(wait)
-			sent += maxChunk
+			if took := time.Since(start).Round(time.Millisecond); took != time.Second {
+				t.Errorf("one burst and the bytes of one second took %v", took)
+			}
+			wait.Elapse(time.Minute)
 		}
-		most := int(archiveRate*(time.Second+maxLag+minRest)/time.Second) + 2*maxChunk
-		if sent < archiveRate || sent > most {
-			t.Errorf("%s: %d bytes in a second, want %d to %d", name, sent, archiveRate, most)
-		}
-	}
+	})
 }
 
 // TestArchive_StallsOnItsWay: a node that passes an archive on to the leader does not wait longer than that for its caller.
