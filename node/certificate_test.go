@@ -139,6 +139,42 @@ func handshakes(t *testing.T, client, server credentials.TransportCredentials) (
 	return c.serial, s.serial, errors.Join(c.err, s.err)
 }
 
+// The HTTP API's listener presents a renewed certificate without a restart.
+func TestCertificate_IsRenewedForTheAPI(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	files := CertificateFiles{Cert: filepath.Join(dir, "cert"), Key: filepath.Join(dir, "key"), CA: filepath.Join(dir, "ca")}
+	ca := issue(t, nil, 100, year)
+	first, second := issue(t, ca, 1, year), issue(t, ca, 2, year)
+	writes(t, files.Cert, first.certPEM())
+	writes(t, files.Key, first.keyPEM(t))
+	writes(t, files.CA, ca.certPEM())
+	c, err := OpenCertificate(files, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := httptest.NewUnstartedServer(http.NotFoundHandler())
+	server.Listener = tls.NewListener(server.Listener, c.loaded.MutualHTTP())
+	server.Start()
+	defer server.Close()
+
+	writes(t, files.Cert, second.certPEM())
+	writes(t, files.Key, second.keyPEM(t))
+	tlscert.NewReloader([]*tlscert.Certificate{c.loaded}, func() {}, slog.New(slog.DiscardHandler)).Reload()
+
+	roots := x509.NewCertPool()
+	roots.AddCert(ca.cert)
+	client := tls.Certificate{Certificate: [][]byte{first.cert.Raw}, PrivateKey: first.key}
+	conn, err := tls.Dial("tcp", server.Listener.Addr().String(), &tls.Config{RootCAs: roots, ServerName: "n1", Certificates: []tls.Certificate{client}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if got := conn.ConnectionState().PeerCertificates[0].SerialNumber.Int64(); got != 2 {
+		t.Errorf("the listener presents certificate %d, want 2", got)
+	}
+}
+
 // New files are used without a restart, for both sides of a connection and for the authorities; what does not fit is not.
 func TestCertificate_IsRenewed(t *testing.T) {
 	t.Parallel()

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/credentials"
+
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance"
 )
@@ -47,6 +49,8 @@ func TestConfig_Validate(t *testing.T) {
 		{"port out of range", func(c *Config) { c.Listen = "127.0.0.1:70000" }, []string{"a number from 1 to 65535"}},
 		{"port by name", func(c *Config) { c.HTTPListen = "127.0.0.1:http" }, []string{"http listen", "a number from 1 to 65535"}},
 		{"plaintext beyond this machine", func(c *Config) { c.Listen = "10.0.0.1:7000" }, []string{"not loopback", "configure certificates, or allow plaintext"}},
+		{"API in plaintext beyond this machine", func(c *Config) { c.APIListen = "10.0.0.1:7200" }, []string{"api listen", "not loopback"}},
+		{"API without a certificate", func(c *Config) { c.APIListen, c.ServerTLS = "127.0.0.1:0", credentials.NewTLS(nil) }, []string{"needs a certificate with a CA"}},
 		{"every interface, nothing advertised", func(c *Config) { c.Listen, c.AllowPlaintext = "0.0.0.0:7000", true }, []string{"every interface", "advertise"}},
 		{"advertise without a port", func(c *Config) { c.Advertise = "host" }, []string{"advertise address", "use host:port"}},
 		{"advertise port 0", func(c *Config) { c.Advertise = "host:0" }, []string{"advertise address", "from 1 to 65535"}},
