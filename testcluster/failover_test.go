@@ -180,8 +180,9 @@ func TestFailover_PrimaryCutOff(t *testing.T) {
 func TestFailover_LeaderLostPrimaryStays(t *testing.T) {
 	late := wait.Lateness(t)
 	c := New(t, Options{})
-	for range tries {
+	for range attempts(t, "the primary never stayed") {
 		c.WaitReady()
+		resetFailovers(t, c)
 		first, epoch := c.WaitPrimary(0)
 		leader := c.WaitLeader()
 		if leader == first {
@@ -199,12 +200,11 @@ func TestFailover_LeaderLostPrimaryStays(t *testing.T) {
 		lost := time.Duration(late.Load() - before)
 		t.Logf("the loss of the leader moved primaryship to %s, epoch %d: %q; the machine was %v late", p.ID, again, reasons(c, epoch), lost)
 		if lost < Calm.Renew {
-			break
+			t.Fatal("the primary does not stay")
 		}
 		leader.Instance.Restart()
 		leader.Start()
 	}
-	t.Error("the primary does not stay")
 }
 
 func TestFailover_RefusedPromotionTriesNext(t *testing.T) {

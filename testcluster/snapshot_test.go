@@ -546,12 +546,11 @@ func TestArchive_OneAtATime(t *testing.T) {
 	t.Parallel()
 	c := New(t, Options{})
 	c.WaitReady()
-	for range tries {
+	for range attempts(t, "leadership was lost each time") {
 		if restoresOneAtATime(t, c) {
 			return
 		}
 	}
-	t.Errorf("in %d tries leadership was lost each time", tries)
 }
 
 // restoresOneAtATime is false if leadership was lost meanwhile, as on a busy machine.

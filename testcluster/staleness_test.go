@@ -82,7 +82,7 @@ func TestStaleness_HeartbeatsAloneMakeNothingFresh(t *testing.T) {
 	}})
 	put(t, c.WaitLeader(), "old", "v")
 	haveOld(t, c.Members...)
-	for try := range tries {
+	for try := range attempts(t, "no follower could be starved") {
 		leader := c.WaitLeader()
 		behind, key := c.Others(leader)[0], fmt.Sprintf("try-%d", try)
 		id := raftID(behind)
@@ -99,7 +99,6 @@ func TestStaleness_HeartbeatsAloneMakeNothingFresh(t *testing.T) {
 		}
 		t.Logf("%s was elected just before it could be starved", behind.ID)
 	}
-	t.Fatal("no follower could be starved")
 }
 
 // lacks looks for some heartbeats at what a member that lacks an acknowledged write

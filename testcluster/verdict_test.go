@@ -94,7 +94,7 @@ func withEngines(t *testing.T, interval time.Duration, stall instance.Stall) (*C
 // that is busy enough a lease may run out before: then it begins again.
 func hangs(t *testing.T, c *Cluster, engines map[string]*engine, why string) (first, second *Member, next uint64, took time.Duration) {
 	t.Helper()
-	for range tries {
+	for range attempts(t, "no engine was found to hang") {
 		var epoch uint64
 		first, epoch = c.WaitPrimary(0)
 		engines[first.ID].set(true)
@@ -113,7 +113,7 @@ func hangs(t *testing.T, c *Cluster, engines map[string]*engine, why string) (fi
 		acknowledge(t, second)
 		c.WaitReady()
 	}
-	t.Fatalf("in %d tries no engine was found to hang", tries)
+	t.FailNow()
 	return nil, nil, 0, 0
 }
 
@@ -122,7 +122,7 @@ func hangs(t *testing.T, c *Cluster, engines map[string]*engine, why string) (fi
 func TestFailover_NotOneAfterTheOther(t *testing.T) {
 	t.Parallel()
 	c, engines := withEngines(t, 100*time.Millisecond, instance.Stall{Prefill: time.Second})
-	for range tries {
+	for range attempts(t, "the machine was too busy") {
 		_, epoch := c.WaitPrimary(0)
 		first, second, next, _ := hangs(t, c, engines, "no progress for 1s")
 		engines[second.ID].set(true)
@@ -152,7 +152,6 @@ func TestFailover_NotOneAfterTheOther(t *testing.T) {
 		}
 		return
 	}
-	t.Errorf("in %d tries the machine was too busy", tries)
 }
 
 func acknowledge(t *testing.T, at *Member) {
@@ -171,8 +170,7 @@ func TestFailover_EngineHangs(t *testing.T) {
 		interval = 100 * time.Millisecond
 	)
 	c, engines := withEngines(t, interval, instance.Stall{Prefill: stall})
-	fastest := time.Duration(0)
-	for try := range tries {
+	for range attempts(t, "the engine that hangs was never replaced within the stall time and a second") {
 		primary, epoch := c.WaitPrimary(0)
 		e := engines[primary.ID]
 		enough := e.seen() + 2*int(stall/interval)
@@ -186,17 +184,13 @@ func TestFailover_EngineHangs(t *testing.T) {
 		first, second, _, took := hangs(t, c, engines, "no progress for 2s")
 		wantReason(t, second, first, "no progress for 2s")
 		engines[first.ID].set(false)
-		if fastest == 0 || took < fastest {
-			fastest = took
-		}
-		if fastest <= stall+time.Second {
-			t.Logf("replaced %v after it hung, in try %d", fastest, try+1)
+		t.Logf("replaced %v after it hung", took)
+		if took <= stall+time.Second {
 			return
 		}
 		acknowledge(t, second) // or it would be given more time
 		c.WaitReady()
 	}
-	t.Errorf("in %d tries an engine that hangs was replaced after %v at best", tries, fastest)
 }
 
 // wantReason waits until the record of an instance, as people see it in its status, says why.
