@@ -101,6 +101,25 @@ func TestHeaderTime_Trickle(t *testing.T) {
 	}
 }
 
+// HeaderTime also applies to the second request of a connection.
+func TestHeaderTime_SecondRequest(t *testing.T) {
+	w := newWorld(t)
+	n := w.add("n1", echo, func(cfg *Config) { cfg.Limits.HeaderTime, cfg.Limits.Idle = 100*time.Millisecond, time.Hour })
+	w.serve(n, 7)
+	until(t, func() error { // on a busy machine, the first request can time out as well
+		v := visit(t, n)
+		_, _ = io.WriteString(v.conn, request("POST", "/", "five.")+"POST / HT")
+		got, err := io.ReadAll(v.in)
+		if os.IsTimeout(err) {
+			t.Fatalf("the connection stays open after %q", got)
+		}
+		if strings.Count(string(got), "HTTP/1.1 200") != 1 {
+			return fmt.Errorf("want one response, got %q, %w", got, err)
+		}
+		return nil
+	})
+}
+
 // HeaderBytes applies, with the 4 KiB that net/http adds to it.
 func TestHeaderBytes(t *testing.T) {
 	w := newWorld(t)

@@ -102,18 +102,13 @@ func TestSlow(t *testing.T) {
 		}
 	})
 	w := newWorld(t)
-	n := w.add("n1", handler, func(c *Config) {
-		c.Limits.Slow, c.Limits.HeaderTime, c.Limits.Idle = 100*time.Millisecond, 100*time.Millisecond, time.Second
-	})
+	n := w.add("n1", handler, func(c *Config) { c.Limits.Slow = 100 * time.Millisecond })
 	w.serve(n, 7)
 	if _, text := ask(t, n, "GET", "/pause", ""); text != "xxx" {
 		t.Errorf("an answer with pauses: %q", text)
 	}
 	if got := raw(t, n, "POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\nfive."); !strings.HasPrefix(got, "HTTP/1.1 408") || !strings.Contains(got, "Connection: close") {
 		t.Errorf("half a body: %q", got)
-	}
-	if got := raw(t, n, "POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nfive.POST / HT"); strings.Count(got, "HTTP/1.1 200") != 1 {
-		t.Errorf("half a header: %q", got)
 	}
 	conn, err := net.Dial("tcp", n.address)
 	if err != nil {
