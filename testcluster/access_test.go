@@ -345,7 +345,15 @@ func TestAccess_AuditedOnce(t *testing.T) {
 	leader := c.WaitLeader()
 	follower := c.Others(leader)[0]
 	ctx := transport.Outgoing(metadata.AppendToOutgoingContext(within(t), "hastate-forwarded", "1"), "", raft.ServerID(c.Others(leader)[1].ID), "")
-	_, err := pb.NewClusterServiceClient(c.dial(follower, c.admin)).PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: "nobody"})
+	service := pb.NewClusterServiceClient(c.dial(follower, c.admin))
+	var err error
+	wait.Until(t, Patience, func() error {
+		// A follower that cannot confirm its access policy in time refuses, without an audit entry, and clients retry.
+		if _, err = service.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: "nobody"}); status.Code(err) == codes.Unavailable {
+			return err
+		}
+		return nil
+	})
 	wantStatus(t, "the leader's answer", err, codes.NotFound, "nobody")
 	// The leader queues its entries in order: once this one is stored, a duplicate would be too.
 	if _, err := pb.NewGroupServiceClient(c.dial(leader, c.issue("ops", auth.Operator))).Configure(within(t), &pb.ConfigureRequest{Group: "g"}); err != nil {
