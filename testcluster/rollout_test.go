@@ -87,13 +87,18 @@ func (c *Cluster) waitRollout(fits func(*pb.Rollout) bool) *pb.Rollout {
 
 func ended(r *pb.Rollout) bool { return r.GetEndedUnixMs() != 0 }
 
+// haveModel waits until every instance has a model. A rollout skips a node that is slow to respond, and that node then loads
+// the model by itself.
 func (c *Cluster) haveModel(want *pb.ModelRef) {
 	c.tb.Helper()
-	for _, m := range c.Members {
-		if got := m.Instance.Model().GetDigest(); got != want.GetDigest() {
-			c.tb.Errorf("%s has %s, not %s", m.ID, got, want.GetDigest())
+	wait.Until(c.tb, Patience, func() error {
+		for _, m := range c.Members {
+			if got := m.Instance.Model().GetDigest(); got != want.GetDigest() {
+				return fmt.Errorf("%s has %s, not %s", m.ID, got, want.GetDigest())
+			}
 		}
-	}
+		return nil
+	})
 }
 
 // Leadership moves while the first instance loads, and again when the primary moves; the
