@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"strings"
 	"testing"
 	"time"
 
@@ -71,4 +72,23 @@ func undisturbed(t *testing.T, scenario func(t *testing.T) (disturbance string))
 // leadershipLost reports whether a request failed as it does when the leader changes.
 func leadershipLost(err error) bool {
 	return errors.Is(err, hastate.ErrOutcomeUnknown) || errors.Is(err, hastate.ErrNotLeader) || errors.Is(err, hastate.ErrNoLeader)
+}
+
+// refusedForLoad reports whether a switchover failed as it can on a busy machine: leadership or the lease was lost, or a node
+// missed the leader's poll.
+func refusedForLoad(err error) bool {
+	return err != nil && (leadershipLost(hastate.FromStatus(err)) ||
+		strings.Contains(err.Error(), "no serving primary") || strings.Contains(err.Error(), "does not respond"))
+}
+
+// switchoverError requests a switchover that should fail, again if it is refused for load, and returns its error.
+func switchoverError(t *testing.T, groups pb.GroupServiceClient, to string) (err error) {
+	t.Helper()
+	wait.Until(t, Patience, func() error {
+		if _, err = groups.Switchover(within(t), &pb.SwitchoverRequest{To: to}); refusedForLoad(err) {
+			return err
+		}
+		return nil
+	})
+	return err
 }

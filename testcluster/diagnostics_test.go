@@ -56,7 +56,7 @@ func TestStatus_FailedPromotion(t *testing.T) {
 		cfg.Instances[0].Attach.Hooks = instance.Hooks{Promote: []string{"false"}, Demote: []string{"true"}}
 	})
 	waitStatus(t, c.Members[0], true, func(st *pb.StatusResponse) bool { return st.GetStandbys()[0].GetEligible() == 2 })
-	if _, err := pb.NewGroupServiceClient(dial(t, c.Members[0])).Switchover(within(t), &pb.SwitchoverRequest{To: "n2"}); err == nil {
+	if switchoverError(t, pb.NewGroupServiceClient(dial(t, c.Members[0])), "n2") == nil {
 		t.Fatal("the switchover succeeded")
 	}
 	// The error outlasts the back-off.

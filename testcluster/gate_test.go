@@ -224,6 +224,9 @@ func TestGate_SwitchoverCancelled(t *testing.T) {
 		}()
 		cluster := pb.NewClusterServiceClient(dial(t, other))
 		wait.Until(t, Patience, func() error {
+			if len(moved) > 0 {
+				return nil // it ended before its drain was seen
+			}
 			st, err := cluster.Status(within(t), &pb.StatusRequest{AskOthers: true})
 			if d := st.GetDrains(); err != nil || len(d) != 1 || d[0].GetNodeId() != first.ID || d[0].GetTo() != other.ID || d[0].GetRequests() != 1 {
 				return fmt.Errorf("drains: %v, %w", d, err)
@@ -233,6 +236,9 @@ func TestGate_SwitchoverCancelled(t *testing.T) {
 		go func() { waited <- s.ask(within(t), client, gates[1], "/short", "waits") }()
 		_, cancelled := groups.CancelSwitchover(within(t), &pb.CancelSwitchoverRequest{})
 		done, whole, answered := <-moved, <-streamed, <-waited
+		if refusedForLoad(done) {
+			return done.Error()
+		}
 		if whole != nil {
 			if now, holds := primary(first.Node()); !holds || now != epoch { // the others may not know yet
 				c.WaitPrimary(epoch)

@@ -52,7 +52,7 @@ func TestSwitchover_TargetCannotServe(t *testing.T) {
 	to := c.Others(first)[0]
 	to.Instance.RefusePromotion(true)
 	groups := pb.NewGroupServiceClient(dial(t, first))
-	if _, err := groups.Switchover(within(t), &pb.SwitchoverRequest{To: to.ID}); err == nil {
+	if switchoverError(t, groups, to.ID) == nil {
 		t.Fatal("a switchover to an instance that refuses succeeded")
 	}
 	// Never to nobody.

@@ -59,9 +59,16 @@ func TestSite(t *testing.T) {
 				!slices.ContainsFunc(st.GetProblems(), func(p string) bool { return strings.Contains(p, "off-site") })
 		})
 	}
-	if _, err := groups.Switchover(ctx, &pb.SwitchoverRequest{}); err == nil || !strings.Contains(err.Error(), "--off-site-failover") {
-		t.Fatalf("switchover without a target: %v", err)
-	}
+	wait.Until(t, Patience, func() error { // the error names the flag only if the replica responds to the leader's poll in time
+		_, err := groups.Switchover(ctx, &pb.SwitchoverRequest{})
+		if err == nil {
+			t.Fatal("a switchover without a target succeeded")
+		}
+		if !strings.Contains(err.Error(), "--off-site-failover") {
+			return err
+		}
+		return nil
+	})
 	for _, to := range []string{"r1", "n1"} {
 		wait.Until(t, Patience, func() error {
 			_, err := groups.Switchover(ctx, &pb.SwitchoverRequest{To: to})

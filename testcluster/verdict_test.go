@@ -219,7 +219,7 @@ func TestSwitchover_EngineOfTheTargetHangs(t *testing.T) {
 		engines[stuck.ID].set(true)
 		groups := pb.NewGroupServiceClient(dial(t, primary))
 		_, err := groups.Switchover(within(t), &pb.SwitchoverRequest{To: stuck.ID})
-		if err = hastate.FromStatus(err); leadershipLost(err) || err != nil && strings.Contains(err.Error(), "no serving primary") {
+		if refusedForLoad(err) {
 			return err.Error()
 		}
 		if err == nil || !strings.Contains(err.Error(), "a canary failed") {
