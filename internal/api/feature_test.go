@@ -7,8 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -51,7 +49,7 @@ func TestRequireLevel(t *testing.T) {
 
 func TestUpgradeCluster_FollowerCatchesUpBeforeItReplies(t *testing.T) {
 	leader, follower := newRig(t, "n1"), newRig(t, "n2")
-	follower.rstate, follower.leader, follower.conns["n1"] = raft.Follower, "n1", leader.conn
+	follower.follow(leader, "n1")
 	server := &featureServer{s: follower.services}
 	if _, err := server.UpgradeCluster(timed(t), &pb.UpgradeClusterRequest{}); err != nil || follower.reads != 1 {
 		t.Errorf("error %v after %d linearizable reads, want 1", err, follower.reads)

@@ -5,6 +5,7 @@ package api
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -21,6 +22,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/rpc"
+	"github.com/hastate/hastate/internal/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -295,6 +297,15 @@ func newRigWith(t testing.TB, id string, server rpc.Config, change ...func(*Conf
 		s.Wait()
 		_ = conn.Close()
 		<-served
+	})
+	// Run reads the world once when it starts. Wait for that, or it would race with the test's setup.
+	wait.Until(t, time.Minute, func() error {
+		s.healthMu.Lock()
+		defer s.healthMu.Unlock()
+		if len(s.healthTold) == 0 {
+			return errors.New("health was not computed yet")
+		}
+		return nil
 	})
 	return &rig{world: w, services: s, server: gs, conn: conn}
 }
