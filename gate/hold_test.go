@@ -80,18 +80,14 @@ func TestGate_IsNotTheAPI(t *testing.T) {
 }
 
 // After the limits each client is answered in its dialect.
-func TestHold_Limits(t *testing.T) {
+func TestHold_CountLimit(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	n := w.add("n1", tell("n1", nil), func(c *Config) { c.Limits = Limits{Held: 1, HoldTime: 300 * time.Millisecond} })
-	first := make(chan string, 1)
+	n := w.add("n1", tell("n1", nil), func(c *Config) { c.Limits = Limits{Held: 1, HoldTime: patienceOfTests} })
+	first := make(chan error, 1)
 	go func() {
-		res, text, err := tryAsk(t, n, "POST", "/v1/chat/completions", "")
-		if err != nil {
-			first <- err.Error()
-			return
-		}
-		first <- fmt.Sprint(res.StatusCode, res.Header.Get("Retry-After"), text)
+		_, _, err := tryAsk(t, n, "POST", "/v1/chat/completions", "")
+		first <- err
 	}()
 	until(t, func() error {
 		if n.gate.held.Load() != 1 {
@@ -104,7 +100,18 @@ func TestHold_Limits(t *testing.T) {
 	if err := json.Unmarshal([]byte(text), &plain); err != nil || res.StatusCode != 503 || res.Header.Get("Retry-After") == "" || !strings.Contains(plain.Error, "too many requests are already waiting") {
 		t.Errorf("beyond the count: %d %v %q, %v", res.StatusCode, res.Header, text, err)
 	}
-	got := <-first
+	w.serve(n, 7)
+	if err := <-first; err != nil {
+		t.Errorf("the held request: %v", err)
+	}
+}
+
+func TestHold_Limits(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	n := w.add("n1", tell("n1", nil), func(c *Config) { c.Limits = Limits{HoldTime: 300 * time.Millisecond} })
+	res, text := ask(t, n, "POST", "/v1/chat/completions", "")
+	got := fmt.Sprint(res.StatusCode, res.Header.Get("Retry-After"), text)
 	var openAI struct {
 		Error struct{ Message, Type, Code string }
 	}
