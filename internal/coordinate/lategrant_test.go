@@ -91,6 +91,21 @@ func TestFailoverOfAVacantGroupThatIsGranted(t *testing.T) {
 	cl.serves("n2")
 }
 
+// The same holds if the candidate refuses its nomination, as it does once it knows of that grant.
+func TestFailoverOfAVacantGroupThatIsGrantedWhileRefused(t *testing.T) {
+	cl, seen := pausedWithoutPrimary(t, "n2")
+	cl.grantedLate(seen)
+	cl.mu.Lock()
+	grant := cl.onNominate
+	cl.onNominate = func(node string, req *pb.NominateRequest) error {
+		return errors.Join(grant(node, req), errors.New("it already holds the lease"))
+	}
+	cl.mu.Unlock()
+	if tr, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g"}); err != nil || tr.GetTo() != "n2" {
+		t.Errorf("%v, %v", tr, err)
+	}
+}
+
 // It is not what he wants if he has named another node: he is told, soon.
 func TestFailoverOfAVacantGroupThatIsGrantedToAnother(t *testing.T) {
 	cl, seen := pausedWithoutPrimary(t, "n2", "n3")

@@ -206,15 +206,15 @@ func (c *Coordinator) settle(ctx context.Context, g *pb.Group, ch choice) (*pb.T
 	defer cancel()
 	for tries := 0; ; tries++ {
 		epoch, err := c.elect(ctx, g, ch)
-		if now, _ := c.cfg.State.Group(group); errors.Is(err, errMoved) && now.GetEpoch() > g.GetEpoch() {
+		if now, _ := c.cfg.State.Group(group); err != nil && now.GetEpoch() > g.GetEpoch() {
 			if ch.only != "" && now.GetHolder() != "" && ch.only != now.GetHolder() {
 				return nil, fmt.Errorf("%w: epoch %d was granted to %s", errMoved, now.GetEpoch(), now.GetHolder())
 			}
 			epoch, err = now.GetEpoch(), nil // that grant was on its way to the log: its holder may serve, and is not waited out
 		}
-		none := (*noneError)(nil)
+		none, granted := (*noneError)(nil), err == nil
 		switch {
-		case err == nil:
+		case granted:
 			var t *pb.Transition
 			if t, err = c.awaitServing(ctx, g, epoch); err == nil {
 				return t, nil
@@ -230,9 +230,12 @@ func (c *Coordinator) settle(ctx context.Context, g *pb.Group, ch choice) (*pb.T
 		if retry.Sleep(ctx, retryAfter(tries)) != nil || c.cfg.Clock.Now() > lastTry {
 			return nil, err
 		}
-		var ok bool
-		if g, ok = c.cfg.State.Group(group); !ok {
+		latest, ok := c.cfg.State.Group(group)
+		if !ok {
 			return nil, fmt.Errorf("%w: group %q", hastate.ErrNotFound, group)
+		}
+		if granted || latest.GetEpoch() <= g.GetEpoch() { // else a grant arrived during the pause: the next pass waits for its holder
+			g = latest
 		}
 	}
 }
