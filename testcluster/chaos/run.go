@@ -228,6 +228,10 @@ func (r *run) round(ctx context.Context) error {
 	if err := r.stage.heal(ctx); err != nil {
 		return fmt.Errorf("round %d (%s): put it right: %w", f.Round, f.What, err)
 	}
+	if !f.Harmless {
+		// A lease from before the fault must be renewed or expire first: it survives one election, but not a second in the next round.
+		_ = retry.Sleep(ctx, r.draw.lease-clock.Boot{}.Now().Sub(f.Began)) // waitWhole also ends with ctx
+	}
 	err = r.stage.waitWhole(ctx)
 	r.judgeExits(picked, f)
 	if err != nil && ctx.Err() == nil {
