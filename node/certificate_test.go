@@ -139,16 +139,23 @@ func handshakes(t *testing.T, client, server credentials.TransportCredentials) (
 	return c.serial, s.serial, errors.Join(c.err, s.err)
 }
 
-// The HTTP API's listener presents a renewed certificate without a restart.
-func TestCertificate_IsRenewedForTheAPI(t *testing.T) {
-	t.Parallel()
+// renewableFiles writes a CA and a first certificate, and issues a second one to renew it with.
+func renewableFiles(t *testing.T) (files CertificateFiles, ca, first, second *signer) {
+	t.Helper()
 	dir := t.TempDir()
-	files := CertificateFiles{Cert: filepath.Join(dir, "cert"), Key: filepath.Join(dir, "key"), CA: filepath.Join(dir, "ca")}
-	ca := issue(t, nil, 100, year)
-	first, second := issue(t, ca, 1, year), issue(t, ca, 2, year)
+	files = CertificateFiles{Cert: filepath.Join(dir, "cert"), Key: filepath.Join(dir, "key"), CA: filepath.Join(dir, "ca")}
+	ca = issue(t, nil, 100, year)
+	first, second = issue(t, ca, 1, year), issue(t, ca, 2, year)
 	writes(t, files.Cert, first.certPEM())
 	writes(t, files.Key, first.keyPEM(t))
 	writes(t, files.CA, ca.certPEM())
+	return files, ca, first, second
+}
+
+// The HTTP API's listener presents a renewed certificate without a restart.
+func TestCertificate_IsRenewedForTheAPI(t *testing.T) {
+	t.Parallel()
+	files, ca, first, second := renewableFiles(t)
 	c, err := OpenCertificate(files, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -178,13 +185,7 @@ func TestCertificate_IsRenewedForTheAPI(t *testing.T) {
 // New files are used without a restart, for both sides of a connection and for the authorities; what does not fit is not.
 func TestCertificate_IsRenewed(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	files := CertificateFiles{Cert: filepath.Join(dir, "cert"), Key: filepath.Join(dir, "key"), CA: filepath.Join(dir, "ca")}
-	ca := issue(t, nil, 100, year)
-	first, second := issue(t, ca, 1, year), issue(t, ca, 2, year)
-	writes(t, files.Cert, first.certPEM())
-	writes(t, files.Key, first.keyPEM(t))
-	writes(t, files.CA, ca.certPEM())
+	files, ca, _, second := renewableFiles(t)
 	forbidden := errors.New("not this one")
 	c, err := OpenCertificate(files, func(leaf *x509.Certificate) error {
 		if leaf.SerialNumber.Int64() == 66 {
@@ -243,6 +244,7 @@ func TestCertificate_IsRenewed(t *testing.T) {
 
 	// A new authority beside the old one: both are believed.
 	next := issue(t, nil, 101, year)
+	dir := t.TempDir()
 	otherFiles := CertificateFiles{Cert: filepath.Join(dir, "cert3"), Key: filepath.Join(dir, "key3"), CA: filepath.Join(dir, "both")}
 	third := issue(t, next, 3, year)
 	writes(t, otherFiles.Cert, third.certPEM())
