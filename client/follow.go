@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/auth"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -130,20 +131,13 @@ func lasting(err error) bool {
 // it when it does not, twice. It is for streams on which nothing need come for a long
 // time. It returns when ctx ends.
 func (c *Client) probe(ctx context.Context, cc grpc.ClientConnInterface, cancel context.CancelCauseFunc) {
-	tick := time.NewTicker(silenceAttempts * c.opts.AttemptTimeout)
-	defer tick.Stop()
 	answers := func(patience time.Duration) bool {
 		short, done := context.WithTimeout(ctx, patience)
 		defer done()
 		_, err := pb.NewClusterServiceClient(cc).Status(short, &pb.StatusRequest{OnlyLeader: true})
 		return err == nil
 	}
-	for {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return
-		}
+	for retry.Sleep(ctx, silenceAttempts*c.opts.AttemptTimeout) == nil {
 		// All watches of a client would begin anew elsewhere: one slow answer is no reason.
 		if !answers(c.opts.AttemptTimeout) && !answers(2*c.opts.AttemptTimeout) && ctx.Err() == nil {
 			cancel(errSilent)

@@ -67,15 +67,7 @@ func because(ctx context.Context, err error) error {
 // more: callers may have less time than that each, and would all find the same node hung. It returns errMoved when
 // nobody waits on a stream that is to be left.
 func (w *writer) watchOver(ctx context.Context, patience time.Duration) error {
-	tick := time.NewTicker(patience / 4)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-		case <-w.drained:
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
+	for retry.SleepOrWake(ctx, patience/4, w.drained) == nil {
 		w.mu.Lock()
 		left := w.moving && len(w.sent) == 0
 		silent := len(w.sent)+w.owed > 0 && time.Since(w.quiet) > patience
@@ -87,6 +79,7 @@ func (w *writer) watchOver(ctx context.Context, patience time.Duration) error {
 			return errSilent
 		}
 	}
+	return context.Cause(ctx)
 }
 
 // send sends what is in the queue, until ctx ends.

@@ -23,6 +23,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/warm"
 )
 
@@ -250,17 +251,8 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 	g.mu.Unlock()
 	wait.Go(func() { g.warmer.Run(ctx) })
 	wait.Go(func() {
-		tick := time.NewTicker(followed / 4)
-		defer tick.Stop()
-		for {
-			select {
-			case <-ctx.Done():
-				_ = g.server.Close()
-				return
-			case now := <-tick.C:
-				g.tick(now, clients)
-			}
-		}
+		every(ctx, followed/4, func() { g.tick(time.Now(), clients) })
+		_ = g.server.Close()
 	})
 	wait.Go(func() { g.watchFallbacks(ctx) })
 	g.server.BaseContext = func(net.Listener) context.Context { return ctx } // connections that were taken over, too
@@ -311,16 +303,7 @@ func (g *Gate) last(x *exchange) bool { return g.ending.Load() || g.full.Load() 
 
 // awaitNone waits until count returns 0, or ctx ends.
 func awaitNone(ctx context.Context, count func() int64) error {
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for count() > 0 {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-	return nil
+	return retry.Poll(ctx, time.Millisecond, func() bool { return count() <= 0 })
 }
 
 // lastCall is for how long connections without a request stay open when the gate ends. Clients that ask again and again have their next

@@ -20,6 +20,7 @@ import (
 	"github.com/hastate/hastate/internal/eligibility"
 	"github.com/hastate/hastate/internal/holder"
 	"github.com/hastate/hastate/internal/input"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -94,14 +95,7 @@ const missEvery = 10 * time.Second
 // missGroups says once to which groups the gate leads requests although no node has an instance there: clients would only see that
 // they wait. It ends then, and with ctx.
 func (n *Node) missGroups(ctx context.Context, every time.Duration) error {
-	tick := time.NewTicker(every)
-	defer tick.Stop()
-	for caughtUp := false; ; {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
+	for caughtUp := false; retry.Sleep(ctx, every) == nil; {
 		if !caughtUp {
 			caughtUp, _ = n.Ready()
 			continue
@@ -112,8 +106,9 @@ func (n *Node) missGroups(ctx context.Context, every time.Duration) error {
 					"Start one with --group, or select another group with --gate-group or gate.routes", "group", group)
 			}
 		}
-		return nil
+		break
 	}
+	return nil
 }
 
 // GateAddress is where clients reach the gate, as bound; empty if there is none.

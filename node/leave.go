@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -68,15 +69,8 @@ func (n *Node) leave(cause error) {
 // this node, and nobody has led for longer than a lease takes. Who leads next need not wait for this node then. So the last of
 // many nodes that are stopped together do not wait for each other.
 func (n *Node) awaitHopeless(ctx context.Context) bool {
-	tick := time.NewTicker(n.cfg.Profile.Heartbeat / 4)
-	defer tick.Stop()
 	led := n.cfg.Clock.Now()
-	for {
-		select {
-		case <-ctx.Done():
-			return false
-		case <-tick.C:
-		}
+	for retry.Sleep(ctx, n.cfg.Profile.Heartbeat/4) == nil {
 		now := n.cfg.Clock.Now()
 		if _, leader := n.Leader(); leader != "" {
 			led = now
@@ -85,6 +79,7 @@ func (n *Node) awaitHopeless(ctx context.Context) bool {
 			return true
 		}
 	}
+	return false
 }
 
 // needed reports whether a lease of this node is valid, or an instance that answers has not obeyed its end yet: nobody else

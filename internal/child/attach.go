@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -96,16 +97,11 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 		return changed
 	}
 	watching.Go(func() {
-		tick := time.NewTicker(patience / 4)
-		defer tick.Stop()
 		for {
 			mu.Lock()
 			changed := tell()
 			mu.Unlock()
-			select {
-			case <-changed:
-			case <-tick.C:
-			case <-ctx.Done():
+			if retry.SleepOrWake(ctx, patience/4, changed) != nil {
 				return
 			}
 		}

@@ -13,7 +13,6 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/retry"
-	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -31,15 +30,7 @@ const (
 // rollout needs is in its record: the next leader goes on with it.
 func (c *Coordinator) Rollouts(ctx context.Context) error {
 	under := map[string]chan struct{}{}
-	tick := time.NewTimer(0)
-	defer tick.Stop()
-	for ctx.Err() == nil {
-		select {
-		case <-ctx.Done():
-			continue
-		case <-tick.C:
-			tick.Reset(timeralign.In(idleLook))
-		}
+	for pause := time.Duration(0); retry.Sleep(ctx, pause) == nil; pause = idleLook {
 		for group, ended := range under {
 			select {
 			case <-ended:

@@ -127,8 +127,6 @@ func (d *Discovery) CanLead(ctx context.Context, id raft.ServerID) error {
 	if err != nil {
 		return err
 	}
-	again := time.NewTicker(10 * time.Millisecond)
-	defer again.Stop()
 	for {
 		_, err := client.Hello(ctx, d.cfg.MemberHello(), grpc.WaitForReady(true))
 		if err == nil {
@@ -138,10 +136,7 @@ func (d *Discovery) CanLead(ctx context.Context, id raft.ServerID) error {
 		if status.Code(err) != codes.Unavailable || ctx.Err() != nil {
 			return fmt.Errorf("the node does not respond: %w", hastate.FromStatus(err))
 		}
-		select {
-		case <-again.C:
-		case <-ctx.Done():
-		}
+		_ = retry.Sleep(ctx, 10*time.Millisecond) // the next call reports the end of ctx
 	}
 	if err := d.transport.AwaitFollower(ctx, id, d.raft.CommitIndex()); err != nil {
 		return fmt.Errorf("the node has not caught up with the log yet: %w", err)

@@ -4,9 +4,9 @@ package holder
 
 import (
 	"context"
-	"time"
 
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -37,17 +37,9 @@ func (e evLooked) apply(m *machine, now clock.Instant) {
 // follow brings what the log says to the loop, on every change of its group and once in checkEvery,
 // until ctx ends.
 func (l *loop) follow(ctx context.Context) {
-	tick := time.NewTicker(checkEvery)
-	defer tick.Stop()
 	for {
 		changed := l.cfg.State.ChangedIn(l.cfg.Group)
-		if !l.tell(ctx, l.look()) {
-			return
-		}
-		select {
-		case <-changed:
-		case <-tick.C:
-		case <-ctx.Done():
+		if !l.tell(ctx, l.look()) || retry.SleepOrWake(ctx, checkEvery, changed) != nil {
 			return
 		}
 	}

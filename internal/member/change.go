@@ -12,8 +12,12 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
+
+// answerPoll is the interval between checks for a response from another member.
+const answerPoll = 5 * time.Millisecond
 
 // laterError is a refusal that may not stand for long.
 type laterError struct{ text string }
@@ -79,19 +83,7 @@ func (m *Membership) awaitAnswers(ctx context.Context, conf raft.Configuration) 
 	}
 	offSite := m.OffSite()
 	silent := func(s raft.Server) bool { return !m.reachable(s.ID) && !offSite.Has(string(s.ID)) }
-	limit := time.NewTimer(left)
-	defer limit.Stop()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for slices.ContainsFunc(conf.Servers, silent) {
-		select {
-		case <-ctx.Done():
-			return
-		case <-limit.C:
-			return
-		case <-tick.C:
-		}
-	}
+	retry.PollFor(ctx, left, answerPoll, func() bool { return !slices.ContainsFunc(conf.Servers, silent) })
 }
 
 // plan is what one change is decided on.

@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 )
 
 const (
@@ -115,18 +116,7 @@ func (m *Membership) target(ctx context.Context, p *plan, to, failed raft.Server
 
 // awaitAnswer reports whether a node answers, or does soon: it may have been started a moment ago.
 func (m *Membership) awaitAnswer(ctx context.Context, id raft.ServerID) bool {
-	ctx, cancel := context.WithTimeout(ctx, readyTime*m.cfg.Heartbeat)
-	defer cancel()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for !m.reachable(id) {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return false
-		}
-	}
-	return true
+	return retry.PollFor(ctx, readyTime*m.cfg.Heartbeat, answerPoll, func() bool { return m.reachable(id) })
 }
 
 // hand performs one transfer, to a node that can lead now. raft finds out only after it has stopped to take writes: it gives up at
@@ -198,9 +188,7 @@ func (m *Membership) rest(ctx context.Context) error {
 		if end, _ := ctx.Deadline(); time.Until(end) <= left {
 			return later("the last leadership transfer failed (%v): try again in %v", failed, left.Round(100*time.Millisecond)+100*time.Millisecond)
 		}
-		select {
-		case <-time.After(min(left, m.cfg.Heartbeat)):
-		case <-ctx.Done():
+		if retry.Sleep(ctx, min(left, m.cfg.Heartbeat)) != nil {
 			return later("the last leadership transfer failed: %v", failed)
 		}
 	}
@@ -210,20 +198,8 @@ func (m *Membership) rest(ctx context.Context) error {
 // awaitLeader waits until this node has heard from the new leader, at most two
 // heartbeats: what follows is easier for callers who then know whom to ask.
 func (m *Membership) awaitLeader(ctx context.Context, id raft.ServerID) {
-	limit := time.NewTimer(2 * m.cfg.Heartbeat)
-	defer limit.Stop()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		if _, leader := m.cfg.Raft.LeaderWithID(); leader == id {
-			return
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-limit.C:
-			return
-		case <-tick.C:
-		}
-	}
+	retry.PollFor(ctx, 2*m.cfg.Heartbeat, answerPoll, func() bool {
+		_, leader := m.cfg.Raft.LeaderWithID()
+		return leader == id
+	})
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/hastate/hastate/internal/retry"
 )
 
 // follower is what awaitTimeout has to know of Raft.
@@ -59,15 +61,9 @@ type candidate interface {
 // that term, or goes first. One that the other has refused does not go first: when a leader is lost, the first to find out is
 // refused by those who have not, stays a candidate, and the next one is to win at once.
 func awaitElection(ctx context.Context, c candidate, term uint64, first func() bool, limit time.Duration) {
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for end := time.Now().Add(limit); c.State() == raft.Candidate && (first() || c.CurrentTerm() >= term) && time.Now().Before(end); {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
-	}
+	retry.PollFor(ctx, limit, time.Millisecond, func() bool {
+		return c.State() != raft.Candidate || !first() && c.CurrentTerm() < term
+	})
 }
 
 // isBehind says whether this node's log ends before the one that is told, as Raft
@@ -106,20 +102,8 @@ func awaitTimeout(ctx context.Context, f follower, heartbeat time.Duration) {
 	if time.Since(last) < heartbeat/2 {
 		return
 	}
-	limit := time.NewTimer(heartbeat / 2)
-	defer limit.Stop()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for {
-		if _, leader := f.LeaderWithID(); leader == "" || !f.LastContact().Equal(last) {
-			return
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-limit.C:
-			return
-		case <-tick.C:
-		}
-	}
+	retry.PollFor(ctx, heartbeat/2, time.Millisecond, func() bool {
+		_, leader := f.LeaderWithID()
+		return leader == "" || !f.LastContact().Equal(last)
+	})
 }

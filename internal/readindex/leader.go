@@ -225,8 +225,6 @@ func (l *Leader) leads(term uint64) bool {
 
 // awaitBarrier waits until an entry of this leader's own term has been applied.
 func (l *Leader) awaitBarrier(ctx context.Context) (uint64, error) {
-	tick := time.NewTicker(recheck)
-	defer tick.Stop()
 	for {
 		if l.cfg.Raft.State() != raft.Leader {
 			return 0, l.notLeader()
@@ -234,10 +232,8 @@ func (l *Leader) awaitBarrier(ctx context.Context) (uint64, error) {
 		if term, applied := l.cfg.Barrier(); applied && l.leads(term) {
 			return term, nil
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, recheck) != nil {
 			return 0, fmt.Errorf("the new leader has not committed an entry yet: %w", l.notLeader())
-		case <-tick.C:
 		}
 	}
 }

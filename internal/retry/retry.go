@@ -61,3 +61,20 @@ func SleepOrWake(ctx context.Context, d time.Duration, wake <-chan struct{}) err
 	}
 	return ctx.Err()
 }
+
+// Poll calls done now and after each interval, until it returns true. It returns ctx.Err() if ctx ends first.
+func Poll(ctx context.Context, interval time.Duration, done func() bool) error {
+	for !done() {
+		if err := Sleep(ctx, interval); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// PollFor is Poll with a time limit. It reports whether done returned true.
+func PollFor(ctx context.Context, limit, interval time.Duration, done func() bool) bool {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	return Poll(ctx, interval, done) == nil
+}

@@ -56,3 +56,35 @@ func TestSleep(t *testing.T) {
 		}
 	})
 }
+
+func TestPollFor(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		doneAt int
+		want   bool
+		took   time.Duration
+	}{
+		{"at once", 1, true, 0},
+		{"after two intervals", 3, true, 2 * time.Second},
+		{"never", math.MaxInt, false, 4500 * time.Millisecond},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			begin, calls := time.Now(), 0
+			got := PollFor(t.Context(), 4500*time.Millisecond, time.Second, func() bool { calls++; return calls == c.doneAt })
+			if took := time.Since(begin); got != c.want || took != c.took {
+				t.Errorf("%s: %v after %v, want %v after %v", c.name, got, took, c.want, c.took)
+			}
+		})
+	}
+}
+
+func TestPoll_EndedContext(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := Poll(ctx, time.Hour, func() bool { return true }); err != nil {
+		t.Errorf("already done: %v", err)
+	}
+	if err := Poll(ctx, time.Hour, func() bool { return false }); !errors.Is(err, context.Canceled) {
+		t.Errorf("not done: %v", err)
+	}
+}
