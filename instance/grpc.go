@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -223,7 +224,7 @@ func (g *grpcInstance) Load(ctx context.Context, model *pb.ModelRef) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := withDeadline(ctx, DefaultLoadTimeout)
+	ctx, cancel := retry.DefaultTimeout(ctx, DefaultLoadTimeout)
 	defer cancel()
 	info, err := g.knownInfo(ctx, client)
 	if err != nil {
@@ -240,14 +241,6 @@ func (g *grpcInstance) Load(ctx context.Context, model *pb.ModelRef) error {
 		return &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("load at instance %s: %v", g.cfg.Target, err)}
 	}
 	return fmt.Errorf("load model at instance %s: %w", g.cfg.Target, fromCall(err))
-}
-
-// withDeadline gives ctx a deadline if it has none.
-func withDeadline(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
-	if _, ok := ctx.Deadline(); ok {
-		return context.WithCancel(ctx)
-	}
-	return context.WithTimeout(ctx, d)
 }
 
 // reserve shortens the deadline of ctx so that one look still fits in before

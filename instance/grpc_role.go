@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -20,7 +21,7 @@ func (g *grpcInstance) Promote(ctx context.Context, p Promotion) (*pb.ModelRef, 
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := withDeadline(ctx, DefaultPromoteTimeout)
+	ctx, cancel := retry.DefaultTimeout(ctx, DefaultPromoteTimeout)
 	defer cancel()
 	call, cancelCall := reserve(ctx, g.cfg.Timeout)
 	resp, err := client.Promote(call, &pb.PromoteRequest{

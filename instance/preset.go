@@ -14,6 +14,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/instance/verdict"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -143,7 +144,7 @@ func (a *attached) Clock(context.Context, time.Duration) (uint64, time.Duration,
 
 // Load brings a model into memory, or wakes a server that sleeps.
 func (a *attached) Load(ctx context.Context, model *pb.ModelRef) error {
-	ctx, cancel := withDeadline(ctx, DefaultLoadTimeout)
+	ctx, cancel := retry.DefaultTimeout(ctx, DefaultLoadTimeout)
 	defer cancel()
 	l := a.look(ctx)
 	if a.guard.mark(Status{}).Role != pb.Role_ROLE_PRIMARY && a.nothingToLoad(ctx, l, model) {

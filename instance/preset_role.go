@@ -21,7 +21,7 @@ func (a *attached) Promote(ctx context.Context, pr Promotion) (*pb.ModelRef, err
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := withDeadline(ctx, DefaultPromoteTimeout)
+	ctx, cancel := retry.DefaultTimeout(ctx, DefaultPromoteTimeout)
 	defer cancel()
 	order, finish, err := a.guard.promote(ctx, pr.Group, pr.Epoch)
 	if err != nil {

@@ -115,7 +115,7 @@ func (p *probed) Promote(ctx context.Context, pr Promotion) (*pb.ModelRef, error
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := withDeadline(ctx, DefaultPromoteTimeout)
+	ctx, cancel := retry.DefaultTimeout(ctx, DefaultPromoteTimeout)
 	defer cancel()
 	hook, finish, err := p.guard.promote(ctx, pr.Group, pr.Epoch)
 	if err != nil {

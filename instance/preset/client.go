@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -101,11 +102,7 @@ func (c *client) bound(ctx context.Context) (context.Context, context.CancelFunc
 }
 
 func bound(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
-	if _, ok := ctx.Deadline(); ok {
-		return context.WithCancel(ctx)
-	}
-	timeout = cmp.Or(timeout, DefaultTimeout)
-	return context.WithTimeout(ctx, timeout)
+	return retry.DefaultTimeout(ctx, cmp.Or(timeout, DefaultTimeout))
 }
 
 // half leaves half of the time that ctx has for what comes after a question that may stay

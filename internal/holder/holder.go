@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -183,11 +184,8 @@ func (h *Holder) watchSnapshot() (Snapshot, <-chan struct{}) {
 // Nominate asks for consent to a grant. With prepare it first brings the
 // instance to READY if it can; that may take until ctx ends.
 func (h *Holder) Nominate(ctx context.Context, req *pb.NominateRequest) *pb.NominateResponse {
-	if _, ok := ctx.Deadline(); !ok {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, DefaultPromoteTimeout)
-		defer cancel()
-	}
+	ctx, cancel := retry.DefaultTimeout(ctx, DefaultPromoteTimeout)
+	defer cancel()
 	if refusal := h.wakeFor(ctx, req); refusal != nil {
 		return refusal
 	}

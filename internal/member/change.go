@@ -37,17 +37,9 @@ func notMember(id string) error {
 	return fmt.Errorf("%w: %s is not a member of this cluster", hastate.ErrNotFound, id)
 }
 
-// withDeadline gives ctx the default one if it has none.
-func withDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
-	if _, ok := ctx.Deadline(); ok {
-		return context.WithCancel(ctx)
-	}
-	return context.WithTimeout(ctx, DefaultTimeout)
-}
-
 // change runs fn on the leader while no other change is under way.
 func (m *Membership) change(ctx context.Context, fn func(context.Context, *plan) error) error {
-	ctx, cancel := withDeadline(ctx)
+	ctx, cancel := retry.DefaultTimeout(ctx, DefaultTimeout)
 	defer cancel()
 	if !m.leads() {
 		return m.notLeader()

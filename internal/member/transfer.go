@@ -46,7 +46,7 @@ func (m *Membership) Transfer(ctx context.Context, to string) (string, error) {
 	if to == string(m.cfg.ID) {
 		return to, nil
 	}
-	ctx, cancel := withDeadline(ctx)
+	ctx, cancel := retry.DefaultTimeout(ctx, DefaultTimeout)
 	defer cancel()
 	var (
 		leader raft.ServerID
