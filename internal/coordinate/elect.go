@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/eligibility"
+	"github.com/hastate/hastate/internal/input"
 	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -65,7 +66,7 @@ func (ch choice) after(failed error) choice {
 	switch {
 	case ch.only != "":
 		why := strings.TrimPrefix(hastate.Reason(failed), ch.only+": ")
-		ch.reason = cut(fmt.Sprintf("%s; %s could not take over: %s", ch.reason, ch.only, why))
+		ch.reason = input.RecordText(fmt.Sprintf("%s; %s could not take over: %s", ch.reason, ch.only, why))
 		ch.only, ch.last = "", ch.only
 	case ch.never != "":
 		ch.never, ch.last = "", ch.never
@@ -206,7 +207,7 @@ func (c *Coordinator) grant(ctx context.Context, g *pb.Group, ch choice, d elect
 	reason += c.outage(g, detect+now.Sub(since), time.Now())
 	cmd := &pb.Grant{
 		Group: g.GetName(), Holder: to, TtlMs: c.ttlMS(g), IfEpoch: g.GetEpoch(), IfLastRenew: g.GetLastRenew(),
-		Nomination: number, Kind: kind, Reason: cut(reason), DetectedBy: by,
+		Nomination: number, Kind: kind, Reason: input.RecordText(reason), DetectedBy: by,
 		DetectMs: clock.Millis(detect), GrantMs: clock.Millis(now.Sub(since)),
 	}
 	epoch, err := c.propose(ctx, g, number, &pb.Command{Op: &pb.Command_Grant{Grant: cmd}})

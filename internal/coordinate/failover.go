@@ -14,6 +14,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/input"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -112,7 +113,7 @@ func (c *Coordinator) replacement(ctx context.Context, g *pb.Group, req *pb.Fail
 		reason: "operator: failover", by: byOperator, since: c.cfg.Clock.Now(),
 	}
 	if req.GetReason() != "" {
-		ch.reason = cut("operator: " + req.GetReason())
+		ch.reason = input.RecordText("operator: " + req.GetReason())
 	}
 	alone := !slices.ContainsFunc(c.cfg.State.Instances(name), func(i *pb.Instance) bool { return i.GetNodeId() != holder })
 	vacant := g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/input"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -100,9 +101,9 @@ func (o overridden) noted(reason string) string {
 	case o.was == nil:
 		return reason
 	case o.move.to == "":
-		return cut(fmt.Sprintf("%s; aborted a switchover (%s)", reason, o.move.reason))
+		return input.RecordText(fmt.Sprintf("%s; aborted a switchover (%s)", reason, o.move.reason))
 	}
-	return cut(fmt.Sprintf("%s; aborted a switchover to %s (%s)", reason, o.move.to, o.move.reason))
+	return input.RecordText(fmt.Sprintf("%s; aborted a switchover to %s (%s)", reason, o.move.to, o.move.reason))
 }
 
 // override ends a switchover for a forced failover, if somebody can take over.

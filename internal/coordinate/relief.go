@@ -9,6 +9,7 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/input"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -84,7 +85,7 @@ func (c *Coordinator) relieve(g *pb.Group, asleep sleeper) {
 			if v.Primary.State == pb.InstanceState_INSTANCE_STATE_LIVE {
 				what = "the primary has no model: "
 			}
-			c.replaceSleeper(g, move{to: to, reason: cut(what + v.Primary.Reason), by: c.cfg.NodeID})
+			c.replaceSleeper(g, move{to: to, reason: input.RecordText(what + v.Primary.Reason), by: c.cfg.NodeID})
 		}
 	})
 }

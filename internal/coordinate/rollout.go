@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/input"
 	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
@@ -176,7 +177,7 @@ func (c *Coordinator) rolloutMove(r *pb.Rollout, to string) move {
 	if why = strings.TrimPrefix(why, ": "); why != "" {
 		m.reason += ": " + why
 	}
-	m.reason = cut(m.reason)
+	m.reason = input.RecordText(m.reason)
 	return m
 }
 
@@ -188,7 +189,7 @@ func (c *Coordinator) noteStep(ctx context.Context, r *pb.Rollout, d rollout.Dec
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	cmd := &pb.Command{Op: &pb.Command_AdvanceRollout{AdvanceRollout: &pb.AdvanceRollout{
-		Group: r.GetGroup(), IfRevision: r.GetRevision(), Step: d.Step, NodeId: d.Node, Reason: cut(d.Reason),
+		Group: r.GetGroup(), IfRevision: r.GetRevision(), Step: d.Step, NodeId: d.Node, Reason: input.RecordText(d.Reason),
 	}}}
 	res, err := c.cfg.Proposer.Propose(ctx, cmd)
 	if err == nil {

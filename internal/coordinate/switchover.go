@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/input"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -89,7 +90,7 @@ func (c *Coordinator) switchover(ctx context.Context, o *order, g *pb.Group, m m
 	now, _ := c.cfg.State.Group(name)
 	_, again := c.settle(ctx, now, choice{
 		want: election.WantForced, first: from, regrant: true, patient: true,
-		reason: cut(fmt.Sprintf("switchover to %s failed: %s", target, hastate.Reason(err))), by: m.by,
+		reason: input.RecordText(fmt.Sprintf("switchover to %s failed: %s", target, hastate.Reason(err))), by: m.by,
 	})
 	if again != nil && !errors.Is(again, errMoved) {
 		c.log.Warn("no primary after a failed switchover", "group", name, "error", again)
@@ -203,7 +204,7 @@ func (c *Coordinator) fence(ctx context.Context, o *order, g *pb.Group, reason, 
 		cancel()
 	})
 	r, err := c.cfg.Peers.Fence(limited, g.GetHolder(), &pb.FenceRequest{
-		Group: g.GetName(), Epoch: g.GetEpoch(), DrainMs: uint32(drain.Milliseconds()), Reason: cut(reason), To: to,
+		Group: g.GetName(), Epoch: g.GetEpoch(), DrainMs: uint32(drain.Milliseconds()), Reason: input.RecordText(reason), To: to,
 	})
 	cancel()
 	watching.Wait()
@@ -280,7 +281,7 @@ func (c *Coordinator) handover(ctx context.Context, g *pb.Group, ranked []electi
 		}
 		epoch, err := c.propose(ctx, g, number, &pb.Command{Op: &pb.Command_Handover{Handover: &pb.Handover{
 			Group: g.GetName(), From: g.GetHolder(), IfEpoch: g.GetEpoch(), To: cand.NodeID, TtlMs: c.ttlMS(g),
-			Nomination: number, Kind: kind, Reason: cut(why), GrantMs: took(), DetectedBy: by,
+			Nomination: number, Kind: kind, Reason: input.RecordText(why), GrantMs: took(), DetectedBy: by,
 		}}})
 		if err != nil {
 			return 0, "", err

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/input"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -48,13 +49,13 @@ func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.Canvas
 		AilingMs:        clock.Millis(ailing),
 		RunningMs:       clock.Millis(h.cfg.Clock.Now().Sub(h.began)),
 		State:           s.Status.State,
-		Reason:          cut(reason),
+		Reason:          input.RecordText(reason),
 		ModelDigest:     s.Status.Model.GetDigest(),
 		AppliedIndex:    applied,
 		Load:            s.Status.InFlight + s.Status.Queued,
 		Tags:            h.cfg.Tags,
 		Unwilling:       unwilling != "",
-		UnwillingReason: cut(unwilling),
+		UnwillingReason: input.RecordText(unwilling),
 	}, s)
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/input"
 	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -207,7 +208,7 @@ func (m *machine) silenced(now clock.Instant) {
 	f.demoteAt, f.killAt = never, never
 	lost := ""
 	if f.sick {
-		lost = cut(f.reason)
+		lost = input.RecordText(f.reason)
 	}
 	for _, id := range f.waiters {
 		m.do(actAnswer{id: id, response: &pb.FenceResponse{Fenced: true, Reason: lost}})
@@ -231,9 +232,9 @@ func (m *machine) tickFenced(now clock.Instant) {
 		return
 	}
 	f.releasing = true
-	reason := cut(f.reason)
+	reason := input.RecordText(f.reason)
 	if !f.release && !f.sick {
-		reason = cutTo(reason, hastate.MaxTextBytes-len(election.NoHandover)) + election.NoHandover
+		reason = input.Clean(reason, hastate.MaxTextBytes-len(election.NoHandover)) + election.NoHandover
 	}
 	m.do(actRelease{timeout: m.hold.call, cmd: &pb.Release{
 		Group: m.group, Holder: m.node, Epoch: m.lease.Epoch(), Reason: reason, PromoteFailed: f.promoteFailed,

@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/input"
 	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -190,7 +191,7 @@ func (h *Holder) Nominate(ctx context.Context, req *pb.NominateRequest) *pb.Nomi
 		return refusal
 	}
 	if err := h.prepare(ctx, req); err != nil {
-		return &pb.NominateResponse{Reason: cut("prepare the instance: " + hastate.Reason(err))}
+		return &pb.NominateResponse{Reason: input.RecordText("prepare the instance: " + hastate.Reason(err))}
 	}
 	for {
 		id := h.ids.Add(1)

@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/input"
 	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -239,8 +240,8 @@ func (l *loop) record() *pb.Instance {
 		why = reasonSpared + ": " + s.Reason
 	}
 	r := &pb.Instance{
-		Group: l.cfg.Group, NodeId: l.cfg.NodeID, Address: l.cfg.Address, State: s.State, Reason: cut(why),
-		Model: cutModel(s.Model), Tags: l.cfg.Tags, Engine: cut(engine),
+		Group: l.cfg.Group, NodeId: l.cfg.NodeID, Address: l.cfg.Address, State: s.State, Reason: input.RecordText(why),
+		Model: cutModel(s.Model), Tags: l.cfg.Tags, Engine: input.RecordText(engine),
 	}
 	return proto.Clone(r).(*pb.Instance)
 }
@@ -369,7 +370,7 @@ func (l *loop) watch(ctx context.Context) {
 		}
 		l.log.Warn("the instance's status watch stopped", "error", err)
 		if tries >= 2 {
-			l.tell(ctx, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: cut("cannot watch the instance: " + hastate.Reason(err))}})
+			l.tell(ctx, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: input.RecordText("cannot watch the instance: " + hastate.Reason(err))}})
 		}
 		if retry.Sleep(ctx, retry.Delay(tries, firstRetry, lastRetry)) != nil {
 			return

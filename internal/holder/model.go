@@ -12,6 +12,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/input"
 	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
@@ -255,7 +256,7 @@ func (l *loop) refuse(ctx context.Context, want *pb.ModelRef, why error) bool {
 		return false
 	}
 	cmd := &pb.Command{Op: &pb.Command_RefuseModel{RefuseModel: &pb.RefuseModel{
-		Group: l.cfg.Group, Number: s.Rollout.GetNumber(), NodeId: l.cfg.NodeID, Digest: want.GetDigest(), Reason: cut(hastate.Reason(why)),
+		Group: l.cfg.Group, Number: s.Rollout.GetNumber(), NodeId: l.cfg.NodeID, Digest: want.GetDigest(), Reason: input.RecordText(hastate.Reason(why)),
 	}}}
 	for tries := 0; ctx.Err() == nil; tries++ {
 		limited, cancel := context.WithTimeout(ctx, reportTimeout)

@@ -12,6 +12,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/input"
 	"github.com/hastate/hastate/internal/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
@@ -57,7 +58,7 @@ type evWakeFailed struct{ why string }
 
 func (e evWakeFailed) apply(m *machine, now clock.Instant) {
 	m.backOff(now, e.why)
-	m.wakeErr = cut(e.why)
+	m.wakeErr = input.RecordText(e.why)
 	m.warnf("%s", e.why)
 }
 
@@ -130,7 +131,7 @@ func (h *Holder) wakeFor(ctx context.Context, req *pb.NominateRequest) *pb.Nomin
 		return &pb.NominateResponse{Waking: true, Reason: "its model server is still waking or starting"}
 	}
 	if w.err != nil {
-		return &pb.NominateResponse{Reason: cut(hastate.Reason(w.err))}
+		return &pb.NominateResponse{Reason: input.RecordText(hastate.Reason(w.err))}
 	}
 	h.reserve(req) // the time counts from now
 	return nil

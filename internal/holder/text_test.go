@@ -8,6 +8,7 @@ import (
 	"unicode"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/input"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -20,7 +21,7 @@ func TestTextsFitTheLog(t *testing.T) {
 		text  string
 		limit int
 	}{
-		{cut(long), hastate.MaxTextBytes},
+		{input.RecordText(long), hastate.MaxTextBytes},
 		{m.GetName(), hastate.MaxNameBytes},
 		{m.GetVersion(), hastate.MaxNameBytes},
 		{m.GetDigest(), hastate.MaxTextBytes},
@@ -32,8 +33,8 @@ func TestTextsFitTheLog(t *testing.T) {
 			t.Errorf("it does not say what it was: %q", c.text)
 		}
 	}
-	if !strings.HasSuffix(cut(long), "…") || cut("no answer") != "no answer" {
-		t.Errorf("it does not show whether it was cut: %q", cut(long))
+	if !strings.HasSuffix(input.RecordText(long), "…") || input.RecordText("no answer") != "no answer" {
+		t.Errorf("it does not show whether it was cut: %q", input.RecordText(long))
 	}
 	if cutModel(nil) != nil {
 		t.Error("a server that names no model names one")

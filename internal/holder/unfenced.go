@@ -8,6 +8,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/eligibility"
+	"github.com/hastate/hastate/internal/input"
 )
 
 // mustDemote reports whether the instance may still serve under an epoch that is over.
@@ -28,5 +29,5 @@ func (m *machine) unfenced() string {
 			cause = lacks // what the server lacks comes last, and would not fit otherwise
 		}
 	}
-	return cut(eligibility.Unfenced + remedy + cause)
+	return input.RecordText(eligibility.Unfenced + remedy + cause)
 }
