@@ -12,13 +12,10 @@ import (
 // that came in between wins. The group may come back, and its epochs go on growing
 // then, since they are log indexes.
 func (s *State) deleteGroup(e Env, c *pb.DeleteGroup) *pb.Result {
-	if bad := checkGroup(c.GetGroup()); bad != nil {
-		return bad
-	}
-	g := s.group(c.GetGroup())
+	g, bad := s.checkedGroup(c.GetGroup())
 	switch {
-	case g == nil:
-		return noGroup(c.GetGroup())
+	case bad != nil:
+		return bad
 	case g.GetEpoch() != c.GetIfEpoch():
 		return groupConflict(g, "the group has another epoch")
 	case g.GetLastRenew() != c.GetIfLastRenew():

@@ -100,13 +100,10 @@ func (s *State) desiredModel(ref *pb.ModelRef) (*pb.ModelRef, *pb.Result) {
 }
 
 func (s *State) pauseGroup(e Env, c *pb.PauseGroup) *pb.Result {
-	if bad := firstBad(checkGroup(c.GetGroup()), checkReason(c.GetReason())); bad != nil {
-		return bad
-	}
-	g := s.group(c.GetGroup())
+	g, bad := s.checkedGroup(c.GetGroup(), checkReason(c.GetReason()))
 	switch {
-	case g == nil:
-		return noGroup(c.GetGroup())
+	case bad != nil:
+		return bad
 	case g.GetPaused() && g.GetPauseReason() == c.GetReason():
 		return ok()
 	}
@@ -118,13 +115,10 @@ func (s *State) pauseGroup(e Env, c *pb.PauseGroup) *pb.Result {
 
 // resumeGroup ends a pause and acknowledges an anti-flap hold.
 func (s *State) resumeGroup(e Env, c *pb.ResumeGroup) *pb.Result {
-	if bad := checkGroup(c.GetGroup()); bad != nil {
-		return bad
-	}
-	g := s.group(c.GetGroup())
+	g, bad := s.checkedGroup(c.GetGroup())
 	switch {
-	case g == nil:
-		return noGroup(c.GetGroup())
+	case bad != nil:
+		return bad
 	case !g.GetPaused() && !g.GetHeld() && g.GetFailoversSinceCalm() == 0:
 		return ok()
 	}
@@ -136,13 +130,10 @@ func (s *State) resumeGroup(e Env, c *pb.ResumeGroup) *pb.Result {
 
 // calm resets the count of failovers. A hold stays until it is acknowledged.
 func (s *State) calm(e Env, c *pb.Calm) *pb.Result {
-	if bad := checkGroup(c.GetGroup()); bad != nil {
-		return bad
-	}
-	g := s.group(c.GetGroup())
+	g, bad := s.checkedGroup(c.GetGroup())
 	switch {
-	case g == nil:
-		return noGroup(c.GetGroup())
+	case bad != nil:
+		return bad
 	case g.GetEpoch() != c.GetIfEpoch():
 		return groupConflict(g, "the group has another epoch")
 	case g.GetFailoversSinceCalm() == 0:

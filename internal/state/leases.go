@@ -26,6 +26,18 @@ func groupConflict(g *pb.Group, why string) *pb.Result {
 
 func noGroup(name string) *pb.Result { return notFound("group %q", name) }
 
+// checkedGroup returns the group that a command names. It refuses a bad name first, then the first of the
+// command's other checks that failed, then a group that does not exist.
+func (s *State) checkedGroup(name string, checks ...*pb.Result) (*pb.Group, *pb.Result) {
+	if bad := firstBad(checkGroup(name), firstBad(checks...)); bad != nil {
+		return nil, bad
+	}
+	if g := s.group(name); g != nil {
+		return g, nil
+	}
+	return nil, noGroup(name)
+}
+
 // holds reports whether the node holds the group's lease under the epoch.
 func holds(g *pb.Group, holder string, epoch uint64) bool {
 	return g != nil && g.GetPhase() != vacant && g.GetEpoch() == epoch && g.GetHolder() == holder && holder != ""
@@ -65,14 +77,11 @@ func (s *State) endPending(e Env, g *pb.Group, outcome pb.TransitionOutcome, det
 // grant makes a holder. The compare-and-set on epoch and last_renew is what
 // lets a racing renewal win: the leader has decided on what it had seen.
 func (s *State) grant(e Env, c *pb.Grant) *pb.Result {
-	if bad := firstBad(checkGroup(c.GetGroup()), checkNode(c.GetHolder()), checkLeaseTTL(c.GetTtlMs()), checkKind(c.GetKind()),
-		checkReason(c.GetReason()), checkText("detected_by", c.GetDetectedBy(), hastate.MaxTextBytes)); bad != nil {
-		return bad
-	}
-	g := s.group(c.GetGroup())
+	g, bad := s.checkedGroup(c.GetGroup(), checkNode(c.GetHolder()), checkLeaseTTL(c.GetTtlMs()), checkKind(c.GetKind()),
+		checkReason(c.GetReason()), checkText("detected_by", c.GetDetectedBy(), hastate.MaxTextBytes))
 	switch {
-	case g == nil:
-		return noGroup(c.GetGroup())
+	case bad != nil:
+		return bad
 	case g.GetEpoch() != c.GetIfEpoch():
 		return groupConflict(g, "the group has another epoch")
 	case g.GetLastRenew() != c.GetIfLastRenew():
@@ -108,14 +117,11 @@ func lastHolder(g *pb.Group) string {
 
 // handover is the fenced holder's own release and the grant to the target.
 func (s *State) handover(e Env, c *pb.Handover) *pb.Result {
-	if bad := firstBad(checkGroup(c.GetGroup()), checkNode(c.GetTo()), checkLeaseTTL(c.GetTtlMs()), checkKind(c.GetKind()),
-		checkReason(c.GetReason()), checkText("detected_by", c.GetDetectedBy(), hastate.MaxTextBytes)); bad != nil {
-		return bad
-	}
-	g := s.group(c.GetGroup())
+	g, bad := s.checkedGroup(c.GetGroup(), checkNode(c.GetTo()), checkLeaseTTL(c.GetTtlMs()), checkKind(c.GetKind()),
+		checkReason(c.GetReason()), checkText("detected_by", c.GetDetectedBy(), hastate.MaxTextBytes))
 	switch {
-	case g == nil:
-		return noGroup(c.GetGroup())
+	case bad != nil:
+		return bad
 	case !holds(g, c.GetFrom(), c.GetIfEpoch()):
 		return groupConflict(g, "the group has another holder or epoch")
 	}
@@ -193,12 +199,9 @@ func (s *State) renew(e Env, c *pb.RenewBatch) *pb.Result {
 
 // release ends the holder's own lease.
 func (s *State) release(e Env, c *pb.Release) *pb.Result {
-	if bad := firstBad(checkGroup(c.GetGroup()), checkNode(c.GetHolder()), checkReason(c.GetReason())); bad != nil {
+	g, bad := s.checkedGroup(c.GetGroup(), checkNode(c.GetHolder()), checkReason(c.GetReason()))
+	if bad != nil {
 		return bad
-	}
-	g := s.group(c.GetGroup())
-	if g == nil {
-		return noGroup(c.GetGroup())
 	}
 	if !holds(g, c.GetHolder(), c.GetEpoch()) {
 		return fenced(g, "the lease is not the holder's any more")
@@ -221,13 +224,10 @@ func (s *State) release(e Env, c *pb.Release) *pb.Result {
 
 // revoke lets the lease of an epoch run out.
 func (s *State) revoke(e Env, c *pb.Revoke) *pb.Result {
-	if bad := firstBad(checkGroup(c.GetGroup()), checkReason(c.GetReason())); bad != nil {
-		return bad
-	}
-	g := s.group(c.GetGroup())
+	g, bad := s.checkedGroup(c.GetGroup(), checkReason(c.GetReason()))
 	switch {
-	case g == nil:
-		return noGroup(c.GetGroup())
+	case bad != nil:
+		return bad
 	case g.GetEpoch() != c.GetIfEpoch():
 		return groupConflict(g, "the group has another epoch")
 	case g.GetPhase() == vacant || g.GetRevoked():
@@ -241,13 +241,10 @@ func (s *State) revoke(e Env, c *pb.Revoke) *pb.Result {
 
 // serving says that the promotion succeeded.
 func (s *State) serving(e Env, c *pb.Serving) *pb.Result {
-	if bad := firstBad(checkGroup(c.GetGroup()), checkNode(c.GetHolder()), checkModelText(c.GetModel())); bad != nil {
-		return bad
-	}
-	g := s.group(c.GetGroup())
+	g, bad := s.checkedGroup(c.GetGroup(), checkNode(c.GetHolder()), checkModelText(c.GetModel()))
 	switch {
-	case g == nil:
-		return noGroup(c.GetGroup())
+	case bad != nil:
+		return bad
 	case !holds(g, c.GetHolder(), c.GetEpoch()):
 		return fenced(g, "the lease is not the holder's any more")
 	case g.GetPhase() == serving:

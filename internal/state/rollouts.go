@@ -89,12 +89,9 @@ func planWithDefaults(p *pb.RolloutPlan) *pb.RolloutPlan {
 
 // startRollout makes the record. What the group has now becomes what it gets back.
 func (s *State) startRollout(e Env, c *pb.StartRollout) *pb.Result {
-	if bad := firstBad(checkGroup(c.GetGroup()), checkModelRef(c.GetTarget()), checkPlan(c.GetPlan())); bad != nil {
+	g, bad := s.checkedGroup(c.GetGroup(), checkModelRef(c.GetTarget()), checkPlan(c.GetPlan()))
+	if bad != nil {
 		return bad
-	}
-	g := s.group(c.GetGroup())
-	if g == nil {
-		return noGroup(c.GetGroup())
 	}
 	if cur := s.rollout(c.GetGroup()); moves(cur) {
 		return precondition("a rollout of group " + g.GetName() + " to " + modelName(cur.GetTarget()) + " is under way: wait until it ends, or abort it")
