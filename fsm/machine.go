@@ -171,8 +171,6 @@ type Machine struct {
 	reached atomic.Pointer[position]
 	// settings is state.settings for readers that take no lock.
 	settings atomic.Pointer[pb.ClusterSettings]
-	// members is what Members has read last.
-	members atomic.Pointer[listedMembers]
 	// decoded has the groups and instances that were read from the file, by recordKey: each question for a primary needs them. It is added to
 	// with mu held for reading, and cleared with mu held when the file has others: until then the sealed layer hides those.
 	decoded sync.Map

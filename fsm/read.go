@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"slices"
 	"strings"
 
 	bolt "go.etcd.io/bbolt"
@@ -355,34 +354,10 @@ func (m *Machine) Rollout(group string) (*pb.Rollout, bool) {
 }
 
 // Rollouts returns the newest rollout of each group that had one, in order of group.
-func (m *Machine) Rollouts() []*pb.Rollout {
-	m.mu.RLock()
-	none := m.state.Counts.Tables[state.TableRollouts] == 0
-	m.mu.RUnlock()
-	if none { // most of the time, and it is asked for all the time
-		return nil
-	}
-	return many[*pb.Rollout](m, state.TableRollouts, "")
-}
+func (m *Machine) Rollouts() []*pb.Rollout { return many[*pb.Rollout](m, state.TableRollouts, "") }
 
 // Members returns the members in order of node id.
-func (m *Machine) Members() []*pb.Member {
-	m.mu.RLock()
-	now, failed := &listedMembers{revision: m.state.Revision, restores: m.restores}, m.failed
-	m.mu.RUnlock()
-	if last := m.members.Load(); failed == nil && last != nil && last.revision == now.revision && last.restores == now.restores {
-		return slices.Clone(last.all)
-	}
-	now.all = many[*pb.Member](m, state.TableMembers, "")
-	m.members.Store(now)
-	return slices.Clone(now.all)
-}
-
-// listedMembers are those of a state, or of a later one. An idle node asks for them several times a second.
-type listedMembers struct {
-	revision, restores uint64
-	all                []*pb.Member
-}
+func (m *Machine) Members() []*pb.Member { return many[*pb.Member](m, state.TableMembers, "") }
 
 // Records counts the records of the state: sessions, groups, instances, models
 // and so on.
