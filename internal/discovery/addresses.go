@@ -11,7 +11,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/internal/datadir"
-	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -117,7 +116,7 @@ func (d *Discovery) FollowMembers(ctx context.Context) error {
 		}
 		var later <-chan time.Time
 		if !d.forgetStrangers() {
-			later = time.After(timeralign.In(strangerInterval))
+			later = time.After(strangerInterval)
 		}
 		if cluster := d.machine.ClusterID(); cluster != "" {
 			if err := d.identity.Pin(cluster); err != nil {

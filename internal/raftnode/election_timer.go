@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-
-	"github.com/hastate/hastate/internal/timeralign"
 )
 
 // kickStep spaces the early candidacies of the voters, so that they do not
@@ -39,7 +37,7 @@ func (n *Node) Kick(ctx context.Context) error {
 		}
 		if n.Raft.State() == raft.Leader {
 			// When it steps down raft notes a contact: nothing is due before the timer.
-			timer.Reset(timeralign.In(heartbeat - timeralign.Step/2))
+			timer.Reset(heartbeat)
 			continue
 		}
 		last := n.Raft.LastContact()

@@ -14,7 +14,6 @@ import (
 	"github.com/hastate/hastate/internal/coordinate"
 	"github.com/hastate/hastate/internal/member"
 	"github.com/hastate/hastate/internal/retry"
-	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -48,7 +47,7 @@ func (r Monitor) Run(ctx context.Context) error {
 		next      string
 		looks     int
 	)
-	for retry.Sleep(ctx, timeralign.In(reachInterval)) == nil {
+	for retry.Sleep(ctx, reachInterval) == nil {
 		to := ""
 		if c := r.Coordinator(); c != nil && r.Clock.Now() >= notBefore {
 			to = r.whoReachesMore(ctx, c.Stranded())
