@@ -40,6 +40,27 @@ func unsynced(t *testing.T, path string) uint64 {
 	return st.Dirty + st.Writeback
 }
 
+// dirty writes a file's content again without a sync, as a killed process leaves it. It does not
+// truncate the file: ext4 would then start writing it to the disk when it is closed.
+func dirty(t *testing.T, path string) {
+	t.Helper()
+	data, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = f.Write(data)
+	if err = errors.Join(err, f.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if unsynced(t, path) == 0 {
+		t.Skip("this file system does not report unsynced pages")
+	}
+}
+
 // TestFlushIsOnTheDisk guards the fsync of the flush: after it the kernel has
 // nothing of the file left to write.
 func TestFlushIsOnTheDisk(t *testing.T) {
@@ -75,16 +96,7 @@ func TestWhatIsOpenedIsOnTheDisk(t *testing.T) {
 	}
 	flush(t, m)
 	closeMachine(t, m)
-	data, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(path, data, fileMode); err != nil { // as a killed process leaves it
-		t.Fatal(err)
-	}
-	if unsynced(t, path) == 0 {
-		t.Skip("this file system has no unsynced pages to tell of")
-	}
+	dirty(t, path)
 	m = open(t, quiet(path))
 	defer func() { closeMachine(t, m) }()
 	if n := unsynced(t, path); n != 0 {

@@ -30,6 +30,27 @@ func unsynced(t *testing.T, path string) uint64 {
 	return st.Dirty + st.Writeback
 }
 
+// dirty writes a file's content again without a sync, as a killed process leaves it. It does not
+// truncate the file: ext4 would then start writing it to the disk when it is closed.
+func dirty(t *testing.T, path string) {
+	t.Helper()
+	data, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = f.Write(data)
+	if err = errors.Join(err, f.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if unsynced(t, path) == 0 {
+		t.Skip("this file system does not report unsynced pages")
+	}
+}
+
 // TestStoredEntriesAreOnTheDisk guards the fsync of each append: what StoreLogs
 // has returned for, a majority may acknowledge.
 func TestStoredEntriesAreOnTheDisk(t *testing.T) {
@@ -104,16 +125,7 @@ func TestWhatIsOpenedIsOnTheDisk(t *testing.T) {
 			}
 			files := filesOf(t, b)
 			for _, f := range files {
-				data, err := os.ReadFile(f)
-				if err != nil {
-					t.Fatal(err)
-				}
-				if err := os.WriteFile(f, data, 0o600); err != nil { // as a killed process leaves it
-					t.Fatal(err)
-				}
-				if unsynced(t, f) == 0 {
-					t.Skip("this file system has no unsynced pages to tell of")
-				}
+				dirty(t, f)
 			}
 			b.reopen()
 			for _, f := range files {
