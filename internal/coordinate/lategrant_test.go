@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/wait"
@@ -104,6 +106,24 @@ func TestFailoverOfAVacantGroupThatIsGrantedWhileRefused(t *testing.T) {
 	if tr, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g"}); err != nil || tr.GetTo() != "n2" {
 		t.Errorf("%v, %v", tr, err)
 	}
+}
+
+// The same holds if the grant is committed between two attempts.
+func TestFailoverOfAVacantGroupThatIsGrantedBetweenAttempts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cl, seen := pausedWithoutPrimary(t, "n2")
+		cl.grantedLate(seen)
+		cl.mu.Lock()
+		grant := cl.onNominate
+		cl.onNominate = func(node string, req *pb.NominateRequest) error {
+			time.AfterFunc(time.Millisecond, func() { _ = grant(node, req) }) // fake time passes only in the retry pause
+			return errors.New("not now")
+		}
+		cl.mu.Unlock()
+		if tr, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g"}); err != nil || tr.GetTo() != "n2" {
+			t.Errorf("%v, %v", tr, err)
+		}
+	})
 }
 
 // It is not what he wants if he has named another node: he is told, soon.
