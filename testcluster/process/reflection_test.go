@@ -152,11 +152,16 @@ func healthOfAll(t *testing.T, c *cluster) {
 		})
 	}
 	for _, h := range c.hosts {
-		for _, name := range []string{"", "hastate.ready"} {
-			if !serving(t, h, name) {
-				t.Errorf("%s: %q is not serving", h.id, name)
-			}
+		if !serving(t, h, "") {
+			t.Errorf("%s: the process is not serving", h.id)
 		}
+		// A follower is ready only once the leader has confirmed its state, which may come after the first grant.
+		eventually(t, "the readiness of "+h.id, func() error {
+			if !serving(t, h, "hastate.ready") {
+				return errors.New("not serving")
+			}
+			return nil
+		})
 	}
 	_, err := healthpb.NewHealthClient(from.conn).Check(within(t), &healthpb.HealthCheckRequest{Service: "nosuch"})
 	if status.Code(err) != codes.NotFound {
