@@ -11,6 +11,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/coordinate"
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -51,7 +52,7 @@ func (n *Node) ensureCluster(ctx context.Context) error {
 func (n *Node) expire(ctx context.Context) error {
 	n.expiry.Reset(ctx, n.cfg.Clock.Now())
 	defer n.expiry.Stop()
-	for retry.Sleep(ctx, expireInterval) == nil {
+	for retry.Sleep(ctx, timeralign.In(expireInterval)) == nil {
 		for {
 			next := n.expiry.Next(n.cfg.Clock.Now(), maxExpire)
 			if next == nil || !n.proposeExpiry(ctx, next) {

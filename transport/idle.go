@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/timeralign"
 )
 
 // What a leader says while nothing happens.
@@ -116,7 +117,7 @@ func (l *pipeline) keep(args *raft.AppendEntriesRequest) {
 		}
 		// What was sent just now is as good as what would be due at the next instant.
 		sent := l.p.t.opts.Clock.Now().Sub(l.told.at)
-		timer := time.NewTimer(untilCommon(max(l.p.t.opts.Quiet/4-sent, 0), l.p.t.opts.Quiet))
+		timer := time.NewTimer(timeralign.After(max(l.p.t.opts.Quiet/4-sent, 0), l.p.t.opts.Quiet))
 		due, over := false, false
 		l.send.Unlock()
 		select {
@@ -168,15 +169,9 @@ func (t *Transport) AskNow() {
 	t.asked.news = make(chan struct{})
 }
 
-// untilCommon is the time until the first multiple of quiet, on the wall clock, that is more than d away.
-// The appends to all peers go out at these common instants.
-func untilCommon(d, quiet time.Duration) time.Duration {
-	return d + quiet - (time.Duration(time.Now().UnixNano())+d)%quiet
-}
-
 // heartbeatIn is when to look whether a heartbeat is due that is not for left: at a common instant, if one comes in time.
 func heartbeatIn(left, quiet time.Duration) time.Duration {
-	return min(untilCommon(left, quiet), left+quiet*grace/8)
+	return min(timeralign.After(left, quiet), left+quiet*grace/8)
 }
 
 // awaitDue waits until a heartbeat of a term to a peer is due. The error is why it never will be.

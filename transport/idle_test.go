@@ -8,7 +8,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -290,17 +289,5 @@ func TestIdle_EntryIsTheAppend(t *testing.T) {
 			t.Fatalf("the next append came %v after the entry", after)
 		}
 		return nil
-	})
-}
-
-func TestUntilCommon(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) { // the clock starts at a full second
-		const ms = time.Millisecond
-		wait.Elapse(30 * ms)
-		for d, want := range map[time.Duration]time.Duration{0: 70 * ms, 69 * ms: 70 * ms, 70 * ms: 170 * ms, 250 * ms: 270 * ms} {
-			if got := untilCommon(d, 100*ms); got != want {
-				t.Errorf("after %v: %v, want %v", d, got, want)
-			}
-		}
 	})
 }

@@ -14,6 +14,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -51,7 +52,7 @@ func (s *Services) Run(ctx context.Context) error {
 		}
 		changed := s.cfg.State.Changed()
 		s.noteHealth()
-		if retry.SleepOrWake(ctx, healthEvery, changed) != nil {
+		if retry.SleepOrWake(ctx, timeralign.In(healthEvery), changed) != nil {
 			return nil
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/hastate/hastate/internal/feature"
 	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/state"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -30,7 +31,7 @@ type ExpiryReporter struct {
 // Run is the leader's task. It reports each expiry once per term, and retries at the next check.
 func (r ExpiryReporter) Run(ctx context.Context) error {
 	var reported map[string]uint64
-	for retry.Sleep(ctx, checkInterval) == nil {
+	for retry.Sleep(ctx, timeralign.In(checkInterval)) == nil {
 		if r.State.FeatureLevel() >= feature.Level2 {
 			reported = r.check(ctx, reported)
 		}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate/internal/retry"
 	"github.com/hastate/hastate/internal/state"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -82,7 +83,7 @@ func (o *Outages) Collectors() []prometheus.Collector {
 
 // Run samples the groups until ctx ends.
 func (o *Outages) Run(ctx context.Context) error {
-	for retry.Sleep(ctx, sampleInterval) == nil {
+	for retry.Sleep(ctx, timeralign.In(sampleInterval)) == nil {
 		o.sample(time.Now())
 	}
 	return nil

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/internal/datadir"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -116,7 +117,7 @@ func (d *Discovery) FollowMembers(ctx context.Context) error {
 		}
 		var later <-chan time.Time
 		if !d.forgetStrangers() {
-			later = time.After(strangerInterval)
+			later = time.After(timeralign.In(strangerInterval))
 		}
 		if cluster := d.machine.ClusterID(); cluster != "" {
 			if err := d.identity.Pin(cluster); err != nil {

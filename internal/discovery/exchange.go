@@ -19,6 +19,7 @@ import (
 	"github.com/hastate/hastate/internal/datadir"
 	"github.com/hastate/hastate/internal/member"
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -70,7 +71,7 @@ func (d *Discovery) Exchange(ctx context.Context) error {
 	var greetings errgroup.Group // one that waits for a dead node keeps up no other
 	greetings.SetLimit(maxGreetings)
 	defer func() { _ = greetings.Wait() }() // they return no errors
-	for retry.SleepOrWake(ctx, d.GreetEvery, d.GreetDue) == nil {
+	for retry.SleepOrWake(ctx, timeralign.In(d.GreetEvery), d.GreetDue) == nil {
 		if d.Suspended() {
 			continue // its peers would learn this address for the ID
 		}

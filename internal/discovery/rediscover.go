@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/timeralign"
 )
 
 // maxSurveyInterval is the longest time between two searches for a member that does not respond.
@@ -61,7 +62,7 @@ func (d *Discovery) rediscover(ctx context.Context) error {
 		return err
 	}
 	var due time.Time
-	for alone, pause := 0, strangerInterval; retry.Sleep(ctx, strangerInterval) == nil; {
+	for alone, pause := 0, strangerInterval; retry.Sleep(ctx, timeralign.In(strangerInterval)) == nil; {
 		alone++
 		if _, leader := d.Leader(); leader != "" {
 			alone = 0

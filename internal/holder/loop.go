@@ -17,6 +17,7 @@ import (
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/input"
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -76,7 +77,7 @@ func (h *Holder) Run(ctx context.Context) error {
 	}
 	l.m.gated = h.cfg.Requests != nil
 	l.m.gateFences = l.m.gated && h.cfg.Requests.Fences()
-	l.m.moved = h.cfg.Moved
+	l.m.pace, l.m.moved = pace, h.cfg.Moved
 	l.step(l.look()) // nothing is held yet, so that it may take its time
 	l.wg.Go(func() { l.follow(calls) })
 	l.wg.Go(func() { l.watch(calls) })
@@ -140,6 +141,16 @@ func (l *loop) sleep() time.Duration {
 		return maxSleep
 	}
 	return max(at.Sub(now), 0)
+}
+
+// pace lets renewals happen just before the common instants at which a leader would send its
+// followers an append anyway: the renewal is one. A short interval is kept exactly.
+func pace(interval time.Duration) time.Duration {
+	const early = 4 * time.Millisecond
+	if interval < 2*timeralign.Step {
+		return interval
+	}
+	return timeralign.In(interval+early) - early
 }
 
 // step gives the machine an event and does what it says. The clock is read

@@ -80,6 +80,8 @@ type machine struct {
 	gateFences bool
 	// moved: see Config.Moved.
 	moved bool
+	// pace is how long after a renewal the next one is due, for an interval; nil: so long.
+	pace func(interval time.Duration) time.Duration
 
 	info   Info
 	status Status
@@ -260,6 +262,9 @@ func (m *machine) tickHeld(now clock.Instant) {
 		interval := h.renew
 		if h.renewals > 1 {
 			interval /= 2 // The one before is unanswered: it may have gone to a leader that is no more.
+		}
+		if m.pace != nil {
+			interval = m.pace(interval)
 		}
 		h.nextRenew = now.Add(interval)
 		// It counts, from q, for as long as the lease lasts without it. One that is sent shortly before that end is given

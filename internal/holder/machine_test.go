@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -535,7 +536,11 @@ func TestFreshHold_LeavesTimeForAnElection(t *testing.T) {
 	for _, p := range election.Profiles() {
 		for ttl := p.Lease * 3 / 4; ttl <= 2*p.Lease; ttl += p.Lease / 24 {
 			h := freshHold(p, ttl)
-			if left := election.HolderTTL(ttl) - h.renew - h.margin; left < ttl/2 {
+			latest := h.renew
+			if latest >= 2*timeralign.Step { // see pace
+				latest += timeralign.Step / 2
+			}
+			if left := election.HolderTTL(ttl) - latest - h.margin; left < ttl/2 {
 				t.Errorf("%s with a lease of %v: %v are left", p.Name, ttl, left)
 			}
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -33,7 +34,7 @@ func (m *Membership) Reconcile(ctx context.Context) error {
 				}
 			}
 		}
-		if retry.Sleep(ctx, m.cfg.Interval) != nil {
+		if retry.Sleep(ctx, timeralign.In(m.cfg.Interval)) != nil {
 			return nil
 		}
 	}

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/hastate/hastate/internal/timeralign"
 )
 
 // kickStep spaces the early candidacies of the voters, so that they do not
@@ -37,7 +39,7 @@ func (n *Node) Kick(ctx context.Context) error {
 		}
 		if n.Raft.State() == raft.Leader {
 			// When it steps down raft notes a contact: nothing is due before the timer.
-			timer.Reset(heartbeat)
+			timer.Reset(timeralign.In(heartbeat - timeralign.Step/2))
 			continue
 		}
 		last := n.Raft.LastContact()

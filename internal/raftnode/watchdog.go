@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/timeralign"
 )
 
 // Watchdog returns the error of Config.Stalled when a log write, or the state machine, makes
@@ -17,9 +18,9 @@ func (n *Node) Watchdog(ctx context.Context, transferStuck func() time.Duration)
 		return nil
 	}
 	var log, apply, transfer repeated
-	interval := 2 * n.cfg.Profile.Heartbeat / 3
+	interval := n.cfg.Profile.Heartbeat / 3
 	return apart(ctx, interval, func() error {
-		if !n.stoodStill(interval) { // else a write need not be slow that seems to be
+		if !n.stoodStill(interval + timeralign.Step) { // else a write need not be slow that seems to be
 			n.reportSlow()
 		}
 		if d := n.logs.Stalled(); log.seen(d > n.cfg.Profile.Stall) {
@@ -40,7 +41,7 @@ func (n *Node) Watchdog(ctx context.Context, transferStuck func() time.Duration)
 // between two calls. A ticker does not: after this process has stood still it makes up for
 // a tick, and the next one may be due at once.
 func apart(ctx context.Context, interval time.Duration, look func() error) error {
-	for retry.Sleep(ctx, interval) == nil {
+	for retry.Sleep(ctx, timeralign.After(interval, timeralign.Step)) == nil {
 		if err := look(); err != nil {
 			return err
 		}

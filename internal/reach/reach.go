@@ -14,6 +14,7 @@ import (
 	"github.com/hastate/hastate/internal/coordinate"
 	"github.com/hastate/hastate/internal/member"
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -47,7 +48,7 @@ func (r Monitor) Run(ctx context.Context) error {
 		next      string
 		looks     int
 	)
-	for retry.Sleep(ctx, reachInterval) == nil {
+	for retry.Sleep(ctx, timeralign.In(reachInterval)) == nil {
 		to := ""
 		if c := r.Coordinator(); c != nil && r.Clock.Now() >= notBefore {
 			to = r.whoReachesMore(ctx, c.Stranded())

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hastate/hastate/internal/clock"
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -59,7 +60,7 @@ func (n *Node) KeepFresh(ctx context.Context, every time.Duration) error {
 	for ctx.Err() == nil {
 		begun := time.Now() // the question takes a part of the interval
 		n.refresh(ctx)
-		_ = retry.Sleep(ctx, every-time.Since(begun))
+		_ = retry.Sleep(ctx, timeralign.In(every-time.Since(begun)))
 	}
 	return nil
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/hastate/hastate/internal/discovery"
 	"github.com/hastate/hastate/internal/holder"
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -129,7 +130,7 @@ func (c *Checker) checkEach(ctx context.Context, routes []route) {
 // Run checks the routes that are not known to work, until ctx ends. A status request
 // cannot wait long enough to tell a slow network from an address that drops packets.
 func (c *Checker) Run(ctx context.Context) error {
-	for retry.Sleep(ctx, routeInterval) == nil {
+	for retry.Sleep(ctx, timeralign.In(routeInterval)) == nil {
 		routes := c.neededRoutes()
 		c.routes.keep(routes)
 		c.checkEach(ctx, slices.DeleteFunc(routes, func(r route) bool { return c.routes.get(r).works }))

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/timeralign"
 )
 
 // Reloader keeps certificates up to date with their files. It belongs to one goroutine.
@@ -33,7 +34,7 @@ const renewEvery = 10 * time.Second
 func (r *Reloader) Run(ctx context.Context) error {
 	for {
 		r.Warn(time.Now())
-		if retry.Sleep(ctx, renewEvery) != nil {
+		if retry.Sleep(ctx, timeralign.In(renewEvery)) != nil {
 			return nil
 		}
 		r.Reload()

@@ -1,0 +1,35 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package timeralign
+
+import (
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+)
+
+func TestIn(t *testing.T) {
+	rapid.Check(t, func(rt *rapid.T) {
+		now := time.Duration(rapid.Int64Range(0, int64(time.Hour)).Draw(rt, "now"))
+		d := time.Duration(rapid.Int64Range(0, int64(10*time.Second)).Draw(rt, "d"))
+		got := in(now, d)
+		if got < Step/2 {
+			rt.Fatalf("%v is too soon", got)
+		}
+		if d >= Step && ((now+got)%Step != 0 || (got-d).Abs() > Step/2) {
+			rt.Fatalf("%v for %v: it ends %v after a common instant", got, d, (now+got)%Step)
+		}
+	})
+}
+
+func TestAfter(t *testing.T) {
+	rapid.Check(t, func(rt *rapid.T) {
+		now := time.Duration(rapid.Int64Range(0, int64(time.Hour)).Draw(rt, "now"))
+		d := time.Duration(rapid.Int64Range(0, int64(10*time.Second)).Draw(rt, "d"))
+		step := time.Duration(rapid.Int64Range(1, int64(time.Second)).Draw(rt, "step"))
+		if got := after(now, d, step); got <= d || got > d+step || (now+got)%step != 0 {
+			rt.Fatalf("%v for %v: it ends %v after a multiple of %v", got, d, (now+got)%step, step)
+		}
+	})
+}
