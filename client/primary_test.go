@@ -419,6 +419,32 @@ func TestClient_WatchGroups_ResumesAndStartsAnewWhenCompacted(t *testing.T) {
 	}
 }
 
+// A node that has missed changes sends its current state in their place. If the stream breaks before the
+// heartbeat that follows, resuming at the old revision would deliver changes older than that state.
+func TestClient_WatchGroups_StartsAnewWhenCutInTheCurrentState(t *testing.T) {
+	n := startNode(t, "n1", newFakeCluster("c1"))
+	var asked []uint64 // by one stream at a time
+	n.set(bend{watch: func(req *pb.WatchRequest, s grpc.ServerStreamingServer[pb.WatchResponse]) error {
+		switch asked = append(asked, req.GetAfterRevision()); len(asked) {
+		case 1:
+			return s.Send(&pb.WatchResponse{Group: &pb.Group{Name: "g", Revision: 50}})
+		case 2:
+			return errors.Join(s.Send(&pb.WatchResponse{Group: &pb.Group{Name: "g", Revision: 50}}), s.Send(&pb.WatchResponse{Revision: 55, Heartbeat: true}))
+		}
+		return s.Send(&pb.WatchResponse{Revision: 60})
+	}})
+	enough := errors.New("enough")
+	err := dial(t, client.Options{}, n).WatchGroups(t.Context(), nil, 30, func(r *pb.WatchResponse) error {
+		if r.GetRevision() == 60 {
+			return enough
+		}
+		return nil
+	})
+	if !errors.Is(err, enough) || fmt.Sprint(asked) != "[30 0 55]" {
+		t.Errorf("asked for changes after %v, want [30 0 55]: %v", asked, err)
+	}
+}
+
 // TestClient_WatchGroups_TellsDeletionsThatItMissed, once each: the current state, with which a watch begins anew, has none.
 func TestClient_WatchGroups_TellsDeletionsThatItMissed(t *testing.T) {
 	n := startNode(t, "n1", newFakeCluster("c1"))

@@ -53,6 +53,9 @@ func watchAt(ctx context.Context, cc grpc.ClientConnInterface, g *guard, groups 
 		if err := on(resp); err != nil {
 			return stopError{err}
 		}
+		if resp.GetRevision() == 0 && resp.GetGroup() != nil {
+			*after = 0 // part of the current state, which is newer than the changes that a resumed watch would get
+		}
 		*after = max(*after, resp.GetRevision())
 	}
 }
