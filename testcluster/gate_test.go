@@ -276,9 +276,11 @@ func stopDrains(t *testing.T, drain, want uint32) {
 	first, epoch := c.WaitPrimary(0)
 	gate, other := first.Node().GateAddress(), c.Others(first)[0]
 	s.waitGates(t, []string{gate})
-	if _, err := pb.NewGroupServiceClient(dial(t, other)).Configure(within(t), &pb.ConfigureRequest{Policy: &pb.GroupPolicy{DrainMs: drain}}); err != nil {
-		t.Fatal(err)
-	}
+	groups := pb.NewGroupServiceClient(dial(t, other))
+	wait.Until(t, Patience, func() error { // an election leaves the outcome unknown
+		_, err := groups.Configure(within(t), &pb.ConfigureRequest{Policy: &pb.GroupPolicy{DrainMs: drain}})
+		return err
+	})
 	wait.Until(t, Patience, func() error {
 		if g, _ := first.Node().Machine().Group(hastate.DefaultGroup); g.GetPolicy().GetDrainMs() != drain {
 			return fmt.Errorf("the node of the primary has %v", g)
