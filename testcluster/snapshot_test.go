@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/datadir"
 	"github.com/hastate/hastate/internal/logstore"
 	"github.com/hastate/hastate/internal/rpc"
 	"github.com/hastate/hastate/internal/wait"
@@ -424,8 +425,6 @@ func TestArchive_SaveAndRestore(t *testing.T) {
 	c.WaitLeader()
 }
 
-// TestArchive_OneAtATime: restores share a file, so a second one must not begin while
-// one is under way.
 // A backup that comes to a new cluster brings epochs and revisions above those that the
 // lost one gave after it: model servers and clients remember them.
 func TestArchive_ToANewCluster(t *testing.T) {
@@ -542,6 +541,8 @@ func TestArchive_ThatCannotBeRestored(t *testing.T) {
 	}
 }
 
+// TestArchive_OneAtATime: restores share a file, so a second one must not begin while
+// one is under way.
 func TestArchive_OneAtATime(t *testing.T) {
 	t.Parallel()
 	c := New(t, Options{})
@@ -560,32 +561,45 @@ func restoresOneAtATime(t *testing.T, c *Cluster) bool {
 	put(t, leader, "s", "saved")
 	archive := save(t, leader)
 	put(t, leader, "s", "changed")
+	term := leader.Node().Raft().CurrentTerm()
 	first, err := pb.NewClusterServiceClient(dial(t, leader)).RestoreSnapshot(within(t))
 	if err != nil {
 		t.Fatal(err)
 	}
-	half := len(archive) / 2
-	if err := first.Send(&pb.RestoreSnapshotRequest{Chunk: archive[:half]}); err != nil {
-		t.Fatal(err)
-	}
-	// It is under way when a second one is told so. One that is let in before is no
-	// archive, and changes nothing.
-	wait.Until(t, Patience, func() error {
-		if _, err := restore(t, leader, []byte("no archive")); !errors.Is(err, hastate.ErrPrecondition) {
-			return errors.Join(errors.New("a second restore was not refused"), err)
+	var reply pb.RestoreSnapshotResponse
+	ended := make(chan error, 1)
+	go func() { ended <- hastate.FromStatus(first.RecvMsg(&reply)) }()
+	send := func(chunk []byte) {
+		if err := first.Send(&pb.RestoreSnapshotRequest{Chunk: chunk}); err != nil && !errors.Is(err, io.EOF) { // RecvMsg says why
+			t.Fatal(err)
 		}
-		return nil
+	}
+	send(archive[:len(archive)/2])
+	// The second restore must wait for the first one's file. Sent earlier, it could start first and get the other refused.
+	wait.Until(t, Patience, func() error {
+		for _, m := range c.Members {
+			if _, err := os.Stat(filepath.Join(m.Config().DataDir, datadir.UploadFile)); err == nil || len(ended) > 0 {
+				return nil
+			}
+		}
+		return errors.New("the first restore has not started")
 	})
-	if err := first.Send(&pb.RestoreSnapshotRequest{Chunk: archive[half:]}); err != nil && !errors.Is(err, io.EOF) { // CloseAndRecv says why
+	_, second := tryRestore(t, leader, []byte("no archive"))
+	send(archive[len(archive)/2:])
+	if err := first.CloseSend(); err != nil {
 		t.Fatal(err)
 	}
-	reply, err := first.CloseAndRecv()
-	if err = hastate.FromStatus(err); leadershipLost(err) {
-		t.Logf("the first restore: %v", err)
+	err = <-ended
+	refused := errors.Is(second, hastate.ErrPrecondition)
+	if leadershipLost(err) || !refused && leader.Node().Raft().CurrentTerm() != term {
+		t.Logf("the first restore: %v, the second: %v", err, second)
 		return false
 	}
+	if !refused {
+		t.Fatalf("a second restore was not refused: %v", second)
+	}
 	if err != nil || reply.GetRecords() == 0 {
-		t.Fatalf("the first restore: %v, %v", reply, err)
+		t.Fatalf("the first restore: %v, %v", &reply, err)
 	}
 	if got, err := read(within(t), dial(t, leader), "s"); err != nil || got != "saved" {
 		t.Fatalf("after the restore: %q, %v", got, err)
