@@ -88,49 +88,64 @@ func TestGate_HostLost_Resume(t *testing.T) {
 	for _, mode := range []resume.Mode{resume.Same, resume.Any} {
 		t.Run(string(mode), func(t *testing.T) {
 			t.Parallel()
-			s := &engines{tb: t, mode: mode, all: map[string]*fake.Engine{}}
-			c := New(t, Options{Configure: s.configure})
-			c.WaitReady()
-			first, epoch := c.WaitPrimary(0)
-			gates := gatesOf(c.Others(first))
-			client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 100}}
-			t.Cleanup(client.CloseIdleConnections)
-			const clients = 12
-			var running, whole atomic.Int64
-			var over atomic.Bool
-			var wg sync.WaitGroup
-			ctx := within(t)
-			for i := range clients {
-				wg.Go(func() {
-					for round := 0; !over.Load(); round++ {
-						if err := s.ask(ctx, client, gates[i%len(gates)], fmt.Sprint("question ", i, " ", round), &running); err != nil {
-							t.Errorf("client %d, round %d: %v", i, round, err)
-							return
-						}
-						whole.Add(1)
-					}
-				})
-			}
-			wait.Until(t, Patience, func() error {
-				if n := running.Load(); n < clients/2 {
-					return fmt.Errorf("%d streams run", n)
-				}
-				return nil
-			})
-			first.Crash()
-			s.all[first.ID].Kill()
-			first.Instance.Kill()
-			c.WaitPrimary(epoch)
-			after := whole.Load()
-			wait.Until(t, Patience, func() error {
-				if n := whole.Load(); n < after+clients && !t.Failed() {
-					return fmt.Errorf("%d answers since the failover", n-after)
-				}
-				return nil
-			})
-			over.Store(true)
-			wg.Wait()
-			t.Logf("%d answers", whole.Load())
+			undisturbed(t, func(t *testing.T) string { return resumeAfterHostLost(t, mode) }) //nolint:thelper // the body of a subtest
 		})
 	}
+}
+
+func resumeAfterHostLost(t *testing.T, mode resume.Mode) (disturbance string) {
+	t.Helper()
+	s := &engines{tb: t, mode: mode, all: map[string]*fake.Engine{}}
+	c := New(t, Options{Configure: s.configure})
+	c.WaitReady()
+	first, epoch := c.WaitPrimary(0)
+	gates := gatesOf(c.Others(first))
+	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 100}}
+	t.Cleanup(client.CloseIdleConnections)
+	const clients = 12
+	var running, whole atomic.Int64
+	var over atomic.Bool
+	failed := make(chan error, clients)
+	var wg sync.WaitGroup
+	ctx := within(t)
+	for i := range clients {
+		wg.Go(func() {
+			for round := 0; !over.Load(); round++ {
+				if err := s.ask(ctx, client, gates[i%len(gates)], fmt.Sprint("question ", i, " ", round), &running); err != nil {
+					failed <- fmt.Errorf("client %d, round %d: %w", i, round, err)
+					return
+				}
+				whole.Add(1)
+			}
+		})
+	}
+	wait.Until(t, Patience, func() error {
+		if n := running.Load(); n < clients/2 && len(failed) == 0 {
+			return fmt.Errorf("%d streams run", n)
+		}
+		return nil
+	})
+	first.Crash()
+	s.all[first.ID].Kill()
+	first.Instance.Kill()
+	c.WaitPrimary(epoch)
+	after := whole.Load()
+	wait.Until(t, Patience, func() error {
+		if n := whole.Load(); n < after+clients && len(failed) == 0 {
+			return fmt.Errorf("%d answers since the failover", n-after)
+		}
+		return nil
+	})
+	over.Store(true)
+	wg.Wait()
+	close(failed)
+	// A gate gives up on a request that loses several servers, so clients may notice a second failover.
+	if why := reasons(c, epoch); len(failed) > 0 && tooBusy(why[:len(why)-1]) {
+		return fmt.Sprintf("more than one failover: %q", why)
+	}
+	for err := range failed {
+		t.Errorf("%v; failovers: %q", err, reasons(c, epoch))
+	}
+	t.Logf("%d answers", whole.Load())
+	return ""
 }
