@@ -1441,7 +1441,8 @@ func (x *WatchRequest) GetAfterRevision() uint64 {
 type WatchResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ReplyHeader           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// Revision of the change; a watch resumes after it.
+	// Revision of the change; a watch resumes after it. Messages of the current state have
+	// revision 0: if the stream breaks after one, start again with after_revision 0.
 	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The group after the change; unset in a heartbeat.
 	Group *Group `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
