@@ -39,17 +39,22 @@ func TestHandover_ToANodeThatWasJustStarted(t *testing.T) {
 		next := c.Others(c.WaitLeader())[0]
 		end(next)
 		next.Start()
-		for {
-			err := c.WaitLeader().Node().TransferLeadership(within(t), next.ID)
-			if err == nil {
-				break
-			}
-			if !errors.Is(err, hastate.ErrNotLeader) { // a busy machine may have an election just then
+		for range attempts(t, "an election disturbed each transfer") {
+			leader := c.WaitLeader()
+			term := leader.Node().Raft().CurrentTerm()
+			err := leader.Node().TransferLeadership(within(t), next.ID)
+			if errors.Is(err, hastate.ErrNotLeader) { // a busy machine may have an election just then
+				continue
+			} else if err != nil {
 				t.Fatal(err)
 			}
-		}
-		if now := c.WaitLeader(); now != next {
-			t.Fatalf("%s leads, not %s", now.ID, next.ID)
+			now := c.WaitLeader()
+			if now == next {
+				break
+			}
+			if now.Node().Raft().CurrentTerm() <= term+1 { // the transfer takes one term, another election one more
+				t.Fatalf("%s leads, not %s", now.ID, next.ID)
+			}
 		}
 	}
 	log.mu.Lock()
