@@ -51,14 +51,15 @@ func startRollout(t *testing.T, cl *client.Client, to *pb.ModelRef, plan *pb.Rol
 // rolloutCluster has three instances with version 1, and knows version 2.
 func rolloutCluster(t *testing.T) (*Cluster, *client.Client) {
 	t.Helper()
-	c := New(t, Options{Model: version(1)})
+	c := New(t, Options{Profile: steady(), Model: version(1)})
 	return c, registerVersions(t, c)
 }
 
-// registerVersions lets a cluster know versions 1 and 2, when it is ready.
+// registerVersions lets a cluster know versions 1 and 2, when it is ready. It waits for a primary, whose model a rollout rolls back to.
 func registerVersions(t *testing.T, c *Cluster) *client.Client {
 	t.Helper()
 	c.WaitReady()
+	c.WaitPrimary(0)
 	cl := c.Client()
 	for n := 1; n <= 2; n++ {
 		_, err := models(t, cl, func(ctx context.Context, c pb.ModelServiceClient) (*pb.RegisterResponse, error) {
@@ -219,7 +220,6 @@ func TestRollout_AbortedTwice(t *testing.T) {
 func TestRollout_PinnedSessions(t *testing.T) {
 	t.Parallel()
 	c, cl := rolloutCluster(t)
-	c.WaitPrimary(0)
 	for id, digest := range map[string]string{"a": version(1).GetDigest(), "b": version(2).GetDigest(), "c": ""} {
 		ctx, cancel := context.WithTimeout(t.Context(), Patience)
 		err := cl.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
@@ -248,7 +248,7 @@ func TestRollout_PinnedSessions(t *testing.T) {
 func TestRollout_TooManyErrors(t *testing.T) {
 	t.Parallel()
 	var servers sync.Map // by node: its Instance, whose model decides how the server answers
-	c := New(t, Options{Model: version(1), Configure: func(cfg *node.Config) {
+	c := New(t, Options{Profile: steady(), Model: version(1), Configure: func(cfg *node.Config) {
 		id := cfg.NodeID
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			if in, ok := servers.Load(id); ok && in.(*Instance).Model().GetVersion() == "2" {
