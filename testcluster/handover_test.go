@@ -4,7 +4,6 @@ package testcluster
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -43,7 +42,7 @@ func TestHandover_ToANodeThatWasJustStarted(t *testing.T) {
 			leader := c.WaitLeader()
 			term := leader.Node().Raft().CurrentTerm()
 			err := leader.Node().TransferLeadership(within(t), next.ID)
-			if errors.Is(err, hastate.ErrNotLeader) { // a busy machine may have an election just then
+			if leadershipLost(err) { // a busy machine may have an election just then
 				continue
 			} else if err != nil {
 				t.Fatal(err)
