@@ -31,8 +31,9 @@ test: ## all tests, uncached
 exhaustive: ## the full runs of the tests that otherwise run a sample; ARGS=-v
 	@scripts/exhaustive.sh $(ARGS)
 
-race: ## all tests under the race detector
-	go test -race -count=1 -timeout 15m ./...
+race: ## all tests under the race detector; the cluster tests run alone because they need 1.5 cores
+	go test -race -count=1 -timeout 15m ./testcluster
+	go test -race -count=1 -timeout 15m $$(go list ./... | grep -v '/testcluster$$')
 
 process: ## the tests that start real processes
 	go test -count=1 -tags process -timeout 15m ./testcluster/process/...
