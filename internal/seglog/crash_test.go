@@ -176,14 +176,21 @@ func TestDamage_OfAWholeFile(t *testing.T) {
 		}
 		m.step(t, l, rnd)
 	}
-	l.mu.RLock()
-	first, last := l.segments[0].number, l.segments[len(l.segments)-1].number
-	l.mu.RUnlock()
+	span := func() (first, last uint32) {
+		l.mu.RLock()
+		defer l.mu.RUnlock()
+		return l.segments[0].number, l.segments[len(l.segments)-1].number
+	}
+	first, last := span()
+	for extra := 0; last-first < 2; extra++ { // the cases below need a middle segment
+		if extra == 4000 {
+			t.Fatalf("the log has only %d segments", last-first+1)
+		}
+		m.step(t, l, rnd)
+		first, last = span()
+	}
 	shut(t, l)
 	files := images(t, dir)
-	if last-first < 2 {
-		t.Skipf("the log has only %d segments", last-first+1)
-	}
 	for name, change := range map[string]func(map[string][]byte){
 		"one in the middle is lost": func(f map[string][]byte) { delete(f, fileName(first+1)) },
 		"one in the middle is zeros": func(f map[string][]byte) {
