@@ -352,3 +352,19 @@ func TestLeaders(t *testing.T) {
 		t.Errorf("%v, %v", found, err)
 	}
 }
+
+// With one of three voters demoted and another gone for good, no quorum can form again.
+func TestPick_KeepsAQuorumPossible(t *testing.T) {
+	from := slices.DeleteFunc(faults(), func(f fault) bool {
+		return !slices.Contains([]string{"demote-promote", "lost-disk", "member-replace"}, f.kind)
+	})
+	if len(from) != 3 {
+		t.Fatalf("found %d of the 3 faults", len(from))
+	}
+	d := newDraw(7, time.Second)
+	for range 400 {
+		if picked := d.pick(from, true); len(picked) > 1 {
+			t.Fatalf("%s was paired with %s", picked[0].kind, picked[1].kind)
+		}
+	}
+}

@@ -32,8 +32,8 @@ type fault struct {
 	aimed bool
 	// alone: not to be paired with another fault.
 	alone bool
-	// loses: what a voter had is gone for good. Two of these at once may take what
-	// only a majority had.
+	// loses: a voter's data or vote is gone, and only a quorum can restore it. Two of
+	// these at once may leave no quorum, or take what only a majority had.
 	loses bool
 	// dark: groups may be without a primary for as long as it stays broken. Under any
 	// other one that is alone none may be for longer than darkLeases.
