@@ -353,7 +353,7 @@ func TestLeaders(t *testing.T) {
 	}
 }
 
-// With one of three voters demoted and another gone for good, no quorum can form again.
+// With one of three voters demoted and another permanently lost, no quorum can form again.
 func TestPick_KeepsAQuorumPossible(t *testing.T) {
 	from := slices.DeleteFunc(faults(), func(f fault) bool {
 		return !slices.Contains([]string{"demote-promote", "lost-disk", "member-replace"}, f.kind)

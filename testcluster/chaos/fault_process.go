@@ -57,7 +57,7 @@ func restartNode(ctx context.Context, s *stage, d *draw) (broken, error) {
 func crashLoop(ctx context.Context, s *stage, d *draw) (broken, error) {
 	h, who := d.target(ctx, s)
 	b := broken{what: "crash loop of " + who, hold: 0}
-	// A restarted leader can win every election, and no lease survives losing the leader several times in a row.
+	// A restarted leader can win every election, and a lease may expire during several elections in a row.
 	if leader := s.leader(ctx); leader != nil && leader != h {
 		b.spared = s.elsewhere(ctx, h)
 	}
