@@ -85,7 +85,7 @@ linters:
             - pkg: github.com/hastate/hastate/node
               desc: the client knows the API only
         down:
-          files: ["**/fsm/*.go", "**/snapshot/*.go", "**/internal/logstore/*.go", "**/internal/seglog/*.go", "**/instance/*.go", "!$test"]
+          files: ["**/fsm/*.go", "**/snapshot/*.go", "**/internal/storage/logstore/*.go", "**/internal/storage/seglog/*.go", "**/instance/*.go", "!$test"]
           deny:
             - pkg: github.com/hastate/hastate/node
               desc: imports point down
@@ -94,7 +94,7 @@ linters:
             - pkg: github.com/hastate/hastate/testcluster
               desc: tests only
         state:
-          files: ["**/internal/state/*.go", "**/internal/wire/*.go", "**/internal/feature/*.go", "!$test"]
+          files: ["**/internal/state/*.go", "**/internal/state/wire/*.go", "**/internal/state/feature/*.go", "!$test"]
           list-mode: strict # the state machine reads no clock or randomness and does no I/O
           allow:
             - bytes$
@@ -106,8 +106,8 @@ linters:
             - strings$
             - unicode
             - github.com/hastate/hastate$
-            - github.com/hastate/hastate/internal/feature$
-            - github.com/hastate/hastate/internal/wire$
+            - github.com/hastate/hastate/internal/state/feature$
+            - github.com/hastate/hastate/internal/state/wire$
             - github.com/hastate/hastate/proto/
             - google.golang.org/protobuf/
         assembly:
@@ -116,13 +116,13 @@ linters:
             - pkg: github.com/hastate/hastate/node
               desc: node assembles the internal packages, and none of them sees it
         consensus:
-          files: ["**/internal/datadir/*.go", "**/internal/raftnode/*.go", "**/internal/backup/*.go", "!$test"]
+          files: ["**/internal/storage/datadir/*.go", "**/internal/consensus/raftnode/*.go", "**/internal/backup/*.go", "!$test"]
           deny:
             - pkg: github.com/hastate/hastate/internal/api
               desc: imports point down
-            - pkg: github.com/hastate/hastate/internal/discovery
+            - pkg: github.com/hastate/hastate/internal/cluster/discovery
               desc: imports point down
-            - pkg: github.com/hastate/hastate/internal/holder
+            - pkg: github.com/hastate/hastate/internal/primary/holder
               desc: storage and Raft know no model server
             - pkg: github.com/hastate/hastate/gate
               desc: storage and Raft know no model server

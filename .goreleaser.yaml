@@ -17,8 +17,8 @@ builds:
     flags: [-trimpath]
     ldflags:
       - -s -w
-      - -X github.com/hastate/hastate/internal/build.version=v{{ .Version }}
-      - -X github.com/hastate/hastate/internal/build.checkout={{ envOrDefault "CHECKOUT" .FullCommit }}
+      - -X github.com/hastate/hastate/internal/base/build.version=v{{ .Version }}
+      - -X github.com/hastate/hastate/internal/base/build.checkout={{ envOrDefault "CHECKOUT" .FullCommit }}
     mod_timestamp: "{{ .CommitTimestamp }}"
   - <<: *build
     id: hactl

@@ -23,7 +23,7 @@ help: ## this list
 CHECKOUT = $(if $(wildcard .git),$(shell git rev-parse HEAD)$(if $(shell git status --porcelain),+dirty))
 BIN ?= bin
 build: ## hanode, hactl and the example text server into bin/
-	go build -buildvcs=auto -ldflags '-X github.com/hastate/hastate/internal/build.checkout=$(CHECKOUT)' -o $(BIN)/ ./cmd/hanode ./cmd/hactl ./examples/textserver
+	go build -buildvcs=auto -ldflags '-X github.com/hastate/hastate/internal/base/build.checkout=$(CHECKOUT)' -o $(BIN)/ ./cmd/hanode ./cmd/hactl ./examples/textserver
 
 test: ## all tests, uncached
 	go test -count=1 ./...
@@ -66,7 +66,7 @@ test-traffic: ## clients at the gates while primaries move, hosts die and a mode
 		-switchovers $(SWITCHOVERS) -failovers $(FAILOVERS) -resumed $(FAILOVERS) $(if $(SEED),-seed $(SEED)) $(ARGS)
 
 # The dashboard has no build step. Only its checks need Node.js, and its test needs chromium.
-DASHBOARD := internal/dashboard
+DASHBOARD := internal/observe/dashboard
 .PHONY: lint-dashboard test-dashboard
 $(DASHBOARD)/node_modules/.package-lock.json: $(DASHBOARD)/package-lock.json
 	cd $(DASHBOARD) && npm ci --ignore-scripts --no-audit --no-fund
@@ -127,8 +127,8 @@ verify: tools ## what is generated or tidied must be what is committed
 	PATH="$(TOOLS):$$PATH" buf format --diff --exit-code >/dev/null
 	PATH="$(TOOLS):$$PATH" buf generate
 	go mod tidy
-	git diff --exit-code -- proto internal/oippb internal/httpapi/generated go.mod go.sum
-	! git ls-files --others --exclude-standard -- proto internal/httpapi/generated | grep .
+	git diff --exit-code -- proto internal/oippb internal/api/httpapi/generated go.mod go.sum
+	! git ls-files --others --exclude-standard -- proto internal/api/httpapi/generated | grep .
 	$(MAKE) breaking
 
 breaking: tools ## the API and the log records may only grow
@@ -141,7 +141,7 @@ govulncheck: $(TOOLS)/govulncheck-$(GOVULNCHECK_VERSION) ## known vulnerabilitie
 	$(TOOLS)/govulncheck $(ARGS) ./...
 
 golden: ## at a release: add new flags, keys, fields and metrics to the golden files; never removes a line
-	HASTATE_GOLDEN_DIR=$(CURDIR)/internal/compat/testdata/golden go test -count=1 -run '^TestCompat_' ./cmd/... ./instance ./node
+	HASTATE_GOLDEN_DIR=$(CURDIR)/internal/testutil/compat/testdata/golden go test -count=1 -run '^TestCompat_' ./cmd/... ./instance ./node
 
 docs: ## regenerate docs/reference from the help texts, the sample configuration and the metrics
 	go test -count=1 -run '^TestReferenceDocs$$' ./cmd/hactl ./cmd/hanode ./node -args -update-docs

@@ -8,18 +8,18 @@ plugins:
     opt: module=github.com/hastate/hastate
   # The HTTP/JSON API. Its code is standalone, so that the public proto package does not import the gateway.
   - local: ["go", "tool", "protoc-gen-grpc-gateway"]
-    out: internal/httpapi/generated
+    out: internal/api/httpapi/generated
     strategy: all
     opt:
       - module=github.com/hastate/hastate/proto/hastate/v1
       - standalone=true
-      - grpc_api_configuration=internal/httpapi/routes.yaml
+      - grpc_api_configuration=internal/api/httpapi/routes.yaml
   - local: ["go", "tool", "protoc-gen-openapiv2"]
-    out: internal/httpapi/generated
+    out: internal/api/httpapi/generated
     strategy: all
     opt:
-      - grpc_api_configuration=internal/httpapi/routes.yaml
-      - openapi_configuration=internal/httpapi/openapi.yaml
+      - grpc_api_configuration=internal/api/httpapi/routes.yaml
+      - openapi_configuration=internal/api/httpapi/openapi.yaml
       - allow_merge=true
       - merge_file_name=openapi
       - json_names_for_fields=false

@@ -11,7 +11,7 @@ import (
 
 	"github.com/hastate/hastate/bench/loop"
 	"github.com/hastate/hastate/bench/system"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 const (

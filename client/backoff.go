@@ -5,7 +5,7 @@ package client
 import (
 	"time"
 
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // newBackoff is the wait between attempts, jittered so that the clients of a lost node do not come back all at once.

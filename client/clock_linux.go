@@ -5,7 +5,7 @@ package client
 import (
 	"time"
 
-	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/base/clock"
 )
 
 // now is a clock that runs on while the machine is suspended: an answer that

@@ -13,7 +13,7 @@ import (
 
 	"google.golang.org/grpc/test/bufconn"
 
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // Inside synctest.Test, fake nodes listen in memory: a goroutine that waits for a socket keeps the fake clock from advancing.

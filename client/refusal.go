@@ -6,7 +6,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/hastate/hastate/internal/auth"
+	"github.com/hastate/hastate/internal/security/auth"
 )
 
 // refuses tells an error with which an endpoint may be alone: another program has its

@@ -7,7 +7,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -12,7 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

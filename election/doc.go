@@ -4,7 +4,7 @@
 // side), when another may be granted (the leader's side), and which candidate is
 // best. Everything here is a pure function of its arguments: no clock is read,
 // nothing is random, nothing does I/O. The loops that feed these functions are
-// in internal/holder and internal/coordinate.
+// in internal/primary/holder and internal/primary/coordinate.
 //
 // The log is the lease. A holder may act until q + L(1-rho), where q was read
 // before it sent a renewal that has since committed. A leader may grant to

@@ -5,7 +5,7 @@ package election
 import (
 	"time"
 
-	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/base/clock"
 )
 
 // Lease is what a holder knows of its own lease. The zero value is a lease that

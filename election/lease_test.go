@@ -8,7 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/base/clock"
 )
 
 const start = clock.Instant(7_000_000_000)

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/base/clock"
 )
 
 // The naive rule: the leader's instance is primary. It may act for a heartbeat

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/exhaustive"
+	"github.com/hastate/hastate/internal/testutil/exhaustive"
 )
 
 // slowHolder is a lease of a slow clock under leaders with fast ones, with a length

@@ -9,8 +9,8 @@ import (
 
 	bolt "go.etcd.io/bbolt"
 
-	"github.com/hastate/hastate/internal/boltfile"
 	"github.com/hastate/hastate/internal/state"
+	"github.com/hastate/hastate/internal/storage/boltfile"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -3,8 +3,8 @@
 package fsm
 
 import (
-	"github.com/hastate/hastate/internal/feature"
 	"github.com/hastate/hastate/internal/state"
+	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -17,10 +17,10 @@ import (
 	berrors "go.etcd.io/bbolt/errors"
 	"golang.org/x/sys/unix"
 
-	"github.com/hastate/hastate/internal/boltfile"
-	"github.com/hastate/hastate/internal/diskerr"
-	"github.com/hastate/hastate/internal/fsutil"
+	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/state"
+	"github.com/hastate/hastate/internal/storage/boltfile"
+	"github.com/hastate/hastate/internal/storage/diskerr"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

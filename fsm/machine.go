@@ -20,9 +20,9 @@ import (
 	bolt "go.etcd.io/bbolt"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/state"
-	"github.com/hastate/hastate/internal/wire"
+	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

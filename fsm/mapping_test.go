@@ -18,7 +18,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 	"golang.org/x/sys/unix"
 
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // TestAStreamHoldsNothingUp, also if the process may have little address space: the file grows while its state is read, and what is

@@ -9,8 +9,8 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/hastate/hastate/internal/boltfile"
 	"github.com/hastate/hastate/internal/state"
+	"github.com/hastate/hastate/internal/storage/boltfile"
 )
 
 // readBlocks are the blocks of sessions of a state file whose heads were read.

@@ -14,8 +14,8 @@ import (
 
 	bolt "go.etcd.io/bbolt"
 
-	"github.com/hastate/hastate/internal/fsutil"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/fsutil"
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/state"
 )
 

@@ -12,8 +12,8 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/feature"
 	"github.com/hastate/hastate/internal/state"
+	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -6,7 +6,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )

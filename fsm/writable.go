@@ -10,7 +10,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 	"golang.org/x/sys/unix"
 
-	"github.com/hastate/hastate/internal/boltfile"
+	"github.com/hastate/hastate/internal/storage/boltfile"
 )
 
 // readOnly is a state file that is open for reading. To be written to, bbolt has to find its free pages, and goes through all others

@@ -8,8 +8,8 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/hastate/hastate/internal/clientlimit"
-	"github.com/hastate/hastate/internal/inference"
+	"github.com/hastate/hastate/gate/internal/clientlimit"
+	"github.com/hastate/hastate/gate/internal/inference"
 )
 
 // ClientLimits bound what each client may do on a route. Each gate counts for itself. Zero fields set

@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/hastate/hastate/gate/internal/clientlimit"
 	"github.com/hastate/hastate/gate/resume"
-	"github.com/hastate/hastate/internal/clientlimit"
 )
 
 var (

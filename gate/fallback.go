@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hastate/hastate/internal/inference"
+	"github.com/hastate/hastate/gate/internal/inference"
 )
 
 // The values of Fallback.Targets other than a URL.

@@ -23,8 +23,8 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/retry"
-	"github.com/hastate/hastate/internal/warm"
+	"github.com/hastate/hastate/gate/internal/warm"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // Gate forwards requests. It is an http.Handler; Run serves it.

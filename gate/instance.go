@@ -8,7 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/hastate/hastate/internal/warm"
+	"github.com/hastate/hastate/gate/internal/warm"
 )
 
 // beside is the instance of a group beside this node, with the requests that it has got

@@ -8,7 +8,7 @@ import (
 	"net/http"
 	"testing"
 
-	"github.com/hastate/hastate/internal/metrictest"
+	"github.com/hastate/hastate/internal/testutil/metrictest"
 )
 
 func TestMetrics_FirstByteAndHeld(t *testing.T) {

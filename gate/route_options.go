@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/hastate/hastate/internal/inference"
+	"github.com/hastate/hastate/gate/internal/inference"
 )
 
 // allRoutes returns the configured routes followed by the default route.

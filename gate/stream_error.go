@@ -13,8 +13,8 @@ import (
 
 	"github.com/tidwall/gjson"
 
+	"github.com/hastate/hastate/gate/internal/sse"
 	"github.com/hastate/hastate/gate/resume"
-	"github.com/hastate/hastate/internal/sse"
 )
 
 // streamFormat is the API in whose format a client learns that its stream was cut.

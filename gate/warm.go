@@ -14,7 +14,7 @@ import (
 	"strconv"
 	"sync"
 
-	"github.com/hastate/hastate/internal/warm"
+	"github.com/hastate/hastate/gate/internal/warm"
 )
 
 const (

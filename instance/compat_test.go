@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/internal/compat"
+	"github.com/hastate/hastate/internal/testutil/compat"
 )
 
 // Hooks get their arguments as JSON on standard input and as environment variables.

@@ -9,7 +9,7 @@ import (
 	"sync"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/procgroup"
+	"github.com/hastate/hastate/internal/process/procgroup"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/hastate/hastate/internal/procgroup"
+	"github.com/hastate/hastate/internal/process/procgroup"
 )
 
 // TestGuard_HookHangs: a hook that no signal ends holds up no call, and nobody starts another one beside it.

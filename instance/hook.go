@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/priority"
-	"github.com/hastate/hastate/internal/procgroup"
+	"github.com/hastate/hastate/internal/process/priority"
+	"github.com/hastate/hastate/internal/process/procgroup"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -11,7 +11,7 @@ import (
 	"os/exec"
 	"runtime"
 
-	"github.com/hastate/hastate/internal/procgroup"
+	"github.com/hastate/hastate/internal/process/procgroup"
 )
 
 // runInGroup runs a command that leads a process group of its own. It ends, with all that

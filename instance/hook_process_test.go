@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // hookScript waits, in a process of its own that says that it is up, until the test

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/instance/preset"
-	"github.com/hastate/hastate/internal/neterr"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/neterr"
+	"github.com/hastate/hastate/internal/base/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -8,7 +8,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/hastate/hastate/internal/neterr"
+	"github.com/hastate/hastate/internal/base/neterr"
 )
 
 // reach is what a bare TCP connection to a port tells.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/instance/verdict"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // canariesOff reports whether the operator has turned canaries off.

@@ -18,7 +18,7 @@ import (
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/instance/verdict"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

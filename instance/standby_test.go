@@ -13,8 +13,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/retry"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 func TestStandby_Validate(t *testing.T) {

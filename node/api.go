@@ -8,8 +8,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/internal/api"
-	"github.com/hastate/hastate/internal/httpapi"
-	"github.com/hastate/hastate/internal/rpc"
+	"github.com/hastate/hastate/internal/api/httpapi"
+	"github.com/hastate/hastate/internal/api/rpc"
 )
 
 // APIAddress is the address of the HTTP/JSON API as bound, empty if there is none.

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/rpc"
+	"github.com/hastate/hastate/internal/api/rpc"
 )
 
 // A client that leaks connections to the API loses the oldest ones, and the next client is still answered.

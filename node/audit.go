@@ -8,9 +8,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/audit"
-	"github.com/hastate/hastate/internal/auth"
-	"github.com/hastate/hastate/internal/rpc"
+	"github.com/hastate/hastate/internal/api/rpc"
+	"github.com/hastate/hastate/internal/security/audit"
+	"github.com/hastate/hastate/internal/security/auth"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -5,8 +5,8 @@ package node
 import (
 	"time"
 
-	"github.com/hastate/hastate/internal/availability"
-	"github.com/hastate/hastate/internal/tasks"
+	"github.com/hastate/hastate/internal/base/tasks"
+	"github.com/hastate/hastate/internal/observe/availability"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -10,10 +10,10 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/autobackup"
 	"github.com/hastate/hastate/internal/backup"
-	"github.com/hastate/hastate/internal/backupstore"
-	"github.com/hastate/hastate/internal/tasks"
+	"github.com/hastate/hastate/internal/backup/autobackup"
+	"github.com/hastate/hastate/internal/backup/backupstore"
+	"github.com/hastate/hastate/internal/base/tasks"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

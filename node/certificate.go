@@ -9,7 +9,7 @@ import (
 
 	"google.golang.org/grpc/credentials"
 
-	"github.com/hastate/hastate/internal/tlscert"
+	"github.com/hastate/hastate/internal/security/tlscert"
 )
 
 // CertificateFiles are files in PEM format.

@@ -29,8 +29,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/gate"
-	"github.com/hastate/hastate/internal/discovery"
-	"github.com/hastate/hastate/internal/tlscert"
+	"github.com/hastate/hastate/internal/cluster/discovery"
+	"github.com/hastate/hastate/internal/security/tlscert"
 )
 
 // signer issues certificates.

@@ -16,9 +16,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/child"
-	"github.com/hastate/hastate/internal/compat"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/process/child"
+	"github.com/hastate/hastate/internal/testutil/compat"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // runFullNode runs a one-node cluster with every HTTP route and metric enabled, and waits until

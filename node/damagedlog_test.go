@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/logstore"
+	"github.com/hastate/hastate/internal/storage/logstore"
 )
 
 // Of a large log a start reads the newest segment, and raft then all entries behind the newest snapshot: it panics if it cannot.

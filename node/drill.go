@@ -6,8 +6,8 @@ import (
 	"context"
 
 	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/drill"
-	"github.com/hastate/hastate/internal/tasks"
+	"github.com/hastate/hastate/internal/base/tasks"
+	"github.com/hastate/hastate/internal/observe/drill"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

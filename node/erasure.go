@@ -3,8 +3,8 @@
 package node
 
 import (
-	"github.com/hastate/hastate/internal/erase"
-	"github.com/hastate/hastate/internal/tasks"
+	"github.com/hastate/hastate/internal/base/tasks"
+	"github.com/hastate/hastate/internal/security/erase"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

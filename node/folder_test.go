@@ -16,9 +16,9 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/datadir"
-	"github.com/hastate/hastate/internal/logstore"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/storage/datadir"
+	"github.com/hastate/hastate/internal/storage/logstore"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 func single(dir string) Config {

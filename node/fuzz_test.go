@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/probe"
+	"github.com/hastate/hastate/internal/observe/probe"
 )
 
 // FuzzHTTP asks a node for anything: the probes answer 200 or 503 with JSON that is

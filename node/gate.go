@@ -16,11 +16,11 @@ import (
 
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/datadir"
-	"github.com/hastate/hastate/internal/eligibility"
-	"github.com/hastate/hastate/internal/holder"
-	"github.com/hastate/hastate/internal/input"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/primary/eligibility"
+	"github.com/hastate/hastate/internal/primary/holder"
+	"github.com/hastate/hastate/internal/storage/datadir"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate"
-	"github.com/hastate/hastate/internal/proc"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

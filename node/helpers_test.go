@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/feature"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/state/feature"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

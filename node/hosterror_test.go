@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/hastate/hastate/internal/logstore"
+	"github.com/hastate/hastate/internal/storage/logstore"
 )
 
 // withoutOverride runs f on a thread that file permissions bind, even if the test runs as root.

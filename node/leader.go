@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/coordinate"
-	"github.com/hastate/hastate/internal/retry"
-	"github.com/hastate/hastate/internal/timeralign"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/timeralign"
+	"github.com/hastate/hastate/internal/primary/coordinate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -9,8 +9,8 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/hastate/hastate/internal/clustermetrics"
-	"github.com/hastate/hastate/internal/tasks"
+	"github.com/hastate/hastate/internal/base/tasks"
+	"github.com/hastate/hastate/internal/observe/clustermetrics"
 )
 
 // openMetrics registers the metrics of the cluster, the storage and the gRPC server.

@@ -5,8 +5,8 @@ package node
 import (
 	"log/slog"
 
-	"github.com/hastate/hastate/internal/datadir"
-	"github.com/hastate/hastate/internal/logstore"
+	"github.com/hastate/hastate/internal/storage/datadir"
+	"github.com/hastate/hastate/internal/storage/logstore"
 )
 
 // Migrated is the result of MigrateLog: the kinds From and To, and the Entries from First to Last.

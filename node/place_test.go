@@ -7,9 +7,9 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/datadir"
-	"github.com/hastate/hastate/internal/logstore"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/storage/datadir"
+	"github.com/hastate/hastate/internal/storage/logstore"
 )
 
 // A folder that comes from another host, or whose node has another model server by now, may belong to a primary that runs on. So it is until

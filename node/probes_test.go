@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/probe"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/observe/probe"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 func opensHTTP(t *testing.T) *Node {

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/hastate/hastate/internal/input"
+	"github.com/hastate/hastate/internal/base/input"
 )
 
 // Problems is what is wrong with this node, one line each: what keeps it from its work, and what will.

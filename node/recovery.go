@@ -3,7 +3,7 @@
 package node
 
 import (
-	"github.com/hastate/hastate/internal/recovery"
+	"github.com/hastate/hastate/internal/cluster/recovery"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -12,8 +12,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/hastate/hastate/internal/child"
-	"github.com/hastate/hastate/internal/refdoc"
+	"github.com/hastate/hastate/internal/process/child"
+	"github.com/hastate/hastate/internal/testutil/refdoc"
 )
 
 const metricsIntro = "# Metrics reference\n\n" +

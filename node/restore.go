@@ -8,9 +8,9 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/hastate/hastate/internal/backupstore"
-	"github.com/hastate/hastate/internal/discovery"
-	"github.com/hastate/hastate/internal/restore"
+	"github.com/hastate/hastate/internal/backup/backupstore"
+	"github.com/hastate/hastate/internal/backup/restore"
+	"github.com/hastate/hastate/internal/cluster/discovery"
 )
 
 // RestoreConfig makes a new cluster begin from a backup. Give every founder the same one. It has no

@@ -10,8 +10,8 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/api"
-	"github.com/hastate/hastate/internal/eligibility"
-	"github.com/hastate/hastate/internal/holder"
+	"github.com/hastate/hastate/internal/primary/eligibility"
+	"github.com/hastate/hastate/internal/primary/holder"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

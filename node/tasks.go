@@ -5,8 +5,8 @@ package node
 import (
 	"context"
 
-	"github.com/hastate/hastate/internal/reach"
-	"github.com/hastate/hastate/internal/tasks"
+	"github.com/hastate/hastate/internal/base/tasks"
+	"github.com/hastate/hastate/internal/cluster/reach"
 )
 
 // addTasks lists all long-lived goroutines. A task is critical if the node cannot serve, stay safe

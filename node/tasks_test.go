@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/tasks"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/base/tasks"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // Optional tasks that hang or panic show in status, while the node keeps serving and leads the next term.

@@ -1,18 +1,18 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
 # exhaustive.sh [GO TEST FLAGS]: runs in full the tests that by default run a sample. These are the tests that call
-# internal/exhaustive; if a helper calls it, all tests of the helper's file.
+# internal/testutil/exhaustive; if a helper calls it, all tests of the helper's file.
 set -eu
 cd "$(dirname "$0")/.."
 files=$(find . -path ./bin -prune -o -name '*_test.go' -exec grep -lE 'exhaustive\.(Pick|Enabled)' {} + | sort)
-[ -n "$files" ] || { echo "exhaustive: no test calls internal/exhaustive" >&2; exit 1; }
+[ -n "$files" ] || { echo "exhaustive: no test calls internal/testutil/exhaustive" >&2; exit 1; }
 tests=$(for file in $files; do
   awk '
     /^(func|var|const|type) / { test = "" }
     /^func Test/ { test = $2; sub(/\(.*/, "", test); all[test] }
     /exhaustive\.(Pick|Enabled)/ { if (test != "") chosen[test]; else helper = 1 }
     END { for (test in all) if (helper || test in chosen) { print test; found = 1 } if (!found) exit 1 }
-  ' "$file" || { echo "exhaustive: $file calls internal/exhaustive but has no test: call it from the tests" >&2; exit 1; }
+  ' "$file" || { echo "exhaustive: $file calls internal/testutil/exhaustive but has no test: call it from the tests" >&2; exit 1; }
 done)
 packages=$(for file in $files; do dirname "$file"; done | sort -u)
 # shellcheck disable=SC2086 # one argument each

@@ -8,7 +8,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/hastate/hastate/internal/fsutil"
+	"github.com/hastate/hastate/internal/base/fsutil"
 )
 
 // The steps that a Fault sees.

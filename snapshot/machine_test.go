@@ -19,8 +19,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/logstore"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/storage/logstore"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -18,7 +18,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/diskerr"
+	"github.com/hastate/hastate/internal/storage/diskerr"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

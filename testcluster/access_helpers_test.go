@@ -22,9 +22,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/hastate/hastate/internal/auth"
-	"github.com/hastate/hastate/internal/pki"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/security/pki"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )

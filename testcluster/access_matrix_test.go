@@ -26,9 +26,9 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/auth"
-	"github.com/hastate/hastate/internal/rpc"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/api/rpc"
+	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
 )
@@ -175,7 +175,7 @@ func TestAccess_MethodTable(t *testing.T) {
 		delete(registered, row.Name[1:])
 	}
 	for name := range registered {
-		t.Errorf("%s has no row in internal/rpc/methods.go", name)
+		t.Errorf("%s has no row in internal/api/rpc/methods.go", name)
 	}
 }
 

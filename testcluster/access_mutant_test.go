@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/internal/exhaustive"
+	"github.com/hastate/hastate/internal/testutil/exhaustive"
 )
 
 // TestAccess_SeededBugs checks that TestAccess_Matrix fails for each of these bugs. Building them
@@ -19,13 +19,13 @@ import (
 func TestAccess_SeededBugs(t *testing.T) {
 	for _, bug := range []struct{ name, file, old, new, finding string }{
 		{
-			name: "streams skip the check", file: "../internal/rpc/chain.go",
+			name: "streams skip the check", file: "../internal/api/rpc/chain.go",
 			old:     "s.admit(stream.Context(), m, caller)",
 			new:     "s.admit(stream.Context(), m, nil)",
 			finding: "wrong access: reader calls hastate.v1.ClusterService/SaveSnapshot",
 		},
 		{
-			name: "identity is taken from metadata", file: "../internal/rpc/nodes.go",
+			name: "identity is taken from metadata", file: "../internal/api/rpc/nodes.go",
 			old:     "	if !c.who.MayBeNode() || !c.who.NamesNode(id) {\n		return false\n	}\n",
 			new:     "",
 			finding: "wrong access: app calls hastate.v1.PeerService/Forward",

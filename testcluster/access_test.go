@@ -19,8 +19,8 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/fsm"
-	"github.com/hastate/hastate/internal/auth"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
 )

@@ -5,7 +5,7 @@ package testcluster
 import (
 	"testing"
 
-	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/process/proc"
 )
 
 // newAddress finds a free loopback address for one node. It is no other's while that is down: a node comes back at the same one.

@@ -3,7 +3,7 @@
 package testcluster
 
 import (
-	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/base/clock"
 )
 
 // Scaled is a clock that runs at Rate of the machine's.

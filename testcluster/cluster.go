@@ -20,7 +20,7 @@ import (
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/logstore"
+	"github.com/hastate/hastate/internal/storage/logstore"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"

@@ -16,9 +16,9 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"github.com/hastate/hastate/internal/auth"
-	"github.com/hastate/hastate/internal/pki"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/security/pki"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 )
 

@@ -14,9 +14,9 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/auth"
-	"github.com/hastate/hastate/internal/recovery"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/cluster/recovery"
+	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

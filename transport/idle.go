@@ -10,8 +10,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/timeralign"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/base/timeralign"
 )
 
 // What a leader says while nothing happens.

@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc"
 
-	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/base/clock"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // probing is a leader of term 5 that says nothing by itself, and whose followers have entry 7.

@@ -7,7 +7,7 @@ import (
 	"net"
 	"testing"
 
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 func TestWatchProgress(t *testing.T) {

@@ -21,8 +21,8 @@ import (
 
 	"github.com/hastate/hastate/bench/system"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/process/proc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/testcluster/chaos/record"
 )

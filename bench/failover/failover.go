@@ -17,8 +17,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate/bench/loop"
-	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 const (

@@ -15,8 +15,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/hastate/hastate/internal/proc"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/process/proc"
 )
 
 // arrivalInterval is the time between two new requests on one route.

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/bench/system"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/testcluster/gguf"
 )
 

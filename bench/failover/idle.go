@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate/bench/system"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // settle is how long a new cluster has until it counts as idle: a node takes ten quiet seconds for that.

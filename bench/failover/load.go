@@ -15,8 +15,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/hastate/hastate/internal/proc"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/process/proc"
 )
 
 // LoadVerb makes a process of this program one that only takes from others: the processor without an argument, the disk

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/bench/system"
-	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/process/proc"
 )
 
 const (

@@ -16,8 +16,8 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdmain"
 	"go.uber.org/zap"
 
-	"github.com/hastate/hastate/internal/auth"
-	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/security/auth"
 )
 
 // EtcdVerb is the first argument with which this program becomes an etcd server, of the

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/auth"
-	"github.com/hastate/hastate/internal/pki"
+	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/security/pki"
 )
 
 // Security is how a cluster's connections are secured. It ends the system's name.

@@ -15,7 +15,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/process/proc"
 )
 
 const (

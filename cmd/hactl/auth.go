@@ -15,8 +15,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/auth"
-	"github.com/hastate/hastate/internal/pki"
+	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/security/pki"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/backupstore"
+	"github.com/hastate/hastate/internal/backup/backupstore"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -15,7 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/backupstore"
+	"github.com/hastate/hastate/internal/backup/backupstore"
 )
 
 // candidates returns the named backup, or the finished backups of one cluster, newest first.

@@ -14,9 +14,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/auth"
-	"github.com/hastate/hastate/internal/input"
-	"github.com/hastate/hastate/internal/pki"
+	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/security/pki"
 )
 
 const day = 24 * time.Hour

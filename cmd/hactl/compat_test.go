@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/instance/preset"
-	"github.com/hastate/hastate/internal/compat"
+	"github.com/hastate/hastate/internal/testutil/compat"
 )
 
 func TestCompat_Flags(t *testing.T) { compat.Check(t, "hactl-flags", compat.Flags(new(app).root())) }

@@ -15,8 +15,8 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/fsutil"
-	"github.com/hastate/hastate/internal/input"
+	"github.com/hastate/hastate/internal/base/fsutil"
+	"github.com/hastate/hastate/internal/base/input"
 )
 
 // target says where a cluster is and how to connect to it.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/hastate/hastate/internal/dashboard"
+	"github.com/hastate/hastate/internal/observe/dashboard"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -15,8 +15,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/input"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/base/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -9,7 +9,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 const (

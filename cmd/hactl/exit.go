@@ -14,7 +14,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/auth"
+	"github.com/hastate/hastate/internal/security/auth"
 )
 
 // The exit codes.

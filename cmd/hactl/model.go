@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/input"
+	"github.com/hastate/hastate/internal/base/input"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate/instance/preset"
-	"github.com/hastate/hastate/internal/input"
+	"github.com/hastate/hastate/internal/base/input"
 )
 
 func (a *app) presetCmd() *cobra.Command {

@@ -5,7 +5,7 @@ package main
 import (
 	"testing"
 
-	"github.com/hastate/hastate/internal/refdoc"
+	"github.com/hastate/hastate/internal/testutil/refdoc"
 )
 
 func TestReferenceDocs(t *testing.T) {

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/neterr"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/neterr"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // After silentAfter without an answer hactl looks whether a node is there at all, which takes half of that at most, and

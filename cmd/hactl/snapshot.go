@@ -18,8 +18,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/fsutil"
-	"github.com/hastate/hastate/internal/rpc"
+	"github.com/hastate/hastate/internal/api/rpc"
+	"github.com/hastate/hastate/internal/base/fsutil"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

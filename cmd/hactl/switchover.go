@@ -16,7 +16,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/input"
+	"github.com/hastate/hastate/internal/base/input"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

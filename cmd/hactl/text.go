@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/hastate/hastate/internal/describe"
+	"github.com/hastate/hastate/internal/observe/describe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

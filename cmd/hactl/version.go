@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/hastate/hastate/internal/build"
+	"github.com/hastate/hastate/internal/base/build"
 )
 
 // buildInfo is what version prints.

@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/hastate/hastate/internal/autobackup"
-	"github.com/hastate/hastate/internal/input"
+	"github.com/hastate/hastate/internal/backup/autobackup"
+	"github.com/hastate/hastate/internal/base/input"
 )
 
 // backupOptions converts to node.BackupConfig.

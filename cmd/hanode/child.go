@@ -23,8 +23,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/asyncwriter"
-	"github.com/hastate/hastate/internal/child"
+	"github.com/hastate/hastate/internal/base/asyncwriter"
+	"github.com/hastate/hastate/internal/process/child"
 	"github.com/hastate/hastate/node"
 )
 

@@ -12,8 +12,8 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/hastate/hastate/internal/compat"
 	"github.com/hastate/hastate/internal/demo"
+	"github.com/hastate/hastate/internal/testutil/compat"
 )
 
 func TestCompat_Flags(t *testing.T) { compat.Check(t, "hanode-flags", compat.Flags(newRoot())) }

@@ -16,7 +16,7 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance/verdict"
-	"github.com/hastate/hastate/internal/input"
+	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/node"
 )
 

@@ -22,7 +22,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/instance/verdict"
-	"github.com/hastate/hastate/internal/input"
+	"github.com/hastate/hastate/internal/base/input"
 )
 
 // writeConfig writes a configuration file.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/hastate/hastate/internal/fsutil"
+	"github.com/hastate/hastate/internal/base/fsutil"
 )
 
 func newCopyCommand() *cobra.Command {

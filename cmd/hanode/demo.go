@@ -15,8 +15,8 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/examples/textserver/textserver"
+	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/demo"
-	"github.com/hastate/hastate/internal/input"
 )
 
 func newDemoCommand() *cobra.Command {

@@ -15,7 +15,7 @@ import (
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/instance/preset"
-	"github.com/hastate/hastate/internal/input"
+	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/node"
 )
 

@@ -20,11 +20,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/asyncwriter"
-	"github.com/hastate/hastate/internal/build"
-	"github.com/hastate/hastate/internal/child"
-	"github.com/hastate/hastate/internal/gcpace"
-	"github.com/hastate/hastate/internal/reaper"
+	"github.com/hastate/hastate/internal/base/asyncwriter"
+	"github.com/hastate/hastate/internal/base/build"
+	"github.com/hastate/hastate/internal/base/gcpace"
+	"github.com/hastate/hastate/internal/process/child"
+	"github.com/hastate/hastate/internal/process/reaper"
 )
 
 // Exit codes.

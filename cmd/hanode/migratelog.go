@@ -12,8 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/hastate/hastate/internal/input"
-	"github.com/hastate/hastate/internal/logstore"
+	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/storage/logstore"
 	"github.com/hastate/hastate/node"
 )
 

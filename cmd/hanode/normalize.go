@@ -11,7 +11,7 @@ import (
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/instance/preset"
-	"github.com/hastate/hastate/internal/input"
+	"github.com/hastate/hastate/internal/base/input"
 )
 
 // normalized returns the options with enum values, addresses and URLs in their canonical form,

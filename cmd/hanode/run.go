@@ -22,11 +22,11 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/auth"
-	"github.com/hastate/hastate/internal/build"
-	"github.com/hastate/hastate/internal/input"
-	"github.com/hastate/hastate/internal/logstore"
-	"github.com/hastate/hastate/internal/priority"
+	"github.com/hastate/hastate/internal/base/build"
+	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/process/priority"
+	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/storage/logstore"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )

@@ -22,7 +22,7 @@ import (
 	"go.opentelemetry.io/otel/sdk/resource"
 	sdk "go.opentelemetry.io/otel/sdk/trace"
 
-	"github.com/hastate/hastate/internal/build"
+	"github.com/hastate/hastate/internal/base/build"
 	"github.com/hastate/hastate/node"
 )
 

@@ -16,7 +16,7 @@ release: $(TOOLS)/goreleaser-$(GORELEASER_VERSION) ## the same for the tag at HE
 	$(TOOLS)/goreleaser release --clean $(ARGS)
 
 image: ## the container image for this machine's architecture; IMAGE, CONTAINER_TOOL
-	CGO_ENABLED=0 GOOS=linux go build -trimpath -ldflags '-s -w -X github.com/hastate/hastate/internal/build.checkout=$(CHECKOUT)' \
+	CGO_ENABLED=0 GOOS=linux go build -trimpath -ldflags '-s -w -X github.com/hastate/hastate/internal/base/build.checkout=$(CHECKOUT)' \
 		-o bin/static/ ./cmd/hanode ./cmd/hactl
 	deploy/container/context.sh bin/static bin/image
 	$(CONTAINER_TOOL) build -f deploy/container/Containerfile -t $(IMAGE) bin/image

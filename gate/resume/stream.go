@@ -12,7 +12,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"github.com/hastate/hastate/internal/sse"
+	"github.com/hastate/hastate/gate/internal/sse"
 )
 
 // What Feed says of a server.

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/procgroup"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/process/procgroup"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -13,7 +13,7 @@ import (
 	"net/url"
 	"time"
 
-	"github.com/hastate/hastate/internal/neterr"
+	"github.com/hastate/hastate/internal/base/neterr"
 )
 
 // errRefused: nothing listens on the port, on any address of the host.

@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/input"
+	"github.com/hastate/hastate/internal/base/input"
 )
 
 // TLS is what a server is spoken to with that shows a certificate. caFile has who signed it, or the

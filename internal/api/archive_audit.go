@@ -5,7 +5,7 @@ package api
 import (
 	"bytes"
 
-	"github.com/hastate/hastate/internal/rpc"
+	"github.com/hastate/hastate/internal/api/rpc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/snapshot"
 )

@@ -9,9 +9,9 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/auth"
-	"github.com/hastate/hastate/internal/feature"
-	"github.com/hastate/hastate/internal/rpc"
+	"github.com/hastate/hastate/internal/api/rpc"
+	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

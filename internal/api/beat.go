@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/internal/grpccodec"
+	"github.com/hastate/hastate/internal/api/grpccodec"
 )
 
 // maxBeats bounds how many different heartbeats are kept to be shared.

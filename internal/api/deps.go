@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/fsm"
-	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/eligibility"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/primary/eligibility"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
-	"github.com/hastate/hastate/internal/retry"
-	"github.com/hastate/hastate/internal/timeralign"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -12,8 +12,8 @@ import (
 	"sync"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/grpccodec"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/api/grpccodec"
+	"github.com/hastate/hastate/internal/base/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -10,9 +10,9 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/retry"
-	"github.com/hastate/hastate/internal/rpc"
-	"github.com/hastate/hastate/internal/wire"
+	"github.com/hastate/hastate/internal/api/rpc"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/hastate/hastate/internal/grpccodec"
+	"github.com/hastate/hastate/internal/api/grpccodec"
 )
 
 // receiveRaw receives one request and passes its bytes to use, which must not keep them.

@@ -5,7 +5,7 @@ package api
 import (
 	"slices"
 
-	"github.com/hastate/hastate/internal/replicalag"
+	"github.com/hastate/hastate/internal/cluster/replicalag"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -3,7 +3,7 @@
 package api
 
 import (
-	"github.com/hastate/hastate/internal/eligibility"
+	"github.com/hastate/hastate/internal/primary/eligibility"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

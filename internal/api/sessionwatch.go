@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/hastate/hastate/internal/grpccodec"
+	"github.com/hastate/hastate/internal/api/grpccodec"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

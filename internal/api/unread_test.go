@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/grpccodec"
+	"github.com/hastate/hastate/internal/api/grpccodec"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/grpccodec"
+	"github.com/hastate/hastate/internal/api/grpccodec"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -18,9 +18,9 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/fsm"
-	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/datadir"
-	"github.com/hastate/hastate/internal/feature"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/state/feature"
+	"github.com/hastate/hastate/internal/storage/datadir"
 	"github.com/hastate/hastate/snapshot"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/fsm"
-	"github.com/hastate/hastate/internal/datadir"
+	"github.com/hastate/hastate/internal/storage/datadir"
 )
 
 // hasMore reports whether the log of this node has entries that are not in its state, and nobody has been there for some time who could say

@@ -17,8 +17,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/dashboard"
-	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/observe/dashboard"
+	"github.com/hastate/hastate/internal/process/proc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/hastate/hastate/internal/feature"
-	"github.com/hastate/hastate/internal/wire"
+	"github.com/hastate/hastate/internal/state/feature"
+	"github.com/hastate/hastate/internal/state/wire"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -5,7 +5,7 @@ package state
 import (
 	"slices"
 
-	"github.com/hastate/hastate/internal/feature"
+	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -16,7 +16,7 @@ import (
 // sourceFiles are those of this package and of the packages of ours whose code it runs.
 func sourceFiles(t *testing.T) (files []string) {
 	t.Helper()
-	for _, pattern := range []string{"*.go", "../wire/*.go", "../feature/*.go"} {
+	for _, pattern := range []string{"*.go", "wire/*.go", "feature/*.go"} {
 		found, err := filepath.Glob(pattern)
 		if err != nil || len(found) == 0 {
 			t.Fatalf("no file matches %s: %v", pattern, err)
@@ -31,12 +31,12 @@ func TestPackageIsDeterministic(t *testing.T) {
 	allowed := map[string]bool{
 		"bytes": true, "encoding/binary": true, "errors": true, "fmt": true, "math": true, "slices": true, "strings": true,
 		"unicode": true, "unicode/utf8": true, "github.com/hastate/hastate": true,
-		"github.com/hastate/hastate/proto/hastate/v1":     true,
-		"github.com/hastate/hastate/internal/feature":     true,
-		"github.com/hastate/hastate/internal/wire":        true,
-		"google.golang.org/protobuf/reflect/protoreflect": true,
-		"google.golang.org/protobuf/proto":                true,
-		"google.golang.org/protobuf/encoding/protowire":   true,
+		"github.com/hastate/hastate/proto/hastate/v1":       true,
+		"github.com/hastate/hastate/internal/state/feature": true,
+		"github.com/hastate/hastate/internal/state/wire":    true,
+		"google.golang.org/protobuf/reflect/protoreflect":   true,
+		"google.golang.org/protobuf/proto":                  true,
+		"google.golang.org/protobuf/encoding/protowire":     true,
 	}
 	for _, name := range sourceFiles(t) {
 		f, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/hastate/hastate/internal/feature"
+	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

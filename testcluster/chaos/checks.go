@@ -12,7 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/base/clock"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/testcluster/chaos/check"
 	"github.com/hastate/hastate/testcluster/chaos/load"

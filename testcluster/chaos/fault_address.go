@@ -6,7 +6,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // shuffleAddresses restarts two or more nodes at each other's addresses, one after the other, as

@@ -11,7 +11,7 @@ import (
 	"os"
 	"slices"
 
-	"github.com/hastate/hastate/internal/boltfile"
+	"github.com/hastate/hastate/internal/storage/boltfile"
 )
 
 // The layout of bbolt's pages, as far as damage is aimed.

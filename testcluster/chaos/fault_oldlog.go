@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/hastate/hastate/internal/logstore"
+	"github.com/hastate/hastate/internal/storage/logstore"
 	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
 

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
 

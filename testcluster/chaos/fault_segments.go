@@ -12,7 +12,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/hastate/hastate/internal/logstore"
+	"github.com/hastate/hastate/internal/storage/logstore"
 	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
 

@@ -20,8 +20,8 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/logstore"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/storage/logstore"
 	"github.com/hastate/hastate/testcluster/chaos/model"
 	"github.com/hastate/hastate/testcluster/chaos/record"
 )

@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/process/proc"
 	"github.com/hastate/hastate/testcluster/chaos/mutant"
 )
 

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/base/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/testcluster/chaos/load"
 	"github.com/hastate/hastate/testcluster/chaos/mutant"

@@ -26,7 +26,7 @@ import (
 
 	"github.com/minio/minio-go/v7"
 
-	"github.com/hastate/hastate/internal/backupstore"
+	"github.com/hastate/hastate/internal/backup/backupstore"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

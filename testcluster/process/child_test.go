@@ -20,8 +20,8 @@ import (
 	"github.com/prometheus/procfs"
 
 	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/internal/proc"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // lives reports whether a process does anything.

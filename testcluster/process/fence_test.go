@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/process/proc"
 )
 
 // fenced is a cluster with default settings, whose model servers are on loopback behind gates.

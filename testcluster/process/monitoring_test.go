@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/process/proc"
 )
 
 const monitoringDir = "../../deploy/monitoring/"

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/process/proc"
 )
 
 // TestFeatureLevels runs the released binaries beside the new ones.

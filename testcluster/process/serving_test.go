@@ -24,7 +24,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

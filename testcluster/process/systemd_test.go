@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/process/proc"
 )
 
 // A first node has no quorum, and its model server never gets ready. systemd must hear that it has

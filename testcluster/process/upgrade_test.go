@@ -16,7 +16,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/process/proc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -29,7 +29,7 @@ func buildRelease(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
 	const script = `git -C ../.. archive -o "$1/source.tar" "$2" && tar -xf "$1/source.tar" -C "$1" && cp -r testdata/oldclient "$1" &&
-		go -C "$1" build -buildvcs=false -ldflags "-X github.com/hastate/hastate/internal/build.version=$3" -o bin/ ./cmd/hanode ./cmd/hactl ./oldclient`
+		go -C "$1" build -buildvcs=false -ldflags "-X github.com/hastate/hastate/internal/base/build.version=$3" -o bin/ ./cmd/hanode ./cmd/hactl ./oldclient`
 	runBuild(t, "sh", "-c", script, "sh", dir, releaseCommit, releaseVersion)
 	return filepath.Join(dir, "bin")
 }

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
 

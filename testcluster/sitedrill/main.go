@@ -20,7 +20,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/node"
 	"github.com/hastate/hastate/testcluster/chaos/rig"
 )

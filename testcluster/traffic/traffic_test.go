@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 const (

@@ -12,7 +12,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // What a port is for.

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // manner is what a test knows of a dialect.

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // background sends a request whose answer the test does not wait for, until the test ends.

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // place is where a model is.

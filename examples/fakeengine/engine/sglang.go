@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // SGLang, as of 0.5.

@@ -20,8 +20,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -18,7 +18,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // Limits of one exchange.

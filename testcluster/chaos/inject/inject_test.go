@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/node"
 	"github.com/hastate/hastate/testcluster/chaos/control"
 )

@@ -9,7 +9,7 @@ import (
 	"log/slog"
 	"sync"
 
-	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/node"
 	"github.com/hastate/hastate/testcluster/chaos/record"
 )

@@ -16,9 +16,9 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/proc"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	"github.com/hastate/hastate/testcluster/chaos/control"
 	"github.com/hastate/hastate/testcluster/chaos/model"

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/hastate/hastate/internal/logstore"
+	"github.com/hastate/hastate/internal/storage/logstore"
 )
 
 // logStall hangs the writes to the log; it is a logstore.Fault.

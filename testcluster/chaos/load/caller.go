@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/testcluster/chaos/record"
 )
 

@@ -14,8 +14,8 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/testcluster/chaos/check"
 	"github.com/hastate/hastate/testcluster/chaos/record"
 )

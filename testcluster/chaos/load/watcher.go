@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/testcluster/chaos/record"
 )
 

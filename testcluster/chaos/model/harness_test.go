@@ -19,8 +19,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/testcluster/chaos/control"
 	"github.com/hastate/hastate/testcluster/chaos/record"

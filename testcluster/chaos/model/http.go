@@ -8,7 +8,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/hastate/hastate/internal/clock"
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/testcluster/chaos/record"
 )
 

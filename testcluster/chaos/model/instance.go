@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/clock"
-	"github.com/hastate/hastate/internal/retry"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/base/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/testcluster/chaos/record"
 )

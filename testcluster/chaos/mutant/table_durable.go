@@ -10,7 +10,7 @@ var durabilityMutants = []Mutant{
 		Name: "log-without-fsync",
 		What: "Log entries are not fsynced: an acknowledged write is in the page cache of a majority only.",
 		Changes: []Change{{
-			File: "internal/logstore/boltopen.go",
+			File: "internal/storage/logstore/boltopen.go",
 			Old: `	return raftboltdb.New(raftboltdb.Options{
 		Path: path,`,
 			New: `	return raftboltdb.New(raftboltdb.Options{
@@ -19,26 +19,26 @@ var durabilityMutants = []Mutant{
 		}},
 		Guarantee: "G3", Check: Durability, Faults: "power-cut-all", LogStore: "bolt", Limit: 3 * time.Minute,
 		How:      "power-cut-all: the newest acknowledged writes are gone from all nodes, or log files are torn and no majority comes back.",
-		UnitTest: "./internal/logstore TestStoredEntriesAreOnTheDisk",
+		UnitTest: "./internal/storage/logstore TestStoredEntriesAreOnTheDisk",
 	},
 	{
 		Name: "segments-without-fsync",
 		What: "Appends to the segments of the log are not fsynced: an acknowledged write is in the page cache of a majority only.",
 		Changes: []Change{
 			{
-				File: "internal/seglog/segment.go",
+				File: "internal/storage/seglog/segment.go",
 				Old:  `	if err := unix.Fdatasync(int(s.file.Fd())); err != nil {`,
 				New:  `	if err := error(nil); err != nil {`,
 			},
 			{
-				File: "internal/seglog/segment.go",
+				File: "internal/storage/seglog/segment.go",
 				Old:  `	if s.direct != nil {`,
 				New:  `	if s.direct != nil && false {`,
 			},
 		},
 		Guarantee: "G3", Check: Durability, Faults: "power-cut-all", LogStore: "segments", Limit: 3 * time.Minute,
 		How:      "power-cut-all: the newest acknowledged writes are gone from all nodes.",
-		UnitTest: "./internal/logstore TestStoredEntriesAreOnTheDisk",
+		UnitTest: "./internal/storage/logstore TestStoredEntriesAreOnTheDisk",
 	},
 	{
 		Name: "flush-without-fsync",
@@ -99,7 +99,7 @@ var durabilityMutants = []Mutant{
 		Name: "ack-before-commit",
 		What: "A session write is acknowledged when its entry is handed to Raft, before anybody has stored it, with a result that is made up.",
 		Changes: []Change{{
-			File: "internal/propose/batcher.go",
+			File: "internal/consensus/propose/batcher.go",
 			Old: `		inFlight.Go(func() {
 			err := future.Error()`,
 			New: `		for _, it := range fl.items {
@@ -118,7 +118,7 @@ var durabilityMutants = []Mutant{
 		Name: "lost-leadership-is-success",
 		What: "A future that ends with 'leadership lost', whose outcome is unknown, is acknowledged: the entry may be overwritten by the next leader's.",
 		Changes: []Change{{
-			File: "internal/propose/outcome.go",
+			File: "internal/consensus/propose/outcome.go",
 			Old: `		out := unknown("%v", err)
 		if certainlyNotApplied(err) {`,
 			New: `		if errors.Is(err, raft.ErrLeadershipLost) {
@@ -132,25 +132,25 @@ var durabilityMutants = []Mutant{
 		}, madeUpResult},
 		Guarantee: "G3", Check: Linearizability, Faults: "cut-leader,pause-node,disk-stall", Limit: 3 * time.Minute,
 		How:      "The leader is cut off from both others under load and steps down with entries in flight: they are acknowledged and lost.",
-		UnitTest: "./internal/propose TestBatcher_ErroredFutureIsRefused",
+		UnitTest: "./internal/consensus/propose TestBatcher_ErroredFutureIsRefused",
 	},
 	{
 		Name: "unknown-is-not-applied",
 		What: "A future that ends with 'leadership lost' is said not to have been applied: what is told as failed shows up later.",
 		Changes: []Change{{
-			File: "internal/propose/outcome.go",
+			File: "internal/consensus/propose/outcome.go",
 			Old:  `	return errors.Is(err, raft.ErrNotLeader) ||`,
 			New:  `	return errors.Is(err, raft.ErrNotLeader) || errors.Is(err, raft.ErrLeadershipLost) ||`,
 		}},
 		Guarantee: "G5", Check: Linearizability, Faults: "deaf-leader", Limit: 2 * time.Minute,
 		How:      "The leader is heard and hears nothing: what is in flight when it steps down is committed by the next one. A write of a client that is tied to it, or whose deadline ends meanwhile, is told as certainly not done, and then shows in watches and reads.",
-		UnitTest: "./internal/propose TestBatcher_ErroredFutureIsRefused",
+		UnitTest: "./internal/consensus/propose TestBatcher_ErroredFutureIsRefused",
 	},
 	{
 		Name: "empty-voter-let-in",
 		What: "A voter that has lost its disk takes part in Raft at once: it votes a second time in a term, and acknowledges with what it has forgotten.",
 		Changes: []Change{{
-			File: "internal/discovery/admission.go",
+			File: "internal/cluster/discovery/admission.go",
 			Old: `	defer a.mu.Unlock()
 	return a.admitted
 }`,
@@ -171,7 +171,7 @@ var durabilityMutants = []Mutant{
 			New:  `	return index == 0`,
 		}, {
 			// The snapshot that a node registers at startup normally keeps Raft from replaying these entries.
-			File: "internal/datadir/datadir.go",
+			File: "internal/storage/datadir/datadir.go",
 			Old:  `	if err := d.noteState(); err != nil {`,
 			New:  `	if err := error(nil); err != nil {`,
 		}},
@@ -183,7 +183,7 @@ var durabilityMutants = []Mutant{
 
 // madeUpResult is what an acknowledgement before the commit has to say.
 var madeUpResult = Change{
-	File: "internal/propose/item.go",
+	File: "internal/consensus/propose/item.go",
 	Old:  `// The field numbers of pb.Entry.`,
 	New: `func madeUp(ops []*pb.SessionOp) *pb.Result {
 	res := &pb.Result{Code: pb.ResultCode_RESULT_CODE_OK}
@@ -235,12 +235,12 @@ var damageMutants = []Mutant{
 		What: "A log that ends before the state does, or knows no term of it, is gone on with: what the node has acknowledged since, and whom it has voted for, is forgotten.",
 		Changes: []Change{
 			{
-				File: "internal/datadir/consistency.go",
+				File: "internal/storage/datadir/consistency.go",
 				Old:  `d.Snapshots.Covers()); reach < flushed {`,
 				New:  `d.Snapshots.Covers()); reach+1<<62 < flushed {`,
 			},
 			{
-				File: "internal/datadir/consistency.go",
+				File: "internal/storage/datadir/consistency.go",
 				Old:  `err == nil && term < reached {`,
 				New:  `err == nil && term+1<<62 < reached {`,
 			},
@@ -253,12 +253,12 @@ var damageMutants = []Mutant{
 		Name: "log-without-checksums",
 		What: "The entries of the log are read without a look at their checksums: a flipped bit becomes history on this node.",
 		Changes: []Change{{
-			File: "internal/logstore/seal.go",
+			File: "internal/storage/logstore/seal.go",
 			Old:  `	if got := sum(l, extensions); got != want {`,
 			New:  `	if got := sum(l, extensions); got == want+1 {`,
 		}},
 		Guarantee: "G3", Check: Convergence, Faults: "flip-bits", LogStore: "bolt", Limit: 5 * time.Minute,
 		How:      "A flipped bit in what one of the newest entries of raft.db writes to a session: applied after the restart, it makes another state hash; one that makes a command unknown halts the node.",
-		UnitTest: "./internal/logstore TestADamagedFileIsRefusedWithWords",
+		UnitTest: "./internal/storage/logstore TestADamagedFileIsRefusedWithWords",
 	},
 }

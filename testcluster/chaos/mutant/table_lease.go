@@ -65,7 +65,7 @@ var leaseMutants = []Mutant{
 		Name: "handover-without-fence",
 		What: "A switchover is committed without asking the holder to fence itself: it serves on until it hears of the new epoch.",
 		Changes: []Change{{
-			File: "internal/coordinate/switchover.go",
+			File: "internal/primary/coordinate/switchover.go",
 			Old: `	lost, err := c.fence(ctx, o, g, m.reason, target)
 	if err != nil {`,
 			New: `	lost := ""
@@ -73,7 +73,7 @@ var leaseMutants = []Mutant{
 		}},
 		Guarantee: "G8", Check: OnePrimary, Faults: "switchover", Limit: 2 * time.Minute,
 		How:      "Each switchover: the target's lease begins before the old holder ends its own, which it does when it applies the entry; the old model server ends its requests only then.",
-		UnitTest: "./internal/coordinate TestSwitchoverWithAnUnreachableHolder",
+		UnitTest: "./internal/primary/coordinate TestSwitchoverWithAnUnreachableHolder",
 	},
 }
 
@@ -83,7 +83,7 @@ var holderMutants = []Mutant{
 		Name: "lease-renewed-when-sent",
 		What: "The holder counts a renewal, and tells its instance of it, when it sends it, not when it has committed: cut off from the log it never lets go.",
 		Changes: []Change{{
-			File: "internal/holder/machine.go",
+			File: "internal/primary/holder/machine.go",
 			Old:  `		m.do(actRenew{epoch: m.lease.Epoch(), q: now, timeout: timeout})`,
 			New: `		m.lease = m.lease.Renewed(m.lease.Epoch(), now)
 		if h.counted() {
@@ -93,14 +93,14 @@ var holderMutants = []Mutant{
 		}},
 		Guarantee: "G1", Check: OnePrimary, Faults: "cut-primary", Limit: 2 * time.Minute,
 		How:      "cut-primary for longer than the lease: the old holder's lease goes on while another is granted.",
-		UnitTest: "./internal/holder TestMachineLosesLease",
+		UnitTest: "./internal/primary/holder TestMachineLosesLease",
 	},
 	{
 		Name: "lease-never-ends",
 		What: "The holder does not fence itself at the end of its lease: its instance serves on while another is primary.",
 		Changes: []Change{
 			{
-				File: "internal/holder/machine.go",
+				File: "internal/primary/holder/machine.go",
 				Old: `	if m.held() && now >= m.lease.FenceAt(m.hold.margin) {
 		m.abort(now, election.ReasonNotRenewed, true)
 	}
@@ -108,35 +108,35 @@ var holderMutants = []Mutant{
 				New: ``,
 			},
 			{
-				File: "internal/holder/machine.go",
+				File: "internal/primary/holder/machine.go",
 				Old:  `		at = min(m.lease.FenceAt(h.margin), h.spareEnd)`,
 				New:  `		at = h.spareEnd`,
 			},
 			{
-				File: "internal/holder/holder.go",
+				File: "internal/primary/holder/holder.go",
 				Old:  `	return s.Role.Epoch, s.Role.Kind == RolePrimary && h.cfg.Clock.Now() < s.ValidUntil`,
 				New:  `	return s.Role.Epoch, s.Role.Kind == RolePrimary`,
 			},
 			{
-				File: "internal/holder/holder.go",
+				File: "internal/primary/holder/holder.go",
 				Old:  `	return s.Epoch == epoch && h.cfg.Clock.Now() < s.ValidUntil`,
 				New:  `	return s.Epoch == epoch`,
 			},
 			{ // which ends the lease of an instance that counts it a little later
-				File: "internal/holder/machine.go",
+				File: "internal/primary/holder/machine.go",
 				Old:  `	if now >= h.countsUntil {`,
 				New:  `	if false {`,
 			},
 		},
 		Guarantee: "G1", Check: OnePrimary, Faults: "cut-uncounted", Limit: 2 * time.Minute,
 		How:      "cut-primary: the model server on the side of the old primary says that it serves under the old epoch after one of the new epoch has served. The load must reach it there. A server that counts the lease itself hides this.",
-		UnitTest: "./internal/holder TestMachineLosesLease",
+		UnitTest: "./internal/primary/holder TestMachineLosesLease",
 	},
 	{
 		Name: "lease-kept-over-restart",
 		What: "A node that was restarted takes up the lease that its state says it holds, and counts it from now.",
 		Changes: []Change{{
-			File: "internal/holder/grant.go",
+			File: "internal/primary/holder/grant.go",
 			Old: `	if i < 0 || g.GetNomination() == 0 {
 		// Granted to a former process of this node, or forgotten. It is never acted
 		// under: silence whatever the instance still does and give it back.
@@ -153,38 +153,38 @@ var holderMutants = []Mutant{
 		}},
 		Guarantee: "G1", Check: OnePrimary, Faults: "kill-node,restart-node,crash-loop", Limit: 3 * time.Minute,
 		How:      "The primary's node is killed and started again when another has been granted: its state file is as old as the last flush and names it as the holder, so it has a lease until it hears more. Kills for around and above the lease.",
-		UnitTest: "./internal/holder TestHolderGivesBackWhatItHeldBeforeARestart",
+		UnitTest: "./internal/primary/holder TestHolderGivesBackWhatItHeldBeforeARestart",
 	},
 	{
 		Name: "lease-from-receipt",
 		What: "The holder counts its lease from when it hears of the commit, not from before it asked: a late answer makes the lease longer than the leader waits.",
 		Changes: []Change{
 			{
-				File: "internal/holder/grant.go",
+				File: "internal/primary/holder/grant.go",
 				Old:  `		m.lease = m.lease.Renewed(e.epoch, e.q)`,
 				New:  `		m.lease = m.lease.Renewed(e.epoch, now)`,
 			},
 			{
-				File: "internal/holder/grant.go",
+				File: "internal/primary/holder/grant.go",
 				Old:  `	m.lease = election.NewLease(m.group, g.GetEpoch(), ttl, c.q)`,
 				New:  `	m.lease = election.NewLease(m.group, g.GetEpoch(), ttl, now)`,
 			},
 		},
 		Guarantee: "G1", Check: OnePrimary, Faults: "late-answers-then-cut", Limit: 2 * time.Minute,
 		How:      "late-answers-then-cut: all answers to the holder are late by a little less than a third of the lease, which is the latest that it uses, and by more than the fence margin, which would hide it. Then its renewals are lost, the answers under way are not: its lease ends as much later than the leader waits.",
-		UnitTest: "./internal/holder TestMachineGrants",
+		UnitTest: "./internal/primary/holder TestMachineGrants",
 	},
 	{
 		Name: "promote-without-reading",
 		What: "A Promote does not say what the server's clock showed: the server counts its lease from when the order comes, however late.",
 		Changes: []Change{{
-			File: "internal/holder/orders.go",
+			File: "internal/primary/holder/orders.go",
 			Old:  `		reading, age, err := l.readClock(ctx, a)`,
 			New:  `		reading, age, err := uint64(0), time.Duration(0), ctx.Err()`,
 		}},
 		Guarantee: "G1", Check: OnePrimary, Faults: "late-promote", Limit: 3 * time.Minute,
 		How:      "late-promote: the model server is stopped with a renewal in its socket and its node is killed. When it goes on, another has been granted, and it serves for a lease under the old epoch.",
-		UnitTest: "./internal/holder TestHolderReadsTheServersClockFirst",
+		UnitTest: "./internal/primary/holder TestHolderReadsTheServersClockFirst",
 	},
 	{
 		Name: "refusal-is-an-end",
@@ -211,13 +211,13 @@ var holderMutants = []Mutant{
 		Name: "release-before-silent",
 		What: "The holder releases the group without waiting until its instance is silent: the next primary serves while the former one still does.",
 		Changes: []Change{{
-			File: "internal/holder/fence.go",
+			File: "internal/primary/holder/fence.go",
 			Old:  `	if !h.touched || m.gone(now) {`,
 			New:  `	if h.touched || m.gone(now) || !h.touched {`,
 		}},
 		Guarantee: "G1", Check: OnePrimary, Faults: "failover-force,cut-primary", Limit: 3 * time.Minute,
 		How:      "failover-force: the former primary's model server was never told, and says that it serves under the old epoch after one of the new epoch has served. The load must still ask it.",
-		UnitTest: "./internal/holder TestMachineLosesLease",
+		UnitTest: "./internal/primary/holder TestMachineLosesLease",
 	},
 }
 

@@ -10,7 +10,7 @@ var readMutants = []Mutant{
 		Name: "read-without-quorum",
 		What: "The leader answers a read without evidence from a majority that it still leads: a deposed one answers with the past.",
 		Changes: []Change{{
-			File: "internal/readindex/leader.go",
+			File: "internal/consensus/readindex/leader.go",
 			Old: `	if err := l.awaitEvidence(ctx, term, t0, again); err != nil {
 		return 0, err
 	}`,
@@ -18,20 +18,20 @@ var readMutants = []Mutant{
 		}},
 		Guarantee: "G4", Check: Linearizability, Faults: "disk-stall,pause-node", Limit: 3 * time.Minute,
 		How:      "disk-stall: Raft of the stuck leader cannot step down, so for seconds it answers the readers that are tied to it from its own state while another leads. Or it is paused, and answers the reads in its sockets before it steps down.",
-		UnitTest: "./internal/readindex TestLeader_StaleEvidence",
+		UnitTest: "./internal/consensus/readindex TestLeader_StaleEvidence",
 	},
 	{
 		Name: "read-before-applied",
 		What: "A read does not wait until the node has applied up to the read index: a follower answers with the past.",
 		Changes: []Change{{
-			File: "internal/readindex/node.go",
+			File: "internal/consensus/readindex/node.go",
 			Old:  `			return n.reach(ctx, index, asOf)`,
 			New: `			_, _ = index, asOf
 			return nil`,
 		}},
 		Guarantee: "G4", Check: Linearizability, Faults: "pause-node,slow-link", Limit: time.Minute,
 		How:      "A read at a follower right after a write was acknowledged; at once, also without a fault. Readers must use all nodes.",
-		UnitTest: "./internal/readindex TestNode_Read",
+		UnitTest: "./internal/consensus/readindex TestNode_Read",
 	},
 	{
 		Name: "cas-ignores-revision",
@@ -145,7 +145,7 @@ var modelMutants = []Mutant{
 		Name: "failed-promotion-announced",
 		What: "A promotion that failed or timed out counts as one that succeeded: a primary is announced that does not serve.",
 		Changes: []Change{{
-			File: "internal/holder/grant.go",
+			File: "internal/primary/holder/grant.go",
 			Old: `	h := &m.hold
 	err := e.err
 	if errors.Is(err, errLapsed) {`,
@@ -155,7 +155,7 @@ var modelMutants = []Mutant{
 		}},
 		Guarantee: "G7", Check: Promotion, Faults: "model-refuse,model-crash-on-promote,model-slow-promote", Limit: 2 * time.Minute,
 		How:      "model-refuse: the group is SERVING under the new epoch, and the model server's own record has no Promote of it.",
-		UnitTest: "./internal/holder TestHolderFailedPromotion",
+		UnitTest: "./internal/primary/holder TestHolderFailedPromotion",
 	},
 	{
 		Name: "promotion-not-verified",
@@ -194,14 +194,14 @@ var raftMutants = []Mutant{
 		What: "Nobody watches the writes of the log: a leader whose disk hangs sends heartbeats on and stays leader, and nothing is written meanwhile.",
 		Changes: []Change{
 			{
-				File: "internal/raftnode/raftnode.go",
+				File: "internal/consensus/raftnode/raftnode.go",
 				Old: `func (n *Node) Serving() bool {
 	if n.cfg.IgnoreStalls {`,
 				New: `func (n *Node) Serving() bool {
 	if n != nil {`,
 			},
 			{
-				File: "internal/raftnode/watchdog.go",
+				File: "internal/consensus/raftnode/watchdog.go",
 				Old: `func (n *Node) Watchdog(ctx context.Context, transferStuck func() time.Duration) error {
 	if n.cfg.IgnoreStalls {`,
 				New: `func (n *Node) Watchdog(ctx context.Context, transferStuck func() time.Duration) error {

@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/process/proc"
 )
 
 // controlTimeout bounds one exchange with a control socket: a stopped process

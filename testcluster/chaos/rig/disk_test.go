@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 func TestPowerCut(t *testing.T) {

@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/proc"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // holdEnv makes the test program hold a rig in the folder that it names, until it

@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/process/proc"
 )
 
 // The ports of each host; group number k has modelGRPC+k and modelHTTP+k.

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // wires is a network without hosts on it: the test has sockets in its namespaces.

@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/process/proc"
 )
 
 // killTimeout bounds how long a killed process may take to end.

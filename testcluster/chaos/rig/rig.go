@@ -11,7 +11,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/hastate/hastate/internal/proc"
+	"github.com/hastate/hastate/internal/process/proc"
 )
 
 // ErrUnsupported is returned for what cannot be done without root.

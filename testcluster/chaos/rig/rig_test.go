@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/proc"
-	"github.com/hastate/hastate/internal/wait"
+	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 func needRoot(t *testing.T) {

@@ -1,0 +1,37 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package autobackup
+
+import (
+	"time"
+
+	"github.com/hastate/hastate/internal/backup/backupstore"
+)
+
+// abandonedAfter is the age at which no leader can still be writing a backup, beyond the timeout.
+const abandonedAfter = time.Hour
+
+// expired picks what retention removes from the backups of one cluster, newest first. checked names the one that was just read back.
+// It and all newer good ones stay, so concurrent leaders cannot remove the newest between them.
+func (p *Plan) expired(list []backupstore.Backup, checked string, now time.Time) (remove []backupstore.Backup) {
+	older, kept := false, 0
+	for _, b := range list {
+		var drop bool
+		switch b.Status {
+		case backupstore.Good:
+			kept++
+			// Age counts from when a backup last matched the state: a restore to any time within MaxAge may need it.
+			drop = older && (p.Keep > 0 && kept > p.Keep || p.MaxAge > 0 && now.Sub(b.Current) > p.MaxAge)
+		case backupstore.Incomplete:
+			drop = older || now.Sub(b.Created) > p.Timeout+abandonedAfter
+		case backupstore.Corrupt:
+			drop = older
+		case backupstore.Unverified: // put there by hand
+		}
+		if drop {
+			remove = append(remove, b)
+		}
+		older = older || b.Name == checked && b.Status == backupstore.Good
+	}
+	return remove
+}

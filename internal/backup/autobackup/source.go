@@ -1,0 +1,93 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package autobackup
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/hastate/hastate/fsm"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/storage/datadir"
+)
+
+// Source is the state that is backed up.
+type Source interface {
+	ClusterID() string
+	// Fingerprint summarizes the current state. It changes with everything but lease renewals.
+	Fingerprint(ctx context.Context) (string, error)
+	// Save writes an archive that goes to a location.
+	Save(ctx context.Context, w io.Writer, location string) error
+}
+
+// NodeSource is the state of a node.
+type NodeSource struct {
+	Dir *datadir.Dir
+	// Read returns when the local state has every acknowledged write.
+	Read func(context.Context) error
+	// Erased reports whether the sessions purged before a log index are gone from the state file.
+	Erased  func(index uint64) bool
+	Archive func(context.Context, io.Writer) error
+}
+
+const (
+	// erasureWait is how long a backup waits for a purge: until it ends, free pages of the state file hold the purged sessions.
+	erasureWait = time.Minute
+	erasurePoll = 100 * time.Millisecond
+	// roomEvery is how many bytes are written between checks of the free disk space.
+	roomEvery = 16 << 20
+)
+
+// ClusterID implements Source.
+func (n NodeSource) ClusterID() string { return n.Dir.State.ClusterID() }
+
+// Fingerprint implements Source. Settings and audit entries take no revision, so they are listed separately.
+func (n NodeSource) Fingerprint(ctx context.Context) (string, error) {
+	if err := n.Read(ctx); err != nil { // a deposed leader must not declare a backup current
+		return "", err
+	}
+	m := n.Dir.State
+	erased := func() bool { return m.EraseBefore() == 0 || n.Erased(m.EraseBefore()) }
+	for waited := time.Duration(0); !erased() && waited < erasureWait; waited += erasurePoll {
+		if err := retry.Sleep(ctx, erasurePoll); err != nil {
+			return "", err
+		}
+	}
+	parts := []any{m.Revision(), m.FeatureLevel(), m.AuthEnforced(), m.EraseBefore(), erased()}
+	for _, c := range m.RevokedCertificates() {
+		parts = append(parts, c.GetId())
+	}
+	if newest, _ := m.Audit(fsm.AuditQuery{Limit: 1}); len(newest) > 0 {
+		parts = append(parts, newest[0].GetNumber())
+	}
+	return fmt.Sprintln(parts...), nil
+}
+
+// Save implements Source. A backup on the data directory's disk fails before it takes the space that the Raft log needs.
+func (n NodeSource) Save(ctx context.Context, w io.Writer, location string) error {
+	var data, backups unix.Stat_t
+	if unix.Stat(n.Dir.File(datadir.StateFile), &data) == nil && unix.Stat(location, &backups) == nil && data.Dev == backups.Dev {
+		w = &sparing{w: w, room: n.Dir.Room}
+	}
+	return n.Archive(ctx, w)
+}
+
+type sparing struct {
+	w       io.Writer
+	room    func(bytes int64) error
+	allowed int
+}
+
+func (s *sparing) Write(p []byte) (int, error) {
+	if s.allowed -= len(p); s.allowed < 0 {
+		if err := s.room(roomEvery); err != nil {
+			return 0, fmt.Errorf("the backup directory shares a disk with the data directory: %w", err)
+		}
+		s.allowed = roomEvery
+	}
+	return s.w.Write(p)
+}

@@ -1,0 +1,113 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package autobackup
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/hastate/hastate/internal/backup/backupstore"
+)
+
+// slowAfter is how long a backup may make no progress, or run past the start of the next, before status reports it.
+const slowAfter = 15 * time.Second
+
+// status is what the scheduler reports.
+type status struct {
+	// term ends with the leadership; nil before the first.
+	term context.Context //nolint:containedctx // only watched
+	// last is the newest good backup, or zero if none is known.
+	last               backupstore.Backup
+	failure, retention error
+
+	// started is zero between attempts. moved is when the attempt last made progress.
+	started, moved time.Time
+	step           string
+	done, total    int64
+
+	taken, unchanged, failures int
+}
+
+func (st status) leading() bool { return st.term != nil && st.term.Err() == nil }
+
+func (s *Scheduler) update(change func(*status)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change(&s.status)
+}
+
+func (s *Scheduler) current() status {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.status
+}
+
+func (s *Scheduler) progress(step string, done, total int64) {
+	s.update(func(st *status) { st.step, st.done, st.total, st.moved = step, done, total, time.Now() })
+}
+
+// Problems returns lines for the node's status. Only the leader has any.
+func (s *Scheduler) Problems() (lines []string) {
+	st := s.current()
+	if !st.leading() {
+		return nil
+	}
+	last := "no good backup is known"
+	if !st.last.Current.IsZero() {
+		last = fmt.Sprintf("the last good backup is %v old", max(0, time.Since(st.last.Current)).Round(time.Second))
+	}
+	switch {
+	case st.failure != nil:
+		lines = append(lines, fmt.Sprintf("backups to %s fail and are being retried (%s): %q", s.plan.store, last, st.failure))
+	case !st.started.IsZero() && (time.Since(st.moved) > slowAfter || time.Since(s.plan.next(st.started)) > slowAfter):
+		lines = append(lines, fmt.Sprintf("the backup to %s is slow (%s): it is at step %q after %v", s.plan.store, last, st.step, time.Since(st.started).Round(time.Second)))
+	}
+	if st.retention != nil {
+		lines = append(lines, fmt.Sprintf("old backups cannot be removed from %s: %q", s.plan.store, st.retention))
+	}
+	return lines
+}
+
+var (
+	ageDesc = prometheus.NewDesc("hastate_backup_age_seconds",
+		"Time since the newest good backup last matched the state; +Inf if none is known. Only on the leader.", nil, nil)
+	configuredDesc = prometheus.NewDesc("hastate_backup_configured", "1 if this node would take scheduled backups as the leader.", nil, nil)
+	bytesDesc      = prometheus.NewDesc("hastate_backup_bytes", "Stored size of the newest good backup. Only on the leader.", nil, nil)
+	backupsDesc    = prometheus.NewDesc("hastate_backups_total", "Backups by result: taken, or skipped because the state was unchanged.", []string{"result"}, nil)
+	failuresDesc   = prometheus.NewDesc("hastate_backup_failures_total", "Failed attempts to take a backup or remove old ones, and backups found corrupt.", nil, nil)
+)
+
+// Describe implements prometheus.Collector.
+func (*Scheduler) Describe(ch chan<- *prometheus.Desc) {
+	for _, d := range []*prometheus.Desc{ageDesc, configuredDesc, bytesDesc, backupsDesc, failuresDesc} {
+		ch <- d
+	}
+}
+
+// Collect implements prometheus.Collector.
+func (s *Scheduler) Collect(ch chan<- prometheus.Metric) {
+	if s.plan == nil {
+		ch <- prometheus.MustNewConstMetric(configuredDesc, prometheus.GaugeValue, 0)
+		return
+	}
+	ch <- prometheus.MustNewConstMetric(configuredDesc, prometheus.GaugeValue, 1)
+	st := s.current()
+	ch <- prometheus.MustNewConstMetric(backupsDesc, prometheus.CounterValue, float64(st.taken), "taken")
+	ch <- prometheus.MustNewConstMetric(backupsDesc, prometheus.CounterValue, float64(st.unchanged), "unchanged")
+	ch <- prometheus.MustNewConstMetric(failuresDesc, prometheus.CounterValue, float64(st.failures))
+	if st.leading() {
+		ch <- prometheus.MustNewConstMetric(ageDesc, prometheus.GaugeValue, st.age())
+		ch <- prometheus.MustNewConstMetric(bytesDesc, prometheus.GaugeValue, float64(st.last.Bytes))
+	}
+}
+
+func (st status) age() float64 {
+	if st.last.Current.IsZero() {
+		return math.Inf(1)
+	}
+	return max(0, time.Since(st.last.Current).Seconds())
+}

@@ -1,0 +1,138 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package discovery
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/hastate/hastate/internal/base/timeralign"
+	"github.com/hastate/hastate/internal/storage/datadir"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// Leader is the address and the id of the leader, empty if none is known.
+func (d *Discovery) Leader() (address, id string) {
+	_, leader := d.raft.LeaderWithID()
+	if leader == "" {
+		return "", ""
+	}
+	if string(leader) == d.cfg.NodeID {
+		return d.cfg.Advertise, d.cfg.NodeID
+	}
+	address, err := d.identity.Resolve(leader)
+	if err != nil {
+		return "", string(leader)
+	}
+	return address, string(leader)
+}
+
+// AddressOf is the address of a node, empty if it is not known.
+func (d *Discovery) AddressOf(id raft.ServerID) string {
+	if string(id) == d.cfg.NodeID {
+		return d.cfg.Advertise
+	}
+	address, err := d.identity.Resolve(id)
+	if err != nil {
+		return ""
+	}
+	return address
+}
+
+// learn remembers where a node is and reports whether that is news. That there is no room for it is no reason to end.
+func (d *Discovery) learn(id, address string) bool {
+	news, err := d.identity.Learn(id, address)
+	if errors.Is(err, datadir.ErrManyAddresses) {
+		d.full.Do(func() { d.log.Warn("cannot record the address of a peer", "error", err) })
+		return false
+	}
+	d.warnUnsaved(err)
+	return news
+}
+
+// forget drops all that is kept of a node that has left.
+func (d *Discovery) forget(id string) {
+	// An append that waits for it would wait for a long time.
+	d.transport.Disconnect(raft.ServerAddress(id))
+	d.cfg.OnForget(id)
+	d.silences.Delete(id)
+	d.mu.Lock()
+	delete(d.progress, id)
+	d.mu.Unlock()
+	d.warnUnsaved(d.identity.Forget(id))
+}
+
+// forgetStrangers drops the addresses of nodes that were removed while this one did not look. It reports whether it could
+// tell who belongs here: a node that is behind could need those whom it does not know yet.
+func (d *Discovery) forgetStrangers() bool {
+	if ready, _ := d.cfg.Ready(); !ready {
+		return false
+	}
+	servers := d.raft.GetConfiguration().Configuration().Servers
+	for id := range d.identity.Addresses() {
+		if d.belongs(id, servers) {
+			continue
+		}
+		d.forget(id)
+		d.log.Info("forgot a node that is not a member", "peer", id)
+	}
+	return true
+}
+
+// learnRecord remembers where a node is by its record, unless the record says what it had said before (recorded, by node). One that
+// has moved tells of it itself, and its record changes only when there is a leader again. So the records that are found at start
+// replace no known address either.
+func (d *Discovery) learnRecord(recorded map[string]string, m *pb.Member, atStart bool) {
+	id, address := m.GetNodeId(), m.GetAddress()
+	_, known := d.identity.Address(id)
+	stale := known && (atStart || recorded[id] == address)
+	recorded[id] = address
+	if !stale && d.learn(id, address) {
+		d.log.Info("member address", "peer", id, "address", address)
+	}
+}
+
+// FollowMembers keeps the addresses on disk in step with the member records, so
+// that a whole cluster can restart, and lets go of nodes that were removed.
+func (d *Discovery) FollowMembers(ctx context.Context) error {
+	members := map[string]bool{}
+	greeted := members // as this node knew its cluster
+	recorded := map[string]string{}
+	for atStart := true; ; atStart = false {
+		changed := d.machine.Changed()
+		before := members
+		members = map[string]bool{}
+		for _, m := range d.machine.Members() {
+			members[m.GetNodeId()] = true
+			d.learnRecord(recorded, m, atStart)
+		}
+		for id := range before {
+			if !members[id] && id != d.cfg.NodeID {
+				d.forget(id)
+			}
+		}
+		var later <-chan time.Time
+		if !d.forgetStrangers() {
+			later = time.After(timeralign.In(strangerInterval))
+		}
+		if cluster := d.machine.ClusterID(); cluster != "" {
+			if err := d.identity.Pin(cluster); err != nil {
+				return err
+			}
+			if !maps.Equal(members, greeted) {
+				greeted = members
+				d.GreetSoon() // they may not know the gate here, nor it theirs
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-changed:
+		case <-later:
+		}
+	}
+}

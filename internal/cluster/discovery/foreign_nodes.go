@@ -1,0 +1,115 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package discovery
+
+import (
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"sync"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/hastate/hastate/internal/base/clock"
+)
+
+const (
+	// foreignTTL is how long a node of another cluster is reported after it was last seen.
+	foreignTTL = 3 * maxSurveyInterval
+	// maxForeign bounds the nodes of other clusters that are reported.
+	maxForeign = 8
+)
+
+// foreignNodes are the nodes of other clusters that this node has recently met, by address.
+type foreignNodes struct {
+	mu   sync.Mutex
+	seen map[string]sighting // guarded by mu
+}
+
+type sighting struct {
+	problem string
+	at      clock.Instant
+}
+
+// note records a sighting and reports whether it is new.
+func (f *foreignNodes) note(key, problem string, now clock.Instant) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.expire(now)
+	_, known := f.seen[key]
+	if !known && len(f.seen) >= maxForeign {
+		return false
+	}
+	if f.seen == nil {
+		f.seen = map[string]sighting{}
+	}
+	f.seen[key] = sighting{problem, now}
+	return !known
+}
+
+func (f *foreignNodes) clear(key string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	delete(f.seen, key)
+}
+
+// expire is called with mu held.
+func (f *foreignNodes) expire(now clock.Instant) {
+	maps.DeleteFunc(f.seen, func(_ string, s sighting) bool { return now.Sub(s.at) > foreignTTL })
+}
+
+// problems has one line for each sighting.
+func (f *foreignNodes) problems(now clock.Instant) []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.expire(now)
+	var lines []string
+	for _, key := range slices.Sorted(maps.Keys(f.seen)) {
+		lines = append(lines, f.seen[key].problem)
+	}
+	return lines
+}
+
+// foreignRefusal matches the error of checkStranger, which release 0.1.0 words the same way.
+var foreignRefusal = regexp.MustCompile(`belongs to cluster \S+, this is cluster ([^\s:]+)`)
+
+// foreignClusterIn returns the cluster of a node that has refused a Hello as another cluster's.
+func foreignClusterIn(err error) (string, bool) {
+	if status.Code(err) != codes.FailedPrecondition {
+		return "", false
+	}
+	match := foreignRefusal.FindStringSubmatch(status.Convert(err).Message())
+	if match == nil {
+		return "", false
+	}
+	return match[1], true
+}
+
+// noteForeignAt reports that an address at which this node expects a peer leads to another cluster.
+func (d *Discovery) noteForeignAt(e endpoint, cluster string) {
+	what, fix := "a former address of a member", "no action is needed once all members have started"
+	if slices.Contains(d.cfg.Join, e.address) {
+		what, fix = "a --join address", "remove the address from --join"
+	}
+	for _, m := range d.machine.Members() {
+		if id := m.GetNodeId(); m.GetAddress() == e.address && id != d.cfg.NodeID {
+			what = "the address of member " + id
+			fix = fmt.Sprintf("if %s lost its disk and bootstrapped that cluster, stop it now, as it may serve a second primary; otherwise start %s elsewhere, or remove the member", id, id)
+		}
+	}
+	d.noteForeign(e.String(), fmt.Sprintf("%s, %s, responds as a node of another cluster (%.64q) and is ignored: %s", e, what, cluster, fix))
+}
+
+// noteForeignCaller reports that another cluster expects one of its nodes at this node's address.
+func (d *Discovery) noteForeignCaller(g greeting) {
+	d.noteForeign("from "+g.GetClusterId(), fmt.Sprintf("node %.64q at %.256q of another cluster (%.64q) expects a peer at this address and is refused: "+
+		"check its --join list and members; if this node was one of them and bootstrapped again on an empty disk, stop it", g.GetNodeId(), g.GetAddress(), g.GetClusterId()))
+}
+
+func (d *Discovery) noteForeign(key, problem string) {
+	if d.foreign.note(key, problem, d.cfg.Clock.Now()) {
+		d.log.Warn("found a node of another cluster; this node keeps running", "problem", problem)
+	}
+}

@@ -1,0 +1,205 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package discovery
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/hashicorp/raft"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/state/feature"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/transport"
+)
+
+// greeting is what a node says of itself, be it asked or not.
+type greeting interface {
+	GetNodeId() string
+	GetAddress() string
+	GetClusterId() string
+	GetAppliedIndex() uint64
+	GetVersion() string
+	GetProfile() string
+	GetAdmission() uint64
+	GetBootId() string
+	GetFoundIndex() uint64
+	GetFeatureLevel() uint32
+	GetRoleCertificate() bool
+	GetGeneration() uint64
+	GetRecovered() uint64
+}
+
+// meet remembers what a node says of itself, and reports whether it is believed.
+func (d *Discovery) meet(g greeting) bool {
+	if !d.believes(g) {
+		return false
+	}
+	d.warnUnsaved(d.identity.Remember(g.GetNodeId(), g.GetAdmission()))
+	d.learn(g.GetNodeId(), g.GetAddress())
+	d.noteProgress(g)
+	return true
+}
+
+// warnUnsaved logs a failure to write what was learned about a peer to node.json. It is still in
+// memory, and a peer that moves must not make a node with a full disk exit.
+func (d *Discovery) warnUnsaved(err error) {
+	if err != nil {
+		d.log.Warn("cannot save the list of peers; it is kept in memory", "error", err)
+	}
+}
+
+// checkReplaced refuses a node that was removed, and whose id another one has since. With its old data it would be a second
+// voter of that id. One that is not in the cluster yet has no number.
+func (d *Discovery) checkReplaced(g greeting) error {
+	cluster, id := d.identity.ClusterID(), g.GetNodeId()
+	if newest := d.identity.Admission(id); cluster != "" && g.GetClusterId() == cluster && g.GetAdmission() < newest {
+		return fmt.Errorf("%w: node id %q is in use by another node, which was admitted after this one was removed: stop this one; to add its host again, start a node with a new id and a new --data-dir", hastate.ErrAlreadyExists, id)
+	}
+	return nil
+}
+
+// checkReturned refuses a node that is not the one that it was: see checkReplaced. Nor may it have been started from an older
+// copy of its data: it has forgotten what it acknowledged. Only those notice that have heard from it before and have run since,
+// and what it does until it has asked them is done.
+func (d *Discovery) checkReturned(g greeting) error {
+	if err := d.checkReplaced(g); err != nil {
+		return err
+	}
+	d.mu.Lock()
+	before := d.progress[g.GetNodeId()]
+	d.mu.Unlock()
+	restarted := before.boot != g.GetBootId() && before.admission == g.GetAdmission() && g.GetClusterId() != ""
+	if found := g.GetFoundIndex(); restarted && found > 0 && found < before.applied {
+		return fmt.Errorf("%w: node %q had applied log entry %d, but was started with data only up to %d, probably an older copy: start it with its current data directory; if that is lost, replace the member", hastate.ErrAlreadyExists, g.GetNodeId(), before.applied, found)
+	}
+	return nil
+}
+
+// believes reports whether what a node says of itself is remembered. Once there is a
+// cluster, one that is not known to belong to it cannot say where a member is: a new
+// node that was given a member's id by mistake would cut the member off. It is
+// remembered when a leader has taken it in. Nor is one remembered that was removed.
+func (d *Discovery) believes(g greeting) bool {
+	mine := d.identity.ClusterID()
+	if mine == "" {
+		return true
+	}
+	servers := d.raft.GetConfiguration().Configuration().Servers
+	if g.GetClusterId() == mine {
+		// Who has just been taken in knows nobody before it has the log.
+		return len(servers) == 0 || d.belongs(g.GetNodeId(), servers)
+	}
+	// A voter of the first configuration that has not got the log yet.
+	return !d.hasRecord(g.GetNodeId()) && contains(servers, g.GetNodeId())
+}
+
+// belongs reports whether a node is a member, or about to be one: the record comes first.
+// The configuration is that of the log, which is newer than that of the state after a start.
+func (d *Discovery) belongs(id string, servers []raft.Server) bool {
+	return contains(servers, id) || d.hasRecord(id)
+}
+
+func (d *Discovery) hasRecord(id string) bool {
+	return slices.ContainsFunc(d.machine.Members(), func(m *pb.Member) bool { return m.GetNodeId() == id })
+}
+
+func contains(servers []raft.Server, id string) bool {
+	return slices.ContainsFunc(servers, func(s raft.Server) bool { return string(s.ID) == id })
+}
+
+// Introduce is what this node says of itself.
+func (d *Discovery) Introduce() *pb.HelloRequest {
+	applied, _ := d.machine.Applied()
+	return &pb.HelloRequest{
+		NodeId: d.cfg.NodeID, Address: d.cfg.Advertise, ClusterId: d.identity.ClusterID(), BootId: d.bootID,
+		BootstrapExpect: uint32(d.cfg.BootstrapExpect), //nolint:gosec // checked by Validate: 0 to 9
+		Version:         d.cfg.Version, AppliedIndex: applied, Profile: d.cfg.Profile,
+		Admission: d.identity.Admission(d.cfg.NodeID), FoundIndex: d.foundIndex,
+		FeatureLevel: feature.Highest, RoleCertificate: d.cfg.RoleCertificate,
+		Generation: d.cfg.Generation.Current(), Recovered: d.cfg.Generation.Recovered(),
+	}
+}
+
+// Hello answers another node that looks for its cluster. A node with our id and
+// another boot is refused: two processes with one id could vote twice.
+func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloResponse, error) {
+	// First: a node of another cluster may have our id, and an address that was one of this cluster's. It must not end for that.
+	if err := d.checkStranger(req); err != nil {
+		return nil, err
+	}
+	if d.checkGeneration(req) != nil {
+		me := d.Introduce() // enough for the caller to find out which of the two was removed
+		return &pb.HelloResponse{ClusterId: me.GetClusterId(), Generation: me.GetGeneration(), Recovered: me.GetRecovered()}, nil
+	}
+	if req.GetNodeId() == d.cfg.NodeID && req.GetBootId() != d.bootID {
+		if req.GetAdmission() > d.identity.Admission(d.cfg.NodeID) {
+			// This one was removed, and will hear of it. It must not end the other.
+			return nil, status.Errorf(codes.Unavailable, "the node at %s is an older node with the id %q, which was removed: stop it", d.cfg.Advertise, d.cfg.NodeID)
+		}
+		if d.conflict.Load() != nil {
+			// This one has yielded. It must not suspend the other too.
+			return nil, status.Errorf(codes.Unavailable, "the node at %s is a suspended node with the id %q: stop it", d.cfg.Advertise, d.cfg.NodeID)
+		}
+		if d.identity.ClusterID() == "" && req.GetClusterId() != "" {
+			// This one is new, and has a copy of the other's settings.
+			return nil, status.Errorf(codes.Unavailable, "the node at %s is a new node with the id %q, which is already in use: stop it", d.cfg.Advertise, d.cfg.NodeID)
+		}
+		return nil, fmt.Errorf("%w: node id %q is in use by a running node at %s: give this one its own id, or stop the other", hastate.ErrAlreadyExists, d.cfg.NodeID, d.cfg.Advertise)
+	}
+	before, moved := d.identity.Address(req.GetNodeId())
+	if req.GetNodeId() != d.cfg.NodeID {
+		if err := d.checkReturned(req); err != nil {
+			return nil, err
+		}
+		if d.concerns(ctx, req) && d.meet(req) {
+			d.cfg.OnHello(req)
+		}
+	}
+	me := d.Introduce()
+	known := d.identity.Addresses()
+	if moved {
+		// It has moved, or it is another node with the same id: then it has to find that one.
+		known[req.GetNodeId()] = before
+	}
+	d.admission.knows(known)
+	known[d.cfg.NodeID] = d.cfg.Advertise
+	leaderAddress, leaderID := d.Leader()
+	return &pb.HelloResponse{
+		NodeId: me.GetNodeId(), Address: me.GetAddress(), ClusterId: me.GetClusterId(), BootId: me.GetBootId(),
+		Restores: d.cfg.Restore != nil, JoinProblem: d.JoinProblem(),
+		BootstrapExpect: me.GetBootstrapExpect(), HasState: d.hasState(), LeaderId: leaderID, LeaderAddress: leaderAddress,
+		Version: me.GetVersion(), AppliedIndex: me.GetAppliedIndex(), Known: known, Admission: me.GetAdmission(), Profile: me.GetProfile(),
+		FoundIndex: me.GetFoundIndex(), FeatureLevel: me.GetFeatureLevel(), RoleCertificate: me.GetRoleCertificate(),
+		Generation: me.GetGeneration(), Recovered: me.GetRecovered(),
+	}, nil
+}
+
+// concerns reports whether a Hello is meant for this node. A cluster that searches for a lost
+// member also calls whichever new node has its address now, and must not recruit that one. A
+// cluster that calls this node by its ID has it as a member, which rules out bootstrapping.
+func (d *Discovery) concerns(ctx context.Context, req *pb.HelloRequest) bool {
+	if d.identity.ClusterID() != "" || req.GetClusterId() == "" {
+		return true
+	}
+	if _, _, to := transport.Incoming(ctx); string(to) != d.cfg.NodeID {
+		return false
+	}
+	d.existing.note(req.GetNodeId(), req.GetClusterId(), true)
+	return true
+}
+
+// checkStranger refuses a node that says it is of another cluster.
+func (d *Discovery) checkStranger(req *pb.HelloRequest) error {
+	mine := d.identity.ClusterID()
+	if mine != "" && req.GetClusterId() != "" && req.GetClusterId() != mine {
+		d.noteForeignCaller(req)
+		return fmt.Errorf("%w: node %q belongs to cluster %s, this is cluster %s: correct its join list", hastate.ErrPrecondition, req.GetNodeId(), req.GetClusterId(), mine)
+	}
+	return input.CheckName("node id", req.GetNodeId())
+}

@@ -1,0 +1,142 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package discovery
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/raft"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/timeralign"
+)
+
+// maxSurveyInterval is the longest time between two searches for a member that does not respond.
+const maxSurveyInterval = 4 * strangerInterval
+
+// conflict is a claim that this process must not act under its node ID: another process has the
+// ID, or the data directory is older than what the node has acknowledged.
+type conflict struct {
+	// at is the endpoint that made the claim.
+	at     endpoint
+	reason string
+}
+
+// Suspension says why this node takes no part in Raft, empty if it does. A node with data does
+// not exit over a conflict, since the claim may be wrong or pass. It must not vote either.
+func (d *Discovery) Suspension() string {
+	if d.cfg.Generation.Removed() {
+		return "suspended, with its data kept: " + removedAdvice
+	}
+	return d.Conflict()
+}
+
+// Conflict is Suspension for a conflict over this node's ID alone.
+func (d *Discovery) Conflict() string {
+	if c := d.conflict.Load(); c != nil {
+		return fmt.Sprintf("suspended, with its data kept, for as long as %s reports: %s", c.at, c.reason)
+	}
+	return ""
+}
+
+func (d *Discovery) setConflict(c *conflict) {
+	switch before := d.conflict.Swap(c); {
+	case c != nil && before == nil:
+		d.log.Error("node ID conflict: this node stops voting and serving until it is resolved, and keeps its data", "reported_by", c.at.String(), "reason", c.reason)
+	case c == nil && before != nil:
+		d.log.Info("node ID conflict resolved: this node resumes voting and serving")
+	}
+}
+
+// rediscover keeps a node with data in contact with its cluster until ctx ends. It announces the
+// node's address at start, and searches all known addresses while a leader or a member is missing:
+// any of them may have moved. Nothing that a peer responds makes it return.
+func (d *Discovery) rediscover(ctx context.Context) error {
+	d.setJoinProblem("")
+	if _, err := d.search(ctx, true); err != nil {
+		return err
+	}
+	var due time.Time
+	for alone, pause := 0, strangerInterval; retry.Sleep(ctx, timeralign.In(strangerInterval)) == nil; {
+		alone++
+		if _, leader := d.Leader(); leader != "" {
+			alone = 0
+			d.setJoinProblem("")
+		}
+		var err error
+		switch {
+		case alone > 1 || d.conflict.Load() != nil: // an election takes less than one interval
+			err = d.searchForLeader(ctx, alone == 3)
+		case !d.missesMember() && len(d.foreign.problems(d.cfg.Clock.Now())) == 0:
+			due, pause = time.Time{}, strangerInterval
+		case time.Now().After(due):
+			due, pause = time.Now().Add(pause-strangerInterval/2), retry.Delay(1, pause, maxSurveyInterval)
+			// A node that follows a leader is the one that the cluster counts on, whoever else has its ID.
+			_, err = d.search(ctx, false)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// missesMember reports whether a member has not exchanged a Hello with this node lately.
+func (d *Discovery) missesMember() bool {
+	return slices.ContainsFunc(d.raft.GetConfiguration().Configuration().Servers, func(s raft.Server) bool {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		return string(s.ID) != d.cfg.NodeID && time.Since(d.progress[string(s.ID)].reached) > 3*d.GreetEvery
+	})
+}
+
+// search runs a survey and, if yield is set, suspends or resumes this node by its result.
+func (d *Discovery) search(ctx context.Context, yield bool) (*survey, error) {
+	before := d.conflict.Load()
+	// While the claim stands no other node is asked: it would learn this address for the ID.
+	if before != nil && d.conflictIn(d.helloAt(ctx, before.at)) != nil {
+		return &survey{}, nil
+	}
+	s, err := d.askAround(ctx)
+	// Silence resolves no conflict, unless there is no other member to ask.
+	sole := len(d.raft.GetConfiguration().Configuration().Servers) == 1
+	if err == nil && yield && (s.conflict != nil || len(s.answers) > 0 || sole) {
+		d.setConflict(s.conflict)
+	}
+	return s, err
+}
+
+// searchForLeader is for a node without a leader. It asks the leader that the others follow
+// whether this node is a member, and reports a refusal as a problem.
+func (d *Discovery) searchForLeader(ctx context.Context, log bool) error {
+	s, err := d.search(ctx, true)
+	if err != nil || d.conflict.Load() != nil {
+		return err
+	}
+	why := ""
+	for _, a := range s.answers {
+		if a.GetClusterId() == "" || a.GetLeaderAddress() == "" || a.GetLeaderId() == d.cfg.NodeID {
+			continue
+		}
+		// The leader's address may have passed to another cluster, unless the leader has just responded.
+		leader, responded := s.answers[a.GetLeaderId()]
+		if !responded {
+			continue
+		}
+		_, err := d.askToJoin(ctx, leader.GetAddress())
+		if code := status.Code(err); (code == codes.AlreadyExists || code == codes.FailedPrecondition) && !isNotLeader(err) {
+			why = remoteText(err)
+		}
+		break
+	}
+	d.setJoinProblem(why)
+	if log {
+		d.sayAlone(why)
+	}
+	return nil
+}

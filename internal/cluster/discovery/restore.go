@@ -1,0 +1,74 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package discovery
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/hashicorp/raft"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/hastate/hastate/internal/state/feature"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// RestoreFunc gives this node a backup as its first Raft state, in one atomic step. It may be slow,
+// and reports its progress. An error says why the node must wait.
+type RestoreFunc func(ctx context.Context, first *pb.InitCluster, voters raft.Configuration, progress func(string)) error
+
+// CheckRestored refuses a client's request while this node waits for a state that is being restored.
+func (d *Discovery) CheckRestored() error {
+	if d.cfg.Restore == nil && !d.peerRestores.Load() || d.machine.ClusterID() != "" {
+		return nil
+	}
+	return status.Errorf(codes.Unavailable, "node %s has no state yet: %s", d.cfg.NodeID, cmp.Or(d.JoinProblem(), "waiting for the leader to send it"))
+}
+
+// foundsWith reports whether this node would begin a cluster with another. A node that restores must
+// not count one that does not: release 0.1.0 would not notice the difference, and start empty.
+func (d *Discovery) foundsWith(peer *pb.HelloResponse) bool {
+	if peer.GetRestores() {
+		d.peerRestores.Store(true)
+	}
+	return d.cfg.Restore == nil || peer.GetRestores()
+}
+
+// restoreMismatch says why founders that disagree about restoring must wait, empty if they agree.
+func (d *Discovery) restoreMismatch(ids []string, answers map[string]*pb.HelloResponse) string {
+	without := slices.DeleteFunc(slices.Clone(ids), func(id string) bool {
+		return answers[id].GetRestores() || id == d.cfg.NodeID && d.cfg.Restore != nil
+	})
+	if len(without) == 0 || len(without) == len(ids) {
+		return ""
+	}
+	return fmt.Sprintf("not bootstrapping: only some founders have --restore-from: set it on %s too, or remove it from all to start with an empty state", strings.Join(without, ", "))
+}
+
+// waitingFor says that another founder bootstraps, and how far it is with a restore.
+func waitingFor(founder *pb.HelloResponse) string {
+	if problem := founder.GetJoinProblem(); founder.GetRestores() && problem != "" {
+		return fmt.Sprintf("waiting for node %s to restore a backup; it reports %.600q", founder.GetNodeId(), problem)
+	}
+	return "waiting for node " + founder.GetNodeId() + " to bootstrap the cluster"
+}
+
+// beginRestored is begin with a backup in place of the first log entry. No other node has a Raft
+// configuration until it receives that state, so every leader there will ever be has it.
+func (d *Discovery) beginRestored(ctx context.Context, ids []string, answers map[string]*pb.HelloResponse) (string, error) {
+	first := &pb.InitCluster{ClusterId: cmp.Or(d.identity.ClusterID(), newClusterID()), FeatureLevel: feature.Highest, EnforceRoles: d.cfg.RoleCertificate}
+	for _, id := range ids[1:] { // this node is the first
+		first.FeatureLevel = min(first.GetFeatureLevel(), feature.Of(answers[id].GetFeatureLevel()))
+		first.EnforceRoles = first.GetEnforceRoles() && answers[id].GetRoleCertificate()
+	}
+	if err := d.cfg.Restore(ctx, first, voters(ids), d.setJoinProblem); err != nil {
+		return err.Error(), nil //nolint:nilerr // the node waits
+	}
+	d.admission.admit()
+	d.log.Info("bootstrapped a new cluster", "cluster", first.GetClusterId(), "voters", ids)
+	return "", d.identity.Pin(first.GetClusterId())
+}

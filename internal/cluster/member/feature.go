@@ -1,0 +1,188 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package member
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/state/feature"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+const (
+	// founderTimeout is how long the first leader waits for a founder that it has never heard from.
+	// That takes a restart between the bootstrap and the first log entry.
+	founderTimeout = 10 * time.Second
+	// founderInterval is the time between two attempts to reach such a founder.
+	founderInterval = 100 * time.Millisecond
+)
+
+// Found writes the cluster ID of a new cluster, and in the same command the highest feature level
+// that all founders support. It does nothing in a cluster that has an ID, so an existing cluster
+// never rises by itself. The leader calls it after its barrier and before it serves reads.
+func (m *Membership) Found(ctx context.Context, clusterID string) error {
+	if m.cfg.State.ClusterID() != "" {
+		return nil
+	}
+	conf, index := m.cfg.State.Configuration()
+	if index == 0 {
+		return later("the founders of the cluster are not known yet")
+	}
+	deadline := time.Now().Add(founderTimeout)
+	level, roles, unknown := m.founders(ctx, conf)
+	for len(unknown) > 0 && level > feature.Level1 {
+		if !time.Now().Before(deadline) {
+			m.cfg.Logger.Warn("the new cluster starts at feature level 1, without enforced roles, because founders do not respond: run 'hactl cluster upgrade' when they are back", "peers", unknown)
+			level = feature.Level1
+			break
+		}
+		if err := retry.Sleep(ctx, founderInterval); err != nil {
+			return err
+		}
+		level, roles, unknown = m.founders(ctx, conf)
+	}
+	first := &pb.InitCluster{ClusterId: clusterID}
+	if level > feature.Level1 {
+		first.FeatureLevel, first.EnforceRoles = level, roles
+	}
+	if err := m.propose(ctx, &pb.Command{Op: &pb.Command_InitCluster{InitCluster: first}}); err != nil {
+		return fmt.Errorf("write the cluster id: %w", err)
+	}
+	return nil
+}
+
+// founders returns the highest level that the known founders support, and whether they all have
+// role certificates. For one that does not respond now, what it said during discovery counts.
+func (m *Membership) founders(ctx context.Context, conf raft.Configuration) (level uint32, roles bool, unknown []raft.ServerID) {
+	level, roles = feature.Highest, m.cfg.RoleCertificate
+	for _, a := range m.askAll(ctx, &plan{conf: conf}) {
+		said, ok := Seen{FeatureLevel: a.hello.GetFeatureLevel(), RoleCertificate: a.hello.GetRoleCertificate()}, true
+		if a.err != nil {
+			said, ok = m.cfg.Seen(a.id)
+		}
+		if !ok {
+			unknown = append(unknown, a.id)
+			continue
+		}
+		level, roles = min(level, feature.Of(said.FeatureLevel)), roles && said.RoleCertificate
+	}
+	return level, roles, unknown
+}
+
+// Upgrade raises the cluster to the highest feature level of this binary, if every member
+// confirms now that it supports that level. No node joins through this leader meanwhile.
+func (m *Membership) Upgrade(ctx context.Context, req *pb.UpgradeClusterRequest) (*pb.UpgradeClusterResponse, error) {
+	if want := req.GetLevel(); want != 0 && want != feature.Highest {
+		return nil, refuse("the leader %s upgrades to feature level %d, not %d: run the same release on all nodes, then retry", m.cfg.ID, feature.Highest, want)
+	}
+	resp := &pb.UpgradeClusterResponse{Level: feature.Highest, DryRun: req.GetDryRun()}
+	err := m.change(ctx, func(ctx context.Context, p *plan) error {
+		if resp.PreviousLevel = m.cfg.State.FeatureLevel(); resp.GetPreviousLevel() >= feature.Highest {
+			return nil
+		}
+		if err := m.allSupport(ctx, p, feature.Highest); err != nil || req.GetDryRun() {
+			return err
+		}
+		if !m.leads() { // another leader may have admitted a node since
+			return m.notLeader()
+		}
+		if err := m.propose(ctx, &pb.Command{Op: &pb.Command_RaiseFeatureLevel{RaiseFeatureLevel: &pb.RaiseFeatureLevel{Level: feature.Highest}}}); err != nil {
+			return fmt.Errorf("raise the feature level: %w", err)
+		}
+		m.cfg.Logger.Info("feature level raised", "from", resp.GetPreviousLevel(), "to", feature.Highest)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return resp, nil
+}
+
+// allSupport asks every member. An earlier answer does not count: the member may have been rolled back since.
+func (m *Membership) allSupport(ctx context.Context, p *plan, level uint32) error {
+	var obstacles []string
+	for _, a := range m.askAll(ctx, p) {
+		if a.err != nil {
+			obstacles = append(obstacles, fmt.Sprintf("%s is unreachable (%v)", a.id, a.err))
+		} else if supported := feature.Of(a.hello.GetFeatureLevel()); supported < level {
+			obstacles = append(obstacles, fmt.Sprintf("%s supports only level %d (version %s)", a.id, supported, a.hello.GetVersion()))
+		}
+	}
+	if len(obstacles) > 0 {
+		return refuse("cannot upgrade to feature level %d: %s: upgrade and start every member, or remove those that are gone", level, strings.Join(obstacles, "; "))
+	}
+	return nil
+}
+
+// answer is the outcome of a Hello to one member.
+type answer struct {
+	id    raft.ServerID
+	hello *pb.HelloResponse
+	err   error
+}
+
+// askAll sends a Hello to all other members in parallel, and returns the answers sorted by ID. A node
+// that has only a record counts too: the configuration that adds it may still commit.
+func (m *Membership) askAll(ctx context.Context, p *plan) []answer {
+	ids := slices.Collect(maps.Keys(p.records))
+	for _, s := range p.conf.Servers {
+		ids = append(ids, s.ID)
+	}
+	slices.Sort(ids)
+	ids = slices.DeleteFunc(slices.Compact(ids), func(id raft.ServerID) bool { return id == m.cfg.ID })
+	answers := make([]answer, len(ids))
+	var asking sync.WaitGroup
+	for i, id := range ids {
+		asking.Go(func() {
+			address := cmp.Or(m.cfg.Address(id), p.records[id].GetAddress())
+			hello, err := m.cfg.Greet(ctx, address)
+			if err == nil && hello.GetNodeId() != string(id) {
+				err = fmt.Errorf("the node at %s is %s", address, hello.GetNodeId())
+			}
+			answers[i] = answer{id, hello, err}
+		})
+	}
+	asking.Wait()
+	return answers
+}
+
+// checkLevel refuses a node that could not read the log. The message is complete by itself,
+// because a 0.1.0 node prints it.
+func (m *Membership) checkLevel(id string, supported uint32) error {
+	if level := m.cfg.State.FeatureLevel(); feature.Of(supported) < level {
+		return refuse("node %s supports only feature level %d, but the cluster is at level %d: upgrade hanode on %s", id, feature.Of(supported), level, id)
+	}
+	return nil
+}
+
+// FeatureLevels returns the levels of the cluster and its members as this node last heard them.
+func (m *Membership) FeatureLevels() *pb.FeatureLevels {
+	if m.cfg.State.ClusterID() == "" {
+		return &pb.FeatureLevels{}
+	}
+	levels := &pb.FeatureLevels{Cluster: m.cfg.State.FeatureLevel(), Members: map[string]uint32{}}
+	common := feature.Highest
+	conf, _ := m.cfg.State.Configuration()
+	for _, s := range conf.Servers {
+		if s.ID == m.cfg.ID {
+			levels.Members[string(s.ID)] = feature.Highest
+		} else if seen, ok := m.cfg.Seen(s.ID); ok {
+			levels.Members[string(s.ID)] = feature.Of(seen.FeatureLevel)
+		}
+		common = min(common, levels.GetMembers()[string(s.ID)])
+	}
+	if common > levels.GetCluster() {
+		levels.Available = common
+	}
+	return levels
+}

@@ -1,0 +1,179 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package member
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/raft"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/state/feature"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// upgraded makes nodes report level 2 and a role certificate, now and in their last Hello.
+func (w *world) upgraded(ids ...raft.ServerID) *world {
+	for _, id := range ids {
+		w.at[addr(id)].FeatureLevel, w.at[addr(id)].RoleCertificate = feature.Level2, true
+		w.seen[id] = Seen{FeatureLevel: feature.Level2, RoleCertificate: true}
+	}
+	return w
+}
+
+func wantRefusal(t *testing.T, err error, texts ...string) {
+	t.Helper()
+	wantIs(t, err, hastate.ErrPrecondition)
+	for _, text := range texts {
+		if !strings.Contains(err.Error(), text) {
+			t.Errorf("no %q in: %v", text, err)
+		}
+	}
+}
+
+func TestFound(t *testing.T) {
+	neverHeard := func(w *world) { w.silence("n3"); delete(w.seen, "n3") }
+	for name, tc := range map[string]struct {
+		change func(*world)
+		want   string
+		waits  time.Duration
+	}{
+		"all founders are new":    {func(*world) {}, "found c1 level=2 roles=true", 0},
+		"an existing cluster":     {func(w *world) { w.unborn = false }, "", 0},
+		"a 0.1.0 founder":         {func(w *world) { w.at[addr("n3")].FeatureLevel = 0 }, "found c1 level=0 roles=false", 0},
+		"a founder without role":  {func(w *world) { w.at[addr("n3")].RoleCertificate = false }, "found c1 level=2 roles=false", 0},
+		"a founder has crashed":   {func(w *world) { w.silence("n3") }, "found c1 level=2 roles=true", 0},
+		"a 0.1.0 one has crashed": {func(w *world) { w.seen["n3"] = Seen{}; w.silence("n3") }, "found c1 level=0 roles=false", 0},
+		"one is never heard from": {neverHeard, "found c1 level=0 roles=false", founderTimeout},
+		"one restarts late": {func(w *world) {
+			hello := w.at[addr("n3")]
+			neverHeard(w)
+			time.AfterFunc(founderInterval/2, func() { w.locked(func() { w.at[addr("n3")] = hello }) })
+		}, "found c1 level=2 roles=true", founderInterval},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld("n1", "n2", "n3").upgraded("n2", "n3")
+				w.unborn = true
+				tc.change(w)
+				m := newMembership(t, w)
+				m.cfg.RoleCertificate = true
+				start := time.Now()
+				if err := m.Found(t.Context(), "c1"); err != nil || w.story() != tc.want || time.Since(start) != tc.waits {
+					t.Errorf("did %q after %v: %v", w.story(), time.Since(start), err)
+				}
+			})
+		})
+	}
+}
+
+func TestUpgrade(t *testing.T) {
+	w := newWorld("n1", "n2", "n3").upgraded("n2", "n3")
+	m := newMembership(t, w)
+	_, err := m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{Level: 3})
+	wantRefusal(t, err, "level 2, not 3")
+	for _, step := range []struct {
+		dryRun   bool
+		previous uint32
+		did      string
+	}{{true, 1, ""}, {false, 1, "raise 2"}, {false, 2, "raise 2"}} {
+		resp, err := m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{DryRun: step.dryRun})
+		if err != nil || resp.GetPreviousLevel() != step.previous || resp.GetLevel() != 2 || w.story() != step.did {
+			t.Errorf("%+v: %v, %v, did %q", step, resp, err, w.story())
+		}
+	}
+}
+
+func TestUpgrade_NamesEveryObstacle(t *testing.T) {
+	w := newWorld("n1", "n2", "n3", "n4")
+	w.add("r1", raft.Nonvoter)
+	w.upgraded("n2", "n3", "n4", "r1")
+	w.at[addr("n2")].FeatureLevel = 0 // rolled back since its last Hello
+	w.at[addr("n4")].NodeId = "other"
+	w.silence("r1")
+	w.records["r2"] = &pb.Member{NodeId: "r2", Address: addr("r2")} // its join is in progress
+	w.newcomer("r2", addr("r2"))
+	_, err := newMembership(t, w).Upgrade(t.Context(), &pb.UpgradeClusterRequest{})
+	wantRefusal(t, err, "n2 supports only level 1", "n4 is unreachable", "r1 is unreachable", "r2 supports only level 1")
+	if strings.Contains(err.Error(), "n3") || w.story() != "" {
+		t.Errorf("%v, did %q", err, w.story())
+	}
+}
+
+func TestUpgrade_LeadershipLostWhileAsking(t *testing.T) {
+	w := newWorld("n1", "n2").upgraded("n2")
+	m := newMembership(t, w)
+	m.cfg.Greet = func(ctx context.Context, address string) (*pb.HelloResponse, error) {
+		w.locked(func() { w.state, w.leader = raft.Follower, "n2" })
+		return w.greet(ctx, address)
+	}
+	_, err := m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{})
+	if wantIs(t, err, hastate.ErrNotLeader); w.story() != "" {
+		t.Errorf("did %q", w.story())
+	}
+}
+
+func TestJoin_BelowTheLevel(t *testing.T) {
+	const refusal = "node %s supports only feature level 1, but the cluster is at level 2"
+	w := newWorld("n1", "n2", "n3")
+	w.level = feature.Level2
+	w.newcomer("n4", addr("n4"))
+	m := newMembership(t, w)
+	for _, id := range []string{"n4", "n2"} { // a new node, and a member that was rolled back
+		_, err := m.Join(t.Context(), &pb.JoinRequest{NodeId: id, Address: id + ":1", Empty: id == "n4"})
+		wantRefusal(t, err, fmt.Sprintf(refusal, id))
+	}
+	_, err := m.Add(t.Context(), "n4", addr("n4"), false)
+	if wantRefusal(t, err, fmt.Sprintf(refusal, "n4")); w.story() != "" {
+		t.Errorf("did %q", w.story())
+	}
+	w.upgraded("n4")
+	if _, err := m.Join(t.Context(), &pb.JoinRequest{NodeId: "n4", Address: addr("n4"), Empty: true, FeatureLevel: feature.Level2}); err != nil {
+		t.Error(err)
+	}
+}
+
+// lateUpgrade applies an upgrade whose caller timed out before the next command.
+type lateUpgrade struct{ *world }
+
+func (l lateUpgrade) Propose(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
+	l.locked(func() { l.level = feature.Level2 })
+	return l.world.Propose(ctx, cmd)
+}
+
+func TestJoin_RacesWithAnUpgrade(t *testing.T) {
+	w := newWorld("n1", "n2", "n3")
+	w.newcomer("n4", addr("n4"))
+	m := newMembership(t, w)
+	m.cfg.Proposer = lateUpgrade{w}
+	_, err := m.Join(t.Context(), &pb.JoinRequest{NodeId: "n4", Address: addr("n4"), Empty: true})
+	if wantRefusal(t, err, "supports only feature level 1"); strings.Contains(w.story(), "nonvoter") {
+		t.Errorf("did %q", w.story())
+	}
+}
+
+func TestFeatureLevels(t *testing.T) {
+	w := newWorld("n1", "n2", "n3").upgraded("n2")
+	m := newMembership(t, w)
+	check := func(cluster, available uint32, members map[string]uint32) {
+		t.Helper()
+		if got := m.FeatureLevels(); !proto.Equal(got, &pb.FeatureLevels{Cluster: cluster, Available: available, Members: members}) {
+			t.Errorf("got %v", got)
+		}
+	}
+	check(1, 0, map[string]uint32{"n1": 2, "n2": 2, "n3": 1})
+	delete(w.seen, "n3")
+	check(1, 0, map[string]uint32{"n1": 2, "n2": 2})
+	w.upgraded("n3")
+	check(1, 2, map[string]uint32{"n1": 2, "n2": 2, "n3": 2})
+	w.level = feature.Level2
+	check(2, 0, map[string]uint32{"n1": 2, "n2": 2, "n3": 2})
+	w.unborn = true
+	check(0, 0, nil)
+}

@@ -1,0 +1,98 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package replicalag reports how far the replicas are behind, for status and metrics. It uses only
+// what the node already knows, so it never waits for the link to them.
+package replicalag
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/hashicorp/raft"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/primary/eligibility"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// maxLag is the lag from which status shows a problem.
+const maxLag = 30 * time.Second
+
+// Meter measures the lag as one node sees it. All fields are required.
+type Meter struct {
+	// FreshAsOf is when this node last had every acknowledged write; false if not since it started.
+	FreshAsOf func() (clock.Instant, bool)
+	// StoredAt is when this node stored a log entry, or when it started if that was later.
+	StoredAt func(index uint64) clock.Instant
+	// LoggedBy is the leader's wall time for the end of the log that this node found at its start,
+	// or zero if index is past that end.
+	LoggedBy func(index uint64) time.Time
+}
+
+// Replicas returns the lag of every replica, including this node, self, if it is one.
+func (m Meter) Replicas(self raft.ServerID, members []*pb.Member, offSite eligibility.OffSite, now clock.Instant) []*pb.ReplicaLag {
+	newest := eligibility.NewestIndex(members, 0)
+	var out []*pb.ReplicaLag
+	for _, r := range members {
+		if r.GetRole() != pb.MemberRole_MEMBER_ROLE_REPLICA {
+			continue
+		}
+		lag := &pb.ReplicaLag{NodeId: r.GetNodeId(), OffSiteZone: offSite[r.GetNodeId()]}
+		out = append(out, lag)
+		applied := r.GetAppliedIndex()
+		var age time.Duration
+		asOf, fresh := m.FreshAsOf()
+		switch logged := m.LoggedBy(applied); {
+		case applied == 0:
+			continue
+		case r.GetNodeId() != string(self):
+			// The age of the first entry that it lacks. A silent replica is at least as old as its silence.
+			age = max(now.Sub(m.StoredAt(applied+1)), time.Duration(r.GetLastContactMs())*time.Millisecond) //nolint:gosec // a duration
+		case fresh:
+			age = now.Sub(asOf)
+		case !logged.IsZero(): // It restarted without a leader, so only the wall clock can tell.
+			age = time.Since(logged)
+		default:
+			continue
+		}
+		lag.Known, lag.Entries, lag.Ms = true, newest-applied, clock.Millis(max(age, 0))
+	}
+	return out
+}
+
+// Problems names the off-site replicas that are too far behind. Those that do not respond have
+// their own line in status.
+func Problems(replicas []*pb.ReplicaLag, responds func(node string) bool) []string {
+	var out []string
+	for _, r := range replicas {
+		if r.GetOffSiteZone() != "" && r.GetMs() >= clock.Millis(maxLag) && responds(r.GetNodeId()) {
+			out = append(out, fmt.Sprintf("off-site replica %s is %d s behind: check its disk and its link to the main site", r.GetNodeId(), r.GetMs()/1000))
+		}
+	}
+	return out
+}
+
+var (
+	descEntries = prometheus.NewDesc("hastate_replica_lag_entries", "Log entries that the replica is known to lack.", []string{"replica"}, nil)
+	descSeconds = prometheus.NewDesc("hastate_replica_lag_seconds", "Time for which the replica may lack acknowledged writes.", []string{"replica"}, nil)
+)
+
+// Collector exports the lag that it returns as metrics.
+type Collector func() []*pb.ReplicaLag
+
+// Describe implements prometheus.Collector.
+func (Collector) Describe(ch chan<- *prometheus.Desc) {
+	ch <- descEntries
+	ch <- descSeconds
+}
+
+// Collect implements prometheus.Collector.
+func (c Collector) Collect(ch chan<- prometheus.Metric) {
+	for _, r := range c() {
+		if r.GetKnown() {
+			ch <- prometheus.MustNewConstMetric(descEntries, prometheus.GaugeValue, float64(r.GetEntries()), r.GetNodeId())
+			ch <- prometheus.MustNewConstMetric(descSeconds, prometheus.GaugeValue, float64(r.GetMs())/1000, r.GetNodeId())
+		}
+	}
+}

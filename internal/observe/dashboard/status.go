@@ -1,0 +1,126 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package dashboard
+
+import (
+	"context"
+	"slices"
+
+	"github.com/hastate/hastate/internal/observe/describe"
+	"github.com/hastate/hastate/internal/security/auth"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// Severity levels, which are also CSS classes.
+const (
+	good    = "good"
+	warning = "warning"
+	bad     = "bad"
+	planned = "planned"
+	unknown = "unknown"
+)
+
+type statusView struct {
+	*pb.StatusResponse
+	Level, Headline, Advice string
+	Cards                   []groupView
+	Caller                  auth.Principal
+	// Locked says why the buttons are disabled. It is empty if they are not.
+	Locked string
+}
+
+type groupView struct {
+	*pb.Group
+	State describe.GroupState
+	Level string
+	// Instances has the primary first.
+	Instances []instanceView
+}
+
+type instanceView struct {
+	*pb.Instance
+	Role, Level, Health, Why string
+	// Target reports whether a switchover to the instance is offered.
+	Target bool
+}
+
+func (s *Server) status(ctx context.Context, _ string) (any, error) {
+	st, err := s.nodes.status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	v := newStatusView(st)
+	if v.Caller = s.caller; !s.may(auth.Operator) {
+		v.Locked = "This needs the operator role"
+	}
+	return v, nil
+}
+
+func newStatusView(st *pb.StatusResponse) statusView {
+	v := statusView{StatusResponse: st, Level: good, Headline: "All is well"}
+	var down []string
+	for _, g := range st.GetGroups() {
+		card := newGroupView(g, st)
+		v.Cards = append(v.Cards, card)
+		if card.Level == bad {
+			down = append(down, g.GetName())
+		}
+	}
+	switch missing, _ := describe.LostQuorum(st); {
+	case st.GetLeaderId() == "":
+		v.Level, v.Headline, v.Advice, v.Locked = bad, "No leader", describe.NoLeaderAdvice(st), "This needs a leader"
+		if missing != nil {
+			v.Headline = "Quorum is lost"
+		}
+	case len(down) == 1:
+		v.Level, v.Headline = bad, "Group "+down[0]+" has no serving primary"
+	case len(down) > 1:
+		v.Level, v.Headline = bad, describe.Count(len(down), "group")+" have no serving primary"
+	case len(st.GetProblems()) > 0:
+		v.Level, v.Headline = warning, describe.Count(len(st.GetProblems()), "problem")
+		if len(v.Cards) > 0 {
+			v.Headline = "Serving, with " + v.Headline
+		}
+	}
+	return v
+}
+
+func newGroupView(g *pb.Group, st *pb.StatusResponse) groupView {
+	v := groupView{Group: g, State: describe.Group(g, st.GetPrimaries(), st.GetDrains()), Level: bad}
+	switch v.State.Phase {
+	case "serving":
+		v.Level = good
+	case describe.Draining:
+		v.Level = planned
+	}
+	var standbys *pb.Standbys
+	if i := slices.IndexFunc(st.GetStandbys(), func(s *pb.Standbys) bool { return s.GetGroup() == g.GetName() }); i >= 0 {
+		standbys = st.GetStandbys()[i]
+	}
+	for _, in := range st.GetInstances() {
+		if in.GetGroup() != g.GetName() {
+			continue
+		}
+		row := instanceView{Instance: in, Role: "standby", Level: unknown, Health: describe.InstanceState(in), Why: in.GetReason()}
+		if in.GetNodeId() == v.State.Holder {
+			row.Role, row.Level = "primary", v.Level
+			v.Instances = slices.Insert(v.Instances, 0, row)
+			continue
+		}
+		if in.GetNodeId() == g.GetHolder() {
+			row.Role = "former primary"
+		}
+		if slices.Contains(standbys.GetEligibleNodes(), in.GetNodeId()) {
+			row.Role, row.Level = "eligible standby", planned
+		}
+		for _, no := range standbys.GetIneligible() {
+			if no.GetNodeId() == in.GetNodeId() {
+				row.Role, row.Level, row.Why = "ineligible standby", warning, no.GetReason()
+			}
+		}
+		// An operator may also choose a ready instance that automatic failover would not.
+		row.Target = v.Level == good && (row.Level == planned || in.GetState() == pb.InstanceState_INSTANCE_STATE_READY)
+		v.Instances = append(v.Instances, row)
+	}
+	return v
+}

@@ -1,0 +1,214 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package routecheck checks that a node's gate can connect to its model servers and to the gates of
+// other nodes. The results are for status and /standby only, never for elections.
+package routecheck
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/hastate/hastate/fsm"
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/timeralign"
+	"github.com/hastate/hastate/internal/cluster/discovery"
+	"github.com/hastate/hastate/internal/primary/holder"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+const (
+	// routeTimeout bounds each step of a check. It is how long the gate waits for a connection.
+	routeTimeout = 2 * time.Second
+	// routeInterval is the time between checks of a route that is not known to work.
+	routeInterval = 2 * time.Second
+)
+
+// Checker checks the routes of one gate. A nil Checker, for a node without a gate, has no routes.
+type Checker struct {
+	NodeID  string
+	State   *fsm.Machine
+	Holders map[string]*holder.Holder
+	// Addresses are those of the local instances, by group.
+	Addresses map[string]string
+	// Gate finds the gate of another node, and Answers reports whether that node has responded recently.
+	Gate    func(node string) (gate.Peer, bool)
+	Answers func(raft.ServerID) bool
+	Canvass func(ctx context.Context, node string, req *pb.CanvassRequest) (*pb.CanvassResponse, error)
+
+	routes routeResults
+}
+
+// route is a connection that the gate of this node needs: to a local instance, or to the gate of
+// another node that has one.
+type route struct{ node, group, address string }
+
+// routeResult is the outcome of checking a route. The zero value means that nothing is known.
+type routeResult struct {
+	works   bool
+	failure string
+}
+
+type routeResults struct {
+	mu   sync.Mutex
+	last map[route]routeResult // guarded by mu
+}
+
+func (rs *routeResults) get(r route) routeResult {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	return rs.last[r]
+}
+
+// update changes the result of a route.
+func (rs *routeResults) update(r route, change func(*routeResult)) {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	if rs.last == nil {
+		rs.last = map[route]routeResult{}
+	}
+	result := rs.last[r]
+	change(&result)
+	rs.last[r] = result
+}
+
+// keep forgets all other routes.
+func (rs *routeResults) keep(routes []route) {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	maps.DeleteFunc(rs.last, func(r route, _ routeResult) bool { return !slices.Contains(routes, r) })
+}
+
+// instanceRoute is the route to the local instance of a group, if there is a gate and the instance is ready.
+func (c *Checker) instanceRoute(group string) (route, bool) {
+	if c == nil || c.Holders[group] == nil || c.Holders[group].Status().Status.State != pb.InstanceState_INSTANCE_STATE_READY {
+		return route{}, false
+	}
+	return route{c.NodeID, group, c.Addresses[group]}, true
+}
+
+// neededRoutes are the routes that should work now, with at most one for each other node.
+func (c *Checker) neededRoutes() []route {
+	if c == nil {
+		return nil
+	}
+	var routes []route
+	seen := map[string]bool{c.NodeID: true}
+	for _, g := range c.State.Groups() {
+		if r, ok := c.instanceRoute(g.GetName()); ok {
+			routes = append(routes, r)
+		}
+		for _, in := range c.State.Instances(g.GetName()) {
+			id := in.GetNodeId()
+			if peer, ok := c.Gate(id); ok && !seen[id] && c.Answers(raft.ServerID(id)) {
+				seen[id], routes = true, append(routes, route{id, g.GetName(), peer.Address})
+			}
+		}
+	}
+	return routes
+}
+
+// CheckAll checks all routes until ctx ends.
+func (c *Checker) CheckAll(ctx context.Context) { c.checkEach(ctx, c.neededRoutes()) }
+
+func (c *Checker) checkEach(ctx context.Context, routes []route) {
+	var checks sync.WaitGroup
+	for _, r := range routes {
+		checks.Go(func() { c.checkRoute(ctx, r) })
+	}
+	checks.Wait()
+}
+
+// Run checks the routes that are not known to work, until ctx ends. A status request
+// cannot wait long enough to tell a slow network from an address that drops packets.
+func (c *Checker) Run(ctx context.Context) error {
+	for retry.Sleep(ctx, timeralign.In(routeInterval)) == nil {
+		routes := c.neededRoutes()
+		c.routes.keep(routes)
+		c.checkEach(ctx, slices.DeleteFunc(routes, func(r route) bool { return c.routes.get(r).works }))
+	}
+	return nil
+}
+
+// checkRoute records a failure only if connecting fails both before and after the other end has
+// shown that it is up, so that a restart is not taken for a wrong address.
+func (c *Checker) checkRoute(ctx context.Context, r route) {
+	err := connect(ctx, r.address)
+	up := err != nil && c.isUp(ctx, r)
+	if up {
+		err = connect(ctx, r.address)
+	}
+	deadline, limited := ctx.Deadline() // a dial can time out just before ctx does
+	interrupted := ctx.Err() != nil || limited && !time.Now().Before(deadline)
+	c.routes.update(r, func(result *routeResult) {
+		result.works = err == nil
+		switch {
+		case err != nil && interrupted: // inconclusive: the last finding stands
+		case err != nil && up:
+			result.failure = err.Error()
+		default:
+			result.failure = ""
+		}
+	})
+}
+
+// isUp reports whether the other end of a route should accept connections now.
+func (c *Checker) isUp(ctx context.Context, r route) bool {
+	ctx, cancel := context.WithTimeout(ctx, routeTimeout)
+	defer cancel()
+	if r.node == c.NodeID {
+		local := c.Holders[r.group].Canvass(ctx, &pb.CanvassRequest{ProbeMs: uint32(routeTimeout / time.Millisecond)})
+		return local.GetState() == pb.InstanceState_INSTANCE_STATE_READY
+	}
+	// A stopping node is unwilling, and closes its gate first. A new process may not have announced its gate yet.
+	remote, err := c.Canvass(ctx, r.node, &pb.CanvassRequest{Group: r.group})
+	return err == nil && !remote.GetUnwilling() && remote.GetRunningMs() > clock.Millis(discovery.ExchangeInterval)
+}
+
+func connect(ctx context.Context, address string) error {
+	conn, err := (&net.Dialer{Timeout: routeTimeout}).DialContext(ctx, "tcp", address)
+	if err == nil {
+		_ = conn.Close() // nothing was sent
+	}
+	return err
+}
+
+// Problems has a line for each route whose last check failed.
+func (c *Checker) Problems() []string {
+	var lines []string
+	for _, r := range c.neededRoutes() {
+		switch failure := c.routes.get(r).failure; {
+		case failure == "":
+		case r.node == c.NodeID:
+			lines = append(lines, fmt.Sprintf("its gate cannot connect to the ready model server of group %s at %s (%s), so clients get 503 while it is the primary: "+
+				"set --instance-address to where the server listens", r.group, r.address, failure))
+		default:
+			lines = append(lines, fmt.Sprintf("its gate cannot connect to the gate of %s at %s (%s), so its clients get 503 while %s is the primary: "+
+				"fix --gate-advertise or --gate-listen on %s, or the firewall", r.node, r.address, failure, r.node, r.node))
+		}
+	}
+	return lines
+}
+
+// CheckInstance checks the route to the local instance of a group.
+func (c *Checker) CheckInstance(ctx context.Context, group string) {
+	if r, ok := c.instanceRoute(group); ok {
+		c.checkRoute(ctx, r)
+	}
+}
+
+// InstanceProblem says that the last check of the route to the local instance of a group failed, or is empty.
+func (c *Checker) InstanceProblem(group string) string {
+	if r, ok := c.instanceRoute(group); ok && c.routes.get(r).failure != "" {
+		return fmt.Sprintf("its gate cannot connect to its model server at %s: fix --instance-address", r.address)
+	}
+	return ""
+}

@@ -1,0 +1,36 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package routecheck
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/hastate/hastate/internal/process/proc"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// Neither a node that is down nor a check that runs out of time is evidence of a wrong address.
+func TestCheckRoute_Inconclusive(t *testing.T) {
+	c := &Checker{NodeID: "n1", Canvass: func(context.Context, string, *pb.CanvassRequest) (*pb.CanvassResponse, error) {
+		return nil, errors.New("the node is down")
+	}}
+	closed, err := proc.Addresses(1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := route{"n2", "default", closed[0]}
+	expired, cancel := context.WithDeadline(t.Context(), time.Now())
+	defer cancel()
+	for _, last := range []routeResult{{works: true}, {failure: "i/o timeout"}} {
+		c.routes.update(r, func(result *routeResult) { *result = last })
+		if c.checkRoute(expired, r); c.routes.get(r) != (routeResult{failure: last.failure}) {
+			t.Errorf("out of time after %+v: %+v", last, c.routes.get(r))
+		}
+		if c.checkRoute(t.Context(), r); c.routes.get(r) != (routeResult{}) {
+			t.Errorf("node down after %+v: %+v", last, c.routes.get(r))
+		}
+	}
+}

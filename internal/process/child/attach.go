@@ -1,0 +1,232 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package child
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/base/retry"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// Attach opens the adapter of the server, and adds what only its parent knows: a server that has
+// ended is certainly gone, one that was started after the last promotion serves under no epoch, and
+// one that cannot be demoted can be ended. It fits node.InstanceConfig.Open.
+func (c *Child) Attach(cfg instance.Config) (instance.Instance, error) {
+	in, err := instance.Open(cfg)
+	if err != nil {
+		return nil, err
+	}
+	return &attached{Instance: in, child: c}, nil
+}
+
+// downPatience is how long a standby that has worked may be down before it is ended: its process is there, and nothing else
+// would start it again.
+const downPatience = 2 * time.Minute
+
+type attached struct {
+	instance.Instance
+	child *Child
+	// patience is in place of downPatience in tests.
+	patience time.Duration
+
+	loads atomic.Int32 // that are under way
+	start start
+	// lastModel is the model that the server had when it was last READY.
+	lastModel atomic.Pointer[pb.ModelRef]
+
+	mu sync.Mutex // guards the promotions
+	// promoting is how many orders are under way, promoted the newest life that one may have reached.
+	promoting int
+	promoted  uint64
+}
+
+// Watch reports what the adapter sees while the server runs, and its end as soon as it is known.
+// Each end is reported, however soon the next start comes. The adapter looks at each life anew: it forgives a few
+// failed probes, and would take one that does not answer yet for the one before.
+func (a *attached) Watch(ctx context.Context, report func(instance.Status)) error {
+	ctx, cancel := context.WithCancel(ctx)
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	defer cancel()
+
+	var mu sync.Mutex // guards all below, and one report at a time
+	seen := instance.Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: "no response yet"}
+	var life, worked uint64 // the newest, and the newest that was READY
+	var role pb.Role        // when it answered last
+	var downSince time.Time // zero: it answers, or need not
+	patience := cmp.Or(a.patience, downPatience)
+	anew := func() {} // ends what watches the life before
+	tell := func() <-chan struct{} {
+		s, changed := a.child.State()
+		if s.Life != life && life != 0 {
+			report(gone(seen, State{Phase: Gone, Reason: "the model server was restarted"}))
+			seen = instance.Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Epoch: seen.Epoch, Reason: "the model server was restarted"}
+			anew()
+		}
+		life = s.Life
+		now := a.awaitStart(s, a.view(seen, s))
+		report(now)
+		if now.State != pb.InstanceState_INSTANCE_STATE_DOWN {
+			role = now.Role // one that is down may not say it
+		}
+		// One that answers, if only that it is not ready, does not hang.
+		if silent := seen.Silent > 0 || seen.Gone; !silent || s.Phase != Running || a.loads.Load() > 0 {
+			downSince = time.Time{}
+		} else if downSince.IsZero() {
+			downSince = time.Now()
+		}
+		switch {
+		case now.State == pb.InstanceState_INSTANCE_STATE_READY:
+			worked = life
+			a.lastModel.Store(now.Model)
+		case now.State == pb.InstanceState_INSTANCE_STATE_FAILED && now.Role == pb.Role_ROLE_STANDBY && worked == life:
+			// Its holder ends a primary, and has no lease to end here. One that has not worked yet may only be slow to
+			// start.
+			a.child.crashed(life, "the model server failed as a standby: "+now.Reason)
+		case !downSince.IsZero() && time.Since(downSince) > patience && role == pb.Role_ROLE_STANDBY && worked == life:
+			a.child.crashed(life, "the model server was down as a standby for "+patience.String()+": "+now.Reason)
+		}
+		return changed
+	}
+	watching.Go(func() {
+		for {
+			mu.Lock()
+			changed := tell()
+			mu.Unlock()
+			if retry.SleepOrWake(ctx, patience/4, changed) != nil {
+				return
+			}
+		}
+	})
+	for {
+		one, stop := context.WithCancel(ctx)
+		mu.Lock()
+		anew = stop
+		mu.Unlock()
+		err := a.Instance.Watch(one, func(s instance.Status) {
+			mu.Lock()
+			defer mu.Unlock()
+			if one.Err() == nil {
+				seen = s
+				tell()
+			}
+		})
+		again := one.Err() != nil && ctx.Err() == nil
+		stop()
+		if !again {
+			return err
+		}
+	}
+}
+
+// view is what the adapter has seen in the light of how the process stands.
+func (a *attached) view(seen instance.Status, s State) instance.Status {
+	seen.Started = s.Model
+	if s.Suspended && s.Phase == Gone {
+		return a.coldStatus(seen, s)
+	}
+	switch s.Phase {
+	case Gone, Failed:
+		return gone(seen, s)
+	case Unclear:
+		seen.State, seen.Reason = pb.InstanceState_INSTANCE_STATE_DOWN, "killing model server processes left by a previous hanode"
+		return seen
+	case Ending:
+		seen.State, seen.Reason = pb.InstanceState_INSTANCE_STATE_DOWN, s.Reason
+		if s.Ordered { // it may finish its work
+			seen.State = pb.InstanceState_INSTANCE_STATE_DRAINING
+		}
+	}
+	if s.Model != nil && s.Phase == Running && seen.Model.GetDigest() == "" && hasModel(seen.State) {
+		seen.Model = s.Model
+	}
+	seen.Gone = false // another process may be slow to give the port back
+	if a.untouched(s) {
+		seen.Role = pb.Role_ROLE_STANDBY
+	}
+	return seen
+}
+
+// hasModel reports whether a server has its model in memory.
+func hasModel(s pb.InstanceState) bool {
+	return s == pb.InstanceState_INSTANCE_STATE_READY || s == pb.InstanceState_INSTANCE_STATE_WARM
+}
+
+// gone is the status of a server that does not run.
+func gone(seen instance.Status, s State) instance.Status {
+	state := pb.InstanceState_INSTANCE_STATE_DOWN
+	if s.Phase == Failed {
+		state = pb.InstanceState_INSTANCE_STATE_FAILED
+	}
+	return instance.Status{State: state, Gone: true, Role: pb.Role_ROLE_STANDBY, Epoch: seen.Epoch, Reason: s.Reason, Started: s.Model}
+}
+
+// untouched reports whether no order to become the primary can have reached what runs now.
+func (a *attached) untouched(s State) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return s.Phase != Unclear && a.promoting == 0 && (a.promoted < s.Life || s.Suspended && s.Phase == Gone)
+}
+
+// Promote notes which lives the order may have reached: the server may be started again meanwhile.
+func (a *attached) Promote(ctx context.Context, p instance.Promotion) (*pb.ModelRef, error) {
+	a.note(+1)
+	defer a.note(-1)
+	served, err := a.Instance.Promote(ctx, p)
+	if s, _ := a.child.State(); err == nil && s.Model != nil && served.GetDigest() == "" {
+		served = s.Model
+	}
+	return served, err
+}
+
+func (a *attached) note(promoting int) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	s, _ := a.child.State()
+	a.promoting += promoting
+	a.promoted = s.Life
+}
+
+// ended reports whether nothing runs any more that may have been promoted. After a start of the node it waits until what the
+// former one has left has been ended: until then nobody knows.
+func (a *attached) ended(ctx context.Context) bool {
+	for {
+		s, changed := a.child.State()
+		if s.Phase != Unclear {
+			return a.untouched(s)
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
+// Demote ends a server that has no other way to be demoted: at once, or with time for its work in
+// DRAIN mode.
+func (a *attached) Demote(ctx context.Context, d instance.Demotion) error {
+	if s, _ := a.child.State(); a.untouched(s) {
+		return nil
+	}
+	err := a.Instance.Demote(ctx, d)
+	if err == nil || a.ended(ctx) {
+		return nil
+	}
+	if !errors.Is(err, preset.ErrUnsupported) {
+		return err
+	}
+	grace := time.Duration(0)
+	if d.Mode == pb.DemoteMode_DEMOTE_MODE_DRAIN {
+		grace = d.Deadline
+	}
+	return a.child.End(ctx, grace, "it cannot abort requests after demotion")
+}

@@ -1,0 +1,213 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package child
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/hastate/hastate/internal/process/priority"
+)
+
+const (
+	// outputPatience is for output that somebody else still holds the pipe of.
+	outputPatience = time.Second
+	// orderPatience is how long an order waits for a keeper that hangs: the end of a lease waits, too.
+	orderPatience = 2 * time.Millisecond
+	orderTries    = 3
+	// killPatience is how long a node that stops waits for processes that were killed.
+	killPatience = 5 * time.Second
+)
+
+// life is one keeper with one server, from the start until nothing is left of it.
+type life struct {
+	keeper *exec.Cmd
+	// orders go to the keeper; closed, it is one to end everything.
+	orders  *os.File
+	reports *os.File
+	// gone is closed when nothing is left.
+	gone chan struct{}
+}
+
+// begin starts a keeper, which starts the server. mu must be held.
+func (c *Child) begin() (*life, error) {
+	command, err := fill(c.cfg.Command, c.model)
+	if err != nil {
+		return nil, err
+	}
+	theirOrders, orders, err := os.Pipe()
+	if err != nil {
+		return nil, fmt.Errorf("create pipe: %w", err)
+	}
+	defer func() { _ = theirOrders.Close() }()
+	reports, theirReports, err := os.Pipe()
+	if err != nil {
+		_ = orders.Close()
+		return nil, fmt.Errorf("create pipe: %w", err)
+	}
+	defer func() { _ = theirReports.Close() }()
+	cmd := exec.Command("/proc/self/exe") //nolint:gosec // it is this program
+	cmd.Args = append([]string{keeperName, c.cfg.Mark, strconv.Itoa(priority.Original()), c.path}, command...)
+	cmd.ExtraFiles = []*os.File{theirOrders, theirReports}
+	// A Ctrl-C at the terminal is for the node.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.WaitDelay = outputPatience
+	if c.cfg.Output != nil {
+		cmd.Stdout, cmd.Stderr = c.cfg.Output, c.cfg.Output // one pipe: the order is kept
+	}
+	if err := cmd.Start(); err != nil {
+		_, _ = orders.Close(), reports.Close()
+		return nil, fmt.Errorf("start the hanode watchdog process for the model server: %w", err)
+	}
+	return &life{keeper: cmd, orders: orders, reports: reports, gone: make(chan struct{})}, nil
+}
+
+// live starts the server and returns when nothing is left of it. started is false if there is
+// to be no start any more.
+func (c *Child) live(ctx context.Context) (how *EndedError, ordered, started bool) {
+	c.mu.Lock()
+	if !c.awaitResume(ctx) || c.leaving {
+		c.mu.Unlock()
+		<-ctx.Done()
+		return nil, false, false
+	}
+	c.fresh = false
+	l, err := c.begin()
+	if err != nil {
+		c.mu.Unlock()
+		return &EndedError{Code: 127, Reason: err.Error()}, false, true
+	}
+	c.now = l
+	c.set(func(s *State) { *s = State{Phase: Running, Life: s.Life + 1, Model: c.model} })
+	c.mu.Unlock()
+
+	var stopping sync.WaitGroup
+	over, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	stopping.Go(func() {
+		select {
+		case <-over.Done():
+		case <-ctx.Done():
+			c.stop(over, l)
+		}
+	})
+	how = c.follow(l)
+	err = l.keeper.Wait()
+	if out, ok := c.cfg.Output.(*lines); ok && len(out.buf) > 0 {
+		_ = out.flush() // the last words may have no end
+	}
+	none := true
+	if l.keeper.ProcessState.ExitCode() != 0 { // 0 says that nothing is left
+		c.log.Warn("the hanode watchdog process failed; killing the remaining model server processes", "error", err)
+		none = c.clear(ctx)
+	}
+	_, _ = l.orders.Close(), l.reports.Close()
+	c.mu.Lock()
+	c.spent += l.keeper.ProcessState.UserTime() + l.keeper.ProcessState.SystemTime()
+	if ordered = c.state.Ordered; !ordered && c.state.Phase == Ending {
+		how.Reason = c.state.Reason // why it was ended, if it was
+	}
+	if none {
+		c.now = nil
+		c.set(func(s *State) { s.Phase, s.Reason = Gone, how.Reason })
+		close(l.gone)
+	}
+	c.mu.Unlock()
+	cancel()
+	stopping.Wait()
+	return how, ordered, true
+}
+
+// stop ends the server because the node stops. What the kernel does not end is left to it.
+func (c *Child) stop(ctx context.Context, l *life) {
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.StopTimeout+killPatience)
+	defer cancel()
+	if err := c.End(ctx, c.cfg.StopTimeout, "the node is stopping"); err != nil {
+		_ = l.keeper.Process.Kill()
+		if errors.Is(err, context.DeadlineExceeded) {
+			c.log.Error("the node is stopping although the model server has not exited", "error", err)
+		}
+	}
+}
+
+// follow reads the keeper's reports until it ends.
+func (c *Child) follow(l *life) *EndedError {
+	how := &EndedError{Code: 127, Reason: "the model server's hanode watchdog process was killed"}
+	for lines := bufio.NewScanner(l.reports); lines.Scan(); {
+		what, detail, _ := strings.Cut(lines.Text(), " ")
+		switch what {
+		case "started":
+			c.log.Info("started the model server", "pid", detail, "command", c.cfg.Command[0])
+		case "ended":
+			status, _ := strconv.ParseUint(detail, 10, 32) // our own keeper has written it
+			how.Code, how.Reason = exitCode(syscall.WaitStatus(status))
+			c.update(func(s *State) {
+				if s.Phase == Running {
+					s.Phase, s.Reason = Ending, how.Reason
+				}
+			})
+		case "expired":
+			c.log.Error("the hanode watchdog process killed the model server: the lease expired and this node did not stop the server in time")
+			c.update(func(s *State) {
+				if s.Phase == Running {
+					s.Phase, s.Ordered, s.Reason = Ending, true, "the lease expired"
+				}
+			})
+		case "failed":
+			how.Reason = "the model server could not be started: " + detail
+		case "trouble":
+			c.log.Warn("error while supervising the model server", "error", detail)
+		}
+	}
+	return how
+}
+
+// end ends the server, with SIGTERM first if there is grace, and waits until nothing is left or
+// ctx ends.
+func (l *life) end(ctx context.Context, grace time.Duration) error {
+	if grace > 0 {
+		l.signal(syscall.SIGTERM)
+		l.signal(syscall.SIGCONT) // one that is stopped does not hear the other
+		select {
+		case <-l.gone:
+			return nil
+		case <-ctx.Done():
+			l.signal(syscall.SIGKILL) // nobody would do it later, and one that ignores the other signal is in the way
+			return ctx.Err()
+		case <-time.After(grace):
+		}
+	}
+	l.signal(syscall.SIGKILL)
+	select {
+	case <-l.gone:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// signal has the keeper pass on a signal; it may have ended.
+func (l *life) signal(s syscall.Signal) {
+	_ = l.keeper.Process.Signal(syscall.SIGCONT) // somebody may have stopped all that belongs to the node
+	l.order(newOrder(orderSignal, int64(s)))
+}
+
+// order writes to the keeper. The pipe has room for thousands of orders: only a keeper that hangs
+// does not take one.
+func (l *life) order(o order) {
+	for range orderTries {
+		_ = l.orders.SetWriteDeadline(time.Now().Add(orderPatience))
+		// On a busy machine the time may be up before the first try.
+		if _, err := l.orders.Write(o[:]); !errors.Is(err, os.ErrDeadlineExceeded) {
+			return
+		}
+	}
+}

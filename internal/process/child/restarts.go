@@ -1,0 +1,39 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package child
+
+import (
+	"slices"
+	"time"
+
+	"github.com/hastate/hastate/internal/base/retry"
+)
+
+// The back-off between two starts.
+const (
+	firstWait = 500 * time.Millisecond
+	lastWait  = 30 * time.Second
+)
+
+// restarts decides when a server that has ended by itself is started again.
+type restarts struct {
+	// limit is how many ends within window are a crash loop.
+	limit  int
+	window time.Duration
+	// ends are those within the window, at most limit.
+	ends []time.Time
+}
+
+// ended notes an end and returns how long to wait. loop: it ends again and again, and is left
+// alone for a whole window. random is between 0 and 1: nodes whose servers end together do not
+// start them together.
+func (r *restarts) ended(now time.Time, random float64) (wait time.Duration, loop bool) {
+	r.ends = slices.DeleteFunc(r.ends, func(t time.Time) bool { return now.Sub(t) >= r.window })
+	r.ends = append(r.ends, now)
+	if len(r.ends) >= r.limit {
+		r.ends = nil
+		return r.window, true
+	}
+	wait = retry.Delay(len(r.ends)-1, firstWait, lastWait)
+	return wait/2 + time.Duration(random*float64(wait/2)), false
+}
