@@ -41,6 +41,7 @@ var addedAtLevel = [feature.Highest + 1][]string{
 		"OUTAGE_CAUSE_UNSPECIFIED", "OUTAGE_CAUSE_NODE_LOST", "OUTAGE_CAUSE_SERVER_FAILED", "OUTAGE_CAUSE_NO_QUORUM", "OUTAGE_CAUSE_FORCED_FAILOVER",
 		"OUTAGE_CAUSE_SWITCHOVER", "OUTAGE_CAUSE_SHUTDOWN", "OUTAGE_CAUSE_DRILL", "OUTAGE_CAUSE_RESTORE",
 	},
+	feature.Level3: {},
 }
 
 // RequiredLevel returns the feature level that a cluster needs before cmd may be appended to its

@@ -49,7 +49,7 @@ func testRollback(t *testing.T, release string) {
 	u.replace(hanodePath, syscall.SIGTERM, n3)
 	u.failOver(n3)
 	u.newHactl(n1, 0, "Nothing was changed", "cluster", "upgrade", "--dry-run")
-	u.awaitStatus("feature level: 1 (supported: n1=2, n2=2, n3=2)\nhint:")
+	u.awaitStatus("feature level: 1 (supported: n1=3, n2=3, n3=3)\nhint:")
 	level1 := filepath.Join(t.TempDir(), "level1.hasnap")
 	u.newHactl(n1, 0, "bytes", "snapshot", "save", level1)
 	u.oldHactl("snapshot", "inspect", level1)
@@ -68,9 +68,9 @@ func testRollback(t *testing.T, release string) {
 	u.newHactl(n2, 1, "n3 is unreachable", "cluster", "upgrade", "--yes")
 	u.startNode(n3)
 	u.awaitVersions(0)
-	u.newHactl(n2, 0, "from 1 to 2", "cluster", "upgrade", "--yes")
-	u.newHactl(n3, 0, "already at feature level 2", "cluster", "upgrade")
-	u.awaitStatus("feature level: 2 (supported: n1=2, n2=2, n3=2)")
+	u.newHactl(n2, 0, "from 1 to 3", "cluster", "upgrade", "--yes")
+	u.newHactl(n3, 0, "already at feature level 3", "cluster", "upgrade")
+	u.awaitStatus("feature level: 3 (supported: n1=3, n2=3, n3=3)")
 	u.awaitSnapshots()
 
 	u.checkOldJoinerRefused(old)
@@ -84,16 +84,16 @@ func testRollback(t *testing.T, release string) {
 	u.checkWrites()
 
 	u.newHactl(n1, 0, "restored", "snapshot", "restore", "--yes", level1)
-	u.awaitStatus("feature level: 2 ")
+	u.awaitStatus("feature level: 3 ")
 }
 
 // testFounders checks the level at which a cluster starts, and that a restore does not change it.
 func testFounders(t *testing.T, release string) {
 	fresh := &upgrade{cluster: newCluster(t, options{})}
-	fresh.newHactl(fresh.hosts[2], 0, "already at feature level 2", "cluster", "upgrade")
+	fresh.newHactl(fresh.hosts[2], 0, "already at feature level 3", "cluster", "upgrade")
 	level2 := filepath.Join(t.TempDir(), "level2.hasnap")
 	fresh.newHactl(fresh.hosts[0], 0, "bytes", "snapshot", "save", level2)
-	fresh.newHactl(fresh.hosts[0], 0, "FEATURE LEVEL  2", "snapshot", "inspect", level2)
+	fresh.newHactl(fresh.hosts[0], 0, "FEATURE LEVEL  3", "snapshot", "inspect", level2)
 	kill(t, fresh.hosts[0].node, fresh.hosts[1].node, fresh.hosts[2].node)
 
 	// The same hosts without their data, and one of them on the release.
@@ -116,13 +116,13 @@ func testFounders(t *testing.T, release string) {
 	kill(t, n3.node)
 	n3.program = hanodePath
 	u.startNode(n3)
-	u.awaitStatus("feature level: 1 (supported: n1=2, n2=2, n3=2)")
+	u.awaitStatus("feature level: 1 (supported: n1=3, n2=3, n3=3)")
 	u.newHactl(n1, 1, "hactl cluster upgrade", "snapshot", "restore", "--yes", level2)
 	u.newHactl(n1, 0, "kept", "session", "get", "key", "--value")
 	level1 := filepath.Join(t.TempDir(), "level1.hasnap")
 	u.newHactl(n1, 0, "bytes", "snapshot", "save", level1)
 	u.newHactl(n1, 0, "restored", "snapshot", "restore", "--yes", level1)
-	u.newHactl(n1, 0, "from 1 to 2", "cluster", "upgrade", "--yes")
+	u.newHactl(n1, 0, "from 1 to 3", "cluster", "upgrade", "--yes")
 
 	// After a crash, the level may be only in the log. The old binary stops there.
 	kill(t, n3.node)
@@ -133,7 +133,7 @@ func testFounders(t *testing.T, release string) {
 	}
 	n3.program = hanodePath
 	u.startNode(n3)
-	u.awaitStatus("feature level: 2 ")
+	u.awaitStatus("feature level: 3 ")
 	u.newHactl(n1, 0, "restored", "snapshot", "restore", "--yes", level2)
 }
 
@@ -212,7 +212,7 @@ func (u *upgrade) awaitStatus(want string) {
 }
 
 func (u *upgrade) checkOldJoinerRefused(old string) {
-	const refusal = "node n4 supports only feature level 1, but the cluster is at level 2"
+	const refusal = "node n4 supports only feature level 1, but the cluster is at level 3"
 	at := addresses(u.t, 3)
 	run := func(join string) *proc.Process {
 		return start(u.t, proc.Spec{Name: "old joiner", Path: old, Args: []string{

@@ -18,11 +18,11 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// upgraded makes nodes report level 2 and a role certificate, now and in their last Hello.
+// upgraded makes nodes report level 3 and a role certificate, now and in their last Hello.
 func (w *world) upgraded(ids ...raft.ServerID) *world {
 	for _, id := range ids {
-		w.at[addr(id)].FeatureLevel, w.at[addr(id)].RoleCertificate = feature.Level2, true
-		w.seen[id] = Seen{FeatureLevel: feature.Level2, RoleCertificate: true}
+		w.at[addr(id)].FeatureLevel, w.at[addr(id)].RoleCertificate = feature.Level3, true
+		w.seen[id] = Seen{FeatureLevel: feature.Level3, RoleCertificate: true}
 	}
 	return w
 }
@@ -44,18 +44,18 @@ func TestFound(t *testing.T) {
 		want   string
 		waits  time.Duration
 	}{
-		"all founders are new":    {func(*world) {}, "found c1 level=2 roles=true", 0},
+		"all founders are new":    {func(*world) {}, "found c1 level=3 roles=true", 0},
 		"an existing cluster":     {func(w *world) { w.unborn = false }, "", 0},
 		"a 0.1.0 founder":         {func(w *world) { w.at[addr("n3")].FeatureLevel = 0 }, "found c1 level=0 roles=false", 0},
-		"a founder without role":  {func(w *world) { w.at[addr("n3")].RoleCertificate = false }, "found c1 level=2 roles=false", 0},
-		"a founder has crashed":   {func(w *world) { w.silence("n3") }, "found c1 level=2 roles=true", 0},
+		"a founder without role":  {func(w *world) { w.at[addr("n3")].RoleCertificate = false }, "found c1 level=3 roles=false", 0},
+		"a founder has crashed":   {func(w *world) { w.silence("n3") }, "found c1 level=3 roles=true", 0},
 		"a 0.1.0 one has crashed": {func(w *world) { w.seen["n3"] = Seen{}; w.silence("n3") }, "found c1 level=0 roles=false", 0},
 		"one is never heard from": {neverHeard, "found c1 level=0 roles=false", founderTimeout},
 		"one restarts late": {func(w *world) {
 			hello := w.at[addr("n3")]
 			neverHeard(w)
 			time.AfterFunc(founderInterval/2, func() { w.locked(func() { w.at[addr("n3")] = hello }) })
-		}, "found c1 level=2 roles=true", founderInterval},
+		}, "found c1 level=3 roles=true", founderInterval},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -76,15 +76,15 @@ func TestFound(t *testing.T) {
 func TestUpgrade(t *testing.T) {
 	w := newWorld("n1", "n2", "n3").upgraded("n2", "n3")
 	m := newMembership(t, w)
-	_, err := m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{Level: 3})
-	wantRefusal(t, err, "level 2, not 3")
+	_, err := m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{Level: 4})
+	wantRefusal(t, err, "level 3, not 4")
 	for _, step := range []struct {
 		dryRun   bool
 		previous uint32
 		did      string
-	}{{true, 1, ""}, {false, 1, "raise 2"}, {false, 2, "raise 2"}} {
+	}{{true, 1, ""}, {false, 1, "raise 3"}, {false, 3, "raise 3"}} {
 		resp, err := m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{DryRun: step.dryRun})
-		if err != nil || resp.GetPreviousLevel() != step.previous || resp.GetLevel() != 2 || w.story() != step.did {
+		if err != nil || resp.GetPreviousLevel() != step.previous || resp.GetLevel() != 3 || w.story() != step.did {
 			t.Errorf("%+v: %v, %v, did %q", step, resp, err, w.story())
 		}
 	}
@@ -120,9 +120,9 @@ func TestUpgrade_LeadershipLostWhileAsking(t *testing.T) {
 }
 
 func TestJoin_BelowTheLevel(t *testing.T) {
-	const refusal = "node %s supports only feature level 1, but the cluster is at level 2"
+	const refusal = "node %s supports only feature level 1, but the cluster is at level 3"
 	w := newWorld("n1", "n2", "n3")
-	w.level = feature.Level2
+	w.level = feature.Level3
 	w.newcomer("n4", addr("n4"))
 	m := newMembership(t, w)
 	for _, id := range []string{"n4", "n2"} { // a new node, and a member that was rolled back
@@ -134,7 +134,7 @@ func TestJoin_BelowTheLevel(t *testing.T) {
 		t.Errorf("did %q", w.story())
 	}
 	w.upgraded("n4")
-	if _, err := m.Join(t.Context(), &pb.JoinRequest{NodeId: "n4", Address: addr("n4"), Empty: true, FeatureLevel: feature.Level2}); err != nil {
+	if _, err := m.Join(t.Context(), &pb.JoinRequest{NodeId: "n4", Address: addr("n4"), Empty: true, FeatureLevel: feature.Level3}); err != nil {
 		t.Error(err)
 	}
 }
@@ -143,7 +143,7 @@ func TestJoin_BelowTheLevel(t *testing.T) {
 type lateUpgrade struct{ *world }
 
 func (l lateUpgrade) Propose(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
-	l.locked(func() { l.level = feature.Level2 })
+	l.locked(func() { l.level = feature.Level3 })
 	return l.world.Propose(ctx, cmd)
 }
 
@@ -167,13 +167,13 @@ func TestFeatureLevels(t *testing.T) {
 			t.Errorf("got %v", got)
 		}
 	}
-	check(1, 0, map[string]uint32{"n1": 2, "n2": 2, "n3": 1})
+	check(1, 0, map[string]uint32{"n1": 3, "n2": 3, "n3": 1})
 	delete(w.seen, "n3")
-	check(1, 0, map[string]uint32{"n1": 2, "n2": 2})
+	check(1, 0, map[string]uint32{"n1": 3, "n2": 3})
 	w.upgraded("n3")
-	check(1, 2, map[string]uint32{"n1": 2, "n2": 2, "n3": 2})
-	w.level = feature.Level2
-	check(2, 0, map[string]uint32{"n1": 2, "n2": 2, "n3": 2})
+	check(1, 3, map[string]uint32{"n1": 3, "n2": 3, "n3": 3})
+	w.level = feature.Level3
+	check(3, 0, map[string]uint32{"n1": 3, "n2": 3, "n3": 3})
 	w.unborn = true
 	check(0, 0, nil)
 }
