@@ -11,6 +11,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -85,7 +86,7 @@ func (x *groupServer) Configure(ctx context.Context, req *pb.ConfigureRequest) (
 			return nil, err
 		}
 		if ref.GetDigest() != "" {
-			if err := checkDigest(ref.GetDigest()); err != nil {
+			if err := state.CheckDigest(ref.GetDigest()); err != nil {
 				return nil, err
 			}
 		}

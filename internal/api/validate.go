@@ -4,12 +4,10 @@ package api
 
 import (
 	"fmt"
-	"strings"
 	"time"
-	"unicode"
-	"unicode/utf8"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/state"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -18,8 +16,6 @@ const (
 	maxPage        = 1000
 	defaultPage    = 100
 	defaultHistory = 20
-	digestPrefix   = "sha256:"
-	digestDigits   = 64
 )
 
 func invalid(format string, args ...any) error {
@@ -40,25 +36,9 @@ func first(errs ...error) error {
 	return nil
 }
 
-// checkText refuses long text, control characters and bytes that are not UTF-8.
-func checkText(field, v string, maximum int) error {
-	switch {
-	case len(v) > maximum:
-		return &hastate.LimitError{Limit: "bytes of " + field, Maximum: uint64(maximum), Actual: uint64(len(v))}
-	case !utf8.ValidString(v):
-		return invalid("%s is not UTF-8", field)
-	case strings.ContainsFunc(v, unicode.IsControl):
-		return invalid("%s has a control character", field)
-	}
-	return nil
-}
+func checkText(field, v string, maximum int) error { return state.CheckText(field, v, maximum) }
 
-func checkName(field, v string, maximum int) error {
-	if v == "" {
-		return invalid("%s is missing", field)
-	}
-	return checkText(field, v, maximum)
-}
+func checkName(field, v string, maximum int) error { return state.CheckName(field, v, maximum) }
 
 func checkNodeID(v string) error { return checkName("node_id", v, hastate.MaxNameBytes) }
 
@@ -68,27 +48,7 @@ func groupName(v string) (string, error) {
 	if v == "" {
 		return hastate.DefaultGroup, nil
 	}
-	if err := checkText("group", v, hastate.MaxNameBytes); err != nil {
-		return v, err
-	}
-	if strings.ContainsFunc(v, func(r rune) bool {
-		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && r != '-' && r != '_' && r != '.'
-	}) {
-		return v, invalid("group %q: a name may contain only letters, digits, '-', '_' and '.'", v)
-	}
-	return v, nil
-}
-
-func checkMap(field string, m map[string]string, maxValue int) error {
-	if len(m) > hastate.MaxMapEntries {
-		return &hastate.LimitError{Limit: "entries of " + field, Maximum: hastate.MaxMapEntries, Actual: uint64(len(m))}
-	}
-	for k, v := range m {
-		if err := first(checkName("a name in "+field, k, hastate.MaxNameBytes), checkText("a value in "+field, v, maxValue)); err != nil {
-			return err
-		}
-	}
-	return nil
+	return v, state.CheckGroup(v)
 }
 
 // wantsLocal checks a read level.
@@ -114,19 +74,7 @@ func checkRequestID(r *pb.RequestId) error {
 	return nil
 }
 
-func checkDigest(d string) error {
-	digits, ok := strings.CutPrefix(d, digestPrefix)
-	if !ok || len(digits) != digestDigits || strings.Trim(digits, "0123456789abcdef") != "" {
-		return invalid(`digest must be "sha256:" and 64 lower-case hex digits`)
-	}
-	return nil
-}
-
-func checkModelRef(ref *pb.ModelRef) error {
-	return first(
-		checkName("model name", ref.GetName(), hastate.MaxNameBytes),
-		checkName("model version", ref.GetVersion(), hastate.MaxNameBytes))
-}
+func checkModelRef(ref *pb.ModelRef) error { return state.CheckModelRef(ref) }
 
 func millis(ms uint64) time.Duration { return time.Duration(ms) * time.Millisecond }
 
@@ -194,13 +142,7 @@ func checkPut(p *pb.PutRequest) (group string, epoch uint64, err error) {
 	if p.GetIfAbsent() && p.GetIfRevision() != 0 {
 		err = first(err, invalid("if_absent and if_revision are mutually exclusive"))
 	}
-	return s.GetGroup(), s.GetEpoch(), first(err,
-		checkSessionID(s.GetId()),
-		checkText("owner", s.GetOwner(), hastate.MaxTextBytes),
-		checkText("model_digest", s.GetModelDigest(), hastate.MaxTextBytes),
-		checkText("adapter", s.GetAdapter(), hastate.MaxTextBytes),
-		checkMap("pointers", s.GetPointers(), hastate.MaxURIBytes),
-		checkMap("labels", s.GetLabels(), hastate.MaxTextBytes))
+	return s.GetGroup(), s.GetEpoch(), first(err, state.CheckSession(s))
 }
 
 // checkOps checks operations that are done atomically.
@@ -230,14 +172,5 @@ func checkModel(m *pb.ModelVersion) error {
 	if m == nil {
 		return invalid("model is missing")
 	}
-	return first(
-		checkModelRef(m.GetRef()),
-		checkDigest(m.GetRef().GetDigest()),
-		checkText("uri", m.GetUri(), hastate.MaxURIBytes),
-		checkText("engine", m.GetEngine(), hastate.MaxTextBytes),
-		checkText("args_digest", m.GetArgsDigest(), hastate.MaxTextBytes),
-		checkText("tokenizer_digest", m.GetTokenizerDigest(), hastate.MaxTextBytes),
-		checkMap("adapters", m.GetAdapters(), hastate.MaxTextBytes),
-		checkMap("labels", m.GetLabels(), hastate.MaxTextBytes),
-		checkText("created_by", m.GetCreatedBy(), hastate.MaxTextBytes))
+	return state.CheckModel(m)
 }

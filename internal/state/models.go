@@ -27,16 +27,7 @@ func (s *State) registerModel(e Env, c *pb.RegisterModel) *pb.Result {
 	if m == nil {
 		return invalid("model is missing")
 	}
-	if bad := firstBad(
-		checkModelRef(m.GetRef()),
-		checkDigest(m.GetRef().GetDigest()),
-		checkText("uri", m.GetUri(), hastate.MaxURIBytes),
-		checkText("engine", m.GetEngine(), hastate.MaxTextBytes),
-		checkText("args_digest", m.GetArgsDigest(), hastate.MaxTextBytes),
-		checkText("tokenizer_digest", m.GetTokenizerDigest(), hastate.MaxTextBytes),
-		checkMap("adapters", m.GetAdapters(), hastate.MaxTextBytes),
-		checkMap("labels", m.GetLabels(), hastate.MaxTextBytes),
-		checkText("created_by", m.GetCreatedBy(), hastate.MaxTextBytes)); bad != nil {
+	if bad := checkModel(m); bad != nil {
 		return bad
 	}
 	ref := m.GetRef()

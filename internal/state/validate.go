@@ -198,3 +198,16 @@ func checkPolicy(p *pb.GroupPolicy) *pb.Result {
 	}
 	return checkText("preferred_zone", p.GetPreferredZone(), hastate.MaxNameBytes)
 }
+
+func checkModel(m *pb.ModelVersion) *pb.Result {
+	return firstBad(
+		checkModelRef(m.GetRef()),
+		checkDigest(m.GetRef().GetDigest()),
+		checkText("uri", m.GetUri(), hastate.MaxURIBytes),
+		checkText("engine", m.GetEngine(), hastate.MaxTextBytes),
+		checkText("args_digest", m.GetArgsDigest(), hastate.MaxTextBytes),
+		checkText("tokenizer_digest", m.GetTokenizerDigest(), hastate.MaxTextBytes),
+		checkMap("adapters", m.GetAdapters(), hastate.MaxTextBytes),
+		checkMap("labels", m.GetLabels(), hastate.MaxTextBytes),
+		checkText("created_by", m.GetCreatedBy(), hastate.MaxTextBytes))
+}
