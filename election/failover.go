@@ -5,10 +5,10 @@ package election
 import (
 	"cmp"
 	"math"
-	"strings"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -163,18 +163,18 @@ func LastHolder(g *pb.Group) string {
 
 // ReasonStopping is the release_reason of a holder whose node was stopped in good order. It is in the log of clusters: another
 // text would make failovers of the stops of older nodes.
-const ReasonStopping = "node stopping"
+const ReasonStopping = cause.NodeStoppingText
 
 // Other release_reasons that say nothing against the model server: its node was not stopped in good order, or had no majority in time.
 const (
-	ReasonEnded      = "node ended"
-	ReasonNotRenewed = "the lease could not be renewed in time"
+	ReasonEnded      = cause.NodeEndedText
+	ReasonNotRenewed = cause.NotRenewedText
 )
 
 // Failed is who held a vacant group last, if that gave it up because of its model server; else empty.
 func Failed(g *pb.Group) string {
-	switch g.GetReleaseReason() {
-	case ReasonStopping, ReasonEnded, ReasonNotRenewed:
+	switch cause.Of(g.GetReleaseReason()) {
+	case cause.NodeStopping, cause.NodeEnded, cause.NotRenewed:
 		return ""
 	}
 	if g.GetPhase() != pb.GroupPhase_GROUP_PHASE_VACANT {
@@ -185,11 +185,12 @@ func Failed(g *pb.Group) string {
 
 // NoHandover is the end of the release_reason of a holder that a leader had asked to give up, for a switchover mostly, and that
 // nobody has taken over from then: the leader had changed. It is in the log of clusters, too.
-const NoHandover = ", and no handover followed"
+const NoHandover = cause.InterruptedSuffix
 
 // planned reports whether a holder released the group because somebody wanted it to.
 func planned(releaseReason string) bool {
-	return releaseReason == ReasonStopping || strings.HasSuffix(releaseReason, NoHandover)
+	why := cause.Of(releaseReason)
+	return why == cause.NodeStopping || why.Interrupted()
 }
 
 // KindOf is the kind of a grant of g to chosen. g is the group as it was before
@@ -214,7 +215,7 @@ func electReason(g *pb.Group, want Want) string {
 	case want != WantNone:
 		return "ordered by an operator"
 	case g.GetPhase() != pb.GroupPhase_GROUP_PHASE_VACANT:
-		return "lease expired"
+		return cause.ExpiredPrefix
 	case g.GetEpoch() == 0:
 		return "first primary"
 	case g.GetReleaseReason() != "":

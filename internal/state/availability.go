@@ -3,8 +3,7 @@
 package state
 
 import (
-	"strings"
-
+	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -24,7 +23,7 @@ const (
 )
 
 // RestoredReason is the release reason of a lease that a restore has revoked.
-const RestoredReason = "state restored from a snapshot"
+const RestoredReason = cause.RestoredText
 
 // ExpiryCheckMillis is how often a leader looks for expired leases that it has not granted again.
 const ExpiryCheckMillis = 1000
@@ -34,14 +33,14 @@ func Planned(cause pb.OutageCause) bool {
 	return cause == causeSwitchover || cause == causeShutdown || cause == causeDrill || cause == causeRestore
 }
 
-// releaseCause classifies a holder's release. Nodes of every version write these texts.
+// releaseCause classifies a holder's release.
 func releaseCause(reason string) pb.OutageCause {
-	switch {
-	case reason == "node stopping":
+	switch cause.Of(reason) {
+	case cause.NodeStopping:
 		return causeShutdown
-	case strings.HasSuffix(reason, ", and no handover followed"):
+	case cause.Interrupted, cause.OperatorInterrupted:
 		return causeSwitchover
-	case reason == "node ended", reason == "the node was restarted", reason == "the lease could not be renewed in time":
+	case cause.NodeEnded, cause.NodeRestarted, cause.NotRenewed:
 		return causeNodeLost
 	}
 	return causeServerFailed
@@ -142,7 +141,7 @@ func (s *State) outageStart(e Env, g *pb.Group, l loss, c *pb.AvailabilityCursor
 	switch {
 	case s.inDrill(g):
 		return start, causeDrill
-	case g.GetRevoked() && g.GetReleaseReason() == RestoredReason:
+	case g.GetRevoked() && cause.Of(g.GetReleaseReason()) == cause.Restored:
 		return start, causeRestore
 	case g.GetRevoked():
 		return start, causeForced

@@ -7,11 +7,9 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
-
-// DrillReason starts the reason of a transition that a drill caused.
-const DrillReason = "drill: "
 
 // FaultName returns the name that operators use for a fault, such as "kill-server".
 func FaultName(f pb.DrillFault) string {
@@ -59,6 +57,6 @@ func (s *State) inDrill(g *pb.Group) bool {
 // markDrill marks t, which ends the current epoch of g, if a drill caused it.
 func (s *State) markDrill(g *pb.Group, t *pb.Transition) {
 	if s.inDrill(g) {
-		t.Reason = DrillReason + FaultName(s.Settings.GetDrill().GetFault()) + "; " + t.GetReason()
+		t.Reason = cause.DrillPrefix + FaultName(s.Settings.GetDrill().GetFault()) + "; " + t.GetReason()
 	}
 }

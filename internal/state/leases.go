@@ -4,6 +4,7 @@ package state
 
 import (
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -151,7 +152,7 @@ func (s *State) startEpoch(e Env, g *pb.Group, t *pb.Transition, to string, ttlM
 	n.Transitions++
 	t.Group, t.Number, t.Outcome = n.GetName(), n.GetTransitions(), outcomePending
 	t.From, t.To, t.EpochBefore, t.Epoch = lastHolder(g), to, g.GetEpoch(), e.Index
-	if g.GetReleaseReason() == RecoveredReason { // the epoch of a recovery had no holder
+	if cause.Of(g.GetReleaseReason()) == cause.Recovered { // the epoch of a recovery had no holder
 		t.EpochBefore = s.transition(g.GetName(), g.GetTransitions()).GetEpoch()
 	}
 	t.GrantedUnixMs = e.Wall

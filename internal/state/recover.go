@@ -5,11 +5,12 @@ package state
 import (
 	"math"
 
+	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // RecoveredReason is the release reason of a group that a recovery has vacated.
-const RecoveredReason = "recovered from quorum loss"
+const RecoveredReason = cause.RecoveredText
 
 // recover leaps the revision and vacates the groups under a new epoch. Its proposer waits out the
 // leases and advances the log index to that epoch before any leader can grant.

@@ -5,14 +5,13 @@ package clustermetrics
 import (
 	"context"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/timeralign"
-	"github.com/hastate/hastate/internal/state"
+	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -160,8 +159,8 @@ func (o *Outages) observe(g *pb.Group, after uint64) (total float64) {
 
 // causeOf maps a transition to a fixed word. Its reason is free text and must not become a label.
 func causeOf(t *pb.Transition) string {
-	switch kind := t.GetKind(); {
-	case strings.HasPrefix(t.GetReason(), state.DrillReason):
+	switch kind, why := t.GetKind(), cause.OfTransition(t); {
+	case why == cause.Drill:
 		return causeDrill
 	case kind == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER:
 		return causeSwitchover
@@ -169,7 +168,7 @@ func causeOf(t *pb.Transition) string {
 		return causeForced
 	case kind == pb.TransitionKind_TRANSITION_KIND_REGRANT:
 		return causeRegrant
-	case strings.HasPrefix(t.GetReason(), "lease expired"):
+	case why.NodeLost():
 		return causeLeaseExpired
 	}
 	return causeInstanceFailed

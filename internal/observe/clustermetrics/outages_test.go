@@ -122,3 +122,13 @@ func TestOutages_RestartDoesNotCountHistory(t *testing.T) {
 	f.run(1)
 	f.expect(t, 1, "forced", 1)
 }
+
+func TestOutages_LostNodeDoesNotBlameTheServer(t *testing.T) {
+	f := newFakeGroup()
+	f.run(1)
+	for _, reason := range []string{"the lease could not be renewed in time", "node ended", "the node was restarted"} {
+		f.move(pb.TransitionKind_TRANSITION_KIND_FAILOVER, reason, 250)
+	}
+	f.run(1)
+	f.expect(t, 3, "lease_expired", 3)
+}

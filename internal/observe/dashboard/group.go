@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -15,7 +14,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/observe/describe"
-	"github.com/hastate/hastate/internal/state"
+	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -66,7 +65,7 @@ func newTimeline(transitions []*pb.Transition) []transitionView {
 		switch {
 		case tr.GetOutcome() == pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED:
 			v.Level = bad
-		case tr.GetKind() == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER, strings.HasPrefix(tr.GetReason(), state.DrillReason):
+		case tr.GetKind() == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER, cause.OfTransition(tr) == cause.Drill:
 			v.Level = planned
 		case tr.GetKind() == pb.TransitionKind_TRANSITION_KIND_INITIAL:
 			v.Level = unknown

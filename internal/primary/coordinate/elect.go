@@ -18,6 +18,7 @@ import (
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/primary/eligibility"
+	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -78,7 +79,7 @@ func (ch choice) after(failed error) choice {
 // lookFor is the attempt to find a primary for a group without an operator.
 func (c *Coordinator) lookFor(ctx context.Context, g *pb.Group) error {
 	ch := choice{last: movedAwayFrom(g)}
-	if (g.GetPaused() || g.GetHeld()) && strings.HasPrefix(g.GetReleaseReason(), byOperator+": ") {
+	if (g.GetPaused() || g.GetHeld()) && cause.Of(g.GetReleaseReason()).ByOperator() {
 		ch.want, ch.reason = election.WantForced, g.GetReleaseReason() // a pause is for failovers that nobody has ordered
 	}
 	_, err := c.elect(ctx, g, ch)
@@ -87,8 +88,8 @@ func (c *Coordinator) lookFor(ctx context.Context, g *pb.Group) error {
 
 // movedAwayFrom is the last holder if a former leader was asked to move the group away from it, and did not get to grant it; else empty.
 func movedAwayFrom(g *pb.Group) string {
-	why := g.GetReleaseReason()
-	if g.GetRevoked() || strings.HasPrefix(why, byOperator+": ") || strings.HasSuffix(why, election.NoHandover) {
+	why := cause.Of(g.GetReleaseReason())
+	if g.GetRevoked() || why.ByOperator() || why.Interrupted() {
 		return election.LastHolder(g)
 	}
 	return ""

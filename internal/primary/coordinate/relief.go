@@ -5,11 +5,11 @@ package coordinate
 import (
 	"context"
 	"slices"
-	"strings"
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -95,7 +95,7 @@ func (c *Coordinator) relieve(g *pb.Group, asleep sleeper) {
 func (c *Coordinator) lastRelief(group string) clock.Instant {
 	for _, t := range c.cfg.State.History(group, 0) {
 		// All other switchovers are an operator's, of a rollout that is taken back, or of a node that stopped.
-		if by := t.GetDetectedBy(); t.GetReason() != election.ReasonStopping && !strings.HasPrefix(t.GetReason(), rolloutTo) && !strings.Contains(t.GetReason(), election.NoHandover) && t.GetKind() == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER && by != "" && by != byOperator {
+		if by := t.GetDetectedBy(); cause.OfTransition(t) == cause.ServerFailed && t.GetKind() == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER && by != "" && by != byOperator {
 			return c.storedAt(t.GetEpoch())
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -164,7 +165,7 @@ func (c *Coordinator) advance(ctx context.Context, v rollout.View, d rollout.Dec
 
 // rolloutMove is the switchover of a rollout. An operator has wanted the way to the target; the way back may have begun by itself.
 func (c *Coordinator) rolloutMove(r *pb.Rollout, to string) move {
-	m := move{to: to, reason: rolloutTo + modelText(r.GetTarget()), by: c.cfg.NodeID}
+	m := move{to: to, reason: cause.RolloutPrefix + modelText(r.GetTarget()), by: c.cfg.NodeID}
 	why, ordered := strings.CutPrefix(r.GetReason(), byOperator)
 	if r.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_RUNNING {
 		why, ordered = "", true
@@ -172,7 +173,7 @@ func (c *Coordinator) rolloutMove(r *pb.Rollout, to string) move {
 		m.reason += " rolled back"
 	}
 	if ordered {
-		m.reason, m.by = byOperator+": "+m.reason, byOperator
+		m.reason, m.by = cause.OperatorPrefix+m.reason, byOperator
 	}
 	if why = strings.TrimPrefix(why, ": "); why != "" {
 		m.reason += ": " + why
@@ -180,9 +181,6 @@ func (c *Coordinator) rolloutMove(r *pb.Rollout, to string) move {
 	m.reason = input.RecordText(m.reason)
 	return m
 }
-
-// rolloutTo begins the reason of a switchover for a rollout that no operator has ordered.
-const rolloutTo = "rollout to "
 
 // noteStep brings a step to the log, if the rollout is still what was looked at.
 func (c *Coordinator) noteStep(ctx context.Context, r *pb.Rollout, d rollout.Decision) error {
