@@ -146,7 +146,7 @@ func TestClientLimits_AFloodDuringAFailoverRefusesNoOtherClient(t *testing.T) {
 }
 
 func TestClientLimits_AFloodLeavesRoomInTheRetryBuffer(t *testing.T) {
-	const flood, size = 64, 2 * quickBody
+	const flood, size = 64, 2 * smallBody
 	w := newWorld(t)
 	n := w.add("n1", echo, func(c *Config) { c.Limits.KeptBytes, c.Clients = flood*size, &ClientLimits{} })
 	var clients sync.WaitGroup

@@ -11,6 +11,9 @@ import (
 	"sync/atomic"
 )
 
+// smallBody is the size up to which a body is read completely before it is sent.
+const smallBody = 16 << 10
+
 var errNotKept = errors.New("the request body is too large to buffer for a retry")
 
 // body is the body of a request, kept as it is read, so that another attempt can send it from its
@@ -135,7 +138,7 @@ func (b *body) exceeded() bool { return b != nil && b.tooLarge.Load() }
 // ahead reads a body that fits to its end: only then does the server notice that its client leaves.
 func (b *body) ahead(length int64) {
 	if b != nil && length > 0 && length <= b.limit && b.budget.Load()+length <= b.total {
-		if length <= quickBody { // it was not sent to anybody yet, and could not be if it was not kept
+		if length <= smallBody { // it was not sent to anybody yet, and could not be if it was not kept
 			b.promised.Store(true)
 		}
 		_, _ = io.Copy(io.Discard, &attempt{body: b}) // the next attempt meets the same error
@@ -199,7 +202,7 @@ func (b *body) drop() {
 	b.kept = nil
 }
 
-// The smallest and the largest buffers that are used again, as powers of two: 32 KiB, more than quickBody, and 4 MiB.
+// The smallest and the largest buffers that are used again, as powers of two: 32 KiB, more than smallBody, and 4 MiB.
 const minRoom, maxRoom = 15, 22
 
 // rooms are buffers for bodies, by the power of two of their size. To make new ones for each large body, and to clear them, took

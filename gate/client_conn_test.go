@@ -124,7 +124,7 @@ func TestHeaderTime_SecondRequest(t *testing.T) {
 func TestHeaderBytes(t *testing.T) {
 	w := newWorld(t)
 	n := w.add("n1", echo, func(cfg *Config) { cfg.Limits.HeaderBytes = 1 })
-	connect(t, n.gate.near, n.instance.Listener.Addr().String(), 1)
+	connect(t, n.gate.instances, n.instance.Listener.Addr().String())
 	w.serve(n, 7)
 	if got := raw(t, n, "GET / HTTP/1.1\r\nHost: h\r\nA: "+strings.Repeat("x", 6000)+"\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 431") {
 		t.Errorf("%.100q", got)

@@ -74,7 +74,7 @@ func TestReuse_NotAfterStreamWithKeepAlive(t *testing.T) {
 	const stream = "HTTP/1.1 200 OK\r\nKeep-Alive: timeout=5, max=100\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n" +
 		"e\r\ndata: [DONE]\n\n\r\n0\r\n\r\n"
 	v := visit(t, newCanned(t, stream, hangUp).before(t))
-	for _, size := range []int{1, quickBody + 1} { // through both transports
+	for _, size := range []int{1, smallBody + 1} {
 		for range 3 {
 			v.send(request("POST", "/", strings.Repeat("x", size)))
 			v.receives("POST", "data: [DONE]\n\n")

@@ -161,8 +161,8 @@ func TestEarlyAnswer_WinsOverWriteError(t *testing.T) {
 		conn, err := new(net.Dialer).DialContext(ctx, network, address)
 		return &brokenPipe{Conn: conn, failed: make(chan struct{})}, err
 	}
-	for _, transport := range []http.RoundTripper{settled{newTransport(nil, time.Hour, dial)}, newQuick(time.Hour, dial)} {
-		res, err := (&http.Client{Transport: transport}).Post(server.URL, "text/plain", strings.NewReader(strings.Repeat("x", quickBody)))
+	for _, transport := range []http.RoundTripper{settled{newTransport(nil, time.Hour, dial)}} {
+		res, err := (&http.Client{Transport: transport}).Post(server.URL, "text/plain", strings.NewReader(strings.Repeat("x", smallBody)))
 		if err != nil {
 			t.Fatalf("%T: %v", transport, err)
 		}

@@ -22,84 +22,95 @@ var (
 	errReplaced  = errors.New("the primary changed while the request was in progress")
 )
 
-// exchange is one request and its answer.
+// exchange is one request and its response. Each part belongs to one stage of ServeHTTP.
 type exchange struct {
-	// Route says what group it is for. That of another gate's request has only that.
+	// Route is the request's route. For a request from another gate, only what its headers say is set.
 	Route
-	// named: the client has chosen the group.
+	requestInfo
+	clientState
+	retryState
+	attemptState
+	resumeState
+	result
+}
+
+// requestInfo is what the request line and headers say. It does not change after newExchange.
+type requestInfo struct {
+	began time.Time
+	// named is set if the client chose the group.
 	named bool
 	grpc  bool
-	// idempotent: to do it twice is as good as once.
+	// idempotent is set if the request may run twice.
 	idempotent bool
-	// modelled: a model has to work for its answer.
+	// modelled is set if the response needs the model to run.
 	modelled bool
-	// peer: another gate sends it, under epoch; 0: to a standby.
-	peer  bool
-	epoch uint64
-	// rewriteHost: this gate, or the one that sent the request, has Settings.RewriteHost, or the client named no host.
+	// peer is set if another gate sent the request, under epoch (0 for a standby) or as a fallback.
+	peer, asFallback bool
+	epoch            uint64
+	// rewriteHost is set if either gate has Settings.RewriteHost, or the client named no host.
 	rewriteHost bool
-	// expects: the body comes only when somebody reads it.
-	expects bool
-	body    *body
-	// uploads: it is an HTTP/1 request with a body. conn is the client's connection; nil unless Run serves it over HTTP/1.
-	uploads bool
-	conn    *admitted
+}
 
+// clientState is the client's side of an exchange: its connection, upload and limits.
+type clientState struct {
+	body *body
+	// expects is set if the client waits for 100 Continue. tell, if not nil, sends that.
+	expects bool
+	tell    func()
+	told    sync.Once
+	// uploads is set for an HTTP/1 request with a body.
+	uploads bool
+	// conn is nil unless Run serves the request over HTTP/1.
+	conn *admitted
 	// client is set on a route with ClientLimits once the request is admitted.
 	client *clientlimit.Client
-	// fallback is set if the request may use Route.Fallback. asFallback: another gate sends it as a fallback.
-	fallback   *fallbackState
-	asFallback bool
+	// slow is set when the client has timed out.
+	slow atomic.Bool
+}
 
-	// completion: it may be asked for anew, as Route.Resume says. lost is how many servers in a row were lost with
-	// it without a word for the client.
-	completion bool
-	lost       int
-	// losses is how many were lost with its stream in all.
-	losses int
-	// at is where the newest attempt went.
-	at target
-	// resend is the body of later attempts at a stream; nil: that is body.
-	resend []byte
-	// refused is why its stream cannot be continued; empty: it can, or need not be.
-	refused string
-
-	began time.Time
-	// held is how long it has waited for a primary, until when it may.
+// retryState is what the retry loop remembers between attempts.
+type retryState struct {
+	retries int
+	// lost counts the servers in a row that failed with the request before any new output.
+	lost int
+	// held is how long the request has waited for a primary, and until is its deadline for that.
 	held         time.Duration
 	until        time.Time
 	pause, dying time.Duration
-	retries      int
-	// node has answered, with status, when it was asked as by.
-	node   string
-	status int
-	spans  *spans
-	by     target
-	// leave takes it out of those that run at an instance, or at other gates; nil: it is in neither.
-	leave func(*exchange)
-	// tell has a client that waits for it send the body; nil: it waits for nothing.
-	tell func()
-	told sync.Once
-	// unwatch ends the watch for the end of the context; nil: there is none.
+	// fallback is set if the request may use Route.Fallback.
+	fallback *fallbackState
+}
+
+// attemptState is the attempt in progress, which other goroutines may cancel.
+type attemptState struct {
+	at target
+	// leave unregisters the attempt, and unwatch stops watching its context. Both may be nil.
+	leave   func(*exchange)
 	unwatch func() bool
-	// slow: the client sends or takes nothing.
-	slow atomic.Bool
-	// answered: its answer has begun.
+	// answered is set once the response has begun.
 	answered atomic.Bool
-
-	// since is when this gate began to wait for another one, in Unix nanoseconds, 0 if it does not.
+	// detached is set when a planned move lets the attempt finish without the lease.
+	detached atomic.Bool
+	// since is when this gate began to wait for another one, in Unix nanoseconds, or 0.
 	since atomic.Int64
-
-	// all ends the exchange.
+	// all cancels the whole exchange.
 	all context.CancelCauseFunc
-	// mu guards all below.
+
+	// mu guards the fields below.
 	mu sync.Mutex
-	// try ends the attempt that is under way, cut is why that was first done.
+	// try cancels the attempt, and cut is the first cause of that.
 	try context.CancelCauseFunc
 	cut error
-	// stream is an answer that goes on at another primary; nil: it ends with its attempt. Only cancel reads it in another
-	// goroutine.
+	// stream is set if the response can outlive its attempt. The request's goroutine reads it without mu.
 	stream *resume.Stream
+}
+
+// result is who served a request, for logs, metrics and traces.
+type result struct {
+	node   string
+	status int
+	by     target
+	spans  *spans
 }
 
 type exchangeKey struct{}
@@ -109,10 +120,8 @@ func exchangeOf(ctx context.Context) *exchange { return ctx.Value(exchangeKey{})
 
 // newExchange reads what a request says of itself. Its headers are those of a gate only if peer.
 func newExchange(r *http.Request, s *Settings, peer bool) *exchange {
-	x := &exchange{
-		began: time.Now(), peer: peer, modelled: modelled(r.Method, r.URL.Path), grpc: isGRPC(r),
-		expects: r.ProtoAtLeast(1, 1) && r.Header.Get("Expect") != "",
-	}
+	x := &exchange{requestInfo: requestInfo{began: time.Now(), peer: peer, modelled: modelled(r.Method, r.URL.Path), grpc: isGRPC(r)}}
+	x.expects = r.ProtoAtLeast(1, 1) && r.Header.Get("Expect") != ""
 	if r.ProtoMajor == 1 {
 		x.uploads = r.ContentLength != 0
 		x.conn, _ = r.Context().Value(connKey{}).(*admitted)

@@ -101,26 +101,6 @@ func (s *fallbackState) avoid(t target) {
 // avoids reports whether a target failed a moment ago.
 func (s *fallbackState) avoids(t target) bool { return time.Since(s.failed[t]) < dying }
 
-// choose finds where a request is to go now. The failure says why nowhere.
-func (g *Gate) choose(x *exchange) (target, *failure) {
-	t, f := g.chooseRegular(x)
-	if x.fallback == nil || f != nil && f.final {
-		return t, f
-	}
-	t.silent = t.silent && !g.quickKnocks.answered(t.node)
-	if f == nil && !t.silent && !x.fallback.avoids(t) {
-		return t, nil
-	}
-	// Another model cannot continue a stream. A late renewal alone does not justify the URL.
-	state, lost := *x.fallback, t.silent && g.quickKnocks.unresponsive(t.node)
-	state.url = state.url && x.stream == nil && (lost || !t.silent)
-	overdue := lost || !x.until.IsZero() && g.cfg.Limits.HoldTime-time.Until(x.until) >= urlDelay
-	if other, ok := g.fallbackTarget(&x.Route, state, overdue); ok {
-		return other, nil
-	}
-	return t, f
-}
-
 // fallbackTarget returns the first usable target of a route. Unless the primary is overdue, the URL is not
 // used while the cluster can elect a successor: a switchover must not send prompts elsewhere.
 func (g *Gate) fallbackTarget(r *Route, s fallbackState, overdue bool) (target, bool) {
@@ -168,7 +148,7 @@ func (g *Gate) probeWithin(ctx context.Context, node string, timeout time.Durati
 	return g.quickKnocks.ask(ctx, node, func(ctx context.Context, node string) error {
 		ctx, cancel := context.WithTimeout(ctx, cmp.Or(g.cfg.probeTimeout, timeout))
 		defer cancel()
-		return g.far.probe(ctx, node)
+		return g.probePeer(ctx, node)
 	})
 }
 
@@ -176,12 +156,4 @@ func (g *Gate) probeWithin(ctx context.Context, node string, timeout time.Durati
 func (g *Gate) markFallback(x *exchange, t target, res *http.Response) {
 	res.Header.Set(headerFallback, t.fallback)
 	g.metrics.fallbacks.WithLabelValues(x.label(), t.fallback, "served").Inc()
-}
-
-// name is the node of a target, for logs and traces.
-func (t target) name(self string) string {
-	if t.fallback == fallbackURL {
-		return "fallback URL"
-	}
-	return cmp.Or(t.node, self)
 }

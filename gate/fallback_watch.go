@@ -83,7 +83,7 @@ func (g *Gate) leaveHungStandbys(ctx context.Context) {
 			continue
 		}
 		if _, known := alive[r.node]; !known {
-			alive[r.node] = g.knocks.ask(ctx, r.node, g.far.probe) == nil
+			alive[r.node] = g.knocks.ask(ctx, r.node, g.probePeer) == nil
 		}
 		if !alive[r.node] {
 			g.cancelAt(x, r.target, false)

@@ -15,8 +15,6 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -82,8 +80,8 @@ func TestForward_WorkOfOthers(t *testing.T) {
 			w := newWorld(t)
 			primary, entry := w.add("n1", handler), w.add("n2", handler, func(c *Config) { c.Routes = []Route{route} })
 			w.standbys = []string{"n2"}
-			connect(t, entry.gate.far, "n1", 1)
-			connect(t, entry.gate.near, entry.instance.Listener.Addr().String(), 1)
+			connect(t, entry.gate.peers, "n1")
+			connect(t, entry.gate.instances, entry.instance.Listener.Addr().String())
 			w.serve(primary, 7)
 			v := visit(t, entry)
 			v.send(request("POST", "/", ""))
@@ -107,7 +105,7 @@ func TestForward_ChangedPeer(t *testing.T) {
 			var calls atomic.Int64
 			w := newWorld(t)
 			primary, entry := w.add("n1", tell("n1", &calls)), w.add("n2", nil)
-			connect(t, entry.gate.far, "n1", 1)
+			connect(t, entry.gate.peers, "n1")
 			w.peers = map[string]Peer{"n1": peer}
 			w.serve(primary, 7)
 			v := visit(t, entry)
@@ -163,24 +161,6 @@ func TestHeadersFirst(t *testing.T) {
 	})
 }
 
-// A small request that the host of another gate does not confirm is given up before TCP would do it.
-func TestPeer_Unconfirmed(t *testing.T) {
-	w := newWorld(t)
-	w.add("n1", nil)
-	l, err := w.add("n2", nil).gate.far.connect(t.Context(), "n1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	var limit int
-	if gone := l.raw.Control(func(fd uintptr) { limit, err = unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT) }); gone != nil || err != nil {
-		t.Fatal(gone, err)
-	}
-	if got := time.Duration(limit) * time.Millisecond; got != unconfirmed {
-		t.Errorf("it is given up after %v", got)
-	}
-}
-
 // A host that takes no connection, since it is lost, keeps no request when another primary has replaced it: nothing was sent there.
 func TestReplaced_WhileConnecting(t *testing.T) {
 	t.Parallel()
@@ -188,7 +168,7 @@ func TestReplaced_WhileConnecting(t *testing.T) {
 		name string
 		body int
 		grpc bool
-	}{{"short", 0, false}, {"long", quickBody + 1, false}, {"gRPC", 5, true}} {
+	}{{"short", 0, false}, {"long", smallBody + 1, false}, {"gRPC", 5, true}} {
 		t.Run(c.name, func(t *testing.T) {
 			w := newWorld(t)
 			n1, n2, entry := w.add("n1", tell("n1", nil)), w.add("n2", tell("n2", nil)), w.add("n3", nil)
@@ -205,7 +185,6 @@ func TestReplaced_WhileConnecting(t *testing.T) {
 				}
 			}
 			g := entry.gate
-			g.far.dial = lost(g.far.dial)
 			for _, t := range []*http.Transport{g.peers.http1.Transport, g.peers.http2.Transport} {
 				t.DialContext = lost(t.DialContext)
 			}
@@ -256,7 +235,7 @@ func TestLeaseOver_BeforeRequestIsSent(t *testing.T) {
 			w := newWorld(t)
 			n := w.add("n1", tell("n1", &calls), p.in)
 			if c.last == 1 {
-				connect(t, n.gate.near, n.instance.Listener.Addr().String(), 1)
+				connect(t, n.gate.instances, n.instance.Listener.Addr().String())
 			}
 			w.serve(n, 7)
 			v := visit(t, n)
@@ -282,7 +261,7 @@ func TestRequests_CountedAtOnce(t *testing.T) {
 	p := newPausing()
 	w := newWorld(t)
 	n := w.add("n1", echo, p.in, func(cfg *Config) { cfg.Limits.Requests = 1 })
-	connect(t, n.gate.near, n.instance.Listener.Addr().String(), 2)
+	connect(t, n.gate.instances, n.instance.Listener.Addr().String())
 	w.serve(n, 7)
 	first, second := visit(t, n), visit(t, n)
 	p.next.Store(1)
@@ -318,7 +297,7 @@ func TestSwitchover_HalfBody(t *testing.T) {
 	w := newWorld(t)
 	n1, n2 := w.add("n1", tell("n1", nil)), w.add("n2", tell("n2", nil))
 	w.serve(n1, 7)
-	connect(t, n1.gate.near, n1.instance.Listener.Addr().String(), 1)
+	connect(t, n1.gate.instances, n1.instance.Listener.Addr().String())
 	v := visit(t, n1)
 	v.send("POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\n01234")
 	until(t, func() error {

@@ -7,19 +7,16 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
-	"crypto/subtle"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httputil"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/net/http/httpguts"
 	"golang.org/x/time/rate"
 
 	"github.com/hastate/hastate"
@@ -39,8 +36,6 @@ type Gate struct {
 	warmer  *warm.Warmer
 	// instances and peers carry requests to instances beside this node and to other gates.
 	instances, peers transports
-	// near and far carry small ones there.
-	near, far *quick
 	// external carries requests to fallback URLs. urlWarning limits how often their failures are logged.
 	external   *http.Transport
 	urlWarning rate.Sometimes
@@ -103,7 +98,6 @@ func New(cfg Config) (*Gate, error) {
 		FlushInterval: headersWithin,
 	}
 	g.server = g.newServer(errorLog)
-	g.near, g.far = newQuick(instanceIdle, g.dialInstance("http/1.1")), newQuick(peerIdle, g.dialPeer("http/1.1", unconfirmed))
 	return g, nil
 }
 
@@ -117,118 +111,6 @@ func (g *Gate) Certificate() string {
 	}
 	sum := sha256.Sum256(g.cfg.TLS.Certificates[0].Certificate[0])
 	return string(sum[:])
-}
-
-// ServeHTTP implements http.Handler.
-func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if g.serveWarming(w, r) {
-		return
-	}
-	pass := r.Header.Get(headerPass)
-	x := newExchange(r, &g.cfg.Settings, pass != "")
-	x.spans = beginSpans(g.cfg.Tracer, r, x)
-	client, whole := r.Context(), false
-	ctx, cancel := context.WithCancelCause(context.WithValue(client, exchangeKey{}, x))
-	x.all, x.dying = cancel, cmp.Or(g.cfg.dying, dying)
-	r = r.WithContext(ctx)
-	reply := newReply(w, r, g)
-	if r.ProtoMajor == 1 {
-		_ = reply.control.SetWriteDeadline(time.Time{}) // of the request before, see done
-	}
-	g.requests.Add(1)
-	defer func() { g.done(x, r, reply, !whole && client.Err() == nil) }()
-	f := g.refuse(r, pass)
-	if f == nil {
-		f = g.admit(x, r)
-	}
-	if f != nil {
-		g.fail(reply, r, f)
-		whole = true
-		return
-	}
-	if r.ContentLength != 0 && r.Body != nil {
-		r.Body = newUpload(r, reply.control, x, g.cfg.Limits.Slow)
-		if r.ProtoMajor == 1 && x.expects {
-			x.tell = func() { w.WriteHeader(http.StatusContinue) }
-		}
-	}
-	g.proxy.ServeHTTP(reply, r) // it panics if the answer breaks off
-	whole = true
-}
-
-// ownAPI is in the path of each call of hastate's services: an instance would obey them. What is before it may be stripped.
-const ownAPI = "/hastate.v1."
-
-// unknownGate is in the reason for refusing a wrong pass, in every release.
-const unknownGate = "does not know this gate"
-
-// fromGate reports whether a request carries this gate's pass.
-func (g *Gate) fromGate(r *http.Request) bool {
-	return subtle.ConstantTimeCompare([]byte(r.Header.Get(headerPass)), []byte(g.pass)) == 1
-}
-
-// refuse says why a request is not even looked at.
-func (g *Gate) refuse(r *http.Request, pass string) *failure {
-	if up := r.Header.Get("Upgrade"); up != "" && (!strings.EqualFold(up, "websocket") || !r.ProtoAtLeast(1, 1)) {
-		// A server may ignore the wish. One that became h2c would carry requests past this gate.
-		r.Header.Del("Upgrade")
-	}
-	switch {
-	case pass != "" && !g.fromGate(r):
-		return failureIf(true, "node "+g.cfg.Node+" "+unknownGate+": it was restarted, or the request is not from a cluster member")
-	case !httpguts.ValidHeaderFieldName(r.Method): // over HTTP/2 it could hold a whole request line
-		return &failure{status: http.StatusBadRequest, reason: "the method is malformed", final: true}
-	case strings.Contains(r.URL.RawPath, " ") || strings.Contains(r.URL.RawQuery, " "): // only HTTP/2 lets it through
-		return &failure{status: http.StatusBadRequest, reason: "the request target contains a space", final: true}
-	case strings.Contains(r.URL.Path, ownAPI):
-		return &failure{status: http.StatusBadRequest, reason: "this port is the gate, for model server clients: the hastate API is at hanode's --listen address", final: true}
-	case r.Method == http.MethodConnect:
-		return &failure{status: http.StatusMethodNotAllowed, reason: "the gate does not support CONNECT"}
-	case g.requests.Load() > int64(g.cfg.Limits.Requests):
-		return failureIf(true, "too many requests in progress at this node")
-	}
-	return nil
-}
-
-// rewrite makes the request that is sent on; each attempt adds where it goes.
-func (g *Gate) rewrite(p *httputil.ProxyRequest) {
-	x := exchangeOf(p.In.Context())
-	dropOurs(p.Out.Header)
-	g.cfg.forwarded(p.In, p.Out.Header, x.peer)
-	p.Out.Header.Del("Expect") // the client is told to go on when its body is read
-	dropReserved(p.In.Trailer) // the announced names; upload.Read drops the values
-	p.Out.Trailer = p.In.Trailer
-	p.Out.URL.Opaque, p.Out.URL.RawQuery = "", p.In.URL.RawQuery // the reverse proxy drops what it cannot parse
-	if x.StripPath {
-		strip(p.Out.URL, x.Path)
-	}
-	keepPath(p.Out.URL)
-}
-
-// done ends an exchange, however it went. broken: the client waits for the rest of its answer.
-func (g *Gate) done(x *exchange, r *http.Request, w *reply, broken bool) {
-	x.end()
-	x.body.settle()
-	x.all(nil)
-	defer g.requests.Add(-1)
-	if x.client != nil {
-		x.client.Done()
-	}
-	if r.ProtoMajor == 1 {
-		w.finishHTTP1(x, broken)
-	}
-	for name := range w.Header() {
-		if trailer, ok := strings.CutPrefix(name, http.TrailerPrefix); ok && ours(trailer) {
-			delete(w.Header(), name)
-		}
-	}
-	code := x.outcome(cmp.Or(w.code, x.status, codeGone), w.Header())
-	g.metrics.count(x, code, w.firstByte, broken)
-	x.spans.end(x, code, broken)
-	x.judge(w.Header(), broken)
-	if g.cfg.AccessLog {
-		logAccess(g.log, x, r, code, w.bytes, broken)
-	}
 }
 
 // rolesChanged is closed at the next change of a role beside this node.
@@ -258,8 +140,6 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 	g.server.BaseContext = func(net.Listener) context.Context { return ctx } // connections that were taken over, too
 	defer g.instances.close()
 	defer g.peers.close()
-	defer g.near.close()
-	defer g.far.close()
 	defer g.external.CloseIdleConnections()
 	serve := g.server.Serve
 	if g.cfg.TLS != nil {
@@ -281,8 +161,6 @@ func (g *Gate) tick(now time.Time, clients *limited) {
 	for _, b := range g.beside {
 		b.forgetCut()
 	}
-	g.near.expire(now)
-	g.far.expire(now)
 	if now.Sub(g.silences.looked) > unconfirmed/4 {
 		g.silences.looked = now
 		g.silences.look(unconfirmed)

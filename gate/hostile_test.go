@@ -145,7 +145,7 @@ func TestTally_Resumed(t *testing.T) {
 	h := newHalfway(t, 10)
 	w := newWorld(t)
 	n := w.add("n1", h, routed(resume.Same))
-	connect(t, n.gate.near, n.instance.Listener.Addr().String(), 1)
+	connect(t, n.gate.instances, n.instance.Listener.Addr().String())
 	w.serve(n, 7)
 	if text, err := interrupted(t, n, chatPath, completion(chatPath, `,"temperature":0`), func() { close(h.die) }); err != nil || !strings.Contains(text, "[DONE]") {
 		t.Fatal(err, text)

@@ -54,7 +54,7 @@ func TestCut_CancelsEveryUpstreamRequest(t *testing.T) {
 			w.serve(n, 7)
 			requests := []string{
 				request("POST", "/small", "x"),
-				request("POST", "/large", strings.Repeat("x", quickBody+1)),
+				request("POST", "/large", strings.Repeat("x", smallBody+1)),
 				"POST /upload HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n",
 				"GET / HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
 				request("POST", chatPath, "{}"),

@@ -292,7 +292,9 @@ func replaced(t *testing.T, free int) {
 		<-r.Context().Done()
 	}))
 	next, entry := w.add("n2", tell("n2", nil)), w.add("n3", nil)
-	connect(t, entry.gate.far, "n1", free)
+	if free > 0 {
+		connect(t, entry.gate.peers, "n1")
+	}
 	w.serve(hung, 7)
 	type result struct {
 		code int
@@ -392,7 +394,7 @@ func TestStandbys_TurnsOfReads(t *testing.T) {
 	v, by := visit(t, entry), map[string]int{}
 	for range 4 {
 		for _, path := range []string{"/read", "/write"} {
-			entry.gate.far.discard(func(*line) bool { return true })
+			entry.gate.peers.close()
 			v.send(request("POST", path, ""))
 			res, err := http.ReadResponse(v.in, nil)
 			if err != nil {
@@ -413,7 +415,9 @@ func TestStandbys_NotReadyHere(t *testing.T) {
 		w := newWorld(t)
 		n1 := w.add("n1", tell("n1", nil))
 		n2 := w.add("n2", tell("n2", nil), func(c *Config) { c.Routes = []Route{{Standbys: true}} })
-		connect(t, n2.gate.near, n2.instance.Listener.Addr().String(), free)
+		if free > 0 {
+			connect(t, n2.gate.instances, n2.instance.Listener.Addr().String())
+		}
 		w.standbys = []string{"n2"}
 		w.serve(n1, 7)
 		if _, text := ask(t, n2, "POST", "/", ""); text != "n2 epoch= group=default " {

@@ -3,8 +3,11 @@
 package gate
 
 import (
+	"bufio"
 	"context"
+	"io"
 	"net"
+	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -67,4 +70,36 @@ func (k *knocks) ask(ctx context.Context, node string, probe func(context.Contex
 		state.last.Store(&probeResult{time.Now(), err})
 	}
 	return err
+}
+
+// knock sees whether a gate of which nothing is heard answers, before it gets the request: what is sent counts as begun, and is not sent
+// again. If it does not, the request waits for the next primary.
+func (g *Gate) knock(ctx context.Context, x *exchange, t target) error {
+	if t.fallback != "" {
+		return g.probeStandby(ctx, t.node)
+	} else if !t.silent {
+		return nil
+	}
+	x.since.Store(1) // long ago: nothing was sent, so that a new primary ends the attempt at once
+	return g.knocks.ask(ctx, t.node, g.probePeer)
+}
+
+// probePeer checks that another gate responds. A hung node's kernel still accepts connections, so
+// the probe is a request that net/http handles itself. The error is a dial error.
+func (g *Gate) probePeer(ctx context.Context, node string) error {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	conn, err := g.peers.http1.DialContext(ctx, "tcp", net.JoinHostPort(node, "80"))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close() }()
+	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(past) })()
+	if _, err = io.WriteString(conn, "OPTIONS * HTTP/1.1\r\nHost: gate\r\nConnection: close\r\n\r\n"); err == nil {
+		_, err = http.ReadResponse(bufio.NewReader(io.LimitReader(conn, bufferBytes)), nil) //nolint:bodyclose // the connection is closed
+	}
+	if err != nil {
+		return &net.OpError{Op: "dial", Net: "tcp", Err: err}
+	}
+	return nil
 }

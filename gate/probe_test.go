@@ -3,10 +3,13 @@
 package gate
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
+	"net/http"
 	"sync/atomic"
 	"testing"
 )
@@ -40,11 +43,16 @@ func TestSilentHost_GetsNothing(t *testing.T) {
 			w := newWorld(t)
 			w.peers = map[string]Peer{"n1": {Address: l.Addr().String()}}
 			next, entry := w.add("n2", tell("n2", nil)), w.add("n3", nil)
-			connect(t, entry.gate.far, "n1", 1)
-			old, err := l.Accept()
-			if err != nil {
-				t.Fatal(err)
-			}
+			accepted := make(chan net.Conn, 1)
+			go func() {
+				if conn, err := l.Accept(); err == nil {
+					_, _ = http.ReadRequest(bufio.NewReader(conn))
+					_, _ = io.WriteString(conn, "HTTP/1.1 204 No Content\r\n\r\n")
+					accepted <- conn
+				}
+			}()
+			connect(t, entry.gate.peers, "n1")
+			old := <-accepted
 			defer old.Close()
 			if c.hangs {
 				defer l.Close()

@@ -52,7 +52,7 @@ func TestTarget_Unchanged(t *testing.T) {
 			"/e?z=1&prompt=a%20cat;%20a%20dog&a=2", "/e?q=100%&b=%zz", "/e?", "/e?a|b=\"c\"+é",
 			"/org%2Fm|x", "/%41%2f", "/a/../b/./c//d", "//a//b%2F", "/é{x}", "/a;v=1",
 		} {
-			for _, size := range []int{0, quickBody + 1} { // through both transports
+			for _, size := range []int{0, smallBody + 1} {
 				v.send(request("POST", target, strings.Repeat("x", size)))
 				v.receives("POST", target)
 			}

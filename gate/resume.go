@@ -19,6 +19,18 @@ const (
 	resumeFailed  = "failed"
 )
 
+// resumeState is what an exchange needs to continue on another server.
+type resumeState struct {
+	// completion is set if Route.Resume allows sending the request again.
+	completion bool
+	// losses counts the servers that failed during the stream.
+	losses int
+	// resend replaces the request body in later attempts, unless it is nil.
+	resend []byte
+	// refused is why the stream cannot be continued.
+	refused string
+}
+
 // streamOf looks whether an answer is a stream that others can continue; nil: it is not. The failure is that of an answer
 // which cannot continue the stream that has begun.
 func (g *Gate) streamOf(x *exchange, res *http.Response) (*resume.Stream, *failure) {

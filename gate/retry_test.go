@@ -38,7 +38,7 @@ func TestRetry_AtMostOnce(t *testing.T) {
 		calls.Add(1)
 		panic(http.ErrAbortHandler)
 	})
-	large := strings.Repeat("x", quickBody+1)
+	large := strings.Repeat("x", smallBody+1)
 	twoSteps(t, handler, func(t *testing.T, _, entry *node) {
 		t.Helper()
 		for _, c := range []struct {

@@ -280,7 +280,7 @@ func TestShutdown_IdleAndBusy(t *testing.T) {
 			_ = http.NewResponseController(w).Flush()
 		}
 	}))
-	connect(t, n.gate.near, n.instance.Listener.Addr().String(), 3)
+	connect(t, n.gate.instances, n.instance.Listener.Addr().String())
 	w.serve(n, 7)
 	idle, busy, chunks := visit(t, n), visit(t, n), visit(t, n)
 	idle.send(request("GET", "/", ""))
@@ -350,7 +350,7 @@ func TestRun_EndsWhatRuns(t *testing.T) {
 		begun <- struct{}{}
 		<-r.Context().Done()
 	}))
-	connect(t, n.gate.near, n.instance.Listener.Addr().String(), 1)
+	connect(t, n.gate.instances, n.instance.Listener.Addr().String())
 	w.serve(n, 7)
 	visit(t, n).send(request("POST", "/", ""))
 	<-begun

@@ -59,8 +59,8 @@ func TestTrace_TwoGates(t *testing.T) {
 	w, got, spans := newWorld(t), make(parents, 1), tracetest.NewSpanRecorder()
 	primary := w.add("n1", got, traced(spans, sdk.ParentBased(sdk.AlwaysSample())))
 	entry := w.add("n2", nil, traced(spans, sdk.ParentBased(sdk.AlwaysSample())))
-	connect(t, primary.gate.near, primary.instance.Listener.Addr().String(), 1)
-	connect(t, entry.gate.far, "n1", 1)
+	connect(t, primary.gate.instances, primary.instance.Listener.Addr().String())
+	connect(t, entry.gate.peers, "n1")
 	w.serve(primary, 7)
 	ask(t, entry, "POST", "/v1/completions?key=secret", "{}", "Traceparent", clientParent, "Tracestate", "vendor=1")
 	all := ended(t, spans, 4)
@@ -168,7 +168,7 @@ func BenchmarkSpans(b *testing.B) {
 			if err != nil {
 				b.Fatal(err)
 			}
-			x, res := &exchange{began: time.Now()}, &http.Response{Header: http.Header{}}
+			x, res := &exchange{requestInfo: requestInfo{began: time.Now()}}, &http.Response{Header: http.Header{}}
 			for b.Loop() {
 				s := beginSpans(tracer, r, x)
 				s.try("n1", 7, r)

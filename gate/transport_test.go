@@ -15,8 +15,8 @@ import (
 	"testing"
 )
 
-// A client gets the same response through http.Transport, which carries large uploads, as through
-// quick. The metrics and the tally agree, and the instance sees the same request.
+// A client gets the same response to a large upload, which is streamed, as to a small
+// one. The metrics and the tally agree, and the instance sees the same request.
 func TestTransports_Agree(t *testing.T) {
 	const head, chunked = "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\n", "Transfer-Encoding: chunked\r\n\r\n"
 	const events = "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n" + chunked
@@ -60,7 +60,7 @@ func TestTransports_Agree(t *testing.T) {
 			for _, beside := range []bool{true, false} {
 				usual, plain := oneWay(t, answer, beside, false), oneWay(t, answer, beside, true)
 				if usual != plain {
-					t.Errorf("beside the instance: %v\n%.2000s\n\nbut through quick\n%.2000s", beside, usual, plain)
+					t.Errorf("beside the instance: %v\n%.2000s\n\nbut with a small body\n%.2000s", beside, usual, plain)
 				}
 			}
 		})
@@ -81,7 +81,7 @@ func oneWay(t *testing.T, answer string, beside, small bool) string {
 	}
 	content := "x"
 	if !small {
-		content = strings.Repeat("x", quickBody+1)
+		content = strings.Repeat("x", smallBody+1)
 	}
 	var seen strings.Builder
 	v := visit(t, entry)
@@ -121,7 +121,7 @@ func TestTransports_IgnoreProxyEnvironment(t *testing.T) {
 	t.Setenv("NO_PROXY", "")
 	twoSteps(t, echo, func(t *testing.T, _, entry *node) {
 		t.Helper()
-		for _, size := range []int{1, quickBody + 1} {
+		for _, size := range []int{1, smallBody + 1} {
 			if _, text := ask(t, entry, "POST", "/", strings.Repeat("x", size)); text != fmt.Sprint("POST / ", size) {
 				t.Errorf("got %q; the proxy saw %q", text, proxy.requests())
 			}
@@ -146,7 +146,7 @@ func TestPeer_WrongGateIsRedialed(t *testing.T) {
 	for _, c := range []struct {
 		kind string
 		size int
-	}{{"text/plain", 1}, {"text/plain", quickBody + 1}, {"application/grpc", 5}} {
+	}{{"text/plain", 1}, {"text/plain", smallBody + 1}, {"application/grpc", 5}} {
 		for _, release := range []string{"this", "0.1.0"} {
 			t.Run(fmt.Sprint(c, release), func(t *testing.T) {
 				w := newWorld(t)

@@ -13,9 +13,9 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -64,8 +64,6 @@ type node struct {
 	address  string
 	instance *httptest.Server
 	stop     func()
-	// open counts the connections for small requests that the gate has made and not closed.
-	open atomic.Int64
 
 	// mu guards all below.
 	mu    sync.Mutex
@@ -102,7 +100,6 @@ func (w *world) add(id string, handler http.Handler, change ...func(*Config)) *n
 	if n.gate, err = New(cfg); err != nil {
 		w.t.Fatal(err)
 	}
-	n.gate.near.dial, n.gate.far.dial = n.counted(n.gate.near.dial), n.counted(n.gate.far.dial)
 	l, err := net.Listen("tcp", quietAddress)
 	if err != nil {
 		w.t.Fatal(err)
@@ -177,7 +174,7 @@ func (w *world) see(id string, p Primary) {
 func (n *node) left() string {
 	g := n.gate
 	g.mu.Lock()
-	left := map[string]int64{"connections": n.open.Load(), "requests": g.requests.Load(), "held": g.held.Load(), "kept bytes": g.kept.Load(), "at other gates": int64(len(g.remote))}
+	left := map[string]int64{"requests": g.requests.Load(), "held": g.held.Load(), "kept bytes": g.kept.Load(), "at other gates": int64(len(g.remote))}
 	g.mu.Unlock()
 	for _, b := range g.beside {
 		b.mu.Lock()
@@ -189,32 +186,6 @@ func (n *node) left() string {
 		return ""
 	}
 	return fmt.Sprint(left)
-}
-
-// counted counts the connections that are open.
-func (n *node) counted(dial dialFunc) dialFunc {
-	return func(ctx context.Context, network, address string) (net.Conn, error) {
-		conn, err := dial(ctx, network, address)
-		if w, ok := conn.(*observed); ok {
-			conn = w.Conn
-		}
-		plain, ok := conn.(*net.TCPConn)
-		if !ok {
-			return conn, err
-		}
-		n.open.Add(1)
-		return &countedConn{plain, sync.OnceFunc(func() { n.open.Add(-1) })}, nil
-	}
-}
-
-type countedConn struct {
-	*net.TCPConn
-	closed func()
-}
-
-func (c *countedConn) Close() error {
-	c.closed()
-	return c.TCPConn.Close()
 }
 
 // hold changes the lease beside a node, as its holder would.
@@ -361,9 +332,6 @@ func until(t *testing.T, check func() error) {
 	wait.Until(t, patienceOfTests, check)
 }
 
-// enough connections are more than any test needs at a time.
-const enough = 8
-
 // twoSteps runs a test at the gate beside the primary and at that of another node, each with new and with
 // pooled connections.
 func twoSteps(t *testing.T, handler http.Handler, test func(t *testing.T, primary, entry *node), change ...func(*Config)) {
@@ -377,12 +345,12 @@ func twoSteps(t *testing.T, handler http.Handler, test func(t *testing.T, primar
 			primary := w.add("n1", handler, change...)
 			entry := primary
 			if step.free {
-				connect(t, primary.gate.near, primary.instance.Listener.Addr().String(), enough)
+				connect(t, primary.gate.instances, primary.instance.Listener.Addr().String())
 			}
 			if !step.beside {
 				entry = w.add("n2", nil, change...)
 				if step.free {
-					connect(t, entry.gate.far, primary.id, enough)
+					connect(t, entry.gate.peers, primary.id)
 				}
 			}
 			w.serve(primary, 7)
@@ -391,16 +359,14 @@ func twoSteps(t *testing.T, handler http.Handler, test func(t *testing.T, primar
 	}
 }
 
-// connect makes free connections to a host.
-func connect(t *testing.T, q *quick, host string, n int) {
+// connect leaves an idle connection to a host in the pool.
+func connect(t *testing.T, through transports, host string) {
 	t.Helper()
-	for range n {
-		l, err := q.connect(t.Context(), host)
-		if err != nil {
-			t.Fatal(err)
-		}
-		q.put(l)
+	res, err := through.http1.RoundTrip(&http.Request{Method: http.MethodOptions, URL: &url.URL{Scheme: "http", Host: host, Opaque: "*"}, Header: http.Header{}})
+	if err != nil {
+		t.Fatal(err)
 	}
+	res.Body.Close()
 }
 
 // retryAtOnce shortens the pause before a request is sent to the same server again.

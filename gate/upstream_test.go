@@ -3,21 +3,20 @@
 package gate
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
-	"time"
 )
 
+// answerHeaders is http.Transport's limit for response headers.
+const answerHeaders = 10 << 20
+
 // Requests share a connection as long as it is as it should be.
-func TestQuick_Connections(t *testing.T) {
+func TestUpstream_Connections(t *testing.T) {
 	for name, c := range map[string]struct {
 		answers []string
 		seen    string
@@ -53,7 +52,7 @@ func TestQuick_Connections(t *testing.T) {
 }
 
 // What says nothing of its end, or something else than asked, is told as it is.
-func TestQuick_Answers(t *testing.T) {
+func TestUpstream_Answers(t *testing.T) {
 	for name, c := range map[string]struct {
 		answer, method string
 		code           int
@@ -77,7 +76,7 @@ func TestQuick_Answers(t *testing.T) {
 }
 
 // A connection that is cut in the middle of an answer is not used again.
-func TestQuick_Cut(t *testing.T) {
+func TestUpstream_Cut(t *testing.T) {
 	in := newCanned(t, "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nso", other)
 	n := in.before(t)
 	for i, path := range []string{"/first", "/second"} {
@@ -98,9 +97,9 @@ func TestQuick_Cut(t *testing.T) {
 }
 
 // A request that is cut just when its answer comes has none: the lease of whoever gave it may be over.
-func TestQuick_CutBeforeTheAnswer(t *testing.T) {
+func TestUpstream_CutBeforeTheAnswer(t *testing.T) {
 	for _, answer := range []string{okay, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"} {
-		for _, again := range []bool{false, true} { // false: by net/http's way
+		for _, again := range []bool{false, true} {
 			answers, visits := []string{answer}, visit
 			if again {
 				answers, visits = []string{okay, answer}, visitAgain
@@ -117,25 +116,6 @@ func TestQuick_CutBeforeTheAnswer(t *testing.T) {
 				t.Errorf("again %v: %v, %v", again, res, err)
 			}
 		}
-	}
-}
-
-func TestQuick_Expire(t *testing.T) {
-	n := newCanned(t, okay, okay).before(t)
-	ask(t, n, "GET", "/", "")
-	q := n.gate.near
-	free := func() int {
-		q.mu.Lock()
-		defer q.mu.Unlock()
-		return len(q.free)
-	}
-	q.expire(time.Now())
-	if free() != 1 {
-		t.Error("the connection is not kept")
-	}
-	q.expire(time.Now().Add(instanceIdle))
-	if free() != 0 {
-		t.Error("the connection is kept for ever")
 	}
 }
 
@@ -169,7 +149,7 @@ func TestAnswerInParts(t *testing.T) {
 }
 
 // The limit for the headers of an answer is none for its body.
-func TestQuick_LargeAnswer(t *testing.T) {
+func TestUpstream_LargeAnswer(t *testing.T) {
 	large := make([]byte, answerHeaders+1)
 	twoSteps(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(large) }), func(t *testing.T, _, entry *node) {
 		t.Helper()
@@ -203,113 +183,4 @@ func TestBody_BuffersAreNotMixed(t *testing.T) {
 		})
 	}
 	all.Wait()
-}
-
-// slowToCut is a connection that is cut, as at the end of a lease, only when onward is closed.
-type slowToCut struct {
-	*net.TCPConn
-	here, onward chan struct{}
-	cutting      *atomic.Bool
-}
-
-func (c slowToCut) Close() error {
-	if c.cutting.CompareAndSwap(true, false) {
-		c.here <- struct{}{}
-		<-c.onward
-	}
-	return c.TCPConn.Close()
-}
-
-// toInstance has the connections to an instance that gives one answer.
-type toInstance struct {
-	*quick
-	t  *testing.T
-	in *canned
-	slowToCut
-}
-
-func connected(t *testing.T, answer string) *toInstance {
-	t.Helper()
-	l := &toInstance{t: t, in: newCanned(t, answer, other), slowToCut: slowToCut{here: make(chan struct{}, 1), onward: make(chan struct{}), cutting: new(atomic.Bool)}}
-	l.quick = newQuick(time.Hour, func(ctx context.Context, network, address string) (net.Conn, error) {
-		conn, err := (&net.Dialer{}).DialContext(ctx, network, address)
-		if err != nil {
-			return nil, err
-		}
-		return slowToCut{conn.(*net.TCPConn), l.here, l.onward, l.cutting}, nil
-	})
-	t.Cleanup(l.close)
-	t.Cleanup(func() { close(l.onward) })
-	connect(t, l.quick, l.in.address, 1)
-	return l
-}
-
-func (l *toInstance) ask(ctx context.Context) (*http.Response, error) {
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+l.in.address, nil)
-	if err != nil {
-		l.t.Fatal(err)
-	}
-	return l.RoundTrip(r)
-}
-
-// remain fails the test unless so many connections are free.
-func (l *toInstance) remain(want int) {
-	l.t.Helper()
-	if n := len(l.free[l.in.address]); n != want {
-		l.t.Errorf("%d connections are free, not %d", n, want)
-	}
-}
-
-// What is over before it is sent is not sent, however long it takes to cut its connection.
-func TestLine_OverBeforeItIsSent(t *testing.T) {
-	l := connected(t, okay)
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	if _, err := l.ask(ctx); err == nil || failed(err).started || l.in.requests() != "" {
-		t.Errorf("%v, and the instance has seen %q", err, l.in.requests())
-	}
-	l.remain(0)
-}
-
-// A connection that is about to be cut would cut the next request, too.
-func TestLine_CutLate(t *testing.T) {
-	l := connected(t, okay)
-	ctx, cancel := context.WithCancel(t.Context())
-	res, err := l.ask(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	l.cutting.Store(true)
-	cancel()
-	<-l.here
-	if text, err := io.ReadAll(res.Body); string(text) != "ok" || err != nil {
-		t.Errorf("%q, %v", text, err)
-	}
-	l.remain(0)
-}
-
-// The rest of an answer that nobody reads is not the next one, and a connection is free once, however often somebody looks for more.
-func TestLine_FreeOnce(t *testing.T) {
-	l := connected(t, "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nso")
-	res, err := l.ask(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	_ = res.Body.Close()
-	l.remain(0)
-	l = connected(t, okay)
-	if res, err = l.ask(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	for range 2 {
-		if _, err := io.ReadAll(res.Body); err != nil {
-			t.Error(err)
-		}
-	}
-	_ = res.Body.Close()
-	l.remain(1)
-	l.free[l.in.address][0].free = time.Now().Add(-l.idle)
-	if l.reuse(l.in.address) != nil {
-		t.Error("a connection is used that the server may be about to close")
-	}
 }

@@ -1,0 +1,45 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"errors"
+	"net"
+	"net/http"
+	"time"
+)
+
+// failure is why a request got no answer of an instance.
+type failure struct {
+	status int
+	// started: the instance may have done some of it.
+	started bool
+	// final: it is no use to wait.
+	final  bool
+	reason string
+	cause  error
+	// retryAfter is when a request that got 429 may succeed.
+	retryAfter time.Duration
+}
+
+func (f *failure) Error() string { return f.reason }
+func (f *failure) Unwrap() error { return f.cause }
+
+// failureIf is one of a request that did not start, or nil.
+func failureIf(yes bool, reason string) *failure {
+	if !yes {
+		return nil
+	}
+	return &failure{status: http.StatusServiceUnavailable, reason: reason}
+}
+
+// failed says what an error of a transport means. Only one of the connection being made proves that nothing was
+// sent; the transport has repeated by itself what it knows to be unsent.
+func failed(err error) *failure {
+	f := &failure{status: http.StatusBadGateway, started: true, reason: "the connection to the primary was lost", cause: err}
+	var op *net.OpError
+	if errors.As(err, &op) && op.Op == "dial" {
+		f.started, f.reason = false, "the primary cannot be reached"
+	}
+	return f
+}

@@ -1,0 +1,92 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+// answered takes over an answer: no other attempt follows, unless it is a stream that others can continue.
+// Whatever is to happen to its body on the way belongs here.
+func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Response) *http.Response {
+	api := streamAPIOf(x, res) // reads the request body, so it precedes settle
+	g.offerWarming(x, t, res)  // so does this
+	if x.stream == nil {
+		x.body.settle()
+	}
+	x.goOn(res.StatusCode < http.StatusMultipleChoices) // a client that sees the answer first would never send the rest
+	if x.grpc {
+		// While HTTP/2 waits for more of a request it does not notice that it is cancelled, and it waits for
+		// that in Close unless it is.
+		body := res.Body
+		x.unwatch = context.AfterFunc(ctx, func() { _ = body.Close() })
+		res.Body = &cancelled{body, x}
+	}
+	epoch := strconv.FormatUint(t.epoch, 10)
+	x.node, x.status, x.by = g.cfg.Node, res.StatusCode, t
+	if t.beside == nil {
+		x.node, epoch = t.name(g.cfg.Node), res.Header.Get(headerEpoch)
+	}
+	dropOurs(res.Header)
+	dropOurs(res.Trailer)
+	if t.epoch != 0 {
+		res.Header.Set(headerEpoch, epoch)
+	} else if t.fallback != "" {
+		g.markFallback(x, t, res)
+	}
+	in := io.Reader(res.Body)
+	if t.beside == nil {
+		in = &watched{in, &x.since}
+	} else {
+		in = &leased{in, x, t, x.modelled && res.StatusCode < http.StatusMultipleChoices}
+	}
+	if both, ok := res.Body.(io.ReadWriteCloser); ok {
+		res.Body = struct {
+			io.Reader
+			io.WriteCloser
+		}{in, both}
+		return res
+	}
+	if x.stream == nil {
+		in = api.reportErrors(in, x)
+	}
+	res.Body = struct {
+		io.Reader
+		io.Closer
+	}{in, res.Body}
+	return res
+}
+
+// cancelled is a body whose request is over when it is closed.
+type cancelled struct {
+	io.ReadCloser
+	x *exchange
+}
+
+func (c *cancelled) Close() error {
+	c.x.stop()
+	return c.ReadCloser.Close()
+}
+
+// watched notes since when a read waits for another node, in Unix nanoseconds; 0: none does.
+type watched struct {
+	io.Reader
+	since *atomic.Int64
+}
+
+func (w *watched) Read(p []byte) (int, error) {
+	w.since.Store(time.Now().UnixNano())
+	defer w.since.Store(0)
+	return w.Reader.Read(p)
+}
+
+// eventStream reports whether an answer is server-sent events that can be read on the way.
+func eventStream(res *http.Response) bool {
+	return strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") && res.ContentLength < 0 && res.Header.Get("Content-Encoding") == ""
+}

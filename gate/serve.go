@@ -1,0 +1,146 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"cmp"
+	"context"
+	"crypto/subtle"
+	"net/http"
+	"net/http/httputil"
+	"strings"
+	"time"
+
+	"golang.org/x/net/http/httpguts"
+)
+
+// ServeHTTP implements http.Handler. A request passes these stages:
+//
+//  1. open selects its route and starts its exchange.
+//  2. screen refuses it if it is malformed, forbidden or over a limit.
+//  3. relay runs the reverse proxy, whose RoundTrip chooses a target, holds, retries and resumes.
+//  4. done releases its resources and records the result.
+func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if g.serveWarming(w, r) {
+		return
+	}
+	client, complete := r.Context(), false
+	x, r, reply := g.open(w, r)
+	defer func() { g.done(x, r, reply, !complete && client.Err() == nil) }()
+	if f := g.screen(x, r); f != nil {
+		g.fail(reply, r, f)
+	} else {
+		g.relay(x, r, reply)
+	}
+	complete = true
+}
+
+// open starts an exchange. The returned request carries it in its context.
+func (g *Gate) open(w http.ResponseWriter, r *http.Request) (*exchange, *http.Request, *reply) {
+	x := newExchange(r, &g.cfg.Settings, r.Header.Get(headerPass) != "")
+	x.spans = beginSpans(g.cfg.Tracer, r, x)
+	ctx, cancel := context.WithCancelCause(context.WithValue(r.Context(), exchangeKey{}, x))
+	x.all, x.dying = cancel, cmp.Or(g.cfg.dying, dying)
+	r = r.WithContext(ctx)
+	reply := newReply(w, r, g)
+	if r.ProtoMajor == 1 {
+		_ = reply.control.SetWriteDeadline(time.Time{}) // set for the previous request, see done
+	}
+	g.requests.Add(1)
+	return x, r, reply
+}
+
+// screen runs the checks that precede reading the body.
+func (g *Gate) screen(x *exchange, r *http.Request) *failure {
+	if f := g.refuse(r, r.Header.Get(headerPass)); f != nil {
+		return f
+	}
+	return g.admit(x, r)
+}
+
+// relay forwards a request and copies its response. It panics with http.ErrAbortHandler if the
+// response is cut.
+func (g *Gate) relay(x *exchange, r *http.Request, w *reply) {
+	if r.ContentLength != 0 && r.Body != nil {
+		r.Body = newUpload(r, w.control, x, g.cfg.Limits.Slow)
+		if r.ProtoMajor == 1 && x.expects {
+			x.tell = func() { w.ResponseWriter.WriteHeader(http.StatusContinue) }
+		}
+	}
+	g.proxy.ServeHTTP(w, r)
+}
+
+// ownAPI is in the path of each call of hastate's services: an instance would obey them. What is before it may be stripped.
+const ownAPI = "/hastate.v1."
+
+// unknownGate is in the reason for refusing a wrong pass, in every release.
+const unknownGate = "does not know this gate"
+
+// fromGate reports whether a request carries this gate's pass.
+func (g *Gate) fromGate(r *http.Request) bool {
+	return subtle.ConstantTimeCompare([]byte(r.Header.Get(headerPass)), []byte(g.pass)) == 1
+}
+
+// refuse says why a request is not even looked at.
+func (g *Gate) refuse(r *http.Request, pass string) *failure {
+	if up := r.Header.Get("Upgrade"); up != "" && (!strings.EqualFold(up, "websocket") || !r.ProtoAtLeast(1, 1)) {
+		// A server may ignore the wish. One that became h2c would carry requests past this gate.
+		r.Header.Del("Upgrade")
+	}
+	switch {
+	case pass != "" && !g.fromGate(r):
+		return failureIf(true, "node "+g.cfg.Node+" "+unknownGate+": it was restarted, or the request is not from a cluster member")
+	case !httpguts.ValidHeaderFieldName(r.Method): // over HTTP/2 it could hold a whole request line
+		return &failure{status: http.StatusBadRequest, reason: "the method is malformed", final: true}
+	case strings.Contains(r.URL.RawPath, " ") || strings.Contains(r.URL.RawQuery, " "): // only HTTP/2 lets it through
+		return &failure{status: http.StatusBadRequest, reason: "the request target contains a space", final: true}
+	case strings.Contains(r.URL.Path, ownAPI):
+		return &failure{status: http.StatusBadRequest, reason: "this port is the gate, for model server clients: the hastate API is at hanode's --listen address", final: true}
+	case r.Method == http.MethodConnect:
+		return &failure{status: http.StatusMethodNotAllowed, reason: "the gate does not support CONNECT"}
+	case g.requests.Load() > int64(g.cfg.Limits.Requests):
+		return failureIf(true, "too many requests in progress at this node")
+	}
+	return nil
+}
+
+// rewrite makes the request that is sent on; each attempt adds where it goes.
+func (g *Gate) rewrite(p *httputil.ProxyRequest) {
+	x := exchangeOf(p.In.Context())
+	dropOurs(p.Out.Header)
+	g.cfg.forwarded(p.In, p.Out.Header, x.peer)
+	p.Out.Header.Del("Expect") // the client is told to go on when its body is read
+	dropReserved(p.In.Trailer) // the announced names; upload.Read drops the values
+	p.Out.Trailer = p.In.Trailer
+	p.Out.URL.Opaque, p.Out.URL.RawQuery = "", p.In.URL.RawQuery // the reverse proxy drops what it cannot parse
+	if x.StripPath {
+		strip(p.Out.URL, x.Path)
+	}
+	keepPath(p.Out.URL)
+}
+
+// done ends an exchange, however it went. broken: the client waits for the rest of its answer.
+func (g *Gate) done(x *exchange, r *http.Request, w *reply, broken bool) {
+	x.end()
+	x.body.settle()
+	x.all(nil)
+	defer g.requests.Add(-1)
+	if x.client != nil {
+		x.client.Done()
+	}
+	if r.ProtoMajor == 1 {
+		w.finishHTTP1(x, broken)
+	}
+	for name := range w.Header() {
+		if trailer, ok := strings.CutPrefix(name, http.TrailerPrefix); ok && ours(trailer) {
+			delete(w.Header(), name)
+		}
+	}
+	code := x.outcome(cmp.Or(w.code, x.status, codeGone), w.Header())
+	g.metrics.count(x, code, w.firstByte, broken)
+	x.spans.end(x, code, broken)
+	x.judge(w.Header(), broken)
+	if g.cfg.AccessLog {
+		logAccess(g.log, x, r, code, w.bytes, broken)
+	}
+}

@@ -1,0 +1,97 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"cmp"
+	"net/http"
+	"time"
+)
+
+// target is where an attempt goes: to the instance beside this node, or to the gate of another.
+type target struct {
+	beside *beside
+	node   string
+	// epoch under which it is the primary; 0: it is asked as a standby.
+	epoch uint64
+	// silent is Primary.Silent, and its gate has not answered since.
+	silent bool
+	// fallback is the kind of fallback target, or empty. With fallbackURL there is neither beside nor node.
+	fallback string
+}
+
+// name is the node of a target, for logs and traces.
+func (t target) name(self string) string {
+	if t.fallback == fallbackURL {
+		return "fallback URL"
+	}
+	return cmp.Or(t.node, self)
+}
+
+// choose finds where a request is to go now. The failure says why nowhere.
+func (g *Gate) choose(x *exchange) (target, *failure) {
+	t, f := g.chooseRegular(x)
+	if x.fallback == nil || f != nil && f.final {
+		return t, f
+	}
+	t.silent = t.silent && !g.quickKnocks.answered(t.node)
+	if f == nil && !t.silent && !x.fallback.avoids(t) {
+		return t, nil
+	}
+	// Another model cannot continue a stream. A late renewal alone does not justify the URL.
+	state, lost := *x.fallback, t.silent && g.quickKnocks.unresponsive(t.node)
+	state.url = state.url && x.stream == nil && (lost || !t.silent)
+	overdue := lost || !x.until.IsZero() && g.cfg.Limits.HoldTime-time.Until(x.until) >= urlDelay
+	if other, ok := g.fallbackTarget(&x.Route, state, overdue); ok {
+		return other, nil
+	}
+	return t, f
+}
+
+// chooseRegular is choose without the fallback.
+func (g *Gate) chooseRegular(x *exchange) (target, *failure) {
+	if x.Standbys && x.retries == 0 {
+		if t, ok := g.standby(x); ok || x.peer {
+			return t, failureIf(!ok, "the model server of node "+g.cfg.Node+" is not ready")
+		}
+	}
+	b, p := g.beside[x.Group], g.cfg.Cluster.Primary(x.Group)
+	if b != nil {
+		// An epoch that is newer than the lease's is known if it was granted to another: the lease is over, whatever
+		// this node's clock says.
+		epoch, ok := b.Lease()
+		if ok && epoch >= p.Epoch && (!x.peer || x.epoch == epoch) {
+			return target{beside: b, epoch: epoch}, nil
+		}
+	}
+	switch {
+	case x.peer:
+		return target{}, failureIf(true, "node "+g.cfg.Node+" does not hold the epoch of the request")
+	case x.named && !p.Exists && b == nil:
+		return target{}, &failure{status: http.StatusNotFound, reason: "there is no such group: see hactl group list", final: true}
+	case !p.Exists && b == nil: // it may be that of a cluster that has just begun
+		return target{}, failureIf(true, "no node has a model server of this group (a request may name its group in X-HA-Group)")
+	case p.Node == "" || p.Node == g.cfg.Node:
+		return target{}, failureIf(true, "the group has no serving primary")
+	}
+	return target{node: p.Node, epoch: p.Epoch, silent: p.Silent && !g.knocks.answered(p.Node)}, nil
+}
+
+// standby picks the next ready standby.
+func (g *Gate) standby(x *exchange) (target, bool) {
+	b := g.beside[x.Group]
+	if x.asFallback {
+		return target{beside: b}, b.acceptsFallback()
+	} else if x.peer {
+		return target{beside: b}, b != nil && b.Ready()
+	}
+	nodes := g.cfg.Cluster.Standbys(x.Group)
+	if len(nodes) == 0 {
+		return target{}, false
+	}
+	node := nodes[g.turn.Add(1)%uint64(len(nodes))]
+	if node == g.cfg.Node {
+		return target{beside: b}, b != nil && b.Ready()
+	}
+	return target{node: node}, true
+}
