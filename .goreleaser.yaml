@@ -84,7 +84,7 @@ checksum:
   name_template: checksums.txt
 
 snapshot:
-  version_template: '{{ incpatch .Version }}-snapshot.g{{ printf "%.12s" (envOrDefault "CHECKOUT" .FullCommit) }}'
+  version_template: '{{ .Env.VERSION }}-snapshot.g{{ printf "%.12s" (envOrDefault "CHECKOUT" .FullCommit) }}'
 
 changelog:
   disable: true

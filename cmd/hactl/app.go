@@ -138,6 +138,7 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown, 5 permissio
 		a.modelCmd(), a.rolloutCmd(), a.presetCmd(), a.snapshotCmd(), a.backupCmd(), a.contextCmd(), a.versionCmd(),
 		a.recoverCmd(), a.certCmd(), a.authCmd(), a.auditCmd(), a.dashboardCmd(),
 	)
+	a.addVersionFlag(root)
 	acceptInputForms(root)
 	root.InitDefaultCompletionCmd()
 	for _, cmd := range root.Commands() {

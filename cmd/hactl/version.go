@@ -30,3 +30,15 @@ func (a *app) versionCmd() *cobra.Command {
 		},
 	}
 }
+
+// addVersionFlag makes `hactl --version` the same as `hactl version`, in every output format.
+func (a *app) addVersionFlag(root *cobra.Command) {
+	requested := root.Flags().Bool("version", false, "show the version of hactl")
+	otherwise := root.RunE
+	root.RunE = func(cmd *cobra.Command, args []string) error {
+		if *requested {
+			return a.versionCmd().RunE(cmd, args)
+		}
+		return otherwise(cmd, args)
+	}
+}

@@ -127,6 +127,9 @@ func newRoot() *cobra.Command {
 		SilenceErrors: true, SilenceUsage: true,
 		CompletionOptions: cobra.CompletionOptions{HiddenDefaultCmd: true},
 	}
+	root.Version = build.Version() + buildNote
+	root.SetVersionTemplate("hanode {{.Version}}\n")
+	root.Flags().Bool("version", false, "print the version")
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageError{err} })
 	root.AddCommand(newRunCommand(), newDemoCommand(), newTextserverCommand(), newConfigCommand(), newMigrateLogCommand(), newCopyCommand(), newVersionCommand())
 	return root
@@ -136,7 +139,7 @@ func newVersionCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "version", Short: "Print the version", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			fmt.Fprintln(cmd.OutOrStdout(), "hanode", build.Version()+buildNote)
+			fmt.Fprintln(cmd.OutOrStdout(), "hanode", cmd.Root().Version)
 			return nil
 		},
 	}

@@ -61,7 +61,8 @@ func TestRun_Prints(t *testing.T) {
 		{nil, "Usage:"},
 		{[]string{"--help"}, "textserver"},
 		{[]string{"run", "--help"}, "HANODE_<FLAG>"},
-		{[]string{"version"}, "hanode "},
+		{[]string{"version"}, "hanode v"},
+		{[]string{"--version"}, "hanode v"},
 		{[]string{"config"}, "bootstrap_expect: 0"},
 	} {
 		code, stdout, stderr := hanode(c.args...)

@@ -10,10 +10,11 @@ CONTAINER_TOOL ?= $(shell command -v docker || echo podman)
 
 # In a repository without a remote, goreleaser does not know the commit by itself.
 dist: $(TOOLS)/goreleaser-$(GORELEASER_VERSION) ## archives, .deb, .rpm and checksums into dist/; publishes nothing
-	CHECKOUT=$(CHECKOUT) $(TOOLS)/goreleaser release --clean --snapshot $(ARGS)
+	VERSION=$(VERSION) CHECKOUT=$(CHECKOUT) $(TOOLS)/goreleaser release --clean --snapshot $(ARGS)
 
 release: $(TOOLS)/goreleaser-$(GORELEASER_VERSION) ## the same for the tag at HEAD, published on GitHub; needs GITHUB_TOKEN
-	$(TOOLS)/goreleaser release --clean $(ARGS)
+	@git tag --points-at HEAD | grep -qxF v$(VERSION) || { echo 'HEAD is not tagged v$(VERSION): run make version before tagging' >&2; exit 1; }
+	GORELEASER_CURRENT_TAG=v$(VERSION) $(TOOLS)/goreleaser release --clean $(ARGS)
 
 image: ## the container image for this machine's architecture; IMAGE, CONTAINER_TOOL
 	CGO_ENABLED=0 GOOS=linux go build -trimpath -ldflags '-s -w -X github.com/hastate/hastate/internal/base/build.checkout=$(CHECKOUT)' \

@@ -55,4 +55,4 @@ proxy=file://$(go env GOMODCACHE)/cache/download,$(go env GOPROXY)
 GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0="url.file://$work/origin.git.insteadOf" GIT_CONFIG_VALUE_0="https://$module" \
   GOPRIVATE=$module GOPROXY=$proxy GOMODCACHE=$work/modules GOBIN=$work/gobin \
   go install -modcacherw "$module/cmd/hanode@$commit" "$module/cmd/hactl@$commit"
-sh demo.sh gobin "devel-$(echo "$commit" | cut -c1-12)"
+sh demo.sh gobin "v$(cat "$repo/internal/base/build/VERSION")-devel-$(echo "$commit" | cut -c1-12)"

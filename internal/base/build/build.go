@@ -4,10 +4,16 @@
 package build
 
 import (
+	_ "embed"
 	"regexp"
 	"runtime/debug"
 	"strings"
 )
+
+// versionFile names the release that this source is, or will become. `make version` sets it.
+//
+//go:embed VERSION
+var versionFile string
 
 // version is set by the linker for a release.
 var version string
@@ -21,10 +27,13 @@ const dirtySuffix = "+dirty"
 // pseudoVersion matches the version that the go command gives a commit without a tag.
 var pseudoVersion = regexp.MustCompile(`[-.]\d{14}-([0-9a-f]{12})(\+dirty)?$`)
 
-// Version is the release, or "devel-" and the commit that the program was built from. Nodes
+// Version is the release, such as "v1.2.3", or "v1.2.3-devel-COMMIT" for a build before it. Nodes
 // compare versions, so `go build`, `go install` and `make build` name a commit the same way.
 func Version() string {
 	v, _ := describe(readInfo(), version, checkout)
+	if strings.HasPrefix(v, "devel") {
+		return "v" + strings.TrimSpace(versionFile) + "-" + v
+	}
 	return v
 }
 
