@@ -9,8 +9,9 @@ GOLANGCI_VERSION := v2.12.2
 BUF_VERSION := v1.66.0
 APIDIFF_VERSION := v0.0.0-20261211212107-2c960c75c82f
 GOVULNCHECK_VERSION := v1.10.0
-# Release 0.1.0, which every later version must stay compatible with.
-RELEASE := 59b1506
+# Releases 0.1.0 and 0.2.0, which every later version must stay compatible with.
+RELEASES := 59b1506 493affa9
+VERSION := $(shell cat internal/base/build/VERSION)
 SEED ?=
 ROUNDS ?= 50
 
@@ -132,16 +133,26 @@ verify: tools ## what is generated or tidied must be what is committed
 	$(MAKE) breaking
 
 breaking: tools ## the API and the log records may only grow
-	PATH="$(TOOLS):$$PATH" buf breaking --against proto/baseline.binpb
+	for release in proto/released/*.binpb; do $(TOOLS)/buf breaking --against $$release || exit; done
 
-compat: $(TOOLS)/apidiff-$(APIDIFF_VERSION) ## the exported Go API may only grow since RELEASE
-	scripts/compat.sh $(RELEASE)
+compat: $(TOOLS)/apidiff-$(APIDIFF_VERSION) ## the exported Go API may only grow since RELEASES
+	scripts/compat.sh $(RELEASES)
 
 govulncheck: $(TOOLS)/govulncheck-$(GOVULNCHECK_VERSION) ## known vulnerabilities in code that is called; needs vuln.go.dev, or ARGS="-db file:///PATH"
 	$(TOOLS)/govulncheck $(ARGS) ./...
 
-golden: ## at a release: add new flags, keys, fields and metrics to the golden files; never removes a line
-	HASTATE_GOLDEN_DIR=$(CURDIR)/internal/testutil/compat/testdata/golden go test -count=1 -run '^TestCompat_' ./cmd/... ./instance ./node
+golden: export HASTATE_GOLDEN_DIR := $(CURDIR)/internal/testutil/compat/testdata/golden
+golden: tools ## at a release: record its names, Python API and protobuf schema; never removes a line
+	go test -count=1 -run '^TestCompat_' ./cmd/... ./instance ./node ./internal/api/httpapi ./internal/testutil/compat
+	python=$$(python/scripts/environment.sh) && cd python && "$$python" -m pytest -q tests/test_compat.py
+	$(TOOLS)/buf build --exclude-source-info -o proto/released/v$(VERSION).binpb
+
+.PHONY: version
+version: ## set the version of the programs, packages, wheel and chart; VERSION=1.2.3
+	@echo '$(VERSION)' | grep -qxE '[0-9]+\.[0-9]+\.[0-9]+(-rc\.[0-9]+)?' || { echo 'VERSION must look like 1.2.3 or 1.2.3-rc.1' >&2; exit 1; }
+	echo $(VERSION) >internal/base/build/VERSION
+	sed -i 's/^version = .*/version = "$(VERSION)"/' python/pyproject.toml
+	sed -i -E 's/^(version|appVersion): .*/\1: $(VERSION)/' deploy/helm/hastate/Chart.yaml
 
 docs: ## regenerate docs/reference from the help texts, the sample configuration and the metrics
 	go test -count=1 -run '^TestReferenceDocs$$' ./cmd/hactl ./cmd/hanode ./node -args -update-docs

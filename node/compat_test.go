@@ -80,7 +80,7 @@ func httpGet(t *testing.T, address, path string) (int, []byte) {
 func TestCompat_HTTP(t *testing.T) {
 	n := runFullNode(t)
 	var lines []string
-	for path, want := range map[string]int{"/livez": 200, "/readyz": 200, "/primary": 200, "/primary?group=other": 503, "/standby": 503} {
+	for path, want := range map[string]int{"/livez": 200, "/readyz": 200, "/readyz?instances=true": 200, "/primary": 200, "/primary?group=other": 503, "/standby": 503} {
 		wait.Until(t, 30*time.Second, func() error {
 			code, body := httpGet(t, n.HTTPAddress(), path)
 			if code != want {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -32,6 +33,12 @@ func TestCompat_Environment(t *testing.T) {
 	if target, err := new(app).resolveTarget(); err == nil && strings.Join(target.Endpoints, ",") == "127.0.0.1:1" {
 		read = append(read, "HACTL_ENDPOINTS")
 	}
+	file := filepath.Join(dir, "other.yaml")
+	t.Setenv("HACTL_CONFIG", file)
+	runHere(t, nil, "context", "set", "test", "--endpoints", addr)
+	if _, err := os.Stat(file); err == nil {
+		read = append(read, "HACTL_CONFIG")
+	}
 	compat.Check(t, "hactl-environment", read)
 }
 
@@ -50,7 +57,7 @@ func TestCompat_ExitCodes(t *testing.T) {
 		code, _, _ := runHere(t, nil, append(strings.Fields(command), "--endpoints", addr)...)
 		lines = append(lines, fmt.Sprintf("%d %s", code, name))
 	}
-	compat.Check(t, "hactl-exit-codes", lines)
+	compat.Check(t, "hactl-exit-codes", append(lines, fmt.Sprint(exitDenied, " permission denied")))
 }
 
 // jsonCommands run in this order against one fake node. Fields of API messages that the fake
@@ -66,6 +73,7 @@ var jsonCommands = []string{
 	"rollout start chat llama:v7", "rollout status chat", "rollout pause chat", "rollout resume chat", "rollout abort chat",
 	"snapshot save state.hasnap", "snapshot inspect state.hasnap", "snapshot restore state.hasnap --yes",
 	"context set test", "context use test", "context list", "preset list", "preset show vllm",
+	"cert init --dir pki", "--version",
 }
 
 func TestCompat_JSON(t *testing.T) {
@@ -73,6 +81,8 @@ func TestCompat_JSON(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	lines := append(compat.Fields[examined]("json", "preset test: "), compat.Fields[preset.Preset]("json", "preset: ")...)
+	lines = slices.Concat(lines, compat.Fields[verified]("json", "backup verify: "), compat.Fields[probeResult]("json", "drill probe: "),
+		compat.Fields[purgeResult]("json", "session purge: "))
 	for _, command := range jsonCommands {
 		var stdout bytes.Buffer
 		args := append(strings.Fields(command), "-o", "json", "--endpoints", addr)
