@@ -40,6 +40,26 @@ func (m *Machine) Availability(group string) (spans []*pb.AvailabilitySpan, curs
 	return spans, cursor
 }
 
+// Requests returns the request counts of a group. The periods overlap: each request is counted
+// by minute, by hour and by day.
+func (m *Machine) Requests(group string) (periods []*pb.RequestPeriod) {
+	prefix := state.PairKey(state.RequestPeriods(group), "")
+	m.haltOn(m.read(func(v *view) (err error) {
+		v.ascend(state.TableCluster, prefix, func(key string, load func() (proto.Message, error)) bool {
+			if !strings.HasPrefix(key, prefix) {
+				return false
+			}
+			var rec proto.Message
+			rec, err = load()
+			stored, _ := rec.(*pb.ClusterRecord)
+			periods = append(periods, stored.GetRequestPeriod())
+			return err == nil
+		})
+		return err
+	}))
+	return periods
+}
+
 // onlyCursorsChanged reports whether the cluster table has no unflushed change other than those
 // that renewals make. mu is held.
 func (m *Machine) onlyCursorsChanged() bool {

@@ -99,8 +99,12 @@ func goldenCommands() map[string]*pb.Command {
 			Number: 1, UnixMs: 2, Who: "w", Role: "r", From: "f", Node: "n", Action: "a", Target: "t", Outcome: "o",
 		}),
 		"erase_deleted": eraseDeleted(),
-		"report_expiry": {Op: &pb.Command_ReportExpiry{ReportExpiry: &pb.ReportExpiry{Group: "g", IfLastRenew: 3}}},
-		"recover":       {Op: &pb.Command_Recover{Recover: &pb.Recover{Groups: []string{"g"}, Epoch: 1, RevisionLeap: 2}}},
+		"report_requests": {Op: &pb.Command_ReportRequests{ReportRequests: &pb.ReportRequests{
+			Group: "g", Batch: 1, NodeId: "n1", Counts: &pb.RequestCounts{Served: 2, Saved: 3, Failed: 4, ServerErrors: 5},
+		}}},
+		"report_service": {Op: &pb.Command_ReportService{ReportService: &pb.ReportService{Group: "g", Epoch: 1, Cause: 9, AgoMs: 2}}},
+		"report_expiry":  {Op: &pb.Command_ReportExpiry{ReportExpiry: &pb.ReportExpiry{Group: "g", IfLastRenew: 3}}},
+		"recover":        {Op: &pb.Command_Recover{Recover: &pb.Recover{Groups: []string{"g"}, Epoch: 1, RevisionLeap: 2}}},
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/observe/traffic"
 )
 
 // Settings are what an operator chooses. The zero value is one group, the default limits
@@ -205,6 +206,8 @@ type Config struct {
 	Candidates func(group string) []string
 	// Quorum reports whether this node is in contact with a quorum. It must not block. If it is nil, FallbackLocal is never used.
 	Quorum func() bool
+	// Traffic receives the outcomes of requests. Package node sets it; it may be nil.
+	Traffic *traffic.Meter
 	// connections of clients that are open at most; 0: maxConnections. Only tests have another limit.
 	connections int
 	// lastCall and dying are the constants if they are 0. Only tests have others.

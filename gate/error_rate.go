@@ -48,10 +48,11 @@ func (g *Gate) Tally(group string, since uint64) Tally {
 }
 
 // judge counts an attempt that the instance has seen.
-func (t target) judge(failed bool) {
+func (t target) judge(s *sample, failed bool) {
 	if t.beside == nil || t.epoch == 0 {
 		return // another gate counts it, or it was asked as a standby
 	}
+	s.record(t.epoch, failed)
 	c := &t.beside.tally
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -67,7 +68,12 @@ func (x *exchange) judge(w http.Header, broken bool) {
 	if x.status == 0 || x.slow.Load() || x.wasCut() || x.body.broken() {
 		return
 	}
-	x.by.judge(broken || x.status >= http.StatusInternalServerError || badStatus(w))
+	s, code := x.sample, x.outcome(x.status, w)
+	// Neither a rejected request nor load shedding shows whether the server works.
+	if code/100 == 4 || code == http.StatusServiceUnavailable && x.by.beside != nil && x.by.beside.count() > 0 {
+		s = nil
+	}
+	x.by.judge(s, broken || x.status >= http.StatusInternalServerError || badStatus(w))
 }
 
 // wasCut reports whether this gate has ended the exchange.

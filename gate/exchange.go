@@ -111,6 +111,7 @@ type result struct {
 	status int
 	by     target
 	spans  *spans
+	sample *sample
 }
 
 type exchangeKey struct{}

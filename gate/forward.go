@@ -93,7 +93,7 @@ func (g *Gate) try(x *exchange, t target, out *http.Request) (*http.Response, *f
 	} else if cut := context.Cause(ctx); cut != nil {
 		f.reason = cut.Error()
 	} else if f.started && !x.slow.Load() {
-		t.judge(true)
+		t.judge(x.sample, true)
 	}
 	x.spans.failed(f)
 	x.end()

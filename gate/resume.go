@@ -151,7 +151,7 @@ func (c *continued) goOn(lost error) error {
 		return c.failed(err)
 	}
 	if !cut {
-		from.judge(true)
+		from.judge(x.sample, true)
 	}
 	if c.body = res.Body; x.by.fallback != "" {
 		c.ready = []byte(": " + headerFallback + ": " + x.by.fallback + "\n\n") // the headers were sent long ago

@@ -61,6 +61,7 @@ func (g *Gate) screen(x *exchange, r *http.Request) *failure {
 // relay forwards a request and copies its response. It panics with http.ErrAbortHandler if the
 // response is cut.
 func (g *Gate) relay(x *exchange, r *http.Request, w *reply) {
+	x.sample = g.newSample(x, r)
 	if r.ContentLength != 0 && r.Body != nil {
 		r.Body = newUpload(r, w.control, x, g.cfg.Limits.Slow)
 		if r.ProtoMajor == 1 && x.expects {
@@ -138,6 +139,7 @@ func (g *Gate) done(x *exchange, r *http.Request, w *reply, broken bool) {
 	}
 	code := x.outcome(cmp.Or(w.code, x.status, codeGone), w.Header())
 	g.metrics.count(x, code, w.firstByte, broken)
+	g.countTraffic(x, r, code, w.firstByte, broken)
 	x.spans.end(x, code, broken)
 	x.judge(w.Header(), broken)
 	if g.cfg.AccessLog {

@@ -25,6 +25,15 @@ func (c *Config) completeDiagnostics() {
 	if c.Ineligible == nil {
 		c.Ineligible = func(string) string { return "" }
 	}
+	if c.ReportHealth == nil {
+		c.ReportHealth = func(*pb.ReportHealthRequest) {}
+	}
+	if c.Traffic == nil {
+		c.Traffic = func() *pb.GateTraffic { return nil }
+	}
+	if c.Outages == nil {
+		c.Outages = func(string, []*pb.Transition) map[uint64]*pb.Outage { return nil }
+	}
 	if c.Suspended == nil {
 		c.Suspended = func() bool { return false }
 	}

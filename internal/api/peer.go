@@ -107,7 +107,16 @@ func (x *peerServer) Drains(ctx context.Context, req *pb.DrainsRequest) (*pb.Dra
 	}
 	all := x.s.cfg.Holders.Drains()
 	all.Problems, all.Candidates = x.s.ownProblems(), x.s.ownCandidates(ctx)
+	all.Traffic, all.Members = x.s.cfg.Traffic(), x.s.cfg.Membership.Members()
 	return all, nil
+}
+
+func (x *peerServer) ReportHealth(_ context.Context, req *pb.ReportHealthRequest) (*pb.ReportHealthResponse, error) {
+	if err := checkNodeID(req.GetNodeId()); err != nil {
+		return nil, err
+	}
+	x.s.cfg.ReportHealth(req)
+	return &pb.ReportHealthResponse{}, nil
 }
 
 func (s *Services) noInstance(group string) string {

@@ -160,7 +160,8 @@ func (s *State) runSettings(e Env, cmd *pb.Command) *pb.Result {
 	if raise := cmd.GetRaiseFeatureLevel(); raise != nil {
 		return s.raiseFeatureLevel(raise.GetLevel())
 	}
-	if err := feature.Require(FeatureLevel(s.Settings), feature.Level2, "this command"); err != nil {
+	need, _ := RequiredLevel(cmd)
+	if err := feature.Require(FeatureLevel(s.Settings), max(need, feature.Level2), "this command"); err != nil {
 		return &pb.Result{Code: pb.ResultCode_RESULT_CODE_PRECONDITION, Message: err.Error()}
 	}
 	switch op := cmd.GetOp().(type) {
@@ -176,6 +177,10 @@ func (s *State) runSettings(e Env, cmd *pb.Command) *pb.Result {
 		return s.setDrill(e, op.SetDrill)
 	case *pb.Command_ReportExpiry:
 		return s.reportExpiry(e, op.ReportExpiry)
+	case *pb.Command_ReportRequests:
+		return s.reportRequests(e, op.ReportRequests)
+	case *pb.Command_ReportService:
+		return s.reportService(e, op.ReportService)
 	case *pb.Command_Recover:
 		return s.recover(e, op.Recover)
 	case *pb.Command_EraseDeleted:

@@ -59,7 +59,7 @@ func (s *State) trackRenewal(e Env, g *pb.Group) {
 	switch resumed := e.Wall - r.ResumedUnixMs; {
 	case r.SinceUnixMs == 0:
 		r.begin(e.Wall, 0)
-	case r.Cause == 0 && e.Wall >= r.SeenUnixMs-ttl && e.Wall <= r.SeenUnixMs+ttl:
+	case (r.Cause == 0 || keepsLease(r.Cause)) && e.Wall >= r.SeenUnixMs-ttl && e.Wall <= r.SeenUnixMs+ttl:
 		r.SeenUnixMs, r.ResumedUnixMs = max(r.SeenUnixMs, e.Wall), 0
 	// A holder never resumes an expired lease. So this renewal was delayed and the holder is about
 	// to release, or the wall clock has jumped. Renewals for another lease period prove the jump.
@@ -69,7 +69,11 @@ func (s *State) trackRenewal(e Env, g *pb.Group) {
 		at := r.ResumedUnixMs
 		r.end(r.SeenUnixMs)
 		r.cutLastOutage(at)
-		r.begin(at, 0)
+		if keepsLease(r.Cause) {
+			r.begin(at, r.Cause)
+		} else {
+			r.begin(at, 0)
+		}
 		r.SeenUnixMs = e.Wall
 	}
 	r.store(g.GetEpoch())
@@ -162,5 +166,35 @@ func (s *State) reportExpiry(e Env, c *pb.ReportExpiry) *pb.Result {
 		return groupConflict(g, "the lease was renewed or has ended")
 	}
 	s.trackLoss(e, g, loss{cause: causeNodeLost, expired: true, epoch: g.GetEpoch()})
+	return ok()
+}
+
+// keepsLease reports whether the primary goes on renewing during outages of this cause.
+func keepsLease(c pb.OutageCause) bool {
+	return c == pb.OutageCause_OUTAGE_CAUSE_REQUESTS_FAILING || c == pb.OutageCause_OUTAGE_CAUSE_UNREACHABLE
+}
+
+// reportService begins or ends an outage that only the gates can see.
+func (s *State) reportService(e Env, c *pb.ReportService) *pb.Result {
+	g, bad := s.checkedGroup(c.GetGroup())
+	switch {
+	case bad != nil:
+		return bad
+	case c.GetCause() != 0 && !keepsLease(c.GetCause()):
+		return invalid("outage cause %d cannot be reported", c.GetCause())
+	case g.GetPhase() != serving || g.GetEpoch() != c.GetEpoch():
+		return groupConflict(g, "the epoch has ended")
+	}
+	r := s.recorder(g)
+	if r == nil || r.SinceUnixMs == 0 {
+		return ok()
+	}
+	if r.Cause == 0 && c.GetCause() != 0 || keepsLease(r.Cause) && c.GetCause() == 0 {
+		at := max(e.Wall-measured(c.GetAgoMs()), r.SinceUnixMs)
+		r.end(at)
+		r.begin(at, c.GetCause())
+		r.SeenUnixMs = max(at, e.Wall)
+		r.store(g.GetEpoch())
+	}
 	return ok()
 }

@@ -150,6 +150,7 @@ func AddCause(totals []*pb.CauseTotal, more *pb.CauseTotal) []*pb.CauseTotal {
 
 // deleteAvailability removes the record of a group.
 func (s *State) deleteAvailability(group string) {
+	s.deleteRequests(group)
 	c := s.clusterRecord(CursorPrefix + group).GetAvailabilityCursor()
 	s.del(TableCluster, CursorPrefix+group)
 	for i := range min(c.GetRecent(), MaxRecentSpans) {

@@ -41,7 +41,14 @@ var addedAtLevel = [feature.Highest + 1][]string{
 		"OUTAGE_CAUSE_UNSPECIFIED", "OUTAGE_CAUSE_NODE_LOST", "OUTAGE_CAUSE_SERVER_FAILED", "OUTAGE_CAUSE_NO_QUORUM", "OUTAGE_CAUSE_FORCED_FAILOVER",
 		"OUTAGE_CAUSE_SWITCHOVER", "OUTAGE_CAUSE_SHUTDOWN", "OUTAGE_CAUSE_DRILL", "OUTAGE_CAUSE_RESTORE",
 	},
-	feature.Level3: {},
+	feature.Level3: {
+		"Command.report_requests", "ReportRequests.group", "ReportRequests.batch", "ReportRequests.counts", "ReportRequests.node_id",
+		"RequestCounts.served", "RequestCounts.saved", "RequestCounts.failed", "RequestCounts.server_errors",
+		"ClusterRecord.request_period", "RequestPeriod.start_unix_ms", "RequestPeriod.end_unix_ms", "RequestPeriod.counts",
+		"ClusterRecord.request_batches", "RequestBatches.last",
+		"Command.report_service", "ReportService.group", "ReportService.epoch", "ReportService.cause", "ReportService.ago_ms",
+		"OUTAGE_CAUSE_REQUESTS_FAILING", "OUTAGE_CAUSE_UNREACHABLE",
+	},
 }
 
 // RequiredLevel returns the feature level that a cluster needs before cmd may be appended to its

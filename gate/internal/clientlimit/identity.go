@@ -45,7 +45,7 @@ func (t *Table) identify(r *http.Request) id {
 	if name := t.name(r); name != "" {
 		return sha256.Sum256([]byte("name " + name))
 	}
-	addr := address(r, t.cfg.Trusted)
+	addr := Address(r, t.cfg.Trusted, false)
 	if addr.Is6() {
 		const hostPrefix = 64 // a host can use any address in its /64
 		addr = netip.PrefixFrom(addr, hostPrefix).Masked().Addr()
@@ -53,12 +53,12 @@ func (t *Table) identify(r *http.Request) id {
 	return sha256.Sum256(addr.AppendTo([]byte("address ")))
 }
 
-// address returns the last address before the trusted proxies. The client may have written anything to
-// the left of it in X-Forwarded-For.
-func address(r *http.Request, trusted []netip.Prefix) netip.Addr {
+// Address returns the last address before the trusted proxies. The client may have written anything to
+// the left of it in X-Forwarded-For. fromGate also trusts the sender, which is another gate.
+func Address(r *http.Request, trusted []netip.Prefix, fromGate bool) netip.Addr {
 	addr := parseAddr(r.RemoteAddr)
 	hops := strings.Join(r.Header.Values("X-Forwarded-For"), ",")
-	for slices.ContainsFunc(trusted, func(p netip.Prefix) bool { return p.Contains(addr) }) {
+	for ; fromGate || slices.ContainsFunc(trusted, func(p netip.Prefix) bool { return p.Contains(addr) }); fromGate = false {
 		comma := strings.LastIndexByte(hops, ',')
 		previous := parseAddr(strings.TrimSpace(hops[comma+1:]))
 		if !previous.IsValid() {

@@ -44,31 +44,39 @@ const (
 	OutageCause_OUTAGE_CAUSE_DRILL OutageCause = 7
 	// Planned: a backup was restored into the running cluster.
 	OutageCause_OUTAGE_CAUSE_RESTORE OutageCause = 8
+	// The primary held its lease but failed nearly all requests.
+	OutageCause_OUTAGE_CAUSE_REQUESTS_FAILING OutageCause = 9
+	// The primary held its lease, but most gates could not connect to it.
+	OutageCause_OUTAGE_CAUSE_UNREACHABLE OutageCause = 10
 )
 
 // Enum value maps for OutageCause.
 var (
 	OutageCause_name = map[int32]string{
-		0: "OUTAGE_CAUSE_UNSPECIFIED",
-		1: "OUTAGE_CAUSE_NODE_LOST",
-		2: "OUTAGE_CAUSE_SERVER_FAILED",
-		3: "OUTAGE_CAUSE_NO_QUORUM",
-		4: "OUTAGE_CAUSE_FORCED_FAILOVER",
-		5: "OUTAGE_CAUSE_SWITCHOVER",
-		6: "OUTAGE_CAUSE_SHUTDOWN",
-		7: "OUTAGE_CAUSE_DRILL",
-		8: "OUTAGE_CAUSE_RESTORE",
+		0:  "OUTAGE_CAUSE_UNSPECIFIED",
+		1:  "OUTAGE_CAUSE_NODE_LOST",
+		2:  "OUTAGE_CAUSE_SERVER_FAILED",
+		3:  "OUTAGE_CAUSE_NO_QUORUM",
+		4:  "OUTAGE_CAUSE_FORCED_FAILOVER",
+		5:  "OUTAGE_CAUSE_SWITCHOVER",
+		6:  "OUTAGE_CAUSE_SHUTDOWN",
+		7:  "OUTAGE_CAUSE_DRILL",
+		8:  "OUTAGE_CAUSE_RESTORE",
+		9:  "OUTAGE_CAUSE_REQUESTS_FAILING",
+		10: "OUTAGE_CAUSE_UNREACHABLE",
 	}
 	OutageCause_value = map[string]int32{
-		"OUTAGE_CAUSE_UNSPECIFIED":     0,
-		"OUTAGE_CAUSE_NODE_LOST":       1,
-		"OUTAGE_CAUSE_SERVER_FAILED":   2,
-		"OUTAGE_CAUSE_NO_QUORUM":       3,
-		"OUTAGE_CAUSE_FORCED_FAILOVER": 4,
-		"OUTAGE_CAUSE_SWITCHOVER":      5,
-		"OUTAGE_CAUSE_SHUTDOWN":        6,
-		"OUTAGE_CAUSE_DRILL":           7,
-		"OUTAGE_CAUSE_RESTORE":         8,
+		"OUTAGE_CAUSE_UNSPECIFIED":      0,
+		"OUTAGE_CAUSE_NODE_LOST":        1,
+		"OUTAGE_CAUSE_SERVER_FAILED":    2,
+		"OUTAGE_CAUSE_NO_QUORUM":        3,
+		"OUTAGE_CAUSE_FORCED_FAILOVER":  4,
+		"OUTAGE_CAUSE_SWITCHOVER":       5,
+		"OUTAGE_CAUSE_SHUTDOWN":         6,
+		"OUTAGE_CAUSE_DRILL":            7,
+		"OUTAGE_CAUSE_RESTORE":          8,
+		"OUTAGE_CAUSE_REQUESTS_FAILING": 9,
+		"OUTAGE_CAUSE_UNREACHABLE":      10,
 	}
 )
 
@@ -199,7 +207,10 @@ type GetAvailabilityResponse struct {
 	// The newest outages of the period, newest first; at most 100.
 	Outages []*Outage `protobuf:"bytes,10,rep,name=outages,proto3" json:"outages,omitempty"`
 	// Set if the request has an objective.
-	Budget        *ErrorBudget `protobuf:"bytes,11,opt,name=budget,proto3" json:"budget,omitempty"`
+	Budget *ErrorBudget `protobuf:"bytes,11,opt,name=budget,proto3" json:"budget,omitempty"`
+	// The requests that ended at any gate. Its period is widened to whole minutes, after 6 hours to
+	// whole hours, and after 14 days to whole days. Unset below feature level 3.
+	Requests      *RequestPeriod `protobuf:"bytes,12,opt,name=requests,proto3" json:"requests,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -307,6 +318,13 @@ func (x *GetAvailabilityResponse) GetOutages() []*Outage {
 func (x *GetAvailabilityResponse) GetBudget() *ErrorBudget {
 	if x != nil {
 		return x.Budget
+	}
+	return nil
+}
+
+func (x *GetAvailabilityResponse) GetRequests() *RequestPeriod {
+	if x != nil {
+		return x.Requests
 	}
 	return nil
 }
@@ -668,6 +686,141 @@ func (x *ErrorBudget) GetLeftMs() int64 {
 	return 0
 }
 
+// RequestCounts counts client requests by what the client got. Requests that a gate refused with a
+// 4xx are not counted, nor are those that the client canceled while the primary was working.
+type RequestCounts struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Complete responses with a status below 500.
+	Served uint64 `protobuf:"varint,1,opt,name=served,proto3" json:"served,omitempty"`
+	// The part of served that needed holding, a retry, a resumption or a fallback.
+	Saved uint64 `protobuf:"varint,2,opt,name=saved,proto3" json:"saved,omitempty"`
+	// A gate responded with a 5xx, the response was cut, or the client gave up waiting for a primary.
+	Failed uint64 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`
+	// The model server responded with a 5xx.
+	ServerErrors  uint64 `protobuf:"varint,4,opt,name=server_errors,json=serverErrors,proto3" json:"server_errors,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RequestCounts) Reset() {
+	*x = RequestCounts{}
+	mi := &file_hastate_v1_availability_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RequestCounts) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RequestCounts) ProtoMessage() {}
+
+func (x *RequestCounts) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_availability_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RequestCounts.ProtoReflect.Descriptor instead.
+func (*RequestCounts) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_availability_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *RequestCounts) GetServed() uint64 {
+	if x != nil {
+		return x.Served
+	}
+	return 0
+}
+
+func (x *RequestCounts) GetSaved() uint64 {
+	if x != nil {
+		return x.Saved
+	}
+	return 0
+}
+
+func (x *RequestCounts) GetFailed() uint64 {
+	if x != nil {
+		return x.Failed
+	}
+	return 0
+}
+
+func (x *RequestCounts) GetServerErrors() uint64 {
+	if x != nil {
+		return x.ServerErrors
+	}
+	return 0
+}
+
+// RequestPeriod counts the requests that ended in a period.
+type RequestPeriod struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	StartUnixMs   int64                  `protobuf:"varint,1,opt,name=start_unix_ms,json=startUnixMs,proto3" json:"start_unix_ms,omitempty"`
+	EndUnixMs     int64                  `protobuf:"varint,2,opt,name=end_unix_ms,json=endUnixMs,proto3" json:"end_unix_ms,omitempty"`
+	Counts        *RequestCounts         `protobuf:"bytes,3,opt,name=counts,proto3" json:"counts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RequestPeriod) Reset() {
+	*x = RequestPeriod{}
+	mi := &file_hastate_v1_availability_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RequestPeriod) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RequestPeriod) ProtoMessage() {}
+
+func (x *RequestPeriod) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_availability_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RequestPeriod.ProtoReflect.Descriptor instead.
+func (*RequestPeriod) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_availability_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *RequestPeriod) GetStartUnixMs() int64 {
+	if x != nil {
+		return x.StartUnixMs
+	}
+	return 0
+}
+
+func (x *RequestPeriod) GetEndUnixMs() int64 {
+	if x != nil {
+		return x.EndUnixMs
+	}
+	return 0
+}
+
+func (x *RequestPeriod) GetCounts() *RequestCounts {
+	if x != nil {
+		return x.Counts
+	}
+	return nil
+}
+
 var File_hastate_v1_availability_proto protoreflect.FileDescriptor
 
 const file_hastate_v1_availability_proto_rawDesc = "" +
@@ -679,7 +832,7 @@ const file_hastate_v1_availability_proto_rawDesc = "" +
 	"\rsince_unix_ms\x18\x02 \x01(\x03R\vsinceUnixMs\x12\"\n" +
 	"\runtil_unix_ms\x18\x03 \x01(\x03R\vuntilUnixMs\x12+\n" +
 	"\x11objective_percent\x18\x04 \x01(\x01R\x10objectivePercent\x12+\n" +
-	"\x05level\x18\x05 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"\xd2\x03\n" +
+	"\x05level\x18\x05 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"\x89\x04\n" +
 	"\x17GetAvailabilityResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\"\n" +
@@ -692,7 +845,8 @@ const file_hastate_v1_availability_proto_rawDesc = "" +
 	"\x04days\x18\t \x03(\v2\x1b.hastate.v1.AvailabilityDayR\x04days\x12,\n" +
 	"\aoutages\x18\n" +
 	" \x03(\v2\x12.hastate.v1.OutageR\aoutages\x12/\n" +
-	"\x06budget\x18\v \x01(\v2\x17.hastate.v1.ErrorBudgetR\x06budget\"\xc3\x02\n" +
+	"\x06budget\x18\v \x01(\v2\x17.hastate.v1.ErrorBudgetR\x06budget\x125\n" +
+	"\brequests\x18\f \x01(\v2\x19.hastate.v1.RequestPeriodR\brequests\"\xc3\x02\n" +
 	"\x12AvailabilityTotals\x126\n" +
 	"\x14availability_percent\x18\x01 \x01(\x01H\x00R\x13availabilityPercent\x88\x01\x01\x12\x13\n" +
 	"\x05up_ms\x18\x02 \x01(\x04R\x04upMs\x12&\n" +
@@ -722,7 +876,16 @@ const file_hastate_v1_availability_proto_rawDesc = "" +
 	"\x11objective_percent\x18\x01 \x01(\x01R\x10objectivePercent\x12\x1d\n" +
 	"\n" +
 	"allowed_ms\x18\x02 \x01(\x04R\tallowedMs\x12\x17\n" +
-	"\aleft_ms\x18\x03 \x01(\x03R\x06leftMs*\x8f\x02\n" +
+	"\aleft_ms\x18\x03 \x01(\x03R\x06leftMs\"z\n" +
+	"\rRequestCounts\x12\x16\n" +
+	"\x06served\x18\x01 \x01(\x04R\x06served\x12\x14\n" +
+	"\x05saved\x18\x02 \x01(\x04R\x05saved\x12\x16\n" +
+	"\x06failed\x18\x03 \x01(\x04R\x06failed\x12#\n" +
+	"\rserver_errors\x18\x04 \x01(\x04R\fserverErrors\"\x86\x01\n" +
+	"\rRequestPeriod\x12\"\n" +
+	"\rstart_unix_ms\x18\x01 \x01(\x03R\vstartUnixMs\x12\x1e\n" +
+	"\vend_unix_ms\x18\x02 \x01(\x03R\tendUnixMs\x121\n" +
+	"\x06counts\x18\x03 \x01(\v2\x19.hastate.v1.RequestCountsR\x06counts*\xd0\x02\n" +
 	"\vOutageCause\x12\x1c\n" +
 	"\x18OUTAGE_CAUSE_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16OUTAGE_CAUSE_NODE_LOST\x10\x01\x12\x1e\n" +
@@ -732,7 +895,10 @@ const file_hastate_v1_availability_proto_rawDesc = "" +
 	"\x17OUTAGE_CAUSE_SWITCHOVER\x10\x05\x12\x19\n" +
 	"\x15OUTAGE_CAUSE_SHUTDOWN\x10\x06\x12\x16\n" +
 	"\x12OUTAGE_CAUSE_DRILL\x10\a\x12\x18\n" +
-	"\x14OUTAGE_CAUSE_RESTORE\x10\b2q\n" +
+	"\x14OUTAGE_CAUSE_RESTORE\x10\b\x12!\n" +
+	"\x1dOUTAGE_CAUSE_REQUESTS_FAILING\x10\t\x12\x1c\n" +
+	"\x18OUTAGE_CAUSE_UNREACHABLE\x10\n" +
+	"2q\n" +
 	"\x13AvailabilityService\x12Z\n" +
 	"\x0fGetAvailability\x12\".hastate.v1.GetAvailabilityRequest\x1a#.hastate.v1.GetAvailabilityResponseB7Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1b\x06proto3"
 
@@ -749,7 +915,7 @@ func file_hastate_v1_availability_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_availability_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_availability_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_hastate_v1_availability_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_hastate_v1_availability_proto_goTypes = []any{
 	(OutageCause)(0),                // 0: hastate.v1.OutageCause
 	(*GetAvailabilityRequest)(nil),  // 1: hastate.v1.GetAvailabilityRequest
@@ -759,27 +925,31 @@ var file_hastate_v1_availability_proto_goTypes = []any{
 	(*CauseTotal)(nil),              // 5: hastate.v1.CauseTotal
 	(*Outage)(nil),                  // 6: hastate.v1.Outage
 	(*ErrorBudget)(nil),             // 7: hastate.v1.ErrorBudget
-	(ReadLevel)(0),                  // 8: hastate.v1.ReadLevel
-	(*ReplyHeader)(nil),             // 9: hastate.v1.ReplyHeader
+	(*RequestCounts)(nil),           // 8: hastate.v1.RequestCounts
+	(*RequestPeriod)(nil),           // 9: hastate.v1.RequestPeriod
+	(ReadLevel)(0),                  // 10: hastate.v1.ReadLevel
+	(*ReplyHeader)(nil),             // 11: hastate.v1.ReplyHeader
 }
 var file_hastate_v1_availability_proto_depIdxs = []int32{
-	8,  // 0: hastate.v1.GetAvailabilityRequest.level:type_name -> hastate.v1.ReadLevel
-	9,  // 1: hastate.v1.GetAvailabilityResponse.header:type_name -> hastate.v1.ReplyHeader
+	10, // 0: hastate.v1.GetAvailabilityRequest.level:type_name -> hastate.v1.ReadLevel
+	11, // 1: hastate.v1.GetAvailabilityResponse.header:type_name -> hastate.v1.ReplyHeader
 	3,  // 2: hastate.v1.GetAvailabilityResponse.totals:type_name -> hastate.v1.AvailabilityTotals
 	5,  // 3: hastate.v1.GetAvailabilityResponse.causes:type_name -> hastate.v1.CauseTotal
 	4,  // 4: hastate.v1.GetAvailabilityResponse.days:type_name -> hastate.v1.AvailabilityDay
 	6,  // 5: hastate.v1.GetAvailabilityResponse.outages:type_name -> hastate.v1.Outage
 	7,  // 6: hastate.v1.GetAvailabilityResponse.budget:type_name -> hastate.v1.ErrorBudget
-	3,  // 7: hastate.v1.AvailabilityDay.totals:type_name -> hastate.v1.AvailabilityTotals
-	0,  // 8: hastate.v1.CauseTotal.cause:type_name -> hastate.v1.OutageCause
-	0,  // 9: hastate.v1.Outage.cause:type_name -> hastate.v1.OutageCause
-	1,  // 10: hastate.v1.AvailabilityService.GetAvailability:input_type -> hastate.v1.GetAvailabilityRequest
-	2,  // 11: hastate.v1.AvailabilityService.GetAvailability:output_type -> hastate.v1.GetAvailabilityResponse
-	11, // [11:12] is the sub-list for method output_type
-	10, // [10:11] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	9,  // 7: hastate.v1.GetAvailabilityResponse.requests:type_name -> hastate.v1.RequestPeriod
+	3,  // 8: hastate.v1.AvailabilityDay.totals:type_name -> hastate.v1.AvailabilityTotals
+	0,  // 9: hastate.v1.CauseTotal.cause:type_name -> hastate.v1.OutageCause
+	0,  // 10: hastate.v1.Outage.cause:type_name -> hastate.v1.OutageCause
+	8,  // 11: hastate.v1.RequestPeriod.counts:type_name -> hastate.v1.RequestCounts
+	1,  // 12: hastate.v1.AvailabilityService.GetAvailability:input_type -> hastate.v1.GetAvailabilityRequest
+	2,  // 13: hastate.v1.AvailabilityService.GetAvailability:output_type -> hastate.v1.GetAvailabilityResponse
+	13, // [13:14] is the sub-list for method output_type
+	12, // [12:13] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_availability_proto_init() }
@@ -795,7 +965,7 @@ func file_hastate_v1_availability_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_availability_proto_rawDesc), len(file_hastate_v1_availability_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   7,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -492,9 +492,13 @@ type StatusResponse struct {
 	// What deserves attention although nothing is broken, one line each.
 	Warnings []string `protobuf:"bytes,24,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// One for each replica, sorted by node ID.
-	Replicas      []*ReplicaLag `protobuf:"bytes,28,rep,name=replicas,proto3" json:"replicas,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Replicas []*ReplicaLag `protobuf:"bytes,28,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	// The known gates, sorted by node ID.
+	Gates []*GateStatus `protobuf:"bytes,40,rep,name=gates,proto3" json:"gates,omitempty"`
+	// Why a primary holds its lease but does not serve clients, by group. Primaries on other nodes need ask_others.
+	FailingPrimaries map[string]string `protobuf:"bytes,41,rep,name=failing_primaries,json=failingPrimaries,proto3" json:"failing_primaries,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -698,6 +702,20 @@ func (x *StatusResponse) GetWarnings() []string {
 func (x *StatusResponse) GetReplicas() []*ReplicaLag {
 	if x != nil {
 		return x.Replicas
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetGates() []*GateStatus {
+	if x != nil {
+		return x.Gates
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetFailingPrimaries() map[string]string {
+	if x != nil {
+		return x.FailingPrimaries
 	}
 	return nil
 }
@@ -1787,12 +1805,128 @@ func (x *RestoreSnapshotResponse) GetEndedRollouts() []string {
 	return nil
 }
 
+// GateStatus describes one node's gate.
+type GateStatus struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	NodeId string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Url    string                 `protobuf:"bytes,2,opt,name=url,proto3" json:"url,omitempty"`
+	// Unset if the node was not asked or did not respond.
+	Traffic       *GateTraffic `protobuf:"bytes,3,opt,name=traffic,proto3" json:"traffic,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GateStatus) Reset() {
+	*x = GateStatus{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GateStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GateStatus) ProtoMessage() {}
+
+func (x *GateStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GateStatus.ProtoReflect.Descriptor instead.
+func (*GateStatus) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *GateStatus) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *GateStatus) GetUrl() string {
+	if x != nil {
+		return x.Url
+	}
+	return ""
+}
+
+func (x *GateStatus) GetTraffic() *GateTraffic {
+	if x != nil {
+		return x.Traffic
+	}
+	return nil
+}
+
+// GateTraffic describes the client requests that ended at a gate in the last minute.
+type GateTraffic struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Requests *RequestCounts         `protobuf:"bytes,1,opt,name=requests,proto3" json:"requests,omitempty"`
+	// Mean time to the first body byte of the served inference requests; 0 if there were none.
+	FirstTokenMs  uint64 `protobuf:"varint,2,opt,name=first_token_ms,json=firstTokenMs,proto3" json:"first_token_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GateTraffic) Reset() {
+	*x = GateTraffic{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GateTraffic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GateTraffic) ProtoMessage() {}
+
+func (x *GateTraffic) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GateTraffic.ProtoReflect.Descriptor instead.
+func (*GateTraffic) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *GateTraffic) GetRequests() *RequestCounts {
+	if x != nil {
+		return x.Requests
+	}
+	return nil
+}
+
+func (x *GateTraffic) GetFirstTokenMs() uint64 {
+	if x != nil {
+		return x.FirstTokenMs
+	}
+	return 0
+}
+
 var File_hastate_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x18hastate/v1/cluster.proto\x12\n" +
-	"hastate.v1\x1a\x17hastate/v1/common.proto\x1a\x16hastate/v1/group.proto\"F\n" +
+	"hastate.v1\x1a\x1dhastate/v1/availability.proto\x1a\x17hastate/v1/common.proto\x1a\x16hastate/v1/group.proto\"F\n" +
 	"\x15UpgradeClusterRequest\x12\x17\n" +
 	"\adry_run\x18\x01 \x01(\bR\x06dryRun\x12\x14\n" +
 	"\x05level\x18\x02 \x01(\rR\x05level\"\x9f\x01\n" +
@@ -1825,7 +1959,7 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"ask_others\x18\x02 \x01(\bR\taskOthers\x12\x1f\n" +
 	"\vonly_leader\x18\x03 \x01(\bR\n" +
-	"onlyLeader\"\xe7\a\n" +
+	"onlyLeader\"\xb9\t\n" +
 	"\x0eStatusResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -1855,7 +1989,12 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\bstandbys\x18\x16 \x03(\v2\x14.hastate.v1.StandbysR\bstandbys\x12@\n" +
 	"\x0efeature_levels\x18\x17 \x01(\v2\x19.hastate.v1.FeatureLevelsR\rfeatureLevels\x12\x1a\n" +
 	"\bwarnings\x18\x18 \x03(\tR\bwarnings\x122\n" +
-	"\breplicas\x18\x1c \x03(\v2\x16.hastate.v1.ReplicaLagR\breplicas\"\x89\x01\n" +
+	"\breplicas\x18\x1c \x03(\v2\x16.hastate.v1.ReplicaLagR\breplicas\x12,\n" +
+	"\x05gates\x18( \x03(\v2\x16.hastate.v1.GateStatusR\x05gates\x12]\n" +
+	"\x11failing_primaries\x18) \x03(\v20.hastate.v1.StatusResponse.FailingPrimariesEntryR\x10failingPrimaries\x1aC\n" +
+	"\x15FailingPrimariesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x89\x01\n" +
 	"\n" +
 	"ReplicaLag\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\"\n" +
@@ -1924,7 +2063,15 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\x17RestoreSnapshotResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x18\n" +
 	"\arecords\x18\x02 \x01(\x04R\arecords\x12%\n" +
-	"\x0eended_rollouts\x18\x03 \x03(\tR\rendedRollouts*Y\n" +
+	"\x0eended_rollouts\x18\x03 \x03(\tR\rendedRollouts\"j\n" +
+	"\n" +
+	"GateStatus\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x10\n" +
+	"\x03url\x18\x02 \x01(\tR\x03url\x121\n" +
+	"\atraffic\x18\x03 \x01(\v2\x17.hastate.v1.GateTrafficR\atraffic\"j\n" +
+	"\vGateTraffic\x125\n" +
+	"\brequests\x18\x01 \x01(\v2\x19.hastate.v1.RequestCountsR\brequests\x12$\n" +
+	"\x0efirst_token_ms\x18\x02 \x01(\x04R\ffirstTokenMs*Y\n" +
 	"\n" +
 	"MemberRole\x12\x1b\n" +
 	"\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
@@ -1956,7 +2103,7 @@ func file_hastate_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_hastate_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                    // 0: hastate.v1.MemberRole
 	(*UpgradeClusterRequest)(nil),      // 1: hastate.v1.UpgradeClusterRequest
@@ -1985,67 +2132,75 @@ var file_hastate_v1_cluster_proto_goTypes = []any{
 	(*SaveSnapshotResponse)(nil),       // 24: hastate.v1.SaveSnapshotResponse
 	(*RestoreSnapshotRequest)(nil),     // 25: hastate.v1.RestoreSnapshotRequest
 	(*RestoreSnapshotResponse)(nil),    // 26: hastate.v1.RestoreSnapshotResponse
-	nil,                                // 27: hastate.v1.FeatureLevels.MembersEntry
-	nil,                                // 28: hastate.v1.Standbys.ModesEntry
-	(*ReplyHeader)(nil),                // 29: hastate.v1.ReplyHeader
-	(*Group)(nil),                      // 30: hastate.v1.Group
-	(*Instance)(nil),                   // 31: hastate.v1.Instance
-	(*Primary)(nil),                    // 32: hastate.v1.Primary
-	(*Drain)(nil),                      // 33: hastate.v1.Drain
-	(ReadLevel)(0),                     // 34: hastate.v1.ReadLevel
+	(*GateStatus)(nil),                 // 27: hastate.v1.GateStatus
+	(*GateTraffic)(nil),                // 28: hastate.v1.GateTraffic
+	nil,                                // 29: hastate.v1.FeatureLevels.MembersEntry
+	nil,                                // 30: hastate.v1.StatusResponse.FailingPrimariesEntry
+	nil,                                // 31: hastate.v1.Standbys.ModesEntry
+	(*ReplyHeader)(nil),                // 32: hastate.v1.ReplyHeader
+	(*Group)(nil),                      // 33: hastate.v1.Group
+	(*Instance)(nil),                   // 34: hastate.v1.Instance
+	(*Primary)(nil),                    // 35: hastate.v1.Primary
+	(*Drain)(nil),                      // 36: hastate.v1.Drain
+	(ReadLevel)(0),                     // 37: hastate.v1.ReadLevel
+	(*RequestCounts)(nil),              // 38: hastate.v1.RequestCounts
 }
 var file_hastate_v1_cluster_proto_depIdxs = []int32{
-	29, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
-	27, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
+	32, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
+	29, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
 	0,  // 2: hastate.v1.Member.role:type_name -> hastate.v1.MemberRole
-	29, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
+	32, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 4: hastate.v1.StatusResponse.members:type_name -> hastate.v1.Member
-	30, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
-	31, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
-	32, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
-	33, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
+	33, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
+	34, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
+	35, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
+	36, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
 	8,  // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
 	9,  // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
 	3,  // 11: hastate.v1.StatusResponse.feature_levels:type_name -> hastate.v1.FeatureLevels
 	7,  // 12: hastate.v1.StatusResponse.replicas:type_name -> hastate.v1.ReplicaLag
-	10, // 13: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
-	28, // 14: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
-	34, // 15: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
-	29, // 16: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 17: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
-	29, // 18: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 19: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
-	29, // 20: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	29, // 21: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	29, // 22: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	29, // 23: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
-	34, // 24: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
-	29, // 25: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
-	5,  // 26: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
-	11, // 27: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
-	13, // 28: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
-	15, // 29: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
-	17, // 30: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
-	19, // 31: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
-	21, // 32: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
-	23, // 33: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
-	25, // 34: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
-	1,  // 35: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
-	6,  // 36: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
-	12, // 37: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
-	14, // 38: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
-	16, // 39: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
-	18, // 40: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
-	20, // 41: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
-	22, // 42: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
-	24, // 43: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
-	26, // 44: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
-	2,  // 45: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
-	36, // [36:46] is the sub-list for method output_type
-	26, // [26:36] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	27, // 13: hastate.v1.StatusResponse.gates:type_name -> hastate.v1.GateStatus
+	30, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
+	10, // 15: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
+	31, // 16: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
+	37, // 17: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
+	32, // 18: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 19: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
+	32, // 20: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 21: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
+	32, // 22: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	32, // 23: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	32, // 24: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	32, // 25: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
+	37, // 26: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
+	32, // 27: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
+	28, // 28: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
+	38, // 29: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
+	5,  // 30: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
+	11, // 31: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
+	13, // 32: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
+	15, // 33: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
+	17, // 34: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
+	19, // 35: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
+	21, // 36: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
+	23, // 37: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
+	25, // 38: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
+	1,  // 39: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
+	6,  // 40: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
+	12, // 41: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
+	14, // 42: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
+	16, // 43: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
+	18, // 44: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
+	20, // 45: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
+	22, // 46: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
+	24, // 47: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
+	26, // 48: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
+	2,  // 49: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
+	40, // [40:50] is the sub-list for method output_type
+	30, // [30:40] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_cluster_proto_init() }
@@ -2053,6 +2208,7 @@ func file_hastate_v1_cluster_proto_init() {
 	if File_hastate_v1_cluster_proto != nil {
 		return
 	}
+	file_hastate_v1_availability_proto_init()
 	file_hastate_v1_common_proto_init()
 	file_hastate_v1_group_proto_init()
 	type x struct{}
@@ -2061,7 +2217,7 @@ func file_hastate_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_cluster_proto_rawDesc), len(file_hastate_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   28,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -2480,7 +2480,9 @@ type HistoryResponse struct {
 	Transitions []*Transition          `protobuf:"bytes,2,rep,name=transitions,proto3" json:"transitions,omitempty"`
 	// Switchovers that were cancelled while the old primary finished its requests, newest first; they have no number. The node
 	// beside that primary remembers the last 10 for as long as it runs: one that cannot be asked is left out.
-	Cancelled     []*Transition `protobuf:"bytes,3,rep,name=cancelled,proto3" json:"cancelled,omitempty"`
+	Cancelled []*Transition `protobuf:"bytes,3,rep,name=cancelled,proto3" json:"cancelled,omitempty"`
+	// The outage that each transition ended, by transition number, as GetAvailability reports it.
+	Outages       map[uint64]*Outage `protobuf:"bytes,4,rep,name=outages,proto3" json:"outages,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2536,12 +2538,19 @@ func (x *HistoryResponse) GetCancelled() []*Transition {
 	return nil
 }
 
+func (x *HistoryResponse) GetOutages() map[uint64]*Outage {
+	if x != nil {
+		return x.Outages
+	}
+	return nil
+}
+
 var File_hastate_v1_group_proto protoreflect.FileDescriptor
 
 const file_hastate_v1_group_proto_rawDesc = "" +
 	"\n" +
 	"\x16hastate/v1/group.proto\x12\n" +
-	"hastate.v1\x1a\x17hastate/v1/common.proto\x1a\x19hastate/v1/instance.proto\"\xc7\x02\n" +
+	"hastate.v1\x1a\x1dhastate/v1/availability.proto\x1a\x17hastate/v1/common.proto\x1a\x19hastate/v1/instance.proto\"\xc7\x02\n" +
 	"\vGroupPolicy\x12\x15\n" +
 	"\x06ttl_ms\x18\x01 \x01(\rR\x05ttlMs\x12#\n" +
 	"\rmax_failovers\x18\x02 \x01(\rR\fmaxFailovers\x12\x17\n" +
@@ -2725,11 +2734,15 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\x0eHistoryRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\x12+\n" +
-	"\x05level\x18\x03 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"\xb2\x01\n" +
+	"\x05level\x18\x03 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"\xc6\x02\n" +
 	"\x0fHistoryResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x128\n" +
 	"\vtransitions\x18\x02 \x03(\v2\x16.hastate.v1.TransitionR\vtransitions\x124\n" +
-	"\tcancelled\x18\x03 \x03(\v2\x16.hastate.v1.TransitionR\tcancelled*s\n" +
+	"\tcancelled\x18\x03 \x03(\v2\x16.hastate.v1.TransitionR\tcancelled\x12B\n" +
+	"\aoutages\x18\x04 \x03(\v2(.hastate.v1.HistoryResponse.OutagesEntryR\aoutages\x1aN\n" +
+	"\fOutagesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12(\n" +
+	"\x05value\x18\x02 \x01(\v2\x12.hastate.v1.OutageR\x05value:\x028\x01*s\n" +
 	"\n" +
 	"GroupPhase\x12\x1b\n" +
 	"\x17GROUP_PHASE_UNSPECIFIED\x10\x00\x12\x16\n" +
@@ -2779,7 +2792,7 @@ func file_hastate_v1_group_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_group_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_hastate_v1_group_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_hastate_v1_group_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_hastate_v1_group_proto_goTypes = []any{
 	(GroupPhase)(0),                  // 0: hastate.v1.GroupPhase
 	(TransitionKind)(0),              // 1: hastate.v1.TransitionKind
@@ -2815,92 +2828,96 @@ var file_hastate_v1_group_proto_goTypes = []any{
 	(*ResumeResponse)(nil),           // 31: hastate.v1.ResumeResponse
 	(*HistoryRequest)(nil),           // 32: hastate.v1.HistoryRequest
 	(*HistoryResponse)(nil),          // 33: hastate.v1.HistoryResponse
-	(*ModelRef)(nil),                 // 34: hastate.v1.ModelRef
-	(InstanceState)(0),               // 35: hastate.v1.InstanceState
-	(ReadLevel)(0),                   // 36: hastate.v1.ReadLevel
-	(*ReplyHeader)(nil),              // 37: hastate.v1.ReplyHeader
-	(*Staleness)(nil),                // 38: hastate.v1.Staleness
-	(*RequestId)(nil),                // 39: hastate.v1.RequestId
+	nil,                              // 34: hastate.v1.HistoryResponse.OutagesEntry
+	(*ModelRef)(nil),                 // 35: hastate.v1.ModelRef
+	(InstanceState)(0),               // 36: hastate.v1.InstanceState
+	(ReadLevel)(0),                   // 37: hastate.v1.ReadLevel
+	(*ReplyHeader)(nil),              // 38: hastate.v1.ReplyHeader
+	(*Staleness)(nil),                // 39: hastate.v1.Staleness
+	(*RequestId)(nil),                // 40: hastate.v1.RequestId
+	(*Outage)(nil),                   // 41: hastate.v1.Outage
 }
 var file_hastate_v1_group_proto_depIdxs = []int32{
 	0,  // 0: hastate.v1.Group.phase:type_name -> hastate.v1.GroupPhase
 	3,  // 1: hastate.v1.Group.policy:type_name -> hastate.v1.GroupPolicy
-	34, // 2: hastate.v1.Group.desired_model:type_name -> hastate.v1.ModelRef
-	35, // 3: hastate.v1.Instance.state:type_name -> hastate.v1.InstanceState
-	34, // 4: hastate.v1.Instance.model:type_name -> hastate.v1.ModelRef
+	35, // 2: hastate.v1.Group.desired_model:type_name -> hastate.v1.ModelRef
+	36, // 3: hastate.v1.Instance.state:type_name -> hastate.v1.InstanceState
+	35, // 4: hastate.v1.Instance.model:type_name -> hastate.v1.ModelRef
 	6,  // 5: hastate.v1.Instance.tags:type_name -> hastate.v1.InstanceTags
 	0,  // 6: hastate.v1.Primary.phase:type_name -> hastate.v1.GroupPhase
-	34, // 7: hastate.v1.Primary.model:type_name -> hastate.v1.ModelRef
+	35, // 7: hastate.v1.Primary.model:type_name -> hastate.v1.ModelRef
 	1,  // 8: hastate.v1.Transition.kind:type_name -> hastate.v1.TransitionKind
 	2,  // 9: hastate.v1.Transition.outcome:type_name -> hastate.v1.TransitionOutcome
-	36, // 10: hastate.v1.GetPrimaryRequest.level:type_name -> hastate.v1.ReadLevel
-	37, // 11: hastate.v1.GetPrimaryResponse.header:type_name -> hastate.v1.ReplyHeader
+	37, // 10: hastate.v1.GetPrimaryRequest.level:type_name -> hastate.v1.ReadLevel
+	38, // 11: hastate.v1.GetPrimaryResponse.header:type_name -> hastate.v1.ReplyHeader
 	7,  // 12: hastate.v1.GetPrimaryResponse.primary:type_name -> hastate.v1.Primary
-	38, // 13: hastate.v1.GetPrimaryResponse.staleness:type_name -> hastate.v1.Staleness
-	36, // 14: hastate.v1.GetGroupRequest.level:type_name -> hastate.v1.ReadLevel
-	37, // 15: hastate.v1.GetGroupResponse.header:type_name -> hastate.v1.ReplyHeader
+	39, // 13: hastate.v1.GetPrimaryResponse.staleness:type_name -> hastate.v1.Staleness
+	37, // 14: hastate.v1.GetGroupRequest.level:type_name -> hastate.v1.ReadLevel
+	38, // 15: hastate.v1.GetGroupResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 16: hastate.v1.GetGroupResponse.group:type_name -> hastate.v1.Group
 	5,  // 17: hastate.v1.GetGroupResponse.instances:type_name -> hastate.v1.Instance
 	7,  // 18: hastate.v1.GetGroupResponse.primary:type_name -> hastate.v1.Primary
 	25, // 19: hastate.v1.GetGroupResponse.drain:type_name -> hastate.v1.Drain
-	36, // 20: hastate.v1.ListGroupsRequest.level:type_name -> hastate.v1.ReadLevel
-	37, // 21: hastate.v1.ListGroupsResponse.header:type_name -> hastate.v1.ReplyHeader
+	37, // 20: hastate.v1.ListGroupsRequest.level:type_name -> hastate.v1.ReadLevel
+	38, // 21: hastate.v1.ListGroupsResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 22: hastate.v1.ListGroupsResponse.groups:type_name -> hastate.v1.Group
 	5,  // 23: hastate.v1.ListGroupsResponse.instances:type_name -> hastate.v1.Instance
 	7,  // 24: hastate.v1.ListGroupsResponse.primaries:type_name -> hastate.v1.Primary
 	25, // 25: hastate.v1.ListGroupsResponse.drains:type_name -> hastate.v1.Drain
-	37, // 26: hastate.v1.WatchResponse.header:type_name -> hastate.v1.ReplyHeader
+	38, // 26: hastate.v1.WatchResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 27: hastate.v1.WatchResponse.group:type_name -> hastate.v1.Group
 	7,  // 28: hastate.v1.WatchResponse.primary:type_name -> hastate.v1.Primary
 	8,  // 29: hastate.v1.WatchResponse.transition:type_name -> hastate.v1.Transition
 	7,  // 30: hastate.v1.WatchResponse.primaries:type_name -> hastate.v1.Primary
-	39, // 31: hastate.v1.ConfigureRequest.request:type_name -> hastate.v1.RequestId
+	40, // 31: hastate.v1.ConfigureRequest.request:type_name -> hastate.v1.RequestId
 	3,  // 32: hastate.v1.ConfigureRequest.policy:type_name -> hastate.v1.GroupPolicy
-	34, // 33: hastate.v1.ConfigureRequest.desired_model:type_name -> hastate.v1.ModelRef
-	37, // 34: hastate.v1.ConfigureResponse.header:type_name -> hastate.v1.ReplyHeader
+	35, // 33: hastate.v1.ConfigureRequest.desired_model:type_name -> hastate.v1.ModelRef
+	38, // 34: hastate.v1.ConfigureResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 35: hastate.v1.ConfigureResponse.group:type_name -> hastate.v1.Group
-	39, // 36: hastate.v1.DeleteGroupRequest.request:type_name -> hastate.v1.RequestId
-	37, // 37: hastate.v1.DeleteGroupResponse.header:type_name -> hastate.v1.ReplyHeader
-	37, // 38: hastate.v1.SwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
+	40, // 36: hastate.v1.DeleteGroupRequest.request:type_name -> hastate.v1.RequestId
+	38, // 37: hastate.v1.DeleteGroupResponse.header:type_name -> hastate.v1.ReplyHeader
+	38, // 38: hastate.v1.SwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
 	8,  // 39: hastate.v1.SwitchoverResponse.transition:type_name -> hastate.v1.Transition
-	37, // 40: hastate.v1.CancelSwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
-	37, // 41: hastate.v1.FailoverResponse.header:type_name -> hastate.v1.ReplyHeader
+	38, // 40: hastate.v1.CancelSwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
+	38, // 41: hastate.v1.FailoverResponse.header:type_name -> hastate.v1.ReplyHeader
 	8,  // 42: hastate.v1.FailoverResponse.transition:type_name -> hastate.v1.Transition
-	37, // 43: hastate.v1.PauseResponse.header:type_name -> hastate.v1.ReplyHeader
-	37, // 44: hastate.v1.ResumeResponse.header:type_name -> hastate.v1.ReplyHeader
-	36, // 45: hastate.v1.HistoryRequest.level:type_name -> hastate.v1.ReadLevel
-	37, // 46: hastate.v1.HistoryResponse.header:type_name -> hastate.v1.ReplyHeader
+	38, // 43: hastate.v1.PauseResponse.header:type_name -> hastate.v1.ReplyHeader
+	38, // 44: hastate.v1.ResumeResponse.header:type_name -> hastate.v1.ReplyHeader
+	37, // 45: hastate.v1.HistoryRequest.level:type_name -> hastate.v1.ReadLevel
+	38, // 46: hastate.v1.HistoryResponse.header:type_name -> hastate.v1.ReplyHeader
 	8,  // 47: hastate.v1.HistoryResponse.transitions:type_name -> hastate.v1.Transition
 	8,  // 48: hastate.v1.HistoryResponse.cancelled:type_name -> hastate.v1.Transition
-	9,  // 49: hastate.v1.GroupService.GetPrimary:input_type -> hastate.v1.GetPrimaryRequest
-	11, // 50: hastate.v1.GroupService.GetGroup:input_type -> hastate.v1.GetGroupRequest
-	13, // 51: hastate.v1.GroupService.ListGroups:input_type -> hastate.v1.ListGroupsRequest
-	15, // 52: hastate.v1.GroupService.Watch:input_type -> hastate.v1.WatchRequest
-	17, // 53: hastate.v1.GroupService.Configure:input_type -> hastate.v1.ConfigureRequest
-	19, // 54: hastate.v1.GroupService.DeleteGroup:input_type -> hastate.v1.DeleteGroupRequest
-	21, // 55: hastate.v1.GroupService.Switchover:input_type -> hastate.v1.SwitchoverRequest
-	23, // 56: hastate.v1.GroupService.CancelSwitchover:input_type -> hastate.v1.CancelSwitchoverRequest
-	26, // 57: hastate.v1.GroupService.Failover:input_type -> hastate.v1.FailoverRequest
-	28, // 58: hastate.v1.GroupService.Pause:input_type -> hastate.v1.PauseRequest
-	30, // 59: hastate.v1.GroupService.Resume:input_type -> hastate.v1.ResumeRequest
-	32, // 60: hastate.v1.GroupService.History:input_type -> hastate.v1.HistoryRequest
-	10, // 61: hastate.v1.GroupService.GetPrimary:output_type -> hastate.v1.GetPrimaryResponse
-	12, // 62: hastate.v1.GroupService.GetGroup:output_type -> hastate.v1.GetGroupResponse
-	14, // 63: hastate.v1.GroupService.ListGroups:output_type -> hastate.v1.ListGroupsResponse
-	16, // 64: hastate.v1.GroupService.Watch:output_type -> hastate.v1.WatchResponse
-	18, // 65: hastate.v1.GroupService.Configure:output_type -> hastate.v1.ConfigureResponse
-	20, // 66: hastate.v1.GroupService.DeleteGroup:output_type -> hastate.v1.DeleteGroupResponse
-	22, // 67: hastate.v1.GroupService.Switchover:output_type -> hastate.v1.SwitchoverResponse
-	24, // 68: hastate.v1.GroupService.CancelSwitchover:output_type -> hastate.v1.CancelSwitchoverResponse
-	27, // 69: hastate.v1.GroupService.Failover:output_type -> hastate.v1.FailoverResponse
-	29, // 70: hastate.v1.GroupService.Pause:output_type -> hastate.v1.PauseResponse
-	31, // 71: hastate.v1.GroupService.Resume:output_type -> hastate.v1.ResumeResponse
-	33, // 72: hastate.v1.GroupService.History:output_type -> hastate.v1.HistoryResponse
-	61, // [61:73] is the sub-list for method output_type
-	49, // [49:61] is the sub-list for method input_type
-	49, // [49:49] is the sub-list for extension type_name
-	49, // [49:49] is the sub-list for extension extendee
-	0,  // [0:49] is the sub-list for field type_name
+	34, // 49: hastate.v1.HistoryResponse.outages:type_name -> hastate.v1.HistoryResponse.OutagesEntry
+	41, // 50: hastate.v1.HistoryResponse.OutagesEntry.value:type_name -> hastate.v1.Outage
+	9,  // 51: hastate.v1.GroupService.GetPrimary:input_type -> hastate.v1.GetPrimaryRequest
+	11, // 52: hastate.v1.GroupService.GetGroup:input_type -> hastate.v1.GetGroupRequest
+	13, // 53: hastate.v1.GroupService.ListGroups:input_type -> hastate.v1.ListGroupsRequest
+	15, // 54: hastate.v1.GroupService.Watch:input_type -> hastate.v1.WatchRequest
+	17, // 55: hastate.v1.GroupService.Configure:input_type -> hastate.v1.ConfigureRequest
+	19, // 56: hastate.v1.GroupService.DeleteGroup:input_type -> hastate.v1.DeleteGroupRequest
+	21, // 57: hastate.v1.GroupService.Switchover:input_type -> hastate.v1.SwitchoverRequest
+	23, // 58: hastate.v1.GroupService.CancelSwitchover:input_type -> hastate.v1.CancelSwitchoverRequest
+	26, // 59: hastate.v1.GroupService.Failover:input_type -> hastate.v1.FailoverRequest
+	28, // 60: hastate.v1.GroupService.Pause:input_type -> hastate.v1.PauseRequest
+	30, // 61: hastate.v1.GroupService.Resume:input_type -> hastate.v1.ResumeRequest
+	32, // 62: hastate.v1.GroupService.History:input_type -> hastate.v1.HistoryRequest
+	10, // 63: hastate.v1.GroupService.GetPrimary:output_type -> hastate.v1.GetPrimaryResponse
+	12, // 64: hastate.v1.GroupService.GetGroup:output_type -> hastate.v1.GetGroupResponse
+	14, // 65: hastate.v1.GroupService.ListGroups:output_type -> hastate.v1.ListGroupsResponse
+	16, // 66: hastate.v1.GroupService.Watch:output_type -> hastate.v1.WatchResponse
+	18, // 67: hastate.v1.GroupService.Configure:output_type -> hastate.v1.ConfigureResponse
+	20, // 68: hastate.v1.GroupService.DeleteGroup:output_type -> hastate.v1.DeleteGroupResponse
+	22, // 69: hastate.v1.GroupService.Switchover:output_type -> hastate.v1.SwitchoverResponse
+	24, // 70: hastate.v1.GroupService.CancelSwitchover:output_type -> hastate.v1.CancelSwitchoverResponse
+	27, // 71: hastate.v1.GroupService.Failover:output_type -> hastate.v1.FailoverResponse
+	29, // 72: hastate.v1.GroupService.Pause:output_type -> hastate.v1.PauseResponse
+	31, // 73: hastate.v1.GroupService.Resume:output_type -> hastate.v1.ResumeResponse
+	33, // 74: hastate.v1.GroupService.History:output_type -> hastate.v1.HistoryResponse
+	63, // [63:75] is the sub-list for method output_type
+	51, // [51:63] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_group_proto_init() }
@@ -2908,6 +2925,7 @@ func file_hastate_v1_group_proto_init() {
 	if File_hastate_v1_group_proto != nil {
 		return
 	}
+	file_hastate_v1_availability_proto_init()
 	file_hastate_v1_common_proto_init()
 	file_hastate_v1_instance_proto_init()
 	file_hastate_v1_group_proto_msgTypes[23].OneofWrappers = []any{}
@@ -2917,7 +2935,7 @@ func file_hastate_v1_group_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_group_proto_rawDesc), len(file_hastate_v1_group_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   31,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -2078,7 +2078,15 @@ type CanvassResponse struct {
 	// A sleeping or cold standby is being woken for a nomination. Its state is WARM until it is ready.
 	Waking bool `protobuf:"varint,15,opt,name=waking,proto3" json:"waking,omitempty"`
 	// How long ago a gate last warmed the instance's prefix cache, at least 1; 0: it is not warmed.
-	WarmedMs      uint64 `protobuf:"varint,16,opt,name=warmed_ms,json=warmedMs,proto3" json:"warmed_ms,omitempty"`
+	WarmedMs uint64 `protobuf:"varint,16,opt,name=warmed_ms,json=warmedMs,proto3" json:"warmed_ms,omitempty"`
+	// Why the instance would not serve clients although it may be ready. It is elected only as a last resort.
+	Impaired string `protobuf:"bytes,30,opt,name=impaired,proto3" json:"impaired,omitempty"`
+	// Describes a run of failed requests, including one that a single client may have caused.
+	Failing string `protobuf:"bytes,31,opt,name=failing,proto3" json:"failing,omitempty"`
+	// The instance failed nearly all requests as a primary, and has neither restarted nor served since.
+	FailedBefore bool `protobuf:"varint,32,opt,name=failed_before,json=failedBefore,proto3" json:"failed_before,omitempty"`
+	// The instance has served requests reliably at some time in its latest epoch.
+	HasServed     bool `protobuf:"varint,33,opt,name=has_served,json=hasServed,proto3" json:"has_served,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2223,6 +2231,34 @@ func (x *CanvassResponse) GetWarmedMs() uint64 {
 		return x.WarmedMs
 	}
 	return 0
+}
+
+func (x *CanvassResponse) GetImpaired() string {
+	if x != nil {
+		return x.Impaired
+	}
+	return ""
+}
+
+func (x *CanvassResponse) GetFailing() string {
+	if x != nil {
+		return x.Failing
+	}
+	return ""
+}
+
+func (x *CanvassResponse) GetFailedBefore() bool {
+	if x != nil {
+		return x.FailedBefore
+	}
+	return false
+}
+
+func (x *CanvassResponse) GetHasServed() bool {
+	if x != nil {
+		return x.HasServed
+	}
+	return false
 }
 
 type NominateRequest struct {
@@ -2759,8 +2795,11 @@ type DrainsResponse struct {
 	Candidates map[string]*CanvassResponse `protobuf:"bytes,15,rep,name=candidates,proto3" json:"candidates,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Whether the node has backup settings, under its own ID. Empty from nodes that are older than this field.
 	BackupsConfigured map[string]bool `protobuf:"bytes,16,rep,name=backups_configured,json=backupsConfigured,proto3" json:"backups_configured,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	Traffic           *GateTraffic    `protobuf:"bytes,30,opt,name=traffic,proto3" json:"traffic,omitempty"`
+	// The members as this node sees them.
+	Members       []*Member `protobuf:"bytes,31,rep,name=members,proto3" json:"members,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DrainsResponse) Reset() {
@@ -2828,6 +2867,149 @@ func (x *DrainsResponse) GetBackupsConfigured() map[string]bool {
 	return nil
 }
 
+func (x *DrainsResponse) GetTraffic() *GateTraffic {
+	if x != nil {
+		return x.Traffic
+	}
+	return nil
+}
+
+func (x *DrainsResponse) GetMembers() []*Member {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+type ReportHealthRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The sender.
+	NodeId string `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// Types that are valid to be assigned to Report:
+	//
+	//	*ReportHealthRequest_GateReachable
+	//	*ReportHealthRequest_ImpairedGroup
+	Report        isReportHealthRequest_Report `protobuf_oneof:"report"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportHealthRequest) Reset() {
+	*x = ReportHealthRequest{}
+	mi := &file_hastate_v1_internal_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportHealthRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportHealthRequest) ProtoMessage() {}
+
+func (x *ReportHealthRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_internal_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportHealthRequest.ProtoReflect.Descriptor instead.
+func (*ReportHealthRequest) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *ReportHealthRequest) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *ReportHealthRequest) GetReport() isReportHealthRequest_Report {
+	if x != nil {
+		return x.Report
+	}
+	return nil
+}
+
+func (x *ReportHealthRequest) GetGateReachable() bool {
+	if x != nil {
+		if x, ok := x.Report.(*ReportHealthRequest_GateReachable); ok {
+			return x.GateReachable
+		}
+	}
+	return false
+}
+
+func (x *ReportHealthRequest) GetImpairedGroup() string {
+	if x != nil {
+		if x, ok := x.Report.(*ReportHealthRequest_ImpairedGroup); ok {
+			return x.ImpairedGroup
+		}
+	}
+	return ""
+}
+
+type isReportHealthRequest_Report interface {
+	isReportHealthRequest_Report()
+}
+
+type ReportHealthRequest_GateReachable struct {
+	// Whether the sender's gate can connect to the receiver's.
+	GateReachable bool `protobuf:"varint,2,opt,name=gate_reachable,json=gateReachable,proto3,oneof"`
+}
+
+type ReportHealthRequest_ImpairedGroup struct {
+	// For the leader: the sender is this group's primary and does not serve clients.
+	ImpairedGroup string `protobuf:"bytes,3,opt,name=impaired_group,json=impairedGroup,proto3,oneof"`
+}
+
+func (*ReportHealthRequest_GateReachable) isReportHealthRequest_Report() {}
+
+func (*ReportHealthRequest_ImpairedGroup) isReportHealthRequest_Report() {}
+
+type ReportHealthResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportHealthResponse) Reset() {
+	*x = ReportHealthResponse{}
+	mi := &file_hastate_v1_internal_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportHealthResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportHealthResponse) ProtoMessage() {}
+
+func (x *ReportHealthResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_internal_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportHealthResponse.ProtoReflect.Descriptor instead.
+func (*ReportHealthResponse) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{39}
+}
+
 type ForwardRequest_Item struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -2838,7 +3020,7 @@ type ForwardRequest_Item struct {
 
 func (x *ForwardRequest_Item) Reset() {
 	*x = ForwardRequest_Item{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[39]
+	mi := &file_hastate_v1_internal_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2850,7 +3032,7 @@ func (x *ForwardRequest_Item) String() string {
 func (*ForwardRequest_Item) ProtoMessage() {}
 
 func (x *ForwardRequest_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[39]
+	mi := &file_hastate_v1_internal_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2897,7 +3079,7 @@ type ForwardResponse_Item struct {
 
 func (x *ForwardResponse_Item) Reset() {
 	*x = ForwardResponse_Item{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[40]
+	mi := &file_hastate_v1_internal_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2909,7 +3091,7 @@ func (x *ForwardResponse_Item) String() string {
 func (*ForwardResponse_Item) ProtoMessage() {}
 
 func (x *ForwardResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[40]
+	mi := &file_hastate_v1_internal_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2965,7 +3147,7 @@ var File_hastate_v1_internal_proto protoreflect.FileDescriptor
 const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\n" +
 	"\x19hastate/v1/internal.proto\x12\n" +
-	"hastate.v1\x1a\x16hastate/v1/group.proto\x1a\x19hastate/v1/instance.proto\x1a\x14hastate/v1/log.proto\"[\n" +
+	"hastate.v1\x1a\x18hastate/v1/cluster.proto\x1a\x16hastate/v1/group.proto\x1a\x19hastate/v1/instance.proto\x1a\x14hastate/v1/log.proto\"[\n" +
 	"\n" +
 	"RaftHeader\x12)\n" +
 	"\x10protocol_version\x18\x01 \x01(\x03R\x0fprotocolVersion\x12\x0e\n" +
@@ -3142,7 +3324,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\vcount_since\x18\x02 \x01(\x04R\n" +
 	"countSince\x12\x19\n" +
 	"\bprobe_ms\x18\x03 \x01(\rR\aprobeMs\x12\x1b\n" +
-	"\tcanary_ms\x18\x04 \x01(\rR\bcanaryMs\"\x8f\x04\n" +
+	"\tcanary_ms\x18\x04 \x01(\rR\bcanaryMs\"\x89\x05\n" +
 	"\x0fCanvassResponse\x12\x18\n" +
 	"\apresent\x18\x01 \x01(\bR\apresent\x12/\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x19.hastate.v1.InstanceStateR\x05state\x12\x16\n" +
@@ -3161,7 +3343,12 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x10unwilling_reason\x18\r \x01(\tR\x0funwillingReason\x12!\n" +
 	"\fstandby_mode\x18\x0e \x01(\tR\vstandbyMode\x12\x16\n" +
 	"\x06waking\x18\x0f \x01(\bR\x06waking\x12\x1b\n" +
-	"\twarmed_ms\x18\x10 \x01(\x04R\bwarmedMs\"\xc0\x01\n" +
+	"\twarmed_ms\x18\x10 \x01(\x04R\bwarmedMs\x12\x1a\n" +
+	"\bimpaired\x18\x1e \x01(\tR\bimpaired\x12\x18\n" +
+	"\afailing\x18\x1f \x01(\tR\afailing\x12#\n" +
+	"\rfailed_before\x18  \x01(\bR\ffailedBefore\x12\x1d\n" +
+	"\n" +
+	"has_served\x18! \x01(\bR\thasServed\"\xc0\x01\n" +
 	"\x0fNominateRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1e\n" +
 	"\n" +
@@ -3195,7 +3382,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x06serves\x18\x01 \x01(\bR\x06serves\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"2\n" +
 	"\rDrainsRequest\x12!\n" +
-	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\"\xdd\x03\n" +
+	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\"\xbe\x04\n" +
 	"\x0eDrainsResponse\x12)\n" +
 	"\x06drains\x18\x01 \x03(\v2\x11.hastate.v1.DrainR\x06drains\x124\n" +
 	"\tcancelled\x18\x02 \x03(\v2\x16.hastate.v1.TransitionR\tcancelled\x12\x1a\n" +
@@ -3203,13 +3390,21 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\n" +
 	"candidates\x18\x0f \x03(\v2*.hastate.v1.DrainsResponse.CandidatesEntryR\n" +
 	"candidates\x12`\n" +
-	"\x12backups_configured\x18\x10 \x03(\v21.hastate.v1.DrainsResponse.BackupsConfiguredEntryR\x11backupsConfigured\x1aZ\n" +
+	"\x12backups_configured\x18\x10 \x03(\v21.hastate.v1.DrainsResponse.BackupsConfiguredEntryR\x11backupsConfigured\x121\n" +
+	"\atraffic\x18\x1e \x01(\v2\x17.hastate.v1.GateTrafficR\atraffic\x12,\n" +
+	"\amembers\x18\x1f \x03(\v2\x12.hastate.v1.MemberR\amembers\x1aZ\n" +
 	"\x0fCandidatesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x121\n" +
 	"\x05value\x18\x02 \x01(\v2\x1b.hastate.v1.CanvassResponseR\x05value:\x028\x01\x1aD\n" +
 	"\x16BackupsConfiguredEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01*\xec\x01\n" +
+	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"\x8a\x01\n" +
+	"\x13ReportHealthRequest\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12'\n" +
+	"\x0egate_reachable\x18\x02 \x01(\bH\x00R\rgateReachable\x12'\n" +
+	"\x0eimpaired_group\x18\x03 \x01(\tH\x00R\rimpairedGroupB\b\n" +
+	"\x06report\"\x16\n" +
+	"\x14ReportHealthResponse*\xec\x01\n" +
 	"\vRaftLogType\x12\x1d\n" +
 	"\x19RAFT_LOG_TYPE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15RAFT_LOG_TYPE_COMMAND\x10\x01\x12\x16\n" +
@@ -3226,7 +3421,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x0eRequestPreVote\x12!.hastate.v1.RequestPreVoteRequest\x1a\".hastate.v1.RequestPreVoteResponse\x12K\n" +
 	"\n" +
 	"TimeoutNow\x12\x1d.hastate.v1.TimeoutNowRequest\x1a\x1e.hastate.v1.TimeoutNowResponse\x12\\\n" +
-	"\x0fInstallSnapshot\x12\".hastate.v1.InstallSnapshotRequest\x1a#.hastate.v1.InstallSnapshotResponse(\x012\xb6\x05\n" +
+	"\x0fInstallSnapshot\x12\".hastate.v1.InstallSnapshotRequest\x1a#.hastate.v1.InstallSnapshotResponse(\x012\x89\x06\n" +
 	"\vPeerService\x12<\n" +
 	"\x05Hello\x12\x18.hastate.v1.HelloRequest\x1a\x19.hastate.v1.HelloResponse\x129\n" +
 	"\x04Join\x12\x17.hastate.v1.JoinRequest\x1a\x18.hastate.v1.JoinResponse\x12F\n" +
@@ -3237,7 +3432,8 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\aGranted\x12\x1a.hastate.v1.GrantedRequest\x1a\x1b.hastate.v1.GrantedResponse\x12<\n" +
 	"\x05Fence\x12\x18.hastate.v1.FenceRequest\x1a\x19.hastate.v1.FenceResponse\x12N\n" +
 	"\vCancelDrain\x12\x1e.hastate.v1.CancelDrainRequest\x1a\x1f.hastate.v1.CancelDrainResponse\x12?\n" +
-	"\x06Drains\x12\x19.hastate.v1.DrainsRequest\x1a\x1a.hastate.v1.DrainsResponseB7Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1b\x06proto3"
+	"\x06Drains\x12\x19.hastate.v1.DrainsRequest\x1a\x1a.hastate.v1.DrainsResponse\x12Q\n" +
+	"\fReportHealth\x12\x1f.hastate.v1.ReportHealthRequest\x1a .hastate.v1.ReportHealthResponseB7Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1b\x06proto3"
 
 var (
 	file_hastate_v1_internal_proto_rawDescOnce sync.Once
@@ -3252,7 +3448,7 @@ func file_hastate_v1_internal_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_internal_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_internal_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_hastate_v1_internal_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_hastate_v1_internal_proto_goTypes = []any{
 	(RaftLogType)(0),                // 0: hastate.v1.RaftLogType
 	(*RaftHeader)(nil),              // 1: hastate.v1.RaftHeader
@@ -3293,18 +3489,22 @@ var file_hastate_v1_internal_proto_goTypes = []any{
 	(*CancelDrainResponse)(nil),     // 36: hastate.v1.CancelDrainResponse
 	(*DrainsRequest)(nil),           // 37: hastate.v1.DrainsRequest
 	(*DrainsResponse)(nil),          // 38: hastate.v1.DrainsResponse
-	nil,                             // 39: hastate.v1.HelloResponse.KnownEntry
-	(*ForwardRequest_Item)(nil),     // 40: hastate.v1.ForwardRequest.Item
-	(*ForwardResponse_Item)(nil),    // 41: hastate.v1.ForwardResponse.Item
-	nil,                             // 42: hastate.v1.DrainsResponse.CandidatesEntry
-	nil,                             // 43: hastate.v1.DrainsResponse.BackupsConfiguredEntry
-	(InstanceState)(0),              // 44: hastate.v1.InstanceState
-	(*InstanceTags)(nil),            // 45: hastate.v1.InstanceTags
-	(*Group)(nil),                   // 46: hastate.v1.Group
-	(*Drain)(nil),                   // 47: hastate.v1.Drain
-	(*Transition)(nil),              // 48: hastate.v1.Transition
-	(*Command)(nil),                 // 49: hastate.v1.Command
-	(*Result)(nil),                  // 50: hastate.v1.Result
+	(*ReportHealthRequest)(nil),     // 39: hastate.v1.ReportHealthRequest
+	(*ReportHealthResponse)(nil),    // 40: hastate.v1.ReportHealthResponse
+	nil,                             // 41: hastate.v1.HelloResponse.KnownEntry
+	(*ForwardRequest_Item)(nil),     // 42: hastate.v1.ForwardRequest.Item
+	(*ForwardResponse_Item)(nil),    // 43: hastate.v1.ForwardResponse.Item
+	nil,                             // 44: hastate.v1.DrainsResponse.CandidatesEntry
+	nil,                             // 45: hastate.v1.DrainsResponse.BackupsConfiguredEntry
+	(InstanceState)(0),              // 46: hastate.v1.InstanceState
+	(*InstanceTags)(nil),            // 47: hastate.v1.InstanceTags
+	(*Group)(nil),                   // 48: hastate.v1.Group
+	(*Drain)(nil),                   // 49: hastate.v1.Drain
+	(*Transition)(nil),              // 50: hastate.v1.Transition
+	(*GateTraffic)(nil),             // 51: hastate.v1.GateTraffic
+	(*Member)(nil),                  // 52: hastate.v1.Member
+	(*Command)(nil),                 // 53: hastate.v1.Command
+	(*Result)(nil),                  // 54: hastate.v1.Result
 }
 var file_hastate_v1_internal_proto_depIdxs = []int32{
 	0,  // 0: hastate.v1.RaftLog.type:type_name -> hastate.v1.RaftLogType
@@ -3325,58 +3525,62 @@ var file_hastate_v1_internal_proto_depIdxs = []int32{
 	1,  // 15: hastate.v1.InstallSnapshotHeader.header:type_name -> hastate.v1.RaftHeader
 	1,  // 16: hastate.v1.InstallSnapshotResponse.header:type_name -> hastate.v1.RaftHeader
 	19, // 17: hastate.v1.HelloRequest.gate:type_name -> hastate.v1.Gate
-	39, // 18: hastate.v1.HelloResponse.known:type_name -> hastate.v1.HelloResponse.KnownEntry
-	40, // 19: hastate.v1.ForwardRequest.items:type_name -> hastate.v1.ForwardRequest.Item
-	41, // 20: hastate.v1.ForwardResponse.items:type_name -> hastate.v1.ForwardResponse.Item
-	44, // 21: hastate.v1.CanvassResponse.state:type_name -> hastate.v1.InstanceState
-	45, // 22: hastate.v1.CanvassResponse.tags:type_name -> hastate.v1.InstanceTags
-	46, // 23: hastate.v1.GrantedRequest.group:type_name -> hastate.v1.Group
-	47, // 24: hastate.v1.DrainsResponse.drains:type_name -> hastate.v1.Drain
-	48, // 25: hastate.v1.DrainsResponse.cancelled:type_name -> hastate.v1.Transition
-	42, // 26: hastate.v1.DrainsResponse.candidates:type_name -> hastate.v1.DrainsResponse.CandidatesEntry
-	43, // 27: hastate.v1.DrainsResponse.backups_configured:type_name -> hastate.v1.DrainsResponse.BackupsConfiguredEntry
-	49, // 28: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
-	50, // 29: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
-	28, // 30: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
-	5,  // 31: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
-	3,  // 32: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
-	7,  // 33: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
-	9,  // 34: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
-	11, // 35: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
-	13, // 36: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
-	15, // 37: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
-	18, // 38: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
-	21, // 39: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
-	23, // 40: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
-	25, // 41: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
-	27, // 42: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
-	29, // 43: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
-	31, // 44: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
-	33, // 45: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
-	35, // 46: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
-	37, // 47: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
-	6,  // 48: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
-	4,  // 49: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
-	8,  // 50: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
-	10, // 51: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
-	12, // 52: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
-	14, // 53: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
-	17, // 54: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
-	20, // 55: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
-	22, // 56: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
-	24, // 57: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
-	26, // 58: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
-	28, // 59: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
-	30, // 60: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
-	32, // 61: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
-	34, // 62: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
-	36, // 63: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
-	38, // 64: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
-	48, // [48:65] is the sub-list for method output_type
-	31, // [31:48] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	41, // 18: hastate.v1.HelloResponse.known:type_name -> hastate.v1.HelloResponse.KnownEntry
+	42, // 19: hastate.v1.ForwardRequest.items:type_name -> hastate.v1.ForwardRequest.Item
+	43, // 20: hastate.v1.ForwardResponse.items:type_name -> hastate.v1.ForwardResponse.Item
+	46, // 21: hastate.v1.CanvassResponse.state:type_name -> hastate.v1.InstanceState
+	47, // 22: hastate.v1.CanvassResponse.tags:type_name -> hastate.v1.InstanceTags
+	48, // 23: hastate.v1.GrantedRequest.group:type_name -> hastate.v1.Group
+	49, // 24: hastate.v1.DrainsResponse.drains:type_name -> hastate.v1.Drain
+	50, // 25: hastate.v1.DrainsResponse.cancelled:type_name -> hastate.v1.Transition
+	44, // 26: hastate.v1.DrainsResponse.candidates:type_name -> hastate.v1.DrainsResponse.CandidatesEntry
+	45, // 27: hastate.v1.DrainsResponse.backups_configured:type_name -> hastate.v1.DrainsResponse.BackupsConfiguredEntry
+	51, // 28: hastate.v1.DrainsResponse.traffic:type_name -> hastate.v1.GateTraffic
+	52, // 29: hastate.v1.DrainsResponse.members:type_name -> hastate.v1.Member
+	53, // 30: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
+	54, // 31: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
+	28, // 32: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
+	5,  // 33: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
+	3,  // 34: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
+	7,  // 35: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
+	9,  // 36: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
+	11, // 37: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
+	13, // 38: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
+	15, // 39: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
+	18, // 40: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
+	21, // 41: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
+	23, // 42: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
+	25, // 43: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
+	27, // 44: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
+	29, // 45: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
+	31, // 46: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
+	33, // 47: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
+	35, // 48: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
+	37, // 49: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
+	39, // 50: hastate.v1.PeerService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
+	6,  // 51: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
+	4,  // 52: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
+	8,  // 53: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
+	10, // 54: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
+	12, // 55: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
+	14, // 56: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
+	17, // 57: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
+	20, // 58: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
+	22, // 59: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
+	24, // 60: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
+	26, // 61: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
+	28, // 62: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
+	30, // 63: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
+	32, // 64: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
+	34, // 65: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
+	36, // 66: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
+	38, // 67: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
+	40, // 68: hastate.v1.PeerService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
+	51, // [51:69] is the sub-list for method output_type
+	33, // [33:51] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_internal_proto_init() }
@@ -3384,6 +3588,7 @@ func file_hastate_v1_internal_proto_init() {
 	if File_hastate_v1_internal_proto != nil {
 		return
 	}
+	file_hastate_v1_cluster_proto_init()
 	file_hastate_v1_group_proto_init()
 	file_hastate_v1_instance_proto_init()
 	file_hastate_v1_log_proto_init()
@@ -3391,13 +3596,17 @@ func file_hastate_v1_internal_proto_init() {
 		(*InstallSnapshotRequest_Header)(nil),
 		(*InstallSnapshotRequest_Chunk)(nil),
 	}
+	file_hastate_v1_internal_proto_msgTypes[38].OneofWrappers = []any{
+		(*ReportHealthRequest_GateReachable)(nil),
+		(*ReportHealthRequest_ImpairedGroup)(nil),
+	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_internal_proto_rawDesc), len(file_hastate_v1_internal_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   43,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -351,16 +351,17 @@ var RaftService_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	PeerService_Hello_FullMethodName       = "/hastate.v1.PeerService/Hello"
-	PeerService_Join_FullMethodName        = "/hastate.v1.PeerService/Join"
-	PeerService_Forward_FullMethodName     = "/hastate.v1.PeerService/Forward"
-	PeerService_ReadIndex_FullMethodName   = "/hastate.v1.PeerService/ReadIndex"
-	PeerService_Canvass_FullMethodName     = "/hastate.v1.PeerService/Canvass"
-	PeerService_Nominate_FullMethodName    = "/hastate.v1.PeerService/Nominate"
-	PeerService_Granted_FullMethodName     = "/hastate.v1.PeerService/Granted"
-	PeerService_Fence_FullMethodName       = "/hastate.v1.PeerService/Fence"
-	PeerService_CancelDrain_FullMethodName = "/hastate.v1.PeerService/CancelDrain"
-	PeerService_Drains_FullMethodName      = "/hastate.v1.PeerService/Drains"
+	PeerService_Hello_FullMethodName        = "/hastate.v1.PeerService/Hello"
+	PeerService_Join_FullMethodName         = "/hastate.v1.PeerService/Join"
+	PeerService_Forward_FullMethodName      = "/hastate.v1.PeerService/Forward"
+	PeerService_ReadIndex_FullMethodName    = "/hastate.v1.PeerService/ReadIndex"
+	PeerService_Canvass_FullMethodName      = "/hastate.v1.PeerService/Canvass"
+	PeerService_Nominate_FullMethodName     = "/hastate.v1.PeerService/Nominate"
+	PeerService_Granted_FullMethodName      = "/hastate.v1.PeerService/Granted"
+	PeerService_Fence_FullMethodName        = "/hastate.v1.PeerService/Fence"
+	PeerService_CancelDrain_FullMethodName  = "/hastate.v1.PeerService/CancelDrain"
+	PeerService_Drains_FullMethodName       = "/hastate.v1.PeerService/Drains"
+	PeerService_ReportHealth_FullMethodName = "/hastate.v1.PeerService/ReportHealth"
 )
 
 // PeerServiceClient is the client API for PeerService service.
@@ -393,6 +394,8 @@ type PeerServiceClient interface {
 	CancelDrain(ctx context.Context, in *CancelDrainRequest, opts ...grpc.CallOption) (*CancelDrainResponse, error)
 	// Drains lists the instances of a node that drain, drains that were taken back, and what is wrong with the node.
 	Drains(ctx context.Context, in *DrainsRequest, opts ...grpc.CallOption) (*DrainsResponse, error)
+	// ReportHealth passes on what a node's gate has observed.
+	ReportHealth(ctx context.Context, in *ReportHealthRequest, opts ...grpc.CallOption) (*ReportHealthResponse, error)
 }
 
 type peerServiceClient struct {
@@ -506,6 +509,16 @@ func (c *peerServiceClient) Drains(ctx context.Context, in *DrainsRequest, opts 
 	return out, nil
 }
 
+func (c *peerServiceClient) ReportHealth(ctx context.Context, in *ReportHealthRequest, opts ...grpc.CallOption) (*ReportHealthResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReportHealthResponse)
+	err := c.cc.Invoke(ctx, PeerService_ReportHealth_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // PeerServiceServer is the server API for PeerService service.
 // All implementations must embed UnimplementedPeerServiceServer
 // for forward compatibility.
@@ -536,6 +549,8 @@ type PeerServiceServer interface {
 	CancelDrain(context.Context, *CancelDrainRequest) (*CancelDrainResponse, error)
 	// Drains lists the instances of a node that drain, drains that were taken back, and what is wrong with the node.
 	Drains(context.Context, *DrainsRequest) (*DrainsResponse, error)
+	// ReportHealth passes on what a node's gate has observed.
+	ReportHealth(context.Context, *ReportHealthRequest) (*ReportHealthResponse, error)
 	mustEmbedUnimplementedPeerServiceServer()
 }
 
@@ -575,6 +590,9 @@ func (UnimplementedPeerServiceServer) CancelDrain(context.Context, *CancelDrainR
 }
 func (UnimplementedPeerServiceServer) Drains(context.Context, *DrainsRequest) (*DrainsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Drains not implemented")
+}
+func (UnimplementedPeerServiceServer) ReportHealth(context.Context, *ReportHealthRequest) (*ReportHealthResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportHealth not implemented")
 }
 func (UnimplementedPeerServiceServer) mustEmbedUnimplementedPeerServiceServer() {}
 func (UnimplementedPeerServiceServer) testEmbeddedByValue()                     {}
@@ -766,6 +784,24 @@ func _PeerService_Drains_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _PeerService_ReportHealth_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportHealthRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServiceServer).ReportHealth(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PeerService_ReportHealth_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServiceServer).ReportHealth(ctx, req.(*ReportHealthRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // PeerService_ServiceDesc is the grpc.ServiceDesc for PeerService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -808,6 +844,10 @@ var PeerService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Drains",
 			Handler:    _PeerService_Drains_Handler,
+		},
+		{
+			MethodName: "ReportHealth",
+			Handler:    _PeerService_ReportHealth_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -275,6 +275,8 @@ type Command struct {
 	//	*Command_Recover
 	//	*Command_ReportExpiry
 	//	*Command_SetDrill
+	//	*Command_ReportRequests
+	//	*Command_ReportService
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -657,6 +659,24 @@ func (x *Command) GetSetDrill() *Drill {
 	return nil
 }
 
+func (x *Command) GetReportRequests() *ReportRequests {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ReportRequests); ok {
+			return x.ReportRequests
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetReportService() *ReportService {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ReportService); ok {
+			return x.ReportService
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -816,6 +836,15 @@ type Command_SetDrill struct {
 	SetDrill *Drill `protobuf:"bytes,80,opt,name=set_drill,json=setDrill,proto3,oneof"`
 }
 
+type Command_ReportRequests struct {
+	// What the gates observe. These need feature level 3.
+	ReportRequests *ReportRequests `protobuf:"bytes,100,opt,name=report_requests,json=reportRequests,proto3,oneof"`
+}
+
+type Command_ReportService struct {
+	ReportService *ReportService `protobuf:"bytes,101,opt,name=report_service,json=reportService,proto3,oneof"`
+}
+
 func (*Command_Sessions) isCommand_Op() {}
 
 func (*Command_OpenClient) isCommand_Op() {}
@@ -889,6 +918,10 @@ func (*Command_Recover) isCommand_Op() {}
 func (*Command_ReportExpiry) isCommand_Op() {}
 
 func (*Command_SetDrill) isCommand_Op() {}
+
+func (*Command_ReportRequests) isCommand_Op() {}
+
+func (*Command_ReportService) isCommand_Op() {}
 
 // SessionOps are operations of one group, done atomically.
 type SessionOps struct {
@@ -3268,6 +3301,8 @@ type ClusterRecord struct {
 	//	*ClusterRecord_LastAudit
 	//	*ClusterRecord_AvailabilityCursor
 	//	*ClusterRecord_AvailabilitySpan
+	//	*ClusterRecord_RequestPeriod
+	//	*ClusterRecord_RequestBatches
 	Kind          isClusterRecord_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3355,6 +3390,24 @@ func (x *ClusterRecord) GetAvailabilitySpan() *AvailabilitySpan {
 	return nil
 }
 
+func (x *ClusterRecord) GetRequestPeriod() *RequestPeriod {
+	if x != nil {
+		if x, ok := x.Kind.(*ClusterRecord_RequestPeriod); ok {
+			return x.RequestPeriod
+		}
+	}
+	return nil
+}
+
+func (x *ClusterRecord) GetRequestBatches() *RequestBatches {
+	if x != nil {
+		if x, ok := x.Kind.(*ClusterRecord_RequestBatches); ok {
+			return x.RequestBatches
+		}
+	}
+	return nil
+}
+
 type isClusterRecord_Kind interface {
 	isClusterRecord_Kind()
 }
@@ -3380,6 +3433,14 @@ type ClusterRecord_AvailabilitySpan struct {
 	AvailabilitySpan *AvailabilitySpan `protobuf:"bytes,5,opt,name=availability_span,json=availabilitySpan,proto3,oneof"`
 }
 
+type ClusterRecord_RequestPeriod struct {
+	RequestPeriod *RequestPeriod `protobuf:"bytes,10,opt,name=request_period,json=requestPeriod,proto3,oneof"`
+}
+
+type ClusterRecord_RequestBatches struct {
+	RequestBatches *RequestBatches `protobuf:"bytes,11,opt,name=request_batches,json=requestBatches,proto3,oneof"`
+}
+
 func (*ClusterRecord_Settings) isClusterRecord_Kind() {}
 
 func (*ClusterRecord_Audit) isClusterRecord_Kind() {}
@@ -3389,6 +3450,10 @@ func (*ClusterRecord_LastAudit) isClusterRecord_Kind() {}
 func (*ClusterRecord_AvailabilityCursor) isClusterRecord_Kind() {}
 
 func (*ClusterRecord_AvailabilitySpan) isClusterRecord_Kind() {}
+
+func (*ClusterRecord_RequestPeriod) isClusterRecord_Kind() {}
+
+func (*ClusterRecord_RequestBatches) isClusterRecord_Kind() {}
 
 // ReportExpiry tells the availability record that a lease has expired while the cluster had a
 // leader. It does not change the group. It needs feature level 2.
@@ -4072,6 +4137,192 @@ func (x *ArchiveHeader) GetFeatureLevel() uint32 {
 	return 0
 }
 
+// ReportRequests adds the requests that ended at one gate to a group's record.
+type ReportRequests struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// A random number. A retry has the same one and is ignored.
+	Batch         uint64         `protobuf:"varint,2,opt,name=batch,proto3" json:"batch,omitempty"`
+	Counts        *RequestCounts `protobuf:"bytes,3,opt,name=counts,proto3" json:"counts,omitempty"`
+	NodeId        string         `protobuf:"bytes,4,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportRequests) Reset() {
+	*x = ReportRequests{}
+	mi := &file_hastate_v1_log_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportRequests) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportRequests) ProtoMessage() {}
+
+func (x *ReportRequests) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportRequests.ProtoReflect.Descriptor instead.
+func (*ReportRequests) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *ReportRequests) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *ReportRequests) GetBatch() uint64 {
+	if x != nil {
+		return x.Batch
+	}
+	return 0
+}
+
+func (x *ReportRequests) GetCounts() *RequestCounts {
+	if x != nil {
+		return x.Counts
+	}
+	return nil
+}
+
+func (x *ReportRequests) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+// RequestBatches has the last ReportRequests of each node for a group, oldest first.
+type RequestBatches struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Last          []*ReportRequests      `protobuf:"bytes,1,rep,name=last,proto3" json:"last,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RequestBatches) Reset() {
+	*x = RequestBatches{}
+	mi := &file_hastate_v1_log_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RequestBatches) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RequestBatches) ProtoMessage() {}
+
+func (x *RequestBatches) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RequestBatches.ProtoReflect.Descriptor instead.
+func (*RequestBatches) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *RequestBatches) GetLast() []*ReportRequests {
+	if x != nil {
+		return x.Last
+	}
+	return nil
+}
+
+// ReportService begins or ends an outage during which the primary keeps its lease.
+type ReportService struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	Epoch uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// REQUESTS_FAILING, UNREACHABLE, or unspecified if clients are served again.
+	Cause OutageCause `protobuf:"varint,3,opt,name=cause,proto3,enum=hastate.v1.OutageCause" json:"cause,omitempty"`
+	// How long ago the outage began.
+	AgoMs         uint64 `protobuf:"varint,4,opt,name=ago_ms,json=agoMs,proto3" json:"ago_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportService) Reset() {
+	*x = ReportService{}
+	mi := &file_hastate_v1_log_proto_msgTypes[50]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportService) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportService) ProtoMessage() {}
+
+func (x *ReportService) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[50]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportService.ProtoReflect.Descriptor instead.
+func (*ReportService) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{50}
+}
+
+func (x *ReportService) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *ReportService) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *ReportService) GetCause() OutageCause {
+	if x != nil {
+		return x.Cause
+	}
+	return OutageCause_OUTAGE_CAUSE_UNSPECIFIED
+}
+
+func (x *ReportService) GetAgoMs() uint64 {
+	if x != nil {
+		return x.AgoMs
+	}
+	return 0
+}
+
 type Expire_SessionItem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
@@ -4084,7 +4335,7 @@ type Expire_SessionItem struct {
 
 func (x *Expire_SessionItem) Reset() {
 	*x = Expire_SessionItem{}
-	mi := &file_hastate_v1_log_proto_msgTypes[48]
+	mi := &file_hastate_v1_log_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4096,7 +4347,7 @@ func (x *Expire_SessionItem) String() string {
 func (*Expire_SessionItem) ProtoMessage() {}
 
 func (x *Expire_SessionItem) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[48]
+	mi := &file_hastate_v1_log_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4144,7 +4395,7 @@ type Expire_ClientItem struct {
 
 func (x *Expire_ClientItem) Reset() {
 	*x = Expire_ClientItem{}
-	mi := &file_hastate_v1_log_proto_msgTypes[49]
+	mi := &file_hastate_v1_log_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4156,7 +4407,7 @@ func (x *Expire_ClientItem) String() string {
 func (*Expire_ClientItem) ProtoMessage() {}
 
 func (x *Expire_ClientItem) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[49]
+	mi := &file_hastate_v1_log_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4196,7 +4447,7 @@ type RenewBatch_Item struct {
 
 func (x *RenewBatch_Item) Reset() {
 	*x = RenewBatch_Item{}
-	mi := &file_hastate_v1_log_proto_msgTypes[50]
+	mi := &file_hastate_v1_log_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4208,7 +4459,7 @@ func (x *RenewBatch_Item) String() string {
 func (*RenewBatch_Item) ProtoMessage() {}
 
 func (x *RenewBatch_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[50]
+	mi := &file_hastate_v1_log_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4248,7 +4499,7 @@ type ClientRecord_Answered struct {
 
 func (x *ClientRecord_Answered) Reset() {
 	*x = ClientRecord_Answered{}
-	mi := &file_hastate_v1_log_proto_msgTypes[51]
+	mi := &file_hastate_v1_log_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4260,7 +4511,7 @@ func (x *ClientRecord_Answered) String() string {
 func (*ClientRecord_Answered) ProtoMessage() {}
 
 func (x *ClientRecord_Answered) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[51]
+	mi := &file_hastate_v1_log_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4299,7 +4550,7 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x05Entry\x12 \n" +
 	"\fwall_unix_ms\x18\x01 \x01(\x03R\n" +
 	"wallUnixMs\x12/\n" +
-	"\bcommands\x18\x02 \x03(\v2\x13.hastate.v1.CommandR\bcommands\"\x8f\x12\n" +
+	"\bcommands\x18\x02 \x03(\v2\x13.hastate.v1.CommandR\bcommands\"\x9a\x13\n" +
 	"\aCommand\x12/\n" +
 	"\arequest\x18\x01 \x01(\v2\x15.hastate.v1.RequestIdR\arequest\x124\n" +
 	"\bsessions\x18\n" +
@@ -4342,7 +4593,9 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\rerase_deleted\x18@ \x01(\v2\x18.hastate.v1.EraseDeletedH\x00R\feraseDeleted\x12/\n" +
 	"\arecover\x18F \x01(\v2\x13.hastate.v1.RecoverH\x00R\arecover\x12?\n" +
 	"\rreport_expiry\x18G \x01(\v2\x18.hastate.v1.ReportExpiryH\x00R\freportExpiry\x120\n" +
-	"\tset_drill\x18P \x01(\v2\x11.hastate.v1.DrillH\x00R\bsetDrillB\x04\n" +
+	"\tset_drill\x18P \x01(\v2\x11.hastate.v1.DrillH\x00R\bsetDrill\x12E\n" +
+	"\x0freport_requests\x18d \x01(\v2\x1a.hastate.v1.ReportRequestsH\x00R\x0ereportRequests\x12B\n" +
+	"\x0ereport_service\x18e \x01(\v2\x19.hastate.v1.ReportServiceH\x00R\rreportServiceB\x04\n" +
 	"\x02op\"5\n" +
 	"\n" +
 	"SessionOps\x12'\n" +
@@ -4528,14 +4781,17 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\aRecover\x12\x16\n" +
 	"\x06groups\x18\x01 \x03(\tR\x06groups\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12#\n" +
-	"\rrevision_leap\x18\x03 \x01(\x04R\frevisionLeap\"\xc3\x02\n" +
+	"\rrevision_leap\x18\x03 \x01(\x04R\frevisionLeap\"\xce\x03\n" +
 	"\rClusterRecord\x129\n" +
 	"\bsettings\x18\x01 \x01(\v2\x1b.hastate.v1.ClusterSettingsH\x00R\bsettings\x12.\n" +
 	"\x05audit\x18\x02 \x01(\v2\x16.hastate.v1.AuditEntryH\x00R\x05audit\x12\x1f\n" +
 	"\n" +
 	"last_audit\x18\x03 \x01(\x04H\x00R\tlastAudit\x12Q\n" +
 	"\x13availability_cursor\x18\x04 \x01(\v2\x1e.hastate.v1.AvailabilityCursorH\x00R\x12availabilityCursor\x12K\n" +
-	"\x11availability_span\x18\x05 \x01(\v2\x1c.hastate.v1.AvailabilitySpanH\x00R\x10availabilitySpanB\x06\n" +
+	"\x11availability_span\x18\x05 \x01(\v2\x1c.hastate.v1.AvailabilitySpanH\x00R\x10availabilitySpan\x12B\n" +
+	"\x0erequest_period\x18\n" +
+	" \x01(\v2\x19.hastate.v1.RequestPeriodH\x00R\rrequestPeriod\x12E\n" +
+	"\x0frequest_batches\x18\v \x01(\v2\x1a.hastate.v1.RequestBatchesH\x00R\x0erequestBatchesB\x06\n" +
 	"\x04kind\"H\n" +
 	"\fReportExpiry\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\"\n" +
@@ -4602,7 +4858,19 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x0fcreated_unix_ms\x18\b \x01(\x03R\rcreatedUnixMs\x12\x18\n" +
 	"\aversion\x18\t \x01(\tR\aversion\x12#\n" +
 	"\rfeature_level\x18\n" +
-	" \x01(\rR\ffeatureLevel*\xbc\x01\n" +
+	" \x01(\rR\ffeatureLevel\"\x88\x01\n" +
+	"\x0eReportRequests\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
+	"\x05batch\x18\x02 \x01(\x04R\x05batch\x121\n" +
+	"\x06counts\x18\x03 \x01(\v2\x19.hastate.v1.RequestCountsR\x06counts\x12\x17\n" +
+	"\anode_id\x18\x04 \x01(\tR\x06nodeId\"@\n" +
+	"\x0eRequestBatches\x12.\n" +
+	"\x04last\x18\x01 \x03(\v2\x1a.hastate.v1.ReportRequestsR\x04last\"\x81\x01\n" +
+	"\rReportService\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12-\n" +
+	"\x05cause\x18\x03 \x01(\x0e2\x17.hastate.v1.OutageCauseR\x05cause\x12\x15\n" +
+	"\x06ago_ms\x18\x04 \x01(\x04R\x05agoMs*\xbc\x01\n" +
 	"\vRolloutStep\x12\x1c\n" +
 	"\x18ROLLOUT_STEP_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11ROLLOUT_STEP_TAKE\x10\x01\x12\x15\n" +
@@ -4639,7 +4907,7 @@ func file_hastate_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_hastate_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
+var file_hastate_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
 var file_hastate_v1_log_proto_goTypes = []any{
 	(RolloutStep)(0),              // 0: hastate.v1.RolloutStep
 	(ResultCode)(0),               // 1: hastate.v1.ResultCode
@@ -4691,28 +4959,33 @@ var file_hastate_v1_log_proto_goTypes = []any{
 	(*RenewRefusal)(nil),          // 47: hastate.v1.RenewRefusal
 	(*ClientRecord)(nil),          // 48: hastate.v1.ClientRecord
 	(*ArchiveHeader)(nil),         // 49: hastate.v1.ArchiveHeader
-	(*Expire_SessionItem)(nil),    // 50: hastate.v1.Expire.SessionItem
-	(*Expire_ClientItem)(nil),     // 51: hastate.v1.Expire.ClientItem
-	(*RenewBatch_Item)(nil),       // 52: hastate.v1.RenewBatch.Item
-	(*ClientRecord_Answered)(nil), // 53: hastate.v1.ClientRecord.Answered
-	(*RequestId)(nil),             // 54: hastate.v1.RequestId
-	(*Drill)(nil),                 // 55: hastate.v1.Drill
-	(*SessionOp)(nil),             // 56: hastate.v1.SessionOp
-	(TransitionKind)(0),           // 57: hastate.v1.TransitionKind
-	(*ModelRef)(nil),              // 58: hastate.v1.ModelRef
-	(*GroupPolicy)(nil),           // 59: hastate.v1.GroupPolicy
-	(*Instance)(nil),              // 60: hastate.v1.Instance
-	(*ModelVersion)(nil),          // 61: hastate.v1.ModelVersion
-	(*RolloutPlan)(nil),           // 62: hastate.v1.RolloutPlan
-	(RolloutOrder)(0),             // 63: hastate.v1.RolloutOrder
-	(*Member)(nil),                // 64: hastate.v1.Member
-	(OutageCause)(0),              // 65: hastate.v1.OutageCause
-	(*CauseTotal)(nil),            // 66: hastate.v1.CauseTotal
-	(*SessionOpResult)(nil),       // 67: hastate.v1.SessionOpResult
+	(*ReportRequests)(nil),        // 50: hastate.v1.ReportRequests
+	(*RequestBatches)(nil),        // 51: hastate.v1.RequestBatches
+	(*ReportService)(nil),         // 52: hastate.v1.ReportService
+	(*Expire_SessionItem)(nil),    // 53: hastate.v1.Expire.SessionItem
+	(*Expire_ClientItem)(nil),     // 54: hastate.v1.Expire.ClientItem
+	(*RenewBatch_Item)(nil),       // 55: hastate.v1.RenewBatch.Item
+	(*ClientRecord_Answered)(nil), // 56: hastate.v1.ClientRecord.Answered
+	(*RequestId)(nil),             // 57: hastate.v1.RequestId
+	(*Drill)(nil),                 // 58: hastate.v1.Drill
+	(*SessionOp)(nil),             // 59: hastate.v1.SessionOp
+	(TransitionKind)(0),           // 60: hastate.v1.TransitionKind
+	(*ModelRef)(nil),              // 61: hastate.v1.ModelRef
+	(*GroupPolicy)(nil),           // 62: hastate.v1.GroupPolicy
+	(*Instance)(nil),              // 63: hastate.v1.Instance
+	(*ModelVersion)(nil),          // 64: hastate.v1.ModelVersion
+	(*RolloutPlan)(nil),           // 65: hastate.v1.RolloutPlan
+	(RolloutOrder)(0),             // 66: hastate.v1.RolloutOrder
+	(*Member)(nil),                // 67: hastate.v1.Member
+	(*RequestPeriod)(nil),         // 68: hastate.v1.RequestPeriod
+	(OutageCause)(0),              // 69: hastate.v1.OutageCause
+	(*CauseTotal)(nil),            // 70: hastate.v1.CauseTotal
+	(*SessionOpResult)(nil),       // 71: hastate.v1.SessionOpResult
+	(*RequestCounts)(nil),         // 72: hastate.v1.RequestCounts
 }
 var file_hastate_v1_log_proto_depIdxs = []int32{
 	3,  // 0: hastate.v1.Entry.commands:type_name -> hastate.v1.Command
-	54, // 1: hastate.v1.Command.request:type_name -> hastate.v1.RequestId
+	57, // 1: hastate.v1.Command.request:type_name -> hastate.v1.RequestId
 	4,  // 2: hastate.v1.Command.sessions:type_name -> hastate.v1.SessionOps
 	5,  // 3: hastate.v1.Command.open_client:type_name -> hastate.v1.OpenClient
 	6,  // 4: hastate.v1.Command.expire:type_name -> hastate.v1.Expire
@@ -4749,43 +5022,50 @@ var file_hastate_v1_log_proto_depIdxs = []int32{
 	39, // 35: hastate.v1.Command.erase_deleted:type_name -> hastate.v1.EraseDeleted
 	41, // 36: hastate.v1.Command.recover:type_name -> hastate.v1.Recover
 	43, // 37: hastate.v1.Command.report_expiry:type_name -> hastate.v1.ReportExpiry
-	55, // 38: hastate.v1.Command.set_drill:type_name -> hastate.v1.Drill
-	56, // 39: hastate.v1.SessionOps.ops:type_name -> hastate.v1.SessionOp
-	50, // 40: hastate.v1.Expire.sessions:type_name -> hastate.v1.Expire.SessionItem
-	51, // 41: hastate.v1.Expire.clients:type_name -> hastate.v1.Expire.ClientItem
-	57, // 42: hastate.v1.Grant.kind:type_name -> hastate.v1.TransitionKind
-	52, // 43: hastate.v1.RenewBatch.items:type_name -> hastate.v1.RenewBatch.Item
-	57, // 44: hastate.v1.Handover.kind:type_name -> hastate.v1.TransitionKind
-	58, // 45: hastate.v1.Serving.model:type_name -> hastate.v1.ModelRef
-	59, // 46: hastate.v1.ConfigureGroup.policy:type_name -> hastate.v1.GroupPolicy
-	58, // 47: hastate.v1.ConfigureGroup.desired_model:type_name -> hastate.v1.ModelRef
-	60, // 48: hastate.v1.ReportInstance.instance:type_name -> hastate.v1.Instance
-	61, // 49: hastate.v1.RegisterModel.model:type_name -> hastate.v1.ModelVersion
-	58, // 50: hastate.v1.StartRollout.target:type_name -> hastate.v1.ModelRef
-	62, // 51: hastate.v1.StartRollout.plan:type_name -> hastate.v1.RolloutPlan
-	63, // 52: hastate.v1.SteerRollout.order:type_name -> hastate.v1.RolloutOrder
-	0,  // 53: hastate.v1.AdvanceRollout.step:type_name -> hastate.v1.RolloutStep
-	64, // 54: hastate.v1.SetMember.member:type_name -> hastate.v1.Member
-	36, // 55: hastate.v1.RevokeCertificate.certificate:type_name -> hastate.v1.RevokedCertificate
-	38, // 56: hastate.v1.AppendAudit.entries:type_name -> hastate.v1.AuditEntry
-	36, // 57: hastate.v1.ClusterSettings.revoked:type_name -> hastate.v1.RevokedCertificate
-	55, // 58: hastate.v1.ClusterSettings.drill:type_name -> hastate.v1.Drill
-	40, // 59: hastate.v1.ClusterRecord.settings:type_name -> hastate.v1.ClusterSettings
-	38, // 60: hastate.v1.ClusterRecord.audit:type_name -> hastate.v1.AuditEntry
-	44, // 61: hastate.v1.ClusterRecord.availability_cursor:type_name -> hastate.v1.AvailabilityCursor
-	45, // 62: hastate.v1.ClusterRecord.availability_span:type_name -> hastate.v1.AvailabilitySpan
-	65, // 63: hastate.v1.AvailabilityCursor.cause:type_name -> hastate.v1.OutageCause
-	66, // 64: hastate.v1.AvailabilitySpan.down:type_name -> hastate.v1.CauseTotal
-	1,  // 65: hastate.v1.Result.code:type_name -> hastate.v1.ResultCode
-	67, // 66: hastate.v1.Result.sessions:type_name -> hastate.v1.SessionOpResult
-	47, // 67: hastate.v1.Result.refused:type_name -> hastate.v1.RenewRefusal
-	53, // 68: hastate.v1.ClientRecord.answered:type_name -> hastate.v1.ClientRecord.Answered
-	46, // 69: hastate.v1.ClientRecord.Answered.result:type_name -> hastate.v1.Result
-	70, // [70:70] is the sub-list for method output_type
-	70, // [70:70] is the sub-list for method input_type
-	70, // [70:70] is the sub-list for extension type_name
-	70, // [70:70] is the sub-list for extension extendee
-	0,  // [0:70] is the sub-list for field type_name
+	58, // 38: hastate.v1.Command.set_drill:type_name -> hastate.v1.Drill
+	50, // 39: hastate.v1.Command.report_requests:type_name -> hastate.v1.ReportRequests
+	52, // 40: hastate.v1.Command.report_service:type_name -> hastate.v1.ReportService
+	59, // 41: hastate.v1.SessionOps.ops:type_name -> hastate.v1.SessionOp
+	53, // 42: hastate.v1.Expire.sessions:type_name -> hastate.v1.Expire.SessionItem
+	54, // 43: hastate.v1.Expire.clients:type_name -> hastate.v1.Expire.ClientItem
+	60, // 44: hastate.v1.Grant.kind:type_name -> hastate.v1.TransitionKind
+	55, // 45: hastate.v1.RenewBatch.items:type_name -> hastate.v1.RenewBatch.Item
+	60, // 46: hastate.v1.Handover.kind:type_name -> hastate.v1.TransitionKind
+	61, // 47: hastate.v1.Serving.model:type_name -> hastate.v1.ModelRef
+	62, // 48: hastate.v1.ConfigureGroup.policy:type_name -> hastate.v1.GroupPolicy
+	61, // 49: hastate.v1.ConfigureGroup.desired_model:type_name -> hastate.v1.ModelRef
+	63, // 50: hastate.v1.ReportInstance.instance:type_name -> hastate.v1.Instance
+	64, // 51: hastate.v1.RegisterModel.model:type_name -> hastate.v1.ModelVersion
+	61, // 52: hastate.v1.StartRollout.target:type_name -> hastate.v1.ModelRef
+	65, // 53: hastate.v1.StartRollout.plan:type_name -> hastate.v1.RolloutPlan
+	66, // 54: hastate.v1.SteerRollout.order:type_name -> hastate.v1.RolloutOrder
+	0,  // 55: hastate.v1.AdvanceRollout.step:type_name -> hastate.v1.RolloutStep
+	67, // 56: hastate.v1.SetMember.member:type_name -> hastate.v1.Member
+	36, // 57: hastate.v1.RevokeCertificate.certificate:type_name -> hastate.v1.RevokedCertificate
+	38, // 58: hastate.v1.AppendAudit.entries:type_name -> hastate.v1.AuditEntry
+	36, // 59: hastate.v1.ClusterSettings.revoked:type_name -> hastate.v1.RevokedCertificate
+	58, // 60: hastate.v1.ClusterSettings.drill:type_name -> hastate.v1.Drill
+	40, // 61: hastate.v1.ClusterRecord.settings:type_name -> hastate.v1.ClusterSettings
+	38, // 62: hastate.v1.ClusterRecord.audit:type_name -> hastate.v1.AuditEntry
+	44, // 63: hastate.v1.ClusterRecord.availability_cursor:type_name -> hastate.v1.AvailabilityCursor
+	45, // 64: hastate.v1.ClusterRecord.availability_span:type_name -> hastate.v1.AvailabilitySpan
+	68, // 65: hastate.v1.ClusterRecord.request_period:type_name -> hastate.v1.RequestPeriod
+	51, // 66: hastate.v1.ClusterRecord.request_batches:type_name -> hastate.v1.RequestBatches
+	69, // 67: hastate.v1.AvailabilityCursor.cause:type_name -> hastate.v1.OutageCause
+	70, // 68: hastate.v1.AvailabilitySpan.down:type_name -> hastate.v1.CauseTotal
+	1,  // 69: hastate.v1.Result.code:type_name -> hastate.v1.ResultCode
+	71, // 70: hastate.v1.Result.sessions:type_name -> hastate.v1.SessionOpResult
+	47, // 71: hastate.v1.Result.refused:type_name -> hastate.v1.RenewRefusal
+	56, // 72: hastate.v1.ClientRecord.answered:type_name -> hastate.v1.ClientRecord.Answered
+	72, // 73: hastate.v1.ReportRequests.counts:type_name -> hastate.v1.RequestCounts
+	50, // 74: hastate.v1.RequestBatches.last:type_name -> hastate.v1.ReportRequests
+	69, // 75: hastate.v1.ReportService.cause:type_name -> hastate.v1.OutageCause
+	46, // 76: hastate.v1.ClientRecord.Answered.result:type_name -> hastate.v1.Result
+	77, // [77:77] is the sub-list for method output_type
+	77, // [77:77] is the sub-list for method input_type
+	77, // [77:77] is the sub-list for extension type_name
+	77, // [77:77] is the sub-list for extension extendee
+	0,  // [0:77] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_log_proto_init() }
@@ -4838,6 +5118,8 @@ func file_hastate_v1_log_proto_init() {
 		(*Command_Recover)(nil),
 		(*Command_ReportExpiry)(nil),
 		(*Command_SetDrill)(nil),
+		(*Command_ReportRequests)(nil),
+		(*Command_ReportService)(nil),
 	}
 	file_hastate_v1_log_proto_msgTypes[40].OneofWrappers = []any{
 		(*ClusterRecord_Settings)(nil),
@@ -4845,6 +5127,8 @@ func file_hastate_v1_log_proto_init() {
 		(*ClusterRecord_LastAudit)(nil),
 		(*ClusterRecord_AvailabilityCursor)(nil),
 		(*ClusterRecord_AvailabilitySpan)(nil),
+		(*ClusterRecord_RequestPeriod)(nil),
+		(*ClusterRecord_RequestBatches)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -4852,7 +5136,7 @@ func file_hastate_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_log_proto_rawDesc), len(file_hastate_v1_log_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   52,
+			NumMessages:   55,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,4 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
+from hastate.v1 import availability_pb2 as _availability_pb2
 from hastate.v1 import common_pb2 as _common_pb2
 from hastate.v1 import instance_pb2 as _instance_pb2
 from google.protobuf.internal import containers as _containers
@@ -439,11 +440,20 @@ class HistoryRequest(_message.Message):
     def __init__(self, group: _Optional[str] = ..., limit: _Optional[int] = ..., level: _Optional[_Union[_common_pb2.ReadLevel, str]] = ...) -> None: ...
 
 class HistoryResponse(_message.Message):
-    __slots__ = ("header", "transitions", "cancelled")
+    __slots__ = ("header", "transitions", "cancelled", "outages")
+    class OutagesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: _availability_pb2.Outage
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[_Union[_availability_pb2.Outage, _Mapping]] = ...) -> None: ...
     HEADER_FIELD_NUMBER: _ClassVar[int]
     TRANSITIONS_FIELD_NUMBER: _ClassVar[int]
     CANCELLED_FIELD_NUMBER: _ClassVar[int]
+    OUTAGES_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ReplyHeader
     transitions: _containers.RepeatedCompositeFieldContainer[Transition]
     cancelled: _containers.RepeatedCompositeFieldContainer[Transition]
-    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., transitions: _Optional[_Iterable[_Union[Transition, _Mapping]]] = ..., cancelled: _Optional[_Iterable[_Union[Transition, _Mapping]]] = ...) -> None: ...
+    outages: _containers.MessageMap[int, _availability_pb2.Outage]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., transitions: _Optional[_Iterable[_Union[Transition, _Mapping]]] = ..., cancelled: _Optional[_Iterable[_Union[Transition, _Mapping]]] = ..., outages: _Optional[_Mapping[int, _availability_pb2.Outage]] = ...) -> None: ...

@@ -1,0 +1,104 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package traffic records what a gate observes: the outcomes of client requests, and whether a
+// local model server fails nearly all of them.
+package traffic
+
+import (
+	"sync"
+	"time"
+
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/base/clock"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// Meter belongs to one gate. The zero value is ready, and safe for concurrent use.
+type Meter struct {
+	mu         sync.Mutex
+	unreported map[string]*pb.RequestCounts
+	recent     [60]second
+	servers    map[string]*Server
+}
+
+type second struct {
+	unix   int64
+	counts pb.RequestCounts
+	// firstTokens is the sum of the times to first token of timed requests.
+	firstTokens time.Duration
+	timed       int64
+}
+
+// Count records a finished client request. firstToken is 0 unless it was served inference.
+func (m *Meter) Count(group string, outcome *pb.RequestCounts, firstToken time.Duration) {
+	now := max(time.Now().Unix(), 0)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	s := &m.recent[now%int64(len(m.recent))]
+	if s.unix != now {
+		*s = second{unix: now}
+	}
+	add(&s.counts, outcome)
+	if firstToken > 0 {
+		s.firstTokens += firstToken
+		s.timed++
+	}
+	if m.unreported == nil {
+		m.unreported = map[string]*pb.RequestCounts{}
+	}
+	if m.unreported[group] == nil {
+		if len(m.unreported) >= hastate.MaxGroups || len(group) > hastate.MaxNameBytes { // clients can make up names
+			return
+		}
+		m.unreported[group] = &pb.RequestCounts{}
+	}
+	add(m.unreported[group], outcome)
+}
+
+// Take returns the counts since its last call, by group.
+func (m *Meter) Take() map[string]*pb.RequestCounts {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	counts := m.unreported
+	m.unreported = nil
+	return counts
+}
+
+// LastMinute sums the recent requests of all groups.
+func (m *Meter) LastMinute() *pb.GateTraffic {
+	now, sum := time.Now().Unix(), &second{}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for i := range m.recent {
+		if s := &m.recent[i]; s.unix <= now && now-s.unix < int64(len(m.recent)) {
+			add(&sum.counts, &s.counts)
+			sum.firstTokens += s.firstTokens
+			sum.timed += s.timed
+		}
+	}
+	t := &pb.GateTraffic{Requests: &sum.counts}
+	if sum.timed > 0 {
+		t.FirstTokenMs = max(1, clock.Millis(sum.firstTokens/time.Duration(sum.timed)))
+	}
+	return t
+}
+
+// Server returns the record of a group's local model server.
+func (m *Meter) Server(group string) *Server {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.servers == nil {
+		m.servers = map[string]*Server{}
+	}
+	if m.servers[group] == nil {
+		m.servers[group] = &Server{}
+	}
+	return m.servers[group]
+}
+
+func add(sum, more *pb.RequestCounts) {
+	sum.Served += more.GetServed()
+	sum.Saved += more.GetSaved()
+	sum.Failed += more.GetFailed()
+	sum.ServerErrors += more.GetServerErrors()
+}
