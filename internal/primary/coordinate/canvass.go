@@ -4,11 +4,13 @@ package coordinate
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -44,6 +46,25 @@ func (c *Coordinator) canvassFor(ctx context.Context, g *pb.Group, ch choice) []
 		return candidates
 	}
 	return append(candidates, c.canvass(ctx, far)...)
+}
+
+// orderPolls is how many polls the target of an operator's command may miss before the command is refused.
+const orderPolls = 4
+
+// canvassForOrder is canvassFor for an operator's command, which nobody repeats automatically. It polls again while
+// no candidate fits and a node that could be chosen has not responded.
+func (c *Coordinator) canvassForOrder(ctx context.Context, g *pb.Group, ch choice) []election.Candidate {
+	for poll := 1; ; poll++ {
+		candidates := c.canvassFor(ctx, g, ch)
+		missed := slices.ContainsFunc(c.cfg.State.Instances(g.GetName()), func(in *pb.Instance) bool {
+			node := in.GetNodeId()
+			return node != ch.never && (ch.only == "" || node == ch.only) &&
+				!slices.ContainsFunc(candidates, func(cand election.Candidate) bool { return cand.NodeID == node })
+		})
+		if ranked, _ := c.rank(g, candidates, ch); len(ranked) > 0 || !missed || poll == orderPolls || retry.Sleep(ctx, firstRetry) != nil {
+			return candidates
+		}
+	}
 }
 
 // canvass asks the nodes of the instances how they stand. Those that do not answer in time are

@@ -125,7 +125,7 @@ func (c *Coordinator) replacement(ctx context.Context, g *pb.Group, req *pb.Fail
 	case holder == req.GetTo():
 		return ch, fmt.Errorf("%w: %s is already the primary of group %q: name another node", hastate.ErrPrecondition, holder, name)
 	}
-	candidates := c.canvassFor(ctx, g, ch)
+	candidates := c.canvassForOrder(ctx, g, ch)
 	next, refusals := c.able(ctx, g, candidates, ch)
 	if next != "" {
 		ch.first = next

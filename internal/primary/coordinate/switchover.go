@@ -141,7 +141,7 @@ func (c *Coordinator) warm(ctx context.Context, g *pb.Group, to string) ([]elect
 	// A target that was asked for may still have another model: it is told to load
 	// the right one.
 	ch := choice{only: to, never: g.GetHolder(), force: to != ""}
-	ranked, refusals := c.rank(g, c.canvassFor(ctx, g, ch), ch)
+	ranked, refusals := c.rank(g, c.canvassForOrder(ctx, g, ch), ch)
 	for i, cand := range ranked {
 		if cand.Unwilling {
 			refusals = append(refusals, election.Refusal{NodeID: cand.NodeID, Reason: cand.WhyUnwilling()})

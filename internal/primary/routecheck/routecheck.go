@@ -19,6 +19,7 @@ import (
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/base/timeralign"
 	"github.com/hastate/hastate/internal/cluster/discovery"
 	"github.com/hastate/hastate/internal/primary/holder"
@@ -174,7 +175,7 @@ func (c *Checker) isUp(ctx context.Context, r route) bool {
 }
 
 func connect(ctx context.Context, address string) error {
-	conn, err := (&net.Dialer{Timeout: routeTimeout}).DialContext(ctx, "tcp", address)
+	conn, err := sockets.Dial(ctx, &net.Dialer{Timeout: routeTimeout}, address)
 	if err == nil {
 		_ = conn.Close() // nothing was sent
 	}
