@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/base/sockets"
 )
 
 const (
@@ -158,6 +159,7 @@ func (c *Client) dial(addr string) (*grpc.ClientConn, error) {
 		grpc.WithStaticConnWindowSize(connWindow),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveTime, Timeout: keepaliveTimeout}),
 		grpc.WithDisableServiceConfig(),
+		sockets.GRPCDialer(),
 		grpc.WithNoProxy(), // HTTPS_PROXY is the way to the world, not to nodes
 		grpc.WithChainUnaryInterceptor(c.identity.unary),
 		grpc.WithChainStreamInterceptor(c.identity.stream),

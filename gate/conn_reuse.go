@@ -11,6 +11,8 @@ import (
 	"os"
 	"sync"
 	"syscall"
+
+	"github.com/hastate/hastate/internal/base/sockets"
 )
 
 // settled is a transport that uses no HTTP/1.1 connection again before it has seen that nothing is left in it.
@@ -48,9 +50,9 @@ type observed struct {
 }
 
 func dialObserved(ctx context.Context, dialer *net.Dialer, address string) (net.Conn, error) {
-	conn, err := dialer.DialContext(ctx, "tcp", address)
-	if err != nil {
-		return nil, err
+	conn, err := sockets.Dial(ctx, dialer, address)
+	if err != nil || sockets.Substituted() {
+		return conn, err
 	}
 	w := &observed{Conn: conn}
 	w.changed.L = &w.mu

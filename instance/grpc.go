@@ -17,6 +17,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/sockets"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -58,7 +59,7 @@ func openGRPC(cfg Config) *grpcInstance { return &grpcInstance{cfg: cfg} }
 // dial makes a connection that is not established yet.
 func (g *grpcInstance) dial() (*grpc.ClientConn, error) {
 	opts := []grpc.DialOption{
-		grpc.WithNoProxy(),
+		grpc.WithNoProxy(), sockets.GRPCDialer(),
 		// Fixed: to find the best ones gRPC would send a ping after every status.
 		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window),
 	}

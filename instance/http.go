@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/neterr"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/sockets"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -50,8 +51,8 @@ func newHTTPProbe(cfg Config, addr string, wake chan struct{}) (*httpProbe, erro
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Transport: &http.Transport{
 			TLSClientConfig: secure, MaxConnsPerHost: 2, MaxIdleConnsPerHost: 1, MaxResponseHeaderBytes: 64 << 10, DisableCompression: true,
-			DialContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
-				conn, err := dialer.DialContext(ctx, network, addr)
+			DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
+				conn, err := sockets.Dial(ctx, &dialer, addr)
 				if err != nil {
 					return nil, err
 				}

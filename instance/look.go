@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/neterr"
+	"github.com/hastate/hastate/internal/base/sockets"
 )
 
 // reach is what a bare TCP connection to a port tells.
@@ -43,7 +44,7 @@ func look(ctx context.Context, addr string, timeout time.Duration) (reach, error
 	}
 	verdict, dialer := refused, net.Dialer{}
 	for _, ip := range ips[:min(len(ips), maxAddresses)] {
-		conn, derr := dialer.DialContext(ctx, "tcp", net.JoinHostPort(ip, port))
+		conn, derr := sockets.Dial(ctx, &dialer, net.JoinHostPort(ip, port))
 		if derr == nil {
 			_ = conn.Close() // nothing was written to it
 			return accepted, nil

@@ -24,6 +24,7 @@ import (
 	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/backup/autobackup"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/base/tasks"
 	"github.com/hastate/hastate/internal/cluster/discovery"
 	"github.com/hastate/hastate/internal/cluster/member"
@@ -136,7 +137,7 @@ func (n *Node) fail(err error) {
 // bind takes the ports, so that a port in use is an error of Open.
 func (n *Node) bind() error {
 	var err error
-	if n.listener, err = net.Listen("tcp", n.cfg.Listen); err != nil {
+	if n.listener, err = sockets.Listen(n.cfg.Listen); err != nil {
 		return fmt.Errorf("bind the gRPC port: %w: choose another listen address, or stop the process that uses the port", err)
 	}
 	n.advertise = n.cfg.Advertise
@@ -144,17 +145,17 @@ func (n *Node) bind() error {
 		n.advertise = n.listener.Addr().String()
 	}
 	if n.cfg.HTTPListen != "" {
-		if n.httpListener, err = net.Listen("tcp", n.cfg.HTTPListen); err != nil {
+		if n.httpListener, err = sockets.Listen(n.cfg.HTTPListen); err != nil {
 			return fmt.Errorf("bind the HTTP port: %w: choose another http listen address, or stop the process that uses the port", err)
 		}
 	}
 	if n.cfg.APIListen != "" {
-		if n.apiListener, err = net.Listen("tcp", n.cfg.APIListen); err != nil {
+		if n.apiListener, err = sockets.Listen(n.cfg.APIListen); err != nil {
 			return fmt.Errorf("bind the API port: %w: choose another api listen address, or stop the process that uses the port", err)
 		}
 	}
 	if n.cfg.Gate.Listen != "" {
-		if n.gateListener, err = net.Listen("tcp", n.cfg.Gate.Listen); err != nil {
+		if n.gateListener, err = sockets.Listen(n.cfg.Gate.Listen); err != nil {
 			return fmt.Errorf("bind the port of the gate: %w: choose another gate listen address, or stop the process that uses the port", err)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/base/sockets"
 )
 
 // Limits that are part of the protocol between nodes.
@@ -125,7 +126,7 @@ func (o Options) withDefaults() Options {
 	if o.DialContext == nil {
 		var d net.Dialer
 		o.DialContext = func(ctx context.Context, address string) (net.Conn, error) {
-			return d.DialContext(ctx, "tcp", address)
+			return sockets.Dial(ctx, &d, address)
 		}
 	}
 	return o

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -15,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/base/iolock"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -77,8 +77,8 @@ type pipeline struct {
 	poison context.CancelCauseFunc // the first cause counts
 	end    func()
 
-	call      sync.Mutex             // held by a call of Raft's, also while it is kept
-	send      sync.Mutex             // held while a message is put in flight, to keep order; after call
+	call      iolock.Mutex           // held by a call of Raft's, also while it is kept
+	send      iolock.Mutex           // held while a message is put in flight, to keep order; after call
 	told      told                   // what the peer knows once it has answered; guarded by send
 	header    raft.RPCHeader         // of the last append; guarded by send
 	leader    []byte                 // the same

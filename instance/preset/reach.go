@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/neterr"
+	"github.com/hastate/hastate/internal/base/sockets"
 )
 
 // errRefused: nothing listens on the port, on any address of the host.
@@ -27,9 +28,9 @@ const dialTimeout = 3 * time.Second
 
 // dial connects to host:port. It is refused only if all addresses of the host refuse: "localhost" may
 // be refused on ::1 and merely slow on 127.0.0.1.
-func dial(ctx context.Context, network, addr string) (net.Conn, error) {
+func dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	dialer := net.Dialer{Timeout: dialTimeout}
-	conn, err := dialer.DialContext(ctx, network, addr)
+	conn, err := sockets.Dial(ctx, &dialer, addr)
 	if err == nil || !neterr.Refused(err) {
 		return conn, err
 	}
@@ -43,7 +44,7 @@ func dial(ctx context.Context, network, addr string) (net.Conn, error) {
 	}
 	if len(ips) > 1 {
 		for _, ip := range ips[:min(len(ips), maxAddresses)] {
-			conn, err = dialer.DialContext(ctx, network, net.JoinHostPort(ip, port))
+			conn, err = sockets.Dial(ctx, &dialer, net.JoinHostPort(ip, port))
 			if err == nil || !neterr.Refused(err) {
 				return conn, err
 			}

@@ -10,6 +10,8 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/hastate/hastate/internal/base/sockets"
 )
 
 // port is an address that is taken. Until listen, connections are refused: several model
@@ -23,6 +25,13 @@ type port struct {
 
 // bind takes an address.
 func bind(address string) (*port, error) {
+	if sockets.Substituted() { // that network does not hand out a port twice
+		l, err := sockets.Listen(address)
+		if err != nil {
+			return nil, err
+		}
+		return &port{address: l.Addr().String()}, l.Close()
+	}
 	tcp, err := net.ResolveTCPAddr("tcp", address)
 	if err != nil {
 		return nil, fmt.Errorf("take %s: %w", address, err)
@@ -66,6 +75,9 @@ func familyOf(tcp *net.TCPAddr) (int, unix.Sockaddr) {
 
 // listen begins to take connections.
 func (p *port) listen() (net.Listener, error) {
+	if sockets.Substituted() {
+		return sockets.Listen(p.address)
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.file == nil {

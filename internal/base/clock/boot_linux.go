@@ -8,9 +8,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Now reads the clock. It panics if the kernel has no CLOCK_BOOTTIME (before
+// bootTime reads the clock. It panics if the kernel has no CLOCK_BOOTTIME (before
 // Linux 2.6.39): without it no lease can be kept.
-func (Boot) Now() Instant {
+func bootTime() Instant {
 	var ts unix.Timespec
 	// Raw: Go need not prepare for a call that waits, as unix.ClockGettime has it.
 	if _, _, errno := unix.RawSyscall(unix.SYS_CLOCK_GETTIME, unix.CLOCK_BOOTTIME, uintptr(unsafe.Pointer(&ts)), 0); errno != 0 { //nolint:gosec // the kernel fills it

@@ -8,5 +8,5 @@ import "time"
 
 var started = time.Now()
 
-// Now reads Go's monotonic clock, which may stop during a suspend. No lease is held outside Linux.
-func (Boot) Now() Instant { return Instant(time.Since(started)) }
+// bootTime reads Go's monotonic clock, which may stop during a suspend. No lease is held outside Linux.
+func bootTime() Instant { return Instant(time.Since(started)) }

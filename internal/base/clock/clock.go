@@ -43,6 +43,19 @@ type Clock interface {
 // Boot is the machine's CLOCK_BOOTTIME.
 type Boot struct{}
 
+// Substitute is nil except in test binaries. It returns the fake time of the calling goroutine, if that has one.
+var Substitute func() (Instant, bool)
+
+// Now implements Clock.
+func (Boot) Now() Instant {
+	if Substitute != nil {
+		if now, ok := Substitute(); ok {
+			return now
+		}
+	}
+	return bootTime()
+}
+
 // Fake is a clock that is moved by hand. Its zero value stands at 0.
 type Fake struct {
 	mu  sync.Mutex

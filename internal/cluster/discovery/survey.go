@@ -18,6 +18,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/base/sockets"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -220,7 +221,7 @@ func (d *Discovery) dialEndpoint(e endpoint) (*grpc.ClientConn, error) {
 		opts = []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())}
 	}
 	dial := func(ctx context.Context, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "tcp", e.dial)
+		return sockets.Dial(ctx, &net.Dialer{}, e.dial)
 	}
 	conn, err := grpc.NewClient("passthrough:///"+e.address, append(opts, grpc.WithNoProxy(), grpc.WithContextDialer(dial))...)
 	if err != nil {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/base/iolock"
 	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/storage/datadir"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -49,7 +50,7 @@ type Node struct {
 	Logger  *slog.Logger
 
 	// changing is held during Prepare and Lead.
-	changing sync.Mutex
+	changing iolock.Mutex
 }
 
 // Problems has a line while a recovery is unfinished.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/base/iolock"
 	"github.com/hastate/hastate/internal/storage/indexset"
 )
 
@@ -78,7 +79,7 @@ type Store struct {
 
 	// writing is held for the whole of a write, so that the order of the writes on
 	// disk is the order in which stored, times and tail change.
-	writing sync.Mutex
+	writing iolock.Mutex
 	// vote is the term of a vote that waits for its candidate. Guarded by writing.
 	vote []byte
 

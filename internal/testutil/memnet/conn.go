@@ -1,0 +1,153 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package memnet
+
+import (
+	"bytes"
+	"io"
+	"net"
+	"os"
+	"sync"
+	"syscall"
+	"time"
+)
+
+const (
+	// latency is the one-way delay. Without it, fake time would stand still while a client sends requests in a loop.
+	latency = 500 * time.Microsecond
+	// bufferSize is how many unread bytes block a writer.
+	bufferSize = 4 << 20
+)
+
+type segment struct {
+	data    []byte
+	arrival time.Time
+}
+
+// stream is one direction of a connection.
+type stream struct {
+	mu                          sync.Mutex
+	changed                     sync.Cond
+	segments                    []segment
+	unread                      int
+	readClosed, writeClosed     bool
+	readDeadline, writeDeadline time.Time
+}
+
+func newStream() *stream {
+	s := &stream{}
+	s.changed.L = &s.mu
+	return s
+}
+
+func (s *stream) update(change func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change()
+	s.changed.Broadcast()
+}
+
+// wait blocks until the stream changes, or until a time if that is not zero.
+func (s *stream) wait(until time.Time) {
+	if !until.IsZero() {
+		defer time.AfterFunc(time.Until(until), func() { s.update(func() {}) }).Stop()
+	}
+	s.changed.Wait()
+}
+
+func passed(t time.Time) bool { return !t.IsZero() && !time.Now().Before(t) }
+
+// take moves the bytes that have arrived into p.
+func (s *stream) take(p []byte) (n int) {
+	for n < len(p) && len(s.segments) > 0 && passed(s.segments[0].arrival) {
+		first := &s.segments[0]
+		copied := copy(p[n:], first.data)
+		n += copied
+		if first.data = first.data[copied:]; len(first.data) == 0 {
+			s.segments = s.segments[1:]
+		}
+	}
+	s.unread -= n
+	s.changed.Broadcast()
+	return n
+}
+
+type conn struct {
+	in, out       *stream
+	local, remote net.Addr
+}
+
+func (c *conn) LocalAddr() net.Addr  { return c.local }
+func (c *conn) RemoteAddr() net.Addr { return c.remote }
+
+func (c *conn) Read(p []byte) (int, error) {
+	s := c.in
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for {
+		switch {
+		case s.readClosed:
+			return 0, opError("read", c.remote, net.ErrClosed)
+		case passed(s.readDeadline):
+			return 0, opError("read", c.remote, os.ErrDeadlineExceeded)
+		case len(s.segments) == 0 && s.writeClosed:
+			return 0, io.EOF
+		case len(s.segments) == 0:
+			s.wait(s.readDeadline)
+		case passed(s.segments[0].arrival):
+			return s.take(p), nil
+		default:
+			s.wait(s.segments[0].arrival)
+		}
+	}
+}
+
+func (c *conn) Write(p []byte) (int, error) {
+	s := c.out
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for {
+		switch {
+		case s.writeClosed:
+			return 0, opError("write", c.remote, net.ErrClosed)
+		case s.readClosed:
+			return 0, opError("write", c.remote, os.NewSyscallError("write", syscall.EPIPE))
+		case passed(s.writeDeadline):
+			return 0, opError("write", c.remote, os.ErrDeadlineExceeded)
+		case len(p) == 0:
+			return 0, nil
+		case s.unread >= bufferSize:
+			s.wait(s.writeDeadline)
+		default:
+			s.segments = append(s.segments, segment{bytes.Clone(p), time.Now().Add(latency)})
+			s.unread += len(p)
+			s.changed.Broadcast()
+			return len(p), nil
+		}
+	}
+}
+
+func (c *conn) CloseWrite() error {
+	c.out.update(func() { c.out.writeClosed = true })
+	return nil
+}
+
+func (c *conn) Close() error {
+	c.in.update(func() { c.in.readClosed = true })
+	return c.CloseWrite()
+}
+
+func (c *conn) SetDeadline(t time.Time) error {
+	_ = c.SetReadDeadline(t) // cannot fail
+	return c.SetWriteDeadline(t)
+}
+
+func (c *conn) SetReadDeadline(t time.Time) error {
+	c.in.update(func() { c.in.readDeadline = t })
+	return nil
+}
+
+func (c *conn) SetWriteDeadline(t time.Time) error {
+	c.out.update(func() { c.out.writeDeadline = t })
+	return nil
+}
