@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
+	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/pki"
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -136,7 +137,7 @@ func newSecureCluster(t *testing.T, withoutRole ...string) *secureCluster {
 
 func (c *secureCluster) dial(m *Member, cert tls.Certificate) *grpc.ClientConn {
 	c.t.Helper()
-	conn, err := grpc.NewClient("passthrough:///"+m.Config().Listen, c.dialOption(cert), grpc.WithAuthority(m.ID))
+	conn, err := grpc.NewClient("passthrough:///"+m.Config().Listen, sockets.GRPCDialer(), c.dialOption(cert), grpc.WithAuthority(m.ID))
 	if err != nil {
 		c.t.Fatal(err)
 	}

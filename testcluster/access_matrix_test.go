@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc"
@@ -231,30 +232,32 @@ type accessCase struct {
 // TestAccess_Matrix calls every method with every kind of certificate, at the leader and at a follower.
 func TestAccess_Matrix(t *testing.T) {
 	t.Parallel()
-	c := newSecureCluster(t)
-	methods := registeredMethods(t, c.dial(c.WaitLeader(), c.admin))
-	if got, want := slices.Sorted(maps.Keys(methods)), slices.Sorted(maps.Keys(mayCall)); !slices.Equal(got, want) {
-		t.Fatalf("mayCall must list exactly the registered methods:\n%q\nbut it lists:\n%q", got, want)
-	}
-	certs := map[string]tls.Certificate{
-		"node": c.issue("n9", auth.Node), "admin": c.admin, "operator": c.issue("operator", auth.Operator), "reader": c.issue("reader", auth.Reader),
-		"app": c.issue("app", auth.App), "limited": c.issue("limited", auth.App, "other"), "legacy": c.sign("legacy", "", x509.ExtKeyUsageClientAuth),
-		"revoked": c.issue("revoked", auth.Admin), "revoked-node": c.issue("n8", auth.Node), "unknown-role": c.sign("root", "hastate://role/root"),
-		"other-ca": newTestCA(t).issue("admin", auth.Admin),
-	}
-	c.revoke(certs["revoked"])
-	c.revoke(certs["revoked-node"])
-	for _, enforced := range []bool{true, false} {
-		c.enforce(enforced)
-		leader := c.WaitLeader()
-		for _, at := range []*Member{leader, c.Others(leader)[0]} {
-			for who, cert := range certs {
-				for _, spoof := range []bool{false, true} {
-					c.checkAccess(accessCase{who, cert, at, enforced, spoof}, methods)
+	synctest.Test(t, func(t *testing.T) {
+		c := newSecureCluster(t)
+		methods := registeredMethods(t, c.dial(c.WaitLeader(), c.admin))
+		if got, want := slices.Sorted(maps.Keys(methods)), slices.Sorted(maps.Keys(mayCall)); !slices.Equal(got, want) {
+			t.Fatalf("mayCall must list exactly the registered methods:\n%q\nbut it lists:\n%q", got, want)
+		}
+		certs := map[string]tls.Certificate{
+			"node": c.issue("n9", auth.Node), "admin": c.admin, "operator": c.issue("operator", auth.Operator), "reader": c.issue("reader", auth.Reader),
+			"app": c.issue("app", auth.App), "limited": c.issue("limited", auth.App, "other"), "legacy": c.sign("legacy", "", x509.ExtKeyUsageClientAuth),
+			"revoked": c.issue("revoked", auth.Admin), "revoked-node": c.issue("n8", auth.Node), "unknown-role": c.sign("root", "hastate://role/root"),
+			"other-ca": newTestCA(t).issue("admin", auth.Admin),
+		}
+		c.revoke(certs["revoked"])
+		c.revoke(certs["revoked-node"])
+		for _, enforced := range []bool{true, false} {
+			c.enforce(enforced)
+			leader := c.WaitLeader()
+			for _, at := range []*Member{leader, c.Others(leader)[0]} {
+				for who, cert := range certs {
+					for _, spoof := range []bool{false, true} {
+						c.checkAccess(accessCase{who, cert, at, enforced, spoof}, methods)
+					}
 				}
 			}
 		}
-	}
+	})
 }
 
 func (c *secureCluster) checkAccess(k accessCase, methods map[string]protoreflect.MethodDescriptor) {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -22,30 +23,32 @@ import (
 // barrier in runAsLeader.
 func TestBarrier(t *testing.T) {
 	t.Parallel()
-	c := New(t, Options{})
-	c.WaitReady()
-	for try := range attempts(t, "no leader was elected with a committed entry that it did not know of") {
-		shown := false
-		old, epoch := c.WaitPrimary(0)
-		s := begin(t, c, old, try)
-		others := c.Others(old)
-		next, third := others[0], others[1]
-		if s.commitUnknownTo(next, third) {
-			shown = s.leadWithoutCommit(next, third)
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{})
+		c.WaitReady()
+		for try := range attempts(t, "no leader was elected with a committed entry that it did not know of") {
+			shown := false
+			old, epoch := c.WaitPrimary(0)
+			s := begin(t, c, old, try)
+			others := c.Others(old)
+			next, third := others[0], others[1]
+			if s.commitUnknownTo(next, third) {
+				shown = s.leadWithoutCommit(next, third)
+			}
+			c.Network.Heal()
+			for _, m := range c.Members {
+				m.Log.Heal()
+			}
+			c.WaitLeader()
+			if !shown {
+				epoch = 0 // the lease may not have run out
+			}
+			c.WaitPrimary(epoch)
+			if shown {
+				return
+			}
 		}
-		c.Network.Heal()
-		for _, m := range c.Members {
-			m.Log.Heal()
-		}
-		c.WaitLeader()
-		if !shown {
-			epoch = 0 // the lease may not have run out
-		}
-		c.WaitPrimary(epoch)
-		if shown {
-			return
-		}
-	}
+	})
 }
 
 // commitUnknownTo lets the old leader acknowledge "new" with the vote of next,
@@ -57,7 +60,7 @@ func (s *scene) commitUnknownTo(next, third *Member) bool {
 	n.CutBoth(raftID(s.old), raftID(third))
 	next.Log.Stall()
 	conn := dial(s.t, s.old)
-	ctx, cancel := context.WithTimeout(s.t.Context(), 4*Calm.Heartbeat)
+	ctx, cancel := context.WithTimeout(s.t.Context(), 4*lan.Heartbeat)
 	defer cancel()
 	acknowledged := make(chan error, 1)
 	go func() {
@@ -112,9 +115,9 @@ func (s *scene) leadWithoutCommit(next, third *Member) bool {
 	})
 	term := r.CurrentTerm()
 	conns := []*Member{next, third}
-	for end := time.Now().Add(Calm.Lease + Calm.Lease/4); time.Now().Before(end); {
+	for end := time.Now().Add(lan.Lease + lan.Lease/4); time.Now().Before(end); {
 		for _, m := range conns {
-			ctx, cancel := context.WithTimeout(s.t.Context(), Calm.Heartbeat/2)
+			ctx, cancel := context.WithTimeout(s.t.Context(), lan.Heartbeat/2)
 			got, err := read(ctx, dial(s.t, m), s.key)
 			cancel()
 			if err == nil {

@@ -36,12 +36,14 @@ type monitor struct {
 	newest     uint64
 	violations []string
 	looks      int
+	// leasesMayExpire is set by expectLeaseLoss, and on real time, where a stall can expire one.
+	leasesMayExpire bool
 }
 
 func startMonitor(c *Cluster) *monitor {
 	ctx, cancel := context.WithCancel(context.Background())
 	m := &monitor{
-		cluster: c, cancel: cancel, done: make(chan struct{}),
+		cluster: c, cancel: cancel, done: make(chan struct{}), leasesMayExpire: !wait.InBubble(),
 		nodes: map[*Member]*node.Node{}, leaders: map[uint64]string{}, epochs: map[string]uint64{},
 	}
 	go func() {
@@ -85,6 +87,9 @@ func (m *monitor) look() {
 	m.looks++
 	for member, n := range m.nodes {
 		m.lookAtTerm(member, n)
+		if epoch := member.lease.expired(n); epoch != 0 && !m.leasesMayExpire {
+			m.violate("the lease of %s under epoch %d expired at %s, which the test did not plan", member.ID, epoch, time.Now().Format("04:05.000"))
+		}
 		if g, ok := n.Machine().Group(hastate.DefaultGroup); ok {
 			if before := m.epochs[member.ID]; g.GetEpoch() < before {
 				m.violate("%s: epoch went back from %d to %d", member.ID, before, g.GetEpoch())

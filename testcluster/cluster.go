@@ -21,6 +21,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/storage/logstore"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
@@ -40,7 +41,7 @@ type Options struct {
 	NoInstances bool
 	// Model is what the model servers begin with; they can load others then.
 	Model *pb.ModelRef
-	// Profile of timeouts; zero: Calm.
+	// Profile of timeouts; zero: the default profile on fake time, Calm on real time.
 	Profile election.Profile
 	// Configure may change each node's configuration.
 	Configure func(*node.Config)
@@ -78,6 +79,7 @@ type Member struct {
 	done    chan error
 	// waited: the test has seen how Run ended.
 	waited bool
+	lease  *leaseWatch
 }
 
 // New starts a cluster and registers the checks for when the test has ended.
@@ -88,6 +90,9 @@ func New(tb testing.TB, o Options) *Cluster {
 	}
 	if o.Profile == (election.Profile{}) {
 		o.Profile = Calm
+		if wait.InBubble() {
+			o.Profile = election.Lan
+		}
 	}
 	c := &Cluster{tb: tb, options: o, dir: memoryDir(tb), Network: transport.NewNetwork()}
 	var join []string
@@ -162,7 +167,9 @@ func (m *Member) Start() {
 
 // TryStart is Start for nodes that are expected not to start.
 func (m *Member) TryStart() error {
-	n, err := node.Open(m.config)
+	config := m.config
+	m.lease = watchLease(&config)
+	n, err := node.Open(config)
 	if err != nil {
 		return err
 	}

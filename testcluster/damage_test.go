@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hashicorp/raft"
 
@@ -94,7 +95,9 @@ func TestDamage(t *testing.T) {
 	for _, kind := range logstore.Kinds {
 		t.Run(string(kind), func(t *testing.T) {
 			t.Parallel()
-			testDamage(t, kind)
+			synctest.Test(t, func(t *testing.T) {
+				testDamage(t, kind)
+			})
 		})
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
@@ -33,62 +34,64 @@ func serves(t *testing.T, told <-chan client.Primary, above uint64) client.Prima
 // A node leaves a group, which is deleted, and comes back to it: whoever watches is told of a vacancy, and then of a higher epoch.
 func TestDeleteGroup(t *testing.T) {
 	t.Parallel()
-	const side = "side"
-	c := New(t, Options{Configure: func(c *node.Config) {
-		if c.NodeID == "n3" {
-			c.Instances[0].Group = side
+	synctest.Test(t, func(t *testing.T) {
+		const side = "side"
+		c := New(t, Options{Configure: func(c *node.Config) {
+			if c.NodeID == "n3" {
+				c.Instances[0].Group = side
+			}
+		}})
+		told, err := c.Client().WatchPrimary(t.Context(), side)
+		if err != nil {
+			t.Fatal(err)
 		}
-	}})
-	told, err := c.Client().WatchPrimary(t.Context(), side)
-	if err != nil {
-		t.Fatal(err)
-	}
-	before := serves(t, told, 0)
-	conn := dial(t, c.Members[0])
-	groups := pb.NewGroupServiceClient(conn)
-	attempt := func(sessions bool) error {
-		_, err := groups.DeleteGroup(within(t), &pb.DeleteGroupRequest{Group: side, Sessions: sessions})
-		return hastate.FromStatus(err)
-	}
-	refused := func(sessions bool, why string) {
-		t.Helper()
-		wait.Until(t, Patience, func() error { // the versions of the others are heard of soon, and a lease runs out
-			err := attempt(sessions)
-			if err == nil {
-				t.Fatalf("the group was deleted, want %q", why)
-			}
-			if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), why) {
-				return err
-			}
-			return nil
-		})
-	}
-	refused(true, "has an instance at n3")
+		before := serves(t, told, 0)
+		conn := dial(t, c.Members[0])
+		groups := pb.NewGroupServiceClient(conn)
+		attempt := func(sessions bool) error {
+			_, err := groups.DeleteGroup(within(t), &pb.DeleteGroupRequest{Group: side, Sessions: sessions})
+			return hastate.FromStatus(err)
+		}
+		refused := func(sessions bool, why string) {
+			t.Helper()
+			wait.Until(t, Patience, func() error { // the versions of the others are heard of soon, and a lease runs out
+				err := attempt(sessions)
+				if err == nil {
+					t.Fatalf("the group was deleted, want %q", why)
+				}
+				if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), why) {
+					return err
+				}
+				return nil
+			})
+		}
+		refused(true, "has an instance at n3")
 
-	third := c.Member("n3")
-	third.Stop()
-	refused(true, "hactl member remove n3")
-	third.Config().Instances[0].Group = hastate.DefaultGroup
-	third.Start()
-	c.WaitReady()
-	if _, err := pb.NewSessionServiceClient(conn).Put(within(t), &pb.PutRequest{Session: &pb.Session{Group: side, Id: "s"}}); err != nil {
-		t.Fatal(err)
-	}
-	refused(false, "has sessions")
-	wait.Until(t, Patience, func() error { return attempt(true) })
-	for _, m := range c.Members {
-		wait.Until(t, Patience, func() error {
-			if _, ok := m.Node().Machine().Group(side); ok || len(m.Node().Machine().Instances(side)) > 0 {
-				return fmt.Errorf("%s has the group yet", m.ID)
-			}
-			return nil
-		})
-	}
+		third := c.Member("n3")
+		third.Stop()
+		refused(true, "hactl member remove n3")
+		third.Config().Instances[0].Group = hastate.DefaultGroup
+		third.Start()
+		c.WaitReady()
+		if _, err := pb.NewSessionServiceClient(conn).Put(within(t), &pb.PutRequest{Session: &pb.Session{Group: side, Id: "s"}}); err != nil {
+			t.Fatal(err)
+		}
+		refused(false, "has sessions")
+		wait.Until(t, Patience, func() error { return attempt(true) })
+		for _, m := range c.Members {
+			wait.Until(t, Patience, func() error {
+				if _, ok := m.Node().Machine().Group(side); ok || len(m.Node().Machine().Instances(side)) > 0 {
+					return fmt.Errorf("%s has the group yet", m.ID)
+				}
+				return nil
+			})
+		}
 
-	third.Stop()
-	third.Config().Instances[0].Group = side
-	third.Start()
-	if after := serves(t, told, before.Epoch); after.NodeID != "n3" {
-		t.Errorf("the primary is %+v", after)
-	}
+		third.Stop()
+		third.Config().Instances[0].Group = side
+		third.Start()
+		if after := serves(t, told, before.Epoch); after.NodeID != "n3" {
+			t.Errorf("the primary is %+v", after)
+		}
+	})
 }

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -28,39 +29,45 @@ func withFaultyStandby(t *testing.T, misconfigure func(*node.Config)) *Cluster {
 
 func TestStatus_WrongInstanceAddress(t *testing.T) {
 	t.Parallel()
-	closed := newAddress(t)
-	c := withFaultyStandby(t, func(cfg *node.Config) { cfg.Instances[0].Address = closed })
-	for _, m := range c.Members {
-		waitStatus(t, m, true, func(st *pb.StatusResponse) bool {
-			return hasProblem(st, "n2: ", closed, "--instance-address") && slices.Equal(st.GetStandbys()[0].GetEligibleNodes(), []string{"n3"})
-		})
-	}
-	wait.Until(t, Patience, func() error { return probeStandby(t, c.Member("n2"), http.StatusServiceUnavailable, closed) })
-	makePrimary(t, c, c.Member("n2")) // a diagnostic check costs no candidate
+	synctest.Test(t, func(t *testing.T) {
+		closed := newAddress(t)
+		c := withFaultyStandby(t, func(cfg *node.Config) { cfg.Instances[0].Address = closed })
+		for _, m := range c.Members {
+			waitStatus(t, m, true, func(st *pb.StatusResponse) bool {
+				return hasProblem(st, "n2: ", closed, "--instance-address") && slices.Equal(st.GetStandbys()[0].GetEligibleNodes(), []string{"n3"})
+			})
+		}
+		wait.Until(t, Patience, func() error { return probeStandby(t, c.Member("n2"), http.StatusServiceUnavailable, closed) })
+		makePrimary(t, c, c.Member("n2")) // a diagnostic check costs no candidate
+	})
 }
 
 func TestStatus_WrongGateAdvertise(t *testing.T) {
 	t.Parallel()
-	closed := newAddress(t)
-	c := withFaultyStandby(t, func(cfg *node.Config) { cfg.Gate.Advertise = closed })
-	for _, m := range c.Members {
-		waitStatus(t, m, true, func(st *pb.StatusResponse) bool {
-			return len(st.GetProblems()) == 2 && hasProblem(st, "n1: ", "gate of n2", closed, "--gate-advertise")
-		})
-	}
+	synctest.Test(t, func(t *testing.T) {
+		closed := newAddress(t)
+		c := withFaultyStandby(t, func(cfg *node.Config) { cfg.Gate.Advertise = closed })
+		for _, m := range c.Members {
+			waitStatus(t, m, true, func(st *pb.StatusResponse) bool {
+				return len(st.GetProblems()) == 2 && hasProblem(st, "n1: ", "gate of n2", closed, "--gate-advertise")
+			})
+		}
+	})
 }
 
 func TestStatus_FailedPromotion(t *testing.T) {
 	t.Parallel()
-	c := withFaultyStandby(t, func(cfg *node.Config) {
-		cfg.Instances[0].Attach.Hooks = instance.Hooks{Promote: []string{"false"}, Demote: []string{"true"}}
-	})
-	waitStatus(t, c.Members[0], true, func(st *pb.StatusResponse) bool { return st.GetStandbys()[0].GetEligible() == 2 })
-	if switchoverError(t, pb.NewGroupServiceClient(dial(t, c.Members[0])), "n2") == nil {
-		t.Fatal("the switchover succeeded")
-	}
-	// The error outlasts the back-off.
-	waitStatus(t, c.Members[0], true, func(st *pb.StatusResponse) bool {
-		return slices.Contains(st.GetStandbys()[0].GetEligibleNodes(), "n2") && hasProblem(st, "n2: ", "promote hook", "hactl switchover")
+	synctest.Test(t, func(t *testing.T) {
+		c := withFaultyStandby(t, func(cfg *node.Config) {
+			cfg.Instances[0].Attach.Hooks = instance.Hooks{Promote: []string{"false"}, Demote: []string{"true"}}
+		})
+		waitStatus(t, c.Members[0], true, func(st *pb.StatusResponse) bool { return st.GetStandbys()[0].GetEligible() == 2 })
+		if switchoverError(t, pb.NewGroupServiceClient(dial(t, c.Members[0])), "n2") == nil {
+			t.Fatal("the switchover succeeded")
+		}
+		// The error outlasts the back-off.
+		waitStatus(t, c.Members[0], true, func(st *pb.StatusResponse) bool {
+			return slices.Contains(st.GetStandbys()[0].GetEligibleNodes(), "n2") && hasProblem(st, "n2: ", "promote hook", "hactl switchover")
+		})
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate"
@@ -35,9 +36,7 @@ type textServers struct {
 }
 
 func (s *textServers) configure(c *node.Config) {
-	server := httptest.NewServer(s)
-	s.tb.Cleanup(server.Close)
-	s.tb.Cleanup(server.CloseClientConnections)
+	server := httpServer(s.tb, s)
 	s.servers[c.NodeID] = server
 	c.Gate.Listen = newAddress(s.tb)
 	c.Instances[0].Address = server.Listener.Addr().String()
@@ -114,8 +113,7 @@ type load struct {
 
 func (s *textServers) load(ctx context.Context, gates []string, streams, shorts int) *load {
 	l := &load{failed: map[string]error{}}
-	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 100}}
-	s.tb.Cleanup(client.CloseIdleConnections)
+	client := httpClient(s.tb)
 	for i := range streams + shorts {
 		path := map[bool]string{true: "/stream", false: "/short"}[i < streams]
 		l.wg.Go(func() {
@@ -156,7 +154,7 @@ func gatesOf(members []*Member) []string {
 // waitGates waits until a request gets through each gate.
 func (s *textServers) waitGates(t *testing.T, gates []string) {
 	t.Helper()
-	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	client := httpClient(t)
 	for _, gate := range gates {
 		wait.Until(t, Patience, func() error { return s.ask(t.Context(), client, gate, "/short", "first") })
 	}
@@ -165,9 +163,9 @@ func (s *textServers) waitGates(t *testing.T, gates []string) {
 // Planned switchovers cost no client anything, although the model servers know nothing of them.
 func TestGate_Switchovers(t *testing.T) {
 	t.Parallel()
-	undisturbed(t, func(t *testing.T) string { //nolint:thelper // the body of a subtest
+	synctest.Test(t, func(t *testing.T) {
 		s := &textServers{tb: t, events: 40, pause: 5 * time.Millisecond, servers: map[string]*httptest.Server{}}
-		c := New(t, Options{Profile: steady(), Configure: s.configure})
+		c := New(t, Options{Configure: s.configure})
 		c.WaitReady()
 		gates := gatesOf(c.Members)
 		s.waitGates(t, gates)
@@ -182,14 +180,13 @@ func TestGate_Switchovers(t *testing.T) {
 		}
 		asked, failed := l.stop()
 		why := reasons(c, epoch)
-		if tooBusy(why) {
-			return fmt.Sprintf("an unplanned move: %q", why)
+		if len(why) != 5 {
+			t.Errorf("five switchovers made these moves: %q", why)
 		}
 		for id, err := range failed {
 			t.Errorf("request %s: %v", id, err)
 		}
 		t.Logf("%d requests, moved by %q", asked, why)
-		return ""
 	})
 }
 
@@ -197,9 +194,9 @@ func TestGate_Switchovers(t *testing.T) {
 // and the primary is the same under the same epoch.
 func TestGate_SwitchoverCancelled(t *testing.T) {
 	t.Parallel()
-	undisturbed(t, func(t *testing.T) string { //nolint:thelper // the body of a subtest
+	synctest.Test(t, func(t *testing.T) {
 		s := &textServers{tb: t, events: 1000, pause: 5 * time.Millisecond, servers: map[string]*httptest.Server{}}
-		c := New(t, Options{Profile: steady(), Configure: s.configure})
+		c := New(t, Options{Configure: s.configure})
 		c.WaitReady()
 		first, epoch := c.WaitPrimary(0)
 		gates := gatesOf(c.Members)
@@ -209,7 +206,7 @@ func TestGate_SwitchoverCancelled(t *testing.T) {
 		if _, err := groups.Configure(within(t), &pb.ConfigureRequest{Policy: &pb.GroupPolicy{DrainMs: 60_000}}); err != nil {
 			t.Fatal(err)
 		}
-		client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+		client := httpClient(t)
 		streamed, waited, moved := make(chan error, 1), make(chan error, 1), make(chan error, 1)
 		go func() { streamed <- s.ask(within(t), client, gates[0], "/stream", "long") }()
 		wait.Until(t, Patience, func() error {
@@ -224,9 +221,6 @@ func TestGate_SwitchoverCancelled(t *testing.T) {
 		}()
 		cluster := pb.NewClusterServiceClient(dial(t, other))
 		wait.Until(t, Patience, func() error {
-			if len(moved) > 0 {
-				return nil // it ended before its drain was seen
-			}
 			st, err := cluster.Status(within(t), &pb.StatusRequest{AskOthers: true})
 			if d := st.GetDrains(); err != nil || len(d) != 1 || d[0].GetNodeId() != first.ID || d[0].GetTo() != other.ID || d[0].GetRequests() != 1 {
 				return fmt.Errorf("drains: %v, %w", d, err)
@@ -236,17 +230,6 @@ func TestGate_SwitchoverCancelled(t *testing.T) {
 		go func() { waited <- s.ask(within(t), client, gates[1], "/short", "waits") }()
 		_, cancelled := groups.CancelSwitchover(within(t), &pb.CancelSwitchoverRequest{})
 		done, whole, answered := <-moved, <-streamed, <-waited
-		if refusedForLoad(done) {
-			return done.Error()
-		}
-		if whole != nil {
-			if now, holds := primary(first.Node()); !holds || now != epoch { // the others may not know yet
-				c.WaitPrimary(epoch)
-			}
-		}
-		if why := reasons(c, epoch); tooBusy(why) {
-			return fmt.Sprintf("an unplanned move: %q", why)
-		}
 		if _, now := c.WaitPrimary(0); now != epoch {
 			t.Errorf("the primary has epoch %d, not %d", now, epoch)
 		}
@@ -256,7 +239,6 @@ func TestGate_SwitchoverCancelled(t *testing.T) {
 		if whole != nil || answered != nil {
 			t.Errorf("the stream: %v, who had to wait: %v", whole, answered)
 		}
-		return ""
 	})
 }
 
@@ -264,30 +246,31 @@ func TestGate_SwitchoverCancelled(t *testing.T) {
 func TestStop_Drains(t *testing.T) {
 	t.Parallel()
 	for _, x := range []struct{ drain, want uint32 }{{25_000, 25_000}, {300_000, hastate.MaxStopDrainMillis}} {
-		t.Run(fmt.Sprint(x.drain), func(t *testing.T) { stopDrains(t, x.drain, x.want) })
+		t.Run(fmt.Sprint(x.drain), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { stopDrains(t, x.drain, x.want) })
+		})
 	}
 }
 
 func stopDrains(t *testing.T, drain, want uint32) {
 	t.Helper()
 	s := &textServers{tb: t, events: 1 << 20, pause: 5 * time.Millisecond, servers: map[string]*httptest.Server{}}
-	c := New(t, Options{Profile: steady(), Configure: s.configure})
+	c := New(t, Options{Configure: s.configure})
 	c.WaitReady()
 	first, epoch := c.WaitPrimary(0)
 	gate, other := first.Node().GateAddress(), c.Others(first)[0]
 	s.waitGates(t, []string{gate})
 	groups := pb.NewGroupServiceClient(dial(t, other))
-	wait.Until(t, Patience, func() error { // an election leaves the outcome unknown
-		_, err := groups.Configure(within(t), &pb.ConfigureRequest{Policy: &pb.GroupPolicy{DrainMs: drain}})
-		return err
-	})
+	if _, err := groups.Configure(within(t), &pb.ConfigureRequest{Policy: &pb.GroupPolicy{DrainMs: drain}}); err != nil {
+		t.Fatal(err)
+	}
 	wait.Until(t, Patience, func() error {
 		if g, _ := first.Node().Machine().Group(hastate.DefaultGroup); g.GetPolicy().GetDrainMs() != drain {
 			return fmt.Errorf("the node of the primary has %v", g)
 		}
 		return nil
 	})
-	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	client := httpClient(t)
 	streaming, leave := context.WithCancel(t.Context())
 	defer leave()
 	streamed, stopped := make(chan error, 1), make(chan struct{})
@@ -323,7 +306,7 @@ func stopDrains(t *testing.T, drain, want uint32) {
 // whether the server had begun it.
 func TestGate_HostLost(t *testing.T) {
 	t.Parallel()
-	undisturbed(t, func(t *testing.T) string { //nolint:thelper // the body of a subtest
+	synctest.Test(t, func(t *testing.T) {
 		s := &textServers{tb: t, events: 40, pause: 5 * time.Millisecond, servers: map[string]*httptest.Server{}}
 		c := New(t, Options{Configure: s.configure})
 		c.WaitReady()
@@ -348,8 +331,8 @@ func TestGate_HostLost(t *testing.T) {
 			return nil
 		})
 		asked, failed := l.stop()
-		if why := reasons(c, epoch); tooBusy(why[:len(why)-1]) {
-			return fmt.Sprintf("another move after the loss of the host: %q", why)
+		if why := reasons(c, epoch); len(why) != 1 {
+			t.Errorf("another move after the loss of the host: %q", why)
 		}
 		for id, err := range failed {
 			if _, started := s.started.Load(id); !started && !strings.Contains(err.Error(), "may have had an effect") {
@@ -359,6 +342,5 @@ func TestGate_HostLost(t *testing.T) {
 		if len(failed) == 0 || len(failed) > 40 { // 30 clients have one each, and some ask again while the host goes down
 			t.Errorf("%d of %d requests failed: those that ran when the host was lost should have, and no others", len(failed), asked)
 		}
-		return ""
 	})
 }

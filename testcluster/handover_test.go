@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -32,56 +33,44 @@ func (h *heard) Write(p []byte) (int, error) {
 // from the leader. Raft would offer leadership in vain, and take no writes meanwhile.
 func TestHandover_ToANodeThatWasJustStarted(t *testing.T) {
 	t.Parallel()
-	var log heard
-	c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) { cfg.Logger = slog.New(slog.NewTextHandler(&log, nil)) }})
-	for _, end := range []func(*Member){(*Member).Stop, (*Member).Crash, (*Member).Stop, (*Member).Crash} {
-		next := c.Others(c.WaitLeader())[0]
-		end(next)
-		next.Start()
-		for range attempts(t, "an election disturbed each transfer") {
-			leader := c.WaitLeader()
-			term := leader.Node().Raft().CurrentTerm()
-			err := leader.Node().TransferLeadership(within(t), next.ID)
-			if leadershipLost(err) { // a busy machine may have an election just then
-				continue
-			} else if err != nil {
-				t.Fatal(err)
-			}
-			now := c.WaitLeader()
-			if now == next {
-				break
-			}
-			if now.Node().Raft().CurrentTerm() <= term+1 { // the transfer takes one term, another election one more
-				t.Fatalf("%s leads, not %s", now.ID, next.ID)
+	synctest.Test(t, func(t *testing.T) {
+		var log heard
+		c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) { cfg.Logger = slog.New(slog.NewTextHandler(&log, nil)) }})
+		for _, end := range []func(*Member){(*Member).Stop, (*Member).Crash, (*Member).Stop, (*Member).Crash} {
+			next := c.Others(c.WaitLeader())[0]
+			end(next)
+			next.Start()
+			makeLead(t, c, next)
+		}
+		log.mu.Lock()
+		defer log.mu.Unlock()
+		for line := range strings.Lines(log.text.String()) {
+			if strings.Contains(line, "leadership transfer failed") && !strings.Contains(line, "not ready to lead") {
+				t.Error(line)
 			}
 		}
-	}
-	log.mu.Lock()
-	defer log.mu.Unlock()
-	for line := range strings.Lines(log.text.String()) {
-		if strings.Contains(line, "leadership transfer failed") && !strings.Contains(line, "not ready to lead") {
-			t.Error(line)
-		}
-	}
+	})
 }
 
 // TestHandover_ToWhoReachesTheStandby: with one link cut the leader keeps its majority, and nobody else is elected. The only instance
 // that is left gets the group all the same.
 func TestHandover_ToWhoReachesTheStandby(t *testing.T) {
 	t.Parallel()
-	c := New(t, Options{})
-	witness, standby, first := c.Member("n1"), c.Member("n2"), c.Member("n3")
-	makePrimary(t, c, first)
-	makeLead(t, c, witness)
-	witness.Instance.Kill()
-	c.Network.CutBoth(raftID(witness), raftID(standby))
-	first.Instance.Kill()
-	wait.Until(t, Patience, func() error {
-		g, _ := first.Node().Machine().Group(hastate.DefaultGroup)
-		if g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING || g.GetHolder() != standby.ID {
-			_, leader := first.Node().Leader()
-			return fmt.Errorf("%s leads, and the group is %v of %q", leader, g.GetPhase(), g.GetHolder())
-		}
-		return nil
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{})
+		witness, standby, first := c.Member("n1"), c.Member("n2"), c.Member("n3")
+		makePrimary(t, c, first)
+		makeLead(t, c, witness)
+		witness.Instance.Kill()
+		c.Network.CutBoth(raftID(witness), raftID(standby))
+		first.Instance.Kill()
+		wait.Until(t, Patience, func() error {
+			g, _ := first.Node().Machine().Group(hastate.DefaultGroup)
+			if g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING || g.GetHolder() != standby.ID {
+				_, leader := first.Node().Leader()
+				return fmt.Errorf("%s leads, and the group is %v of %q", leader, g.GetPhase(), g.GetHolder())
+			}
+			return nil
+		})
 	})
 }

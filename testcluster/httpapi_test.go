@@ -13,9 +13,11 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/tidwall/gjson"
 
+	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/pki"
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -32,7 +34,10 @@ type apiCaller struct {
 func newAPICaller(t *testing.T, base string, secure *tls.Config) apiCaller {
 	t.Helper()
 	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 9)}}
-	client := &http.Client{Transport: &http.Transport{TLSClientConfig: secure, DialContext: dialer.DialContext}}
+	dial := func(ctx context.Context, _, address string) (net.Conn, error) {
+		return sockets.Dial(ctx, dialer, address)
+	}
+	client := &http.Client{Transport: &http.Transport{TLSClientConfig: secure, DialContext: dial}}
 	t.Cleanup(client.CloseIdleConnections)
 	return apiCaller{t, base, client}
 }
@@ -66,68 +71,72 @@ func (a apiCaller) until(method, path, body string, status int, field, want stri
 
 func TestHTTPAPIHasTheAccessRulesOfGRPC(t *testing.T) {
 	t.Parallel()
-	ca := newTestCA(t)
-	for _, id := range []string{"n1", "n2", "n3"} {
-		ca.issue(id, auth.Node)
-	}
-	c := &secureCluster{testCA: ca, admin: ca.issue("admin", auth.Admin), Cluster: New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) {
-		ca.secure(cfg)
-		cfg.APIListen = "127.0.0.1:0"
-	}})}
-	follower := c.Running()[0]
-	if follower == c.WaitLeader() {
-		follower = c.Running()[1]
-	}
-	roots := x509.NewCertPool()
-	roots.AddCert(ca.load(pki.CAName).Leaf)
-	as := func(cert tls.Certificate) apiCaller {
-		return newAPICaller(t, "https://"+follower.Node().APIAddress(), &tls.Config{
-			RootCAs: roots, ServerName: follower.ID, GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &cert, nil },
-		})
-	}
-	readerCert := ca.issue("viewer", auth.Reader)
-	admin, reader, app := as(c.admin), as(readerCert), as(ca.issue("chat", auth.App, "llm"))
-
-	admin.until("POST", "/v1/groups/llm/configure", `{"policy":{}}`, 200, "header.cluster_id", "")
-	app.until("PUT", "/v1/groups/llm/sessions/a%2Fb", `{"session":{"value":"aGk="}}`, 200, "header.cluster_id", "")
-	app.until("GET", "/v1/groups/llm/sessions/a%2Fb", "", 200, "session.value", "aGk=")
-	app.until("GET", "/v1/groups/other/sessions", "", 403, "message", "limited to the groups llm")
-	reader.until("POST", "/v1/groups/llm/pause", "", 403, "message", "needs the role operator")
-	reader.until("GET", "/v1/groups/llm/watch-sessions", "", 403, "reason", "PERMISSION_DENIED")
-	admin.until("GET", "/v1/audit?who=admin", "", 200, `entries.#(action%"*onfigure*").from`, "127.0.0.9")
-
-	for name, cert := range map[string]tls.Certificate{"no certificate": {}, "another CA": newTestCA(t).issue("admin", auth.Admin)} {
-		if resp, err := as(cert).send(t.Context(), "GET", "/v1/status", ""); err == nil {
-			resp.Body.Close()
-			t.Errorf("%s: status %d, want a failed handshake", name, resp.StatusCode)
+	synctest.Test(t, func(t *testing.T) {
+		ca := newTestCA(t)
+		for _, id := range []string{"n1", "n2", "n3"} {
+			ca.issue(id, auth.Node)
 		}
-	}
+		c := &secureCluster{testCA: ca, admin: ca.issue("admin", auth.Admin), Cluster: New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) {
+			ca.secure(cfg)
+			cfg.APIListen = "127.0.0.1:0"
+		}})}
+		follower := c.Running()[0]
+		if follower == c.WaitLeader() {
+			follower = c.Running()[1]
+		}
+		roots := x509.NewCertPool()
+		roots.AddCert(ca.load(pki.CAName).Leaf)
+		as := func(cert tls.Certificate) apiCaller {
+			return newAPICaller(t, "https://"+follower.Node().APIAddress(), &tls.Config{
+				RootCAs: roots, ServerName: follower.ID, GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &cert, nil },
+			})
+		}
+		readerCert := ca.issue("viewer", auth.Reader)
+		admin, reader, app := as(c.admin), as(readerCert), as(ca.issue("chat", auth.App, "llm"))
 
-	ctx, cancel := context.WithTimeout(t.Context(), Patience)
-	defer cancel()
-	watch, err := reader.send(ctx, "GET", "/v1/watch", "")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer watch.Body.Close()
-	lines := bufio.NewReader(watch.Body)
-	if line, err := lines.ReadString('\n'); !gjson.Get(line, "result").Exists() {
-		t.Fatalf("first line of the watch: %q, %v", line, err)
-	}
-	c.revoke(readerCert)
-	if _, _ = io.Copy(io.Discard, lines); ctx.Err() != nil {
-		t.Error("the watch of a revoked certificate goes on")
-	}
-	reader.until("GET", "/v1/status", "", 403, "message", "is revoked")
+		admin.until("POST", "/v1/groups/llm/configure", `{"policy":{}}`, 200, "header.cluster_id", "")
+		app.until("PUT", "/v1/groups/llm/sessions/a%2Fb", `{"session":{"value":"aGk="}}`, 200, "header.cluster_id", "")
+		app.until("GET", "/v1/groups/llm/sessions/a%2Fb", "", 200, "session.value", "aGk=")
+		app.until("GET", "/v1/groups/other/sessions", "", 403, "message", "limited to the groups llm")
+		reader.until("POST", "/v1/groups/llm/pause", "", 403, "message", "needs the role operator")
+		reader.until("GET", "/v1/groups/llm/watch-sessions", "", 403, "reason", "PERMISSION_DENIED")
+		admin.until("GET", "/v1/audit?who=admin", "", 200, `entries.#(action%"*onfigure*").from`, "127.0.0.9")
+
+		for name, cert := range map[string]tls.Certificate{"no certificate": {}, "another CA": newTestCA(t).issue("admin", auth.Admin)} {
+			if resp, err := as(cert).send(t.Context(), "GET", "/v1/status", ""); err == nil {
+				resp.Body.Close()
+				t.Errorf("%s: status %d, want a failed handshake", name, resp.StatusCode)
+			}
+		}
+
+		ctx, cancel := context.WithTimeout(t.Context(), Patience)
+		defer cancel()
+		watch, err := reader.send(ctx, "GET", "/v1/watch", "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer watch.Body.Close()
+		lines := bufio.NewReader(watch.Body)
+		if line, err := lines.ReadString('\n'); !gjson.Get(line, "result").Exists() {
+			t.Fatalf("first line of the watch: %q, %v", line, err)
+		}
+		c.revoke(readerCert)
+		if _, _ = io.Copy(io.Discard, lines); ctx.Err() != nil {
+			t.Error("the watch of a revoked certificate goes on")
+		}
+		reader.until("GET", "/v1/status", "", 403, "message", "is revoked")
+	})
 }
 
 func TestHTTPAPIWithoutTLS(t *testing.T) {
 	t.Parallel()
-	c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) { cfg.APIListen = "127.0.0.1:0" }})
-	caller := newAPICaller(t, "http://"+c.WaitLeader().Node().APIAddress(), nil)
-	caller.until("POST", "/v1/groups/llm/configure", `{"policy":{}}`, 403, "message", "web pages", "Origin", caller.base)
-	caller.until("GET", "/v1/groups/llm", "", 403, "message", "DNS rebinding", "Host", "rebound.example")
-	caller.until("GET", "/v1/groups/llm", "", 404, "reason", "NOT_FOUND")
-	caller.until("POST", "/v1/groups/llm/configure", `{"policy":{}}`, 200, "header.cluster_id", "")
-	caller.until("GET", "/v1/audit", "", 200, "entries.0.from", "127.0.0.9")
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) { cfg.APIListen = "127.0.0.1:0" }})
+		caller := newAPICaller(t, "http://"+c.WaitLeader().Node().APIAddress(), nil)
+		caller.until("POST", "/v1/groups/llm/configure", `{"policy":{}}`, 403, "message", "web pages", "Origin", caller.base)
+		caller.until("GET", "/v1/groups/llm", "", 403, "message", "DNS rebinding", "Host", "rebound.example")
+		caller.until("GET", "/v1/groups/llm", "", 404, "reason", "NOT_FOUND")
+		caller.until("POST", "/v1/groups/llm/configure", `{"policy":{}}`, 200, "header.cluster_id", "")
+		caller.until("GET", "/v1/audit", "", 200, "entries.0.from", "127.0.0.9")
+	})
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/sockets"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -66,7 +67,7 @@ func (in *Instance) start(address string) {
 	var l net.Listener
 	var err error
 	for try := 0; ; try++ { // the port of a server that was just killed may linger
-		if l, err = net.Listen("tcp", address); err == nil {
+		if l, err = sockets.Listen(address); err == nil {
 			break
 		}
 		if try == 100 {

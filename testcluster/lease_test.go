@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"reflect"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -43,6 +44,7 @@ func begin(t *testing.T, c *Cluster, old *Member, try int) *scene {
 	makeLead(t, c, old)
 	put(t, old, s.key, "old")
 	s.term = old.Node().Raft().CurrentTerm()
+	c.expectLeaseLoss()
 	return s
 }
 
@@ -56,7 +58,7 @@ func (s *scene) leadsOn() bool {
 // the answers judged: the new value or an error are right, the old value is not.
 func (s *scene) reads(among ...*Member) (judge func()) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), 2*Calm.Heartbeat)
+	ctx, cancel := context.WithTimeout(s.t.Context(), 2*lan.Heartbeat)
 	done := make(chan error, len(among))
 	for _, m := range among {
 		conn := dial(s.t, m)
@@ -144,81 +146,85 @@ func verify(t *testing.T, m *Member, deliver func()) bool {
 // question and takes it for one to it.
 func TestLease_DeposedLeaderWithAnswersUnderWay(t *testing.T) {
 	t.Parallel()
-	c := New(t, Options{})
-	c.WaitReady()
-	for try := range attempts(t, "VerifyLeader was never wrong about a deposed leader") {
-		shown := false
-		old, epoch := c.WaitPrimary(0)
-		s := begin(t, c, old, try)
-		others := c.Others(old)
-		first := c.Network.HoldResponses(raftID(old), raftID(others[0]), transport.KindAppend, transport.KindPipeline)
-		second := c.Network.HoldResponses(raftID(old), raftID(others[1]), transport.KindAppend, transport.KindPipeline)
-		waitHeld(t, first, second)
-		c.Network.Isolate(raftID(old))
-		// The first answer counts as a contact: the old leader goes on for another
-		// LeaderLease although nobody hears it any more.
-		due := time.Now().Add(Calm.LeaderLease * 9 / 10)
-		if s.elected(4*Calm.Heartbeat, func() {
-			if time.Now().After(due) {
-				first.Release()
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{})
+		c.WaitReady()
+		for try := range attempts(t, "VerifyLeader was never wrong about a deposed leader") {
+			shown := false
+			old, epoch := c.WaitPrimary(0)
+			s := begin(t, c, old, try)
+			others := c.Others(old)
+			first := c.Network.HoldResponses(raftID(old), raftID(others[0]), transport.KindAppend, transport.KindPipeline)
+			second := c.Network.HoldResponses(raftID(old), raftID(others[1]), transport.KindAppend, transport.KindPipeline)
+			waitHeld(t, first, second)
+			c.Network.Isolate(raftID(old))
+			// The first answer counts as a contact: the old leader goes on for another
+			// LeaderLease although nobody hears it any more.
+			due := time.Now().Add(lan.LeaderLease * 9 / 10)
+			if s.elected(4*lan.Heartbeat, func() {
+				if time.Now().After(due) {
+					first.Release()
+				}
+			}, others...) && s.leadsOn() {
+				judge := s.reads(old)
+				shown = verify(t, old, second.Release) && s.leadsOn()
+				judge()
 			}
-		}, others...) && s.leadsOn() {
-			judge := s.reads(old)
-			shown = verify(t, old, second.Release) && s.leadsOn()
-			judge()
+			first.Release()
+			second.Release()
+			s.mend(epoch, others...)
+			if shown {
+				return
+			}
 		}
-		first.Release()
-		second.Release()
-		s.mend(epoch, others...)
-		if shown {
-			return
-		}
-	}
+	})
 }
 
 // X2: replicas vote for a deposed leader in VerifyLeader.
 func TestLease_OnlyReplicasReachable(t *testing.T) {
 	t.Parallel()
-	c := New(t, Options{})
-	c.WaitReady()
-	replicas := []*Member{c.Join("r1", true), c.Join("r2", true)}
-	c.WaitReady()
-	voters := c.Members[:3]
-	for try := range attempts(t, "replicas never vouched for a deposed leader") {
-		shown := false
-		// The primary is a replica on the wrong side.
-		epoch := makePrimary(t, c, replicas[0])
-		old := voters[try%len(voters)]
-		s := begin(t, c, old, try)
-		var others []*Member
-		for _, v := range voters {
-			if v != old {
-				others = append(others, v)
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{})
+		c.WaitReady()
+		replicas := []*Member{c.Join("r1", true), c.Join("r2", true)}
+		c.WaitReady()
+		voters := c.Members[:3]
+		for try := range attempts(t, "replicas never vouched for a deposed leader") {
+			shown := false
+			// The primary is a replica on the wrong side.
+			epoch := makePrimary(t, c, replicas[0])
+			old := voters[try%len(voters)]
+			s := begin(t, c, old, try)
+			var others []*Member
+			for _, v := range voters {
+				if v != old {
+					others = append(others, v)
+				}
+			}
+			contact := c.Network.HoldResponses(raftID(old), raftID(others[0]), transport.KindAppend, transport.KindPipeline)
+			waitHeld(t, contact)
+			for _, a := range append([]*Member{old}, replicas...) {
+				for _, b := range others {
+					c.Network.CutBoth(raftID(a), raftID(b))
+				}
+			}
+			due := time.Now().Add(lan.LeaderLease * 9 / 10)
+			if s.elected(4*lan.Heartbeat, func() {
+				if time.Now().After(due) {
+					contact.Release()
+				}
+			}, others...) && s.leadsOn() {
+				judge := s.reads(append([]*Member{old}, replicas...)...)
+				shown = verify(t, old, func() {}) && s.leadsOn()
+				judge()
+			}
+			contact.Release()
+			s.mend(epoch, others...)
+			if shown {
+				return
 			}
 		}
-		contact := c.Network.HoldResponses(raftID(old), raftID(others[0]), transport.KindAppend, transport.KindPipeline)
-		waitHeld(t, contact)
-		for _, a := range append([]*Member{old}, replicas...) {
-			for _, b := range others {
-				c.Network.CutBoth(raftID(a), raftID(b))
-			}
-		}
-		due := time.Now().Add(Calm.LeaderLease * 9 / 10)
-		if s.elected(4*Calm.Heartbeat, func() {
-			if time.Now().After(due) {
-				contact.Release()
-			}
-		}, others...) && s.leadsOn() {
-			judge := s.reads(append([]*Member{old}, replicas...)...)
-			shown = verify(t, old, func() {}) && s.leadsOn()
-			judge()
-		}
-		contact.Release()
-		s.mend(epoch, others...)
-		if shown {
-			return
-		}
-	}
+	})
 }
 
 // X3: what a majority has promised to a leader does not bind the leader's own
@@ -226,29 +232,31 @@ func TestLease_OnlyReplicasReachable(t *testing.T) {
 // lease that was taken to be exclusive for that long would not be.
 func TestLease_NewLeaderSoonAfterVerifyLeader(t *testing.T) {
 	t.Parallel()
-	c := New(t, Options{})
-	c.WaitReady()
-	for try := range attempts(t, "no leader came within a heartbeat timeout") {
-		shown := false
-		old, epoch := c.WaitPrimary(0)
-		s := begin(t, c, old, try)
-		others := c.Others(old)
-		if !verify(t, old, func() {}) {
-			continue
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{})
+		c.WaitReady()
+		for try := range attempts(t, "no leader came within a heartbeat timeout") {
+			shown := false
+			old, epoch := c.WaitPrimary(0)
+			s := begin(t, c, old, try)
+			others := c.Others(old)
+			if !verify(t, old, func() {}) {
+				continue
+			}
+			verified := time.Now()
+			if err := old.Node().TransferLeadership(within(t), others[0].ID); err != nil {
+				continue
+			}
+			c.Network.Isolate(raftID(old))
+			if s.elected(Patience, func() {}, others...) {
+				_, holds := primary(old.Node())
+				shown = time.Since(verified) < lan.Heartbeat && holds
+				s.reads(old)()
+			}
+			s.mend(epoch, others...)
+			if shown {
+				return
+			}
 		}
-		verified := time.Now()
-		if err := old.Node().TransferLeadership(within(t), others[0].ID); err != nil {
-			continue
-		}
-		c.Network.Isolate(raftID(old))
-		if s.elected(Patience, func() {}, others...) {
-			_, holds := primary(old.Node())
-			shown = time.Since(verified) < Calm.Heartbeat && holds
-			s.reads(old)()
-		}
-		s.mend(epoch, others...)
-		if shown {
-			return
-		}
-	}
+	})
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hashicorp/raft"
 
@@ -32,11 +33,13 @@ func (n noOffers) Before(ctx context.Context, from, to raft.ServerID, kind strin
 // elect a leader soon.
 func TestStop_LeadershipGoesToNobody(t *testing.T) {
 	t.Parallel()
-	var lost atomic.Int32
-	c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) { cfg.Faults.Network = noOffers{cfg.Faults.Network, &lost} }})
-	c.WaitLeader().Stop()
-	if n := lost.Load(); n == 0 || n > 2 {
-		t.Errorf("leadership was offered %d times", n)
-	}
-	c.WaitLeader()
+	synctest.Test(t, func(t *testing.T) {
+		var lost atomic.Int32
+		c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) { cfg.Faults.Network = noOffers{cfg.Faults.Network, &lost} }})
+		c.WaitLeader().Stop()
+		if n := lost.Load(); n == 0 || n > 2 {
+			t.Errorf("leadership was offered %d times", n)
+		}
+		c.WaitLeader()
+	})
 }

@@ -4,11 +4,11 @@ package testcluster
 
 import (
 	"context"
-	"flag"
-	"slices"
-	"strings"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
 	"testing"
-	"time"
 
 	"github.com/hashicorp/raft"
 	"go.uber.org/goleak"
@@ -16,24 +16,52 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/testutil/memnet"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// TestMain lets a few clusters run at once, since their tests mostly wait, and
-// looks for leaked goroutines when all have ended. -test.parallel=1 -run X tells
-// whose they are.
+// TestMain connects the tests to the in-memory network. Each runs under synctest.Test, so load cannot expire a lease.
+// If a test hangs, look in the stack dump for a goroutine that waits for a sync.Mutex or a real socket: both stop fake time.
 func TestMain(m *testing.M) {
-	if err := flag.Set("test.parallel", parallelTests); err != nil {
-		panic(err)
-	}
+	memnet.Install()
 	goleak.VerifyTestMain(m)
+}
+
+// lan is the default profile, which the tests use.
+var lan = election.Lan
+
+// httpClient returns a client on the in-memory network.
+func httpClient(tb testing.TB) *http.Client {
+	tb.Helper()
+	dial := func(ctx context.Context, _, address string) (net.Conn, error) {
+		return sockets.Dial(ctx, &net.Dialer{}, address)
+	}
+	client := &http.Client{Transport: &http.Transport{DialContext: dial, MaxIdleConnsPerHost: 100}}
+	tb.Cleanup(client.CloseIdleConnections)
+	return client
+}
+
+// httpServer starts a server on the in-memory network.
+func httpServer(tb testing.TB, handler http.Handler) *httptest.Server {
+	tb.Helper()
+	l, err := sockets.Listen("127.0.0.1:0")
+	if err != nil {
+		tb.Fatal(err)
+	}
+	server := &httptest.Server{Listener: l, Config: &http.Server{Handler: handler}}
+	server.Start()
+	tb.Cleanup(server.Close)
+	tb.Cleanup(server.CloseClientConnections)
+	return server
 }
 
 // dial connects to one member's API.
 func dial(t *testing.T, m *Member) *grpc.ClientConn {
 	t.Helper()
-	conn, err := grpc.NewClient("passthrough:///"+m.Config().Listen, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := grpc.NewClient("passthrough:///"+m.Config().Listen, sockets.GRPCDialer(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,58 +95,45 @@ func transition(t *testing.T, m *Member, epoch uint64) *pb.Transition {
 
 func raftID(m *Member) raft.ServerID { return raft.ServerID(m.ID) }
 
-// makeLead brings leadership to a member, however often elections get in
-// between.
+// makeLead transfers leadership to a member.
 func makeLead(t *testing.T, c *Cluster, to *Member) {
 	t.Helper()
-	deadline := time.Now().Add(Patience)
-	for {
-		leader := c.WaitLeader()
-		if leader == to {
-			return
+	if leader := c.WaitLeader(); leader != to {
+		if err := leader.Node().TransferLeadership(within(t), to.ID); err != nil {
+			t.Fatalf("transfer leadership to %s: %v", to.ID, err)
 		}
-		err := leader.Node().TransferLeadership(within(t), to.ID)
-		if time.Now().After(deadline) {
-			t.Fatalf("leadership does not get to %s: %v", to.ID, err)
-		}
+	}
+	if leader := c.WaitLeader(); leader != to {
+		t.Fatalf("%s leads after a transfer to %s", leader.ID, to.ID)
 	}
 }
 
-// makePrimary brings primaryship to a member, and returns its epoch.
+// makePrimary makes a member the primary, and returns its epoch.
 func makePrimary(t *testing.T, c *Cluster, to *Member) uint64 {
 	t.Helper()
 	c.WaitReady()
-	deadline := time.Now().Add(Patience)
-	for {
-		holder, epoch := c.WaitPrimary(0)
-		if holder == to {
-			return epoch
-		}
-		_, err := pb.NewGroupServiceClient(dial(t, to)).Switchover(within(t), &pb.SwitchoverRequest{To: to.ID, Reason: "test"})
-		if time.Now().After(deadline) {
-			t.Fatalf("primaryship does not get to %s: %v", to.ID, err)
-		}
+	holder, epoch := c.WaitPrimary(0)
+	if holder == to {
+		return epoch
 	}
+	if _, err := pb.NewGroupServiceClient(dial(t, to)).Switchover(within(t), &pb.SwitchoverRequest{To: to.ID, Reason: "test"}); err != nil {
+		t.Fatalf("switchover to %s: %v", to.ID, err)
+	}
+	_, epoch = c.WaitPrimary(epoch)
+	return epoch
 }
 
-// ordered has an order carried out, and insists: nodes of a busy machine may not
-// answer the leader in time.
+// ordered runs an operator's command against the current primary. It must succeed at the first attempt.
 func ordered(t *testing.T, c *Cluster, order func(primary *Member, epoch uint64) error) {
 	t.Helper()
-	deadline := time.Now().Add(Patience)
-	for {
-		err := order(c.WaitPrimary(0))
-		if err == nil {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatal(err)
-		}
+	holder, epoch := c.WaitPrimary(0)
+	if err := order(holder, epoch); err != nil {
+		t.Fatal(err)
 	}
+	c.WaitPrimary(epoch)
 }
 
-// replaced is the transition that followed an epoch, and stays what has to be
-// said if another epoch than this one serves: on a busy machine leases run out.
+// replaced is the transition that followed an epoch.
 func replaced(t *testing.T, m *Member, epoch uint64) *pb.Transition {
 	t.Helper()
 	for _, tr := range m.Node().Machine().History(hastate.DefaultGroup, 100) {
@@ -142,25 +157,18 @@ func reasons(c *Cluster, epoch uint64) []string {
 	return all
 }
 
-// tooBusy reports whether one of the reasons is that of a machine that is too busy: a lease that ran out, maybe in the middle of an
-// order, or a model server that was not heard, of those that have not been touched.
-func tooBusy(reasons []string) bool {
-	return slices.ContainsFunc(reasons, func(r string) bool {
-		return strings.Contains(r, "lease") || strings.Contains(r, "silent for") || strings.Contains(r, "the group changed concurrently")
-	})
-}
-
+// stays checks that a holder keeps its lease for so long that it must have renewed it, and that all nodes agree.
 func stays(t *testing.T, c *Cluster, holder *Member, epoch uint64) {
 	t.Helper()
-	p, again := c.WaitPrimary(0)
-	if p == holder && again == epoch {
-		return
+	wait.Holds(t, 2*c.options.Profile.Lease, func() error {
+		if now, ok := primary(holder.Node()); !ok || now != epoch {
+			return fmt.Errorf("%s lost its lease of epoch %d", holder.ID, epoch)
+		}
+		return nil
+	})
+	if p, now := c.WaitPrimary(0); p != holder || now != epoch {
+		t.Fatalf("the primary moved from %s: %v", holder.ID, replaced(t, p, epoch))
 	}
-	tr := replaced(t, p, epoch)
-	if !strings.Contains(tr.GetReason(), "lease") {
-		t.Fatalf("primaryship moved from %s: %v", holder.ID, tr)
-	}
-	t.Logf("primaryship moved from %s for a reason of its own: %s", holder.ID, tr.GetReason())
 }
 
 // put writes a session at one member, over and over until that is acknowledged.

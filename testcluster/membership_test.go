@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc"
@@ -112,83 +113,87 @@ func ends(t *testing.T, m *Member, because string) {
 
 func TestMember_ReplicaVoterRemovedAndBack(t *testing.T) {
 	t.Parallel()
-	c := New(t, Options{NoInstances: true})
-	leader := c.WaitLeader()
-	operator := c.Client()
-	put(t, leader, "s", "before")
-	first := c.Running()
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{NoInstances: true})
+		leader := c.WaitLeader()
+		operator := c.Client()
+		put(t, leader, "s", "before")
+		first := c.Running()
 
-	replica := c.Join("r1", true)
-	suffrage(t, "r1", raft.Nonvoter, c.Running()...)
-	if got, err := read(within(t), dial(t, replica), "s"); err != nil || got != "before" {
-		t.Fatalf("a linearizable read at the replica: %q, %v", got, err)
-	}
-	change(t, operator, promote("r1"))
-	suffrage(t, "r1", raft.Voter, c.Running()...)
-	change(t, operator, demote("r1"))
-	suffrage(t, "r1", raft.Nonvoter, c.Running()...)
+		replica := c.Join("r1", true)
+		suffrage(t, "r1", raft.Nonvoter, c.Running()...)
+		if got, err := read(within(t), dial(t, replica), "s"); err != nil || got != "before" {
+			t.Fatalf("a linearizable read at the replica: %q, %v", got, err)
+		}
+		change(t, operator, promote("r1"))
+		suffrage(t, "r1", raft.Voter, c.Running()...)
+		change(t, operator, demote("r1"))
+		suffrage(t, "r1", raft.Nonvoter, c.Running()...)
 
-	added := c.Join("n4", false)
-	suffrage(t, "n4", raft.Voter, c.Running()...)
+		added := c.Join("n4", false)
+		suffrage(t, "n4", raft.Voter, c.Running()...)
 
-	// Removed, it says so, and goes on saying so when it comes back with its data.
-	// It disturbs nobody.
-	change(t, operator, remove("n4"))
-	gone(t, "n4", c.Others(added)...)
-	notReady(t, added, "is not a member of this cluster")
-	term := c.WaitLeader(first...).Node().Raft().CurrentTerm()
-	added.Stop()
-	added.Start()
-	notReady(t, added, "is not a member of this cluster")
-	if got := c.WaitLeader(first...).Node().Raft().CurrentTerm(); got != term {
-		t.Logf("term %d after %d: another election came, maybe for its own reason", got, term)
-	}
-	added.Stop()
-	added.Wipe()
-	added.Start()
-	suffrage(t, "n4", raft.Voter, c.Running()...)
+		// Removed, it says so, and goes on saying so when it comes back with its data.
+		// It disturbs nobody.
+		change(t, operator, remove("n4"))
+		gone(t, "n4", c.Others(added)...)
+		notReady(t, added, "is not a member of this cluster")
+		term := c.WaitLeader(first...).Node().Raft().CurrentTerm()
+		added.Stop()
+		added.Start()
+		notReady(t, added, "is not a member of this cluster")
+		if got := c.WaitLeader(first...).Node().Raft().CurrentTerm(); got != term {
+			t.Errorf("term %d after %d: the removed node caused an election", got, term)
+		}
+		added.Stop()
+		added.Wipe()
+		added.Start()
+		suffrage(t, "n4", raft.Voter, c.Running()...)
 
-	// The leader removes itself: another leads, and it is out.
-	leader = c.WaitLeader()
-	change(t, operator, remove(leader.ID))
-	gone(t, leader.ID, c.Others(leader)...)
-	put(t, c.WaitLeader(c.Others(leader)...), "s", "after")
-	leader.Stop()
+		// The leader removes itself: another leads, and it is out.
+		leader = c.WaitLeader()
+		change(t, operator, remove(leader.ID))
+		gone(t, leader.ID, c.Others(leader)...)
+		put(t, c.WaitLeader(c.Others(leader)...), "s", "after")
+		leader.Stop()
+	})
 }
 
 func TestMember_DeadNodeReplaced(t *testing.T) {
 	t.Parallel()
-	c := New(t, Options{})
-	c.WaitReady()
-	dead, epoch := c.WaitPrimary(0)
-	dead.Crash()
-	dead.Instance.Kill()
-	second, _ := c.WaitPrimary(epoch)
-	operator := c.Client()
-	change(t, operator, remove(dead.ID))
-	gone(t, dead.ID, c.Running()...)
-	wait.Until(t, Patience, func() error {
-		for _, in := range second.Node().Machine().Instances(hastate.DefaultGroup) {
-			if in.GetNodeId() == dead.ID {
-				return fmt.Errorf("the instance of %s is still registered", dead.ID)
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{})
+		c.WaitReady()
+		dead, epoch := c.WaitPrimary(0)
+		dead.Crash()
+		dead.Instance.Kill()
+		second, _ := c.WaitPrimary(epoch)
+		operator := c.Client()
+		change(t, operator, remove(dead.ID))
+		gone(t, dead.ID, c.Running()...)
+		wait.Until(t, Patience, func() error {
+			for _, in := range second.Node().Machine().Instances(hastate.DefaultGroup) {
+				if in.GetNodeId() == dead.ID {
+					return fmt.Errorf("the instance of %s is still registered", dead.ID)
+				}
 			}
+			return nil
+		})
+		fresh := c.Join("n4", false)
+		suffrage(t, fresh.ID, raft.Voter, c.Running()...)
+		c.WaitReady()
+		// The newcomer counts: one of the first three may fail.
+		third := c.Others(second, fresh)[0]
+		third.Crash()
+		third.Instance.Kill()
+		put(t, c.WaitLeader(), "s", "v")
+		if p, _ := c.WaitPrimary(0); p != second {
+			t.Errorf("primaryship moved from %s to %s", second.ID, p.ID)
 		}
-		return nil
+		third.Instance.Restart()
+		third.Start()
+		c.WaitReady()
 	})
-	fresh := c.Join("n4", false)
-	suffrage(t, fresh.ID, raft.Voter, c.Running()...)
-	c.WaitReady()
-	// The newcomer counts: one of the first three may fail.
-	third := c.Others(second, fresh)[0]
-	third.Crash()
-	third.Instance.Kill()
-	put(t, c.WaitLeader(), "s", "v")
-	if p, _ := c.WaitPrimary(0); p != second {
-		t.Logf("primaryship moved from %s to %s", second.ID, p.ID)
-	}
-	third.Instance.Restart()
-	third.Start()
-	c.WaitReady()
 }
 
 // A voter that has lost its data must not vote before a majority has taken it in
@@ -196,134 +201,142 @@ func TestMember_DeadNodeReplaced(t *testing.T) {
 // refused even when it cannot find the others and they find it.
 func TestMember_VoterWithoutItsData(t *testing.T) {
 	t.Parallel()
-	c := New(t, Options{NoInstances: true})
-	leader := c.WaitLeader()
-	lost := c.Others(leader)[0]
-	join := lost.Config().Join
-	for name, prepare := range map[string]func(){
-		"it finds the others":         func() {},
-		"it is one of the founders":   func() { lost.Config().BootstrapExpect = 3 },
-		"it looks in the wrong place": func() { lost.Config().Join, lost.Config().BootstrapExpect = []string{newAddress(t)}, 0 },
-	} {
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{NoInstances: true})
+		leader := c.WaitLeader()
+		lost := c.Others(leader)[0]
+		join := lost.Config().Join
+		for name, prepare := range map[string]func(){
+			"it finds the others":         func() {},
+			"it is one of the founders":   func() { lost.Config().BootstrapExpect = 3 },
+			"it looks in the wrong place": func() { lost.Config().Join, lost.Config().BootstrapExpect = []string{newAddress(t)}, 0 },
+		} {
+			lost.Stop()
+			lost.Wipe()
+			lost.Config().Join, lost.Config().BootstrapExpect = join, 0
+			prepare()
+			lost.Start()
+			t.Log(name)
+			r := lost.Node().Raft()
+			err := lost.Wait()
+			if err == nil || !strings.Contains(err.Error(), "comes back without its data") {
+				t.Fatalf("%s: ended with %v", name, err)
+			}
+			if r.LastIndex() != 0 || r.CurrentTerm() != 0 {
+				t.Fatalf("%s: it took part: last index %d, term %d", name, r.LastIndex(), r.CurrentTerm())
+			}
+		}
 		lost.Stop()
+		// Removed, it may join as a new node.
+		change(t, c.Client(), remove(lost.ID))
+		gone(t, lost.ID, c.Running()...)
 		lost.Wipe()
-		lost.Config().Join, lost.Config().BootstrapExpect = join, 0
-		prepare()
+		lost.Config().Join = join
 		lost.Start()
-		t.Log(name)
-		r := lost.Node().Raft()
-		err := lost.Wait()
-		if err == nil || !strings.Contains(err.Error(), "comes back without its data") {
-			t.Fatalf("%s: ended with %v", name, err)
-		}
-		if r.LastIndex() != 0 || r.CurrentTerm() != 0 {
-			t.Fatalf("%s: it took part: last index %d, term %d", name, r.LastIndex(), r.CurrentTerm())
-		}
-	}
-	lost.Stop()
-	// Removed, it may join as a new node.
-	change(t, c.Client(), remove(lost.ID))
-	gone(t, lost.ID, c.Running()...)
-	lost.Wipe()
-	lost.Config().Join = join
-	lost.Start()
-	suffrage(t, lost.ID, raft.Voter, c.Running()...)
+		suffrage(t, lost.ID, raft.Voter, c.Running()...)
+	})
 }
 
 // One of those that begin a cluster cannot be reached where it says it is. Started again with the right address it takes part.
 func TestMember_FounderWithAWrongAddress(t *testing.T) {
 	t.Parallel()
-	c := New(t, Options{NoInstances: true, Configure: func(c *node.Config) {
-		if c.NodeID == "n3" {
-			c.Advertise = "127.0.0.1:1"
-		}
-	}})
-	lost := c.Member("n3")
-	notReady(t, lost, "waiting to be contacted by the leader") // it has asked to be taken in
-	lost.Stop()
-	lost.Config().Advertise = ""
-	lost.Start()
-	leader := c.WaitLeader(c.Others(lost)...)
-	put(t, leader, "s", "v")
-	caughtUp(t, lost, leader)
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{NoInstances: true, Configure: func(c *node.Config) {
+			if c.NodeID == "n3" {
+				c.Advertise = "127.0.0.1:1"
+			}
+		}})
+		lost := c.Member("n3")
+		notReady(t, lost, "waiting to be contacted by the leader") // it has asked to be taken in
+		lost.Stop()
+		lost.Config().Advertise = ""
+		lost.Start()
+		leader := c.WaitLeader(c.Others(lost)...)
+		put(t, leader, "s", "v")
+		caughtUp(t, lost, leader)
+	})
 }
 
 // The host of a node that was removed, and whose id another one has since, may come back with its data. It would be a second
 // voter of that id; it is suspended, whether the other one runs or not, and all still know where that is.
 func TestMember_AnOldHostOfAnIDThatWasGivenAway(t *testing.T) {
 	t.Parallel()
-	c := New(t, Options{NoInstances: true})
-	old := c.Others(c.WaitLeader())[0]
-	old.Stop()
-	first := c.Running()
-	change(t, c.Client(), remove(old.ID))
-	gone(t, old.ID, first...)
-	fresh := c.Prepare(old.ID, "another")
-	fresh.Start()
-	suffrage(t, fresh.ID, raft.Voter, first...)
-	stays := func() {
-		t.Helper()
-		for _, m := range first {
-			for _, known := range m.Node().Machine().Members() {
-				if known.GetNodeId() == old.ID && known.GetAddress() != fresh.Config().Listen {
-					t.Errorf("%s looks for %s at %s, it is at %s", m.ID, old.ID, known.GetAddress(), fresh.Config().Listen)
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{NoInstances: true})
+		old := c.Others(c.WaitLeader())[0]
+		old.Stop()
+		first := c.Running()
+		change(t, c.Client(), remove(old.ID))
+		gone(t, old.ID, first...)
+		fresh := c.Prepare(old.ID, "another")
+		fresh.Start()
+		suffrage(t, fresh.ID, raft.Voter, first...)
+		stays := func() {
+			t.Helper()
+			for _, m := range first {
+				for _, known := range m.Node().Machine().Members() {
+					if known.GetNodeId() == old.ID && known.GetAddress() != fresh.Config().Listen {
+						t.Errorf("%s looks for %s at %s, it is at %s", m.ID, old.ID, known.GetAddress(), fresh.Config().Listen)
+					}
 				}
 			}
 		}
-	}
-	old.Start()
-	notReady(t, old, `node id "`+old.ID+`" is in use by`)
-	stays()
-	old.Stop()
-	fresh.Stop()
-	old.Start()
-	notReady(t, old, "was admitted after this one was removed")
-	reports(t, old, "suspended")
-	stays()
-	old.Stop()
-	fresh.Start()
-	put(t, c.WaitLeader(first...), "s", "v")
-	caughtUp(t, fresh, c.WaitLeader(first...))
+		old.Start()
+		notReady(t, old, `node id "`+old.ID+`" is in use by`)
+		stays()
+		old.Stop()
+		fresh.Stop()
+		old.Start()
+		notReady(t, old, "was admitted after this one was removed")
+		reports(t, old, "suspended")
+		stays()
+		old.Stop()
+		fresh.Start()
+		put(t, c.WaitLeader(first...), "s", "v")
+		caughtUp(t, fresh, c.WaitLeader(first...))
+	})
 }
 
 func TestMember_Refusals(t *testing.T) {
 	t.Parallel()
-	c := New(t, Options{NoInstances: true})
-	c.WaitLeader()
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{NoInstances: true})
+		c.WaitLeader()
 
-	twin := c.Prepare("n2", "twin")
-	twin.Start()
-	ends(t, twin, `node id "n2" is in use by a running node`)
+		twin := c.Prepare("n2", "twin")
+		twin.Start()
+		ends(t, twin, `node id "n2" is in use by a running node`)
 
-	nowhere := c.Prepare("n5", "")
-	nowhere.Config().Join = nil
-	nowhere.Start()
-	ends(t, nowhere, "set --join")
+		nowhere := c.Prepare("n5", "")
+		nowhere.Config().Join = nil
+		nowhere.Start()
+		ends(t, nowhere, "set --join")
 
-	wrong := c.Prepare("n6", "")
-	wrong.Config().Join = []string{newAddress(t)}
-	wrong.Start()
-	notReady(t, wrong, "no cluster member responded at the join addresses ("+wrong.Config().Join[0])
-	wrong.Stop()
+		wrong := c.Prepare("n6", "")
+		wrong.Config().Join = []string{newAddress(t)}
+		wrong.Start()
+		notReady(t, wrong, "no cluster member responded at the join addresses ("+wrong.Config().Join[0])
+		wrong.Stop()
 
-	// A node that belongs elsewhere.
-	other := New(t, Options{Nodes: 1, Prefix: "x", NoInstances: true})
-	stranger := other.Members[0]
-	other.WaitLeader()
-	stranger.Stop()
-	stranger.Config().Join = c.Endpoints()[:3]
-	stranger.Start()
-	reports(t, stranger, "another cluster")
-	stranger.Stop()
+		// A node that belongs elsewhere.
+		other := New(t, Options{Nodes: 1, Prefix: "x", NoInstances: true})
+		stranger := other.Members[0]
+		other.WaitLeader()
+		stranger.Stop()
+		stranger.Config().Join = c.Endpoints()[:3]
+		stranger.Start()
+		reports(t, stranger, "another cluster")
+		stranger.Stop()
 
-	// It is not even taken in when an operator names it.
-	stranger.Config().Join = nil
-	stranger.Start()
-	other.WaitLeader()
-	_, err := pb.NewClusterServiceClient(dial(t, c.WaitLeader(c.Members[:3]...))).AddMember(within(t), &pb.AddMemberRequest{
-		NodeId: stranger.ID, Address: stranger.Config().Listen,
+		// It is not even taken in when an operator names it.
+		stranger.Config().Join = nil
+		stranger.Start()
+		other.WaitLeader()
+		_, err := pb.NewClusterServiceClient(dial(t, c.WaitLeader(c.Members[:3]...))).AddMember(within(t), &pb.AddMemberRequest{
+			NodeId: stranger.ID, Address: stranger.Config().Listen,
+		})
+		if err = hastate.FromStatus(err); !errors.Is(err, hastate.ErrPrecondition) && !errors.Is(err, hastate.ErrAlreadyExists) {
+			t.Fatalf("add a node of another cluster: %v", err)
+		}
 	})
-	if err = hastate.FromStatus(err); !errors.Is(err, hastate.ErrPrecondition) && !errors.Is(err, hastate.ErrAlreadyExists) {
-		t.Fatalf("add a node of another cluster: %v", err)
-	}
 }

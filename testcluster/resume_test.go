@@ -14,6 +14,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
 	"github.com/hastate/hastate/gate"
@@ -88,20 +89,21 @@ func TestGate_HostLost_Resume(t *testing.T) {
 	for _, mode := range []resume.Mode{resume.Same, resume.Any} {
 		t.Run(string(mode), func(t *testing.T) {
 			t.Parallel()
-			undisturbed(t, func(t *testing.T) string { return resumeAfterHostLost(t, mode) }) //nolint:thelper // the body of a subtest
+			synctest.Test(t, func(t *testing.T) {
+				resumeAfterHostLost(t, mode)
+			})
 		})
 	}
 }
 
-func resumeAfterHostLost(t *testing.T, mode resume.Mode) (disturbance string) {
+func resumeAfterHostLost(t *testing.T, mode resume.Mode) {
 	t.Helper()
 	s := &engines{tb: t, mode: mode, all: map[string]*fake.Engine{}}
 	c := New(t, Options{Configure: s.configure})
 	c.WaitReady()
 	first, epoch := c.WaitPrimary(0)
 	gates := gatesOf(c.Others(first))
-	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 100}}
-	t.Cleanup(client.CloseIdleConnections)
+	client := httpClient(t)
 	const clients = 12
 	var running, whole atomic.Int64
 	var over atomic.Bool
@@ -139,13 +141,8 @@ func resumeAfterHostLost(t *testing.T, mode resume.Mode) (disturbance string) {
 	over.Store(true)
 	wg.Wait()
 	close(failed)
-	// A gate gives up on a request that loses several servers, so clients may notice a second failover.
-	if why := reasons(c, epoch); len(failed) > 0 && tooBusy(why[:len(why)-1]) {
-		return fmt.Sprintf("more than one failover: %q", why)
-	}
 	for err := range failed {
 		t.Errorf("%v; failovers: %q", err, reasons(c, epoch))
 	}
 	t.Logf("%d answers", whole.Load())
-	return ""
 }

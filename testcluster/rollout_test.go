@@ -7,10 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -51,7 +51,7 @@ func startRollout(t *testing.T, cl *client.Client, to *pb.ModelRef, plan *pb.Rol
 // rolloutCluster has three instances with version 1, and knows version 2.
 func rolloutCluster(t *testing.T) (*Cluster, *client.Client) {
 	t.Helper()
-	c := New(t, Options{Profile: steady(), Model: version(1)})
+	c := New(t, Options{Model: version(1)})
 	return c, registerVersions(t, c)
 }
 
@@ -106,48 +106,50 @@ func (c *Cluster) haveModel(want *pb.ModelRef) {
 // next leader goes on. Instances complain if they are told to load while they are primary.
 func TestRollout_LeaderChanges(t *testing.T) {
 	t.Parallel()
-	c, cl := rolloutCluster(t)
-	first, epoch := c.WaitPrimary(0)
-	var release []func()
-	for _, m := range c.Members {
-		release = append(release, m.Instance.HoldLoads())
-	}
-	if err := startRollout(t, cl, version(2), nil); err != nil {
-		t.Fatal(err)
-	}
-	c.waitRollout(func(r *pb.Rollout) bool { return len(r.GetInstances()) == 1 })
-	if err := startRollout(t, cl, version(2), nil); !errors.Is(err, hastate.ErrPrecondition) {
-		t.Errorf("a second rollout at once: %v", err)
-	}
-	makeLead(t, c, c.Others(c.WaitLeader())[0])
-	for _, end := range release {
-		end()
-	}
-	c.waitRollout(func(r *pb.Rollout) bool { return len(r.GetInstances()) >= 2 })
-	makeLead(t, c, c.Others(c.WaitLeader())[0])
-	r := c.waitRollout(ended)
-	if r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_DONE {
-		t.Fatalf("%v", r)
-	}
-	c.haveModel(version(2))
-	if now, _ := c.WaitPrimary(epoch); now == first {
-		t.Errorf("%s is primary still", first.ID)
-	}
-	// An instance that is started anew with the old version is brought to the new one.
-	standby := c.Others(first)[0]
-	if now, _ := c.WaitPrimary(0); now == standby {
-		standby = first
-	}
-	standby.Instance.Kill()
-	standby.Instance.mu.Lock()
-	standby.Instance.model = version(1)
-	standby.Instance.mu.Unlock()
-	standby.Instance.Restart()
-	wait.Until(t, Patience, func() error {
-		if got := standby.Instance.Model(); got.GetVersion() != "2" {
-			return fmt.Errorf("%s has %v", standby.ID, got)
+	synctest.Test(t, func(t *testing.T) {
+		c, cl := rolloutCluster(t)
+		first, epoch := c.WaitPrimary(0)
+		var release []func()
+		for _, m := range c.Members {
+			release = append(release, m.Instance.HoldLoads())
 		}
-		return nil
+		if err := startRollout(t, cl, version(2), nil); err != nil {
+			t.Fatal(err)
+		}
+		c.waitRollout(func(r *pb.Rollout) bool { return len(r.GetInstances()) == 1 })
+		if err := startRollout(t, cl, version(2), nil); !errors.Is(err, hastate.ErrPrecondition) {
+			t.Errorf("a second rollout at once: %v", err)
+		}
+		makeLead(t, c, c.Others(c.WaitLeader())[0])
+		for _, end := range release {
+			end()
+		}
+		c.waitRollout(func(r *pb.Rollout) bool { return len(r.GetInstances()) >= 2 })
+		makeLead(t, c, c.Others(c.WaitLeader())[0])
+		r := c.waitRollout(ended)
+		if r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_DONE {
+			t.Fatalf("%v", r)
+		}
+		c.haveModel(version(2))
+		if now, _ := c.WaitPrimary(epoch); now == first {
+			t.Errorf("%s is primary still", first.ID)
+		}
+		// An instance that is started anew with the old version is brought to the new one.
+		standby := c.Others(first)[0]
+		if now, _ := c.WaitPrimary(0); now == standby {
+			standby = first
+		}
+		standby.Instance.Kill()
+		standby.Instance.mu.Lock()
+		standby.Instance.model = version(1)
+		standby.Instance.mu.Unlock()
+		standby.Instance.Restart()
+		wait.Until(t, Patience, func() error {
+			if got := standby.Instance.Model(); got.GetVersion() != "2" {
+				return fmt.Errorf("%s has %v", standby.ID, got)
+			}
+			return nil
+		})
 	})
 }
 
@@ -155,156 +157,163 @@ func TestRollout_LeaderChanges(t *testing.T) {
 // is shown, and the primary has served all the time under one epoch.
 func TestRollout_CanaryFails(t *testing.T) {
 	t.Parallel()
-	c, cl := rolloutCluster(t)
-	first, epoch := c.WaitPrimary(0)
-	second := c.Others(first)[1]
-	second.Instance.BreakModel(version(2).GetDigest())
-	if err := startRollout(t, cl, version(2), nil); err != nil {
-		t.Fatal(err)
-	}
-	r := c.waitRollout(ended)
-	if r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK || !strings.Contains(r.GetReason(), second.ID) || !strings.Contains(r.GetReason(), "the canary failed") {
-		t.Fatalf("%v", r)
-	}
-	if len(r.GetInstances()) != 2 {
-		t.Errorf("it did not get to the second instance: %v", r)
-	}
-	c.haveModel(version(1))
-	if now, same := c.WaitPrimary(0); now != first || same != epoch {
-		t.Errorf("the primary moved from %s, epoch %d, to %s, epoch %d", first.ID, epoch, now.ID, same)
-	}
-	got, err := models(t, cl, func(ctx context.Context, c pb.ModelServiceClient) (*pb.GetRolloutResponse, error) {
-		return c.GetRollout(ctx, &pb.GetRolloutRequest{})
-	})
-	if err != nil || got.GetRollout().GetReason() != r.GetReason() || len(got.GetInstances()) != 3 {
-		t.Fatalf("%v %v", got, err)
-	}
-	for _, i := range got.GetInstances() {
-		if i.GetDesired().GetVersion() != "1" {
-			t.Errorf("%v", i)
+	synctest.Test(t, func(t *testing.T) {
+		c, cl := rolloutCluster(t)
+		first, epoch := c.WaitPrimary(0)
+		second := c.Others(first)[1]
+		second.Instance.BreakModel(version(2).GetDigest())
+		if err := startRollout(t, cl, version(2), nil); err != nil {
+			t.Fatal(err)
 		}
-	}
+		r := c.waitRollout(ended)
+		if r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK || !strings.Contains(r.GetReason(), second.ID) || !strings.Contains(r.GetReason(), "the canary failed") {
+			t.Fatalf("%v", r)
+		}
+		if len(r.GetInstances()) != 2 {
+			t.Errorf("it did not get to the second instance: %v", r)
+		}
+		c.haveModel(version(1))
+		if now, same := c.WaitPrimary(0); now != first || same != epoch {
+			t.Errorf("the primary moved from %s, epoch %d, to %s, epoch %d", first.ID, epoch, now.ID, same)
+		}
+		got, err := models(t, cl, func(ctx context.Context, c pb.ModelServiceClient) (*pb.GetRolloutResponse, error) {
+			return c.GetRollout(ctx, &pb.GetRolloutRequest{})
+		})
+		if err != nil || got.GetRollout().GetReason() != r.GetReason() || len(got.GetInstances()) != 3 {
+			t.Fatalf("%v %v", got, err)
+		}
+		for _, i := range got.GetInstances() {
+			if i.GetDesired().GetVersion() != "1" {
+				t.Errorf("%v", i)
+			}
+		}
+	})
 }
 
 // Whoever aborts again and again gets one way back, that goes on to its end.
 func TestRollout_AbortedTwice(t *testing.T) {
 	t.Parallel()
-	c, cl := rolloutCluster(t)
-	if err := startRollout(t, cl, version(2), &pb.RolloutPlan{BakeMs: 3_600_000}); err != nil {
-		t.Fatal(err)
-	}
-	c.waitRollout(func(r *pb.Rollout) bool {
-		return len(r.GetInstances()) == 1 && r.GetInstances()[0].GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_PASSED
-	})
-	var release []func()
-	for _, m := range c.Members {
-		release = append(release, m.Instance.HoldLoads())
-	}
-	for n := range 3 {
-		_, err := models(t, cl, func(ctx context.Context, c pb.ModelServiceClient) (*pb.SteerRolloutResponse, error) {
-			return c.SteerRollout(ctx, &pb.SteerRolloutRequest{Order: pb.RolloutOrder_ROLLOUT_ORDER_ABORT})
-		})
-		if err != nil && (n == 0 || !errors.Is(err, hastate.ErrPrecondition)) { // it may have ended: a node that is too busy to answer is left out
-			t.Errorf("abort %d: %v", n+1, err)
+	synctest.Test(t, func(t *testing.T) {
+		c, cl := rolloutCluster(t)
+		if err := startRollout(t, cl, version(2), &pb.RolloutPlan{BakeMs: 3_600_000}); err != nil {
+			t.Fatal(err)
 		}
-	}
-	for _, end := range release {
-		end()
-	}
-	if r := c.waitRollout(ended); r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK {
-		t.Errorf("%v", r)
-	}
+		c.waitRollout(func(r *pb.Rollout) bool {
+			return len(r.GetInstances()) == 1 && r.GetInstances()[0].GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_PASSED
+		})
+		var release []func()
+		for _, m := range c.Members {
+			release = append(release, m.Instance.HoldLoads())
+		}
+		for n := range 3 {
+			_, err := models(t, cl, func(ctx context.Context, c pb.ModelServiceClient) (*pb.SteerRolloutResponse, error) {
+				return c.SteerRollout(ctx, &pb.SteerRolloutRequest{Order: pb.RolloutOrder_ROLLOUT_ORDER_ABORT})
+			})
+			if err != nil {
+				t.Errorf("abort %d: %v", n+1, err)
+			}
+		}
+		for _, end := range release {
+			end()
+		}
+		if r := c.waitRollout(ended); r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK {
+			t.Errorf("%v", r)
+		}
+	})
 }
 
 // Sessions whose engine state belongs to another model keep a rollout from beginning.
 func TestRollout_PinnedSessions(t *testing.T) {
 	t.Parallel()
-	c, cl := rolloutCluster(t)
-	for id, digest := range map[string]string{"a": version(1).GetDigest(), "b": version(2).GetDigest(), "c": ""} {
-		ctx, cancel := context.WithTimeout(t.Context(), Patience)
-		err := cl.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-			_, err := pb.NewSessionServiceClient(cc).Put(ctx, &pb.PutRequest{Session: &pb.Session{Group: hastate.DefaultGroup, Id: id, ModelDigest: digest}})
-			return err
-		})
-		cancel()
-		if err != nil {
+	synctest.Test(t, func(t *testing.T) {
+		c, cl := rolloutCluster(t)
+		for id, digest := range map[string]string{"a": version(1).GetDigest(), "b": version(2).GetDigest(), "c": ""} {
+			ctx, cancel := context.WithTimeout(t.Context(), Patience)
+			err := cl.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
+				_, err := pb.NewSessionServiceClient(cc).Put(ctx, &pb.PutRequest{Session: &pb.Session{Group: hastate.DefaultGroup, Id: id, ModelDigest: digest}})
+				return err
+			})
+			cancel()
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		err := startRollout(t, cl, version(2), nil)
+		if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "1 sessions") {
+			t.Fatalf("%v", err)
+		}
+		if err := startRollout(t, cl, version(2), &pb.RolloutPlan{AllowSessionMove: true}); err != nil {
 			t.Fatal(err)
 		}
-	}
-	err := startRollout(t, cl, version(2), nil)
-	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "1 sessions") {
-		t.Fatalf("%v", err)
-	}
-	if err := startRollout(t, cl, version(2), &pb.RolloutPlan{AllowSessionMove: true}); err != nil {
-		t.Fatal(err)
-	}
-	if r := c.waitRollout(ended); r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_DONE {
-		t.Fatalf("%v", r)
-	}
+		if r := c.waitRollout(ended); r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_DONE {
+			t.Fatalf("%v", r)
+		}
+	})
 }
 
 // A version that loads, is READY and answers its clients with errors is taken back by itself, and
 // says why. Leadership moves meanwhile: what was counted stays.
 func TestRollout_TooManyErrors(t *testing.T) {
 	t.Parallel()
-	var servers sync.Map // by node: its Instance, whose model decides how the server answers
-	c := New(t, Options{Profile: steady(), Model: version(1), Configure: func(cfg *node.Config) {
-		id := cfg.NodeID
-		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			if in, ok := servers.Load(id); ok && in.(*Instance).Model().GetVersion() == "2" {
-				http.Error(w, "CUDA error: an illegal memory access was encountered", http.StatusInternalServerError)
+	synctest.Test(t, func(t *testing.T) {
+		var servers sync.Map // by node: its Instance, whose model decides how the server answers
+		c := New(t, Options{Model: version(1), Configure: func(cfg *node.Config) {
+			id := cfg.NodeID
+			server := httpServer(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				if in, ok := servers.Load(id); ok && in.(*Instance).Model().GetVersion() == "2" {
+					http.Error(w, "CUDA error: an illegal memory access was encountered", http.StatusInternalServerError)
+				}
+			}))
+			cfg.Gate.Listen, cfg.Instances[0].Address = newAddress(t), server.Listener.Addr().String()
+		}})
+		for _, m := range c.Members {
+			servers.Store(m.ID, m.Instance)
+		}
+		cl := registerVersions(t, c)
+		first, epoch := c.WaitPrimary(0)
+		plan := &pb.RolloutPlan{MaxErrorPermille: 100, BakeMs: uint64(time.Hour / time.Millisecond), Strategy: pb.RolloutStrategy_ROLLOUT_STRATEGY_BLUE_GREEN}
+		wait.Until(t, Patience, func() error { return startRollout(t, cl, version(2), plan) }) // the nodes have to know of each other's gates
+		ask := func() int {
+			res, err := httpClient(t).Post("http://"+c.Members[0].Node().GateAddress()+"/v1/completions", "application/json", strings.NewReader("{}"))
+			if err != nil {
+				t.Fatal(err)
 			}
-		}))
-		t.Cleanup(server.Close)
-		cfg.Gate.Listen, cfg.Instances[0].Address = newAddress(t), server.Listener.Addr().String()
-	}})
-	for _, m := range c.Members {
-		servers.Store(m.ID, m.Instance)
-	}
-	cl := registerVersions(t, c)
-	first, epoch := c.WaitPrimary(0)
-	plan := &pb.RolloutPlan{MaxErrorPermille: 100, BakeMs: uint64(time.Hour / time.Millisecond), Strategy: pb.RolloutStrategy_ROLLOUT_STRATEGY_BLUE_GREEN}
-	wait.Until(t, Patience, func() error { return startRollout(t, cl, version(2), plan) }) // the nodes have to know of each other's gates
-	ask := func() int {
-		res, err := http.Post("http://"+c.Members[0].Node().GateAddress()+"/v1/completions", "application/json", strings.NewReader("{}"))
-		if err != nil {
-			t.Fatal(err)
+			defer res.Body.Close()
+			return res.StatusCode
 		}
-		defer res.Body.Close()
-		return res.StatusCode
-	}
-	failed := 0
-	wait.Until(t, Patience, func() error {
-		if code := ask(); code == http.StatusInternalServerError {
-			failed++
+		failed := 0
+		wait.Until(t, Patience, func() error {
+			if code := ask(); code == http.StatusInternalServerError {
+				failed++
+			}
+			if failed < 8 { // 10 of 100 are allowed
+				return fmt.Errorf("%d requests have failed", failed)
+			}
+			return nil
+		})
+		makeLead(t, c, c.Others(c.WaitLeader())[0])
+		if r, _ := c.Running()[0].node.Machine().Rollout(hastate.DefaultGroup); r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_RUNNING {
+			t.Fatalf("it was taken back for %d errors: %v", failed, r)
 		}
-		if failed < 8 { // 10 of 100 are allowed
-			return fmt.Errorf("%d requests have failed", failed)
+		for range 3 {
+			if code := ask(); code != http.StatusInternalServerError {
+				t.Fatalf("status %d of the new version", code)
+			}
 		}
-		return nil
+		r := c.waitRollout(ended)
+		if r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK || !strings.Contains(r.GetReason(), "failed 11 of 11 requests") {
+			t.Fatalf("%v", r)
+		}
+		c.haveModel(version(1))
+		why := reasons(c, epoch)
+		if now, _ := c.WaitPrimary(0); now != first {
+			t.Errorf("%s is the primary, not %s, which had the previous version all the time: %q", now.ID, first.ID, why)
+		}
+		if all := strings.Join(why, "\n"); !strings.Contains(all, "rollout to llama:2 rolled back: ") {
+			t.Errorf("no operator has taken it back, and the history says\n%s", all)
+		}
+		if code := ask(); code != http.StatusOK {
+			t.Errorf("status %d after the way back", code)
+		}
 	})
-	makeLead(t, c, c.Others(c.WaitLeader())[0])
-	if r, _ := c.Running()[0].node.Machine().Rollout(hastate.DefaultGroup); r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_RUNNING {
-		t.Fatalf("it was taken back for %d errors: %v", failed, r)
-	}
-	for range 3 {
-		if code := ask(); code != http.StatusInternalServerError {
-			t.Fatalf("status %d of the new version", code)
-		}
-	}
-	r := c.waitRollout(ended)
-	if r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK || !strings.Contains(r.GetReason(), "failed 11 of 11 requests") {
-		t.Fatalf("%v", r)
-	}
-	c.haveModel(version(1))
-	why := reasons(c, epoch)
-	if now, _ := c.WaitPrimary(0); now != first && !tooBusy(why) {
-		t.Errorf("%s is the primary, not %s, which had the previous version all the time: %q", now.ID, first.ID, why)
-	}
-	if all := strings.Join(why, "\n"); !strings.Contains(all, "rollout to llama:2 rolled back: ") && !tooBusy(why) {
-		t.Errorf("no operator has taken it back, and the history says\n%s", all)
-	}
-	if code := ask(); code != http.StatusOK {
-		t.Errorf("status %d after the way back", code)
-	}
 }

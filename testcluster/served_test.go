@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate"
@@ -28,7 +29,7 @@ func (s oneAtATime) configure(tb testing.TB, c *node.Config) {
 	}
 	tb.Cleanup(e.Kill)
 	<-e.Loaded()
-	res, err := http.Post(e.URL()+"/api/generate", "application/json", strings.NewReader(`{"model":"`+model+`"}`)) //nolint:noctx // it answers at once
+	res, err := httpClient(tb).Post(e.URL()+"/api/generate", "application/json", strings.NewReader(`{"model":"`+model+`"}`)) //nolint:noctx // it answers at once
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -54,7 +55,7 @@ func generate(t *testing.T, gate string, tokens int) func(lines int) error {
 	if err != nil {
 		t.Fatal(err)
 	}
-	res, err := http.DefaultClient.Do(req)
+	res, err := httpClient(t).Do(req)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -76,29 +77,31 @@ func generate(t *testing.T, gate string, tokens int) func(lines int) error {
 // A canary waits behind a long answer. While that flows through the gate the primary stays, and when it stops flowing another takes over.
 func TestFailover_CanariesWait(t *testing.T) {
 	t.Parallel()
-	const perSecond = 20
-	s := oneAtATime{}
-	c := New(t, Options{Profile: steady(), NoInstances: true, Configure: func(cfg *node.Config) { s.configure(t, cfg) }})
-	c.WaitReady()
-	first, epoch := c.WaitPrimary(0)
-	e := s[first.ID]
-	if err := e.SetFault(fake.Fault{TokensPerSecond: perSecond}); err != nil {
-		t.Fatal(err)
-	}
-	// moved is to whom the group has moved, and why.
-	moved := func() (*Member, string) {
-		next, _ := c.WaitPrimary(epoch)
-		return next, replaced(t, next, epoch).GetReason()
-	}
-	read := generate(t, first.Node().GateAddress(), 100_000)
-	if err := read(8 * perSecond); err != nil { // more than twice as long as canaries may fail
-		next, reason := moved()
-		t.Fatalf("%v: %s serves: %s", err, next.ID, reason)
-	}
-	if err := e.SetFault(fake.Fault{Hang: fake.HangEngine}); err != nil {
-		t.Fatal(err)
-	}
-	if next, reason := moved(); next == first || !strings.Contains(reason, "consecutive canaries failed") {
-		t.Errorf("%s serves: %s", next.ID, reason)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		const perSecond = 20
+		s := oneAtATime{}
+		c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) { s.configure(t, cfg) }})
+		c.WaitReady()
+		first, epoch := c.WaitPrimary(0)
+		e := s[first.ID]
+		if err := e.SetFault(fake.Fault{TokensPerSecond: perSecond}); err != nil {
+			t.Fatal(err)
+		}
+		// moved is to whom the group has moved, and why.
+		moved := func() (*Member, string) {
+			next, _ := c.WaitPrimary(epoch)
+			return next, replaced(t, next, epoch).GetReason()
+		}
+		read := generate(t, first.Node().GateAddress(), 100_000)
+		if err := read(8 * perSecond); err != nil { // more than twice as long as canaries may fail
+			next, reason := moved()
+			t.Fatalf("%v: %s serves: %s", err, next.ID, reason)
+		}
+		if err := e.SetFault(fake.Fault{Hang: fake.HangEngine}); err != nil {
+			t.Fatal(err)
+		}
+		if next, reason := moved(); next == first || !strings.Contains(reason, "consecutive canaries failed") {
+			t.Errorf("%s serves: %s", next.ID, reason)
+		}
+	})
 }

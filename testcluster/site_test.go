@@ -8,10 +8,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -19,80 +19,66 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-func siteConn(t *testing.T, m *Member) *grpc.ClientConn {
-	t.Helper()
-	conn, err := grpc.NewClient(m.Config().Listen, grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = conn.Close() })
-	return conn
-}
-
 func TestSite(t *testing.T) {
-	c := New(t, Options{Nodes: 1, Configure: func(cfg *node.Config) {
-		if cfg.NodeID == "r1" {
-			cfg.Instances[0].Tags = &pb.InstanceTags{Zone: "west", Priority: 10}
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{Nodes: 1, Configure: func(cfg *node.Config) {
+			if cfg.NodeID == "r1" {
+				cfg.Instances[0].Tags = &pb.InstanceTags{Zone: "west", Priority: 10}
+			}
+		}})
+		n1, epoch := c.WaitPrimary(0)
+		r1 := c.Join("r1", true)
+		c.WaitReady()
+		ctx, cancel := context.WithTimeout(t.Context(), Patience)
+		defer cancel()
+		main, remote := dial(t, n1), dial(t, r1)
+		groups := pb.NewGroupServiceClient(main)
+		awaitStatus := func(conn *grpc.ClientConn, ok func(*pb.StatusResponse, *pb.ReplicaLag) bool) {
+			t.Helper()
+			wait.Until(t, Patience, func() error {
+				st, err := pb.NewClusterServiceClient(conn).Status(ctx, &pb.StatusRequest{AskOthers: true})
+				if err != nil || len(st.GetReplicas()) != 1 || !st.GetReplicas()[0].GetKnown() || !ok(st, st.GetReplicas()[0]) {
+					return fmt.Errorf("status %v, error %w", st, err)
+				}
+				return nil
+			})
 		}
-	}})
-	n1, epoch := c.WaitPrimary(0)
-	r1 := c.Join("r1", true)
-	c.WaitReady()
-	ctx, cancel := context.WithTimeout(t.Context(), Patience)
-	defer cancel()
-	main, remote := siteConn(t, n1), siteConn(t, r1)
-	groups := pb.NewGroupServiceClient(main)
-	awaitStatus := func(conn *grpc.ClientConn, ok func(*pb.StatusResponse, *pb.ReplicaLag) bool) {
-		t.Helper()
-		wait.Until(t, Patience, func() error {
-			st, err := pb.NewClusterServiceClient(conn).Status(ctx, &pb.StatusRequest{AskOthers: true})
-			if err != nil || len(st.GetReplicas()) != 1 || !st.GetReplicas()[0].GetKnown() || !ok(st, st.GetReplicas()[0]) {
-				return fmt.Errorf("status %v, error %w", st, err)
+		for _, conn := range []*grpc.ClientConn{main, remote} {
+			awaitStatus(conn, func(st *pb.StatusResponse, lag *pb.ReplicaLag) bool {
+				no := st.GetStandbys()[0].GetIneligible()
+				return lag.GetOffSiteZone() == "west" && len(no) == 1 && no[0].GetReason() == election.OffSiteReason &&
+					!slices.ContainsFunc(st.GetProblems(), func(p string) bool { return strings.Contains(p, "off-site") })
+			})
+		}
+		if err := switchoverError(t, groups, ""); err == nil || !strings.Contains(err.Error(), "--off-site-failover") {
+			t.Fatalf("a switchover without a target: %v", err)
+		}
+		for _, to := range []string{"r1", "n1"} {
+			if _, err := groups.Switchover(ctx, &pb.SwitchoverRequest{To: to}); err != nil {
+				t.Fatal(err)
+			}
+			_, epoch = c.WaitPrimary(epoch)
+		}
+
+		n1.Instance.Kill()
+		wait.Holds(t, time.Second, func() error {
+			if promoted := r1.Instance.Promoted(); slices.Max(promoted) > epoch {
+				return fmt.Errorf("r1 was promoted: %v", promoted)
 			}
 			return nil
 		})
-	}
-	for _, conn := range []*grpc.ClientConn{main, remote} {
-		awaitStatus(conn, func(st *pb.StatusResponse, lag *pb.ReplicaLag) bool {
-			no := st.GetStandbys()[0].GetIneligible()
-			return lag.GetOffSiteZone() == "west" && len(no) == 1 && no[0].GetReason() == election.OffSiteReason &&
-				!slices.ContainsFunc(st.GetProblems(), func(p string) bool { return strings.Contains(p, "off-site") })
-		})
-	}
-	wait.Until(t, Patience, func() error { // the error names the flag only if the replica responds to the leader's poll in time
-		_, err := groups.Switchover(ctx, &pb.SwitchoverRequest{})
-		if err == nil {
-			t.Fatal("a switchover without a target succeeded")
+		if _, err := groups.Configure(ctx, &pb.ConfigureRequest{Policy: &pb.GroupPolicy{OffSiteFailover: true}}); err != nil {
+			t.Fatal(err)
 		}
-		if !strings.Contains(err.Error(), "--off-site-failover") {
-			return err
+		if primary, _ := c.WaitPrimary(epoch); primary != r1 {
+			t.Fatalf("the primary is %s", primary.ID)
 		}
-		return nil
-	})
-	for _, to := range []string{"r1", "n1"} {
-		wait.Until(t, Patience, func() error {
-			_, err := groups.Switchover(ctx, &pb.SwitchoverRequest{To: to})
-			return err
-		})
-		_, epoch = c.WaitPrimary(epoch)
-	}
 
-	n1.Instance.Kill()
-	wait.Holds(t, time.Second, func() error {
-		if promoted := r1.Instance.Promoted(); slices.Max(promoted) > epoch {
-			return fmt.Errorf("r1 was promoted: %v", promoted)
-		}
-		return nil
-	})
-	if _, err := groups.Configure(ctx, &pb.ConfigureRequest{Policy: &pb.GroupPolicy{OffSiteFailover: true}}); err != nil {
-		t.Fatal(err)
-	}
-	if primary, _ := c.WaitPrimary(epoch); primary != r1 {
-		t.Fatalf("the primary is %s", primary.ID)
-	}
-
-	n1.Crash()
-	awaitStatus(remote, func(st *pb.StatusResponse, lag *pb.ReplicaLag) bool {
-		return st.GetLeaderId() == "" && lag.GetMs() > 2000
+		c.expectLeaseLoss()
+		n1.Crash()
+		awaitStatus(remote, func(st *pb.StatusResponse, lag *pb.ReplicaLag) bool {
+			return st.GetLeaderId() == "" && lag.GetMs() > 2000
+		})
 	})
 }

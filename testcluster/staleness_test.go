@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -76,29 +77,25 @@ func haveOld(t *testing.T, members ...*Member) {
 // lacks a write, so its answer is older than that.
 func TestStaleness_HeartbeatsAloneMakeNothingFresh(t *testing.T) {
 	t.Parallel()
-	var victim atomic.Pointer[raft.ServerID]
-	c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) {
-		cfg.Faults.Network = starved{cfg.Faults.Network, &victim}
-	}})
-	put(t, c.WaitLeader(), "old", "v")
-	haveOld(t, c.Members...)
-	for try := range attempts(t, "no follower could be starved") {
+	synctest.Test(t, func(t *testing.T) {
+		var victim atomic.Pointer[raft.ServerID]
+		c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) {
+			cfg.Faults.Network = starved{cfg.Faults.Network, &victim}
+		}})
+		put(t, c.WaitLeader(), "old", "v")
+		haveOld(t, c.Members...)
 		leader := c.WaitLeader()
-		behind, key := c.Others(leader)[0], fmt.Sprintf("try-%d", try)
+		behind := c.Others(leader)[0]
 		id := raftID(behind)
 		victim.Store(&id)
-		put(t, leader, key, "v")
-		lacked := lacks(t, behind, key, clock.Boot{}.Now())
-		if lacked {
-			watchEnds(t, behind)
+		put(t, leader, "new", "v")
+		if !lacks(t, behind, "new", clock.Boot{}.Now()) {
+			t.Fatalf("%s received the write", behind.ID)
 		}
+		watchEnds(t, behind)
 		victim.Store(nil)
-		if lacked {
-			getsFresh(t, behind, key)
-			return
-		}
-		t.Logf("%s was elected just before it could be starved", behind.ID)
-	}
+		getsFresh(t, behind, "new")
+	})
 }
 
 // lacks looks for some heartbeats at what a member that lacks an acknowledged write
@@ -116,7 +113,7 @@ func lacks(t *testing.T, m *Member, key string, acknowledged clock.Instant) bool
 			return nil
 		case !known || age < since:
 			t.Fatalf("%s says %v (known: %v), and lacks a write of %v ago", m.ID, age, known, since)
-		case since < 3*Calm.Heartbeat:
+		case since < 3*lan.Heartbeat:
 			return fmt.Errorf("only %v have passed", since)
 		}
 		return nil
@@ -157,22 +154,24 @@ func getsFresh(t *testing.T, m *Member, key string) {
 // A leader that is cut off, and notices, says for how long it has been.
 func TestStaleness_StepDownMakesNothingFresh(t *testing.T) {
 	t.Parallel()
-	c := New(t, Options{NoInstances: true})
-	old := c.WaitLeader()
-	put(t, old, "old", "v")
-	haveOld(t, old)
-	c.Network.Isolate(raftID(old))
-	cut := clock.Boot{}.Now()
-	wait.Until(t, Patience, func() error {
-		if s := old.Node().Raft().State(); s == raft.Leader {
-			return errors.New("it takes itself for the leader")
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{NoInstances: true})
+		old := c.WaitLeader()
+		put(t, old, "old", "v")
+		haveOld(t, old)
+		c.Network.Isolate(raftID(old))
+		cut := clock.Boot{}.Now()
+		wait.Until(t, Patience, func() error {
+			if s := old.Node().Raft().State(); s == raft.Leader {
+				return errors.New("it takes itself for the leader")
+			}
+			return nil
+		})
+		noticed := clock.Boot{}.Now()
+		if age, known, _ := localAge(within(t), t, dial(t, old), "old"); !known || age < noticed.Sub(cut) {
+			t.Fatalf("it says %v (known: %v), and was cut off %v ago", age, known, noticed.Sub(cut))
 		}
-		return nil
+		c.Network.Heal()
+		c.WaitLeader()
 	})
-	noticed := clock.Boot{}.Now()
-	if age, known, _ := localAge(within(t), t, dial(t, old), "old"); !known || age < noticed.Sub(cut) {
-		t.Fatalf("it says %v (known: %v), and was cut off %v ago", age, known, noticed.Sub(cut))
-	}
-	c.Network.Heal()
-	c.WaitLeader()
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hastate/hastate"
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
@@ -39,7 +40,7 @@ func attachDefault(t *testing.T, c *node.Config, kind string, fence instance.Fen
 // probeStandby checks the status code and the reason of a node's /standby.
 func probeStandby(t *testing.T, m *Member, code int, reason string) error {
 	t.Helper()
-	res, err := http.Get("http://" + m.Node().HTTPAddress() + "/standby") //nolint:noctx // it answers at once
+	res, err := httpClient(t).Get("http://" + m.Node().HTTPAddress() + "/standby") //nolint:noctx // it answers at once
 	if err != nil {
 		return err
 	}
@@ -125,20 +126,23 @@ func TestStandby_CannotBeFenced(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			// After one expired lease, no instance could serve again.
-			c := New(t, Options{Profile: steady(), NoInstances: true, Configure: func(cfg *node.Config) { attachDefault(t, cfg, tc.kind, tc.fence, tc.gate) }})
-			wantIneligible(t, c, "cannot be fenced: use --gate-listen")
+			synctest.Test(t, func(t *testing.T) {
+				c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) { attachDefault(t, cfg, tc.kind, tc.fence, tc.gate) }})
+				wantIneligible(t, c, "cannot be fenced: use --gate-listen")
+			})
 		})
 	}
 }
 
 func TestStandby_GateFenceNeedsNoHook(t *testing.T) {
 	t.Parallel()
-	c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) { attachDefault(t, cfg, "vllm", "", true) }})
-	wantGreen(t, c, 2)
-	first, _ := c.WaitPrimary(0)
-	makePrimary(t, c, c.Others(first)[0])
-	wantGreen(t, c, 2)
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) { attachDefault(t, cfg, "vllm", "", true) }})
+		wantGreen(t, c, 2)
+		first, _ := c.WaitPrimary(0)
+		makePrimary(t, c, c.Others(first)[0])
+		wantGreen(t, c, 2)
+	})
 }
 
 func withProbes(t *testing.T, configure func(*node.Config)) *Cluster {
@@ -151,47 +155,55 @@ func withProbes(t *testing.T, configure func(*node.Config)) *Cluster {
 
 func TestStandby_DemoteFails(t *testing.T) {
 	t.Parallel()
-	c := withProbes(t, func(*node.Config) {})
-	primary, _ := c.WaitPrimary(0)
-	for _, m := range c.Others(primary) {
-		m.Stop()
-		m.Instance.Kill() // it forgets that it is a standby
-		m.Instance.Restart()
-		m.Instance.RefuseDemotion(true)
-		m.Start()
-		c.WaitReady()
-	}
-	wantIneligible(t, c, "demote failed")
-	for _, m := range c.Members {
-		m.Instance.RefuseDemotion(false)
-	}
-	wantGreen(t, c, 2)
+	synctest.Test(t, func(t *testing.T) {
+		c := withProbes(t, func(*node.Config) {})
+		primary, _ := c.WaitPrimary(0)
+		for _, m := range c.Others(primary) {
+			m.Stop()
+			m.Instance.Kill() // it forgets that it is a standby
+			m.Instance.Restart()
+			m.Instance.RefuseDemotion(true)
+			m.Start()
+			c.WaitReady()
+		}
+		wantIneligible(t, c, "demote failed")
+		for _, m := range c.Members {
+			m.Instance.RefuseDemotion(false)
+		}
+		wantGreen(t, c, 2)
+	})
 }
 
 func TestStandby_NoFailoverTag(t *testing.T) {
 	t.Parallel()
-	c := withProbes(t, func(cfg *node.Config) { cfg.Instances[0].Tags = &pb.InstanceTags{NoFailover: cfg.NodeID != "n1"} })
-	wantIneligible(t, c, "tagged no-failover")
+	synctest.Test(t, func(t *testing.T) {
+		c := withProbes(t, func(cfg *node.Config) { cfg.Instances[0].Tags = &pb.InstanceTags{NoFailover: cfg.NodeID != "n1"} })
+		wantIneligible(t, c, "tagged no-failover")
+	})
 }
 
 // A replica's instance can become the primary, but the replica adds no voter.
 func TestStandby_Replica(t *testing.T) {
 	t.Parallel()
-	c := withProbes(t, func(*node.Config) {})
-	c.WaitPrimary(0)
-	replica := c.Join("n4", true)
-	wantGreen(t, c, 3)
-	makePrimary(t, c, replica)
+	synctest.Test(t, func(t *testing.T) {
+		c := withProbes(t, func(*node.Config) {})
+		c.WaitPrimary(0)
+		replica := c.Join("n4", true)
+		wantGreen(t, c, 3)
+		makePrimary(t, c, replica)
+	})
 }
 
 func TestStandby_NoGate(t *testing.T) {
 	t.Parallel()
-	c := withProbes(t, func(cfg *node.Config) {
-		if cfg.NodeID != "n3" {
-			cfg.Gate.Listen = newAddress(t)
-		}
-	})
-	waitStatus(t, c.Members[0], true, func(st *pb.StatusResponse) bool {
-		return len(st.GetProblems()) == 1 && hasProblem(st, "n3: the node has no gate", hastate.DefaultGroup, "--gate-listen")
+	synctest.Test(t, func(t *testing.T) {
+		c := withProbes(t, func(cfg *node.Config) {
+			if cfg.NodeID != "n3" {
+				cfg.Gate.Listen = newAddress(t)
+			}
+		})
+		waitStatus(t, c.Members[0], true, func(st *pb.StatusResponse) bool {
+			return len(st.GetProblems()) == 1 && hasProblem(st, "n3: the node has no gate", hastate.DefaultGroup, "--gate-listen")
+		})
 	})
 }

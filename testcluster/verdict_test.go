@@ -8,10 +8,10 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -90,68 +90,36 @@ func withEngines(t *testing.T, interval time.Duration, stall instance.Stall) (*C
 	return c, engines
 }
 
-// hangs lets the engine of the primary stand still until another serves because of that, which took so long. On a machine
-// that is busy enough a lease may run out before: then it begins again.
+// hangs stops the primary's engine until another serves because of that, and returns how long that took.
 func hangs(t *testing.T, c *Cluster, engines map[string]*engine, why string) (first, second *Member, next uint64, took time.Duration) {
 	t.Helper()
-	for range attempts(t, "no engine was found to hang") {
-		var epoch uint64
-		first, epoch = c.WaitPrimary(0)
-		engines[first.ID].set(true)
-		begin := time.Now()
-		second, next = c.WaitPrimary(epoch)
-		took = time.Since(begin)
-		tr := replaced(t, second, epoch)
-		if strings.Contains(tr.GetReason(), why) {
-			return first, second, next, took
-		}
-		if !strings.Contains(tr.GetReason(), "lease") {
-			t.Fatalf("history says %v", tr)
-		}
-		t.Logf("the machine was too busy: %s", tr.GetReason())
-		engines[first.ID].set(false)
-		acknowledge(t, second)
-		c.WaitReady()
+	first, epoch := c.WaitPrimary(0)
+	engines[first.ID].set(true)
+	begin := time.Now()
+	second, next = c.WaitPrimary(epoch)
+	if tr := replaced(t, second, epoch); !strings.Contains(tr.GetReason(), why) {
+		t.Fatalf("history says %v", tr)
 	}
-	t.FailNow()
-	return nil, nil, 0, 0
+	return first, second, next, time.Since(begin)
 }
 
 // A client repeats the prompt that its primary was ended over: the next one, which stands still over it as well, must not be
 // ended, too, until the group is calm or an operator says so.
 func TestFailover_NotOneAfterTheOther(t *testing.T) {
 	t.Parallel()
-	c, engines := withEngines(t, 100*time.Millisecond, instance.Stall{Prefill: time.Second})
-	for range attempts(t, "the machine was too busy") {
-		_, epoch := c.WaitPrimary(0)
+	synctest.Test(t, func(t *testing.T) {
+		c, engines := withEngines(t, 100*time.Millisecond, instance.Stall{Prefill: time.Second})
 		first, second, next, _ := hangs(t, c, engines, "no progress for 1s")
 		engines[second.ID].set(true)
-		spared := true
-		wait.Until(t, Patience, func() error {
-			if g, _ := second.Node().Machine().Group(hastate.DefaultGroup); g.GetEpoch() > next {
-				spared = false
-				return nil
-			}
-			return recordSays(second, second, "may be processing the prompt that stalled the previous primary")
-		})
+		wantReason(t, second, second, "may be processing the prompt that stalled the previous primary")
+		stays(t, c, second, next)
 		engines[first.ID].set(false)
-		if spared {
-			acknowledge(t, second)
-		}
+		acknowledge(t, second)
 		third, _ := c.WaitPrimary(next)
-		tr := replaced(t, third, next)
-		if why := reasons(c, epoch); tooBusy(why) { // an expired lease also ends the grace period
-			t.Logf("the machine was too busy: %q", why)
-			engines[second.ID].set(false)
-			acknowledge(t, third)
-			c.WaitReady()
-			continue
+		if tr := replaced(t, third, next); third == second || !strings.Contains(tr.GetReason(), "no progress for 1s") {
+			t.Errorf("%s serves: %v", third.ID, tr)
 		}
-		if !spared || third == second || !strings.Contains(tr.GetReason(), "no progress for 1s") {
-			t.Errorf("%s serves, the one before was spared: %v: %v", third.ID, spared, tr)
-		}
-		return
-	}
+	})
 }
 
 func acknowledge(t *testing.T, at *Member) {
@@ -165,12 +133,12 @@ func acknowledge(t *testing.T, at *Member) {
 // stall time and a second; before, a full queue that moves was no reason for anything.
 func TestFailover_EngineHangs(t *testing.T) {
 	t.Parallel()
-	const (
-		stall    = 2 * time.Second
-		interval = 100 * time.Millisecond
-	)
-	c, engines := withEngines(t, interval, instance.Stall{Prefill: stall})
-	for range attempts(t, "the engine that hangs was never replaced within the stall time and a second") {
+	synctest.Test(t, func(t *testing.T) {
+		const (
+			stall    = 2 * time.Second
+			interval = 100 * time.Millisecond
+		)
+		c, engines := withEngines(t, interval, instance.Stall{Prefill: stall})
 		primary, epoch := c.WaitPrimary(0)
 		e := engines[primary.ID]
 		enough := e.seen() + 2*int(stall/interval)
@@ -183,14 +151,10 @@ func TestFailover_EngineHangs(t *testing.T) {
 		stays(t, c, primary, epoch)
 		first, second, _, took := hangs(t, c, engines, "no progress for 2s")
 		wantReason(t, second, first, "no progress for 2s")
-		engines[first.ID].set(false)
-		t.Logf("replaced %v after it hung", took)
-		if took <= stall+time.Second {
-			return
+		if took > stall+time.Second {
+			t.Errorf("replaced %v after it hung", took)
 		}
-		acknowledge(t, second) // or it would be given more time
-		c.WaitReady()
-	}
+	})
 }
 
 // wantReason waits until the record of an instance, as people see it in its status, says why.
@@ -212,16 +176,13 @@ func recordSays(at, of *Member, why string) error {
 // another standby can take over.
 func TestSwitchover_EngineOfTheTargetHangs(t *testing.T) {
 	t.Parallel()
-	undisturbed(t, func(t *testing.T) string { //nolint:thelper // the body of a subtest
+	synctest.Test(t, func(t *testing.T) {
 		c, engines := withEngines(t, 100*time.Millisecond, instance.Stall{Prefill: time.Hour, Idle: 500 * time.Millisecond})
-		primary, epoch := c.WaitPrimary(0)
+		primary, _ := c.WaitPrimary(0)
 		stuck := c.Others(primary)[0]
 		engines[stuck.ID].set(true)
 		groups := pb.NewGroupServiceClient(dial(t, primary))
 		_, err := groups.Switchover(within(t), &pb.SwitchoverRequest{To: stuck.ID})
-		if refusedForLoad(err) {
-			return err.Error()
-		}
 		if err == nil || !strings.Contains(err.Error(), "a canary failed") {
 			t.Fatalf("to %s: %v", stuck.ID, err)
 		}
@@ -229,15 +190,10 @@ func TestSwitchover_EngineOfTheTargetHangs(t *testing.T) {
 			_, err := groups.Switchover(within(t), &pb.SwitchoverRequest{Reason: "to whoever can"})
 			return err
 		})
-		// An expired lease or a new leader turns the switchover into an election, which sends no canary.
-		if why := reasons(c, epoch); tooBusy(why) || strings.Contains(strings.Join(why, "\n"), election.NoHandover) {
-			return fmt.Sprintf("an unplanned move: %q", why)
-		}
 		for _, tr := range primary.Node().Machine().History(hastate.DefaultGroup, 100) {
 			if tr.GetTo() == stuck.ID {
 				t.Errorf("%s was granted the group: %s", stuck.ID, tr.GetReason())
 			}
 		}
-		return ""
 	})
 }
