@@ -50,6 +50,7 @@ func routeLlama(e *Engine) http.Handler {
 		mux.HandleFunc("POST "+path, e.serveChat)
 	}
 	mux.HandleFunc("POST /v1/completions", e.serveCompletion)
+	mux.HandleFunc("POST /apply-template", e.serveApplyTemplate)
 	mux.HandleFunc("POST /completion", e.serveCompletionLlama)
 	health := func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, http.StatusOK, object{"status": "ok"}) }
 	mux.HandleFunc("GET /health", health)

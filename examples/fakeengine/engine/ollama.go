@@ -122,6 +122,8 @@ type ollamaRequest struct {
 		Seed        *uint64  `json:"seed"`
 		Temperature *float64 `json:"temperature"`
 	} `json:"options"`
+	RenderOnly bool `json:"_debug_render_only"`
+	Raw        bool `json:"raw"`
 }
 
 func (e *Engine) serveOllama(w http.ResponseWriter, r *http.Request) {
@@ -157,6 +159,12 @@ func (e *Engine) serveOllama(w http.ResponseWriter, r *http.Request) {
 	before := "<|user|>" + c.Prompt + "<|end|><|assistant|>"
 	if chat {
 		before = Chat(c.Messages, true)
+	} else if c.Raw {
+		before = c.Prompt
+	}
+	if c.RenderOnly {
+		writeRenderedOllama(w, c.Model, before)
+		return
 	}
 	a, err := e.ask(r, question{model: c.Model, before: before, limit: max(c.Options.Predict, 0), seed: c.Options.Seed, temperature: c.Options.Temperature})
 	if err != nil {

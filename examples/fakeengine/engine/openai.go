@@ -65,6 +65,8 @@ type completionRequest struct {
 	// AddGenerationPrompt and ContinueFinalMessage are those of vLLM and SGLang.
 	AddGenerationPrompt  *bool `json:"add_generation_prompt"`
 	ContinueFinalMessage bool  `json:"continue_final_message"`
+	// RenderOnly asks Ollama for the prompt instead of a response.
+	RenderOnly bool `json:"_debug_render_only"`
 }
 
 // content is a string, or a list of parts of which the texts count.
@@ -119,7 +121,11 @@ func (e *Engine) serveChat(w http.ResponseWriter, r *http.Request) {
 		e.dialect.fail(w, err)
 		return
 	}
-	q.before = Chat(c.Messages, c.ContinueFinalMessage || e.dialect.goesOn)
+	q.before = e.render(c)
+	if c.RenderOnly && e.cfg.Dialect == "ollama" {
+		writeRenderedOllama(w, c.Model, q.before)
+		return
+	}
 	e.complete(w, r, q, c, true)
 }
 

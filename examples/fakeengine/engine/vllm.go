@@ -40,6 +40,8 @@ const (
 func routeVLLM(e *Engine) http.Handler {
 	mux := http.NewServeMux()
 	e.routeOpenAI(mux)
+	mux.HandleFunc("POST /tokenize", e.serveTokenize)
+	mux.HandleFunc("POST /detokenize", e.serveDetokenize)
 	health := func(w http.ResponseWriter, _ *http.Request) {
 		if e.Fault().Dead {
 			w.WriteHeader(http.StatusServiceUnavailable)
