@@ -38,6 +38,7 @@ const (
 	kindNormal  int32 = 1
 	kindUnknown int32 = 2
 	kindControl int32 = 3
+	kindLiteral int32 = 4 // user-defined: matched and written as it is spelled
 	kindByte    int32 = 6
 )
 
@@ -58,8 +59,13 @@ type dimensions struct{ embedding, heads, forward, blocks int }
 
 func generate(name string, seed uint64, d dimensions) []byte {
 	tokens, kinds, written := vocabulary()
+	return encode(llamaHeader(name, d, tokens, kinds), weights(rand.New(rand.NewPCG(seed, 0)), len(tokens), written, d)) //nolint:gosec // they are to be the same each time
+}
+
+// llamaHeader describes a model whose first three tokens are the unknown, start and end tokens.
+func llamaHeader(name string, d dimensions, tokens []string, kinds []int32) []field {
 	scores := make([]float32, len(tokens))
-	header := []field{
+	return []field{
 		{"general.architecture", "llama"},
 		{"general.name", name},
 		{"llama.context_length", uint32(trained)},
@@ -78,7 +84,6 @@ func generate(name string, seed uint64, d dimensions) []byte {
 		{"tokenizer.ggml.bos_token_id", uint32(1)},
 		{"tokenizer.ggml.eos_token_id", uint32(2)},
 	}
-	return encode(header, weights(rand.New(rand.NewPCG(seed, 0)), len(tokens), written, d)) //nolint:gosec // they are to be the same each time
 }
 
 // field is an entry of the header.
