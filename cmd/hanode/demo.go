@@ -21,7 +21,7 @@ import (
 
 func newDemoCommand() *cobra.Command {
 	o := demo.Options{Profile: election.Lan.Name}
-	fault := "kill-host"
+	fault := "kill-host-gate"
 	cmd := &cobra.Command{
 		Use:   "demo",
 		Short: "Show a stream that survives the loss of its primary: three nodes and three model servers on this machine",

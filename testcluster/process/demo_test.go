@@ -64,7 +64,10 @@ func TestDemo(t *testing.T) {
 	for _, fault := range demo.Faults() {
 		t.Run(fault, func(t *testing.T) {
 			s := newScene(t)
-			args := []string{"demo", "--dir", s.dir, "--json", "--fault", fault}
+			args := []string{"demo", "--dir", s.dir, "--json"}
+			if fault != "kill-host-gate" { // the default
+				args = append(args, "--fault", fault)
+			}
 			if fault == "kill-leader" { // the lease must outlast the election, also on a machine that is busy
 				args = append(args, "--profile", election.Wan.Name)
 			}
@@ -172,7 +175,7 @@ func TestDemo_Refuses(t *testing.T) {
 // TestDemo_Keep runs what the demo says that one may try.
 func TestDemo_Keep(t *testing.T) {
 	s := newScene(t)
-	p := s.start("--fault", "kill-model", "--keep")
+	p := s.start("--keep")
 	logs(t, p.Tail, "Ctrl-C stops it")
 	logs(t, p.Tail, "switchover\n")
 	_, hints, _ := strings.Cut(p.Tail(), "Ctrl-C stops it")
