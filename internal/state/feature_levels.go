@@ -42,6 +42,7 @@ var addedAtLevel = [feature.Highest + 1][]string{
 		"OUTAGE_CAUSE_SWITCHOVER", "OUTAGE_CAUSE_SHUTDOWN", "OUTAGE_CAUSE_DRILL", "OUTAGE_CAUSE_RESTORE",
 	},
 	feature.Level3: {
+		"Grant.cluster_fault", "RenewBatch.Item.after_failsafe",
 		"Command.report_requests", "ReportRequests.group", "ReportRequests.batch", "ReportRequests.counts", "ReportRequests.node_id",
 		"RequestCounts.served", "RequestCounts.saved", "RequestCounts.failed", "RequestCounts.server_errors",
 		"ClusterRecord.request_period", "RequestPeriod.start_unix_ms", "RequestPeriod.end_unix_ms", "RequestPeriod.counts",

@@ -105,7 +105,7 @@ func (s *State) grant(e Env, c *pb.Grant) *pb.Result {
 		t.DetectedBy = g.GetLastHolder()
 	}
 	s.trackLoss(e, g, loss{cause: causeNodeLost, agoMs: c.GetDetectMs() + c.GetGrantMs(), expired: true, epoch: e.Index})
-	return s.startEpoch(e, g, t, c.GetHolder(), c.GetTtlMs(), c.GetNomination())
+	return s.startEpoch(e, g, t, c.GetHolder(), c.GetTtlMs(), c.GetNomination(), c.GetClusterFault())
 }
 
 // lastHolder is who holds the group, or held it last.
@@ -131,11 +131,11 @@ func (s *State) handover(e Env, c *pb.Handover) *pb.Result {
 		t.DetectedBy = "operator"
 	}
 	s.trackLoss(e, g, loss{cause: causeSwitchover, agoMs: c.GetGrantMs(), epoch: e.Index})
-	return s.startEpoch(e, g, t, c.GetTo(), c.GetTtlMs(), c.GetNomination())
+	return s.startEpoch(e, g, t, c.GetTo(), c.GetTtlMs(), c.GetNomination(), false)
 }
 
 // startEpoch makes the holder of a new epoch, which is the entry's log index.
-func (s *State) startEpoch(e Env, g *pb.Group, t *pb.Transition, to string, ttlMs uint32, nomination uint64) *pb.Result {
+func (s *State) startEpoch(e Env, g *pb.Group, t *pb.Transition, to string, ttlMs uint32, nomination uint64, clusterFault bool) *pb.Result {
 	// Two grants of one group in one entry would be one epoch with two holders.
 	if e.Index <= g.GetEpoch() {
 		return groupConflict(g, "the group was granted in this entry")
@@ -159,8 +159,8 @@ func (s *State) startEpoch(e Env, g *pb.Group, t *pb.Transition, to string, ttlM
 	s.markDrill(g, t)
 	switch t.GetKind() {
 	case pb.TransitionKind_TRANSITION_KIND_FAILOVER, pb.TransitionKind_TRANSITION_KIND_FORCED:
-		if s.inDrill(g) {
-			break // a drill must not bring the group closer to a hold
+		if clusterFault || s.inDrill(g) {
+			break // neither may bring the group closer to a hold
 		}
 		n.FailoversSinceCalm++
 		if m := n.GetPolicy().GetMaxFailovers(); m > 0 && n.GetFailoversSinceCalm() >= m {
@@ -192,6 +192,9 @@ func (s *State) renew(e Env, c *pb.RenewBatch) *pb.Result {
 		n := clone(g)
 		n.LastRenew = e.Index
 		s.put(TableGroups, n.GetName(), n)
+		if it.GetAfterFailsafe() {
+			s.trackFailsafe(e, g)
+		}
 		s.trackRenewal(e, g)
 		s.Renewed = true
 	}

@@ -2274,7 +2274,9 @@ type NominateRequest struct {
 	// Bring the instance to READY first, if it is WARM or LIVE.
 	Prepare bool `protobuf:"varint,6,opt,name=prepare,proto3" json:"prepare,omitempty"`
 	// The leader no longer needs a standby that it woke. The nomination is 0, so that older nodes refuse it.
-	Withdraw      bool `protobuf:"varint,7,opt,name=withdraw,proto3" json:"withdraw,omitempty"`
+	Withdraw bool `protobuf:"varint,7,opt,name=withdraw,proto3" json:"withdraw,omitempty"`
+	// The candidate held epoch until its lease lapsed, and was not revoked: paused responses may continue.
+	AfterLapse    bool `protobuf:"varint,8,opt,name=after_lapse,json=afterLapse,proto3" json:"after_lapse,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2354,6 +2356,13 @@ func (x *NominateRequest) GetPrepare() bool {
 func (x *NominateRequest) GetWithdraw() bool {
 	if x != nil {
 		return x.Withdraw
+	}
+	return false
+}
+
+func (x *NominateRequest) GetAfterLapse() bool {
+	if x != nil {
+		return x.AfterLapse
 	}
 	return false
 }
@@ -3348,7 +3357,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\afailing\x18\x1f \x01(\tR\afailing\x12#\n" +
 	"\rfailed_before\x18  \x01(\bR\ffailedBefore\x12\x1d\n" +
 	"\n" +
-	"has_served\x18! \x01(\bR\thasServed\"\xc0\x01\n" +
+	"has_served\x18! \x01(\bR\thasServed\"\xe1\x01\n" +
 	"\x0fNominateRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1e\n" +
 	"\n" +
@@ -3358,7 +3367,9 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\x12\x14\n" +
 	"\x05force\x18\x05 \x01(\bR\x05force\x12\x18\n" +
 	"\aprepare\x18\x06 \x01(\bR\aprepare\x12\x1a\n" +
-	"\bwithdraw\x18\a \x01(\bR\bwithdraw\"\\\n" +
+	"\bwithdraw\x18\a \x01(\bR\bwithdraw\x12\x1f\n" +
+	"\vafter_lapse\x18\b \x01(\bR\n" +
+	"afterLapse\"\\\n" +
 	"\x10NominateResponse\x12\x18\n" +
 	"\aconsent\x18\x01 \x01(\bR\aconsent\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x16\n" +

@@ -1132,12 +1132,14 @@ type Grant struct {
 	IfEpoch     uint64 `protobuf:"varint,4,opt,name=if_epoch,json=ifEpoch,proto3" json:"if_epoch,omitempty"`
 	IfLastRenew uint64 `protobuf:"varint,5,opt,name=if_last_renew,json=ifLastRenew,proto3" json:"if_last_renew,omitempty"`
 	// Number of the nomination that the candidate consented to.
-	Nomination    uint64         `protobuf:"varint,6,opt,name=nomination,proto3" json:"nomination,omitempty"`
-	Kind          TransitionKind `protobuf:"varint,7,opt,name=kind,proto3,enum=hastate.v1.TransitionKind" json:"kind,omitempty"`
-	Reason        string         `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
-	DetectedBy    string         `protobuf:"bytes,9,opt,name=detected_by,json=detectedBy,proto3" json:"detected_by,omitempty"`
-	DetectMs      uint64         `protobuf:"varint,10,opt,name=detect_ms,json=detectMs,proto3" json:"detect_ms,omitempty"`
-	GrantMs       uint64         `protobuf:"varint,11,opt,name=grant_ms,json=grantMs,proto3" json:"grant_ms,omitempty"`
+	Nomination uint64         `protobuf:"varint,6,opt,name=nomination,proto3" json:"nomination,omitempty"`
+	Kind       TransitionKind `protobuf:"varint,7,opt,name=kind,proto3,enum=hastate.v1.TransitionKind" json:"kind,omitempty"`
+	Reason     string         `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
+	DetectedBy string         `protobuf:"bytes,9,opt,name=detected_by,json=detectedBy,proto3" json:"detected_by,omitempty"`
+	DetectMs   uint64         `protobuf:"varint,10,opt,name=detect_ms,json=detectMs,proto3" json:"detect_ms,omitempty"`
+	GrantMs    uint64         `protobuf:"varint,11,opt,name=grant_ms,json=grantMs,proto3" json:"grant_ms,omitempty"`
+	// The lease lapsed through no fault of its instance, so the failover limit ignores this grant.
+	ClusterFault  bool `protobuf:"varint,12,opt,name=cluster_fault,json=clusterFault,proto3" json:"cluster_fault,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1247,6 +1249,13 @@ func (x *Grant) GetGrantMs() uint64 {
 		return x.GrantMs
 	}
 	return 0
+}
+
+func (x *Grant) GetClusterFault() bool {
+	if x != nil {
+		return x.ClusterFault
+	}
+	return false
 }
 
 // RenewBatch renews all leases of one node in one command.
@@ -4438,9 +4447,11 @@ func (x *Expire_ClientItem) GetIfSeq() uint64 {
 }
 
 type RenewBatch_Item struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	Epoch uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// Failsafe renewals have kept the lease valid since its last renewal in the log.
+	AfterFailsafe bool `protobuf:"varint,3,opt,name=after_failsafe,json=afterFailsafe,proto3" json:"after_failsafe,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4487,6 +4498,13 @@ func (x *RenewBatch_Item) GetEpoch() uint64 {
 		return x.Epoch
 	}
 	return 0
+}
+
+func (x *RenewBatch_Item) GetAfterFailsafe() bool {
+	if x != nil {
+		return x.AfterFailsafe
+	}
+	return false
 }
 
 type ClientRecord_Answered struct {
@@ -4617,7 +4635,7 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x06if_seq\x18\x02 \x01(\x04R\x05ifSeq\"1\n" +
 	"\x03Age\x12\x13\n" +
 	"\x05if_ms\x18\x01 \x01(\x04R\x04ifMs\x12\x15\n" +
-	"\x06add_ms\x18\x02 \x01(\x04R\x05addMs\"\xcc\x02\n" +
+	"\x06add_ms\x18\x02 \x01(\x04R\x05addMs\"\xf1\x02\n" +
 	"\x05Grant\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\x15\n" +
@@ -4633,14 +4651,16 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"detectedBy\x12\x1b\n" +
 	"\tdetect_ms\x18\n" +
 	" \x01(\x04R\bdetectMs\x12\x19\n" +
-	"\bgrant_ms\x18\v \x01(\x04R\agrantMs\"\x8b\x01\n" +
+	"\bgrant_ms\x18\v \x01(\x04R\agrantMs\x12#\n" +
+	"\rcluster_fault\x18\f \x01(\bR\fclusterFault\"\xb2\x01\n" +
 	"\n" +
 	"RenewBatch\x12\x16\n" +
 	"\x06holder\x18\x01 \x01(\tR\x06holder\x121\n" +
-	"\x05items\x18\x02 \x03(\v2\x1b.hastate.v1.RenewBatch.ItemR\x05items\x1a2\n" +
+	"\x05items\x18\x02 \x03(\v2\x1b.hastate.v1.RenewBatch.ItemR\x05items\x1aY\n" +
 	"\x04Item\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\"\xa9\x01\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12%\n" +
+	"\x0eafter_failsafe\x18\x03 \x01(\bR\rafterFailsafe\"\xa9\x01\n" +
 	"\aRelease\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\x14\n" +
