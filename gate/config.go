@@ -4,6 +4,7 @@ package gate
 
 import (
 	"cmp"
+	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -239,6 +240,8 @@ type Primary struct {
 	Exists bool
 	// Silent: nothing was heard of its node when something was due. Its host may be lost.
 	Silent bool
+	// Holder is the node that Epoch was granted to, whether it serves or not. It may be empty.
+	Holder string
 }
 
 // Peer is how to reach the gate of another node.
@@ -265,6 +268,9 @@ type Instance struct {
 	// Holds: the lease of an epoch is valid at this moment, also when it allows no new requests any more because
 	// the instance drains.
 	Holds func(epoch uint64) bool
+	// AwaitLease is called when Holds is false. It waits while requests of the epoch are paused, and
+	// reports whether they may continue under a valid lease. If it is nil, they never do.
+	AwaitLease func(ctx context.Context, epoch uint64) bool
 	// Ready: it can answer requests that only read.
 	Ready func() bool
 	// Available reports whether a ready instance may be given fallback requests: it is not being drained, fenced or

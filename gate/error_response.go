@@ -32,8 +32,8 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 		panic(http.ErrAbortHandler) // nobody reads an answer
 	case x.status != 0: // the reverse proxy cannot pass the response on, such as an unrequested upgrade
 		f = &failure{status: http.StatusBadGateway, started: true, reason: err.Error()}
-	default:
-		f = &failure{status: http.StatusBadRequest, reason: err.Error()}
+	default: // such as the cause with which the node stops
+		f = &failure{status: http.StatusServiceUnavailable, started: x.at != (target{}), reason: err.Error()}
 	}
 	x.goOn(false)
 	h := w.Header()

@@ -192,6 +192,7 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 		}
 		x.since.Store(time.Now().UnixNano())
 	}
+	t.fenceBody(x, req)
 	res, err := way.RoundTrip(req)
 	if err != nil {
 		return nil, failed(err)
@@ -208,7 +209,7 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 		_ = res.Body.Close()
 		return nil, failed(errors.New("invalid status or unrequested protocol switch"))
 	}
-	if t.late() && !x.detached.Load() {
+	if t.fenced(req.Context(), x) {
 		// This host has slept since the lease was looked at, and nobody has cut the request yet.
 		_ = res.Body.Close() // it may be anything
 		return nil, &failure{status: http.StatusBadGateway, started: true, reason: errLeaseOver.Error()}

@@ -132,10 +132,12 @@ func (g *Gate) abandon(now time.Time) {
 	defer g.mu.Unlock()
 	for x, r := range g.remote {
 		p, known := newest[x.Group]
+		// A node that is granted the group again continues its paused responses, or cuts them itself.
+		replaced := r.epoch < p.Epoch && r.node != p.Holder
 		switch {
 		case !known || r.epoch == 0:
 			continue
-		case r.epoch >= p.Epoch:
+		case !replaced:
 			// While nobody serves, what was known of the old primary still holds: it may have given its lease back.
 			r.lost = p.Silent || r.lost && p.Node == ""
 		case r.replaced.IsZero():
@@ -143,7 +145,7 @@ func (g *Gate) abandon(now time.Time) {
 		}
 		g.remote[x] = r
 		since := x.since.Load()
-		if r.epoch < p.Epoch && since != 0 && now.Sub(time.Unix(0, since)) >= followed && (r.lost || now.Sub(r.replaced) >= planned) {
+		if replaced && since != 0 && now.Sub(time.Unix(0, since)) >= followed && (r.lost || now.Sub(r.replaced) >= planned) {
 			x.cancel(errReplaced)
 		}
 	}

@@ -110,6 +110,12 @@ func (g *Gate) RoleChanged(group string, over bool) {
 			g.log.Warn("lease expired; aborting running requests", "group", group, "requests", n)
 		}
 	}
+	g.PrimaryChanged()
+}
+
+// PrimaryChanged makes held requests look for the primary again. It is for changes that
+// Cluster.Changed does not signal, and does not block.
+func (g *Gate) PrimaryChanged() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	close(g.roles)

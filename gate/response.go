@@ -44,13 +44,13 @@ func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Re
 	if t.beside == nil {
 		in = &watched{in, &x.since}
 	} else {
-		in = &leased{in, x, t, x.modelled && res.StatusCode < http.StatusMultipleChoices}
+		in = &leased{in, ctx, x, t, x.modelled && res.StatusCode < http.StatusMultipleChoices}
 	}
 	if both, ok := res.Body.(io.ReadWriteCloser); ok {
 		res.Body = struct {
 			io.Reader
 			io.WriteCloser
-		}{in, both}
+		}{in, &leasedInput{both, both, func() bool { return t.fenced(ctx, x) }}}
 		return res
 	}
 	if x.stream == nil {

@@ -1,0 +1,38 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+)
+
+// Check returns why a request for a group could not be forwarded now, or nil if the primary or a
+// fallback would get it. An empty group is the gate's default one.
+func (g *Gate) Check(ctx context.Context, group string) error {
+	if g.ending.Load() {
+		return errors.New("the gate is shutting down")
+	}
+	x := &exchange{}
+	x.Group = cmp.Or(group, g.cfg.Group)
+	for _, r := range g.cfg.allRoutes() {
+		if r.Group == x.Group && r.Fallback != nil {
+			if _, usable := g.fallbackTarget(&r, fallbackState{url: true}, true); usable {
+				return nil
+			}
+		}
+	}
+	t, f := g.chooseRegular(x)
+	if f != nil {
+		return f
+	}
+	if t.beside != nil || g.knocks.answered(t.node) {
+		return nil
+	}
+	if err := g.knocks.ask(ctx, t.node, g.probePeer); err != nil {
+		return fmt.Errorf("the gate of the primary %s is unreachable: %w", t.node, err)
+	}
+	return nil
+}
