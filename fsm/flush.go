@@ -13,6 +13,7 @@ import (
 
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/state"
+	"github.com/hastate/hastate/internal/storage/diskerr"
 )
 
 // batch is what one flush writes: a layer, the writers that changed, and the
@@ -111,8 +112,7 @@ func (m *Machine) hurryUp() (end func()) {
 	return func() { m.hurried.Add(-1) }
 }
 
-// flushSlowly is flush for somebody whom nobody waits for. An error is fatal: after a failed
-// fsync nobody knows what is on the disk, so it is never tried again.
+// flushSlowly is flush for somebody whom nobody waits for. An error that outlasts Options.Retry is fatal.
 func (m *Machine) flushSlowly() error {
 	m.flushing.Lock()
 	defer m.flushing.Unlock()
@@ -129,7 +129,13 @@ func (m *Machine) flushLocked() error {
 	db, err := m.writable()
 	var placed []placement
 	if err == nil {
-		placed, err = m.write(db, b)
+		before := b.meta
+		err = m.opts.Retry(func() (err error) {
+			// The blocks of a failed attempt are overwritten or removed, like those that a crash leaves.
+			b.meta, *b.journal = before, *b.before
+			placed, err = m.write(db, b)
+			return err
+		})
 	}
 	if errors.Is(err, ErrDamaged) {
 		err = m.damaged(err)
@@ -229,6 +235,7 @@ func (m *Machine) write(db *bolt.DB, b *batch) ([]placement, error) {
 			return nil, err
 		}
 		w.in(tx)
+		id := tx.ID()
 		err = faultless(func() (err error) {
 			if next, err = putSessions(w, b.layer, next, m.opts.flushStep); err != nil {
 				return err
@@ -245,7 +252,7 @@ func (m *Machine) write(db *bolt.DB, b *batch) ([]placement, error) {
 		})
 		if err != nil {
 			_ = tx.Rollback() // unless commit has: to close the file waits for it
-			return nil, err
+			return nil, finalIfVisible(db, id, err)
 		}
 		if !last {
 			m.pause(flushRest * time.Since(begun))
@@ -253,6 +260,17 @@ func (m *Machine) write(db *bolt.DB, b *batch) ([]placement, error) {
 	}
 	unmap(db) // A sweep goes through all of the file in time.
 	return w.placed, nil
+}
+
+// finalIfVisible marks the error of a transaction as final if its meta page was written. bbolt then
+// builds on that page although it may not be durable, and reuses the pages of the last one that is.
+func finalIfVisible(db *bolt.DB, id int, err error) error {
+	visible := true
+	_ = db.View(func(tx *bolt.Tx) error { visible = tx.ID() >= id; return nil }) // if it fails, assume the worst
+	if visible || errors.Is(err, ErrDamaged) {
+		return diskerr.Final(err)
+	}
+	return err
 }
 
 const (

@@ -63,6 +63,8 @@ type Options struct {
 	// this program does not know, or the state file failed. It should end the
 	// process; if it returns, the Machine does nothing any more. nil: panic.
 	Halt func(error)
+	// Retry runs the write of a flush, and may repeat it when the disk fails. nil: it runs once.
+	Retry func(write func() error) error
 
 	// FlushBytes and FlushInterval: changes are written to the file when there
 	// are so many bytes of them, or after so long. Renewed leases alone wait longer.
@@ -92,6 +94,9 @@ func (o *Options) fill() error {
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if o.Halt == nil {
 		o.Halt = func(err error) { panic(err) }
+	}
+	if o.Retry == nil {
+		o.Retry = func(write func() error) error { return write() }
 	}
 	if o.commit == nil {
 		o.commit = func(_ *bolt.DB, tx *bolt.Tx) error { return tx.Commit() }

@@ -19,6 +19,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/storage/diskerr"
 	"github.com/hastate/hastate/internal/storage/logstore"
 	"github.com/hastate/hastate/snapshot"
 )
@@ -53,6 +54,8 @@ type Dir struct {
 	Log       *logstore.Store
 	State     *fsm.Machine
 	Snapshots *snapshot.Store
+	// Retry repeats the failed writes of Log and State, once it is enabled.
+	Retry *diskerr.Retrier
 	// HadState reports whether Open found a Raft log or a snapshot, and Found is where that log ended.
 	HadState bool
 	Found    LogEnd
@@ -65,7 +68,7 @@ type Dir struct {
 
 // Open creates or locks the directory, opens its files and checks that they are consistent.
 func Open(cfg Config) (*Dir, error) {
-	d := &Dir{cfg: cfg, log: cfg.Logger}
+	d := &Dir{cfg: cfg, log: cfg.Logger, Retry: &diskerr.Retrier{Logger: cfg.Logger}}
 	if err := d.open(); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
@@ -90,7 +93,7 @@ func (d *Dir) open() (err error) {
 	if d.Found, err = endOf(d.Log); err != nil {
 		return err
 	}
-	if d.State, err = fsm.Open(fsm.Options{Path: d.File(StateFile), Clock: d.cfg.Clock, Logger: d.log, Halt: d.cfg.Halt}); err != nil {
+	if d.State, err = fsm.Open(fsm.Options{Path: d.File(StateFile), Clock: d.cfg.Clock, Logger: d.log, Halt: d.cfg.Halt, Retry: d.Retry.Do}); err != nil {
 		return err
 	}
 	if d.Snapshots, err = snapshot.Open(snapshot.Options{
@@ -160,7 +163,7 @@ func (d *Dir) openLog() error {
 		return fmt.Errorf("%w: data directory %s has a log store of kind %q, but the configuration says %q: run hanode migrate-log --data-dir %s --to %s first, or leave the log store unset", hastate.ErrPrecondition, dir, kind, wanted, dir, wanted)
 	}
 	d.Log, err = logstore.Open(logstore.Options{
-		Path: logstore.PathIn(dir, kind), Kind: kind, Clock: d.cfg.Clock, Logger: d.log, Fault: d.cfg.LogFault, Halt: d.cfg.Halt,
+		Path: logstore.PathIn(dir, kind), Kind: kind, Clock: d.cfg.Clock, Logger: d.log, Fault: d.cfg.LogFault, Halt: d.cfg.Halt, Retry: d.Retry,
 	})
 	return err
 }

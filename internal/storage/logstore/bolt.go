@@ -5,13 +5,16 @@ package logstore
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"runtime/debug"
 	"sync"
+	"syscall"
 
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
+	"github.com/hastate/hastate/internal/storage/diskerr"
 	"github.com/hastate/hastate/internal/storage/indexset"
 )
 
@@ -34,6 +37,16 @@ func (b *bolt) stored() indexset.Set            { return b.found }
 func (b *bolt) remove(first, last uint64) error { return b.db.DeleteRange(first, last) }
 func (b *bolt) chunk() uint64                   { return deleteChunk }
 func (b *bolt) close() error                    { return b.db.Close() }
+
+// attempt runs a transaction. One that failed in fdatasync, whose error bbolt returns bare, must not
+// be repeated: its meta page may be in effect, and the next one would overwrite the last durable pages.
+func (*bolt) attempt(transaction func() error) error {
+	err := transaction()
+	if errors.As(err, new(syscall.Errno)) && !errors.As(err, new(*fs.PathError)) {
+		return diskerr.Final(err)
+	}
+	return err
+}
 
 // bytes leaves out the free pages: the file never gets smaller.
 func (b *bolt) bytes() (int64, error) {

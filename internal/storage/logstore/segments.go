@@ -18,7 +18,7 @@ import (
 type segments struct{ log *seglog.Log }
 
 func openSegments(opts Options, refuse func(error)) (backend, error) {
-	log, err := seglog.Open(seglog.Options{Dir: opts.Path, SegmentBytes: opts.SegmentBytes, AtOnce: opts.AtOnce, Damaged: refuse, Logger: opts.Logger})
+	log, err := seglog.Open(seglog.Options{Dir: opts.Path, SegmentBytes: opts.SegmentBytes, AtOnce: opts.AtOnce, Damaged: refuse, Retry: opts.Retry, Logger: opts.Logger})
 	switch {
 	case errors.Is(err, seglog.ErrDamaged):
 		return nil, damaged(opts.Path, err)

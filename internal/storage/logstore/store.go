@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/iolock"
+	"github.com/hastate/hastate/internal/storage/diskerr"
 	"github.com/hastate/hastate/internal/storage/indexset"
 )
 
@@ -56,7 +58,9 @@ type Options struct {
 	Logger     *slog.Logger
 	// Fault is for tests; nil breaks nothing.
 	Fault Fault
-	// Halt is called once, after the first write that failed or when the log is found
+	// Retry repeats failed writes, which count as running meanwhile. It may be nil.
+	Retry *diskerr.Retrier
+	// Halt is called once, after the first write that failed for good or when the log is found
 	// damaged, on the goroutine that found it, which may be raft's main loop: it must not wait for raft. It is
 	// to cut the node off from its peers at once and to end the process: raft
 	// panics when it cannot store a term, and this store takes no more writes.
@@ -70,6 +74,7 @@ type Store struct {
 	clock   clock.Clock
 	logger  *slog.Logger
 	fault   Fault
+	retry   *diskerr.Retrier
 	halt    func(error)
 	halted  sync.Once
 	running running
@@ -104,6 +109,9 @@ type Store struct {
 	closed bool
 	// writes counts the durable writes and their duration. Guarded by mu.
 	writes Writes
+	// recent are the durations of the newest writes, and lastWrite is when the newest began. Guarded by mu.
+	recent    [4]time.Duration
+	lastWrite time.Time
 }
 
 var (
@@ -117,7 +125,7 @@ func Open(opts Options) (*Store, error) {
 	if opts.Path == "" {
 		return nil, fmt.Errorf("%w: the log store needs a path", hastate.ErrInvalid)
 	}
-	s := &Store{path: opts.Path, clock: opts.Clock, logger: opts.Logger, fault: opts.Fault, halt: opts.Halt, syncLatency: newSyncLatency()}
+	s := &Store{path: opts.Path, clock: opts.Clock, logger: opts.Logger, fault: opts.Fault, retry: opts.Retry, halt: opts.Halt, syncLatency: newSyncLatency()}
 	if s.clock == nil {
 		s.clock = clock.Boot{}
 	}
@@ -266,6 +274,17 @@ func (s *Store) SnapshotInstalled(index uint64) {
 
 // Stalled is how long the oldest running write has been running, 0 if none is.
 func (s *Store) Stalled() time.Duration { return s.running.oldest(s.clock) }
+
+// Latency is the shortest duration of the last few writes, so one outlier does not count. It is 0
+// if nothing was written for a minute.
+func (s *Store) Latency() time.Duration {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if time.Since(s.lastWrite) > time.Minute {
+		return 0
+	}
+	return slices.Min(s.recent[:])
+}
 
 // Writes counts durable writes.
 type Writes struct {

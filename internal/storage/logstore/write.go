@@ -53,7 +53,7 @@ func (s *Store) exclusive(fn func() error) error {
 	return fn()
 }
 
-// commit makes one transaction durable. Any error is final: whether the data is on
+// commit makes one transaction durable. An error that outlasts the retries is final: whether the data is on
 // the disk is unknown from then on, and a second fsync may succeed without it.
 func (s *Store) commit(op string, fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // as in bolt.read
@@ -72,17 +72,21 @@ func (s *Store) commit(op string, fn func() error) (err error) {
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
+		s.recent[s.writes.Count%uint64(len(s.recent))], s.lastWrite = took, begin
 		s.writes.Count++
 		s.writes.Total += took
 		s.writes.Last = took
 		s.writes.Max = max(s.writes.Max, took)
 	}()
 	if s.fault != nil {
-		if err := s.fault.Before(op); err != nil {
+		if err := s.retry.Do(func() error { return s.fault.Before(op) }); err != nil {
 			return err
 		}
 	}
-	return fn()
+	if b, isBolt := s.disk.(*bolt); isBolt {
+		return s.retry.Do(func() error { return b.attempt(fn) })
+	}
+	return fn() // the segment log retries by itself
 }
 
 // fail records the first failure; from now on every write is refused with it.

@@ -107,14 +107,15 @@ func (l *Log) appendFrame(rotate bool, build func(*frame), publish func(in *segm
 	build(&l.frame)
 	begins := rotate || in.end.sectors+l.frame.sectors() > in.capacity
 	if begins {
-		next, err := l.begin(in, build)
-		if err != nil {
+		var next *segment
+		if err := l.retry.Do(func() (err error) { next, err = l.begin(in, build); return err }); err != nil {
 			return l.fail(fmt.Errorf("start a segment: %w", err))
 		}
 		in = next
 	}
 	position, number := in.end.sectors, in.end.appends
-	if err := in.write(l.frame.seal(in.number, number, position), &l.blocks); err != nil {
+	sectors := l.frame.seal(in.number, number, position)
+	if err := l.retry.Do(func() error { return in.write(sectors, &l.blocks) }); err != nil {
 		return l.fail(fmt.Errorf("segment %d: %w", in.number, err))
 	}
 	l.frame.shrink()

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate/internal/base/fsutil"
+	"github.com/hastate/hastate/internal/storage/diskerr"
 	"github.com/hastate/hastate/internal/storage/indexset"
 )
 
@@ -60,11 +61,13 @@ type Options struct {
 	// Damaged is called once if a segment that is read after Open is damaged; nil: nobody wants to know. It must not wait for
 	// the log. The next Open reads everything, and refuses it.
 	Damaged func(error)
-	Logger  *slog.Logger
+	// Retry repeats failed appends, with the same bytes at the same position. It may be nil.
+	Retry  *diskerr.Retrier
+	Logger *slog.Logger
 }
 
 // Log is the log. All methods are safe for concurrent use. After the first write that
-// failed nothing is written any more: an fsync that failed once may succeed later
+// failed despite Options.Retry nothing is written any more: an fsync that failed once may succeed later
 // without the data being there.
 type Log struct {
 	dir    string
@@ -72,6 +75,7 @@ type Log struct {
 	keep   int // spares, at most, that are made of what is dead
 	logger *slog.Logger
 	lock   *os.File
+	retry  *diskerr.Retrier
 
 	// writing is held for the whole of an append.
 	writing sync.Mutex
@@ -118,7 +122,7 @@ type Log struct {
 func Open(opts Options) (_ *Log, err error) {
 	l := &Log{
 		dir: opts.Dir, size: opts.SegmentBytes, keep: opts.Spares, logger: opts.Logger, contents: newContents(),
-		prepare: make(chan struct{}, 1), stop: make(chan struct{}), damaged: opts.Damaged,
+		prepare: make(chan struct{}, 1), stop: make(chan struct{}), damaged: opts.Damaged, retry: opts.Retry,
 	}
 	if l.size == 0 {
 		l.size = DefaultSegmentBytes
