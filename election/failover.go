@@ -75,6 +75,8 @@ type GroupView struct {
 	// Unserved: nobody has served since the newest grant. A hold is not obeyed then: each promotion that fails counts, and who was
 	// tried last may be unable to serve at all.
 	Unserved bool
+	// HoldTimedOut is set when a held group has waited long enough for its last holder. Others may then take over.
+	HoldTimedOut bool
 }
 
 // Decision is what to do, and why.
@@ -113,7 +115,7 @@ func Decide(v GroupView) Decision {
 	d := Decision{Do: Elect, Kind: KindOf(g, "", v.Want), Reason: electReason(g, v.Want)}
 	// A hold is for failovers that repeat, and a planned stop is none.
 	stopped := g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT && planned(g.GetReleaseReason())
-	if v.Want != WantForced && (g.GetPaused() || g.GetHeld() && !v.Unserved && !stopped) {
+	if v.Want != WantForced && (g.GetPaused() || g.GetHeld() && !v.Unserved && !v.HoldTimedOut && !stopped) {
 		d.OnlyLastHolder, d.Kind = true, pb.TransitionKind_TRANSITION_KIND_REGRANT
 		if LastHolder(g) == "" {
 			return Decision{Wait: UntilChange, Reason: stopReason(g) + ", and it has no previous primary"}

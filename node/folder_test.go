@@ -3,6 +3,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -189,7 +190,7 @@ func TestProblems_DiskHangs(t *testing.T) {
 	})
 }
 
-func TestRun_EndsWhenTheDiskHangs(t *testing.T) {
+func TestRun_StopsAlthoughTheDiskHangs(t *testing.T) {
 	t.Parallel()
 	disk, cfg := make(hangs), single(t.TempDir())
 	cfg.BootstrapExpect, cfg.Faults.Log, cfg.Profile = 3, disk, election.Lan
@@ -200,7 +201,9 @@ func TestRun_EndsWhenTheDiskHangs(t *testing.T) {
 	defer write.Wait()
 	defer close(disk)
 	var stalled *StalledError
-	if err := n.Run(t.Context()); !errors.As(err, &stalled) || stalled.What != "a Raft log write" || stalled.For < cfg.Profile.Stall {
+	ctx, cancel := context.WithTimeout(t.Context(), cfg.Profile.Stall)
+	defer cancel()
+	if err := n.Run(ctx); !errors.As(err, &stalled) || stalled.What != "a Raft log write" || stalled.For < cfg.Profile.Stall {
 		t.Errorf("Run returned %v", err)
 	}
 }

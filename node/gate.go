@@ -74,10 +74,11 @@ func (n *Node) openGate() error {
 			// An Ollama on loopback responds with 403 to a Host header that is not a local name.
 			RewriteHost: in.Attach.Kind == "ollama",
 			// The holder is there before anything is served.
-			Lease:  func() (uint64, bool) { return n.gateLease(in.Group) },
-			Holds:  func(epoch uint64) bool { return n.holders[in.Group].Holds(epoch) },
-			Ready:  func() bool { return n.holders[in.Group].Awake() },
-			Warmed: func() { n.holders[in.Group].NoteWarmed() },
+			Lease:      func() (uint64, bool) { return n.gateLease(in.Group) },
+			Holds:      func(epoch uint64) bool { return n.holders[in.Group].Holds(epoch) },
+			Ready:      func() bool { return n.holders[in.Group].Awake() },
+			Warmed:     func() { n.holders[in.Group].NoteWarmed() },
+			AwaitLease: func(ctx context.Context, epoch uint64) bool { return n.holders[in.Group].AwaitLease(ctx, epoch) },
 			Available: func() bool {
 				phase := n.holders[in.Group].Status().Phase
 				return phase != "draining" && phase != "fencing"
@@ -124,7 +125,13 @@ func (n *Node) tellGate(group string) func(holder.Role) {
 	if n.gate == nil {
 		return nil
 	}
-	return func(r holder.Role) { n.gate.RoleChanged(group, r.Kind == holder.RoleStandby) }
+	return func(r holder.Role) {
+		if r.Paused {
+			n.gate.Paused(group)
+		} else {
+			n.gate.RoleChanged(group, r.Kind == holder.RoleStandby)
+		}
+	}
 }
 
 // requestsOf are those that the gate has brought to the instance of a group; nil if there is no gate. Most servers cannot
@@ -161,9 +168,12 @@ func (r requests) Cut() { r.gate.Cut(r.group) }
 type groupsSeen struct{ n *Node }
 
 // Primary implements gate.Cluster.
-func (s groupsSeen) Primary(group string) gate.Primary {
+func (s groupsSeen) Primary(group string) gate.Primary { return s.n.sighted(group, s.recorded(group)) }
+
+// recorded is the primary that the local state shows.
+func (s groupsSeen) recorded(group string) gate.Primary {
 	g, ok := s.n.machine.Group(group)
-	p := gate.Primary{Epoch: g.GetEpoch(), Exists: ok}
+	p := gate.Primary{Epoch: g.GetEpoch(), Holder: g.GetHolder(), Exists: ok}
 	if !ok {
 		ready, _ := s.n.Ready()
 		p.Exists = !ready

@@ -132,9 +132,8 @@ const (
 	handoffTime = 5 * time.Second
 )
 
-// StalledError ends a node whose disk or state machine hangs. The process must
-// exit: the stuck call cannot be taken back, and raft would go on as leader
-// (hashicorp/raft#503, #666).
+// StalledError is returned by a node that is stopped while its disk or state machine hangs, or whose
+// leadership transfer never ends. The process must exit: the stuck call cannot be canceled.
 type StalledError struct {
 	// What hangs and for how long.
 	What string
@@ -142,7 +141,7 @@ type StalledError struct {
 }
 
 func (e *StalledError) Error() string {
-	return fmt.Sprintf("%s has been stalled for %v: the process must exit so that another node can lead; check the disk", e.What, e.For.Round(time.Millisecond))
+	return fmt.Sprintf("%s has been stalled for %v: the process must exit without waiting for it; check the disk", e.What, e.For.Round(time.Millisecond))
 }
 
 // fence gives up what this node holds before its process ends with something that

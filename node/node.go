@@ -34,6 +34,7 @@ import (
 	"github.com/hastate/hastate/internal/consensus/readindex"
 	"github.com/hastate/hastate/internal/observe/probe"
 	"github.com/hastate/hastate/internal/primary/coordinate"
+	"github.com/hastate/hastate/internal/primary/failsafe"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/primary/routecheck"
 	"github.com/hastate/hastate/internal/security/audit"
@@ -69,6 +70,8 @@ type Node struct {
 	proposer *propose.Node
 	reads    *readindex.Node
 	members  *member.Membership
+	promises *failsafe.Promises
+	locator  *failsafe.Locator
 	holders  map[string]*holder.Holder
 	// instances are the model servers beside this node, closed with it.
 	instances []instance.Instance
@@ -108,7 +111,7 @@ func Open(cfg Config) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{cfg: cfg, log: cfg.Logger, holders: map[string]*holder.Holder{}, halt: make(chan error, 1), tasks: tasks.New(cfg.Logger)}
-	for _, step := range []func() error{n.openData, n.openGeneration, n.bind, n.openRaft, n.openServices, n.openProbes, n.addTasks} {
+	for _, step := range []func() error{n.openData, n.openGeneration, n.bind, n.openRaft, n.openFailsafe, n.openServices, n.openProbes, n.addTasks} {
 		if err := step(); err != nil {
 			return nil, errors.Join(n.withRemedy(err), n.Close())
 		}
@@ -213,6 +216,7 @@ func (n *Node) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloRespon
 func (n *Node) Run(ctx context.Context) error {
 	work, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer cancel(nil)
+	n.dir.Retry.Enable(work)
 	fatal := make(chan error, 1)
 	wait := n.tasks.StartNode(work, func(err error) {
 		select {
@@ -225,6 +229,7 @@ func (n *Node) Run(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
 		n.leave(context.Cause(ctx))
+		cause = n.awaitStorage(work)
 	case cause = <-fatal:
 	case cause = <-n.halt:
 	}

@@ -96,7 +96,7 @@ func (n *Node) openServices() error {
 	var err error
 	if n.services, err = api.New(api.Config{
 		NodeID: n.cfg.NodeID, Version: n.cfg.Version, Profile: n.cfg.Profile, State: api.Machine{Machine: n.machine}, Proposer: n.proposer,
-		Reader: n.reads, Raft: n.raft, Log: n.dir.Log, Peers: n.transport, Groups: groups{n}, Membership: n.discovery.Membership(n.members),
+		Reader: n.reads, Raft: n.consensus.View(), Promises: n.promises, Log: n.dir.Log, Peers: n.transport, Groups: groups{n}, Membership: n.discovery.Membership(n.members),
 		Snapshots: archives, Policy: n.machine, Greeter: n.discovery, Holders: holders{n}, Clock: n.cfg.Clock, Address: n.discovery.AddressOf,
 		InTouch: n.inTouch, Current: n.shownNew, Problems: n.Problems, OtherProfiles: n.discovery.OtherProfiles,
 		CheckRoutes: n.routes.CheckAll, Ineligible: n.unusableStandby, SilenceCause: n.discovery.SilenceCause, Suspended: n.discovery.Suspended,
@@ -108,7 +108,7 @@ func (n *Node) openServices() error {
 	n.grpcServer = rpc.NewServer(rpc.Config{
 		NodeID: n.cfg.NodeID, Credentials: n.cfg.ServerTLS, Options: transport.ServerOptions(), API: n.services, Logger: n.log,
 		CheckSuspended: n.checkSuspended, CheckAdmitted: n.discovery.CheckAdmitted, CheckPeer: n.checkPeer,
-		CheckGeneration: n.generation.CheckIncoming, CheckRestored: n.discovery.CheckRestored, CheckMember: n.discovery.CheckMember,
+		CheckGeneration: n.generation.CheckIncoming, CheckRestored: n.discovery.CheckRestored, CheckMember: n.checkServesAPI,
 		Policy: n.machine, Raft: n.raft, Certificate: n.cfg.nodeCertificate, Audit: n.recordCall,
 	})
 	n.transport.Register(n.grpcServer)
@@ -116,6 +116,7 @@ func (n *Node) openServices() error {
 	if err := n.openBackups(archives, n.openErasure().Erased); err != nil {
 		return err
 	}
+	pb.RegisterLeaseServiceServer(n.grpcServer, leaseServer{n: n})
 	n.openRecovery()
 	n.openDrills()
 	n.openAvailability()
@@ -125,11 +126,11 @@ func (n *Node) openServices() error {
 
 func (n *Node) openProbes() error {
 	cfg := probe.Config{
-		NodeID: n.cfg.NodeID, Dir: n.dir, Raft: n.consensus, Holders: n.holders, Stall: n.cfg.Profile.Stall, PProf: n.cfg.PProf,
+		NodeID: n.cfg.NodeID, Dir: n.dir, Raft: n.consensus, Holders: n.holders, PProf: n.cfg.PProf,
 		Ready: n.Ready, Leader: n.Leader, Ineligible: n.ineligible, Certificates: n.cfg.certificates(),
 	}
 	if n.gate != nil {
-		cfg.Collectors = n.gate.Collectors()
+		cfg.Collectors, cfg.Gate = n.gate.Collectors(), n.gate.Check
 	}
 	for _, in := range n.cfg.Instances {
 		if in.Metrics != nil {
@@ -154,7 +155,7 @@ func (n *Node) openProposals() error {
 		return err
 	}
 	if n.proposer, err = propose.New(propose.NodeConfig{
-		ID: raft.ServerID(n.cfg.NodeID), Raft: n.raft, Peers: n.transport, Local: n.batcher, Address: n.discovery.AddressOf, Logger: n.log,
+		ID: raft.ServerID(n.cfg.NodeID), Raft: n.consensus.View(), Peers: n.transport, Local: n.batcher, Address: n.discovery.AddressOf, Logger: n.log,
 	}); err != nil {
 		return err
 	}
@@ -211,7 +212,7 @@ func (n *Node) openHolders() (err error) {
 			Profile: n.cfg.Profile, Clock: n.cfg.Clock, State: n.machine, Proposer: n.proposer, Logger: n.log, Moved: n.moved,
 			Current: func() bool { ready, _ := n.Ready(); return ready },
 			OnRole:  n.tellGate(in.Group), OnLease: in.tellOf(n.cfg.Faults.OnLease), Kill: in.Kill,
-			Standby: in.Attach.Standby, Suspender: suspender,
+			Standby: in.Attach.Standby, Suspender: suspender, Failsafe: n.promises.Collect, MaxPause: n.maxPause(in),
 		})
 		if err != nil {
 			return err

@@ -37,6 +37,9 @@ func (p peers) Canvass(ctx context.Context, id string, req *pb.CanvassRequest) (
 }
 
 func (p peers) Nominate(ctx context.Context, id string, req *pb.NominateRequest) (*pb.NominateResponse, error) {
+	if !p.n.consensus.Serving() { // it may have been replaced, and would wake standbys and refuse promises for nothing
+		return &pb.NominateResponse{Reason: "a Raft log write is stalled on the leader"}, nil
+	}
 	return ask(ctx, p.n, id, req, pb.PeerServiceServer.Nominate, pb.PeerServiceClient.Nominate)
 }
 

@@ -19,9 +19,7 @@ func (n *Node) Problems() []string {
 	}
 	lines = slices.Concat(lines, n.recovery.Problems(), n.routes.Problems(), n.promotionProblems(), n.tasks.Problems(), n.backups.Problems())
 	// That no leader is known, or that the node is behind, the status says by itself.
-	if !n.consensus.Serving() {
-		lines = append(lines, "a write to its data directory is stalled: check the disk")
-	}
+	lines = append(n.storageProblems(), lines...)
 	if why := n.dir.Problem(); why != "" {
 		lines = append(lines, why)
 	}

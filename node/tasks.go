@@ -24,6 +24,7 @@ func (n *Node) addTasks() error {
 		add(tasks.NodeCritical, "serve the gate", func(ctx context.Context) error { return n.gate.Run(ctx, n.gateListener) })
 		add(tasks.NodeOptional, "check the gate's groups", func(ctx context.Context) error { return n.missGroups(ctx, missEvery) })
 		add(tasks.NodeOptional, "check the gate's routes", n.routes.Run)
+		add(tasks.NodeOptional, "locate primaries", n.locator.Run)
 	}
 	add(tasks.NodeCritical, "notifications", n.consensus.WatchLeadership)
 	add(tasks.NodeCritical, "leadership", func(ctx context.Context) error { return n.consensus.Lead(ctx, n.lead) })
@@ -45,6 +46,9 @@ func (n *Node) addTasks() error {
 	}
 	add(tasks.NodeOptional, "transfer leadership to a better connected node", reach.Monitor{
 		NodeID: n.cfg.NodeID, Members: n.members, MembersOf: n.services.MembersOf, Coordinator: n.coordinator.Load, Clock: n.cfg.Clock, Logger: n.log,
+	}.Run)
+	add(tasks.NodeOptional, "transfer leadership away from a slow disk", reach.SlowDisk{
+		Limit: n.slowDisk(), Latency: n.dir.Log.Latency, Leading: n.Leading, PossibleLeaders: n.consensus.PossibleLeaders, Transfer: n.members.Transfer, Logger: n.log,
 	}.Run)
 	add(tasks.NodeOptional, "store audit entries", n.storeAudit)
 	if n.moved {

@@ -56,6 +56,8 @@ var mayCall = map[string]string{
 
 	"hastate.v1.RecoveryService/PlanRecovery": "node admin legacy",
 	"hastate.v1.RecoveryService/Recover":      "node admin legacy",
+	"hastate.v1.LeaseService/Promise":         "node",
+	"hastate.v1.LeaseService/DescribeNode":    "node",
 	"hastate.v1.SurvivorService/Inspect":      "node",
 	"hastate.v1.SurvivorService/Prepare":      "node",
 	"hastate.v1.SurvivorService/Lead":         "node",

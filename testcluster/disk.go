@@ -5,6 +5,7 @@ package testcluster
 import (
 	"sync"
 	"syscall"
+	"time"
 )
 
 // LogFault breaks the log store of one node.
@@ -13,6 +14,7 @@ type LogFault struct {
 	mu    sync.Mutex
 	stall chan struct{}
 	fail  bool
+	delay time.Duration
 	// hanging counts the writes that hang now.
 	hanging int
 }
@@ -35,11 +37,18 @@ func (f *LogFault) Fail() {
 	f.fail = true
 }
 
-// Heal ends Stall and Fail.
+// Slow delays every write to the log until Heal.
+func (f *LogFault) Slow(delay time.Duration) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.delay = delay
+}
+
+// Heal ends Stall, Fail and Slow.
 func (f *LogFault) Heal() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.fail = false
+	f.fail, f.delay = false, 0
 	if f.stall != nil {
 		close(f.stall)
 		f.stall = nil
@@ -56,7 +65,7 @@ func (f *LogFault) Hanging() bool {
 // Before implements logstore.Fault.
 func (f *LogFault) Before(string) error {
 	f.mu.Lock()
-	stall, fail := f.stall, f.fail
+	stall, fail, delay := f.stall, f.fail, f.delay
 	if stall != nil {
 		f.hanging++
 	}
@@ -66,6 +75,9 @@ func (f *LogFault) Before(string) error {
 		f.mu.Lock()
 		f.hanging--
 		f.mu.Unlock()
+	}
+	if delay > 0 {
+		<-time.After(delay)
 	}
 	if fail {
 		return syscall.EIO

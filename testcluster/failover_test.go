@@ -307,12 +307,9 @@ func TestStall_AnotherLeads(t *testing.T) {
 		if second == leader {
 			t.Fatal("the stalled leader leads on")
 		}
-		// It ends itself with words.
-		err := leader.Wait()
-		if err == nil {
-			t.Fatal("the stalled node ended without an error")
-		}
+		wait.Elapse(3 * c.options.Profile.Stall)
 		leader.Log.Heal()
+		put(t, leader, "rejoined", "yes")
 	})
 }
 
@@ -328,7 +325,7 @@ func writeTo(t *testing.T, m *Member) {
 	t.Cleanup(func() { <-done })
 }
 
-// TestStall_PrimaryMoves: a node whose disk hangs is no candidate, although its
+// TestStall_PrimaryMoves: a node whose disk hangs keeps its lease. Once that ends, it is no candidate, although its
 // instance is well, and its clients are told to ask elsewhere. Found by
 // `make chaos FAULTS=disk-stall`: it was granted again and again, until it ended.
 func TestStall_PrimaryMoves(t *testing.T) {
@@ -341,12 +338,7 @@ func TestStall_PrimaryMoves(t *testing.T) {
 			}
 		}})
 		c.WaitReady()
-		if p, _ := c.WaitPrimary(0); p.ID != "n1" {
-			p.Instance.Kill()
-			c.WaitPrimary(0, c.Member("n1"))
-			p.Instance.Restart()
-			c.WaitReady()
-		}
+		stays(t, c, c.Member("n1"), makePrimary(t, c, c.Member("n1")))
 		makeLead(t, c, c.Member("n1"))
 		first, epoch := c.WaitPrimary(0, c.Member("n1"))
 		asked, err := client.Dial(client.Options{Endpoints: []string{first.config.Listen, c.Others(first)[0].config.Listen}})
@@ -364,6 +356,10 @@ func TestStall_PrimaryMoves(t *testing.T) {
 		first.Log.Stall()
 		writeTo(t, first)
 		t.Cleanup(first.Log.Heal) // or a failure would hang in the clean-up
+		stays(t, c, first, epoch)
+		first.Instance.Kill()
+		wait.Elapse(c.options.Profile.Renew)
+		first.Instance.Restart()
 		second, next := c.WaitPrimary(epoch, c.Others(first)...)
 		for _, tr := range second.Node().Machine().History(hastate.DefaultGroup, 50) {
 			if tr.GetEpoch() > epoch && tr.GetEpoch() < next && tr.GetTo() == first.ID {

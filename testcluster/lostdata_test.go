@@ -306,8 +306,8 @@ func TestLostData_TheWholeDisk(t *testing.T) {
 	})
 }
 
-// A node whose disk fails when raft wants to save a new term ends with the
-// error of the disk, as after any other failed write.
+// A node whose disk fails when raft wants to save a new term does not take that term, and
+// can be stopped without a panic.
 func TestTermCannotBeSaved(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -320,11 +320,12 @@ func TestTermCannotBeSaved(t *testing.T) {
 		if err := leader.Node().TransferLeadership(within(t), others[1].ID); err != nil {
 			t.Logf("transfer: %v", err) // its barrier may have found the broken node first
 		}
-		if err := broken.Wait(); !errors.Is(err, syscall.EIO) {
-			t.Fatalf("it ended with %v", err)
+		waitProblem(t, broken, syscall.EIO.Error())
+		if got, newest := broken.Node().Raft().CurrentTerm(), c.WaitLeader(leader, others[1]).Node().Raft().CurrentTerm(); got >= newest {
+			t.Errorf("it took term %d without saving it", got)
 		}
+		broken.Crash()
 		broken.Log.Heal()
-		broken.Stop()
 		broken.Start()
 		c.WaitLeader()
 	})

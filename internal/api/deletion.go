@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -28,6 +29,17 @@ func (x *groupServer) DeleteGroup(ctx context.Context, req *pb.DeleteGroupReques
 	if err := checkRequestID(req.GetRequest()); err != nil {
 		return nil, err
 	}
+	here := func(ctx context.Context) (*pb.DeleteGroupResponse, error) { return x.deleteGroup(ctx, req) }
+	if x.s.cfg.Promises == nil || x.s.votes(x.s.cfg.NodeID) {
+		return here(ctx)
+	}
+	// A replica does not see failsafe renewals.
+	return atLeader(ctx, x.s, here, func(ctx context.Context, conn *grpc.ClientConn) (*pb.DeleteGroupResponse, error) {
+		return pb.NewGroupServiceClient(conn).DeleteGroup(ctx, req)
+	})
+}
+
+func (x *groupServer) deleteGroup(ctx context.Context, req *pb.DeleteGroupRequest) (*pb.DeleteGroupResponse, error) {
 	g, _, err := x.s.group(ctx, req.GetGroup(), pb.ReadLevel_READ_LEVEL_UNSPECIFIED)
 	if err != nil {
 		return nil, err

@@ -50,7 +50,9 @@ func freshFor(g *pb.Group, sinceRenewal time.Duration) time.Duration {
 	return max(0, election.HolderTTL(ttl)-sinceRenewal)
 }
 
-func (s *Services) sinceRenewal(g *pb.Group) time.Duration { return s.since(g.GetLastRenew()) }
+func (s *Services) sinceRenewal(g *pb.Group) time.Duration {
+	return max(0, s.cfg.Clock.Now().Sub(max(s.cfg.Log.StoredAt(g.GetLastRenew()), s.cfg.Promises.GivenAt(g.GetName()))))
+}
 
 // since is how long ago this node stored a log entry.
 func (s *Services) since(index uint64) time.Duration {
@@ -80,12 +82,16 @@ func (s *Services) overdue(g *pb.Group, since time.Duration) (late, over bool) {
 }
 
 // LeaseLeft is for how long the holder of a group may still act, by the rule by which a leader waits before it grants to another. It holds for
-// a record that is known to be the newest.
+// a record that is known to be the newest, on a voter. Once it returns 0, no failsafe renewal revives the lease.
 func (s *Services) LeaseLeft(g *pb.Group) time.Duration {
 	lease := election.LeaderView{
-		BarrierApplied: true, Phase: g.GetPhase(), TTL: time.Duration(g.GetTtlMs()) * time.Millisecond, RenewStoredAt: s.cfg.Log.StoredAt(g.GetLastRenew()),
+		BarrierApplied: true, Phase: g.GetPhase(), TTL: time.Duration(g.GetTtlMs()) * time.Millisecond,
+		RenewStoredAt: max(s.cfg.Log.StoredAt(g.GetLastRenew()), s.cfg.Promises.WaitFrom(g.GetName())),
 	}
 	left, _ := election.LeaseWait(lease, s.cfg.Clock.Now(), s.cfg.Profile.GrantSlack)
+	if left == 0 && !s.cfg.Promises.Close(g) {
+		return lease.TTL
+	}
 	return left
 }
 

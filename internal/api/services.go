@@ -22,6 +22,7 @@ import (
 	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/primary/failsafe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -59,6 +60,8 @@ type Config struct {
 
 	// Address tells the gRPC address of a node; nil: the id.
 	Address func(raft.ServerID) string
+	// Promises are this node's failsafe renewals. It may be nil.
+	Promises *failsafe.Promises
 	// InTouch says whether this node hears of what the others commit; nil: always.
 	// Watches end when it does not: their clients go on at another node.
 	InTouch func() bool

@@ -151,6 +151,9 @@ var methods = []Method{
 	{Name: pb.PeerService_CancelDrain_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
 	{Name: pb.PeerService_Forward_FullMethodName, Audience: Peer, Mutates: true},
 
+	{Name: pb.LeaseService_Promise_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
+	{Name: pb.LeaseService_DescribeNode_FullMethodName, Audience: Peer, Deadline: DefaultDeadline},
+
 	{Name: pb.SurvivorService_Inspect_FullMethodName, Audience: Query, Deadline: DefaultDeadline},
 	{Name: pb.SurvivorService_Prepare_FullMethodName, Audience: Query, Deadline: DefaultDeadline, Mutates: true},
 	{Name: pb.SurvivorService_Lead_FullMethodName, Audience: Query, Deadline: archiveDeadline, Mutates: true},

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package reach moves Raft leadership to a node that can reach the model servers which the leader cannot.
+// Package reach moves Raft leadership to a node that can reach the model servers which the leader cannot,
+// or that has a faster disk.
 package reach
 
 import (

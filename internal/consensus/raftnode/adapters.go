@@ -36,11 +36,14 @@ type entryLog struct {
 	scanned *atomic.Bool
 	// sendsSnapshot is Node.sendsSnapshot.
 	sendsSnapshot func() bool
+	// configuration is Node.storedConfiguration.
+	configuration *atomic.Uint64
 }
 
 // GetLog reads an entry. NewRaft does not want to know what commands say.
 func (l entryLog) GetLog(index uint64, out *raft.Log) error {
 	if !l.scanned.Load() {
+		defer l.noteConfigurations(out)
 		return l.Outline(index, out)
 	}
 	return l.Store.GetLog(index, out)
@@ -55,6 +58,8 @@ type opening struct {
 	// fromStart is set when a node refuses the log from its first entry on.
 	fromStart *atomic.Bool
 	logs      raft.LogStore
+	// yields is Node.yields.
+	yields func() bool
 }
 
 // AppendEntries implements raft.Transport. The leader of a restore that has not reached the others stands on a state that they do not
@@ -70,6 +75,10 @@ func (o opening) AppendEntries(id raft.ServerID, at raft.ServerAddress, r *raft.
 
 // RequestPreVote implements raft.WithPreVote.
 func (o opening) RequestPreVote(id raft.ServerID, at raft.ServerAddress, r *raft.RequestPreVoteRequest, answer *raft.RequestPreVoteResponse) error {
+	if o.yields() {
+		answer.Term, answer.Granted = r.Term, false
+		return nil
+	}
 	return o.preVotes.ask(id, r, answer, func() error { return o.Transport.RequestPreVote(id, at, r, answer) })
 }
 
@@ -84,6 +93,7 @@ func (l entryLog) StoreLogs(logs []*raft.Log) error {
 	if len(logs) == 0 {
 		return nil
 	}
+	l.noteConfigurations(logs...)
 	stored := l.transport.Storing(logs)
 	if err := l.Store.StoreLogs(logs); err != nil {
 		return err
@@ -154,8 +164,8 @@ func (n *Node) startRaft() (err error) {
 		}
 	}()
 	scanned := new(atomic.Bool)
-	n.Raft, err = raft.NewRaft(n.raftConfig(), n.applier, entryLog{n.logs, n.Transport, scanned, n.sendsSnapshot}, &stable{Store: n.logs, n: n}, n.cfg.Dir.Snapshots,
-		opening{n.Transport, scanned, &n.preVotes, &n.fromStart, n.logs})
+	n.Raft, err = raft.NewRaft(n.raftConfig(), n.applier, entryLog{n.logs, n.Transport, scanned, n.sendsSnapshot, &n.storedConfiguration}, &stable{Store: n.logs, n: n}, n.cfg.Dir.Snapshots,
+		opening{n.Transport, scanned, &n.preVotes, &n.fromStart, n.logs, n.yields})
 	if err == nil {
 		close(n.raftReady)
 	}

@@ -25,6 +25,9 @@ type applier struct {
 	since atomic.Int64
 	// committed lets the followers know of a commit.
 	committed func(index uint64, haste transport.Haste)
+	id        raft.ServerID
+	// promotedAt: see Node.PromotedAt.
+	promotedAt atomic.Int64
 }
 
 // ApplyBatch applies log entries.
@@ -32,6 +35,7 @@ func (m *applier) ApplyBatch(logs []*raft.Log) []any {
 	m.since.Store(int64(m.clock.Now()))
 	defer m.since.Store(0)
 	changed, revision := m.Changed(), m.Revision()
+	m.notePromotion(logs)
 	results := m.Machine.ApplyBatch(logs)
 	last := logs[len(logs)-1]
 	haste := transport.Soon

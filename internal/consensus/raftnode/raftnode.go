@@ -74,12 +74,17 @@ type Node struct {
 		count atomic.Uint64
 	}
 	standstills standstills
+	storageDown atomic.Bool
+	// storedConfiguration is the highest index at which a configuration was ever in the log.
+	storedConfiguration atomic.Uint64
+	// started is when Open was called.
+	started clock.Instant
 }
 
 // Open starts Raft. It receives no requests until the caller registers Transport with a gRPC server.
 func Open(cfg Config) (_ *Node, err error) {
 	n := &Node{
-		cfg: cfg, log: cfg.Logger, logs: cfg.Dir.Log, machine: cfg.Dir.State,
+		cfg: cfg, log: cfg.Logger, logs: cfg.Dir.Log, machine: cfg.Dir.State, started: cfg.Clock.Now(),
 		notify: make(chan bool, 8), raftReady: make(chan struct{}), leadership: leadership{wake: make(chan struct{}, 1)},
 	}
 	o, id := cfg.Transport, cfg.Dir.Identity
@@ -89,7 +94,7 @@ func Open(cfg Config) (_ *Node, err error) {
 	if n.Transport, err = transport.New(o); err != nil {
 		return nil, err
 	}
-	n.applier = &applier{Machine: n.machine, snapshots: cfg.Dir.Snapshots, clock: cfg.Clock, committed: n.Transport.Committed}
+	n.applier = &applier{Machine: n.machine, snapshots: cfg.Dir.Snapshots, clock: cfg.Clock, committed: n.Transport.Committed, id: o.ID}
 	if err = n.startRaft(); err != nil {
 		return nil, errors.Join(fmt.Errorf("start raft: %w", err), n.Transport.Close())
 	}

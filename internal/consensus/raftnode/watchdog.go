@@ -6,28 +6,33 @@ import (
 	"context"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/timeralign"
 )
 
-// Watchdog returns the error of Config.Stalled when a log write, or the state machine, makes
-// no progress for Profile.Stall. transferStuck is how long Raft has refused writes for a leadership transfer.
+// Watchdog watches for stalled storage, which the node outlives. It returns the error of
+// Config.Stalled only for a leadership transfer that never ends: transferStuck is how long Raft has
+// refused writes for one.
 func (n *Node) Watchdog(ctx context.Context, transferStuck func() time.Duration) error {
 	if n.cfg.IgnoreStalls {
 		<-ctx.Done()
 		return nil
 	}
-	var log, apply, transfer repeated
+	var storage, transfer repeated
 	interval := n.cfg.Profile.Heartbeat / 3
 	return apart(ctx, interval, func() error {
 		if !n.stoodStill(interval + timeralign.Step) { // else a write need not be slow that seems to be
 			n.reportSlow()
 		}
-		if d := n.logs.Stalled(); log.seen(d > n.cfg.Profile.Stall) {
-			return n.cfg.Stalled("a Raft log write", d)
-		}
-		if d := n.applier.stalled(); apply.seen(d > n.applyStall()) {
-			return n.cfg.Stalled("the state machine", d)
+		what, d := n.StorageStall()
+		switch down := storage.seen(what != ""); {
+		case n.storageDown.Swap(down) == down:
+		case down:
+			n.log.Error("storage is stalled: this node takes no part in Raft and refuses API calls until it recovers; its gate and model servers keep running", "stalled", what, "duration", d.Round(time.Millisecond))
+		default:
+			n.log.Info("storage has recovered: rejoining the cluster")
 		}
 		// raft#696: it would refuse every write for as long as it leads.
 		if d := transferStuck(); transfer.seen(d > max(n.cfg.Profile.Stall, 2*n.cfg.Profile.Heartbeat)) {
@@ -35,6 +40,46 @@ func (n *Node) Watchdog(ctx context.Context, transferStuck func() time.Duration)
 		}
 		return nil
 	})
+}
+
+// StorageStall returns what has made no progress for Profile.Stall, or "", and for how long.
+func (n *Node) StorageStall() (what string, d time.Duration) {
+	if d := n.logs.Stalled(); d > n.cfg.Profile.Stall {
+		return "a Raft log write", d
+	}
+	if d := n.applier.stalled(); d > n.applyStall() {
+		return "the state machine", d
+	}
+	return "", 0
+}
+
+// StorageDown reports whether Watchdog sees a StorageStall. It is cheap enough for every request.
+func (n *Node) StorageDown() bool { return n.storageDown.Load() }
+
+// View is Raft for callers that route by leadership. A leader that is stuck in a write cannot step
+// down, so View hides its leadership while StorageDown.
+type View struct {
+	*raft.Raft
+	n *Node
+}
+
+// View returns the node's View.
+func (n *Node) View() View { return View{n.Raft, n} }
+
+// State is that of Raft.
+func (v View) State() raft.RaftState {
+	if v.n.StorageDown() {
+		return raft.Follower
+	}
+	return v.Raft.State()
+}
+
+// LeaderWithID is that of Raft.
+func (v View) LeaderWithID() (raft.ServerAddress, raft.ServerID) {
+	if v.n.StorageDown() && v.Raft.State() == raft.Leader {
+		return "", ""
+	}
+	return v.Raft.LeaderWithID()
 }
 
 // apart calls look until it returns an error or ctx ends, and leaves at least interval

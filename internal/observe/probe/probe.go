@@ -32,8 +32,8 @@ type Config struct {
 	Dir     *datadir.Dir
 	Raft    *raftnode.Node
 	Holders map[string]*holder.Holder
-	// Stall is how long a log write may take until /livez fails.
-	Stall time.Duration
+	// Gate returns why the gate cannot serve a group. It is nil on a node without a gate.
+	Gate func(ctx context.Context, group string) error
 	// Ready and Leader are the methods of node.Node.
 	Ready  func() (bool, string)
 	Leader func() (address, id string)
@@ -86,6 +86,7 @@ func (s *Server) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", s.probeLive)
 	mux.HandleFunc("GET /readyz", s.probeReady)
+	mux.HandleFunc("GET /gate", s.probeGate)
 	mux.HandleFunc("GET /primary", func(w http.ResponseWriter, r *http.Request) { s.probeRole(w, r, true) })
 	mux.HandleFunc("GET /standby", func(w http.ResponseWriter, r *http.Request) { s.probeRole(w, r, false) })
 	mux.Handle("GET /metrics", promhttp.HandlerFor(s.Registry, promhttp.HandlerOpts{MaxRequestsInFlight: MaxConnections}))
@@ -102,12 +103,23 @@ func (s *Server) handler() http.Handler {
 const MaxConnections = 128
 
 // probeLive answers whether the process is of use at all: restarting it would
-// help if it is not.
+// help if it is not. A restart does not fix a disk, so storage trouble does not count.
 func (s *Server) probeLive(w http.ResponseWriter, _ *http.Request) {
 	p := s.newProbe()
 	p.OK, p.Reason = true, "running"
-	if d := s.cfg.Dir.Log.Stalled(); d > s.cfg.Stall {
-		p.OK, p.Reason = false, "a Raft log write has been stalled for "+d.Round(time.Millisecond).String()
+	writeProbe(w, p)
+}
+
+// probeGate answers whether the gate can forward a request now. Unlike /readyz, it needs no leader.
+func (s *Server) probeGate(w http.ResponseWriter, r *http.Request) {
+	p := s.newProbe()
+	p.Group = r.URL.Query().Get("group")
+	if s.cfg.Gate == nil {
+		p.Reason = "this node has no gate"
+	} else if err := s.cfg.Gate(r.Context(), p.Group); err != nil {
+		p.Reason = err.Error()
+	} else {
+		p.OK, p.Reason = true, "the gate can serve"
 	}
 	writeProbe(w, p)
 }

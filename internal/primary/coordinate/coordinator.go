@@ -17,6 +17,7 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/primary/eligibility"
+	"github.com/hastate/hastate/internal/primary/failsafe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -81,6 +82,9 @@ type Config struct {
 	State       State
 	// StoredAt is not earlier than when this node first stored the log entry.
 	StoredAt func(index uint64) clock.Instant
+	// Promises are this node's failsafe renewals, and FeatureLevel is the cluster's. Both may be nil.
+	Promises     *failsafe.Promises
+	FeatureLevel func() uint32
 	// LoggedBy is by when, on the wall clock of a leader, an entry was in the log that this node found there when it was started;
 	// the zero time: it came later, or nothing is known. nil: it never is.
 	LoggedBy func(index uint64) time.Time
@@ -345,8 +349,8 @@ func (c *Coordinator) standing(group string) *standing {
 // demands.
 func (c *Coordinator) decide(g *pb.Group, nextTry clock.Instant, want election.Want) election.Decision {
 	v := election.GroupView{
-		Group: g, Leader: election.LeaderView{BarrierApplied: true, RenewStoredAt: c.storedAt(g.GetLastRenew())},
-		Slack: c.cfg.Profile.GrantSlack, NextTry: nextTry, Want: want,
+		Group: g, Leader: election.LeaderView{BarrierApplied: true, RenewStoredAt: c.renewedAt(g)},
+		Slack: c.cfg.Profile.GrantSlack, NextTry: nextTry, Want: want, HoldTimedOut: c.holdTimedOut(g),
 		CalmSince: max(c.born, c.storedAt(g.GetEpoch())),
 		Unserved:  g.GetHeld() && g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING && c.transition(g).GetOutcome() != pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING,
 	}

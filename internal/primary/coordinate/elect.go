@@ -3,6 +3,7 @@
 package coordinate
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,6 +20,7 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/state/cause"
+	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -57,6 +59,8 @@ type choice struct {
 	since clock.Instant
 	// ailing is since when the holder has been in trouble, by its own account; 0: not known.
 	ailing clock.Instant
+	// automatic is set if no order is being carried out. clusterFault is that of the Grant.
+	automatic, clusterFault bool
 }
 
 // after is the choice when who was asked for, or came first, has had its turn: that somebody serves counts for more than who.
@@ -78,7 +82,7 @@ func (ch choice) after(failed error) choice {
 
 // lookFor is the attempt to find a primary for a group without an operator.
 func (c *Coordinator) lookFor(ctx context.Context, g *pb.Group) error {
-	ch := choice{last: movedAwayFrom(g)}
+	ch := choice{last: movedAwayFrom(g), automatic: true}
 	if (g.GetPaused() || g.GetHeld()) && cause.Of(g.GetReleaseReason()).ByOperator() {
 		ch.want, ch.reason = election.WantForced, g.GetReleaseReason() // a pause is for failovers that nobody has ordered
 	}
@@ -111,6 +115,10 @@ func (c *Coordinator) elect(ctx context.Context, g *pb.Group, ch choice) (uint64
 		d.Reason += whyExpired(g.GetHolder(), candidates)
 	}
 	ch.ailing = ailingSince(g.GetHolder(), candidates)
+	ch, wait := c.afterLapse(g, candidates, ch)
+	if wait {
+		return 0, cmp.Or(retry.Sleep(ctx, firstRetry), errMoved)
+	}
 	if d.OnlyLastHolder {
 		ch.only = election.LastHolder(g)
 	}
@@ -146,13 +154,13 @@ func onlyLast(g *pb.Group) string {
 
 // awaitLease waits until the group may be granted and returns it as it is then.
 func (c *Coordinator) awaitLease(ctx context.Context, was *pb.Group, ch choice) (*pb.Group, election.Decision, error) {
-	for {
+	for promised := c.cfg.Promises.GivenAt(was.GetName()); ; {
 		changed := c.cfg.State.Changed()
 		g, ok := c.cfg.State.Group(was.GetName())
 		if !ok || g.GetEpoch() != was.GetEpoch() {
 			return nil, election.Decision{}, errMoved
 		}
-		if g.GetLastRenew() != was.GetLastRenew() && !ch.patient {
+		if (g.GetLastRenew() != was.GetLastRenew() || c.cfg.Promises.GivenAt(g.GetName()) != promised) && !ch.patient {
 			return nil, election.Decision{}, errMoved
 		}
 		d := c.decide(g, 0, ch.want)
@@ -176,7 +184,7 @@ func (c *Coordinator) grant(ctx context.Context, g *pb.Group, ch choice, d elect
 	}
 	since, detect := c.unheldSince(g, ch.since, decided), time.Duration(0)
 	if g.GetPhase() != pb.GroupPhase_GROUP_PHASE_VACANT {
-		since, detect = decided, decided.Sub(min(c.cfg.StoredAt(g.GetLastRenew()), c.drainsSince(g)))
+		since, detect = decided, decided.Sub(min(max(c.cfg.StoredAt(g.GetLastRenew()), c.cfg.Promises.GivenAt(g.GetName())), c.drainsSince(g)))
 		if ch.ailing != 0 { // it went on renewing until it was sure
 			detect = max(detect, decided.Sub(ch.ailing))
 		}
@@ -194,7 +202,9 @@ func (c *Coordinator) grant(ctx context.Context, g *pb.Group, ch choice, d elect
 	}
 	if (g.GetPaused() || g.GetHeld()) && kind == pb.TransitionKind_TRANSITION_KIND_FAILOVER || g.GetPaused() && kind == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER {
 		// The state machine takes no automatic failover now; an order led to this one, or nobody has served.
-		if kind = pb.TransitionKind_TRANSITION_KIND_FORCED; ch.want == election.WantNone {
+		if kind = pb.TransitionKind_TRANSITION_KIND_FORCED; ch.want == election.WantNone && c.holdTimedOut(g) {
+			reason += fmt.Sprintf("; the group is held, but the last holder did not return within %v", holdTimeout)
+		} else if ch.want == election.WantNone {
 			reason += "; the group is held, but the last holder never served after its grant"
 		}
 	}
@@ -204,12 +214,16 @@ func (c *Coordinator) grant(ctx context.Context, g *pb.Group, ch choice, d elect
 	if ch.want == election.WantNone && kind != pb.TransitionKind_TRANSITION_KIND_REGRANT && (latest.GetPaused() || latest.GetHeld() && !g.GetHeld()) {
 		return 0, fmt.Errorf("%w: the group is now paused or held", errMoved)
 	}
+	if !c.cfg.Promises.Close(g) {
+		return 0, fmt.Errorf("%w: the lease got a failsafe renewal", errMoved)
+	}
 	now := c.cfg.Clock.Now()
 	reason += c.outage(g, detect+now.Sub(since), time.Now())
 	cmd := &pb.Grant{
 		Group: g.GetName(), Holder: to, TtlMs: c.ttlMS(g), IfEpoch: g.GetEpoch(), IfLastRenew: g.GetLastRenew(),
 		Nomination: number, Kind: kind, Reason: input.RecordText(reason), DetectedBy: by,
 		DetectMs: clock.Millis(detect), GrantMs: clock.Millis(now.Sub(since)),
+		ClusterFault: ch.clusterFault && c.cfg.FeatureLevel != nil && c.cfg.FeatureLevel() >= feature.Level3,
 	}
 	epoch, err := c.propose(ctx, g, number, &pb.Command{Op: &pb.Command_Grant{Grant: cmd}})
 	if err != nil {
@@ -237,6 +251,9 @@ func (c *Coordinator) unheldSince(g *pb.Group, ordered, now clock.Instant) clock
 // errMoved if the compare-and-set found another record. If the outcome is unknown
 // it looks for a while whether the grant with that nomination shows up.
 func (c *Coordinator) propose(ctx context.Context, g *pb.Group, number uint64, cmd *pb.Command) (uint64, error) {
+	if err := ctx.Err(); err != nil { // a former leader must not have its decision forwarded
+		return 0, err
+	}
 	// Later than this the candidate's lease would be over before it began.
 	limited, cancel := context.WithTimeout(ctx, time.Duration(c.ttlMS(g))*time.Millisecond)
 	defer cancel()
@@ -328,7 +345,7 @@ func (c *Coordinator) number() uint64 {
 func (c *Coordinator) nominate(ctx context.Context, g *pb.Group, cand election.Candidate, force, prepare bool) (uint64, error) {
 	req := &pb.NominateRequest{
 		Group: g.GetName(), Nomination: c.number(), TtlMs: c.ttlMS(g), Epoch: g.GetEpoch(),
-		Force: force, Prepare: prepare,
+		Force: force, Prepare: prepare, AfterLapse: !force && merelyLapsed(g),
 	}
 	var r *pb.NominateResponse
 	ask := func(ctx context.Context) (err error) {

@@ -15,7 +15,7 @@
 //     happens unless the lease is valid at that moment, by a clock that also runs
 //     while the machine is suspended.
 //   - q is read before a nomination is answered and before a renewal is sent, and
-//     counts only once the grant or the renewal has committed.
+//     counts only once the grant or the renewal has committed, or every voter has promised.
 //   - A grant is taken up only if its nomination was consented to by this process.
 //   - Once the lease was ended here, its epoch is never acted under again.
 //   - Release is proposed, and a Fence answered with true, only after the instance

@@ -76,6 +76,7 @@ type (
 		epoch, newest uint64
 		q             clock.Instant
 		outcome       outcome
+		afterFailsafe bool
 	}
 	// evPromoted: a Promote call has returned.
 	evPromoted struct {
@@ -124,9 +125,10 @@ type (
 	}
 	// actRenew proposes a renewal. q was read when the event was.
 	actRenew struct {
-		epoch   uint64
-		q       clock.Instant
-		timeout time.Duration
+		epoch         uint64
+		q             clock.Instant
+		timeout       time.Duration
+		afterFailsafe bool
 	}
 	// actPromote calls Promote if lease is valid at that moment.
 	actPromote struct {

@@ -273,6 +273,9 @@ func (e evFence) apply(m *machine, now clock.Instant) {
 	no := func(format string, args ...any) {
 		m.do(actAnswer{id: e.id, response: &pb.FenceResponse{Reason: fmt.Sprintf(format, args...)}})
 	}
+	if epoch == m.pause.epoch {
+		m.pause.until = now
+	}
 	switch {
 	case epoch != 0 && epoch == m.silent:
 		m.do(actAnswer{id: e.id, response: &pb.FenceResponse{Fenced: true}})

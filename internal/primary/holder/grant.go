@@ -64,7 +64,11 @@ func (m *machine) consent(q clock.Instant, req *pb.NominateRequest) {
 	if len(m.consents) == maxConsents {
 		m.consents = slices.Delete(m.consents, 0, 1)
 	}
-	m.consents = append(m.consents, consent{number: req.GetNomination(), q: q, forced: req.GetForce()})
+	c := consent{number: req.GetNomination(), q: q, forced: req.GetForce()}
+	if req.GetAfterLapse() {
+		c.lapsed = req.GetEpoch()
+	}
+	m.consents = append(m.consents, c)
 }
 
 // apply takes notice of a committed record of the group.
@@ -160,6 +164,9 @@ func (m *machine) reconsider(now clock.Instant) {
 	m.consents = nil
 	m.lease = election.NewLease(m.group, g.GetEpoch(), ttl, c.q)
 	m.hold.forced = c.forced
+	if c.lapsed != 0 && c.lapsed == m.pause.epoch {
+		m.pause.next = g.GetEpoch()
+	}
 	switch {
 	case g.GetRevoked():
 		m.abort(now, revokedReason(g), true)
@@ -329,6 +336,7 @@ func (e evRenewed) apply(m *machine, now clock.Instant) {
 	switch e.outcome {
 	case accepted:
 		m.lease = m.lease.Renewed(e.epoch, e.q)
+		h.failsafe.active, h.failsafe.err = h.failsafe.active && !e.afterFailsafe, nil
 		if h.counted() {
 			// An instance that counts the lease hears of it now: after a slow renewal it
 			// may be about to have counted to the end.

@@ -45,6 +45,11 @@ type Config struct {
 	Current func() bool
 	// Requests may be nil: then only the instance knows what it has to finish.
 	Requests Requests
+	// Failsafe collects a promise from every voter when renewals do not commit. It may be nil.
+	Failsafe func(context.Context, election.Lease) error
+	// MaxPause is how long running requests wait for the next grant after a lapse. It must be 0
+	// unless the gate is the fence and Demote leaves the instance's work alone.
+	MaxPause time.Duration
 	// Moved: a former process of this node may have run beside another instance, which nobody can silence from here.
 	Moved bool
 	// BareAfter is after what time a primary without a model is told to load it; 0: 30 s.
@@ -156,10 +161,11 @@ func (h *Holder) Primary() (epoch uint64, ok bool) {
 }
 
 // Holds reports whether the lease of an epoch is valid at this moment. Unlike Primary it says so
-// also while the instance drains: what was begun under the lease may still be answered.
+// also while the instance drains: what was begun under the lease may still be answered. That
+// includes requests of an earlier epoch that continue after a pause.
 func (h *Holder) Holds(epoch uint64) bool {
 	s := h.Status()
-	return s.Epoch == epoch && h.cfg.Clock.Now() < s.ValidUntil
+	return (s.Epoch == epoch || s.continues(epoch) && s.Role.Kind != RoleStandby) && h.cfg.Clock.Now() < s.ValidUntil
 }
 
 // publish replaces the snapshot.

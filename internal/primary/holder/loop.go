@@ -78,6 +78,7 @@ func (h *Holder) Run(ctx context.Context) error {
 	l.m.gated = h.cfg.Requests != nil
 	l.m.gateFences = l.m.gated && h.cfg.Requests.Fences()
 	l.m.pace, l.m.moved = pace, h.cfg.Moved
+	l.m.hasFailsafe, l.m.maxPause = h.cfg.Failsafe != nil, h.cfg.MaxPause
 	l.step(l.look()) // nothing is held yet, so that it may take its time
 	l.wg.Go(func() { l.follow(calls) })
 	l.wg.Go(func() { l.watch(calls) })
@@ -199,6 +200,7 @@ func (l *loop) publishSnapshot() {
 		Known: m.known, Status: m.status, Guarded: m.canKill || m.gateFences || m.info.Has(pb.Capability_CAPABILITY_LEASE), Stopping: m.stopping, UnwillingUntil: m.unwillingUntil, Reason: m.ended,
 		Unclean: m.clean.needed && m.clean.epoch > 0, Rollout: m.rollout, Lacks: m.lacks(), Unable: m.unable(),
 		BackoffCause: m.backoffCause, PromoteError: cmp.Or(m.promoteErr, m.wakeErr), NeverRan: m.status.Stopped && !m.wasReady,
+		FirstEpoch: m.pause.first, Failsafe: m.held() && m.hold.failsafe.active,
 		Unfenced: m.unfenced(), Wanted: rollout.Wanted(m.rec, m.rollout, m.node, m.status.Model.GetDigest()),
 	}
 	if m.held() {
@@ -266,6 +268,8 @@ func (l *loop) act(a action) {
 		}
 	case actRenew:
 		l.renew(a)
+	case actFailsafe:
+		l.askVoters(a)
 	case actPromote:
 		l.promote(a)
 	case actCancelPromote:
@@ -332,11 +336,11 @@ func outcomeOf(res *pb.Result, err error) outcome {
 
 func (l *loop) renew(a actRenew) {
 	cmd := &pb.Command{Op: &pb.Command_Renew{Renew: &pb.RenewBatch{
-		Holder: l.cfg.NodeID, Items: []*pb.RenewBatch_Item{{Group: l.cfg.Group, Epoch: a.epoch}},
+		Holder: l.cfg.NodeID, Items: []*pb.RenewBatch_Item{{Group: l.cfg.Group, Epoch: a.epoch, AfterFailsafe: a.afterFailsafe}},
 	}}}
 	l.call(a.timeout, func(ctx context.Context) event {
 		res, err := l.cfg.Proposer.Propose(ctx, cmd)
-		ev := evRenewed{epoch: a.epoch, q: a.q, outcome: outcomeOf(res, err), newest: res.GetEpoch()}
+		ev := evRenewed{epoch: a.epoch, q: a.q, outcome: outcomeOf(res, err), newest: res.GetEpoch(), afterFailsafe: a.afterFailsafe}
 		for _, r := range res.GetRefused() {
 			if err == nil && r.GetGroup() == l.cfg.Group {
 				ev.outcome, ev.newest = refused, r.GetNewestEpoch()

@@ -66,6 +66,8 @@ type consent struct {
 	// q was read before the answer.
 	q      clock.Instant
 	forced bool
+	// lapsed is the epoch that the grant directly follows if that merely lapsed, or 0.
+	lapsed uint64
 }
 
 // machine decides. It is driven by one goroutine.
@@ -78,6 +80,9 @@ type machine struct {
 	gated bool
 	// gateFences: the gate is the fence, and only an instance that has failed is killed.
 	gateFences bool
+	// hasFailsafe and maxPause: see Config.Failsafe and Config.MaxPause.
+	hasFailsafe bool
+	maxPause    time.Duration
 	// moved: see Config.Moved.
 	moved bool
 	// pace is how long after a renewal the next one is due, for an interval; nil: so long.
@@ -113,6 +118,7 @@ type machine struct {
 	hold  hold
 	fence fence
 	clean cleaning
+	pause pause
 	// demoteErr is the error of the last Demote while the instance still has to be demoted.
 	demoteErr error
 	// over is the newest epoch that this process will not act under (again).
@@ -144,6 +150,7 @@ type hold struct {
 	promoteEnd clock.Instant
 	renewals   int
 	nextRenew  clock.Instant
+	failsafe   failsafe
 	// asked is the model that Promote was called with, promoted what is served.
 	asked     *pb.ModelRef
 	promoted  *pb.ModelRef
@@ -235,7 +242,7 @@ func (m *machine) quiet() bool { return m.phase == phaseIdle && len(m.handoffs) 
 func (m *machine) tick(now clock.Instant) {
 	m.reconsider(now)
 	if m.held() && now >= m.lease.FenceAt(m.hold.margin) {
-		m.abort(now, election.ReasonNotRenewed, true)
+		m.lapse(now)
 	}
 	if m.held() {
 		m.tickHeld(now)
@@ -250,6 +257,7 @@ func (m *machine) tick(now clock.Instant) {
 	if m.phase == phaseIdle {
 		m.tickCleaning(now)
 	}
+	m.tickPause(now)
 	if !m.mustDemote() {
 		m.demoteErr = nil
 	}
@@ -270,8 +278,9 @@ func (m *machine) tickHeld(now clock.Instant) {
 		// It counts, from q, for as long as the lease lasts without it. One that is sent shortly before that end is given
 		// more time: those before it may extend the lease meanwhile.
 		timeout := max(m.lease.FenceAt(h.margin).Sub(now), h.call)
-		m.do(actRenew{epoch: m.lease.Epoch(), q: now, timeout: timeout})
+		m.do(actRenew{epoch: m.lease.Epoch(), q: now, timeout: timeout, afterFailsafe: h.failsafe.active})
 	}
+	m.tickFailsafe(now)
 	if m.tickSpared(now); !m.held() {
 		return
 	}
@@ -311,7 +320,7 @@ func (m *machine) wake() clock.Instant {
 			at = m.clean.at
 		}
 	case phasePromoting, phaseServing, phaseDraining:
-		at = min(m.lease.FenceAt(h.margin), h.spareEnd)
+		at = min(m.lease.FenceAt(h.margin), h.spareEnd, m.failsafeAt())
 		if h.renewals < maxRenewals {
 			at = min(at, h.nextRenew)
 		}
@@ -345,13 +354,16 @@ func (m *machine) wake() clock.Instant {
 			at = f.releaseAt
 		}
 	}
+	if m.pause.epoch != 0 {
+		at = min(at, m.pause.until)
+	}
 	return at
 }
 
 func (m *machine) do(a action) { m.out = append(m.out, a) }
 
 func (m *machine) setRole(k RoleKind) {
-	r := Role{Kind: k, Epoch: m.lease.Epoch()}
+	r := Role{Kind: k, Epoch: m.lease.Epoch(), Paused: m.pause.followRole(k, m.lease.Epoch())}
 	if r == m.role {
 		return
 	}

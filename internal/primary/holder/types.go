@@ -98,6 +98,8 @@ func (k RoleKind) String() string {
 type Role struct {
 	Kind  RoleKind
 	Epoch uint64
+	// Paused is set with RoleStandby while running requests wait for the next grant.
+	Paused bool
 }
 
 // Snapshot is what is known of the holder, for /primary and for people.
@@ -108,6 +110,10 @@ type Snapshot struct {
 	Role  Role
 	// Epoch is the one held or last held here, 0 if none.
 	Epoch uint64
+	// FirstEpoch is the oldest epoch whose requests are still alive, or 0 if none are.
+	FirstEpoch uint64
+	// Failsafe is set while failsafe renewals keep the lease.
+	Failsafe bool
 	// ValidUntil is the end of the lease if nothing is renewed; 0 if none is
 	// held. It can be compared on this machine only.
 	ValidUntil clock.Instant

@@ -1,0 +1,156 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package failsafe keeps a healthy primary in service while the Raft log makes no progress. Promises
+// renews leases without a disk (ADR 18), and Locator finds primaries without a current state.
+package failsafe
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/state/feature"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// State is the replicated state as this node has applied it.
+type State interface {
+	Group(name string) (*pb.Group, bool)
+	Configuration() (raft.Configuration, uint64)
+	FeatureLevel() uint32
+}
+
+// Raft is what raftnode.Node knows of membership changes.
+type Raft interface {
+	SettledConfiguration() uint64
+	PromotedAt() clock.Instant
+}
+
+// Config is what Promises needs. All fields are required.
+type Config struct {
+	State State
+	Raft  Raft
+	// Suspended reports that this node cannot speak as a member, as during a recovery.
+	Suspended func() bool
+	// Ask calls Give on a voter, which may be this node.
+	Ask   func(ctx context.Context, voter string, req *pb.PromiseRequest) error
+	Clock clock.Clock
+}
+
+// Promises is one node's part in failsafe renewals: as a holder, as a voter and as the leader.
+type Promises struct {
+	cfg     Config
+	started clock.Instant
+
+	mu     sync.RWMutex
+	groups map[string]election.Promise
+}
+
+// New must be called with the data directory locked, so that no earlier process still runs.
+func New(cfg Config) *Promises {
+	return &Promises{cfg: cfg, started: cfg.Clock.Now(), groups: map[string]election.Promise{}}
+}
+
+// Collect asks every voter for a promise. If it succeeds, the lease counts as renewed at any time
+// before the call at which it was valid.
+func (p *Promises) Collect(ctx context.Context, lease election.Lease) error {
+	if err := feature.Require(p.cfg.State.FeatureLevel(), feature.Level3, "a failsafe renewal"); err != nil {
+		return err
+	}
+	members, index := p.cfg.State.Configuration()
+	if len(members.Servers) == 0 {
+		return refusal("the voters are not known")
+	}
+	req := &pb.PromiseRequest{Group: lease.Group(), Epoch: lease.Epoch(), TtlMs: uint32(lease.TTL().Milliseconds()), ConfigurationIndex: index}
+	calls, ctx := errgroup.WithContext(ctx)
+	for _, s := range members.Servers {
+		if s.Suffrage != raft.Voter {
+			continue
+		}
+		calls.Go(func() error {
+			if err := p.cfg.Ask(ctx, string(s.ID), req); err != nil {
+				return fmt.Errorf("no promise from %s: %w", s.ID, err)
+			}
+			return nil
+		})
+	}
+	return calls.Wait()
+}
+
+func refusal(why string) error { return fmt.Errorf("%w: %s", hastate.ErrPrecondition, why) }
+
+// Give promises not to grant a group for one lease, or returns why it cannot.
+func (p *Promises) Give(req *pb.PromiseRequest) error {
+	g, known := p.cfg.State.Group(req.GetGroup())
+	switch settled := p.cfg.Raft.SettledConfiguration(); {
+	case p.cfg.Suspended():
+		return refusal("the node is suspended or recovering")
+	case settled == 0 || settled != req.GetConfigurationIndex():
+		return refusal("the membership is changing")
+	case !known:
+		return refusal("the group is not known")
+	case g.GetEpoch() > req.GetEpoch(), g.GetEpoch() == req.GetEpoch() && (g.GetRevoked() || g.GetHolder() == ""):
+		return refusal("the epoch was revoked or has ended")
+	}
+	if !p.update(req.GetGroup(), func(e *election.Promise, now clock.Instant) bool {
+		return e.Give(req.GetEpoch(), time.Duration(req.GetTtlMs())*time.Millisecond, p.started, now)
+	}) {
+		return refusal("the node has just started, or has seen the lease expire")
+	}
+	return nil
+}
+
+// GivenAt is when this node last promised for a group, or 0. A nil Promises never has.
+func (p *Promises) GivenAt(group string) clock.Instant {
+	if p == nil {
+		return 0
+	}
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+	return p.groups[group].GivenAt
+}
+
+// WaitFrom is the latest time at which the lease of a group may have had a failsafe renewal. A new
+// voter was not asked before its promotion. A restart or a snapshot needs no such rule, since the
+// last renewal in the log then counts as just stored.
+func (p *Promises) WaitFrom(group string) clock.Instant {
+	if p == nil {
+		return 0
+	}
+	return max(p.GivenAt(group), p.cfg.Raft.PromotedAt())
+}
+
+// Close must succeed before the leader acts on a lease that it has waited out. It fails if a
+// promise was given meanwhile, and otherwise refuses further ones.
+func (p *Promises) Close(g *pb.Group) bool {
+	return p == nil || g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT || p.update(g.GetName(), func(e *election.Promise, now clock.Instant) bool {
+		return e.Close(g.GetEpoch(), time.Duration(g.GetTtlMs())*time.Millisecond, now)
+	})
+}
+
+// forgetAfter is far longer than any lease.
+const forgetAfter = 24 * time.Hour
+
+func (p *Promises) update(group string, change func(*election.Promise, clock.Instant) bool) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := p.cfg.Clock.Now()
+	e, known := p.groups[group]
+	if !known && len(p.groups) >= hastate.MaxGroups { // some were deleted
+		for name, old := range p.groups {
+			if now.Sub(max(old.GivenAt, old.ClosedAt)) > forgetAfter {
+				delete(p.groups, name)
+			}
+		}
+	}
+	ok := change(&e, now)
+	p.groups[group] = e
+	return ok
+}

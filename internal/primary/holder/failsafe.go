@@ -1,0 +1,76 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package holder
+
+import (
+	"context"
+	"time"
+
+	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/base/clock"
+)
+
+// failsafe is the state of the failsafe renewals of one lease.
+type failsafe struct {
+	asking  bool
+	retryAt clock.Instant
+	// active is set from a failsafe renewal until a renewal that reports it has committed.
+	active bool
+	// err is why the last attempt failed.
+	err error
+}
+
+// actFailsafe asks the voters for promises. The lease was valid at q.
+type actFailsafe struct {
+	lease   election.Lease
+	q       clock.Instant
+	timeout time.Duration
+}
+
+// evFailsafe is the result of actFailsafe.
+type evFailsafe struct {
+	epoch uint64
+	q     clock.Instant
+	err   error
+}
+
+// failsafeAt is when the voters are asked next: once half of the lease has passed without a renewal.
+// A primary that the log has not announced gets none, so that another one can be.
+func (m *machine) failsafeAt() clock.Instant {
+	if !m.hasFailsafe || !m.hold.served || m.hold.failsafe.asking {
+		return never
+	}
+	return max(m.lease.ValidUntil().Add(-m.lease.TTL()/2), m.hold.failsafe.retryAt)
+}
+
+// tickFailsafe must run only while the lease is valid at now.
+func (m *machine) tickFailsafe(now clock.Instant) {
+	if now >= m.failsafeAt() {
+		m.hold.failsafe.asking = true
+		m.do(actFailsafe{lease: m.lease, q: now, timeout: m.lease.FenceAt(m.hold.margin).Sub(now)})
+	}
+}
+
+func (e evFailsafe) apply(m *machine, now clock.Instant) {
+	if !m.held() || e.epoch != m.lease.Epoch() {
+		return
+	}
+	h, f := &m.hold, &m.hold.failsafe
+	if f.asking, f.err = false, e.err; e.err != nil {
+		f.retryAt = now.Add(h.renew / 4)
+		return
+	}
+	if !f.active {
+		m.warnf("epoch %d: renewals do not commit in time; keeping the lease by failsafe renewals", e.epoch)
+	}
+	m.lease, f.active = m.lease.Renewed(e.epoch, e.q), true
+	if h.counted() {
+		h.touchAt = min(h.touchAt, now)
+	}
+}
+
+func (l *loop) askVoters(a actFailsafe) {
+	l.call(a.timeout, func(ctx context.Context) event {
+		return evFailsafe{epoch: a.lease.Epoch(), q: a.q, err: l.cfg.Failsafe(ctx, a.lease)}
+	})
+}
