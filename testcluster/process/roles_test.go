@@ -141,7 +141,7 @@ func (l *appendLoad) stop() {
 // TestUpgradeToRoles takes a loaded cluster of the release, whose certificates have no roles, to
 // enforced roles. No request may fail.
 func TestUpgradeToRoles(t *testing.T) {
-	release := buildRelease(t)
+	release := buildRelease(t, release010)
 	t.Parallel()
 	ca := newRoleAuthority(t)
 	for _, name := range []string{"n1", "n2", "n3", "legacy", "app"} {

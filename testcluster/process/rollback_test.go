@@ -14,20 +14,35 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/state/feature"
 )
 
 // TestFeatureLevels runs the released binaries beside the new ones.
 func TestFeatureLevels(t *testing.T) {
-	release := buildRelease(t)
+	release := buildRelease(t, release010)
 	t.Parallel() // after the build, which would starve the clusters of other tests
-	t.Run("rollback", func(t *testing.T) { testRollback(t, release) })
+	t.Run("rollback", func(t *testing.T) { testRollback(t, release010, release) })
 	t.Run("founders", func(t *testing.T) { testFounders(t, release) })
 }
 
+func TestRollbackTo020(t *testing.T) {
+	release := buildRelease(t, release020)
+	t.Parallel() // after the build
+	testRollback(t, release020, release)
+}
+
+// highest is the highest feature level as messages show it.
+var highest = fmt.Sprint(feature.Highest)
+
+// levelLine is the status line of a cluster whose nodes all run the new binary.
+func levelLine(level uint32) string {
+	return fmt.Sprintf("feature level: %d (supported: n1=%[2]d, n2=%[2]d, n3=%[2]d)", level, feature.Highest)
+}
+
 // testRollback upgrades a loaded cluster, rolls it back, upgrades it again and raises the level.
-func testRollback(t *testing.T, release string) {
+func testRollback(t *testing.T, from release, release string) {
 	old := filepath.Join(release, "hanode")
-	u := &upgrade{release: release}
+	u, level := &upgrade{from: from, release: release}, fmt.Sprint(from.level)
 	u.cluster = newCluster(t, options{models: true, program: old, nodeArgs: func(id string) []string {
 		return []string{
 			"--snapshot-interval", "200ms", "--snapshot-threshold", "50", "--snapshot-trailing", "20",
@@ -40,20 +55,20 @@ func testRollback(t *testing.T, release string) {
 
 	u.replace(hanodePath, syscall.SIGTERM, n1, n2)
 	u.takeOver(n3)
-	u.newHactl(n1, 1, "the leader n3 supports only level 1", "cluster", "upgrade", "--yes")
+	u.newHactl(n1, 1, "the leader n3 supports only level "+level, "cluster", "upgrade", "--yes")
 	u.takeOver(n1)
-	u.newHactl(n2, 1, "n3 supports only level 1", "cluster", "upgrade", "--yes")
+	u.newHactl(n2, 1, "n3 supports only level "+level, "cluster", "upgrade", "--yes")
 	u.oldHactl("group", "set", "spare", "--drain", "1s", "--yes")
 	u.newHactl(n1, 0, "spare", "group", "delete", "spare", "--yes") // level 1 has it, whatever the versions
 
 	u.replace(hanodePath, syscall.SIGTERM, n3)
 	u.failOver(n3)
 	u.newHactl(n1, 0, "Nothing was changed", "cluster", "upgrade", "--dry-run")
-	u.awaitStatus("feature level: 1 (supported: n1=3, n2=3, n3=3)\nhint:")
-	level1 := filepath.Join(t.TempDir(), "level1.hasnap")
-	u.newHactl(n1, 0, "bytes", "snapshot", "save", level1)
-	u.oldHactl("snapshot", "inspect", level1)
-	u.newHactl(n1, 0, "FEATURE LEVEL  1", "snapshot", "inspect", level1)
+	u.awaitStatus(levelLine(from.level) + "\nhint:")
+	archive := filepath.Join(t.TempDir(), "archive.hasnap")
+	u.newHactl(n1, 0, "bytes", "snapshot", "save", archive)
+	u.oldHactl("snapshot", "inspect", archive)
+	u.newHactl(n1, 0, "FEATURE LEVEL  "+level, "snapshot", "inspect", archive)
 	u.awaitSnapshots()
 
 	u.replace(old, syscall.SIGKILL, n1) // the old binary replays the log of the new one
@@ -68,9 +83,9 @@ func testRollback(t *testing.T, release string) {
 	u.newHactl(n2, 1, "n3 is unreachable", "cluster", "upgrade", "--yes")
 	u.startNode(n3)
 	u.awaitVersions(0)
-	u.newHactl(n2, 0, "from 1 to 3", "cluster", "upgrade", "--yes")
-	u.newHactl(n3, 0, "already at feature level 3", "cluster", "upgrade")
-	u.awaitStatus("feature level: 3 (supported: n1=3, n2=3, n3=3)")
+	u.newHactl(n2, 0, "from "+level+" to "+highest, "cluster", "upgrade", "--yes")
+	u.newHactl(n3, 0, "already at feature level "+highest, "cluster", "upgrade")
+	u.awaitStatus(levelLine(feature.Highest))
 	u.awaitSnapshots()
 
 	u.checkOldJoinerRefused(old)
@@ -83,17 +98,17 @@ func testRollback(t *testing.T, release string) {
 	}
 	u.checkWrites()
 
-	u.newHactl(n1, 0, "restored", "snapshot", "restore", "--yes", level1)
-	u.awaitStatus("feature level: 3 ")
+	u.newHactl(n1, 0, "restored", "snapshot", "restore", "--yes", archive)
+	u.awaitStatus("feature level: " + highest + " ")
 }
 
 // testFounders checks the level at which a cluster starts, and that a restore does not change it.
 func testFounders(t *testing.T, release string) {
 	fresh := &upgrade{cluster: newCluster(t, options{})}
-	fresh.newHactl(fresh.hosts[2], 0, "already at feature level 3", "cluster", "upgrade")
-	level2 := filepath.Join(t.TempDir(), "level2.hasnap")
-	fresh.newHactl(fresh.hosts[0], 0, "bytes", "snapshot", "save", level2)
-	fresh.newHactl(fresh.hosts[0], 0, "FEATURE LEVEL  3", "snapshot", "inspect", level2)
+	fresh.newHactl(fresh.hosts[2], 0, "already at feature level "+highest, "cluster", "upgrade")
+	newest := filepath.Join(t.TempDir(), "newest.hasnap")
+	fresh.newHactl(fresh.hosts[0], 0, "bytes", "snapshot", "save", newest)
+	fresh.newHactl(fresh.hosts[0], 0, "FEATURE LEVEL  "+highest, "snapshot", "inspect", newest)
 	kill(t, fresh.hosts[0].node, fresh.hosts[1].node, fresh.hosts[2].node)
 
 	// The same hosts without their data, and one of them on the release.
@@ -106,7 +121,7 @@ func testFounders(t *testing.T, release string) {
 	}
 	u.leader()
 	u.oldHactl("session", "put", "key", "kept")
-	u.oldHactl("snapshot", "inspect", level2)
+	u.oldHactl("snapshot", "inspect", newest)
 	eventually(t, "the write on n3", func() error {
 		if s, err := n3.status(t.Context()); err != nil || s.GetHeader().GetRevision() == 0 {
 			return fmt.Errorf("%v, %w", s, err)
@@ -116,13 +131,13 @@ func testFounders(t *testing.T, release string) {
 	kill(t, n3.node)
 	n3.program = hanodePath
 	u.startNode(n3)
-	u.awaitStatus("feature level: 1 (supported: n1=3, n2=3, n3=3)")
-	u.newHactl(n1, 1, "hactl cluster upgrade", "snapshot", "restore", "--yes", level2)
+	u.awaitStatus(levelLine(feature.Level1))
+	u.newHactl(n1, 1, "hactl cluster upgrade", "snapshot", "restore", "--yes", newest)
 	u.newHactl(n1, 0, "kept", "session", "get", "key", "--value")
 	level1 := filepath.Join(t.TempDir(), "level1.hasnap")
 	u.newHactl(n1, 0, "bytes", "snapshot", "save", level1)
 	u.newHactl(n1, 0, "restored", "snapshot", "restore", "--yes", level1)
-	u.newHactl(n1, 0, "from 1 to 3", "cluster", "upgrade", "--yes")
+	u.newHactl(n1, 0, "from 1 to "+highest, "cluster", "upgrade", "--yes")
 
 	// After a crash, the level may be only in the log. The old binary stops there.
 	kill(t, n3.node)
@@ -133,8 +148,8 @@ func testFounders(t *testing.T, release string) {
 	}
 	n3.program = hanodePath
 	u.startNode(n3)
-	u.awaitStatus("feature level: 3 ")
-	u.newHactl(n1, 0, "restored", "snapshot", "restore", "--yes", level2)
+	u.awaitStatus("feature level: " + highest + " ")
+	u.newHactl(n1, 0, "restored", "snapshot", "restore", "--yes", newest)
 }
 
 // replace restarts nodes one at a time with another binary. Each misses writes while it is down.
@@ -212,7 +227,7 @@ func (u *upgrade) awaitStatus(want string) {
 }
 
 func (u *upgrade) checkOldJoinerRefused(old string) {
-	const refusal = "node n4 supports only feature level 1, but the cluster is at level 3"
+	refusal := fmt.Sprintf("node n4 supports only feature level %d, but the cluster is at level %d", u.from.level, feature.Highest)
 	at := addresses(u.t, 3)
 	run := func(join string) *proc.Process {
 		return start(u.t, proc.Spec{Name: "old joiner", Path: old, Args: []string{

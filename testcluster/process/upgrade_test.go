@@ -17,26 +17,36 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// The release that every later version must be able to replace, one node at a time.
-const releaseCommit, releaseVersion = "59b1506", "v0.1.0"
+// release is a version that every later one must be able to replace, one node at a time.
+type release struct {
+	commit, version string
+	level           uint32
+}
+
+var (
+	release010 = release{"59b1506", "v0.1.0", feature.Level1}
+	release020 = release{"493affa9", "v0.2.0", feature.Level2}
+)
 
 // buildRelease builds hanode, hactl and testdata/oldclient from the source of the release, and
 // returns their directory. It needs the git history.
-func buildRelease(t *testing.T) string {
+func buildRelease(t *testing.T, r release) string {
 	t.Helper()
 	dir := t.TempDir()
 	const script = `git -C ../.. archive -o "$1/source.tar" "$2" && tar -xf "$1/source.tar" -C "$1" && cp -r testdata/oldclient "$1" &&
-		go -C "$1" build -buildvcs=false -ldflags "-X github.com/hastate/hastate/internal/base/build.version=$3" -o bin/ ./cmd/hanode ./cmd/hactl ./oldclient`
-	runBuild(t, "sh", "-c", script, "sh", dir, releaseCommit, releaseVersion)
+		go -C "$1" build -buildvcs=false -ldflags "-X github.com/hastate/hastate/internal/build.version=$3" -o bin/ ./cmd/hanode ./cmd/hactl ./oldclient`
+	runBuild(t, "sh", "-c", script, "sh", dir, r.commit, r.version)
 	return filepath.Join(dir, "bin")
 }
 
 // upgrade is a cluster that started on the release, with the release's hactl and client.
 type upgrade struct {
 	*cluster
+	from    release
 	release string            // directory of the released programs
 	gates   map[string]string // addresses by node ID
 	acks    lockedBuffer      // output of the old client
@@ -46,8 +56,12 @@ type upgrade struct {
 // TestUpgrade replaces the nodes of a loaded cluster one at a time. In each mix of versions,
 // every node takes a turn as the leader and as the primary, every gate must answer, and a
 // failover must succeed.
-func TestUpgrade(t *testing.T) {
-	u := &upgrade{release: buildRelease(t), gates: map[string]string{}}
+func TestUpgrade(t *testing.T) { testUpgrade(t, release010) }
+
+func TestUpgradeFrom020(t *testing.T) { testUpgrade(t, release020) }
+
+func testUpgrade(t *testing.T, from release) {
+	u := &upgrade{from: from, release: buildRelease(t, from), gates: map[string]string{}}
 	t.Parallel() // after the build, which would starve the clusters of other tests
 	u.cluster = newCluster(t, options{models: true, program: filepath.Join(u.release, "hanode"), nodeArgs: func(id string) []string {
 		u.gates[id] = addresses(t, 1)[0]
@@ -105,7 +119,7 @@ func (u *upgrade) awaitVersions(old int) {
 	eventually(u.t, fmt.Sprintf("%d nodes on the release", old), func() error {
 		r := u.runOldHactl("member", "list", "-o", "json")
 		versions := gjson.Get(r.stdout, "members.#(reachable==true)#.version")
-		if len(versions.Array()) != len(u.hosts) || strings.Count(versions.Raw, `"`+releaseVersion+`"`) != old {
+		if len(versions.Array()) != len(u.hosts) || strings.Count(versions.Raw, `"`+u.from.version+`"`) != old {
 			return fmt.Errorf("%v", r)
 		}
 		return nil

@@ -23,11 +23,19 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-func TestFixture_DataDirectory(t *testing.T) {
+func eachRelease(t *testing.T, test func(t *testing.T, release string)) {
+	for _, release := range []string{"v0.1.0", "v0.2.0"} {
+		t.Run(release, func(t *testing.T) { test(t, release) })
+	}
+}
+
+func TestFixture_DataDirectory(t *testing.T) { eachRelease(t, testDataDirectory) }
+
+func testDataDirectory(t *testing.T, release string) {
 	for _, store := range []string{"bolt", "segments"} {
 		t.Run(store, func(t *testing.T) {
-			dir := unpack(t, store)
-			if _, found, err := openState(t, unpack(t, store)).Session("chat", "s3"); err != nil || !found {
+			dir := unpack(t, release, store)
+			if _, found, err := openState(t, unpack(t, release, store)).Session("chat", "s3"); err != nil || !found {
 				t.Fatalf("the deletion of s3 must be only in the log, so that the test replays it (%v)", err)
 			}
 			// The second start reads what this version wrote on top of the released data.
@@ -35,6 +43,9 @@ func TestFixture_DataDirectory(t *testing.T) {
 				t.Run(name, func(t *testing.T) {
 					conn := runNode(t, dir)
 					compareContents(t, conn, dir)
+					if release != "v0.1.0" {
+						compareSecurity(t, conn, dir)
+					}
 					reply, err := pb.NewSessionServiceClient(conn).Put(t.Context(), &pb.PutRequest{Session: &pb.Session{Group: "new", Id: "s"}})
 					if err != nil {
 						t.Fatal(err)
@@ -50,8 +61,10 @@ func TestFixture_DataDirectory(t *testing.T) {
 }
 
 // This test fails if a new state format refuses or drops the rollouts of format 7.
-func TestFixture_Rollout(t *testing.T) {
-	dir := unpack(t, "rollout")
+func TestFixture_Rollout(t *testing.T) { eachRelease(t, testRollout) }
+
+func testRollout(t *testing.T, release string) {
+	dir := unpack(t, release, "rollout")
 	want := expected[pb.GetRolloutResponse](t, dir, "rollout").GetRollout()
 	if want.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_RUNNING {
 		t.Fatalf("the fixture has no rollout in progress: %v", want)
@@ -74,8 +87,10 @@ func TestFixture_Rollout(t *testing.T) {
 	})
 }
 
-func TestFixture_Archive(t *testing.T) {
-	dir := unpack(t, "archive")
+func TestFixture_Archive(t *testing.T) { eachRelease(t, testArchive) }
+
+func testArchive(t *testing.T, release string) {
+	dir := unpack(t, release, "archive")
 	archive, err := os.ReadFile(filepath.Join(dir, "state.hasnap"))
 	if err != nil {
 		t.Fatal(err)
@@ -100,12 +115,16 @@ func TestFixture_Archive(t *testing.T) {
 func compareContents(t *testing.T, conn *grpc.ClientConn, dir string) {
 	t.Helper()
 	ctx := t.Context()
-	for _, want := range expected[pb.ListGroupsResponse](t, dir, "groups").GetGroups() {
+	groups := expected[pb.ListGroupsResponse](t, dir, "groups")
+	for _, want := range groups.GetGroups() {
 		name := want.GetName()
 		group, groupErr := pb.NewGroupServiceClient(conn).GetGroup(ctx, &pb.GetGroupRequest{Group: name})
 		sessions, listErr := pb.NewSessionServiceClient(conn).List(ctx, &pb.ListRequest{Group: name})
 		if err := errors.Join(groupErr, listErr); err != nil {
 			t.Fatal(err)
+		}
+		if group.GetHeader().GetClusterId() != groups.GetHeader().GetClusterId() {
+			want.Epoch = max(want.GetEpoch(), group.GetGroup().GetEpoch()) // a restore may raise it
 		}
 		compare(t, "group "+name, []*pb.Group{withoutLease(group.GetGroup())}, []*pb.Group{withoutLease(want)})
 		compare(t, "sessions of "+name, sessions.GetSessions(), expected[pb.ListResponse](t, dir, "sessions-"+name).GetSessions())
@@ -160,10 +179,10 @@ func expected[T any, M interface {
 }
 
 // unpack extracts a fixture into a new directory.
-func unpack(t *testing.T, name string) string {
+func unpack(t *testing.T, release, name string) string {
 	t.Helper()
 	dir := t.TempDir()
-	if out, err := exec.CommandContext(t.Context(), "tar", "-xzf", "testdata/v0.1.0/"+name+".tar.gz", "-C", dir).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "tar", "-xzf", filepath.Join("testdata", release, name+".tar.gz"), "-C", dir).CombinedOutput(); err != nil {
 		t.Fatalf("extract %s: %v: %s", name, err, out)
 	}
 	return dir
@@ -185,9 +204,13 @@ func openState(t *testing.T, dir string) *fsm.Machine {
 }
 
 // runNode runs a one-node cluster on dir/data until the test ends, and connects to it.
-func runNode(t *testing.T, dir string) *grpc.ClientConn {
+func runNode(t *testing.T, dir string, configure ...func(*node.Config)) *grpc.ClientConn {
 	t.Helper()
-	n, err := node.Open(node.Config{NodeID: "n1", DataDir: filepath.Join(dir, "data"), Listen: "127.0.0.1:0", BootstrapExpect: 1})
+	cfg := node.Config{NodeID: "n1", DataDir: filepath.Join(dir, "data"), Listen: "127.0.0.1:0", BootstrapExpect: 1}
+	for _, change := range configure {
+		change(&cfg)
+	}
+	n, err := node.Open(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,6 +9,19 @@ out=$(realpath "$2") work=$(mktemp -d) nodes=()
 trap 'stop KILL; rm -rf "$work"' EXIT
 export PATH=$programs:$PATH HACTL_ENDPOINTS=127.0.0.1:17011
 
+# From 0.2.0 on, the fixtures also hold what feature level 2 stores. A revocation needs TLS.
+level2=false ttl=(--ttl 720h)
+if hactl cert init --dir "$work/certs" >/dev/null 2>&1; then
+  level2=true ttl=()
+  for name in n1 n2; do hactl cert issue $name --role node --host 127.0.0.1 --dir "$work/certs"; done
+  for name in admin stolen lost; do hactl cert issue $name --role admin --dir "$work/certs"; done
+fi >/dev/null 2>&1
+tls() { # tls NAME: set the array tls to the flags for a certificate
+  tls=()
+  if $level2; then tls=(--tls-ca "$work/certs/ca.pem" --tls-cert "$work/certs/$1.pem" --tls-key "$work/certs/$1.key"); fi
+}
+hactl() { tls admin && command hactl "${tls[@]}" "$@"; }
+
 await() { # await COMMAND...: repeat it until it succeeds, for up to a minute
   for _ in $(seq 300); do
     "$@" >/dev/null 2>&1 && return
@@ -22,7 +35,8 @@ digest() { printf 'sha256:%064d' "$1"; }
 
 run_node() { # run_node NUMBER FLAG...: a node with a model server in group chat
   local at=127.0.0.1:170$1
-  hanode run --node-id "n$1" --listen "${at}1" --http-listen '' "${@:2}" \
+  tls "n$1"
+  hanode run "${tls[@]}" --node-id "n$1" --listen "${at}1" --http-listen '' "${@:2}" \
     --snapshot-interval 1s --snapshot-threshold 100 --snapshot-trailing 10 \
     --group chat --instance-kind vllm --instance-target "http://${at}2" --instance-address "${at}2" \
     --instance-interval 100ms --instance-version llama:v1 -- \
@@ -31,12 +45,24 @@ run_node() { # run_node NUMBER FLAG...: a node with a model server in group chat
   nodes+=($!)
 }
 
-start() { # start NAME LOG_STORE: a one-node cluster
+start() { # start NAME LOG_STORE FLAG...: a one-node cluster
   mkdir -p "$work/$1/expected"
   cd "$work/$1"
-  run_node 1 --data-dir data --bootstrap-expect 1 --log-store "$2"
+  run_node 1 --data-dir data --bootstrap-expect 1 --log-store "${@:2}"
   await hactl model list
 }
+
+lose_quorum() { # add a second voter, kill it and recover, which also records an outage
+  run_node 2 --data-dir lost --join "$HACTL_ENDPOINTS"
+  await two_voters
+  kill -KILL "${nodes[-1]}"
+  wait "${nodes[-1]}" 2>/dev/null || true
+  unset 'nodes[-1]'
+  await hactl recover --yes
+  await shows GROUP_PHASE_SERVING primary chat
+}
+two_voters() { [ "$(shows MEMBER_ROLE_VOTER member list | wc -l)" = 2 ]; }
+new_snapshot() { find data/snapshots -name '*.meta' -newer "$work/filled" | grep .; }
 
 stop() { # stop SIGNAL
   for pid in "${nodes[@]}"; do
@@ -55,17 +81,29 @@ fill() {
   hactl group set chat --model llama:v1 --drain 2s --max-failovers 7 --preferred-zone east --yes
   hactl group set batch --session-value-bytes 131072 --yes
   await shows GROUP_PHASE_SERVING primary chat
+  if $level2; then
+    lose_quorum
+    hactl auth revoke "$work/certs/stolen.pem"
+    hactl session -g chat put private secret --label user=42
+    hactl session -g chat purge --label user=42 --wait
+  fi
   for i in $(seq 40); do
     hactl session -g chat put "s$i" "value $i" --owner "owner-$i" --label "n=$i" --pointer "kv=s3://bucket/$i"
   done
   printf '%0100000d' 1 | hactl session -g batch put large -
-  printf '\0\1\377' | hactl session -g batch put binary - --ttl 720h
-  await compgen -G 'data/snapshots/*.meta'
+  printf '\0\1\377' | hactl session -g batch put binary - "${ttl[@]}"
+  touch "$work/filled"
+  await new_snapshot
+  touch "$work/late"
   # These changes come after the snapshot, so a killed node has them only in its log.
   hactl session -g chat append s1 ' and more' --offset 7
   hactl session -g chat put s2 replaced
   hactl session -g chat delete s3
   hactl group pause batch --reason maintenance
+  if $level2; then
+    hactl auth revoke "$work/certs/lost.pem"
+    await shows name=lost audit
+  fi
 }
 
 record() { # what the release reports is what later versions must report
@@ -75,6 +113,11 @@ record() { # what the release reports is what later versions must report
   for group in chat batch; do
     hactl session -g $group list --values -o json >"expected/sessions-$group.json"
   done
+  if $level2; then
+    hactl audit -o json >expected/audit.json
+    hactl auth revoked -o json >expected/revoked.json
+    hactl availability chat -o json >expected/availability.json
+  fi
 }
 
 pack() { # pack NAME FILE...
@@ -82,10 +125,14 @@ pack() { # pack NAME FILE...
 }
 
 for store in bolt segments; do
-  start $store $store
-  fill >/dev/null
-  record
-  stop KILL
+  while :; do # again if a periodic flush has written the last changes to the state file
+    start $store $store
+    fill >/dev/null
+    record
+    stop KILL
+    [ data/state.db -nt "$work/late" ] || break
+    rm -rf data lost
+  done
   pack $store data
 done
 
@@ -106,3 +153,19 @@ record
 hactl rollout status chat -o json >expected/rollout.json
 stop TERM # flushes the rollout to the state file
 pack rollout data
+
+$level2 || exit 0
+start backups segments --backup-to store --backup-keep 1
+fill >/dev/null
+record
+hactl backup now >/dev/null
+stop TERM
+# Without a model server, no new primary is elected, so both backups hold what was recorded.
+tls n1
+hanode run "${tls[@]}" --node-id n1 --listen "$HACTL_ENDPOINTS" --http-listen '' --data-dir data \
+  --backup-to store --backup-recipients "$(grep -o 'age1.*' "$out/../backup.key")" >>"$work/log" 2>&1 &
+nodes+=($!)
+await hactl backup now
+hactl backup list -o json >expected/backups.json
+stop TERM
+pack backups store
