@@ -25,9 +25,11 @@ func (x *featureServer) UpgradeCluster(ctx context.Context, req *pb.UpgradeClust
 		return x.s.cfg.Membership.Upgrade(ctx, req)
 	}, func(ctx context.Context, conn *grpc.ClientConn) (*pb.UpgradeClusterResponse, error) {
 		resp, err := pb.NewFeatureServiceClient(conn).UpgradeCluster(ctx, req)
-		if status.Code(err) == codes.Unimplemented {
+		// An older leader reports its own highest level as the last one.
+		stuck := err == nil && req.GetLevel() == 0 && resp.GetPreviousLevel() == resp.GetLevel() && resp.GetLevel() < feature.Highest
+		if stuck || status.Code(err) == codes.Unimplemented {
 			leader, _ := x.s.leader()
-			return nil, hastate.ToStatus(fmt.Errorf("%w: cannot upgrade the feature level: the leader %s supports only level 1: upgrade every member first", hastate.ErrPrecondition, leader))
+			return nil, hastate.ToStatus(fmt.Errorf("%w: cannot upgrade the feature level: the leader %s supports only level %d: upgrade every member first", hastate.ErrPrecondition, leader, feature.Of(resp.GetLevel())))
 		}
 		if err == nil {
 			// This node audits the call, and stores audit entries only once it has applied the level.

@@ -15,7 +15,7 @@ import (
 func (memberSide) FeatureLevels() *pb.FeatureLevels { return nil }
 
 func (memberSide) Upgrade(context.Context, *pb.UpgradeClusterRequest) (*pb.UpgradeClusterResponse, error) {
-	return &pb.UpgradeClusterResponse{}, nil
+	return &pb.UpgradeClusterResponse{Level: feature.Highest}, nil
 }
 
 // laggingNode learns the leader's feature level only through a linearizable read.
