@@ -48,7 +48,7 @@ func (r *run) check(ctx context.Context, l *load.Load) error {
 	r.judgeCauses()
 	r.count(ops, counts, linear, events)
 	proof := check.ProofInput{
-		Groups: r.stage.groups, Callers: true, Requests: l.Requests(0), GroupEvents: l.GroupEvents(0), SessionEvents: events,
+		Groups: r.stage.groups, Callers: !r.o.gates, Requests: l.Requests(0), GroupEvents: l.GroupEvents(0), SessionEvents: events,
 		Ops: ops, Once: counts, Undecided: len(linear.Undecided),
 	}
 	return r.checkLeases(ops, proof)
@@ -177,6 +177,10 @@ func (r *run) checkLeases(ops []record.Op, proof check.ProofInput) error {
 		return err
 	}
 	r.add(led)
+	if r.o.gates { // the server knows no epochs: checkStreams judges its output
+		r.add(check.OnePrimary(leases, nil, r.history.events, ops, nil))
+		return nil
+	}
 	r.add(check.Promotions(r.allTransitions(), r.history.events, promotions))
 	r.add(check.OnePrimary(leases, served, r.history.events, ops, r.history.requests))
 	return nil

@@ -23,8 +23,8 @@ var errNobody = errors.New("nobody to break: no leader or primary is known")
 func diskFaults() []fault {
 	const family = "disk"
 	return []fault{
-		{kind: "disk-stall", family: family, weight: 2, exits: stalled, what: "every write of the leader's disk hangs for 10 s (G9)", alone: true, inject: diskStall},
-		{kind: "disk-stall-host", family: family, weight: 2, exits: stalled, alone: true, what: "the disk of any host, often of a primary that does not lead, hangs for three leases", inject: diskStallHost},
+		{kind: "disk-stall", family: family, weight: 2, what: "every write of the leader's disk hangs for 10 s (G9)", alone: true, inject: diskStall},
+		{kind: "disk-stall-host", family: family, weight: 2, alone: true, what: "the disk of any host, often of a primary that does not lead, hangs for three leases", inject: diskStallHost},
 		{kind: "power-cut-all", family: family, weight: 3, root: true, alone: true, what: "power cut of all hosts at once, often just after a log was truncated: what was not fsynced is gone", inject: powerCutAll},
 		{kind: "power-cut-behind", family: family, weight: 1, root: true, alone: true, what: "the disks of all but the leader hang, then the power of all hosts is cut and the leader's comes back last: what it alone had must not have been acknowledged", inject: powerCutBehind},
 		{kind: "power-cut-host", family: family, weight: 2, root: true, what: "power cut of one host, often the leader's", inject: func(ctx context.Context, s *stage, d *draw) (broken, error) {
@@ -51,7 +51,7 @@ func diskFaults() []fault {
 }
 
 // stallFor is how long the leader's disk hangs: longer than the library would
-// ever recover from, longer than the limit at which the process ends.
+// ever recover from.
 const stallFor = 10 * time.Second
 
 func diskStall(ctx context.Context, s *stage, _ *draw) (broken, error) {

@@ -38,12 +38,6 @@ func said(tail string, code int, texts ...string) bool {
 	return found
 }
 
-// stalled: the watchdog ended it, because of its disk. A paused or cut-off node has
-// no such reason: the watchdog looks twice.
-func stalled(tail string, code int) bool {
-	return said(tail, code, "a Raft log write has been stalled for", "the state machine has been stalled for")
-}
-
 // crashedAsTold: it is a model server that was told to. Nodes have no such exit code.
 func crashedAsTold(_ string, code int) bool { return code == model.CrashCode }
 

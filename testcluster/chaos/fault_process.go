@@ -56,11 +56,7 @@ func restartNode(ctx context.Context, s *stage, d *draw) (broken, error) {
 
 func crashLoop(ctx context.Context, s *stage, d *draw) (broken, error) {
 	h, who := d.target(ctx, s)
-	b := broken{what: "crash loop of " + who, hold: 0}
-	// A restarted leader can win every election, and a lease may expire during several elections in a row.
-	if leader := s.leader(ctx); leader != nil && leader != h {
-		b.spared = s.elsewhere(ctx, h)
-	}
+	b := broken{what: "crash loop of " + who, spared: s.elsewhere(ctx, h), hold: 0}
 	b.then = func(ctx context.Context) error {
 		for range 4 {
 			if err := s.kill(true, false, h); err != nil {

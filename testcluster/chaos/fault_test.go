@@ -178,20 +178,20 @@ func TestDamage_OfSegments(t *testing.T) {
 // TestExits: only the reason that a fault gives excuses an end, and nothing excuses
 // a crash.
 func TestExits(t *testing.T) {
-	const stall = "hanode: watchdog: a Raft log write has been stalled for 5s: the process must exit so that another node can lead; check the disk"
+	const full = "hanode: sync: no space left on device"
 	for _, c := range []struct {
 		kind, tail string
 		code       int
 		want       bool
 	}{
-		{"disk-stall", stall, 1, true},
-		{"disk-stall-host", "level=INFO msg=x\n" + stall, 1, true},
-		{"disk-stall", stall, 2, false},
-		{"disk-stall", "panic: boom\n" + stall, 1, false},
-		{"disk-stall", stall + "\ngoroutine 7 [running]:", 1, false},
-		{"disk-stall", "level=WARN msg=\"a Raft log write has been stalled for 5s\"", 1, false},
+		{"disk-full", full, 1, true},
+		{"disk-full", "level=INFO msg=x\n" + full, 1, true},
+		{"disk-full", full, 2, false},
+		{"disk-full", "panic: boom\n" + full, 1, false},
+		{"disk-full", full + "\ngoroutine 7 [running]:", 1, false},
+		{"disk-full", "level=WARN msg=\"no space left on device\"", 1, false},
 		{"disk-full", "hanode: log store /x/raft.db stopped: store: no space left on device", 1, true},
-		{"disk-full", stall, 1, false},
+		{"disk-full", "hanode: watchdog: a Raft log write has been stalled for 5s", 1, false},
 		{"lost-disk", "hanode: join: precondition failed: join at h1:1: node n1 is a voter and comes back without its data: remove it first", 1, true},
 		{"torn-log", "hanode: precondition failed: the log file raft.db is corrupt: no valid meta page", 1, true},
 		{"flip-bits", "hanode: nothing known", 1, false},

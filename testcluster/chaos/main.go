@@ -23,12 +23,14 @@ import (
 	"github.com/hastate/hastate/testcluster/chaos/model"
 	"github.com/hastate/hastate/testcluster/chaos/mutant"
 	"github.com/hastate/hastate/testcluster/chaos/rig"
+	"github.com/hastate/hastate/testcluster/chaos/serving"
 )
 
 // checks are the names that a violation can have: docs/chaos.md says what they mean.
 var checks = []string{
 	mutant.Linearizability, mutant.OnePrimary, mutant.ExactlyOnce, mutant.Watch, mutant.Convergence, mutant.Promotion, mutant.History,
 	mutant.FalseFailover, mutant.Durability, mutant.Availability, "one-leader", "exit", "operator", "leak", "proof",
+	mutant.Stream, mutant.Fence, mutant.Restart, "report",
 }
 
 // Exit codes of a run.
@@ -81,6 +83,8 @@ func dispatch(ctx context.Context, args []string, inside bool) int {
 		} else if errors.Is(err, model.ErrStopped) {
 			return model.StopCode
 		}
+	case "engine":
+		err = serving.RunEngine(ctx, args[1:])
 	case "burn":
 		err = burn(ctx, args[1:])
 	default:
@@ -105,6 +109,8 @@ type options struct {
 	chapter int
 	pairs   bool
 	root    bool
+	// gates selects the recommended deployment: TLS, gates, and a preset that each node starts.
+	gates bool
 	// burn is how many processes keep a core busy each, burnDisk likewise a disk.
 	burn, burnDisk int
 	watchdogOff    bool
@@ -135,6 +141,7 @@ func parse(args []string) (options, error) {
 	fs.IntVar(&o.nodes, "nodes", 3, "nodes of the cluster: 3 or 5")
 	fs.IntVar(&o.groups, "groups", 2, "groups, each with a model server beside every node")
 	fs.StringVar(&o.profile, "profile", election.Lan.Name, "timeouts: fast, lan or wan")
+	fs.BoolVar(&o.gates, "gates", false, "run one group of vLLM imitations behind gates, with TLS and streaming clients")
 	fs.IntVar(&o.chapter, "chapter", 8, "rounds after which everything is checked")
 	fs.BoolVar(&o.pairs, "pairs", true, "break two things at once now and then")
 	fs.IntVar(&o.burn, "burn", 0, "processes that keep a core busy each, meanwhile")
@@ -153,7 +160,9 @@ func parse(args []string) (options, error) {
 	if err := fs.Parse(args); err != nil {
 		return o, err
 	}
-	o.root = *root
+	if o.root = *root; o.gates {
+		o.groups = 1
+	}
 	given := false
 	fs.Visit(func(f *flag.Flag) { given = given || f.Name == "disks" })
 	o.disks = o.disks && (given || o.faults != "none")
@@ -186,10 +195,11 @@ func parse(args []string) (options, error) {
 	case o.root && os.Geteuid() != 0:
 		return o, errors.New("-root needs root: run it with sudo, or leave it out to run on loopback")
 	}
-	if _, _, err := chosen(o.faults, o.root); err != nil {
-		return o, err
+	named, _, err := chosen(o.faults, o.root)
+	if err == nil {
+		_, err = applicable(named, o.gates)
 	}
-	return o, nil
+	return o, err
 }
 
 // defaultImages is memory, where there is such a place.

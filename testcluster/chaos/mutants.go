@@ -118,6 +118,9 @@ func (o hunt) one(ctx context.Context, m mutant.Mutant, dir string, seed uint64)
 	args := []string{
 		"-seed", fmt.Sprint(seed), "-faults", m.Faults, "-dir", dir, "-chapter", "2", "-until", strings.Join(count, ","),
 	}
+	if m.Gates {
+		args = append(args, "-gates")
+	}
 	if m.LogStore != "" {
 		args = append(args, "-log-store", m.LogStore)
 	}

@@ -59,6 +59,8 @@ type report struct {
 	WatchEvents int `json:"watch_events"`
 	Requests    int `json:"requests"`
 	Served      int `json:"served"`
+	// Streams is set in a run with gates.
+	Streams streamReport `json:"streams,omitzero"`
 	// NotInjected are faults, each kind once a round, that were not done, or not in full.
 	NotInjected   int      `json:"not_injected"`
 	SkippedNoRoot []string `json:"skipped_without_root,omitempty"`

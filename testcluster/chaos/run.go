@@ -97,6 +97,9 @@ func (r *run) all(ctx context.Context) (err error) {
 	if r.faults, r.report.SkippedNoRoot, err = chosen(r.o.faults, r.o.root); err != nil {
 		return err
 	}
+	if r.faults, err = applicable(r.faults, r.o.gates); err != nil {
+		return err
+	}
 	r.leaks, r.history.newLeader = leaks{}, map[int]time.Duration{}
 	r.history.transitions = map[string]map[uint64][]*pb.Transition{}
 	if err := os.MkdirAll(filepath.Join(r.dir, "records"), 0o755); err != nil { //nolint:gosec // for people to look at
@@ -148,11 +151,12 @@ func (r *run) chapter(ctx context.Context) (more bool, err error) {
 	r.chapters++
 	l, err := load.Start(ctx, load.Options{
 		Endpoints: r.stage.rig.Endpoints(), Groups: r.stage.groups, Dir: r.dir, Seed: r.draw.Uint64(), Think: r.o.think, Servers: r.stage.servers(),
-		Prefix: fmt.Sprintf("c%d-", r.chapters), DialOptions: r.stage.dial(),
+		Prefix: fmt.Sprintf("c%d-", r.chapters), DialOptions: r.stage.dial(), NoCallers: r.o.gates,
 	})
 	if err != nil {
 		return false, fmt.Errorf("start the load: %w", err)
 	}
+	stopStreams := r.startStreams(ctx)
 	stop := sync.OnceValue(func() error {
 		timeout := stopTimeout
 		if r.broken() {
@@ -177,6 +181,7 @@ func (r *run) chapter(ctx context.Context) (more bool, err error) {
 			break
 		}
 	}
+	streams := stopStreams()
 	if err := stop(); err != nil && !r.broken() && ctx.Err() == nil {
 		r.violate(mutant.Availability, "the load does not come to its end: %v", err)
 	}
@@ -189,7 +194,7 @@ func (r *run) chapter(ctx context.Context) (more bool, err error) {
 		_ = r.keepTransitions(late) // for the counts; what is down tells nothing
 		return false, nil
 	}
-	if err := r.check(ctx, l); err != nil {
+	if err := errors.Join(r.checkStreams(ctx, streams), r.check(ctx, l)); err != nil {
 		return false, err
 	}
 	return !r.over() && !r.broken(), nil
@@ -227,10 +232,6 @@ func (r *run) round(ctx context.Context) error {
 	f.Healed = clock.Boot{}.Now()
 	if err := r.stage.heal(ctx); err != nil {
 		return fmt.Errorf("round %d (%s): put it right: %w", f.Round, f.What, err)
-	}
-	if !f.Harmless {
-		// A lease from before the fault must be renewed or expire first: it survives one election, but not a second in the next round.
-		_ = retry.Sleep(ctx, r.draw.lease-clock.Boot{}.Now().Sub(f.Began)) // waitWhole also ends with ctx
 	}
 	err = r.stage.waitWhole(ctx)
 	r.judgeExits(picked, f)

@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net/http"
@@ -14,6 +15,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/hastate/hastate/client"
@@ -33,6 +35,8 @@ type stage struct {
 	conns  map[string]*grpc.ClientConn
 	web    *http.Client
 	groups []string
+	// tls is that of clients; nil in a run without gates.
+	tls *tls.Config
 	// members are the hosts whose nodes belong to the cluster; the others are
 	// spare.
 	members []*rig.Host
@@ -65,12 +69,20 @@ func openStage(ctx context.Context, o options, dir, images string, say func(stri
 	if o.logStore != "" {
 		nodeArgs = []string{"--log-store", o.logStore}
 	}
-	s.rig, err = rig.Open(ctx, rig.Options{
+	layout := rig.Options{
 		Hosts: o.nodes + 1, Voters: o.nodes, Groups: s.groups, Dir: dir, Hanode: o.hanode, Model: []string{o.self, "model"},
 		Profile: o.profile, Root: o.root, Folders: !o.disks, Images: images, Seed: o.seed, NodeArgs: nodeArgs,
-	})
-	if err != nil {
+	}
+	if o.gates {
+		layout.Groups, layout.Engine, layout.EngineGroup = nil, []string{o.self, "engine"}, s.groups[0]
+	}
+	if s.rig, err = rig.Open(ctx, layout); err != nil {
 		return nil, fmt.Errorf("make the hosts: %w", err)
+	}
+	if o.gates {
+		if s.tls, err = s.rig.InitTLS(); err != nil {
+			return nil, errors.Join(err, s.rig.Close())
+		}
 	}
 	hosts := s.rig.Hosts()
 	s.members = slices.Clone(hosts[:o.nodes])
@@ -152,6 +164,9 @@ func (s *stage) startHost(h *rig.Host) error {
 // startModels starts the model servers that do not run, and notes those that have ended
 // by themselves: this run ends them by a signal only.
 func (s *stage) startModels(h *rig.Host) error {
+	if s.o.gates {
+		return nil // the node starts its own
+	}
 	for _, g := range s.groups {
 		p := h.Model(g)
 		if p != nil && !p.Running() && p.ExitCode() >= 0 {
@@ -222,11 +237,15 @@ func (s *stage) signal(sig syscall.Signal, nodes, models bool, hosts ...*rig.Hos
 	return errors.Join(errs...)
 }
 
-// dial are the options of connections to nodes: plaintext, and no waiting when a
+// dial are the options of connections to nodes: no waiting when a
 // node is started again.
 func (s *stage) dial() []grpc.DialOption {
+	creds := insecure.NewCredentials()
+	if s.tls != nil {
+		creds = credentials.NewTLS(s.tls)
+	}
 	return []grpc.DialOption{
-		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(),
+		grpc.WithTransportCredentials(creds), grpc.WithNoProxy(),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1.5, Jitter: 0.2, MaxDelay: 500 * time.Millisecond},
 			MinConnectTimeout: askTimeout,

@@ -165,6 +165,9 @@ func (s *stage) whole(ctx context.Context) error {
 func (s *stage) serves(ctx context.Context, h *rig.Host, g *pb.Group) error {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
+	if s.o.gates {
+		return s.gatesWhole(ctx, h)
+	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+h.ModelAddress(g.GetName())+"/generate", nil)
 	if err != nil {
 		return err

@@ -14,7 +14,7 @@ import (
 func TestReasonPatternsMatchTheProduct(t *testing.T) {
 	var literals []string
 	quoted := regexp.MustCompile(`"(?:[^"\\\n]|\\.)*"`)
-	for _, dir := range []string{"election", "instance", "internal/primary/holder", "internal/primary/coordinate"} {
+	for _, dir := range []string{"election", "internal/state/cause", "instance", "internal/primary/holder", "internal/primary/coordinate"} {
 		files, err := filepath.Glob(filepath.Join("../../..", dir, "*.go"))
 		if err != nil || len(files) == 0 {
 			t.Fatalf("no sources in %s: %v", dir, err)

@@ -87,6 +87,7 @@ func (in *Injector) Set(s State) error {
 	in.network.set(s.Links)
 	in.wall.set(time.Duration(s.WallOffsetMS) * time.Millisecond)
 	in.log.set(s.StallLog, s.StallEntries)
+	in.log.delayMS.Store(int64(s.SlowLogMS))
 	in.entries.set(s.Hold)
 	return nil
 }

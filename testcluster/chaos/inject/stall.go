@@ -12,6 +12,8 @@ import (
 
 // logStall hangs the writes to the log; it is a logstore.Fault.
 type logStall struct {
+	delayMS atomic.Int64
+
 	mu sync.Mutex // guards the rest
 	// open is closed when the stall ends; nil: there is none.
 	open chan struct{}
@@ -41,6 +43,7 @@ func (l *logStall) Before(op string) error {
 	if open != nil && !passes {
 		<-open
 	}
+	time.Sleep(time.Duration(l.delayMS.Load()) * time.Millisecond)
 	return nil
 }
 

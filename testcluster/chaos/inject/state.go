@@ -17,6 +17,8 @@ type State struct {
 	StallLog bool `json:"stall_log,omitempty"`
 	// StallEntries lets only those hang that store entries: terms and votes are stored.
 	StallEntries bool `json:"stall_entries,omitempty"`
+	// SlowLogMS is added to every write to the log.
+	SlowLogMS uint16 `json:"slow_log_ms,omitempty"`
 	// Hold holds the next entry of a kind, and all behind it, on their way from this
 	// node to Raft until it is empty again, for 3 s at most.
 	Hold Held `json:"hold,omitempty"`

@@ -26,9 +26,10 @@ var faults = strings.Fields(`kill-node kill-model kill-host kill-all pause-node 
 	disk-stall power-cut power-cut-all power-cut-behind disk-full lost-disk torn-log flip-bits wall-clock clock-rate clock-rate-5
 	member-add-remove member-replace demote-promote transfer-leader snapshot-install
 	model-hang model-saturated model-prefill model-crash-on-promote model-slow-promote model-refuse model-ignore-promote model-stops-late model-lie
-	switchover failover-force pause-resume pause-lost concurrent-switchover late-grant damaged-backup old-log`)
+	switchover failover-force pause-resume pause-lost concurrent-switchover late-grant damaged-backup old-log
+	stall-all stall-leading-primary cut-primary-leader quorum-blip crash-engine fail-requests block-gate`)
 
-var checks = []string{Linearizability, OnePrimary, ExactlyOnce, Watch, Convergence, Promotion, History, FalseFailover, Durability, Availability}
+var checks = []string{Linearizability, OnePrimary, ExactlyOnce, Watch, Convergence, Promotion, History, FalseFailover, Durability, Availability, Stream, Fence, Restart, "report"}
 
 // TestGuaranteesDoc: every test that the guarantees rest on exists, and every seeded bug
 // is named there.

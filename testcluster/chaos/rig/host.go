@@ -216,13 +216,17 @@ func (h *Host) StartNode(s NodeStart) error {
 	if err != nil {
 		return err
 	}
+	gateArgs, err := h.gateArgs(id, n)
+	if err != nil {
+		return err
+	}
 	socket := h.nodeSocket()
 	if err := os.Remove(socket); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("remove old control socket: %w", err)
 	}
 	spec := proc.Spec{
 		Name: "node " + id, Path: h.rig.options.Hanode,
-		Args: slices.Concat([]string{"run", "--config", config}, h.rig.options.NodeArgs, s.Args),
+		Args: slices.Concat([]string{"run", "--config", config}, h.rig.options.NodeArgs, s.Args, gateArgs),
 		Env: slices.Concat(h.rig.options.Env, []string{
 			"HANODE_CHAOS_SOCKET=" + socket,
 			// One file for all starts: a node that comes back within its lease may give

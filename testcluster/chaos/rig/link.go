@@ -23,6 +23,8 @@ type Policy struct {
 	// Mute drops TCP segments with data. Bare acknowledgements pass: what the other end
 	// sends goes on arriving, over the connections that exist.
 	Mute bool
+	// BlockPort drops TCP segments to this port, unless it is 0. It needs root.
+	BlockPort uint16
 	// Delay is added to each packet, and up to Jitter more or less. The order is
 	// kept. At most MaxDelay together.
 	Delay, Jitter time.Duration
@@ -149,7 +151,7 @@ const (
 func (d *direction) forward(packet []byte, now time.Time) {
 	d.mu.Lock()
 	p := d.policy
-	if p.Cut || d.hit(p.Loss) || d.waiting >= maxWaiting {
+	if p.Cut || p.BlockPort != 0 && destinationPort(packet) == p.BlockPort || d.hit(p.Loss) || d.waiting >= maxWaiting {
 		d.dropped++
 		d.mu.Unlock()
 		return

@@ -101,3 +101,14 @@ func checksum(sum uint32, data []byte) uint16 {
 	}
 	return ^uint16(sum)
 }
+
+// destinationPort is that of a TCP segment, or 0 for other packets.
+func destinationPort(packet []byte) uint16 {
+	if _, ok := destination(packet); !ok || packet[9] != protoTCP {
+		return 0
+	}
+	if head := int(packet[0]&0x0f) * 4; len(packet) >= head+tcpHeader {
+		return binary.BigEndian.Uint16(packet[head+2:])
+	}
+	return 0
+}

@@ -31,6 +31,10 @@ type Options struct {
 	Hanode string
 	// Model is the program and the first arguments of the model server.
 	Model []string
+	// Engine is the command of a model server that each node starts for EngineGroup, in place of
+	// Groups. The nodes then have gates and TLS.
+	Engine      []string
+	EngineGroup string
 	// Profile of the timeouts: fast, lan or wan; empty: lan.
 	Profile string
 	// Root: namespaces and disks. The program is inside (see Enter).

@@ -1,0 +1,48 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package check
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/hastate/hastate/testcluster/chaos/record"
+)
+
+// Streams checks that each response is complete, or a correct prefix followed by an error.
+func Streams(streams []record.Stream) []record.Violation {
+	f := &found{check: "stream"}
+	for _, s := range streams {
+		if !strings.HasPrefix(s.Want, s.Text) || s.Error == "" && s.Text != s.Want {
+			f.add("", "a client of %s received %q with error %q, want %q", s.Gate, s.Text, s.Error, s.Want)
+		}
+	}
+	return f.violations()
+}
+
+// Fenced checks that each token's node held a lease at some time between the token's generation
+// and its arrival. leases are those of the streams' group.
+func Fenced(streams []record.Stream, leases []record.Lease) []record.Violation {
+	f, last := &found{check: "fence"}, lastLeases(leases)
+	for _, s := range streams {
+		for _, t := range s.Tokens {
+			if !slices.ContainsFunc(last, func(l record.Lease) bool { return l.Node == t.Node && l.From <= t.Received && l.Until >= t.Generated }) {
+				f.add("", "%s relayed a token without a lease: generated at %d, received through %s %v later", t.Node, t.Generated, s.Gate, t.Received.Sub(t.Generated))
+				break
+			}
+		}
+	}
+	return f.violations()
+}
+
+// Restarts checks that a running node restarts its model server only after a fault in that server.
+func Restarts(events []record.EngineEvent) []record.Violation {
+	f, healthy := &found{check: "restart"}, map[string]bool{}
+	for _, e := range events {
+		if e.Fault == "" && healthy[e.Parent] {
+			f.add("", "node process %s restarted a healthy model server at %d", e.Parent, e.At)
+		}
+		healthy[e.Parent] = e.Fault == ""
+	}
+	return f.violations()
+}

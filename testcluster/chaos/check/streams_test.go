@@ -1,0 +1,36 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package check
+
+import (
+	"testing"
+
+	"github.com/hastate/hastate/testcluster/chaos/record"
+)
+
+func TestGateChecks(t *testing.T) {
+	stream := func(text, err string) int {
+		return len(Streams([]record.Stream{{Text: text, Want: "abc", Error: err}}))
+	}
+	token := func(token record.Token) int {
+		leases := []record.Lease{{Node: "a", Epoch: 1, From: 10, Until: 20}, {Node: "a", Epoch: 2, From: 40, Until: 50}}
+		return len(Fenced([]record.Stream{{Tokens: []record.Token{token}}}, leases))
+	}
+	start, fault := record.EngineEvent{Parent: "a"}, record.EngineEvent{Parent: "a", Fault: "crash"}
+	for name, c := range map[string]struct{ got, want int }{
+		"complete":              {stream("abc", ""), 0},
+		"visibly cut":           {stream("ab", "EOF"), 0},
+		"silently cut":          {stream("ab", ""), 1},
+		"wrong, then cut":       {stream("aa", "EOF"), 1},
+		"delayed token":         {token(record.Token{Node: "a", Generated: 19, Received: 30}), 0},
+		"paused token":          {token(record.Token{Node: "a", Generated: 25, Received: 41}), 0},
+		"token between leases":  {token(record.Token{Node: "a", Generated: 25, Received: 30}), 1},
+		"token of a standby":    {token(record.Token{Node: "b", Generated: 11, Received: 12}), 1},
+		"restart after a fault": {len(Restarts([]record.EngineEvent{start, fault, start, {Parent: "b"}})), 0},
+		"restart without one":   {len(Restarts([]record.EngineEvent{start, fault, start, start})), 1},
+	} {
+		if c.got != c.want {
+			t.Errorf("%s: %d violations, want %d", name, c.got, c.want)
+		}
+	}
+}

@@ -1,0 +1,131 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/base/retry"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/testcluster/chaos/check"
+	"github.com/hastate/hastate/testcluster/chaos/mutant"
+	"github.com/hastate/hastate/testcluster/chaos/record"
+	"github.com/hastate/hastate/testcluster/chaos/rig"
+	"github.com/hastate/hastate/testcluster/chaos/serving"
+)
+
+// streamReport compares the clients' count of streams with the availability record.
+type streamReport struct {
+	Complete uint64            `json:"complete"`
+	Failed   uint64            `json:"failed"`
+	Reported *pb.RequestCounts `json:"reported"`
+}
+
+// startStreams starts the clients of a chapter, if the run has gates.
+func (r *run) startStreams(ctx context.Context) (stop func() []record.Stream) {
+	var gates []string
+	if r.o.gates {
+		for _, h := range r.stage.rig.Hosts() {
+			gates = append(gates, h.Gate())
+		}
+	}
+	return serving.StartClients(ctx, gates, r.stage.tls)
+}
+
+// checkStreams judges what the clients of a chapter received.
+func (r *run) checkStreams(ctx context.Context, streams []record.Stream) error {
+	if !r.o.gates {
+		return nil
+	}
+	leases, leaseErr := readAll[record.Lease](r.dir, "leases-*.jsonl")
+	engines, engineErr := readAll[record.EngineEvent](r.dir, "engine-*.jsonl")
+	if err := errors.Join(leaseErr, engineErr); err != nil {
+		return err
+	}
+	r.add(slices.Concat(check.Streams(streams), check.Fenced(streams, leases), check.Restarts(engines)))
+	if len(engines) == 0 || !slices.ContainsFunc(streams, func(s record.Stream) bool { return s.Error == "" && len(s.Tokens) > 0 }) {
+		r.violate("proof", "no complete stream with stamped tokens, or no start of a model server, was recorded")
+	}
+	failures, err := record.NewFile[record.Stream](filepath.Join(r.dir, "records", "failed-streams.jsonl"))
+	if err != nil {
+		return err
+	}
+	for _, s := range streams {
+		for _, t := range s.Tokens { // the gaps between tokens are the time without service
+			r.history.requests = append(r.history.requests, record.Request{Group: r.stage.groups[0], Call: s.Call, Return: t.Received})
+		}
+		if s.Error == "" {
+			r.report.Streams.Complete++
+			continue
+		}
+		r.report.Streams.Failed++
+		r.judgeFailedStream(s)
+		err = errors.Join(err, failures.Write(s))
+	}
+	r.compareCounts(ctx)
+	return errors.Join(err, failures.Close())
+}
+
+// judgeFailedStream requires that clients notice no gray fault, except a server's own errors.
+func (r *run) judgeFailedStream(s record.Stream) {
+	for _, f := range r.history.faults {
+		if s.Call >= f.Began && s.Return <= f.Whole && f.Kind != serving.FailRequests &&
+			slices.ContainsFunc(grayFaults(), func(gray fault) bool { return gray.kind == f.Kind }) {
+			r.violate(mutant.Availability, "round %d (%s): a stream through %s failed: %s", f.Round, f.What, s.Gate, s.Error)
+		}
+	}
+}
+
+// compareCounts reads the availability record. It must match the clients' count in a run with only
+// gray faults. Other faults take gates down, and a gate that is down counts nothing.
+func (r *run) compareCounts(ctx context.Context) {
+	counts := &r.report.Streams
+	exact := !r.broken() && !slices.ContainsFunc(r.faults, func(f fault) bool { return f.family != grayFamily })
+	limited, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	err := retry.Poll(limited, 200*time.Millisecond, func() bool {
+		err := r.stage.call(ctx, client.Repeatable, askTimeout, func(ctx context.Context, cc grpc.ClientConnInterface) error {
+			resp, err := pb.NewAvailabilityServiceClient(cc).GetAvailability(ctx, &pb.GetAvailabilityRequest{Group: r.stage.groups[0]})
+			counts.Reported = resp.GetRequests().GetCounts()
+			return err
+		})
+		got := counts.Reported
+		return !exact || err == nil && got.GetServed() == counts.Complete && got.GetFailed()+got.GetServerErrors() == counts.Failed
+	})
+	if err != nil && ctx.Err() == nil {
+		r.violate("report", "clients counted %d complete and %d failed streams, but availability reports %v", counts.Complete, counts.Failed, counts.Reported)
+	}
+}
+
+// gatesWhole returns an error unless the primary holds its lease and all standbys are eligible.
+func (s *stage) gatesWhole(ctx context.Context, primary *rig.Host) error {
+	for _, h := range s.members {
+		url := "http://" + h.Web() + "/standby"
+		if h == primary {
+			url = "http://" + h.Web() + "/primary"
+		}
+		req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+		if err != nil {
+			return err
+		}
+		resp, err := s.web.Do(req)
+		if err != nil {
+			return err
+		}
+		body, err := io.ReadAll(resp.Body)
+		if errors.Join(err, resp.Body.Close()) != nil || resp.StatusCode != http.StatusOK {
+			return fmt.Errorf("%s: %s: %s", url, resp.Status, body)
+		}
+	}
+	return nil
+}

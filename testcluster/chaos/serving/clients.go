@@ -1,0 +1,128 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package serving
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hastate/hastate/examples/fakeengine/engine"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/testcluster/chaos/record"
+)
+
+const (
+	userAgent = "hastate-chaos"
+	// streamTimeout is longer than a gate holds a request.
+	streamTimeout = 45 * time.Second
+)
+
+// lengths are the tokens that the clients of each gate request. The longest outlasts a lease.
+var lengths = []int{2, 20, 70}
+
+// StartClients streams completions through each gate, without retries. stop waits for the running
+// streams and returns all that reached a gate.
+func StartClients(ctx context.Context, gates []string, secure *tls.Config) (stop func() []record.Stream) {
+	var (
+		clients sync.WaitGroup
+		stopped atomic.Bool
+		mu      sync.Mutex
+		streams []record.Stream
+	)
+	for _, gate := range gates {
+		for i, tokens := range lengths {
+			clients.Go(func() {
+				client := &http.Client{Timeout: streamTimeout, Transport: &http.Transport{
+					TLSClientConfig: secure.Clone(), ForceAttemptHTTP2: i == 1, DialContext: (&net.Dialer{Timeout: time.Second}).DialContext,
+				}}
+				defer client.CloseIdleConnections()
+				for n := 0; retry.Sleep(ctx, 100*time.Millisecond) == nil && !stopped.Load(); n++ {
+					s := record.Stream{Gate: gate, Call: clock.Boot{}.Now()}
+					err := stream(ctx, client, &s, n%2 == 0, tokens)
+					if op := (*net.OpError)(nil); errors.As(err, &op) && op.Op == "dial" {
+						continue
+					} else if err != nil {
+						s.Error = err.Error()
+					}
+					s.Return = clock.Boot{}.Now()
+					mu.Lock()
+					streams = append(streams, s)
+					mu.Unlock()
+				}
+			})
+		}
+	}
+	return func() []record.Stream {
+		stopped.Store(true)
+		clients.Wait()
+		return streams
+	}
+}
+
+func stream(ctx context.Context, client *http.Client, s *record.Stream, chat bool, tokens int) error {
+	const question = "Tell me a long story"
+	path, input, prompt := "/v1/completions", `"prompt":"`+question+`"`, question
+	if chat {
+		path, input = "/v1/chat/completions", `"messages":[{"role":"user","content":"`+question+`"}]`
+		prompt = engine.Chat([]engine.Message{{Role: "user", Content: question}}, false)
+	}
+	s.Want = engine.Text(engine.DefaultModel, prompt, tokens)
+	body := fmt.Sprintf(`{"model":%q,%s,"stream":true,"temperature":0,"max_tokens":%d}`, engine.DefaultModel, input, tokens)
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+s.Gate+path, strings.NewReader(body))
+	if err != nil {
+		return err
+	}
+	req.Header = http.Header{"Content-Type": {"application/json"}, "User-Agent": {userAgent}}
+	res, err := client.Do(req)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = res.Body.Close() }()
+	if res.StatusCode != http.StatusOK {
+		text, _ := io.ReadAll(io.LimitReader(res.Body, 1024)) // the status is the error
+		return fmt.Errorf("%s: %s", res.Status, text)
+	}
+	return readEvents(res.Body, s)
+}
+
+// readEvents behaves like an SDK: a stream that just ends is no error.
+func readEvents(body io.Reader, s *record.Stream) (failure error) {
+	lines := bufio.NewScanner(body)
+	for lines.Scan() {
+		data, ok := strings.CutPrefix(lines.Text(), "data: ")
+		if !ok || data == "[DONE]" {
+			continue
+		}
+		var event struct {
+			Error   any
+			Stamp   string `json:"system_fingerprint"`
+			Choices []struct {
+				Text  string
+				Delta struct{ Content string }
+			}
+		}
+		if err := json.Unmarshal([]byte(data), &event); err != nil || event.Error != nil {
+			failure = fmt.Errorf("event %s", data)
+		}
+		for _, choice := range event.Choices {
+			s.Text += choice.Text + choice.Delta.Content
+		}
+		token := record.Token{Received: clock.Boot{}.Now()}
+		if _, err := fmt.Sscan(event.Stamp, &token.Node, &token.Generated); err == nil {
+			s.Tokens = append(s.Tokens, token)
+		}
+	}
+	return errors.Join(failure, lines.Err())
+}
