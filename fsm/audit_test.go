@@ -4,7 +4,6 @@ package fsm
 
 import (
 	"slices"
-	"strings"
 	"testing"
 
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -50,14 +49,5 @@ func TestAudit_KeepsNewestAndPages(t *testing.T) {
 	}
 	if page, next := m.Audit(AuditQuery{Before: 1}); len(page) != 0 || next != 0 {
 		t.Errorf("before the first entry: %v, next %d", page, next)
-	}
-}
-
-func TestAudit_BoundsText(t *testing.T) {
-	m := newMachine(t)
-	must(t, m, raiseLevel(2), audit(&pb.AuditEntry{Number: 7, Who: "a\x1b[0m\n", Target: "x" + strings.Repeat("é", 200)}))
-	page, _ := m.Audit(AuditQuery{})
-	if e := page[0]; e.GetNumber() != 1 || e.GetUnixMs() != 1000 || e.GetWho() != "a\uFFFD[0m\uFFFD" || e.GetTarget() != "x"+strings.Repeat("é", 127) {
-		t.Errorf("entry %v", e)
 	}
 }

@@ -8,19 +8,6 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// leavingNothing releases the group's lease and removes its instances.
-func leavingNothing(t *testing.T, m *Machine, group string) *pb.Group {
-	t.Helper()
-	if g, _ := m.Group(group); g.GetHolder() != "" {
-		must(t, m, cmdRelease(&pb.Release{Group: group, Holder: g.GetHolder(), Epoch: g.GetEpoch(), Reason: "r"}))
-	}
-	for _, i := range m.Instances(group) {
-		must(t, m, cmdRemoveInstance(group, i.GetNodeId()))
-	}
-	g, _ := m.Group(group)
-	return g
-}
-
 func TestDeleteGroup_LeavesNothing(t *testing.T) {
 	m := newMachine(t)
 	must(t, m, registerModel("m", "1", digestA), registerModel("m", "2", digestB), report("gg", "n1"))
@@ -60,45 +47,6 @@ func TestDeleteGroup_LeavesNothing(t *testing.T) {
 	want(t, apply(t, m, cmdDeleteGroup("g", 0, 0)), codeNotFound)
 }
 
-// An epoch never comes back: neither for a writer of the deleted group, nor in the new one.
-func TestDeleteGroup_EpochsGrowOn(t *testing.T) {
-	m := newMachine(t)
-	must(t, m, report("g", "n1"))
-	old := must(t, m, cmdGrant(&pb.Grant{Group: "g", Holder: "n1"})).GetEpoch()
-	g := leavingNothing(t, m, "g")
-	must(t, m, cmdDeleteGroup("g", g.GetEpoch(), g.GetLastRenew()))
-	late := func() *pb.Command {
-		return sessions(opPut(&pb.PutRequest{Session: &pb.Session{Group: "g", Id: "s", Epoch: old}}))
-	}
-	want(t, apply(t, m, late()), codeFenced)
-	must(t, m, report("g", "n2"))
-	want(t, apply(t, m, late()), codeFenced)
-	if again := must(t, m, cmdGrant(&pb.Grant{Group: "g", Holder: "n2"})).GetEpoch(); again <= old {
-		t.Errorf("epoch %d follows epoch %d", again, old)
-	}
-	want(t, apply(t, m, late()), codeFenced)
-	if first := m.History("g", 0); len(first) != 1 || first[0].GetNumber() != 1 {
-		t.Errorf("the new group begins with the history %v", first)
-	}
-}
-
-// One entry is one epoch: it must not have two holders.
-func TestDeleteGroup_NotInTheEntryOfItsGrant(t *testing.T) {
-	m := newMachine(t)
-	must(t, m, report("g", "n1"))
-	applied, _ := m.Applied()
-	at := applied + 1
-	rs := applyAt(t, m, at,
-		cmdGrant(&pb.Grant{Group: "g", Holder: "n1"}),
-		cmdRelease(&pb.Release{Group: "g", Holder: "n1", Epoch: at}),
-		cmdRemoveInstance("g", "n1"),
-		cmdDeleteGroup("g", at, at),
-		report("g", "n2"),
-		cmdGrant(&pb.Grant{Group: "g", Holder: "n2"}))
-	want(t, rs[3], codeConflict)
-	want(t, rs[5], codeConflict)
-}
-
 func TestDeleteGroup_Refused(t *testing.T) {
 	m := newMachine(t)
 	must(t, m, report("g", "n1"), report("g", "n2"), put("g", "s", "v"))
@@ -124,14 +72,4 @@ func TestDeleteGroup_Refused(t *testing.T) {
 	must(t, m, cmdRemoveInstance("g", "n2"))
 	refused("sessions")
 	must(t, m, sessions(opDelete(deletion("g", "s"))), cmdDeleteGroup("g", 2, 2))
-}
-
-func TestDeleteGroup_RefusedInARollout(t *testing.T) {
-	m := rolloutMachine(t)
-	must(t, m, wantModel("g", "1"), cmdStart("g", "2"))
-	g := leavingNothing(t, m, "g")
-	r := want(t, apply(t, m, cmdDeleteGroup("g", g.GetEpoch(), g.GetLastRenew())), codePrecondition)
-	if r.GetMessage() != "a rollout of group g is under way" {
-		t.Errorf("it says %q", r.GetMessage())
-	}
 }

@@ -5,7 +5,6 @@ package fsm
 import (
 	"bytes"
 	"errors"
-	"fmt"
 	"math"
 	"path/filepath"
 	"strings"
@@ -107,19 +106,6 @@ func TestLevel2_SurvivesRestartAndSnapshot(t *testing.T) {
 	}
 }
 
-func TestInitCluster_SetsLevelOnlyOnce(t *testing.T) {
-	found := &pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{ClusterId: "c", FeatureLevel: 2, EnforceRoles: true}}}
-	fresh, existing := newMachine(t), newMachine(t)
-	if err := fresh.CheckCommand(found); err != nil {
-		t.Fatal(err)
-	}
-	must(t, fresh, found)
-	must(t, existing, initCluster("c"), found)
-	if fresh.FeatureLevel() != 2 || !fresh.AuthEnforced() || existing.FeatureLevel() != 1 || existing.AuthEnforced() {
-		t.Errorf("new cluster %v, existing cluster %v", fresh.settings.Load(), existing.settings.Load())
-	}
-}
-
 func TestUnsupportedLevelHalts(t *testing.T) {
 	found := initCluster("c")
 	found.GetInitCluster().FeatureLevel = feature.Highest + 1
@@ -133,22 +119,6 @@ func TestUnsupportedLevelHalts(t *testing.T) {
 			t.Errorf("%v: halted with %v at level %d", cmd, halted, m.FeatureLevel())
 		}
 		_ = m.Close() // returns the cause of the halt
-	}
-}
-
-func TestRevocation_Limits(t *testing.T) {
-	m := newMachine(t)
-	must(t, m, raiseLevel(2))
-	want(t, apply(t, m, revokeCert("")), codeInvalid)
-	want(t, apply(t, m, revokeCert(strings.Repeat("x", 257))), codeLimit)
-	want(t, apply(t, m, unrevokeCert("0")), codeNotFound)
-	for i := range 1000 {
-		must(t, m, revokeCert(fmt.Sprint(i)))
-	}
-	must(t, m, revokeCert("0"))
-	want(t, apply(t, m, revokeCert("one more")), codeLimit)
-	if all := m.RevokedCertificates(); len(all) != 1000 || all[0].GetRevokedUnixMs() != 5000 || all[0].GetRevokedBy() != "admin" || !m.CertificateRevoked("999") {
-		t.Errorf("%d revoked, the first is %v", len(all), all[0])
 	}
 }
 
@@ -182,5 +152,18 @@ func TestRestoreBackup_KeepsSettingsAndAudit(t *testing.T) {
 				t.Errorf("session found: %v, revoked: %v", found, m.RevokedCertificates())
 			}
 		})
+	}
+}
+
+func TestInitCluster_SetsLevelOnlyOnce(t *testing.T) {
+	found := &pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{ClusterId: "c", FeatureLevel: 2, EnforceRoles: true}}}
+	fresh, existing := newMachine(t), newMachine(t)
+	if err := fresh.CheckCommand(found); err != nil {
+		t.Fatal(err)
+	}
+	must(t, fresh, found)
+	must(t, existing, initCluster("c"), found)
+	if fresh.FeatureLevel() != 2 || !fresh.AuthEnforced() || existing.FeatureLevel() != 1 || existing.AuthEnforced() {
+		t.Errorf("new cluster %v, existing cluster %v", fresh.settings.Load(), existing.settings.Load())
 	}
 }

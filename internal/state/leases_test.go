@@ -1,22 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state_test
 
 import (
 	"testing"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/fsm"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
-
-func groupOf(t tb, m *Machine, name string) *pb.Group {
-	t.Helper()
-	g, found := m.Group(name)
-	if !found {
-		t.Fatalf("no group %s", name)
-	}
-	return g
-}
 
 // TestGrantComparesEpochAndLastRenew guards the compare-and-set of Grant: a
 // leader that decided before a renewal, or before another grant, must lose.
@@ -92,9 +84,9 @@ func TestGrantDecidedBeforeAPause(t *testing.T) {
 	failover := func(to string) *pb.Command {
 		return cmdGrant(&pb.Grant{Group: "g", Holder: to, IfEpoch: 2, IfLastRenew: 2, Kind: pb.TransitionKind_TRANSITION_KIND_FAILOVER})
 	}
-	for name, stop := range map[string]func(*Machine){
-		"paused": func(m *Machine) { must(t, m, cmdPause("g")) },
-		"paused and released": func(m *Machine) {
+	for name, stop := range map[string]func(*fsm.Machine){
+		"paused": func(m *fsm.Machine) { must(t, m, cmdPause("g")) },
+		"paused and released": func(m *fsm.Machine) {
 			must(t, m, cmdPause("g"), cmdRelease(&pb.Release{Group: "g", Holder: "n1", Epoch: 2}))
 		},
 	} {

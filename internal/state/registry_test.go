@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package fsm
+package state_test
 
 import (
 	"strings"
@@ -11,21 +11,6 @@ import (
 	"github.com/hastate/hastate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
-
-var (
-	digestA = digestPrefix + strings.Repeat("a", digestHexDigits)
-	digestB = digestPrefix + strings.Repeat("b", digestHexDigits)
-)
-
-func registerModel(name, version, digest string) *pb.Command {
-	return &pb.Command{Op: &pb.Command_RegisterModel{RegisterModel: &pb.RegisterModel{Model: &pb.ModelVersion{
-		Ref: &pb.ModelRef{Name: name, Version: version, Digest: digest}, Uri: "hf:x/y",
-	}}}}
-}
-
-func setAlias(name, alias, version, ifVersion string) *pb.Command {
-	return &pb.Command{Op: &pb.Command_SetModelAlias{SetModelAlias: &pb.SetModelAlias{Name: name, Alias: alias, Version: version, IfVersion: ifVersion}}}
-}
 
 func TestModels(t *testing.T) {
 	m := newMachine(t)
