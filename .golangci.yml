@@ -85,7 +85,7 @@ linters:
             - pkg: github.com/hastate/hastate/node
               desc: the client knows the API only
         down:
-          files: ["**/fsm/*.go", "**/snapshot/*.go", "**/internal/storage/logstore/*.go", "**/internal/storage/seglog/*.go", "**/instance/*.go", "!$test"]
+          files: ["**/fsm/*.go", "**/snapshot/*.go", "**/internal/storage/**", "**/instance/*.go", "!$test"]
           deny:
             - pkg: github.com/hastate/hastate/node
               desc: imports point down
@@ -106,6 +106,7 @@ linters:
             - strings$
             - unicode
             - github.com/hastate/hastate$
+            - github.com/hastate/hastate/internal/state/cause$
             - github.com/hastate/hastate/internal/state/feature$
             - github.com/hastate/hastate/internal/state/wire$
             - github.com/hastate/hastate/proto/
@@ -115,17 +116,37 @@ linters:
           deny:
             - pkg: github.com/hastate/hastate/node
               desc: node assembles the internal packages, and none of them sees it
-        consensus:
-          files: ["**/internal/storage/datadir/*.go", "**/internal/consensus/raftnode/*.go", "**/internal/backup/*.go", "!$test"]
+        base:
+          files: ["**/internal/base/**", "!$test"]
+          list-mode: lax
+          allow: [github.com/hastate/hastate/internal/base/, github.com/hastate/hastate/proto/]
           deny:
-            - pkg: github.com/hastate/hastate/internal/api
-              desc: imports point down
-            - pkg: github.com/hastate/hastate/internal/cluster/discovery
-              desc: imports point down
-            - pkg: github.com/hastate/hastate/internal/primary/holder
-              desc: storage and Raft know no model server
-            - pkg: github.com/hastate/hastate/gate
-              desc: storage and Raft know no model server
+            - {pkg: github.com/hastate/hastate/, desc: base imports nothing above it}
+        storage:
+          files: ["**/internal/storage/**", "**/internal/process/**", "**/fsm/**", "**/snapshot/**", "!$test"]
+          deny:
+            - {pkg: github.com/hastate/hastate/internal/consensus, desc: imports point down}
+            - {pkg: github.com/hastate/hastate/internal/cluster, desc: imports point down}
+            - {pkg: github.com/hastate/hastate/internal/security, desc: imports point down}
+            - {pkg: github.com/hastate/hastate/internal/backup, desc: imports point down}
+        consensus:
+          files: ["**/internal/storage/**", "**/internal/process/**", "**/internal/consensus/**", "**/internal/security/**", "**/internal/backup/**", "**/fsm/**", "**/snapshot/**", "!$test"]
+          deny:
+            - {pkg: github.com/hastate/hastate/internal/api, desc: imports point down}
+            - {pkg: github.com/hastate/hastate/internal/observe, desc: imports point down}
+            - {pkg: github.com/hastate/hastate/internal/primary, desc: imports point down}
+            - {pkg: github.com/hastate/hastate/internal/cluster/discovery, desc: imports point down}
+            - {pkg: github.com/hastate/hastate/gate, desc: imports point down}
+        cluster:
+          files: ["**/internal/cluster/**", "**/internal/primary/**", "!$test"]
+          deny:
+            - {pkg: github.com/hastate/hastate/internal/observe, desc: the failover path depends on nothing optional}
+            - {pkg: github.com/hastate/hastate/internal/backup, desc: the failover path depends on nothing optional}
+        testutil:
+          files: ["!$test", "!**/testcluster/**", "!**/internal/testutil/**"]
+          list-mode: lax
+          deny:
+            - {pkg: github.com/hastate/hastate/internal/testutil, desc: tests only}
         cmd:
           files: ["!**/cmd/**"]
           list-mode: lax
@@ -177,6 +198,8 @@ linters:
     rules:
       - path: _test\.go
         linters: [funlen, unparam, revive]
+      - path: internal/testutil/statetest/
+        linters: [revive] # test helpers
       - path: main\.go
         linters: [forbidigo]
         text: os.Exit

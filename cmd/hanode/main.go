@@ -22,9 +22,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/asyncwriter"
 	"github.com/hastate/hastate/internal/base/build"
-	"github.com/hastate/hastate/internal/base/gcpace"
 	"github.com/hastate/hastate/internal/process/child"
-	"github.com/hastate/hastate/internal/process/reaper"
 )
 
 // Exit codes.
@@ -46,13 +44,13 @@ func main() {
 		os.Exit(code)
 	}
 	if os.Getpid() == 1 && slices.Contains(os.Args[1:], "run") {
-		code, err := reaper.Supervise(os.Args)
+		code, err := superviseAsInit(os.Args)
 		if err != nil {
 			complain(os.Stderr, err)
 		}
 		os.Exit(code)
 	}
-	gcpace.PaceCollector()
+	paceCollector()
 	stderr := asyncwriter.New(os.Stderr, logMemory)
 	code := run(os.Args[1:], os.Stdout, stderr)
 	stderr.Close(logPatience)

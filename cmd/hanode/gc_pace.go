@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package gcpace adapts the garbage collector's pace to the size of the heap.
-package gcpace
+//go:build linux
+
+package main
 
 import (
 	"os"
@@ -26,8 +27,8 @@ const (
 	percentStep = 50
 )
 
-// PaceCollector sets, for the rest of the life of the process, how often garbage is collected, unless GOGC does. It is to be called once.
-func PaceCollector() {
+// paceCollector sets, for the rest of the life of the process, how often garbage is collected, unless GOGC does. It is to be called once.
+func paceCollector() {
 	if os.Getenv("GOGC") == "" {
 		paceFrom(0)
 	}

@@ -1,11 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package reaper does the work of an init process for a program that runs as PID 1, as in a
-// container without one.
-//
-// The program runs in a child process. Reaping inside the program itself would race with
-// os/exec for the exit status of hooks and of the model server.
-package reaper
+//go:build linux
+
+package main
 
 import (
 	"errors"
@@ -18,10 +15,13 @@ import (
 // forwarded are the signals that the program handles or that an operator sends to stop it.
 var forwarded = []os.Signal{syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2}
 
-// Supervise runs this executable again with argv, forwards signals to it, and reaps every process
+// superviseAsInit runs this executable again with argv, forwards signals to it, and reaps every process
 // that exits. It returns the program's exit code, or 128 plus the signal that killed it. With an
 // error the code is 1.
-func Supervise(argv []string) (code int, err error) {
+//
+// The program runs in a child process. Reaping inside the program itself would race with
+// os/exec for the exit status of hooks and of the model server.
+func superviseAsInit(argv []string) (code int, err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return 1, fmt.Errorf("run as PID 1: find the executable (is /proc mounted?): %w", err)

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gcpace
+//go:build linux
+
+package main
 
 import (
 	"fmt"
@@ -26,7 +28,7 @@ func TestPercentFor(t *testing.T) {
 // TestPaceCollector: the setting follows the heap up and down.
 func TestPaceCollector(t *testing.T) {
 	t.Setenv("GOGC", "")
-	PaceCollector()
+	paceCollector()
 	becomes := func(wanted func(percent uint64) bool) {
 		t.Helper()
 		wait.Until(t, 10*time.Second, func() error {
