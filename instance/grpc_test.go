@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -124,7 +125,7 @@ func TestGRPC_Promote(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
-			err := inTime(tc.want, func(d time.Duration) error {
+			err := inTime(t, tc.want, func(d time.Duration) error {
 				f := newFake()
 				if tc.setup != nil {
 					tc.setup(f)
@@ -144,10 +145,13 @@ func TestGRPC_Promote(t *testing.T) {
 
 // inTime makes a call of which a part of d is for a look at how it ended. A busy machine may not get to that, and the outcome
 // is unknown then: unless that is wanted the call is made again, with more time.
-func inTime(want error, call func(d time.Duration) error) error {
+func inTime(t *testing.T, want error, call func(d time.Duration) error) error {
+	t.Helper()
+	late := wait.Lateness(t)
 	for d := time.Second; ; d *= 3 {
+		before := late.Load()
 		err := call(d)
-		if d > patience || !errors.Is(err, hastate.ErrOutcomeUnknown) || errors.Is(want, hastate.ErrOutcomeUnknown) {
+		if d > patience || !errors.Is(err, hastate.ErrOutcomeUnknown) || errors.Is(want, hastate.ErrOutcomeUnknown) || !wait.Stalled(t, late, before, err) {
 			return err
 		}
 	}
@@ -250,7 +254,7 @@ func TestGRPC_Demote(t *testing.T) {
 		return nil, ctx.Err()
 	}
 	f.set(func(f *fake) { f.demote = hang })
-	if err := inTime(nil, func(look time.Duration) error {
+	if err := inTime(t, nil, func(look time.Duration) error {
 		in = open(t, instance.Config{Kind: "grpc", Target: addr, Timeout: look / 2})
 		return in.Demote(within(t, patience), d)
 	}); err != nil {

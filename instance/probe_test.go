@@ -7,6 +7,7 @@ import (
 	"errors"
 	"net/http"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/instance"
@@ -93,32 +94,25 @@ func TestCanary_NotTwice(t *testing.T) {
 		"with a hook":    {hook: []string{"true"}, want: 2},
 	} {
 		t.Run(name, func(t *testing.T) {
-			e := newEngine()
-			in := attach(t, e, func(cfg *instance.Config) { cfg.Hooks.Promote = c.hook })
-			for epoch := uint64(1); epoch < 20; epoch++ {
+			synctest.Test(t, func(t *testing.T) {
+				e := newEngine()
+				in := attach(t, e, func(cfg *instance.Config) { cfg.Hooks.Promote = c.hook })
 				if c.before != nil {
 					e.set(c.before)
 				}
-				begun := time.Now()
 				if err := in.Canary(t.Context()); (err != nil) != (c.before != nil) {
 					t.Fatal(err)
 				}
 				if c.after != nil {
 					e.set(c.after)
 				}
-				if _, err := in.Promote(t.Context(), instance.Promotion{Epoch: epoch}); err != nil {
+				if _, err := in.Promote(t.Context(), instance.Promotion{Epoch: 1}); err != nil {
 					t.Fatal(err)
 				}
-				took, got := time.Since(begun), e.count("canary")
-				if got == c.want {
-					return
-				}
-				if took < time.Second {
+				if got := e.count("canary"); got != c.want {
 					t.Fatalf("%d canaries, not %d", got, c.want)
 				}
-				e.set(func(e *engine) { e.calls = nil }) // the machine was too busy: once more
-			}
-			t.Error("the machine was too busy")
+			})
 		})
 	}
 }

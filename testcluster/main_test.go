@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"runtime/debug"
 	"testing"
 
 	"github.com/hashicorp/raft"
@@ -27,6 +28,7 @@ import (
 // If a test hangs, look in the stack dump for a goroutine that waits for a sync.Mutex or a real socket: both stop fake time.
 func TestMain(m *testing.M) {
 	memnet.Install()
+	debug.SetGCPercent(400) // on fake time, the tests are bound by CPU
 	goleak.VerifyTestMain(m)
 }
 

@@ -4,16 +4,16 @@ package main
 
 import (
 	"context"
-	"net"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/stats"
 
-	"github.com/hastate/hastate/internal/testutil/wait"
+	"github.com/hastate/hastate/internal/base/sockets"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -85,7 +85,6 @@ func TestFailover_JustAfterAnother(t *testing.T) {
 // Who is rid of a primary by an automatic failover does not lose the next one, too: what is meant is known before a leader has to answer.
 // If that is silent another has to answer all the same, or else the order could go to one that is frozen.
 func TestFailover_MovedOnMeanwhile(t *testing.T) {
-	machine := wait.Lateness(t)
 	for _, tc := range []struct {
 		args, answers string
 		waits         bool // for a leader
@@ -94,26 +93,22 @@ func TestFailover_MovedOnMeanwhile(t *testing.T) {
 		{"failover chat --yes", "n2", true},
 		{"failover --yes", "n1", true}, // it looks for the group default
 	} {
-		for range 5 {
-			before := machine.Load()
+		synctest.Test(t, func(t *testing.T) {
 			n := newFakeNode()
 			n.id, n.movedTo, n.groups = tc.answers, 52, []string{"chat"}
 			code, stdout, stderr := runHere(t, nil, append(strings.Fields(tc.args), "--endpoints", frozen(t)+","+n.serve(t))...)
 			waited := n.group.GetEpoch() == n.movedTo
-			if code == exitFailed && strings.Contains(stderr, "the group has moved on since epoch 41") && waited == tc.waits {
-				break
-			}
-			if time.Duration(machine.Load()-before) < 50*time.Millisecond { // or else the node may have been too slow
+			if code != exitFailed || !strings.Contains(stderr, "the group has moved on since epoch 41") || waited != tc.waits {
 				t.Fatalf("%+v: exit code %d, a leader was waited for: %v, %s%s", tc, code, waited, stdout, stderr)
 			}
-		}
+		})
 	}
 }
 
 // frozen is the address of a process that is stopped: its kernel accepts for it.
 func frozen(t *testing.T) string {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := sockets.Listen("127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}

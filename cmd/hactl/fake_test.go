@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"slices"
 	"sync"
 	"time"
@@ -18,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/base/sockets"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/snapshot"
 )
@@ -93,7 +93,7 @@ func (n *fakeNode) serve(tb interface {
 	Fatal(...any)
 }, opts ...grpc.ServerOption,
 ) string {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := sockets.Listen("127.0.0.1:0")
 	if err != nil {
 		tb.Fatal(err)
 	}

@@ -8,6 +8,8 @@ import (
 	"crypto/x509"
 	"errors"
 	"net"
+
+	"github.com/hastate/hastate/internal/base/sockets"
 )
 
 // tlsError: a node is there, and no connection to it can be made, however often it is tried.
@@ -28,7 +30,7 @@ func (e tlsError) Unwrap() error { return e.err }
 
 // checkTLS makes a connection as the client does, and is nil if that works, or if it cannot be told why not. secure is nil for one without TLS.
 func checkTLS(ctx context.Context, endpoint string, secure *tls.Config) error {
-	raw, err := (&net.Dialer{}).DialContext(ctx, "tcp", endpoint)
+	raw, err := sockets.Dial(ctx, &net.Dialer{}, endpoint)
 	if err != nil {
 		return nil
 	}

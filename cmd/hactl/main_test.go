@@ -30,6 +30,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/testutil/memnet"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -44,6 +45,7 @@ func (s suite) Run() int {
 	if err = errors.Join(err, os.Setenv("HOME", home), flag.Set("test.parallel", "6")); err != nil {
 		panic(err)
 	}
+	memnet.Install()
 	code := s.m.Run()
 	if err := os.Remove(home); err != nil {
 		fmt.Fprintln(os.Stderr, "a test that writes to the home directory must set its own:", err)
@@ -102,7 +104,7 @@ func checkCode(ts *testscript.TestScript, machine *atomic.Int64, args []string) 
 	for range 5 {
 		before := machine.Load()
 		got, stdout, stderr = execute(ts, args[1:])
-		if got == want || time.Duration(machine.Load()-before) < 50*time.Millisecond {
+		if got == want || got == exitOK || !wait.Stalled(ts, machine, before, stderr) {
 			break
 		}
 		// The machine has stood still, which may have taken the time that --timeout gives.

@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/neterr"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/sockets"
 )
 
 // After silentAfter without an answer hactl looks whether a node is there at all, which takes half of that at most, and
@@ -179,7 +180,7 @@ func (a *app) nobodyThere(ctx context.Context) error {
 
 // speaksHTTP reports whether a server answers HTTP/1.1, which no gRPC port of a node does.
 func speaksHTTP(ctx context.Context, endpoint string) (bool, error) {
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", endpoint)
+	conn, err := sockets.Dial(ctx, &net.Dialer{}, endpoint)
 	if err != nil {
 		return false, err
 	}

@@ -14,18 +14,21 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// disturbed matches a drill that was refused, or that an election or a timeout has spoiled.
-var disturbed = regexp.MustCompile(`nothing was done|it may have been done|inject the fault|the primary changed|no standby took over`)
+// disturbed matches a drill that an election or a timeout has spoiled.
+var disturbed = regexp.MustCompile(`it may have been done|inject the fault|the primary changed|no standby took over`)
 
-// runDrill runs a drill, and repeats one that a busy machine has disturbed.
+// runDrill runs a drill once the cluster is ready for it, and repeats one that a measured stall has disturbed.
 func runDrill(h hactl, args ...string) (r result) {
 	h.t.Helper()
+	late := wait.Lateness(h.t)
 	eventually(h.t, "an undisturbed drill", func() error {
-		if r = h.run(append([]string{"drill", "--yes"}, args...)...); disturbed.MatchString(r.stderr) {
-			h.t.Log(r.stderr)
+		before := late.Load()
+		r = h.run(append([]string{"drill", "--yes"}, args...)...)
+		if strings.Contains(r.stderr, "nothing was done") || disturbed.MatchString(r.stderr) && wait.Stalled(h.t, late, before, r.stderr) {
 			return errors.New(r.String())
 		}
 		return nil

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/testcluster/traffic"
 )
 
@@ -68,13 +69,17 @@ func TestTraffic(t *testing.T) {
 	choice := rand.New(rand.NewPCG(*trafficSeed, 0)) //nolint:gosec // to be repeated
 
 	r.load.Phase("switchovers")
-	before := r.epoch(t)
+	before, late := r.epoch(t), r.late.Load()
 	for range *trafficSwitchovers {
 		h, _ := r.primary(t, r.hosts[0], 0)
 		r.switchover(t, r.but(h)[choice.IntN(2)])
 		r.flows(t)
 	}
 	sum.Unplanned = r.unplanned(t, before, 0)
+	stalled := sum.Unplanned > 0 && wait.Stalled(t, r.late, late, "a lease expired during the switchovers")
+	if sum.Unplanned > 0 && !stalled {
+		t.Errorf("%d leases expired during the switchovers", sum.Unplanned)
+	}
 
 	r.load.Phase("killed hosts")
 	for range *trafficFailovers {
@@ -87,8 +92,9 @@ func TestTraffic(t *testing.T) {
 	for i := range phases {
 		p := &phases[i]
 		switch {
-		case p.Name != "killed hosts" && p.Lost() > 0 && sum.Unplanned > 0:
-			t.Logf("the machine was too busy: %d leases ran out, of which %d requests were lost", sum.Unplanned, p.Lost())
+		case p.Sum(traffic.Wrong) > 0:
+			t.Errorf("%s: %d got a wrong answer", p.Name, p.Sum(traffic.Wrong))
+		case p.Name != "killed hosts" && stalled:
 		case p.Name != "killed hosts" && p.Lost() > 0:
 			t.Errorf("%s: %d requests were lost", p.Name, p.Lost())
 		case p.Sum(traffic.Cut)+p.Sum(traffic.Wrong)+p.Sum(traffic.Refused) > 0:
@@ -109,7 +115,7 @@ func TestTraffic_Resume(t *testing.T) {
 	sum := summary{Streams: *trafficStreams, Rate: *trafficRate, Resumed: *trafficResume, Seed: *trafficSeed}
 	r.begin(t, "killed hosts, resumed", "llama:1")
 	r.flows(t)
-	before := r.epoch(t)
+	before, late := r.epoch(t), r.late.Load()
 	for range *trafficResume {
 		r.killPrimary(t)
 		r.flows(t)
@@ -117,9 +123,7 @@ func TestTraffic_Resume(t *testing.T) {
 	phases := r.load.Stop()
 	sum.Unplanned = r.unplanned(t, before, *trafficResume)
 	r.report(t, &sum, phases)
-	if sum.Lost > 0 && sum.Unplanned == 0 { // what loses two primaries in a row is given up
-		t.Errorf("%d requests were lost", sum.Lost)
-	}
+	r.wantNoLoss(t, sum, phases, late)
 }
 
 // TestTraffic_Rollouts moves a group to another model version under load: first to one that fails at the second
@@ -132,7 +136,7 @@ func TestTraffic_Rollouts(t *testing.T) {
 	r.flows(t)
 
 	r.load.Phase("rollout taken back")
-	before := r.epoch(t)
+	before, late := r.epoch(t), r.late.Load()
 	primary, _ := r.primary(t, r.hosts[0], 0)
 	second := r.but(primary)[1]
 	r.inject(t, second, object{"broken": "llama:2"})
@@ -155,8 +159,21 @@ func TestTraffic_Rollouts(t *testing.T) {
 	phases := r.load.Stop()
 	sum.Unplanned = r.unplanned(t, before, 0)
 	r.report(t, &sum, phases)
-	if sum.Lost > 0 && sum.Unplanned == 0 {
-		t.Errorf("%d requests were lost", sum.Lost)
+	r.wantNoLoss(t, sum, phases, late)
+}
+
+// wantNoLoss fails on a wrong answer, and on a lost request or lease unless a stall since late has expired a lease.
+func (r *road) wantNoLoss(t *testing.T, sum summary, phases []traffic.Phase, late int64) {
+	for i := range phases {
+		if n := phases[i].Sum(traffic.Wrong); n > 0 {
+			t.Errorf("%s: %d got a wrong answer", phases[i].Name, n)
+		}
+	}
+	if sum.Unplanned > 0 && wait.Stalled(t, r.late, late, "a lease expired") {
+		return
+	}
+	if sum.Lost > 0 || sum.Unplanned > 0 {
+		t.Errorf("%d requests were lost, and %d leases expired unplanned", sum.Lost, sum.Unplanned)
 	}
 }
 

@@ -8,11 +8,13 @@ import (
 	"time"
 )
 
+const latenessInterval = 10 * time.Millisecond
+
 // Lateness adds up how long this machine has kept a process waiting that had something to do, in nanoseconds, as long as the
 // test runs. What it says may excuse a test that is about time.
 func Lateness(tb testing.TB) *atomic.Int64 {
 	tb.Helper()
-	const every, normal = 10 * time.Millisecond, 5 * time.Millisecond
+	const every, normal = latenessInterval, 5 * time.Millisecond
 	var total atomic.Int64
 	stop, done := make(chan struct{}), make(chan struct{})
 	go func() {
@@ -37,4 +39,18 @@ func Lateness(tb testing.TB) *atomic.Int64 {
 		<-done
 	})
 	return &total
+}
+
+// minStall is the least lateness that can explain a missed timeout.
+const minStall = 50 * time.Millisecond
+
+// Stalled is the only excuse for a test on real time that has missed a timeout: it reports whether the process has stalled
+// since lateness showed before. If so it logs a line that CI counts. It never excuses wrong output.
+func Stalled(log interface{ Logf(string, ...any) }, lateness *atomic.Int64, before int64, missed any) bool {
+	<-time.After(2 * latenessInterval) // a stall that has just ended is not counted yet
+	stall := time.Duration(lateness.Load() - before)
+	if stall >= minStall {
+		log.Logf("excused by a measured stall of %v: %v", stall, missed)
+	}
+	return stall >= minStall
 }
