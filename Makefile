@@ -29,12 +29,15 @@ build: ## hanode, hactl and the example text server into bin/
 test: ## all tests, uncached
 	go test -count=1 ./...
 
+.PHONY: test-release
+test-release: ## as root: all that .ci/run samples, in full, and the packaging and Kubernetes tests; installs what it needs
+	.ci/run release
+
 exhaustive: ## the full runs of the tests that otherwise run a sample; ARGS=-v
 	@scripts/exhaustive.sh $(ARGS)
 
-race: ## all tests under the race detector; the cluster tests run alone because they need 1.5 cores
-	go test -race -count=1 -timeout 15m ./testcluster
-	go test -race -count=1 -timeout 15m $$(go list ./... | grep -v '/testcluster$$')
+race: ## all tests under the race detector
+	go test -race -count=1 -timeout 30m ./...
 
 process: ## the tests that start real processes
 	go test -count=1 -tags process -timeout 15m ./testcluster/process/...

@@ -1,12 +1,19 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
-# ci-packages.sh: installs the programs that .ci/run needs and does not find: from Debian, as root or with sudo, and
+# ci-packages.sh [release]: installs the programs that .ci/run needs and does not find: from Debian, as root or with sudo, and
 # Node.js from conda-forge into bin/nodejs, because Debian's is too old for the linter.
 set -eu
 cd "$(dirname "$0")/.."
 
+programs="make:make git:git curl:curl gcc:gcc chromium:chromium promtool:prometheus systemd-analyze:systemd shellcheck:shellcheck
+  ip:iproute2 nft:nftables e2fsck:e2fsprogs haproxy:haproxy nginx:nginx openssl:openssl jq:jq"
+if [ "${1:-}" = release ]; then
+  programs="$programs containerd:containerd runc:runc /usr/lib/cni/bridge:containernetworking-plugins
+    buildah:buildah iptables:iptables conntrack:conntrack"
+fi
+
 missing=
-for pair in make:make git:git curl:curl gcc:gcc chromium:chromium promtool:prometheus systemd-analyze:systemd shellcheck:shellcheck; do
+for pair in $programs; do
   command -v "${pair%:*}" >/dev/null || missing="$missing ${pair#*:}"
 done
 if [ -n "$missing" ]; then

@@ -13,7 +13,7 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 240
     # .ci/run installs Debian packages as root, and some tests create namespaces and mounts.
     container:
       image: golang:1.26-bookworm
@@ -27,7 +27,10 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: .ci/run
+      - if: github.ref_type != 'tag'
+        run: .ci/run
+      - if: github.ref_type == 'tag'
+        run: make test-release
 
   cross:
     runs-on: ubuntu-24.04
