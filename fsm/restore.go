@@ -243,6 +243,8 @@ func (m *Machine) rebaseFile(path string, h *pb.ArchiveHeader, archived meta, ar
 	// A cluster that replaces a lost one often keeps its CA, so that cluster's revocations still matter.
 	if settings != nil && archived.clusterID != live.clusterID {
 		settings = state.WithRevoked(settings, archivedSettings.GetRevoked()...)
+		parent := &pb.Ancestor{ClusterId: archived.clusterID, Index: archived.applied, CreatedUnixMs: h.GetCreatedUnixMs()}
+		settings = state.WithAncestors(settings, append(archivedSettings.GetAncestors(), parent)...)
 	}
 	return db.Update(func(tx *bolt.Tx) error {
 		r := rebase{tx: tx, live: v, meta: live, settings: settings, wall: h.GetCreatedUnixMs()}

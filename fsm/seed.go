@@ -26,6 +26,10 @@ type Seed struct {
 	Voters raft.Configuration
 	// Index is the log index of the state. It must be above the backup's.
 	Index uint64
+	// Ancestors are added to those of the backup.
+	Ancestors []*pb.Ancestor
+	// Audit, if set, is given the backup's settings and returns entries to add to its audit trail.
+	Audit func(restored *pb.ClusterSettings) []*pb.AuditEntry
 }
 
 // WriteSeed writes the first state of a new cluster to a file, and returns its revision and settings.
@@ -47,10 +51,15 @@ func WriteSeed(path string, r io.Reader, h *pb.ArchiveHeader, s Seed) (revision 
 	if err != nil {
 		return 0, nil, err
 	}
-	settings = &pb.ClusterSettings{FeatureLevel: s.First.GetFeatureLevel(), AuthEnforced: s.First.GetEnforceRoles()}
+	settings = &pb.ClusterSettings{FeatureLevel: s.First.GetFeatureLevel()}
 	if found.settings != nil {
 		proto.Merge(settings, found.settings)
 		settings.FeatureLevel = s.First.GetFeatureLevel()
+	}
+	settings = state.WithAncestors(settings, s.Ancestors...)
+	var audit []*pb.AuditEntry
+	if s.Audit != nil {
+		audit = s.Audit(settings)
 	}
 	m := found.meta
 	m.revision += s.Index - min(m.applied, s.Index) + 1 // as in rebaseFile
@@ -61,7 +70,7 @@ func WriteSeed(path string, r io.Reader, h *pb.ArchiveHeader, s Seed) (revision 
 		return 0, nil, err
 	}
 	err = db.Update(func(tx *bolt.Tx) error {
-		return (&rebase{tx: tx, meta: m, settings: settings, wall: h.GetCreatedUnixMs()}).seed()
+		return (&rebase{tx: tx, meta: m, settings: settings, wall: h.GetCreatedUnixMs()}).seed(audit)
 	})
 	if err = errors.Join(err, db.Close()); err == nil {
 		_, err = inspectFile(path, math.MaxInt64) // Raft could not undo a snapshot that fails later
@@ -70,7 +79,7 @@ func WriteSeed(path string, r io.Reader, h *pb.ArchiveHeader, s Seed) (revision 
 }
 
 // seed is run for a cluster that has no state of its own.
-func (r *rebase) seed() error {
+func (r *rebase) seed(audit []*pb.AuditEntry) error {
 	for _, name := range [][]byte{bucketClients, bucketNames[state.TableRollouts], bucketNames[state.TableMembers], bucketNames[state.TableInstances]} {
 		if err := r.empty(name); err != nil {
 			return err
@@ -80,6 +89,9 @@ func (r *rebase) seed() error {
 		return err
 	}
 	if err := r.put(state.TableCluster, state.SettingsKey, state.SettingsRecord(r.settings)); err != nil {
+		return err
+	}
+	if err := r.appendAudit(audit); err != nil {
 		return err
 	}
 	groups, err := r.archived()
@@ -94,4 +106,24 @@ func (r *rebase) seed() error {
 		}
 	}
 	return r.finish()
+}
+
+func (r *rebase) appendAudit(entries []*pb.AuditEntry) (err error) {
+	bucket := r.tx.Bucket(bucketNames[state.TableCluster])
+	var last *pb.ClusterRecord
+	if stored := bucket.Get([]byte(state.LastAuditKey)); stored != nil {
+		rec, err := decodeStored(state.TableCluster, state.LastAuditKey, stored)
+		if err != nil {
+			return err
+		}
+		last, _ = rec.(*pb.ClusterRecord)
+	}
+	state.AuditRecords(last.GetLastAudit(), r.wall, entries, func(key string, rec *pb.ClusterRecord) {
+		if rec == nil {
+			err = errors.Join(err, bucket.Delete([]byte(key)))
+		} else {
+			err = errors.Join(err, r.put(state.TableCluster, key, rec))
+		}
+	})
+	return err
 }

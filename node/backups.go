@@ -33,7 +33,7 @@ type BackupConfig struct {
 	Recipients []string
 }
 
-// S3Config says how s3:// locations are reached. Credentials come from the usual AWS sources.
+// S3Config says how s3:// locations are reached.
 type S3Config struct {
 	// Endpoint is the server's URL; empty: $AWS_ENDPOINT_URL_S3, $AWS_ENDPOINT_URL, or Amazon S3.
 	Endpoint string
@@ -41,10 +41,14 @@ type S3Config struct {
 	Region string
 	// CAFile has the CA of the server's certificate; empty: the system CAs.
 	CAFile string
+	// Addressing is "path" or "virtual" (the bucket is in the host name); empty or "auto": chosen by the endpoint.
+	Addressing string
+	// CredentialsFile is an AWS credentials file whose default profile is used; empty: the usual AWS sources.
+	CredentialsFile string
 }
 
 func (c S3Config) store() backupstore.Config {
-	return backupstore.Config{Endpoint: c.Endpoint, Region: c.Region, CAFile: c.CAFile}
+	return backupstore.Config{Endpoint: c.Endpoint, Region: c.Region, CAFile: c.CAFile, Addressing: c.Addressing, CredentialsFile: c.CredentialsFile}
 }
 
 func (c Config) backupPlan() (*autobackup.Plan, error) {
@@ -60,7 +64,9 @@ func (n *Node) openBackups(archives *backup.Archives, erased func(index uint64) 
 	if err != nil {
 		return err
 	}
-	n.backups = autobackup.New(plan, autobackup.NodeSource{Dir: n.dir, Read: n.reads.Read, Erased: erased, Archive: archives.Save}, n.log)
+	n.backups = autobackup.New(plan, autobackup.NodeSource{Dir: n.dir, Read: n.reads.Read, Erased: erased, Archive: archives.Save, Generation: n.generation.Current}, n.log)
+	archives.Restored = n.backups.Trigger
+	pb.RegisterBackupPeerServiceServer(n.grpcServer, n.storeServer())
 	pb.RegisterBackupServiceServer(n.grpcServer, autobackup.Server{
 		Scheduler: n.backups, IsLeader: func() bool { return n.raft.State() == raft.Leader }, NotLeader: n.notLeader,
 	})

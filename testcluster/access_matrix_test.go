@@ -50,9 +50,12 @@ var mayCall = map[string]string{
 	"hastate.v1.FeatureService/UpgradeCluster":     "node admin legacy",
 	"hastate.v1.AuditService/ListAudit":            "node admin legacy",
 
-	"hastate.v1.BackupService/TakeBackup":  "node admin legacy",
-	"hastate.v1.BackupService/ListBackups": "node admin operator legacy",
-	"hastate.v1.BackupService/ReadBackup":  "node admin legacy",
+	"hastate.v1.BackupService/TakeBackup":      "node admin legacy",
+	"hastate.v1.BackupService/ListBackups":     "node admin operator legacy",
+	"hastate.v1.BackupService/DeleteBackup":    "node admin legacy",
+	"hastate.v1.BackupPeerService/ListStores":  "node",
+	"hastate.v1.BackupPeerService/FetchBackup": "node",
+	"hastate.v1.BackupService/ReadBackup":      "node admin legacy",
 
 	"hastate.v1.RecoveryService/PlanRecovery": "node admin legacy",
 	"hastate.v1.RecoveryService/Recover":      "node admin legacy",

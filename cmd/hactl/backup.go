@@ -42,19 +42,21 @@ Use 'hactl backup verify' to check that a backup is still good.`,
 		Example: "  hactl backup list --from s3://backups/prod",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return b.list(cmd) },
 	}
-	verify, restore := b.verifyCmd(), b.restoreCmd()
-	for _, cmd := range []*cobra.Command{list, verify, restore} {
+	verify, restore, remove := b.verifyCmd(), b.restoreCmd(), b.deleteCmd()
+	for _, cmd := range []*cobra.Command{list, verify, restore, remove} {
 		f := cmd.Flags()
-		f.StringVar(&b.from.Location, "from", "", "read a directory, file or s3://BUCKET/PREFIX directly (default: the leader's --backup-to, through the leader)")
+		f.StringVar(&b.from.Location, "from", "", "use a directory, file or s3://BUCKET/PREFIX directly (default: the leader's --backup-to, through the leader)")
 		f.StringVar(&b.cluster, "cluster", "", "only the backups of the cluster with this `ID`")
 		f.StringVar(&b.from.Endpoint, "s3-endpoint", "", "`URL` of the S3 server (default: $AWS_ENDPOINT_URL_S3, $AWS_ENDPOINT_URL, or Amazon S3)")
 		f.StringVar(&b.from.Region, "s3-region", "", "region of the S3 bucket (default: $AWS_REGION, $AWS_DEFAULT_REGION, or what the server reports)")
 		f.StringVar(&b.from.CAFile, "s3-ca-file", "", "PEM `file` with the CA of the S3 server's certificate")
-		if cmd != list {
+		f.StringVar(&b.from.Addressing, "s3-addressing", "", "S3 addressing `style`: path, virtual (the bucket is in the host name) or auto (default: auto)")
+		f.StringVar(&b.from.CredentialsFile, "s3-credentials-file", "", "AWS credentials `file` whose default profile replaces the credentials in the environment")
+		if cmd == verify || cmd == restore {
 			f.StringVar(&b.from.IdentityFile, "backup-identity-file", "", "`file` with the age private key; it is not sent to the cluster")
 		}
 	}
-	return noun("backup", "Take, list, verify and restore scheduled backups", now, list, verify, restore)
+	return noun("backup", "Take, list, verify, restore and delete scheduled backups", now, list, verify, restore, remove)
 }
 
 // backupProgress prints at most one line per second to standard error.
@@ -104,7 +106,7 @@ type storeUser func(ctx context.Context, store *backupstore.Store, own string) e
 
 // withStore runs use on --from, or on the leader's store.
 func (b *backupNoun) withStore(cmd *cobra.Command, timeout time.Duration, use storeUser) error {
-	if !backupstore.IsS3(b.from.Location) && cmp.Or(b.from.Endpoint, b.from.Region, b.from.CAFile) != "" {
+	if !backupstore.IsS3(b.from.Location) && cmp.Or(b.from.Endpoint, b.from.Region, b.from.CAFile, b.from.Addressing, b.from.CredentialsFile) != "" {
 		return usagef("the --s3 flags need --from s3://BUCKET/PREFIX")
 	}
 	if cmd.Flags().Changed("from") {
@@ -123,7 +125,9 @@ func (b *backupNoun) withStore(cmd *cobra.Command, timeout time.Duration, use st
 		if err != nil {
 			return nil, err
 		}
-		store, useErr := backupstore.OpenRemote(service, listing, b.from.IdentityFile)
+		store, useErr := backupstore.OpenRemote(listing.GetLocation(), listing.GetBackups(), func(ctx context.Context, name string) (func() ([]byte, error), error) {
+			return backupstore.Chunks(service.ReadBackup(ctx, &pb.ReadBackupRequest{Name: name}))
+		}, b.from.IdentityFile)
 		if useErr == nil {
 			useErr = use(ctx, store, listing.GetClusterId())
 		}
@@ -150,10 +154,14 @@ func (b *backupNoun) list(cmd *cobra.Command) error {
 			return
 		}
 		// The name is last and outside the table's columns, which are shortened to fit a terminal: it must stay whole.
-		const format = "%-10s  %-20s  %10v  %12v  %s"
-		t.line(format, "STATUS", "CURRENT", "REVISION", "BYTES", "NAME")
+		const format = "%-10s  %-20s  %10v  %12v  %8v  %6v  %s"
+		t.line(format, "STATUS", "CURRENT", "REVISION", "BYTES", "SESSIONS", "GROUPS", "NAME")
 		for _, x := range resp.GetBackups() {
-			t.line(format, x.GetStatus(), cmp.Or(seconds(x.GetCurrentUnixMs()), "-"), x.GetRevision(), x.GetBytes(), x.GetName())
+			var sessions, groups any = "-", "-"
+			if s := x.GetSummary(); s != nil {
+				sessions, groups = s.GetSessions(), s.GetGroups()
+			}
+			t.line(format, x.GetStatus(), cmp.Or(seconds(x.GetCurrentUnixMs()), "-"), x.GetRevision(), x.GetBytes(), sessions, groups, x.GetName())
 		}
 	})
 }

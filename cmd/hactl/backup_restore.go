@@ -16,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/backup/backupstore"
+	"github.com/hastate/hastate/internal/backup/lineage"
 )
 
 // candidates returns the named backup, or the finished backups of one cluster, newest first.
@@ -33,10 +34,11 @@ func (b *backupNoun) candidates(ctx context.Context, store *backupstore.Store, o
 	if len(list) == 0 {
 		return nil, adviceError{fmt.Errorf("%s in %s: %w", cmp.Or(strings.Join(args, ""), "a finished backup"), store, hastate.ErrNotFound), "see hactl backup list"}
 	}
-	if i := slices.IndexFunc(list, func(x backupstore.Backup) bool { return x.ClusterID != list[0].ClusterID }); i >= 0 {
-		return nil, usagef("%s has backups of several clusters, such as %s (the newest) and %s: give --cluster or a name", store, list[0].ClusterID, list[i].ClusterID)
+	heads := lineage.Group(list).Heads()
+	if len(heads) != 1 {
+		return nil, usagef("%s has competing backups of several clusters: give --cluster or a name: %s", store, heads)
 	}
-	return list, nil
+	return heads[0].Backups, nil
 }
 
 // verified is the result of verifying one backup.

@@ -36,14 +36,10 @@ func (a *app) snapshotCmd() *cobra.Command {
 		Long: `Save the whole state to a new file, or to standard output if FILE is "-". --timeout
 (default 10s) limits the wait for the first byte; the transfer may take 10 minutes more.
 
-To recover when a majority of the nodes has permanently lost its data:
-  1. Make sure that the lost hosts are off: a model server there may still be serving.
-  2. Save with --local from each remaining node (select it with --endpoints), and compare the
-     files with 'hactl snapshot inspect'. The newest has the highest TERM, then the highest INDEX.
-  3. Stop hanode everywhere and move the data directories aside; do not delete them.
-  4. Start hanode on the remaining hosts, with their number as --bootstrap-expect.
-  5. Run 'hactl snapshot restore' with the newest file. Other hosts can then join with
-     empty data directories.`,
+After a permanent loss of quorum, use 'hactl recover', which needs no archive. Only a
+cluster at feature level 1 must be rebuilt from one: save each survivor with --local, pick the
+highest TERM and then INDEX in 'hactl snapshot inspect', and start a new cluster with
+'hanode run --restore-from FILE'. docs/recovery.md has the steps.`,
 		RunE: func(cmd *cobra.Command, args []string) error { return a.saveSnapshot(cmd, args[0], local) },
 	}
 	save.Flags().BoolVar(&local, "local", false, "save the state of one node without a quorum; it may be stale")
@@ -245,6 +241,9 @@ func (a *app) restoreFile(cmd *cobra.Command, f *os.File, path string, yes bool)
 	info, err := checkArchive(f)
 	if err != nil {
 		return fmt.Errorf("restore snapshot %s: %w", path, err)
+	}
+	if err := a.warnOfUndonePurges(cmd, info.Header); err != nil {
+		return fmt.Errorf("restore snapshot: %w", err)
 	}
 	if !yes {
 		// The client stays with the cluster that answers here: no other one can be overwritten.

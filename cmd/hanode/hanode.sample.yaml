@@ -154,7 +154,7 @@ tls:
 backup:
   # A directory outside data_dir, or s3://BUCKET/PREFIX. Empty: no backups.
   to: ""
-  # A duration, or a cron expression in UTC such as "0 3 * * *". Empty: 1h.
+  # A duration, hourly, daily, weekly, monthly, or a cron expression in UTC such as "0 3 * * *". Empty: 1h.
   every: ""
   # Number of backups to keep. 0: 24, or no limit with max_age.
   keep: 0
@@ -168,10 +168,14 @@ backup:
 # Begin a new cluster from a backup. Use the same settings on every founder. They have no effect on
 # a node that has data or joins an existing cluster.
 restore:
-  # An archive, a directory or s3://BUCKET/PREFIX. Empty: a new cluster begins empty.
+  # An archive, one backup, a directory or s3://BUCKET/PREFIX. Empty: a new cluster begins empty.
   from: ""
-  # ID of the cluster whose newest good backup is used. Empty: the one that wrote last.
+  # Restore if there is a backup in from or backup.to, and otherwise start empty.
+  if_exists: false
+  # ID of the cluster to restore if the backups of several compete. Its successors are followed.
   cluster: ""
+  # IDs of clusters whose backups are not considered, comma-separated.
+  ignore: ""
   # File with the age private keys for encrypted backups.
   identity_file: ""
 
@@ -184,6 +188,10 @@ s3:
   region: ""
   # CA of the server's certificate, PEM. Empty: the system CAs.
   ca_file: ""
+  # path, virtual (the bucket is in the host name) or auto. Empty: auto.
+  addressing: ""
+  # AWS credentials file for backups only. Its default profile replaces all other sources.
+  credentials_file: ""
 
 # Compaction of the Raft log.
 snapshot:

@@ -84,6 +84,7 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 	res.Problems = s.problems(res, there)
 	s.addReplicas(res, there)
 	addBackupSettings(res, there.backups)
+	res.Warnings = append(res.Warnings, there.backupWarnings...)
 	return res, nil
 }
 

@@ -42,6 +42,7 @@ func (s *Services) drains(ctx context.Context, members []*pb.Member, req *pb.Dra
 		candidates[others[i].GetNodeId()] = resp.GetCandidates()
 		all.Drains = append(all.Drains, resp.GetDrains()...)
 		all.Cancelled = append(all.Cancelled, resp.GetCancelled()...)
+		all.BackupWarnings = append(all.BackupWarnings, resp.GetBackupWarnings()...)
 		all.Problems = append(all.Problems, resp.GetProblems()...)
 	}
 	slices.SortFunc(all.GetDrains(), func(a, b *pb.Drain) int { return cmp.Compare(a.GetGroup(), b.GetGroup()) })

@@ -66,7 +66,8 @@ type surroundings struct {
 	// candidates are the instances of the nodes that have answered.
 	candidates canvasses
 	// backups says which of the nodes that responded have backup settings.
-	backups map[string]bool
+	backups        map[string]bool
+	backupWarnings []string
 }
 
 // known is around without a question to anybody.
@@ -90,7 +91,7 @@ func (s *Services) around(ctx context.Context, checkRoutes bool) surroundings {
 	)
 	asking.Go(func() {
 		all, candidates, silent := s.drains(ctx, s.worthAsking(s.cfg.Membership.Members()), &pb.DrainsRequest{CheckRoutes: checkRoutes})
-		there.candidates, there.backups = candidates, all.GetBackupsConfigured()
+		there.candidates, there.backups, there.backupWarnings = candidates, all.GetBackupsConfigured(), all.GetBackupWarnings()
 		there.drains, there.problems, there.silent = all.GetDrains(), all.GetProblems(), silent
 	})
 	if checkRoutes {

@@ -40,6 +40,8 @@ type Config struct {
 // Archives saves and restores the whole state.
 type Archives struct {
 	Config
+	// Restored, if set, is called after each restore.
+	Restored func()
 	// restoring is held while an archive is stored aside and restored, or the state is copied: all use the same files.
 	restoring sync.Mutex
 }
@@ -62,12 +64,14 @@ func (a *Archives) Save(_ context.Context, w io.Writer) (err error) {
 		}()
 		m = survivor
 	}
+	summary := m.BackupSummary() // first, so that it claims no restore or purge that the archive lacks
 	s, err := a.Dir.StreamOf(m)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, s.Body.Close()) }()
 	header := snapshot.NewHeader(s, true, time.Now(), a.Version)
+	header.Summary = summary
 	// The level only rises, so reading it after the stream has begun never understates it.
 	if level := m.FeatureLevel(); level > feature.Level1 {
 		header.FeatureLevel = level
@@ -121,6 +125,9 @@ func (a *Archives) Restore(ctx context.Context, r io.Reader) (records uint64, er
 	archive := &begun{Reader: f}
 	if err := a.Raft.Restore(snapshot.RestoreMeta(info, a.Dir.State.ClusterID(), time.Now()), archive, restoreTimeout); err != nil {
 		return 0, a.notRestored(err, archive.read.Load())
+	}
+	if a.Restored != nil {
+		a.Restored()
 	}
 	return uint64(a.Dir.State.Records()), nil //nolint:gosec // a count
 }

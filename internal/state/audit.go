@@ -21,8 +21,8 @@ const (
 	MaxAuditFieldBytes = 256
 )
 
-// lastAuditKey is the key in TableCluster of the newest entry's number.
-const lastAuditKey = "last-audit"
+// LastAuditKey is the key in TableCluster of the newest entry's number.
+const LastAuditKey = "last-audit"
 
 // AuditKey sorts audit entries newest first.
 func AuditKey(number uint64) string { return NumberKey("audit", math.MaxUint64-number) }
@@ -31,8 +31,20 @@ func (s *State) appendAudit(e Env, entries []*pb.AuditEntry) *pb.Result {
 	if len(entries) > MaxAuditBatch {
 		return overLimit("audit entries in one command", MaxAuditBatch, uint64(len(entries)))
 	}
-	last, _ := s.get(TableCluster, lastAuditKey).(*pb.ClusterRecord)
-	number := last.GetLastAudit()
+	last, _ := s.get(TableCluster, LastAuditKey).(*pb.ClusterRecord)
+	AuditRecords(last.GetLastAudit(), e.Wall, entries, func(key string, rec *pb.ClusterRecord) {
+		if rec == nil {
+			s.del(TableCluster, key)
+		} else {
+			s.put(TableCluster, key, rec)
+		}
+	})
+	return ok()
+}
+
+// AuditRecords calls set with the changes to TableCluster that append entries after the one with
+// this number. A nil record is a deletion.
+func AuditRecords(number uint64, wall int64, entries []*pb.AuditEntry, set func(key string, rec *pb.ClusterRecord)) {
 	for _, in := range entries {
 		number++
 		entry := &pb.AuditEntry{
@@ -41,15 +53,14 @@ func (s *State) appendAudit(e Env, entries []*pb.AuditEntry) *pb.Result {
 			Action: auditText(in.GetAction()), Target: auditText(in.GetTarget()), Outcome: auditText(in.GetOutcome()),
 		}
 		if entry.GetUnixMs() == 0 {
-			entry.UnixMs = e.Wall
+			entry.UnixMs = wall
 		}
-		s.put(TableCluster, AuditKey(number), &pb.ClusterRecord{Kind: &pb.ClusterRecord_Audit{Audit: entry}})
+		set(AuditKey(number), &pb.ClusterRecord{Kind: &pb.ClusterRecord_Audit{Audit: entry}})
 		if number > MaxAuditEntries {
-			s.del(TableCluster, AuditKey(number-MaxAuditEntries))
+			set(AuditKey(number-MaxAuditEntries), nil)
 		}
 	}
-	s.put(TableCluster, lastAuditKey, &pb.ClusterRecord{Kind: &pb.ClusterRecord_LastAudit{LastAudit: number}})
-	return ok()
+	set(LastAuditKey, &pb.ClusterRecord{Kind: &pb.ClusterRecord_LastAudit{LastAudit: number}})
 }
 
 // auditText truncates text and replaces control characters. Refusing such text would let

@@ -42,6 +42,8 @@ var addedAtLevel = [feature.Highest + 1][]string{
 		"OUTAGE_CAUSE_SWITCHOVER", "OUTAGE_CAUSE_SHUTDOWN", "OUTAGE_CAUSE_DRILL", "OUTAGE_CAUSE_RESTORE",
 	},
 	feature.Level3: {
+		"ClusterSettings.ancestors", "Ancestor.cluster_id", "Ancestor.index", "Ancestor.created_unix_ms", "Ancestor.named_index",
+		"ArchiveHeader.summary", "BackupSummary.sessions", "BackupSummary.groups", "BackupSummary.ancestors", "BackupSummary.purge_index", "BackupSummary.revoked",
 		"Grant.cluster_fault", "RenewBatch.Item.after_failsafe",
 		"Command.report_requests", "ReportRequests.group", "ReportRequests.batch", "ReportRequests.counts", "ReportRequests.node_id",
 		"RequestCounts.served", "RequestCounts.saved", "RequestCounts.failed", "RequestCounts.server_errors",

@@ -83,6 +83,7 @@ var methods = []Method{
 
 	write(pb.BackupService_TakeBackup_FullMethodName, auth.Admin).mustBeRead(),
 	read(pb.BackupService_ListBackups_FullMethodName, auth.Operator).within(time.Minute),
+	write(pb.BackupService_DeleteBackup_FullMethodName, auth.Admin).within(time.Minute),
 	read(pb.BackupService_ReadBackup_FullMethodName, auth.Admin).transfer(),
 
 	read(pb.RecoveryService_PlanRecovery_FullMethodName, auth.Admin).within(MoveDeadline),
@@ -153,6 +154,9 @@ var methods = []Method{
 
 	{Name: pb.LeaseService_Promise_FullMethodName, Audience: Peer, Deadline: DefaultDeadline, Mutates: true},
 	{Name: pb.LeaseService_DescribeNode_FullMethodName, Audience: Peer, Deadline: DefaultDeadline},
+
+	{Name: pb.BackupPeerService_ListStores_FullMethodName, Audience: Query, Deadline: time.Minute},
+	{Name: pb.BackupPeerService_FetchBackup_FullMethodName, Audience: Query, Deadline: archiveDeadline, Stall: maxStall},
 
 	{Name: pb.SurvivorService_Inspect_FullMethodName, Audience: Query, Deadline: DefaultDeadline},
 	{Name: pb.SurvivorService_Prepare_FullMethodName, Audience: Query, Deadline: DefaultDeadline, Mutates: true},

@@ -3,6 +3,7 @@
 package autobackup
 
 import (
+	"slices"
 	"time"
 
 	"github.com/hastate/hastate/internal/backup/backupstore"
@@ -14,11 +15,14 @@ const abandonedAfter = time.Hour
 // expired picks what retention removes from the backups of one cluster, newest first. checked names the one that was just read back.
 // It and all newer good ones stay, so concurrent leaders cannot remove the newest between them.
 func (p *Plan) expired(list []backupstore.Backup, checked string, now time.Time) (remove []backupstore.Backup) {
-	older, kept := false, 0
+	older, kept, interim := false, 0, p.interim(list)
 	for _, b := range list {
 		var drop bool
 		switch b.Status {
 		case backupstore.Good:
+			if drop = older && interim[b.Name]; drop {
+				break
+			}
 			kept++
 			// Age counts from when a backup last matched the state: a restore to any time within MaxAge may need it.
 			drop = older && (p.Keep > 0 && kept > p.Keep || p.MaxAge > 0 && now.Sub(b.Current) > p.MaxAge)
@@ -34,4 +38,17 @@ func (p *Plan) expired(list []backupstore.Backup, checked string, now time.Time)
 		older = older || b.Name == checked && b.Status == backupstore.Good
 	}
 	return remove
+}
+
+// interim names the backups that go first when there are more than Keep: those that an event added
+// between two scheduled ones. Otherwise a series of purges would replace the whole history.
+func (p *Plan) interim(list []backupstore.Backup) map[string]bool {
+	good := slices.DeleteFunc(slices.Clone(list), func(b backupstore.Backup) bool { return b.Status != backupstore.Good })
+	names := map[string]bool{}
+	for i := len(good) - 2; i > 0 && p.Keep > 0 && len(good)-len(names) > p.Keep; i-- {
+		if b, before := good[i], good[i+1]; milestoneOf(b) != milestoneOf(before) && b.Created.Before(p.next(before.Current)) {
+			names[b.Name] = true
+		}
+	}
+	return names
 }

@@ -16,7 +16,10 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/hastate/hastate/internal/backup/backupstore"
+	"github.com/hastate/hastate/internal/backup/lineage"
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
@@ -25,6 +28,8 @@ const (
 	maxRetry   = 5 * time.Minute
 	// maxClockSkew is how far in the future another leader's timestamp may be and still be believed.
 	maxClockSkew = time.Minute
+	// surveyEvery is how often the store is checked for the backups of other clusters.
+	surveyEvery = 5 * time.Minute
 )
 
 // Scheduler takes the backups of one node.
@@ -34,6 +39,8 @@ type Scheduler struct {
 	log    *slog.Logger
 	// requests carries the reply channels of "hactl backup now".
 	requests chan chan<- outcome
+	// triggered asks for a backup, and deleted for a check of the store.
+	triggered, deleted chan struct{}
 
 	mu     sync.Mutex
 	status status
@@ -46,7 +53,7 @@ type outcome struct {
 
 // New returns a Scheduler. With a nil plan, it reports nothing and must not be run.
 func New(plan *Plan, source Source, log *slog.Logger) *Scheduler {
-	return &Scheduler{plan: plan, source: source, log: log, requests: make(chan chan<- outcome)}
+	return &Scheduler{plan: plan, source: source, log: log, requests: make(chan chan<- outcome), triggered: make(chan struct{}, 1), deleted: make(chan struct{}, 1)}
 }
 
 // Run takes backups until ctx, a term of leadership, ends. It retries failures itself.
@@ -55,17 +62,30 @@ func (s *Scheduler) Run(ctx context.Context) error {
 	backoff := retry.Backoff{First: firstRetry, Max: maxRetry}
 	timer := time.NewTimer(0)
 	defer timer.Stop()
+	events := rate.NewLimiter(rate.Every(triggerInterval), triggerBurst)
+	var changed <-chan struct{}
+	var due time.Time
 	for forced := false; ; {
 		var reply chan<- outcome
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-timer.C:
+		case <-s.deleted:
+		case <-changed:
+			changed = nil
+			timer.Reset(min(time.Until(due), triggerDelay+events.Reserve().Delay()))
+			continue
+		case <-s.triggered:
+			forced, changed = true, nil
+			timer.Reset(triggerDelay)
+			continue
 		case reply = <-s.requests:
 			forced = true // until it succeeds
 		}
+		_, changed = s.source.Milestone()
 		b, err := s.attempt(ctx, forced)
-		wait := time.Until(s.plan.next(time.Now()))
+		wait := min(time.Until(s.plan.next(time.Now())), surveyEvery)
 		switch {
 		case err == nil:
 			forced = false
@@ -79,6 +99,7 @@ func (s *Scheduler) Run(ctx context.Context) error {
 		if reply != nil {
 			reply <- outcome{b, err}
 		}
+		due = time.Now().Add(wait)
 		timer.Reset(wait)
 	}
 }
@@ -99,9 +120,12 @@ func (s *Scheduler) attempt(ctx context.Context, forced bool) (b backupstore.Bac
 	if clusterID == "" { // which would select the backups of all clusters
 		return b, errors.New("the cluster has no ID yet")
 	}
-	if b, err = s.newest(ctx, clusterID); err != nil {
+	b, superseded, err := s.survey(ctx, clusterID)
+	if err != nil {
 		return b, err
 	}
+	// A copy that was restored from this cluster looks like its successor until this one writes again.
+	forced = forced || superseded || milestoneOf(b) != s.milestone()
 	now := time.Now()
 	if !forced && b.Status == backupstore.Good && now.Before(s.plan.next(b.Current)) && b.Current.Sub(now) < maxClockSkew {
 		return b, nil
@@ -114,20 +138,25 @@ func (s *Scheduler) attempt(ctx context.Context, forced bool) (b backupstore.Bac
 	return b, nil
 }
 
-// newest returns the cluster's newest good backup, or the zero Backup.
-func (s *Scheduler) newest(ctx context.Context, clusterID string) (b backupstore.Backup, err error) {
+// survey returns the cluster's newest good backup, or the zero Backup, and whether a restore would pass over it.
+func (s *Scheduler) survey(ctx context.Context, clusterID string) (b backupstore.Backup, superseded bool, err error) {
 	if err := s.plan.store.Prepare(); err != nil {
-		return b, err
+		return b, false, err
 	}
-	list, err := s.plan.store.List(ctx, clusterID)
+	list, err := s.plan.store.List(ctx, "")
 	if err != nil {
-		return b, err
+		return b, false, err
 	}
-	if i := slices.IndexFunc(list, func(b backupstore.Backup) bool { return b.Status == backupstore.Good }); i >= 0 {
+	if i := slices.IndexFunc(list, func(b backupstore.Backup) bool { return b.ClusterID == clusterID && b.Status == backupstore.Good }); i >= 0 {
 		b = list[i]
 	}
 	s.update(func(st *status) { st.last = b })
-	return b, nil
+	heads := lineage.Group(list).Heads()
+	if heads.Find(clusterID) == nil {
+		return b, true, nil
+	}
+	s.noteRivals(heads, clusterID)
+	return b, false, nil
 }
 
 // refresh marks the last backup as current if it is intact and the state has not changed. Otherwise it takes a new one.
@@ -135,12 +164,13 @@ func (s *Scheduler) refresh(ctx context.Context, last backupstore.Backup, forced
 	store, started := s.plan.store, time.Now()
 	s.progress("wait for the state", 0, 0)
 	// Taken before the archive: a change in between causes one backup too many, never one too few.
+	milestone := s.milestone()
 	state, err := s.source.Fingerprint(ctx)
 	if err != nil {
 		return last, fmt.Errorf("read the state: %w", err)
 	}
 	// New recipients need a new backup.
-	fingerprint := fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, state, slices.Sorted(slices.Values(s.plan.Recipients)))))
+	fingerprint := fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, state, slices.Sorted(slices.Values(s.plan.Recipients))))) + "-" + milestone
 	if !forced && last.Fingerprint == fingerprint {
 		err := store.Check(ctx, last, s.progress)
 		if err == nil {
@@ -169,7 +199,11 @@ func (s *Scheduler) refresh(ctx context.Context, last backupstore.Backup, forced
 // prune applies retention after checked was read back. A failure is reported, and retried after the next backup.
 func (s *Scheduler) prune(ctx context.Context, checked backupstore.Backup) {
 	s.progress("remove old backups", 0, 0)
-	list, failure := s.plan.store.List(ctx, checked.ClusterID)
+	list, failure := s.plan.store.List(ctx, "")
+	if failure == nil {
+		s.noteRivals(lineage.Group(list).Heads(), checked.ClusterID)
+	}
+	list = slices.DeleteFunc(list, func(b backupstore.Backup) bool { return b.ClusterID != checked.ClusterID })
 	for _, b := range s.plan.expired(list, checked.Name, time.Now()) {
 		if err := s.plan.store.Delete(ctx, b); err != nil {
 			failure = err

@@ -22,6 +22,7 @@ import (
 
 	"github.com/hastate/hastate/internal/backup/backupstore"
 	"github.com/hastate/hastate/internal/testutil/wait"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/snapshot"
 )
 
@@ -45,6 +46,9 @@ type world struct {
 	settings Settings
 	revision atomic.Uint64
 	hang     atomic.Bool
+	purges   atomic.Uint64
+	purged   chan struct{}
+	summary  *pb.BackupSummary
 }
 
 func newWorld(t *testing.T, s Settings) *world {
@@ -52,7 +56,7 @@ func newWorld(t *testing.T, s Settings) *world {
 	if s.To == "" {
 		s.To = filepath.Join(t.TempDir(), "backups")
 	}
-	return &world{t: t, cluster: "own", settings: s}
+	return &world{t: t, cluster: "own", settings: s, purged: make(chan struct{}, 1)}
 }
 
 func (w *world) ClusterID() string { return w.cluster }
@@ -61,12 +65,15 @@ func (w *world) Fingerprint(context.Context) (string, error) {
 	return fmt.Sprint(w.revision.Load()), nil
 }
 
+func (w *world) Milestone() (string, <-chan struct{}) { return fmt.Sprint(w.purges.Load()), w.purged }
+
 func (w *world) Save(ctx context.Context, out io.Writer, _ string) error {
 	if w.hang.Load() {
 		<-ctx.Done()
 	}
 	r := w.revision.Load()
 	h := snapshot.NewHeader(snapshot.Stream{ClusterID: w.cluster, Index: r, Revision: r, Size: 5}, true, time.Now(), "test")
+	h.Summary = w.summary
 	_, err := snapshot.WriteArchive(out, h, strings.NewReader("state"))
 	return err
 }
@@ -239,12 +246,16 @@ func TestNewPlan_Refuses(t *testing.T) {
 		want string
 	}{
 		{Settings{Every: "1h"}, "add --backup-to"},
+		{Settings{To: "nas:/backups"}, "another host"},
+		{Settings{To: "root@nas:backups"}, "another host"},
+		{Settings{To: "file://nas/backups"}, "without a host"},
+		{Settings{To: "file://" + data}, "inside the data directory"},
 		{Settings{To: data}, "inside the data directory"},
 		{Settings{To: link + "/new/backups"}, "inside the data directory"},
 		{Settings{To: dir, Keep: -1}, "negative"},
 		{Settings{To: dir, Every: "0s"}, "at least 1s"},
 		{Settings{To: dir, Every: "@every -1h"}, "at least 1s"},
-		{Settings{To: dir, Every: "daily"}, "cron expression"},
+		{Settings{To: dir, Every: "often"}, "cron expression"},
 		{Settings{To: dir, Every: "TZ=UTC"}, "cron expression"},
 		{Settings{To: dir, Every: "0 0 30 2 *"}, "no date"},
 	} {

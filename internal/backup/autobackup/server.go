@@ -6,17 +6,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
+	"slices"
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/backup/backupstore"
+	"github.com/hastate/hastate/internal/base/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-const (
-	progressInterval = 500 * time.Millisecond
-	chunkBytes       = 256 << 10
-)
+const progressInterval = 500 * time.Millisecond
 
 // Server is the BackupService.
 type Server struct {
@@ -107,14 +106,29 @@ func (s Server) ReadBackup(req *pb.ReadBackupRequest, stream pb.BackupService_Re
 	if err != nil {
 		return storeError(err)
 	}
-	defer func() { _ = body.Close() }() // only read from
-	for chunk := make([]byte, chunkBytes); ; {
-		n, err := body.Read(chunk)
-		if sendErr := stream.Send(&pb.ReadBackupResponse{Chunk: chunk[:n]}); sendErr != nil || err == io.EOF { // a wrapped io.EOF is a broken connection
-			return sendErr
-		}
-		if err != nil {
-			return storeError(err)
-		}
+	if err := backupstore.SendChunks(body, func(chunk []byte) error { return stream.Send(&pb.ReadBackupResponse{Chunk: chunk}) }); err != nil {
+		return storeError(err)
 	}
+	return nil
+}
+
+// DeleteBackup removes one backup. If it was the current one, the scheduler takes another.
+func (s Server) DeleteBackup(ctx context.Context, req *pb.DeleteBackupRequest) (*pb.DeleteBackupResponse, error) {
+	if _, err := s.leading(); err != nil {
+		return nil, err
+	}
+	store := s.Scheduler.plan.store
+	list, err := store.List(ctx, "")
+	if err != nil {
+		return nil, storeError(err)
+	}
+	i := slices.IndexFunc(list, func(b backupstore.Backup) bool { return b.Name == req.GetName() })
+	if i < 0 {
+		return nil, fmt.Errorf("backup %.200q: %w", req.GetName(), hastate.ErrNotFound)
+	}
+	defer retry.Wake(s.Scheduler.deleted)
+	if err := store.Delete(ctx, list[i]); err != nil {
+		return nil, storeError(err)
+	}
+	return &pb.DeleteBackupResponse{Warning: store.Warning()}, nil
 }

@@ -7,8 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
+	_ "time/tzdata" // for CRON_TZ in images without zone files
 
 	"github.com/robfig/cron/v3"
 
@@ -64,6 +68,9 @@ func NewPlan(s Settings, s3 backupstore.Config, dataDir string) (*Plan, error) {
 	if err != nil {
 		return nil, err
 	}
+	if s.To = store.String(); store.Whole().String() != s.To {
+		return nil, errors.New("--backup-to names a single backup: give its directory or prefix")
+	}
 	if rel, err := filepath.Rel(resolve(dataDir), resolve(s.To)); err == nil && filepath.IsLocal(rel) && !backupstore.IsS3(s.To) {
 		return nil, fmt.Errorf("backup directory %s is inside the data directory and would be lost with it: choose another", s.To)
 	}
@@ -95,12 +102,37 @@ func parseSchedule(text string) (func(time.Time) time.Time, error) {
 	if !strings.HasPrefix(text, "CRON_TZ=") && !strings.HasPrefix(text, "TZ=") {
 		text = "CRON_TZ=UTC " + text
 	}
-	schedule, err := cron.ParseStandard(text + " ") // it panics on a time zone that no space follows
+	fields := strings.Fields(text)
+	if last := strings.ToLower(fields[len(fields)-1]); slices.Contains([]string{"hourly", "daily", "weekly", "monthly", "yearly"}, last) {
+		fields[len(fields)-1] = "@" + last
+	} else if len(fields) == 6 {
+		fields[5] = sundayAsZero(last)
+	}
+	schedule, err := cron.ParseStandard(strings.Join(fields, " ") + " ") // it panics on a time zone that no space follows
 	if err != nil {
-		return nil, fmt.Errorf(`use a duration such as 1h or a cron expression such as "0 3 * * *": %w`, err)
+		return nil, fmt.Errorf(`use a duration such as 1h, a word such as daily, or a cron expression such as "0 3 * * *": %w`, err)
 	}
 	if schedule.Next(time.Now()).IsZero() {
 		return nil, errors.New("it matches no date")
 	}
 	return schedule.Next, nil
+}
+
+var rangeToSeven = regexp.MustCompile(`^(?:([0-7])-)?7(?:/([1-7]))?$`)
+
+// sundayAsZero rewrites a weekday field in which 7 is Sunday, as in crontab. The parser knows only 0.
+func sundayAsZero(field string) string {
+	var days []string
+	for item := range strings.SplitSeq(field, ",") {
+		m := rangeToSeven.FindStringSubmatch(item)
+		if m == nil {
+			days = append(days, item)
+			continue
+		}
+		first, step := int(cmp.Or(m[1], "7")[0]-'0'), int(cmp.Or(m[2], "1")[0]-'0')
+		for day := first; day <= 7; day += step {
+			days = append(days, strconv.Itoa(day%7))
+		}
+	}
+	return strings.Join(days, ",")
 }

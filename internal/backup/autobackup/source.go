@@ -18,8 +18,11 @@ import (
 // Source is the state that is backed up.
 type Source interface {
 	ClusterID() string
-	// Fingerprint summarizes the current state. It changes with everything but lease renewals.
+	// Fingerprint summarizes the current state. It or Milestone changes with everything but lease renewals.
 	Fingerprint(ctx context.Context) (string, error)
+	// Milestone changes with each event that must be backed up at once, such as a purge. changed is
+	// closed when it may have changed.
+	Milestone() (value string, changed <-chan struct{})
 	// Save writes an archive that goes to a location.
 	Save(ctx context.Context, w io.Writer, location string) error
 }
@@ -32,6 +35,8 @@ type NodeSource struct {
 	// Erased reports whether the sessions purged before a log index are gone from the state file.
 	Erased  func(index uint64) bool
 	Archive func(context.Context, io.Writer) error
+	// Generation identifies the last recovery from quorum loss.
+	Generation func() uint64
 }
 
 const (
@@ -45,7 +50,7 @@ const (
 // ClusterID implements Source.
 func (n NodeSource) ClusterID() string { return n.Dir.State.ClusterID() }
 
-// Fingerprint implements Source. Settings and audit entries take no revision, so they are listed separately.
+// Fingerprint implements Source. Audit entries take no revision, so they are listed separately.
 func (n NodeSource) Fingerprint(ctx context.Context) (string, error) {
 	if err := n.Read(ctx); err != nil { // a deposed leader must not declare a backup current
 		return "", err
@@ -57,14 +62,25 @@ func (n NodeSource) Fingerprint(ctx context.Context) (string, error) {
 			return "", err
 		}
 	}
-	parts := []any{m.Revision(), m.FeatureLevel(), m.AuthEnforced(), m.EraseBefore(), erased()}
-	for _, c := range m.RevokedCertificates() {
-		parts = append(parts, c.GetId())
-	}
+	parts := []any{m.Revision(), erased()}
 	if newest, _ := m.Audit(fsm.AuditQuery{Limit: 1}); len(newest) > 0 {
 		parts = append(parts, newest[0].GetNumber())
 	}
 	return fmt.Sprintln(parts...), nil
+}
+
+// Milestone implements Source.
+func (n NodeSource) Milestone() (string, <-chan struct{}) {
+	m := n.Dir.State
+	changed := m.SettingsChanged()
+	parts := []any{m.FeatureLevel(), m.AuthEnforced(), m.EraseBefore(), n.Generation()}
+	for _, c := range m.RevokedCertificates() {
+		parts = append(parts, c.GetId())
+	}
+	for _, a := range m.BackupSummary().GetAncestors() {
+		parts = append(parts, a.GetClusterId(), a.GetIndex())
+	}
+	return fmt.Sprintln(parts...), changed
 }
 
 // Save implements Source. A backup on the data directory's disk fails before it takes the space that the Raft log needs.

@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/hastate/hastate/internal/backup/backupstore"
+	"github.com/hastate/hastate/internal/backup/lineage"
 )
 
 // slowAfter is how long a backup may make no progress, or run past the start of the next, before status reports it.
@@ -23,6 +24,8 @@ type status struct {
 	// last is the newest good backup, or zero if none is known.
 	last               backupstore.Backup
 	failure, retention error
+	// rivals lists the clusters whose backups compete with this one's.
+	rivals string
 
 	// started is zero between attempts. moved is when the attempt last made progress.
 	started, moved time.Time
@@ -68,6 +71,27 @@ func (s *Scheduler) Problems() (lines []string) {
 	}
 	if st.retention != nil {
 		lines = append(lines, fmt.Sprintf("old backups cannot be removed from %s: %q", s.plan.store, st.retention))
+	}
+	return lines
+}
+
+func (s *Scheduler) noteRivals(heads lineage.Clusters, own string) {
+	rivals := heads.Filter(func(c *lineage.Cluster) bool { return c.ID != own }).String()
+	s.update(func(st *status) { st.rivals = rivals })
+}
+
+// Warnings is like Problems, for what does not stop backups.
+func (s *Scheduler) Warnings() (lines []string) {
+	st := s.current()
+	if !st.leading() {
+		return nil
+	}
+	if st.rivals != "" {
+		lines = append(lines, fmt.Sprintf("%s also has backups that this cluster does not continue, so a restore would wait for a choice: cluster %s: "+
+			"if that is lost data, run 'hactl backup restore --cluster ID'; otherwise give each cluster its own location, or run 'hactl backup delete --cluster ID'", s.plan.store, st.rivals))
+	}
+	if w := s.plan.store.Warning(); w != "" {
+		lines = append(lines, w)
 	}
 	return lines
 }

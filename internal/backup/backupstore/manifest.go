@@ -16,6 +16,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // Status is what the store records about a backup. Only reading a backup proves that it is still good.
@@ -45,6 +47,8 @@ type Backup struct {
 	SHA256 string `json:"sha256,omitempty"`
 	// Fingerprint is opaque to the store. Equal fingerprints mean that a new backup would add nothing.
 	Fingerprint string `json:"fingerprint,omitempty"`
+	// Summary is nil below feature level 3.
+	Summary *pb.BackupSummary `json:"summary,omitempty"`
 }
 
 const (
@@ -90,7 +94,7 @@ func (s *Store) List(ctx context.Context, clusterID string) ([]Backup, error) {
 		name, isManifest := strings.CutSuffix(object, manifestSuffix)
 		size, stored := sizes[name]
 		b, ok := parseName(name)
-		if !ok || isManifest && stored || clusterID != "" && b.ClusterID != clusterID {
+		if !ok || isManifest && stored || clusterID != "" && b.ClusterID != clusterID || s.only != "" && name != s.only {
 			continue
 		}
 		if b, err = s.readManifest(ctx, b); err != nil {
@@ -138,6 +142,7 @@ func (s *Store) readManifest(ctx context.Context, b Backup) (Backup, error) {
 	var m Backup
 	if json.Unmarshal(text, &m) == nil && m.Name == b.Name && slices.Contains([]Status{Good, Incomplete, Corrupt}, m.Status) {
 		b.Status, b.Current, b.Revision, b.Bytes, b.SHA256, b.Fingerprint = m.Status, m.Current, m.Revision, m.Bytes, m.SHA256, m.Fingerprint
+		b.Summary = m.Summary
 	}
 	return b, err
 }
@@ -156,6 +161,9 @@ func (s *Store) Record(ctx context.Context, b Backup) error {
 
 // Delete removes a backup and what an interrupted upload of it left. The manifest goes last, so a failed Delete can be repeated.
 func (s *Store) Delete(ctx context.Context, b Backup) (err error) {
+	if _, ok := parseName(b.Name); !ok {
+		return fmt.Errorf("%q is not a scheduled backup", b.Name)
+	}
 	if b.Status == Incomplete {
 		err = s.objects.abort(ctx, b.Name)
 	}

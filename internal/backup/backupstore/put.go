@@ -70,7 +70,7 @@ func (s *Store) newBackup(h *pb.ArchiveHeader) (Backup, error) {
 	if !ok {
 		return b, fmt.Errorf("cluster ID %q cannot be part of a backup's name", h.GetClusterId())
 	}
-	b.Status, b.Revision = Incomplete, h.GetRevision()
+	b.Status, b.Revision, b.Summary = Incomplete, h.GetRevision(), h.GetSummary()
 	return b, nil
 }
 

@@ -17,6 +17,7 @@ import (
 	"os"
 	"path"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/minio/minio-go/v7"
@@ -36,7 +37,11 @@ const (
 // bucket keeps objects under a prefix of an S3 bucket.
 type bucket struct {
 	client       *minio.Client
+	transport    *http.Transport
+	credentials  *credentialChain
 	name, prefix string
+	// versionsKept is the result of the last attempt to remove the old versions of an object.
+	versionsKept atomic.Pointer[error]
 }
 
 // openBucket does not quote what it refuses: a URL may contain a password.
@@ -56,30 +61,25 @@ func openBucket(c Config) (*bucket, error) {
 	if c.CAFile != "" && endpoint.Scheme != "https" {
 		return nil, errors.New("an S3 CA file needs an https endpoint")
 	}
+	lookup, ok := map[string]minio.BucketLookupType{
+		"auto": minio.BucketLookupAuto, "path": minio.BucketLookupPath, "virtual": minio.BucketLookupDNS,
+	}[cmp.Or(c.Addressing, "auto")]
+	if !ok {
+		return nil, fmt.Errorf("the S3 addressing style is %q, but must be auto, path or virtual", c.Addressing)
+	}
+	chain := newCredentialChain(c.CredentialsFile)
 	transport, err := newTransport(c.CAFile)
 	if err != nil {
 		return nil, err
 	}
 	client, err := minio.New(endpoint.Host, &minio.Options{
-		Creds: credentials.NewChainCredentials(providers()), Secure: endpoint.Scheme == "https", Transport: transport,
+		Creds: credentials.New(chain), BucketLookup: lookup, Secure: endpoint.Scheme == "https", Transport: transport,
 		Region: cmp.Or(c.Region, os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")), MaxRetries: s3Attempts,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("S3 endpoint: %w", err)
 	}
-	return &bucket{client: client, name: name, prefix: prefix}, nil
-}
-
-// providers lists the sources of credentials, in order.
-func providers() []credentials.Provider {
-	list := []credentials.Provider{&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}}
-	// minio-go ignores AWS_EC2_METADATA_DISABLED. Its IAM provider asks the instance metadata service unless one of these is set.
-	role := cmp.Or(os.Getenv("AWS_WEB_IDENTITY_TOKEN_FILE"), os.Getenv("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"), os.Getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI"))
-	if role != "" || !strings.EqualFold(os.Getenv("AWS_EC2_METADATA_DISABLED"), "true") {
-		// Its own client, because the S3 server's CA does not apply to the token service.
-		list = append(list, &credentials.IAM{Client: &http.Client{Timeout: 10 * time.Second}})
-	}
-	return list
+	return &bucket{client: client, transport: transport, credentials: chain, name: name, prefix: prefix}, nil
 }
 
 func newTransport(caFile string) (*http.Transport, error) {
@@ -122,15 +122,20 @@ func (c stallConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-func explain(err error) error {
+func (b *bucket) explain(err error) error {
 	switch minio.ToErrorResponse(err).Code {
 	case minio.NoSuchKey:
 		return fs.ErrNotExist
-	case minio.AccessDenied, minio.InvalidAccessKeyID, minio.SignatureDoesNotMatch:
-		return fmt.Errorf("%w (check the S3 credentials and their permissions)", err)
+	case minio.AccessDenied, minio.InvalidAccessKeyID, minio.SignatureDoesNotMatch, "ExpiredToken", "InvalidToken":
+		return fmt.Errorf("%w (%s)", err, b.credentials.advice())
+	case "PathStyleRequestNotAllowed":
+		return fmt.Errorf("%w (set --s3-addressing virtual)", err)
 	}
 	return err
 }
+
+// google reports whether the server is Google Cloud Storage, to which minio-go sends an object in one request.
+func (b *bucket) google() bool { return s3utils.IsGoogleEndpoint(*b.client.EndpointURL()) }
 
 func (*bucket) prepare() error { return nil }
 
@@ -139,21 +144,21 @@ func (b *bucket) put(ctx context.Context, name string, r io.Reader) error {
 	if small, ok := r.(*bytes.Reader); ok {
 		size = small.Size()
 	}
-	// Buckets with object lock require the MD5.
-	_, err := b.client.PutObject(ctx, b.name, b.prefix+name, r, size, minio.PutObjectOptions{PartSize: partBytes, SendContentMd5: true})
-	return explain(err)
+	// Buckets with object lock require the MD5. One request of unknown length cannot have it.
+	_, err := b.client.PutObject(ctx, b.name, b.prefix+name, r, size, minio.PutObjectOptions{PartSize: partBytes, SendContentMd5: size >= 0 || !b.google()})
+	return b.explain(err)
 }
 
 func (b *bucket) get(ctx context.Context, name string) (io.ReadCloser, error) {
 	body, _, _, err := minio.Core{Client: b.client}.GetObject(ctx, b.name, b.prefix+name, minio.GetObjectOptions{})
-	return body, explain(err)
+	return body, b.explain(err)
 }
 
 func (b *bucket) list(ctx context.Context) (map[string]int64, error) {
 	sizes := map[string]int64{}
 	for o := range b.client.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: b.prefix + namePrefix}) {
 		if o.Err != nil {
-			return nil, explain(o.Err)
+			return nil, b.explain(o.Err)
 		}
 		sizes[strings.TrimPrefix(o.Key, b.prefix)] = o.Size
 	}
@@ -161,9 +166,45 @@ func (b *bucket) list(ctx context.Context) (map[string]int64, error) {
 }
 
 func (b *bucket) remove(ctx context.Context, name string) error {
-	return explain(b.client.RemoveObject(ctx, b.name, b.prefix+name, minio.RemoveObjectOptions{}))
+	key := b.prefix + name
+	info, _ := b.client.StatObject(ctx, b.name, key, minio.StatObjectOptions{}) // RemoveObject reports a failing store
+	// Google Cloud Storage reports a missing object, unlike S3.
+	if err := b.explain(b.client.RemoveObject(ctx, b.name, key, minio.RemoveObjectOptions{})); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if info.VersionID != "" {
+		// A lock or a policy may protect the versions on purpose, so retention continues.
+		err := b.removeVersions(ctx, key)
+		b.versionsKept.Store(&err)
+	}
+	return nil
+}
+
+// removeVersions removes the delete markers last, so that a failure does not bring the object back.
+func (b *bucket) removeVersions(ctx context.Context, key string) error {
+	var versions, markers []string
+	for o := range b.client.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: key, WithVersions: true}) {
+		switch {
+		case o.Err != nil:
+			return o.Err
+		case o.Key != key:
+		case o.IsDeleteMarker:
+			markers = append(markers, o.VersionID)
+		default:
+			versions = append(versions, o.VersionID)
+		}
+	}
+	for _, id := range append(versions, markers...) {
+		if err := b.client.RemoveObject(ctx, b.name, key, minio.RemoveObjectOptions{VersionID: id}); err != nil {
+			return err
+		}
+	}
+	return ctx.Err()
 }
 
 func (b *bucket) abort(ctx context.Context, name string) error {
-	return explain(b.client.RemoveIncompleteUpload(ctx, b.name, b.prefix+name))
+	if b.google() {
+		return nil
+	}
+	return b.explain(b.client.RemoveIncompleteUpload(ctx, b.name, b.prefix+name))
 }

@@ -29,9 +29,9 @@ var (
 	ErrKey = errors.New("cannot decrypt the backup")
 )
 
-// Config says where backups are and how they are encrypted. S3 credentials come from the environment.
+// Config says where backups are and how they are encrypted.
 type Config struct {
-	// Location is a directory, s3://BUCKET/PREFIX or, for reading, a single file.
+	// Location is a directory, s3://BUCKET/PREFIX or, for reading, a single file or backup.
 	Location string
 	// Endpoint is the URL of the S3 server. Default: $AWS_ENDPOINT_URL_S3, $AWS_ENDPOINT_URL, then Amazon S3.
 	Endpoint string
@@ -39,6 +39,10 @@ type Config struct {
 	Region string
 	// CAFile holds the certificates that the S3 server is verified with, instead of the system's.
 	CAFile string
+	// Addressing is auto (the default), path or virtual.
+	Addressing string
+	// CredentialsFile, in the format of ~/.aws/credentials, replaces the credentials from the environment.
+	CredentialsFile string
 	// Recipients are the age public keys that new backups are encrypted to.
 	Recipients []string
 	// IdentityFile holds the age private keys that backups are decrypted with.
@@ -63,30 +67,22 @@ type objects interface {
 // Store is a place with backups. It is safe for concurrent use, also by several processes.
 type Store struct {
 	location   string
+	only       string // the one backup that the location names, if any
 	objects    objects
 	recipients []age.Recipient
 	identities []age.Identity
 }
 
-// IsS3 reports whether a location is a bucket, not a path.
-func IsS3(location string) bool { return strings.HasPrefix(location, "s3://") }
-
 // Open checks a configuration and reads its key and CA files. It does not contact the store.
 func Open(c Config) (s *Store, err error) {
-	s = &Store{location: c.Location}
-	switch {
-	case c.Location == "":
-		return nil, errors.New("the backup location is empty")
-	case IsS3(c.Location):
-		if s.objects, err = openBucket(c); err != nil {
-			return nil, err
-		}
-	case strings.Contains(c.Location, "://"), strings.HasPrefix(strings.ToLower(c.Location), "s3:"):
-		return nil, errors.New("the backup location must be a path or s3://BUCKET/PREFIX")
-	case strings.HasPrefix(c.Location, "~/"):
-		return nil, fmt.Errorf("the backup location %q starts with ~, which only a shell expands: give the full path", c.Location)
-	default:
+	s = &Store{}
+	if s.location, err = parseLocation(c.Location); err != nil {
+		return nil, err
+	}
+	if c.Location, s.only = splitName(s.location); !IsS3(c.Location) {
 		s.objects = directory(c.Location)
+	} else if s.objects, err = openBucket(c); err != nil {
+		return nil, err
 	}
 	for i, text := range c.Recipients {
 		parsed, err := age.ParseRecipients(strings.NewReader(text))
@@ -148,3 +144,14 @@ func (s *Store) String() string { return s.location }
 
 // Prepare creates the directory if it is missing. A bucket must exist already.
 func (s *Store) Prepare() error { return s.objects.prepare() }
+
+// Warning says that the last deleted backup is still in a versioned bucket, or is empty.
+func (s *Store) Warning() string {
+	if b, ok := s.objects.(*bucket); ok {
+		if err := b.versionsKept.Load(); err != nil && *err != nil {
+			return fmt.Sprintf("deleted backups, and the purged sessions in them, stay in the versioned bucket %s (%q): "+
+				"allow s3:ListBucketVersions and s3:DeleteObjectVersion, or expire noncurrent versions with a lifecycle rule", b.name, *err)
+		}
+	}
+	return ""
+}

@@ -173,8 +173,8 @@ func TestProviders_HonorMetadataDisabled(t *testing.T) {
 	for _, name := range []string{"AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "AWS_CONTAINER_CREDENTIALS_FULL_URI"} {
 		t.Setenv(name, "")
 	}
-	for _, p := range providers() {
-		if _, role := p.(*credentials.IAM); role {
+	for _, p := range newCredentialChain("").sources {
+		if _, role := p.Provider.(*credentials.IAM); role {
 			t.Error("the instance role is among the providers")
 		}
 	}

@@ -3,84 +3,130 @@
 package restore
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
-	"log/slog"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
-	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/backup/backupstore"
-	"github.com/hastate/hastate/snapshot"
+	"github.com/hastate/hastate/internal/backup/lineage"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// withPlainArchives adds the files from "hactl snapshot save" if the location is a directory.
-func withPlainArchives(all []backupstore.Backup, location string, log *slog.Logger) ([]backupstore.Backup, error) {
-	entries, _ := os.ReadDir(location) // a bucket or a file has none, and List has reported other errors
-	for _, e := range entries {
-		name := e.Name()
-		if strings.HasPrefix(name, ".") || slices.ContainsFunc(all, func(b backupstore.Backup) bool { return b.Name == name || b.Name+".json" == name }) {
-			continue
-		}
-		path := filepath.Join(location, name)
-		stat, err := os.Stat(path)
-		if err != nil || !stat.Mode().IsRegular() {
-			continue
-		}
-		b, err := describe(path)
-		if errors.Is(err, hastate.ErrInvalid) {
-			log.Warn("skipping a file that is corrupt or not a backup", "file", path, "error", err)
-			continue
-		} else if err != nil { // it may be the newest
-			return nil, fmt.Errorf("%s: %w", name, err)
-		}
-		b.Name, b.Bytes = name, stat.Size()
-		all = append(all, b)
-	}
-	return all, nil
+// errCompeting means that the operator has to choose.
+var errCompeting = errors.New("the backups of several clusters compete")
+
+// catalog is the listings of all founders. The first is this node's --restore-from.
+type catalog []listing
+
+// candidate is a backup in one store.
+type candidate struct {
+	backupstore.Backup
+	store *backupstore.Store
 }
 
-// describe reads the header of a plain archive.
-func describe(path string) (backupstore.Backup, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return backupstore.Backup{}, err
+func (c catalog) backups() (all []backupstore.Backup) {
+	for _, l := range c {
+		all = append(all, l.backups...)
 	}
-	defer func() { _ = f.Close() }() // only read from
-	r, err := snapshot.NewReader(f)
-	if err != nil {
-		return backupstore.Backup{}, err
-	}
-	h := r.Header()
-	return backupstore.Backup{Status: backupstore.Unverified, ClusterID: h.GetClusterId(), Index: h.GetIndex(), Created: time.UnixMilli(h.GetCreatedUnixMs())}, nil
+	return all
 }
 
-// choose returns the backups of one cluster, newest first. Without a clusterID, that is the cluster
-// that wrote last, provided that the others had stopped before it began, as its predecessors have.
-func choose(all []backupstore.Backup, clusterID string) ([]backupstore.Backup, error) {
-	all = slices.DeleteFunc(slices.Clone(all), func(b backupstore.Backup) bool { return b.Status == backupstore.Incomplete })
-	if len(all) == 0 || len(all) == 1 && all[0].ClusterID == "" { // a single file may have any name
-		return all, nil
-	}
-	byTime := func(a, b backupstore.Backup) int { return a.Created.Compare(b.Created) }
-	chosen := cmp.Or(clusterID, slices.MaxFunc(all, byTime).ClusterID)
-	own := slices.DeleteFunc(slices.Clone(all), func(b backupstore.Backup) bool { return b.ClusterID != chosen })
-	if len(own) == 0 {
-		return nil, fmt.Errorf("there is no backup of cluster %q: check --restore-cluster against 'hactl backup list'", chosen)
-	}
-	began := slices.MinFunc(own, byTime).Created
-	for _, b := range all {
-		if clusterID == "" && b.ClusterID != chosen && (b.Created.After(began) || b.Current.After(began)) {
-			return nil, fmt.Errorf("clusters %q and %q wrote backups there at the same time: choose one with --restore-cluster", chosen, b.ClusterID)
+func (c catalog) requested() catalog {
+	return slices.DeleteFunc(slices.Clone(c), func(l listing) bool { return !l.requested })
+}
+
+// named reports whether --restore-from names one backup.
+func (c catalog) named() bool {
+	return slices.ContainsFunc(c, func(l listing) bool { return l.single })
+}
+
+// locate returns every copy of the wanted backups, in their order.
+func (c catalog) locate(wanted []backupstore.Backup) (found []candidate) {
+	for _, w := range slices.CompactFunc(slices.Clone(wanted), sameBackup) {
+		for _, l := range c {
+			if i := slices.IndexFunc(l.backups, func(b backupstore.Backup) bool { return sameBackup(b, w) }); i >= 0 {
+				found = append(found, candidate{l.backups[i], l.store})
+			}
 		}
 	}
-	// Clocks differ between leaders, so the log index decides.
-	slices.SortFunc(own, func(a, b backupstore.Backup) int { return cmp.Or(cmp.Compare(b.Index, a.Index), byTime(b, a)) })
-	return own, nil
+	return found
+}
+
+func sameBackup(a, b backupstore.Backup) bool {
+	return a.Name == b.Name && a.ClusterID == b.ClusterID && a.Index == b.Index
+}
+
+// clusters groups backups, without those that the operator has ruled out.
+func (r *Restorer) clusters(all []backupstore.Backup) lineage.Clusters {
+	ignored := strings.Fields(strings.ReplaceAll(r.Ignore, ",", " "))
+	return lineage.Group(all).Filter(func(c *lineage.Cluster) bool { return c.ID != "" && !slices.Contains(ignored, c.ID) })
+}
+
+// choose returns the backups to try, best first. There are none only if the stores have none.
+func (r *Restorer) choose(c catalog) ([]candidate, error) {
+	if c.named() {
+		return c.requested().chooseNamed()
+	}
+	all, requested := r.clusters(c.backups()), r.clusters(c.requested().backups())
+	heads := all.Heads()
+	switch {
+	case r.ClusterID != "":
+		if heads = all.HeadsOf(r.ClusterID); len(heads) == 0 {
+			return nil, fmt.Errorf("there is no backup of cluster %q or its successors: check --restore-cluster against 'hactl backup list'", r.ClusterID)
+		}
+	case len(requested) == 0 && !r.IfExists:
+		return nil, nil
+	}
+	switch {
+	case len(heads) == 1:
+		return c.locate(heads[0].Backups), nil
+	case len(all) == 0:
+		return nil, nil
+	case r.ClusterID != "":
+		return nil, fmt.Errorf("%w in the line of %q: rule out all but one with --restore-ignore: %s", errCompeting, r.ClusterID, heads)
+	}
+	return nil, fmt.Errorf("%w: choose one with --restore-cluster: %s", errCompeting, heads)
+}
+
+func (c catalog) chooseNamed() ([]candidate, error) {
+	copies := c.backups()
+	if len(copies) == 0 {
+		return nil, fmt.Errorf("%s does not exist: check the name against 'hactl backup list'", c[0].store)
+	}
+	if slices.ContainsFunc(copies, func(b backupstore.Backup) bool {
+		return b.ClusterID != copies[0].ClusterID || b.Index != copies[0].Index
+	}) {
+		return nil, errors.New("the founders name different backups: give all of them the same --restore-from")
+	}
+	return c.locate(copies), nil
+}
+
+// ancestry returns the ancestors of a cluster that begins from b, and the newest backups of b's line.
+func (r *Restorer) ancestry(c catalog, b backupstore.Backup) (ancestors []*pb.Ancestor, newest []backupstore.Backup, err error) {
+	b.Status = backupstore.Good // it has been verified
+	all := r.clusters(append(c.backups(), b))
+	parent := all.Find(b.ClusterID)
+	if parent == nil {
+		return nil, nil, fmt.Errorf("%s is a backup of cluster %q, which --restore-ignore rules out", b.Name, b.ClusterID)
+	}
+	ancestors, newest = parent.AsAncestors(), []backupstore.Backup{parent.Backups[0]}
+	if !c.named() {
+		return ancestors, newest, nil
+	}
+	if r.ClusterID != "" && b.ClusterID != r.ClusterID && parent.Ancestor(r.ClusterID) == nil {
+		return nil, nil, fmt.Errorf("%s is a backup of cluster %q, but --restore-cluster is %q", b.Name, b.ClusterID, r.ClusterID)
+	}
+	// The name may be left over from the last restore.
+	if successors := all.Filter(func(c *lineage.Cluster) bool { return c.Ancestor(b.ClusterID).GetNamedIndex() == b.Index }); len(successors) > 0 {
+		return nil, nil, fmt.Errorf("%w: %s was restored before, and newer backups continue from it: set --restore-from to their store, or rule them out with --restore-ignore: %s",
+			errCompeting, b.Name, successors)
+	}
+	ancestors[len(ancestors)-1].NamedIndex = b.Index
+	for _, head := range all.HeadsOf(b.ClusterID) {
+		newest = append(newest, head.Backups[0])
+	}
+	return ancestors, newest, nil
 }
 
 // maxIndex leaves room for leaps below 2^53, the limit of a JSON number. A higher index in a name is not genuine.

@@ -8,6 +8,7 @@
 package restore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,9 +37,12 @@ const (
 type Restorer struct {
 	// Store is opened for each attempt, so a corrected key or CA file needs no restart.
 	Store backupstore.Config
-	// ClusterID limits the choice to the backups of one cluster; it may be empty.
-	ClusterID string
-	Version   string
+	// BackupTo is where this node writes backups, and so where an earlier restore may have continued.
+	BackupTo string
+	// ClusterID, Ignore and IfExists are as in node.RestoreConfig.
+	ClusterID, Ignore string
+	IfExists          bool
+	NodeID, Version   string
 	// MutualTLS is whether this node can enforce roles and revocations.
 	MutualTLS bool
 	Dir       *datadir.Dir
@@ -52,91 +56,95 @@ type Restorer struct {
 }
 
 // Restore is a discovery.RestoreFunc. After a failure, it repeats the error until the next attempt is due.
-func (r *Restorer) Restore(ctx context.Context, first *pb.InitCluster, voters raft.Configuration, progress func(string)) error {
+func (r *Restorer) Restore(ctx context.Context, first *pb.InitCluster, voters raft.Configuration, founders map[string]pb.BackupPeerServiceClient, progress func(string)) (bool, error) {
 	if time.Now().Before(r.retryAt) {
-		return r.failure
+		return false, r.failure
 	}
 	if r.failure == nil {
 		progress("looking for a backup in " + r.Store.Location)
 	}
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	err := r.attempt(ctx, fsm.Seed{First: first, Voters: voters}, progress)
+	restored, err := r.attempt(ctx, fsm.Seed{First: first, Voters: voters}, founders, progress)
 	if err == nil {
-		return nil
+		return restored, nil
 	}
-	r.failure = fmt.Errorf("cannot restore, will retry: %w; to start with an empty state instead, restart all founders without --restore-from", err)
+	r.failure = fmt.Errorf("cannot restore, will retry: %w; to start with an empty state instead, restart all founders without --restore-from and --restore-if-exists", err)
 	r.retryAt = time.Now().Add(retry.Delay(r.failures, firstDelay, maxDelay))
 	if r.failures++; r.failures == 1 { // discovery repeats it
 		r.Logger.Error("cannot restore a backup", "error", r.failure)
 	}
-	return r.failure
+	return false, r.failure
 }
 
 // attempt restores the newest backup that is not corrupt. After any other error, an older one would lose data needlessly.
-func (r *Restorer) attempt(ctx context.Context, seed fsm.Seed, progress func(string)) error {
-	store, err := backupstore.Open(r.Store)
+func (r *Restorer) attempt(ctx context.Context, seed fsm.Seed, founders map[string]pb.BackupPeerServiceClient, progress func(string)) (restored bool, err error) {
+	c, err := r.catalog(ctx, founders)
 	if err != nil {
-		return err
+		return false, err
 	}
-	all, err := store.List(ctx, "")
+	candidates, err := r.choose(c)
 	if err != nil {
-		return err
+		return false, err
 	}
-	if all, err = withPlainArchives(all, r.Store.Location, r.Logger); err != nil {
-		return err
-	}
-	candidates, err := choose(all, r.ClusterID)
-	if err != nil {
-		return err
+	if len(candidates) == 0 && r.IfExists {
+		r.Logger.Warn("no founder has a backup to restore, so the cluster starts empty", "location", c[0].store.String())
+		return false, nil
 	}
 	defer r.remove(datadir.RecoveryFile)
-	var newest error
+	var corrupt error
 	for _, b := range candidates {
-		h, err := r.prepare(ctx, store, &b, highestIndex(all), seed, progress)
+		h, err := r.prepare(ctx, c, &b, seed, progress)
 		if errors.Is(err, backupstore.ErrCorrupt) {
 			r.Logger.Error("skipping a corrupt backup; changes since the next older one will be lost", "backup", b.Name, "error", err)
-			if newest == nil {
-				newest = err
-			}
+			corrupt = cmp.Or(corrupt, err)
 			continue
 		}
 		if err == nil {
 			err = r.install(ctx, h, seed.Voters)
 		}
 		if err == nil {
-			r.Logger.Info("restored a backup", "from", store.String(), "backup", b.Name, "created", b.Created, "old_cluster", b.ClusterID, "index", h.GetIndex())
+			r.Logger.Info("restored a backup", "from", b.store.String(), "backup", b.Name, "created", b.Created, "old_cluster", b.ClusterID, "index", h.GetIndex())
 		}
-		return err
+		return err == nil, err
 	}
-	if newest != nil {
-		return fmt.Errorf("%w in %s: %w", backupstore.ErrNoBackup, store, newest)
+	if cause := cmp.Or(corrupt, c[0].missing); cause != nil {
+		return false, fmt.Errorf("%w in %s: %w", backupstore.ErrNoBackup, c[0].store, cause)
 	}
-	return fmt.Errorf("%w in %s", backupstore.ErrNoBackup, store)
+	return false, fmt.Errorf("%w in %s", backupstore.ErrNoBackup, c[0].store)
 }
 
 // prepare downloads a backup and makes the cluster's first state of it, in datadir.RecoveryFile.
-// It returns the header for that state, whose index is far above both the backup's and floor.
-func (r *Restorer) prepare(ctx context.Context, store *backupstore.Store, b *backupstore.Backup, floor uint64, seed fsm.Seed, progress func(string)) (*pb.ArchiveHeader, error) {
+// It returns the header for that state, whose index is far above that of every backup.
+func (r *Restorer) prepare(ctx context.Context, c catalog, b *candidate, seed fsm.Seed, progress func(string)) (*pb.ArchiveHeader, error) {
 	f, err := os.OpenFile(r.Dir.File(datadir.UploadFile), os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return nil, err
 	}
 	defer r.remove(datadir.UploadFile)
 	defer func() { _ = f.Close() }() // it is removed
-	info, err := store.ReadToFile(ctx, *b, f, func(_ string, done, total int64) {
+	info, err := b.store.ReadToFile(ctx, b.Backup, f, func(_ string, done, total int64) {
 		progress(fmt.Sprintf("restoring %s: %d%% downloaded", b.Name, 100*done/max(total, done, 1)))
 	})
 	if err != nil {
 		return nil, err
 	}
 	h := info.Header
-	b.ClusterID, b.Created = h.GetClusterId(), time.UnixMilli(h.GetCreatedUnixMs()) // the name of a single file says neither
+	// The name of a single file says none of this.
+	b.ClusterID, b.Index, b.Created, b.Summary = h.GetClusterId(), h.GetIndex(), time.UnixMilli(h.GetCreatedUnixMs()), h.GetSummary()
 	if !h.GetBackup() || h.GetClusterId() == "" {
 		return nil, fmt.Errorf("%s: %w: it was not saved from a running cluster", b.Name, backupstore.ErrCorrupt)
 	}
-	if r.ClusterID != "" && h.GetClusterId() != r.ClusterID {
-		return nil, fmt.Errorf("%s is a backup of cluster %q, but --restore-cluster is %q", b.Name, h.GetClusterId(), r.ClusterID)
+	var newest []backupstore.Backup
+	if seed.Ancestors, newest, err = r.ancestry(c, b.Backup); err != nil {
+		return nil, err
+	}
+	seed.Audit = func(restored *pb.ClusterSettings) []*pb.AuditEntry {
+		notes := undone(b.Backup, restored, newest)
+		for _, note := range notes {
+			r.Logger.Warn("the restore undoes later changes", "undone", note)
+		}
+		return r.auditEntries(b.Backup, notes)
 	}
 	if err := r.Dir.Room(2 * info.Size); err != nil { // three copies at most, and one is there
 		return nil, err
@@ -146,7 +154,7 @@ func (r *Restorer) prepare(ctx context.Context, store *backupstore.Store, b *bac
 		return nil, err
 	}
 	now := time.Now()
-	h.Index = max(h.GetIndex(), floor)
+	h.Index = max(h.GetIndex(), highestIndex(c.backups()))
 	seed.Index = snapshot.RestoreMeta(info, seed.First.GetClusterId(), now).Index
 	revision, settings, err := fsm.WriteSeed(r.Dir.File(datadir.RecoveryFile), state, state.Header(), seed)
 	switch {

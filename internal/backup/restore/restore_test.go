@@ -95,7 +95,8 @@ func newFounder(t *testing.T, dataDir, location string) *founder {
 func (f *founder) restore(t *testing.T) error {
 	t.Helper()
 	voters := raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}, {ID: "n2", Address: "n2"}, {ID: "n3", Address: "n3"}}}
-	return f.Restore(t.Context(), &pb.InitCluster{ClusterId: "new", FeatureLevel: feature.Highest}, voters, func(string) {})
+	_, err := f.Restore(t.Context(), &pb.InitCluster{ClusterId: "new", FeatureLevel: feature.Highest, EnforceRoles: true}, voters, nil, func(string) {})
+	return err
 }
 
 // refuses checks that a restore fails for a reason and leaves no state. It makes the next attempt due.
@@ -123,24 +124,26 @@ func TestRestore_Choice(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	a1, a3 := archive(t, "a", 1, now.Add(-4*time.Hour)), archive(t, "a", 3, now.Add(-2*time.Hour))
-	b2, b4 := archive(t, "b", 2, now.Add(-3*time.Hour)), archive(t, "b", 4, now.Add(-time.Hour))
+	b2, b4 := archive(t, "b", snapshot.Leap+2, now.Add(-3*time.Hour)), archive(t, "b", snapshot.Leap+4, now.Add(-time.Hour))
 	for name, tc := range map[string]struct {
 		files                         map[string][]byte
 		file, cluster, group, refusal string
 		logged                        string
 	}{
-		"newest":                 {files: map[string][]byte{"z": a1, "y": a3, "README": []byte("our backups, one per day")}, group: "at3"},
-		"a wrong clock":          {files: map[string][]byte{"z": archive(t, "a", 2, now), "y": a3}, group: "at3"},
-		"corrupt newest":         {files: map[string][]byte{"z": a1, "y": a3[:len(a3)-1]}, group: "at1", logged: "skipping a corrupt backup"},
-		"successor":              {files: map[string][]byte{"z": a1, "y": a3, "x": b4}, group: "at4"},
-		"corrupt successor":      {files: map[string][]byte{"y": a3, "x": b4[:len(b4)-1]}, refusal: "no good backup"},
-		"concurrent clusters":    {files: map[string][]byte{"y": a3, "w": b2, "x": b4}, refusal: "choose one with --restore-cluster"},
-		"chosen cluster":         {files: map[string][]byte{"y": a3, "w": b2, "x": b4}, cluster: "a", group: "at3"},
-		"unknown cluster":        {files: map[string][]byte{"y": a3}, cluster: "b", refusal: `no backup of cluster "b"`},
-		"empty":                  {refusal: "no good backup"},
-		"missing":                {file: "z", refusal: "no such file"},
-		"file":                   {files: map[string][]byte{"z": a1, "y": a3}, file: "z", group: "at1"},
-		"file of another origin": {files: map[string][]byte{"z": a1}, file: "z", cluster: "b", refusal: `is a backup of cluster "a"`},
+		"newest":                  {files: map[string][]byte{"z": a1, "y": a3, "README": []byte("our backups, one per day")}, group: "at3"},
+		"a wrong clock":           {files: map[string][]byte{"z": archive(t, "a", 2, now), "y": a3}, group: "at3"},
+		"corrupt newest":          {files: map[string][]byte{"z": a1, "y": a3[:len(a3)-1]}, group: "at1", logged: "skipping a corrupt backup"},
+		"successor":               {files: map[string][]byte{"z": a1, "y": a3, "x": b4}, group: "at4"},
+		"successor of the chosen": {files: map[string][]byte{"y": a3, "x": b4}, cluster: "a", group: "at4"},
+		"empty start":             {files: map[string][]byte{"y": a3, "x": archive(t, "e", 5, now)}, refusal: "choose one with --restore-cluster"},
+		"corrupt successor":       {files: map[string][]byte{"y": a3, "x": b4[:len(b4)-1]}, refusal: "no good backup"},
+		"concurrent clusters":     {files: map[string][]byte{"y": a3, "w": b2, "x": b4}, refusal: "choose one with --restore-cluster"},
+		"chosen cluster":          {files: map[string][]byte{"y": a3, "w": b2, "x": b4}, cluster: "a", group: "at3"},
+		"unknown cluster":         {files: map[string][]byte{"y": a3}, cluster: "b", refusal: `no backup of cluster "b"`},
+		"empty":                   {refusal: "no good backup"},
+		"missing":                 {file: "z", refusal: "no such file"},
+		"file":                    {files: map[string][]byte{"z": a1, "y": a3}, file: "z", group: "at1"},
+		"file of another origin":  {files: map[string][]byte{"z": a1}, file: "z", cluster: "b", refusal: `is a backup of cluster "a"`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -151,6 +154,9 @@ func TestRestore_Choice(t *testing.T) {
 			}
 			must(t, f.restore(t))
 			f.has(t, tc.group)
+			if f.Dir.State.AuthEnforced() {
+				t.Error("roles are enforced, unlike in the backup")
+			}
 			if !strings.Contains(f.log.String(), tc.logged) {
 				t.Errorf("the log lacks %q:\n%s", tc.logged, &f.log)
 			}
@@ -202,7 +208,7 @@ func TestRestore_LeapsPastEveryBackup(t *testing.T) {
 	t.Parallel()
 	const later = 5 * snapshot.Leap
 	f := newFounder(t, t.TempDir(), store(t, map[string][]byte{"a": archive(t, "a", 1, time.Now().Add(-time.Hour)), "b": archive(t, "b", later, time.Now())}))
-	f.ClusterID = "a"
+	f.Ignore = "b"
 	must(t, f.restore(t))
 	const least = later + snapshot.Leap + 3600*1_000_000
 	if g := f.has(t, "at1"); g.GetEpoch() < least || g.GetRevision() < least {
@@ -222,7 +228,7 @@ func TestRestore_KeepsRolesAndAudit(t *testing.T) {
 	f.MutualTLS = true
 	must(t, f.restore(t))
 	m := f.Dir.State
-	if audit, _ := m.Audit(fsm.AuditQuery{}); !m.AuthEnforced() || !m.CertificateRevoked("stolen") || len(audit) != 1 {
+	if audit, _ := m.Audit(fsm.AuditQuery{}); !m.AuthEnforced() || !m.CertificateRevoked("stolen") || len(audit) != 2 || audit[0].GetAction() != "Startup/Restore" || audit[0].GetNumber() != 2 {
 		t.Errorf("enforced: %v, revoked: %v, audit trail: %v", m.AuthEnforced(), m.RevokedCertificates(), audit)
 	}
 }

@@ -20,13 +20,13 @@ var (
 	errRange    = errors.New("the number is out of range")
 
 	spaceAtUnit = regexp.MustCompile(`\s*([a-zµ]+)\s*`)
-	leadingDays = regexp.MustCompile(`^([+-]?)([0-9.]+)d([0-9.].*)?$`)
+	leadingDays = regexp.MustCompile(`^([+-]?)([0-9.]+)([dwy])([0-9.].*)?$`)
 	sizeForm    = regexp.MustCompile(`^([0-9]+(?:\.[0-9]+)?)\s*(?:([kmgt])(i?))?(b?)$`)
 	sha256Form  = regexp.MustCompile(`^sha256:[0-9a-f]{64}$`)
 )
 
-// Duration parses what time.ParseDuration does, and also days of 24 hours ("7d", "1d12h") and
-// spaces around units ("1h 30m").
+// Duration parses what time.ParseDuration does, and also days of 24 hours ("7d", "1d12h"), weeks
+// ("2w"), years of 365 days ("1y") and spaces around units ("1h 30m").
 func Duration(text string) (time.Duration, error) {
 	text = spaceAtUnit.ReplaceAllString(strings.TrimSpace(text), "$1")
 	var days time.Duration
@@ -35,10 +35,11 @@ func Duration(text string) (time.Duration, error) {
 		if err != nil {
 			return 0, errDuration
 		}
-		if hours.Abs() > math.MaxInt64/24 {
+		unit := map[string]int64{"d": 24, "w": 7 * 24, "y": 365 * 24}[m[3]]
+		if int64(hours.Abs()) > math.MaxInt64/unit {
 			return 0, errRange
 		}
-		days, text = 24*hours, m[1]+"0s"+m[3] // "0s" makes a unit mandatory in the rest
+		days, text = time.Duration(unit*int64(hours)), m[1]+"0s"+m[4] // "0s" makes a unit mandatory in the rest
 	}
 	rest, err := time.ParseDuration(text)
 	if err != nil {

@@ -6,20 +6,24 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net/url"
 	"slices"
 	"strings"
 
 	"github.com/hashicorp/raft"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/transport"
 )
 
 // RestoreFunc gives this node a backup as its first Raft state, in one atomic step. It may be slow,
-// and reports its progress. An error says why the node must wait.
-type RestoreFunc func(ctx context.Context, first *pb.InitCluster, voters raft.Configuration, progress func(string)) error
+// and reports its progress. An error says why the node must wait. Without one, restored is false
+// if the cluster is to start empty.
+type RestoreFunc func(ctx context.Context, first *pb.InitCluster, voters raft.Configuration, founders map[string]pb.BackupPeerServiceClient, progress func(string)) (restored bool, err error)
 
 // CheckRestored refuses a client's request while this node waits for a state that is being restored.
 func (d *Discovery) CheckRestored() error {
@@ -46,13 +50,13 @@ func (d *Discovery) restoreMismatch(ids []string, answers map[string]*pb.HelloRe
 	if len(without) == 0 || len(without) == len(ids) {
 		return ""
 	}
-	return fmt.Sprintf("not bootstrapping: only some founders have --restore-from: set it on %s too, or remove it from all to start with an empty state", strings.Join(without, ", "))
+	return fmt.Sprintf("not bootstrapping: only some founders have --restore-from or --restore-if-exists: set it on %s too, or remove it from all to start with an empty state", strings.Join(without, ", "))
 }
 
 // waitingFor says that another founder bootstraps, and how far it is with a restore.
 func waitingFor(founder *pb.HelloResponse) string {
 	if problem := founder.GetJoinProblem(); founder.GetRestores() && problem != "" {
-		return fmt.Sprintf("waiting for node %s to restore a backup; it reports %.600q", founder.GetNodeId(), problem)
+		return fmt.Sprintf("waiting for node %s to restore a backup; it reports %.2000q", founder.GetNodeId(), problem)
 	}
 	return "waiting for node " + founder.GetNodeId() + " to bootstrap the cluster"
 }
@@ -60,15 +64,33 @@ func waitingFor(founder *pb.HelloResponse) string {
 // beginRestored is begin with a backup in place of the first log entry. No other node has a Raft
 // configuration until it receives that state, so every leader there will ever be has it.
 func (d *Discovery) beginRestored(ctx context.Context, ids []string, answers map[string]*pb.HelloResponse) (string, error) {
-	first := &pb.InitCluster{ClusterId: cmp.Or(d.identity.ClusterID(), newClusterID()), FeatureLevel: feature.Highest, EnforceRoles: d.cfg.RoleCertificate}
+	first := &pb.InitCluster{ClusterId: cmp.Or(d.identity.ClusterID(), newClusterID()), FeatureLevel: feature.Highest}
+	founders := map[string]pb.BackupPeerServiceClient{}
 	for _, id := range ids[1:] { // this node is the first
 		first.FeatureLevel = min(first.GetFeatureLevel(), feature.Of(answers[id].GetFeatureLevel()))
-		first.EnforceRoles = first.GetEnforceRoles() && answers[id].GetRoleCertificate()
+		conn, err := d.dialNode(id, answers[id].GetAddress())
+		if err != nil {
+			return "", err
+		}
+		defer func() { _ = conn.Close() }()
+		founders[id] = pb.NewBackupPeerServiceClient(conn)
 	}
-	if err := d.cfg.Restore(ctx, first, voters(ids), d.setJoinProblem); err != nil {
+	restored, err := d.cfg.Restore(transport.Outgoing(ctx, "", raft.ServerID(d.cfg.NodeID), ""), first, voters(ids), founders, d.setJoinProblem)
+	if err != nil {
 		return err.Error(), nil //nolint:nilerr // the node waits
+	}
+	if !restored {
+		return "", d.begin(ids)
 	}
 	d.admission.admit()
 	d.log.Info("bootstrapped a new cluster", "cluster", first.GetClusterId(), "voters", ids)
 	return "", d.identity.Pin(first.GetClusterId())
+}
+
+// dialNode is Dial that verifies a certificate against the node's ID, as the Raft transport does.
+func (d *Discovery) dialNode(id, address string) (*grpc.ClientConn, error) {
+	if d.cfg.Dial == nil {
+		return d.Dial(address)
+	}
+	return d.dialEndpoint(endpoint{address: url.PathEscape(id), dial: address})
 }

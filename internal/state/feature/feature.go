@@ -15,7 +15,7 @@ const (
 	Level1 uint32 = 1
 	// Level2 adds the level record, the roles policy, the audit trail and erasure.
 	Level2 uint32 = 2
-	// Level3 adds failsafe lease renewals.
+	// Level3 adds the ancestry of backups and failsafe lease renewals.
 	Level3 uint32 = 3
 	// Highest is the highest level that this binary supports.
 	Highest = Level3

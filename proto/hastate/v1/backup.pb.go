@@ -36,8 +36,10 @@ type Backup struct {
 	Revision      uint64 `protobuf:"varint,7,opt,name=revision,proto3" json:"revision,omitempty"`
 	Encrypted     bool   `protobuf:"varint,8,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
 	// The size and checksum of the stored object.
-	Bytes         int64  `protobuf:"varint,9,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	Sha256        string `protobuf:"bytes,10,opt,name=sha256,proto3" json:"sha256,omitempty"`
+	Bytes  int64  `protobuf:"varint,9,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Sha256 string `protobuf:"bytes,10,opt,name=sha256,proto3" json:"sha256,omitempty"`
+	// Unset for a backup that was taken below feature level 3.
+	Summary       *BackupSummary `protobuf:"bytes,11,opt,name=summary,proto3" json:"summary,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -140,6 +142,13 @@ func (x *Backup) GetSha256() string {
 		return x.Sha256
 	}
 	return ""
+}
+
+func (x *Backup) GetSummary() *BackupSummary {
+	if x != nil {
+		return x.Summary
+	}
+	return nil
 }
 
 type TakeBackupRequest struct {
@@ -441,12 +450,348 @@ func (x *ReadBackupResponse) GetChunk() []byte {
 	return nil
 }
 
+type DeleteBackupRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteBackupRequest) Reset() {
+	*x = DeleteBackupRequest{}
+	mi := &file_hastate_v1_backup_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteBackupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteBackupRequest) ProtoMessage() {}
+
+func (x *DeleteBackupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_backup_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteBackupRequest.ProtoReflect.Descriptor instead.
+func (*DeleteBackupRequest) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_backup_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *DeleteBackupRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type DeleteBackupResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Set if the bucket has kept old versions of the backup.
+	Warning       string `protobuf:"bytes,1,opt,name=warning,proto3" json:"warning,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteBackupResponse) Reset() {
+	*x = DeleteBackupResponse{}
+	mi := &file_hastate_v1_backup_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteBackupResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteBackupResponse) ProtoMessage() {}
+
+func (x *DeleteBackupResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_backup_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteBackupResponse.ProtoReflect.Descriptor instead.
+func (*DeleteBackupResponse) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_backup_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *DeleteBackupResponse) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
+}
+
+type ListStoresRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListStoresRequest) Reset() {
+	*x = ListStoresRequest{}
+	mi := &file_hastate_v1_backup_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListStoresRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListStoresRequest) ProtoMessage() {}
+
+func (x *ListStoresRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_backup_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListStoresRequest.ProtoReflect.Descriptor instead.
+func (*ListStoresRequest) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_backup_proto_rawDescGZIP(), []int{9}
+}
+
+type ListStoresResponse struct {
+	state         protoimpl.MessageState      `protogen:"open.v1"`
+	Stores        []*ListStoresResponse_Store `protobuf:"bytes,1,rep,name=stores,proto3" json:"stores,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListStoresResponse) Reset() {
+	*x = ListStoresResponse{}
+	mi := &file_hastate_v1_backup_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListStoresResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListStoresResponse) ProtoMessage() {}
+
+func (x *ListStoresResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_backup_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListStoresResponse.ProtoReflect.Descriptor instead.
+func (*ListStoresResponse) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_backup_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *ListStoresResponse) GetStores() []*ListStoresResponse_Store {
+	if x != nil {
+		return x.Stores
+	}
+	return nil
+}
+
+type FetchBackupRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in ListStoresResponse.
+	Location      string `protobuf:"bytes,1,opt,name=location,proto3" json:"location,omitempty"`
+	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FetchBackupRequest) Reset() {
+	*x = FetchBackupRequest{}
+	mi := &file_hastate_v1_backup_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FetchBackupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FetchBackupRequest) ProtoMessage() {}
+
+func (x *FetchBackupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_backup_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FetchBackupRequest.ProtoReflect.Descriptor instead.
+func (*FetchBackupRequest) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_backup_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *FetchBackupRequest) GetLocation() string {
+	if x != nil {
+		return x.Location
+	}
+	return ""
+}
+
+func (x *FetchBackupRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type FetchBackupResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Chunk         []byte                 `protobuf:"bytes,1,opt,name=chunk,proto3" json:"chunk,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FetchBackupResponse) Reset() {
+	*x = FetchBackupResponse{}
+	mi := &file_hastate_v1_backup_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FetchBackupResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FetchBackupResponse) ProtoMessage() {}
+
+func (x *FetchBackupResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_backup_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FetchBackupResponse.ProtoReflect.Descriptor instead.
+func (*FetchBackupResponse) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_backup_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *FetchBackupResponse) GetChunk() []byte {
+	if x != nil {
+		return x.Chunk
+	}
+	return nil
+}
+
+type ListStoresResponse_Store struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Location string                 `protobuf:"bytes,1,opt,name=location,proto3" json:"location,omitempty"`
+	Backups  []*Backup              `protobuf:"bytes,2,rep,name=backups,proto3" json:"backups,omitempty"`
+	// The location is the node's --restore-from.
+	Requested bool `protobuf:"varint,3,opt,name=requested,proto3" json:"requested,omitempty"`
+	// The location is a single backup.
+	Single        bool `protobuf:"varint,4,opt,name=single,proto3" json:"single,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListStoresResponse_Store) Reset() {
+	*x = ListStoresResponse_Store{}
+	mi := &file_hastate_v1_backup_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListStoresResponse_Store) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListStoresResponse_Store) ProtoMessage() {}
+
+func (x *ListStoresResponse_Store) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_backup_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListStoresResponse_Store.ProtoReflect.Descriptor instead.
+func (*ListStoresResponse_Store) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_backup_proto_rawDescGZIP(), []int{10, 0}
+}
+
+func (x *ListStoresResponse_Store) GetLocation() string {
+	if x != nil {
+		return x.Location
+	}
+	return ""
+}
+
+func (x *ListStoresResponse_Store) GetBackups() []*Backup {
+	if x != nil {
+		return x.Backups
+	}
+	return nil
+}
+
+func (x *ListStoresResponse_Store) GetRequested() bool {
+	if x != nil {
+		return x.Requested
+	}
+	return false
+}
+
+func (x *ListStoresResponse_Store) GetSingle() bool {
+	if x != nil {
+		return x.Single
+	}
+	return false
+}
+
 var File_hastate_v1_backup_proto protoreflect.FileDescriptor
 
 const file_hastate_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"\x17hastate/v1/backup.proto\x12\n" +
-	"hastate.v1\"\xa1\x02\n" +
+	"hastate.v1\x1a\x14hastate/v1/log.proto\"\xd6\x02\n" +
 	"\x06Backup\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06status\x18\x02 \x01(\tR\x06status\x12\x1d\n" +
@@ -459,7 +804,8 @@ const file_hastate_v1_backup_proto_rawDesc = "" +
 	"\tencrypted\x18\b \x01(\bR\tencrypted\x12\x14\n" +
 	"\x05bytes\x18\t \x01(\x03R\x05bytes\x12\x16\n" +
 	"\x06sha256\x18\n" +
-	" \x01(\tR\x06sha256\"\x13\n" +
+	" \x01(\tR\x06sha256\x123\n" +
+	"\asummary\x18\v \x01(\v2\x19.hastate.v1.BackupSummaryR\asummary\"\x13\n" +
 	"\x11TakeBackupRequest\"\xb0\x01\n" +
 	"\x12TakeBackupResponse\x12\x12\n" +
 	"\x04step\x18\x01 \x01(\tR\x04step\x12\x1d\n" +
@@ -478,13 +824,35 @@ const file_hastate_v1_backup_proto_rawDesc = "" +
 	"\x11ReadBackupRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"*\n" +
 	"\x12ReadBackupResponse\x12\x14\n" +
-	"\x05chunk\x18\x01 \x01(\fR\x05chunk2\xfd\x01\n" +
+	"\x05chunk\x18\x01 \x01(\fR\x05chunk\")\n" +
+	"\x13DeleteBackupRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"0\n" +
+	"\x14DeleteBackupResponse\x12\x18\n" +
+	"\awarning\x18\x01 \x01(\tR\awarning\"\x13\n" +
+	"\x11ListStoresRequest\"\xdc\x01\n" +
+	"\x12ListStoresResponse\x12<\n" +
+	"\x06stores\x18\x01 \x03(\v2$.hastate.v1.ListStoresResponse.StoreR\x06stores\x1a\x87\x01\n" +
+	"\x05Store\x12\x1a\n" +
+	"\blocation\x18\x01 \x01(\tR\blocation\x12,\n" +
+	"\abackups\x18\x02 \x03(\v2\x12.hastate.v1.BackupR\abackups\x12\x1c\n" +
+	"\trequested\x18\x03 \x01(\bR\trequested\x12\x16\n" +
+	"\x06single\x18\x04 \x01(\bR\x06single\"D\n" +
+	"\x12FetchBackupRequest\x12\x1a\n" +
+	"\blocation\x18\x01 \x01(\tR\blocation\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"+\n" +
+	"\x13FetchBackupResponse\x12\x14\n" +
+	"\x05chunk\x18\x01 \x01(\fR\x05chunk2\xd0\x02\n" +
 	"\rBackupService\x12M\n" +
 	"\n" +
 	"TakeBackup\x12\x1d.hastate.v1.TakeBackupRequest\x1a\x1e.hastate.v1.TakeBackupResponse0\x01\x12N\n" +
 	"\vListBackups\x12\x1e.hastate.v1.ListBackupsRequest\x1a\x1f.hastate.v1.ListBackupsResponse\x12M\n" +
 	"\n" +
-	"ReadBackup\x12\x1d.hastate.v1.ReadBackupRequest\x1a\x1e.hastate.v1.ReadBackupResponse0\x01B7Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1b\x06proto3"
+	"ReadBackup\x12\x1d.hastate.v1.ReadBackupRequest\x1a\x1e.hastate.v1.ReadBackupResponse0\x01\x12Q\n" +
+	"\fDeleteBackup\x12\x1f.hastate.v1.DeleteBackupRequest\x1a .hastate.v1.DeleteBackupResponse2\xb2\x01\n" +
+	"\x11BackupPeerService\x12K\n" +
+	"\n" +
+	"ListStores\x12\x1d.hastate.v1.ListStoresRequest\x1a\x1e.hastate.v1.ListStoresResponse\x12P\n" +
+	"\vFetchBackup\x12\x1e.hastate.v1.FetchBackupRequest\x1a\x1f.hastate.v1.FetchBackupResponse0\x01B7Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1b\x06proto3"
 
 var (
 	file_hastate_v1_backup_proto_rawDescOnce sync.Once
@@ -498,30 +866,47 @@ func file_hastate_v1_backup_proto_rawDescGZIP() []byte {
 	return file_hastate_v1_backup_proto_rawDescData
 }
 
-var file_hastate_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_hastate_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_hastate_v1_backup_proto_goTypes = []any{
-	(*Backup)(nil),              // 0: hastate.v1.Backup
-	(*TakeBackupRequest)(nil),   // 1: hastate.v1.TakeBackupRequest
-	(*TakeBackupResponse)(nil),  // 2: hastate.v1.TakeBackupResponse
-	(*ListBackupsRequest)(nil),  // 3: hastate.v1.ListBackupsRequest
-	(*ListBackupsResponse)(nil), // 4: hastate.v1.ListBackupsResponse
-	(*ReadBackupRequest)(nil),   // 5: hastate.v1.ReadBackupRequest
-	(*ReadBackupResponse)(nil),  // 6: hastate.v1.ReadBackupResponse
+	(*Backup)(nil),                   // 0: hastate.v1.Backup
+	(*TakeBackupRequest)(nil),        // 1: hastate.v1.TakeBackupRequest
+	(*TakeBackupResponse)(nil),       // 2: hastate.v1.TakeBackupResponse
+	(*ListBackupsRequest)(nil),       // 3: hastate.v1.ListBackupsRequest
+	(*ListBackupsResponse)(nil),      // 4: hastate.v1.ListBackupsResponse
+	(*ReadBackupRequest)(nil),        // 5: hastate.v1.ReadBackupRequest
+	(*ReadBackupResponse)(nil),       // 6: hastate.v1.ReadBackupResponse
+	(*DeleteBackupRequest)(nil),      // 7: hastate.v1.DeleteBackupRequest
+	(*DeleteBackupResponse)(nil),     // 8: hastate.v1.DeleteBackupResponse
+	(*ListStoresRequest)(nil),        // 9: hastate.v1.ListStoresRequest
+	(*ListStoresResponse)(nil),       // 10: hastate.v1.ListStoresResponse
+	(*FetchBackupRequest)(nil),       // 11: hastate.v1.FetchBackupRequest
+	(*FetchBackupResponse)(nil),      // 12: hastate.v1.FetchBackupResponse
+	(*ListStoresResponse_Store)(nil), // 13: hastate.v1.ListStoresResponse.Store
+	(*BackupSummary)(nil),            // 14: hastate.v1.BackupSummary
 }
 var file_hastate_v1_backup_proto_depIdxs = []int32{
-	0, // 0: hastate.v1.TakeBackupResponse.backup:type_name -> hastate.v1.Backup
-	0, // 1: hastate.v1.ListBackupsResponse.backups:type_name -> hastate.v1.Backup
-	1, // 2: hastate.v1.BackupService.TakeBackup:input_type -> hastate.v1.TakeBackupRequest
-	3, // 3: hastate.v1.BackupService.ListBackups:input_type -> hastate.v1.ListBackupsRequest
-	5, // 4: hastate.v1.BackupService.ReadBackup:input_type -> hastate.v1.ReadBackupRequest
-	2, // 5: hastate.v1.BackupService.TakeBackup:output_type -> hastate.v1.TakeBackupResponse
-	4, // 6: hastate.v1.BackupService.ListBackups:output_type -> hastate.v1.ListBackupsResponse
-	6, // 7: hastate.v1.BackupService.ReadBackup:output_type -> hastate.v1.ReadBackupResponse
-	5, // [5:8] is the sub-list for method output_type
-	2, // [2:5] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	14, // 0: hastate.v1.Backup.summary:type_name -> hastate.v1.BackupSummary
+	0,  // 1: hastate.v1.TakeBackupResponse.backup:type_name -> hastate.v1.Backup
+	0,  // 2: hastate.v1.ListBackupsResponse.backups:type_name -> hastate.v1.Backup
+	13, // 3: hastate.v1.ListStoresResponse.stores:type_name -> hastate.v1.ListStoresResponse.Store
+	0,  // 4: hastate.v1.ListStoresResponse.Store.backups:type_name -> hastate.v1.Backup
+	1,  // 5: hastate.v1.BackupService.TakeBackup:input_type -> hastate.v1.TakeBackupRequest
+	3,  // 6: hastate.v1.BackupService.ListBackups:input_type -> hastate.v1.ListBackupsRequest
+	5,  // 7: hastate.v1.BackupService.ReadBackup:input_type -> hastate.v1.ReadBackupRequest
+	7,  // 8: hastate.v1.BackupService.DeleteBackup:input_type -> hastate.v1.DeleteBackupRequest
+	9,  // 9: hastate.v1.BackupPeerService.ListStores:input_type -> hastate.v1.ListStoresRequest
+	11, // 10: hastate.v1.BackupPeerService.FetchBackup:input_type -> hastate.v1.FetchBackupRequest
+	2,  // 11: hastate.v1.BackupService.TakeBackup:output_type -> hastate.v1.TakeBackupResponse
+	4,  // 12: hastate.v1.BackupService.ListBackups:output_type -> hastate.v1.ListBackupsResponse
+	6,  // 13: hastate.v1.BackupService.ReadBackup:output_type -> hastate.v1.ReadBackupResponse
+	8,  // 14: hastate.v1.BackupService.DeleteBackup:output_type -> hastate.v1.DeleteBackupResponse
+	10, // 15: hastate.v1.BackupPeerService.ListStores:output_type -> hastate.v1.ListStoresResponse
+	12, // 16: hastate.v1.BackupPeerService.FetchBackup:output_type -> hastate.v1.FetchBackupResponse
+	11, // [11:17] is the sub-list for method output_type
+	5,  // [5:11] is the sub-list for method input_type
+	5,  // [5:5] is the sub-list for extension type_name
+	5,  // [5:5] is the sub-list for extension extendee
+	0,  // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_backup_proto_init() }
@@ -529,15 +914,16 @@ func file_hastate_v1_backup_proto_init() {
 	if File_hastate_v1_backup_proto != nil {
 		return
 	}
+	file_hastate_v1_log_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_backup_proto_rawDesc), len(file_hastate_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   14,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_hastate_v1_backup_proto_goTypes,
 		DependencyIndexes: file_hastate_v1_backup_proto_depIdxs,

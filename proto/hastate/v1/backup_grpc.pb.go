@@ -21,9 +21,10 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	BackupService_TakeBackup_FullMethodName  = "/hastate.v1.BackupService/TakeBackup"
-	BackupService_ListBackups_FullMethodName = "/hastate.v1.BackupService/ListBackups"
-	BackupService_ReadBackup_FullMethodName  = "/hastate.v1.BackupService/ReadBackup"
+	BackupService_TakeBackup_FullMethodName   = "/hastate.v1.BackupService/TakeBackup"
+	BackupService_ListBackups_FullMethodName  = "/hastate.v1.BackupService/ListBackups"
+	BackupService_ReadBackup_FullMethodName   = "/hastate.v1.BackupService/ReadBackup"
+	BackupService_DeleteBackup_FullMethodName = "/hastate.v1.BackupService/DeleteBackup"
 )
 
 // BackupServiceClient is the client API for BackupService service.
@@ -39,6 +40,8 @@ type BackupServiceClient interface {
 	ListBackups(ctx context.Context, in *ListBackupsRequest, opts ...grpc.CallOption) (*ListBackupsResponse, error)
 	// ReadBackup sends a backup as it is stored: compressed, and possibly encrypted.
 	ReadBackup(ctx context.Context, in *ReadBackupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadBackupResponse], error)
+	// DeleteBackup removes one backup from the store.
+	DeleteBackup(ctx context.Context, in *DeleteBackupRequest, opts ...grpc.CallOption) (*DeleteBackupResponse, error)
 }
 
 type backupServiceClient struct {
@@ -97,6 +100,16 @@ func (c *backupServiceClient) ReadBackup(ctx context.Context, in *ReadBackupRequ
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type BackupService_ReadBackupClient = grpc.ServerStreamingClient[ReadBackupResponse]
 
+func (c *backupServiceClient) DeleteBackup(ctx context.Context, in *DeleteBackupRequest, opts ...grpc.CallOption) (*DeleteBackupResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeleteBackupResponse)
+	err := c.cc.Invoke(ctx, BackupService_DeleteBackup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // BackupServiceServer is the server API for BackupService service.
 // All implementations must embed UnimplementedBackupServiceServer
 // for forward compatibility.
@@ -110,6 +123,8 @@ type BackupServiceServer interface {
 	ListBackups(context.Context, *ListBackupsRequest) (*ListBackupsResponse, error)
 	// ReadBackup sends a backup as it is stored: compressed, and possibly encrypted.
 	ReadBackup(*ReadBackupRequest, grpc.ServerStreamingServer[ReadBackupResponse]) error
+	// DeleteBackup removes one backup from the store.
+	DeleteBackup(context.Context, *DeleteBackupRequest) (*DeleteBackupResponse, error)
 	mustEmbedUnimplementedBackupServiceServer()
 }
 
@@ -128,6 +143,9 @@ func (UnimplementedBackupServiceServer) ListBackups(context.Context, *ListBackup
 }
 func (UnimplementedBackupServiceServer) ReadBackup(*ReadBackupRequest, grpc.ServerStreamingServer[ReadBackupResponse]) error {
 	return status.Error(codes.Unimplemented, "method ReadBackup not implemented")
+}
+func (UnimplementedBackupServiceServer) DeleteBackup(context.Context, *DeleteBackupRequest) (*DeleteBackupResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteBackup not implemented")
 }
 func (UnimplementedBackupServiceServer) mustEmbedUnimplementedBackupServiceServer() {}
 func (UnimplementedBackupServiceServer) testEmbeddedByValue()                       {}
@@ -190,6 +208,24 @@ func _BackupService_ReadBackup_Handler(srv interface{}, stream grpc.ServerStream
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type BackupService_ReadBackupServer = grpc.ServerStreamingServer[ReadBackupResponse]
 
+func _BackupService_DeleteBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteBackupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupServiceServer).DeleteBackup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BackupService_DeleteBackup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupServiceServer).DeleteBackup(ctx, req.(*DeleteBackupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // BackupService_ServiceDesc is the grpc.ServiceDesc for BackupService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -201,6 +237,10 @@ var BackupService_ServiceDesc = grpc.ServiceDesc{
 			MethodName: "ListBackups",
 			Handler:    _BackupService_ListBackups_Handler,
 		},
+		{
+			MethodName: "DeleteBackup",
+			Handler:    _BackupService_DeleteBackup_Handler,
+		},
 	},
 	Streams: []grpc.StreamDesc{
 		{
@@ -211,6 +251,156 @@ var BackupService_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "ReadBackup",
 			Handler:       _BackupService_ReadBackup_Handler,
+			ServerStreams: true,
+		},
+	},
+	Metadata: "hastate/v1/backup.proto",
+}
+
+const (
+	BackupPeerService_ListStores_FullMethodName  = "/hastate.v1.BackupPeerService/ListStores"
+	BackupPeerService_FetchBackup_FullMethodName = "/hastate.v1.BackupPeerService/FetchBackup"
+)
+
+// BackupPeerServiceClient is the client API for BackupPeerService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// BackupPeerService shows a node's own stores to another node. It is not a public API.
+type BackupPeerServiceClient interface {
+	ListStores(ctx context.Context, in *ListStoresRequest, opts ...grpc.CallOption) (*ListStoresResponse, error)
+	// FetchBackup works only on a node that is waiting for a restore.
+	FetchBackup(ctx context.Context, in *FetchBackupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchBackupResponse], error)
+}
+
+type backupPeerServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewBackupPeerServiceClient(cc grpc.ClientConnInterface) BackupPeerServiceClient {
+	return &backupPeerServiceClient{cc}
+}
+
+func (c *backupPeerServiceClient) ListStores(ctx context.Context, in *ListStoresRequest, opts ...grpc.CallOption) (*ListStoresResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListStoresResponse)
+	err := c.cc.Invoke(ctx, BackupPeerService_ListStores_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupPeerServiceClient) FetchBackup(ctx context.Context, in *FetchBackupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchBackupResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &BackupPeerService_ServiceDesc.Streams[0], BackupPeerService_FetchBackup_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[FetchBackupRequest, FetchBackupResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type BackupPeerService_FetchBackupClient = grpc.ServerStreamingClient[FetchBackupResponse]
+
+// BackupPeerServiceServer is the server API for BackupPeerService service.
+// All implementations must embed UnimplementedBackupPeerServiceServer
+// for forward compatibility.
+//
+// BackupPeerService shows a node's own stores to another node. It is not a public API.
+type BackupPeerServiceServer interface {
+	ListStores(context.Context, *ListStoresRequest) (*ListStoresResponse, error)
+	// FetchBackup works only on a node that is waiting for a restore.
+	FetchBackup(*FetchBackupRequest, grpc.ServerStreamingServer[FetchBackupResponse]) error
+	mustEmbedUnimplementedBackupPeerServiceServer()
+}
+
+// UnimplementedBackupPeerServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedBackupPeerServiceServer struct{}
+
+func (UnimplementedBackupPeerServiceServer) ListStores(context.Context, *ListStoresRequest) (*ListStoresResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListStores not implemented")
+}
+func (UnimplementedBackupPeerServiceServer) FetchBackup(*FetchBackupRequest, grpc.ServerStreamingServer[FetchBackupResponse]) error {
+	return status.Error(codes.Unimplemented, "method FetchBackup not implemented")
+}
+func (UnimplementedBackupPeerServiceServer) mustEmbedUnimplementedBackupPeerServiceServer() {}
+func (UnimplementedBackupPeerServiceServer) testEmbeddedByValue()                           {}
+
+// UnsafeBackupPeerServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to BackupPeerServiceServer will
+// result in compilation errors.
+type UnsafeBackupPeerServiceServer interface {
+	mustEmbedUnimplementedBackupPeerServiceServer()
+}
+
+func RegisterBackupPeerServiceServer(s grpc.ServiceRegistrar, srv BackupPeerServiceServer) {
+	// If the following call panics, it indicates UnimplementedBackupPeerServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&BackupPeerService_ServiceDesc, srv)
+}
+
+func _BackupPeerService_ListStores_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListStoresRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupPeerServiceServer).ListStores(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BackupPeerService_ListStores_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupPeerServiceServer).ListStores(ctx, req.(*ListStoresRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _BackupPeerService_FetchBackup_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(FetchBackupRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(BackupPeerServiceServer).FetchBackup(m, &grpc.GenericServerStream[FetchBackupRequest, FetchBackupResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type BackupPeerService_FetchBackupServer = grpc.ServerStreamingServer[FetchBackupResponse]
+
+// BackupPeerService_ServiceDesc is the grpc.ServiceDesc for BackupPeerService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var BackupPeerService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "hastate.v1.BackupPeerService",
+	HandlerType: (*BackupPeerServiceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "ListStores",
+			Handler:    _BackupPeerService_ListStores_Handler,
+		},
+	},
+	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "FetchBackup",
+			Handler:       _BackupPeerService_FetchBackup_Handler,
 			ServerStreams: true,
 		},
 	},

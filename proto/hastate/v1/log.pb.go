@@ -3167,7 +3167,9 @@ type ClusterSettings struct {
 	// Log index of the newest EraseDeleted.
 	EraseBefore uint64 `protobuf:"varint,4,opt,name=erase_before,json=eraseBefore,proto3" json:"erase_before,omitempty"`
 	// The newest drill.
-	Drill         *Drill `protobuf:"bytes,10,opt,name=drill,proto3" json:"drill,omitempty"`
+	Drill *Drill `protobuf:"bytes,10,opt,name=drill,proto3" json:"drill,omitempty"`
+	// The clusters from which this one descends through restores, oldest first.
+	Ancestors     []*Ancestor `protobuf:"bytes,20,rep,name=ancestors,proto3" json:"ancestors,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3237,6 +3239,163 @@ func (x *ClusterSettings) GetDrill() *Drill {
 	return nil
 }
 
+func (x *ClusterSettings) GetAncestors() []*Ancestor {
+	if x != nil {
+		return x.Ancestors
+	}
+	return nil
+}
+
+// Ancestor is a cluster whose state was restored into another one.
+type Ancestor struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// Its newest backup at the time of the restore. A later one shows that it kept running.
+	Index         uint64 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
+	CreatedUnixMs int64  `protobuf:"varint,3,opt,name=created_unix_ms,json=createdUnixMs,proto3" json:"created_unix_ms,omitempty"`
+	// The index of the restored backup if --restore-from named it, otherwise 0.
+	NamedIndex    uint64 `protobuf:"varint,4,opt,name=named_index,json=namedIndex,proto3" json:"named_index,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Ancestor) Reset() {
+	*x = Ancestor{}
+	mi := &file_hastate_v1_log_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Ancestor) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Ancestor) ProtoMessage() {}
+
+func (x *Ancestor) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Ancestor.ProtoReflect.Descriptor instead.
+func (*Ancestor) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *Ancestor) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *Ancestor) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *Ancestor) GetCreatedUnixMs() int64 {
+	if x != nil {
+		return x.CreatedUnixMs
+	}
+	return 0
+}
+
+func (x *Ancestor) GetNamedIndex() uint64 {
+	if x != nil {
+		return x.NamedIndex
+	}
+	return 0
+}
+
+// BackupSummary is what a restore needs to know about a backup without reading its state.
+type BackupSummary struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Sessions  uint64                 `protobuf:"varint,1,opt,name=sessions,proto3" json:"sessions,omitempty"`
+	Groups    uint64                 `protobuf:"varint,2,opt,name=groups,proto3" json:"groups,omitempty"`
+	Ancestors []*Ancestor            `protobuf:"bytes,3,rep,name=ancestors,proto3" json:"ancestors,omitempty"`
+	// Log index of the newest purge.
+	PurgeIndex uint64 `protobuf:"varint,4,opt,name=purge_index,json=purgeIndex,proto3" json:"purge_index,omitempty"`
+	// IDs of the last 100 certificates that were revoked.
+	Revoked       []string `protobuf:"bytes,5,rep,name=revoked,proto3" json:"revoked,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupSummary) Reset() {
+	*x = BackupSummary{}
+	mi := &file_hastate_v1_log_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupSummary) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupSummary) ProtoMessage() {}
+
+func (x *BackupSummary) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupSummary.ProtoReflect.Descriptor instead.
+func (*BackupSummary) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *BackupSummary) GetSessions() uint64 {
+	if x != nil {
+		return x.Sessions
+	}
+	return 0
+}
+
+func (x *BackupSummary) GetGroups() uint64 {
+	if x != nil {
+		return x.Groups
+	}
+	return 0
+}
+
+func (x *BackupSummary) GetAncestors() []*Ancestor {
+	if x != nil {
+		return x.Ancestors
+	}
+	return nil
+}
+
+func (x *BackupSummary) GetPurgeIndex() uint64 {
+	if x != nil {
+		return x.PurgeIndex
+	}
+	return 0
+}
+
+func (x *BackupSummary) GetRevoked() []string {
+	if x != nil {
+		return x.Revoked
+	}
+	return nil
+}
+
 // Recover is appended by a recovery from quorum loss, without a leader. It makes no events: watchers must list again.
 type Recover struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3251,7 +3410,7 @@ type Recover struct {
 
 func (x *Recover) Reset() {
 	*x = Recover{}
-	mi := &file_hastate_v1_log_proto_msgTypes[39]
+	mi := &file_hastate_v1_log_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3263,7 +3422,7 @@ func (x *Recover) String() string {
 func (*Recover) ProtoMessage() {}
 
 func (x *Recover) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[39]
+	mi := &file_hastate_v1_log_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3276,7 +3435,7 @@ func (x *Recover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recover.ProtoReflect.Descriptor instead.
 func (*Recover) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{39}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Recover) GetGroups() []string {
@@ -3319,7 +3478,7 @@ type ClusterRecord struct {
 
 func (x *ClusterRecord) Reset() {
 	*x = ClusterRecord{}
-	mi := &file_hastate_v1_log_proto_msgTypes[40]
+	mi := &file_hastate_v1_log_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3331,7 +3490,7 @@ func (x *ClusterRecord) String() string {
 func (*ClusterRecord) ProtoMessage() {}
 
 func (x *ClusterRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[40]
+	mi := &file_hastate_v1_log_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3344,7 +3503,7 @@ func (x *ClusterRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterRecord.ProtoReflect.Descriptor instead.
 func (*ClusterRecord) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{40}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ClusterRecord) GetKind() isClusterRecord_Kind {
@@ -3477,7 +3636,7 @@ type ReportExpiry struct {
 
 func (x *ReportExpiry) Reset() {
 	*x = ReportExpiry{}
-	mi := &file_hastate_v1_log_proto_msgTypes[41]
+	mi := &file_hastate_v1_log_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3489,7 +3648,7 @@ func (x *ReportExpiry) String() string {
 func (*ReportExpiry) ProtoMessage() {}
 
 func (x *ReportExpiry) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[41]
+	mi := &file_hastate_v1_log_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3502,7 +3661,7 @@ func (x *ReportExpiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportExpiry.ProtoReflect.Descriptor instead.
 func (*ReportExpiry) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{41}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ReportExpiry) GetGroup() string {
@@ -3541,7 +3700,7 @@ type AvailabilityCursor struct {
 
 func (x *AvailabilityCursor) Reset() {
 	*x = AvailabilityCursor{}
-	mi := &file_hastate_v1_log_proto_msgTypes[42]
+	mi := &file_hastate_v1_log_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3553,7 +3712,7 @@ func (x *AvailabilityCursor) String() string {
 func (*AvailabilityCursor) ProtoMessage() {}
 
 func (x *AvailabilityCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[42]
+	mi := &file_hastate_v1_log_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3566,7 +3725,7 @@ func (x *AvailabilityCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AvailabilityCursor.ProtoReflect.Descriptor instead.
 func (*AvailabilityCursor) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{42}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *AvailabilityCursor) GetSinceUnixMs() int64 {
@@ -3632,7 +3791,7 @@ type AvailabilitySpan struct {
 
 func (x *AvailabilitySpan) Reset() {
 	*x = AvailabilitySpan{}
-	mi := &file_hastate_v1_log_proto_msgTypes[43]
+	mi := &file_hastate_v1_log_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3644,7 +3803,7 @@ func (x *AvailabilitySpan) String() string {
 func (*AvailabilitySpan) ProtoMessage() {}
 
 func (x *AvailabilitySpan) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[43]
+	mi := &file_hastate_v1_log_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3657,7 +3816,7 @@ func (x *AvailabilitySpan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AvailabilitySpan.ProtoReflect.Descriptor instead.
 func (*AvailabilitySpan) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{43}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *AvailabilitySpan) GetStartUnixMs() int64 {
@@ -3731,7 +3890,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_hastate_v1_log_proto_msgTypes[44]
+	mi := &file_hastate_v1_log_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3743,7 +3902,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[44]
+	mi := &file_hastate_v1_log_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3756,7 +3915,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{44}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Result) GetCode() ResultCode {
@@ -3883,7 +4042,7 @@ type RenewRefusal struct {
 
 func (x *RenewRefusal) Reset() {
 	*x = RenewRefusal{}
-	mi := &file_hastate_v1_log_proto_msgTypes[45]
+	mi := &file_hastate_v1_log_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3895,7 +4054,7 @@ func (x *RenewRefusal) String() string {
 func (*RenewRefusal) ProtoMessage() {}
 
 func (x *RenewRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[45]
+	mi := &file_hastate_v1_log_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3908,7 +4067,7 @@ func (x *RenewRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRefusal.ProtoReflect.Descriptor instead.
 func (*RenewRefusal) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{45}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RenewRefusal) GetGroup() string {
@@ -3951,7 +4110,7 @@ type ClientRecord struct {
 
 func (x *ClientRecord) Reset() {
 	*x = ClientRecord{}
-	mi := &file_hastate_v1_log_proto_msgTypes[46]
+	mi := &file_hastate_v1_log_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3963,7 +4122,7 @@ func (x *ClientRecord) String() string {
 func (*ClientRecord) ProtoMessage() {}
 
 func (x *ClientRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[46]
+	mi := &file_hastate_v1_log_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3976,7 +4135,7 @@ func (x *ClientRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientRecord.ProtoReflect.Descriptor instead.
 func (*ClientRecord) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{46}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ClientRecord) GetClient() uint64 {
@@ -4041,14 +4200,16 @@ type ArchiveHeader struct {
 	Version string `protobuf:"bytes,9,opt,name=version,proto3" json:"version,omitempty"`
 	// Feature level that a cluster needs to restore a backup. Absent at level 1, and in a
 	// transfer between nodes.
-	FeatureLevel  uint32 `protobuf:"varint,10,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
+	FeatureLevel uint32 `protobuf:"varint,10,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
+	// Set in a backup, from feature level 3 on.
+	Summary       *BackupSummary `protobuf:"bytes,11,opt,name=summary,proto3" json:"summary,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ArchiveHeader) Reset() {
 	*x = ArchiveHeader{}
-	mi := &file_hastate_v1_log_proto_msgTypes[47]
+	mi := &file_hastate_v1_log_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4060,7 +4221,7 @@ func (x *ArchiveHeader) String() string {
 func (*ArchiveHeader) ProtoMessage() {}
 
 func (x *ArchiveHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[47]
+	mi := &file_hastate_v1_log_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4073,7 +4234,7 @@ func (x *ArchiveHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchiveHeader.ProtoReflect.Descriptor instead.
 func (*ArchiveHeader) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{47}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ArchiveHeader) GetFormat() uint32 {
@@ -4146,6 +4307,13 @@ func (x *ArchiveHeader) GetFeatureLevel() uint32 {
 	return 0
 }
 
+func (x *ArchiveHeader) GetSummary() *BackupSummary {
+	if x != nil {
+		return x.Summary
+	}
+	return nil
+}
+
 // ReportRequests adds the requests that ended at one gate to a group's record.
 type ReportRequests struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4160,7 +4328,7 @@ type ReportRequests struct {
 
 func (x *ReportRequests) Reset() {
 	*x = ReportRequests{}
-	mi := &file_hastate_v1_log_proto_msgTypes[48]
+	mi := &file_hastate_v1_log_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4172,7 +4340,7 @@ func (x *ReportRequests) String() string {
 func (*ReportRequests) ProtoMessage() {}
 
 func (x *ReportRequests) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[48]
+	mi := &file_hastate_v1_log_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4185,7 +4353,7 @@ func (x *ReportRequests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRequests.ProtoReflect.Descriptor instead.
 func (*ReportRequests) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{48}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ReportRequests) GetGroup() string {
@@ -4226,7 +4394,7 @@ type RequestBatches struct {
 
 func (x *RequestBatches) Reset() {
 	*x = RequestBatches{}
-	mi := &file_hastate_v1_log_proto_msgTypes[49]
+	mi := &file_hastate_v1_log_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4238,7 +4406,7 @@ func (x *RequestBatches) String() string {
 func (*RequestBatches) ProtoMessage() {}
 
 func (x *RequestBatches) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[49]
+	mi := &file_hastate_v1_log_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4251,7 +4419,7 @@ func (x *RequestBatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestBatches.ProtoReflect.Descriptor instead.
 func (*RequestBatches) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{49}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RequestBatches) GetLast() []*ReportRequests {
@@ -4276,7 +4444,7 @@ type ReportService struct {
 
 func (x *ReportService) Reset() {
 	*x = ReportService{}
-	mi := &file_hastate_v1_log_proto_msgTypes[50]
+	mi := &file_hastate_v1_log_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4288,7 +4456,7 @@ func (x *ReportService) String() string {
 func (*ReportService) ProtoMessage() {}
 
 func (x *ReportService) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[50]
+	mi := &file_hastate_v1_log_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4301,7 +4469,7 @@ func (x *ReportService) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportService.ProtoReflect.Descriptor instead.
 func (*ReportService) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{50}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ReportService) GetGroup() string {
@@ -4344,7 +4512,7 @@ type Expire_SessionItem struct {
 
 func (x *Expire_SessionItem) Reset() {
 	*x = Expire_SessionItem{}
-	mi := &file_hastate_v1_log_proto_msgTypes[51]
+	mi := &file_hastate_v1_log_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4356,7 +4524,7 @@ func (x *Expire_SessionItem) String() string {
 func (*Expire_SessionItem) ProtoMessage() {}
 
 func (x *Expire_SessionItem) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[51]
+	mi := &file_hastate_v1_log_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4404,7 +4572,7 @@ type Expire_ClientItem struct {
 
 func (x *Expire_ClientItem) Reset() {
 	*x = Expire_ClientItem{}
-	mi := &file_hastate_v1_log_proto_msgTypes[52]
+	mi := &file_hastate_v1_log_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4416,7 +4584,7 @@ func (x *Expire_ClientItem) String() string {
 func (*Expire_ClientItem) ProtoMessage() {}
 
 func (x *Expire_ClientItem) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[52]
+	mi := &file_hastate_v1_log_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4458,7 +4626,7 @@ type RenewBatch_Item struct {
 
 func (x *RenewBatch_Item) Reset() {
 	*x = RenewBatch_Item{}
-	mi := &file_hastate_v1_log_proto_msgTypes[53]
+	mi := &file_hastate_v1_log_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4470,7 +4638,7 @@ func (x *RenewBatch_Item) String() string {
 func (*RenewBatch_Item) ProtoMessage() {}
 
 func (x *RenewBatch_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[53]
+	mi := &file_hastate_v1_log_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4517,7 +4685,7 @@ type ClientRecord_Answered struct {
 
 func (x *ClientRecord_Answered) Reset() {
 	*x = ClientRecord_Answered{}
-	mi := &file_hastate_v1_log_proto_msgTypes[54]
+	mi := &file_hastate_v1_log_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4529,7 +4697,7 @@ func (x *ClientRecord_Answered) String() string {
 func (*ClientRecord_Answered) ProtoMessage() {}
 
 func (x *ClientRecord_Answered) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[54]
+	mi := &file_hastate_v1_log_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4542,7 +4710,7 @@ func (x *ClientRecord_Answered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientRecord_Answered.ProtoReflect.Descriptor instead.
 func (*ClientRecord_Answered) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_log_proto_rawDescGZIP(), []int{46, 0}
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{48, 0}
 }
 
 func (x *ClientRecord_Answered) GetSeq() uint64 {
@@ -4790,14 +4958,29 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x06action\x18\a \x01(\tR\x06action\x12\x16\n" +
 	"\x06target\x18\b \x01(\tR\x06target\x12\x18\n" +
 	"\aoutcome\x18\t \x01(\tR\aoutcome\"\x0e\n" +
-	"\fEraseDeleted\"\xe1\x01\n" +
+	"\fEraseDeleted\"\x95\x02\n" +
 	"\x0fClusterSettings\x12#\n" +
 	"\rfeature_level\x18\x01 \x01(\rR\ffeatureLevel\x12#\n" +
 	"\rauth_enforced\x18\x02 \x01(\bR\fauthEnforced\x128\n" +
 	"\arevoked\x18\x03 \x03(\v2\x1e.hastate.v1.RevokedCertificateR\arevoked\x12!\n" +
 	"\ferase_before\x18\x04 \x01(\x04R\veraseBefore\x12'\n" +
 	"\x05drill\x18\n" +
-	" \x01(\v2\x11.hastate.v1.DrillR\x05drill\"\\\n" +
+	" \x01(\v2\x11.hastate.v1.DrillR\x05drill\x122\n" +
+	"\tancestors\x18\x14 \x03(\v2\x14.hastate.v1.AncestorR\tancestors\"\x88\x01\n" +
+	"\bAncestor\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\x12&\n" +
+	"\x0fcreated_unix_ms\x18\x03 \x01(\x03R\rcreatedUnixMs\x12\x1f\n" +
+	"\vnamed_index\x18\x04 \x01(\x04R\n" +
+	"namedIndex\"\xb2\x01\n" +
+	"\rBackupSummary\x12\x1a\n" +
+	"\bsessions\x18\x01 \x01(\x04R\bsessions\x12\x16\n" +
+	"\x06groups\x18\x02 \x01(\x04R\x06groups\x122\n" +
+	"\tancestors\x18\x03 \x03(\v2\x14.hastate.v1.AncestorR\tancestors\x12\x1f\n" +
+	"\vpurge_index\x18\x04 \x01(\x04R\n" +
+	"purgeIndex\x12\x18\n" +
+	"\arevoked\x18\x05 \x03(\tR\arevoked\"\\\n" +
 	"\aRecover\x12\x16\n" +
 	"\x06groups\x18\x01 \x03(\tR\x06groups\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12#\n" +
@@ -4864,7 +5047,7 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\vused_age_ms\x18\x06 \x01(\x04R\tusedAgeMs\x1aH\n" +
 	"\bAnswered\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12*\n" +
-	"\x06result\x18\x02 \x01(\v2\x12.hastate.v1.ResultR\x06result\"\xac\x02\n" +
+	"\x06result\x18\x02 \x01(\v2\x12.hastate.v1.ResultR\x06result\"\xe1\x02\n" +
 	"\rArchiveHeader\x12\x16\n" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x1d\n" +
 	"\n" +
@@ -4878,7 +5061,8 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x0fcreated_unix_ms\x18\b \x01(\x03R\rcreatedUnixMs\x12\x18\n" +
 	"\aversion\x18\t \x01(\tR\aversion\x12#\n" +
 	"\rfeature_level\x18\n" +
-	" \x01(\rR\ffeatureLevel\"\x88\x01\n" +
+	" \x01(\rR\ffeatureLevel\x123\n" +
+	"\asummary\x18\v \x01(\v2\x19.hastate.v1.BackupSummaryR\asummary\"\x88\x01\n" +
 	"\x0eReportRequests\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05batch\x18\x02 \x01(\x04R\x05batch\x121\n" +
@@ -4927,7 +5111,7 @@ func file_hastate_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_hastate_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
+var file_hastate_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
 var file_hastate_v1_log_proto_goTypes = []any{
 	(RolloutStep)(0),              // 0: hastate.v1.RolloutStep
 	(ResultCode)(0),               // 1: hastate.v1.ResultCode
@@ -4970,42 +5154,44 @@ var file_hastate_v1_log_proto_goTypes = []any{
 	(*AuditEntry)(nil),            // 38: hastate.v1.AuditEntry
 	(*EraseDeleted)(nil),          // 39: hastate.v1.EraseDeleted
 	(*ClusterSettings)(nil),       // 40: hastate.v1.ClusterSettings
-	(*Recover)(nil),               // 41: hastate.v1.Recover
-	(*ClusterRecord)(nil),         // 42: hastate.v1.ClusterRecord
-	(*ReportExpiry)(nil),          // 43: hastate.v1.ReportExpiry
-	(*AvailabilityCursor)(nil),    // 44: hastate.v1.AvailabilityCursor
-	(*AvailabilitySpan)(nil),      // 45: hastate.v1.AvailabilitySpan
-	(*Result)(nil),                // 46: hastate.v1.Result
-	(*RenewRefusal)(nil),          // 47: hastate.v1.RenewRefusal
-	(*ClientRecord)(nil),          // 48: hastate.v1.ClientRecord
-	(*ArchiveHeader)(nil),         // 49: hastate.v1.ArchiveHeader
-	(*ReportRequests)(nil),        // 50: hastate.v1.ReportRequests
-	(*RequestBatches)(nil),        // 51: hastate.v1.RequestBatches
-	(*ReportService)(nil),         // 52: hastate.v1.ReportService
-	(*Expire_SessionItem)(nil),    // 53: hastate.v1.Expire.SessionItem
-	(*Expire_ClientItem)(nil),     // 54: hastate.v1.Expire.ClientItem
-	(*RenewBatch_Item)(nil),       // 55: hastate.v1.RenewBatch.Item
-	(*ClientRecord_Answered)(nil), // 56: hastate.v1.ClientRecord.Answered
-	(*RequestId)(nil),             // 57: hastate.v1.RequestId
-	(*Drill)(nil),                 // 58: hastate.v1.Drill
-	(*SessionOp)(nil),             // 59: hastate.v1.SessionOp
-	(TransitionKind)(0),           // 60: hastate.v1.TransitionKind
-	(*ModelRef)(nil),              // 61: hastate.v1.ModelRef
-	(*GroupPolicy)(nil),           // 62: hastate.v1.GroupPolicy
-	(*Instance)(nil),              // 63: hastate.v1.Instance
-	(*ModelVersion)(nil),          // 64: hastate.v1.ModelVersion
-	(*RolloutPlan)(nil),           // 65: hastate.v1.RolloutPlan
-	(RolloutOrder)(0),             // 66: hastate.v1.RolloutOrder
-	(*Member)(nil),                // 67: hastate.v1.Member
-	(*RequestPeriod)(nil),         // 68: hastate.v1.RequestPeriod
-	(OutageCause)(0),              // 69: hastate.v1.OutageCause
-	(*CauseTotal)(nil),            // 70: hastate.v1.CauseTotal
-	(*SessionOpResult)(nil),       // 71: hastate.v1.SessionOpResult
-	(*RequestCounts)(nil),         // 72: hastate.v1.RequestCounts
+	(*Ancestor)(nil),              // 41: hastate.v1.Ancestor
+	(*BackupSummary)(nil),         // 42: hastate.v1.BackupSummary
+	(*Recover)(nil),               // 43: hastate.v1.Recover
+	(*ClusterRecord)(nil),         // 44: hastate.v1.ClusterRecord
+	(*ReportExpiry)(nil),          // 45: hastate.v1.ReportExpiry
+	(*AvailabilityCursor)(nil),    // 46: hastate.v1.AvailabilityCursor
+	(*AvailabilitySpan)(nil),      // 47: hastate.v1.AvailabilitySpan
+	(*Result)(nil),                // 48: hastate.v1.Result
+	(*RenewRefusal)(nil),          // 49: hastate.v1.RenewRefusal
+	(*ClientRecord)(nil),          // 50: hastate.v1.ClientRecord
+	(*ArchiveHeader)(nil),         // 51: hastate.v1.ArchiveHeader
+	(*ReportRequests)(nil),        // 52: hastate.v1.ReportRequests
+	(*RequestBatches)(nil),        // 53: hastate.v1.RequestBatches
+	(*ReportService)(nil),         // 54: hastate.v1.ReportService
+	(*Expire_SessionItem)(nil),    // 55: hastate.v1.Expire.SessionItem
+	(*Expire_ClientItem)(nil),     // 56: hastate.v1.Expire.ClientItem
+	(*RenewBatch_Item)(nil),       // 57: hastate.v1.RenewBatch.Item
+	(*ClientRecord_Answered)(nil), // 58: hastate.v1.ClientRecord.Answered
+	(*RequestId)(nil),             // 59: hastate.v1.RequestId
+	(*Drill)(nil),                 // 60: hastate.v1.Drill
+	(*SessionOp)(nil),             // 61: hastate.v1.SessionOp
+	(TransitionKind)(0),           // 62: hastate.v1.TransitionKind
+	(*ModelRef)(nil),              // 63: hastate.v1.ModelRef
+	(*GroupPolicy)(nil),           // 64: hastate.v1.GroupPolicy
+	(*Instance)(nil),              // 65: hastate.v1.Instance
+	(*ModelVersion)(nil),          // 66: hastate.v1.ModelVersion
+	(*RolloutPlan)(nil),           // 67: hastate.v1.RolloutPlan
+	(RolloutOrder)(0),             // 68: hastate.v1.RolloutOrder
+	(*Member)(nil),                // 69: hastate.v1.Member
+	(*RequestPeriod)(nil),         // 70: hastate.v1.RequestPeriod
+	(OutageCause)(0),              // 71: hastate.v1.OutageCause
+	(*CauseTotal)(nil),            // 72: hastate.v1.CauseTotal
+	(*SessionOpResult)(nil),       // 73: hastate.v1.SessionOpResult
+	(*RequestCounts)(nil),         // 74: hastate.v1.RequestCounts
 }
 var file_hastate_v1_log_proto_depIdxs = []int32{
 	3,  // 0: hastate.v1.Entry.commands:type_name -> hastate.v1.Command
-	57, // 1: hastate.v1.Command.request:type_name -> hastate.v1.RequestId
+	59, // 1: hastate.v1.Command.request:type_name -> hastate.v1.RequestId
 	4,  // 2: hastate.v1.Command.sessions:type_name -> hastate.v1.SessionOps
 	5,  // 3: hastate.v1.Command.open_client:type_name -> hastate.v1.OpenClient
 	6,  // 4: hastate.v1.Command.expire:type_name -> hastate.v1.Expire
@@ -5040,52 +5226,55 @@ var file_hastate_v1_log_proto_depIdxs = []int32{
 	35, // 33: hastate.v1.Command.unrevoke_certificate:type_name -> hastate.v1.UnrevokeCertificate
 	37, // 34: hastate.v1.Command.append_audit:type_name -> hastate.v1.AppendAudit
 	39, // 35: hastate.v1.Command.erase_deleted:type_name -> hastate.v1.EraseDeleted
-	41, // 36: hastate.v1.Command.recover:type_name -> hastate.v1.Recover
-	43, // 37: hastate.v1.Command.report_expiry:type_name -> hastate.v1.ReportExpiry
-	58, // 38: hastate.v1.Command.set_drill:type_name -> hastate.v1.Drill
-	50, // 39: hastate.v1.Command.report_requests:type_name -> hastate.v1.ReportRequests
-	52, // 40: hastate.v1.Command.report_service:type_name -> hastate.v1.ReportService
-	59, // 41: hastate.v1.SessionOps.ops:type_name -> hastate.v1.SessionOp
-	53, // 42: hastate.v1.Expire.sessions:type_name -> hastate.v1.Expire.SessionItem
-	54, // 43: hastate.v1.Expire.clients:type_name -> hastate.v1.Expire.ClientItem
-	60, // 44: hastate.v1.Grant.kind:type_name -> hastate.v1.TransitionKind
-	55, // 45: hastate.v1.RenewBatch.items:type_name -> hastate.v1.RenewBatch.Item
-	60, // 46: hastate.v1.Handover.kind:type_name -> hastate.v1.TransitionKind
-	61, // 47: hastate.v1.Serving.model:type_name -> hastate.v1.ModelRef
-	62, // 48: hastate.v1.ConfigureGroup.policy:type_name -> hastate.v1.GroupPolicy
-	61, // 49: hastate.v1.ConfigureGroup.desired_model:type_name -> hastate.v1.ModelRef
-	63, // 50: hastate.v1.ReportInstance.instance:type_name -> hastate.v1.Instance
-	64, // 51: hastate.v1.RegisterModel.model:type_name -> hastate.v1.ModelVersion
-	61, // 52: hastate.v1.StartRollout.target:type_name -> hastate.v1.ModelRef
-	65, // 53: hastate.v1.StartRollout.plan:type_name -> hastate.v1.RolloutPlan
-	66, // 54: hastate.v1.SteerRollout.order:type_name -> hastate.v1.RolloutOrder
+	43, // 36: hastate.v1.Command.recover:type_name -> hastate.v1.Recover
+	45, // 37: hastate.v1.Command.report_expiry:type_name -> hastate.v1.ReportExpiry
+	60, // 38: hastate.v1.Command.set_drill:type_name -> hastate.v1.Drill
+	52, // 39: hastate.v1.Command.report_requests:type_name -> hastate.v1.ReportRequests
+	54, // 40: hastate.v1.Command.report_service:type_name -> hastate.v1.ReportService
+	61, // 41: hastate.v1.SessionOps.ops:type_name -> hastate.v1.SessionOp
+	55, // 42: hastate.v1.Expire.sessions:type_name -> hastate.v1.Expire.SessionItem
+	56, // 43: hastate.v1.Expire.clients:type_name -> hastate.v1.Expire.ClientItem
+	62, // 44: hastate.v1.Grant.kind:type_name -> hastate.v1.TransitionKind
+	57, // 45: hastate.v1.RenewBatch.items:type_name -> hastate.v1.RenewBatch.Item
+	62, // 46: hastate.v1.Handover.kind:type_name -> hastate.v1.TransitionKind
+	63, // 47: hastate.v1.Serving.model:type_name -> hastate.v1.ModelRef
+	64, // 48: hastate.v1.ConfigureGroup.policy:type_name -> hastate.v1.GroupPolicy
+	63, // 49: hastate.v1.ConfigureGroup.desired_model:type_name -> hastate.v1.ModelRef
+	65, // 50: hastate.v1.ReportInstance.instance:type_name -> hastate.v1.Instance
+	66, // 51: hastate.v1.RegisterModel.model:type_name -> hastate.v1.ModelVersion
+	63, // 52: hastate.v1.StartRollout.target:type_name -> hastate.v1.ModelRef
+	67, // 53: hastate.v1.StartRollout.plan:type_name -> hastate.v1.RolloutPlan
+	68, // 54: hastate.v1.SteerRollout.order:type_name -> hastate.v1.RolloutOrder
 	0,  // 55: hastate.v1.AdvanceRollout.step:type_name -> hastate.v1.RolloutStep
-	67, // 56: hastate.v1.SetMember.member:type_name -> hastate.v1.Member
+	69, // 56: hastate.v1.SetMember.member:type_name -> hastate.v1.Member
 	36, // 57: hastate.v1.RevokeCertificate.certificate:type_name -> hastate.v1.RevokedCertificate
 	38, // 58: hastate.v1.AppendAudit.entries:type_name -> hastate.v1.AuditEntry
 	36, // 59: hastate.v1.ClusterSettings.revoked:type_name -> hastate.v1.RevokedCertificate
-	58, // 60: hastate.v1.ClusterSettings.drill:type_name -> hastate.v1.Drill
-	40, // 61: hastate.v1.ClusterRecord.settings:type_name -> hastate.v1.ClusterSettings
-	38, // 62: hastate.v1.ClusterRecord.audit:type_name -> hastate.v1.AuditEntry
-	44, // 63: hastate.v1.ClusterRecord.availability_cursor:type_name -> hastate.v1.AvailabilityCursor
-	45, // 64: hastate.v1.ClusterRecord.availability_span:type_name -> hastate.v1.AvailabilitySpan
-	68, // 65: hastate.v1.ClusterRecord.request_period:type_name -> hastate.v1.RequestPeriod
-	51, // 66: hastate.v1.ClusterRecord.request_batches:type_name -> hastate.v1.RequestBatches
-	69, // 67: hastate.v1.AvailabilityCursor.cause:type_name -> hastate.v1.OutageCause
-	70, // 68: hastate.v1.AvailabilitySpan.down:type_name -> hastate.v1.CauseTotal
-	1,  // 69: hastate.v1.Result.code:type_name -> hastate.v1.ResultCode
-	71, // 70: hastate.v1.Result.sessions:type_name -> hastate.v1.SessionOpResult
-	47, // 71: hastate.v1.Result.refused:type_name -> hastate.v1.RenewRefusal
-	56, // 72: hastate.v1.ClientRecord.answered:type_name -> hastate.v1.ClientRecord.Answered
-	72, // 73: hastate.v1.ReportRequests.counts:type_name -> hastate.v1.RequestCounts
-	50, // 74: hastate.v1.RequestBatches.last:type_name -> hastate.v1.ReportRequests
-	69, // 75: hastate.v1.ReportService.cause:type_name -> hastate.v1.OutageCause
-	46, // 76: hastate.v1.ClientRecord.Answered.result:type_name -> hastate.v1.Result
-	77, // [77:77] is the sub-list for method output_type
-	77, // [77:77] is the sub-list for method input_type
-	77, // [77:77] is the sub-list for extension type_name
-	77, // [77:77] is the sub-list for extension extendee
-	0,  // [0:77] is the sub-list for field type_name
+	60, // 60: hastate.v1.ClusterSettings.drill:type_name -> hastate.v1.Drill
+	41, // 61: hastate.v1.ClusterSettings.ancestors:type_name -> hastate.v1.Ancestor
+	41, // 62: hastate.v1.BackupSummary.ancestors:type_name -> hastate.v1.Ancestor
+	40, // 63: hastate.v1.ClusterRecord.settings:type_name -> hastate.v1.ClusterSettings
+	38, // 64: hastate.v1.ClusterRecord.audit:type_name -> hastate.v1.AuditEntry
+	46, // 65: hastate.v1.ClusterRecord.availability_cursor:type_name -> hastate.v1.AvailabilityCursor
+	47, // 66: hastate.v1.ClusterRecord.availability_span:type_name -> hastate.v1.AvailabilitySpan
+	70, // 67: hastate.v1.ClusterRecord.request_period:type_name -> hastate.v1.RequestPeriod
+	53, // 68: hastate.v1.ClusterRecord.request_batches:type_name -> hastate.v1.RequestBatches
+	71, // 69: hastate.v1.AvailabilityCursor.cause:type_name -> hastate.v1.OutageCause
+	72, // 70: hastate.v1.AvailabilitySpan.down:type_name -> hastate.v1.CauseTotal
+	1,  // 71: hastate.v1.Result.code:type_name -> hastate.v1.ResultCode
+	73, // 72: hastate.v1.Result.sessions:type_name -> hastate.v1.SessionOpResult
+	49, // 73: hastate.v1.Result.refused:type_name -> hastate.v1.RenewRefusal
+	58, // 74: hastate.v1.ClientRecord.answered:type_name -> hastate.v1.ClientRecord.Answered
+	42, // 75: hastate.v1.ArchiveHeader.summary:type_name -> hastate.v1.BackupSummary
+	74, // 76: hastate.v1.ReportRequests.counts:type_name -> hastate.v1.RequestCounts
+	52, // 77: hastate.v1.RequestBatches.last:type_name -> hastate.v1.ReportRequests
+	71, // 78: hastate.v1.ReportService.cause:type_name -> hastate.v1.OutageCause
+	48, // 79: hastate.v1.ClientRecord.Answered.result:type_name -> hastate.v1.Result
+	80, // [80:80] is the sub-list for method output_type
+	80, // [80:80] is the sub-list for method input_type
+	80, // [80:80] is the sub-list for extension type_name
+	80, // [80:80] is the sub-list for extension extendee
+	0,  // [0:80] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_log_proto_init() }
@@ -5141,7 +5330,7 @@ func file_hastate_v1_log_proto_init() {
 		(*Command_ReportRequests)(nil),
 		(*Command_ReportService)(nil),
 	}
-	file_hastate_v1_log_proto_msgTypes[40].OneofWrappers = []any{
+	file_hastate_v1_log_proto_msgTypes[42].OneofWrappers = []any{
 		(*ClusterRecord_Settings)(nil),
 		(*ClusterRecord_Audit)(nil),
 		(*ClusterRecord_LastAudit)(nil),
@@ -5156,7 +5345,7 @@ func file_hastate_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_log_proto_rawDesc), len(file_hastate_v1_log_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   55,
+			NumMessages:   57,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -204,7 +204,9 @@ type RecoveryPlan struct {
 	// Why there can be no recovery now; empty if there can.
 	Refusal string `protobuf:"bytes,5,opt,name=refusal,proto3" json:"refusal,omitempty"`
 	// The recovery was carried out.
-	Recovered     bool `protobuf:"varint,6,opt,name=recovered,proto3" json:"recovered,omitempty"`
+	Recovered bool `protobuf:"varint,6,opt,name=recovered,proto3" json:"recovered,omitempty"`
+	// What to consider before confirming, such as a backup that is newer than the logs.
+	Warnings      []string `protobuf:"bytes,7,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -279,6 +281,13 @@ func (x *RecoveryPlan) GetRecovered() bool {
 		return x.Recovered
 	}
 	return false
+}
+
+func (x *RecoveryPlan) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
 }
 
 type LostMember struct {
@@ -889,7 +898,7 @@ const file_hastate_v1_recovery_proto_rawDesc = "" +
 	"\x0eRecoverRequest\x12\x1c\n" +
 	"\tsurvivors\x18\x01 \x03(\tR\tsurvivors\"?\n" +
 	"\x0fRecoverResponse\x12,\n" +
-	"\x04plan\x18\x01 \x01(\v2\x18.hastate.v1.RecoveryPlanR\x04plan\"\xdd\x01\n" +
+	"\x04plan\x18\x01 \x01(\v2\x18.hastate.v1.RecoveryPlanR\x04plan\"\xf9\x01\n" +
 	"\fRecoveryPlan\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x122\n" +
@@ -897,7 +906,8 @@ const file_hastate_v1_recovery_proto_rawDesc = "" +
 	"\x04lost\x18\x03 \x03(\v2\x16.hastate.v1.LostMemberR\x04lost\x12\x16\n" +
 	"\x06voters\x18\x04 \x03(\tR\x06voters\x12\x18\n" +
 	"\arefusal\x18\x05 \x01(\tR\arefusal\x12\x1c\n" +
-	"\trecovered\x18\x06 \x01(\bR\trecovered\"m\n" +
+	"\trecovered\x18\x06 \x01(\bR\trecovered\x12\x1a\n" +
+	"\bwarnings\x18\a \x03(\tR\bwarnings\"m\n" +
 	"\n" +
 	"LostMember\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x18\n" +

@@ -93,7 +93,7 @@ spec:
               valueFrom: {configMapKeyRef: {name: {{ $name }}, key: bootstrap-expect}}
             - {name: HACTL_CONFIG, value: /etc/hanode/config/hactl.yaml}
             {{- if $s3Secret }}
-            - {name: AWS_SHARED_CREDENTIALS_FILE, value: /etc/hanode/s3/credentials}
+            - {name: HANODE_S3_CREDENTIALS_FILE, value: /etc/hanode/s3/credentials}
             {{- end }}
             {{- with $server.env }}{{ toYaml . | nindent 12 }}{{ end }}
           {{- range $key, $value := pick $server "envFrom" "resources" "securityContext" }}

@@ -1,0 +1,38 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"errors"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/client"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// warnOfUndonePurges names the purges in the audit trail that came after an archive was written.
+func (a *app) warnOfUndonePurges(cmd *cobra.Command, archive *pb.ArchiveHeader) error {
+	req := &pb.ListAuditRequest{SinceUnixMs: archive.GetCreatedUnixMs(), Limit: 1000}
+	for {
+		resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout, unary(pb.NewAuditServiceClient, pb.AuditServiceClient.ListAudit, req))
+		if status.Code(err) == codes.Unimplemented || errors.Is(err, hastate.ErrPrecondition) {
+			return nil // feature level 1 has no purges
+		} else if err != nil {
+			return err
+		}
+		for _, e := range resp.GetEntries() {
+			applied := e.GetOutcome() == "OK" || e.GetOutcome() == "OutcomeUnknown"
+			if e.GetAction() == "ErasureService/PurgeSessions" && applied && !strings.HasSuffix(e.GetTarget(), " dry_run=true") {
+				a.notef("warning: this restore undoes the session purge of %s (%s): repeat it afterward", seconds(e.GetUnixMs()), e.GetTarget())
+			}
+		}
+		if req.Before = resp.GetNext(); req.GetBefore() == 0 {
+			return nil
+		}
+	}
+}

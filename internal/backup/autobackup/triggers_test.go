@@ -1,0 +1,80 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package autobackup
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hastate/hastate/internal/base/retry"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+func (w *world) purge() {
+	w.purges.Add(1)
+	retry.Wake(w.purged)
+	w.change(time.Second)
+}
+
+func TestEvents_AreBackedUpWithoutDisplacingTheHistory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, Settings{Keep: 4})
+		_, depose := w.lead()
+		w.change(time.Hour)
+		for range 5 {
+			w.purge()
+		}
+		w.has(6, 5, 1, 0)
+		depose()
+		w.purge()
+		s, _ := w.lead()
+		w.has(7, 6, 1, 0)
+		s.Trigger()
+		w.change(time.Second)
+		w.has(8, 7, 1, 0)
+		for range 30 {
+			w.purge()
+		}
+		elapse(triggerInterval)
+		if st := s.current(); st.last.Index != 38 || st.taken > triggerBurst+3 {
+			t.Errorf("%d backups, the last at %d", st.taken, st.last.Index)
+		}
+	})
+}
+
+func TestRehearsalInTheSameStore_IsOutdatedAndReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, Settings{})
+		s, _ := w.lead()
+		elapse(time.Minute)
+		rehearsal := newWorld(t, w.settings)
+		rehearsal.cluster = "copy"
+		rehearsal.summary = &pb.BackupSummary{Sessions: 7, Ancestors: []*pb.Ancestor{{ClusterId: "own", CreatedUnixMs: w.list()[0].Created.UnixMilli()}}}
+		successor, _ := rehearsal.lead()
+		if got := successor.Warnings(); got != nil {
+			t.Errorf("a predecessor is reported: %q", got)
+		}
+		elapse(surveyEvery)
+		w.has(0, 0)
+		if got := s.Warnings(); len(got) != 1 || !strings.Contains(got[0], `"copy" (as of 2000-01-01T00:01:00Z, sessions: 7`) {
+			t.Errorf("warnings: %q", got)
+		}
+	})
+}
+
+func TestParseSchedule_Forms(t *testing.T) {
+	saturday := time.Date(2000, 1, 1, 12, 0, 0, 0, time.UTC)
+	for text, hours := range map[string]float64{
+		"hourly": 1, "Daily": 12, "1w": 36, "0 3 * * 7": 15, "0 3 * * 5-7": 15, "0 3 * * 2,7": 15, "0 3 * * 2-7/2": 63, "CRON_TZ=Europe/Berlin daily": 11,
+	} {
+		if got := must(parseSchedule(text))(saturday).Sub(saturday); got.Hours() != hours {
+			t.Errorf("%q: due in %v, want %d hours", text, got, int(hours))
+		}
+	}
+	next := must(parseSchedule("1y"))
+	if got := next(next(saturday)).Sub(next(saturday)); got != 365*24*time.Hour {
+		t.Errorf("1y is %v", got)
+	}
+}

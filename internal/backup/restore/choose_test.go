@@ -1,0 +1,176 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package restore
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hastate/hastate/internal/backup/backupstore"
+	"github.com/hastate/hastate/internal/state"
+	"github.com/hastate/hastate/internal/state/feature"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/snapshot"
+)
+
+// simCluster is a cluster whose data is a list of unique writes.
+type simCluster struct {
+	id       string
+	index    uint64
+	settings *pb.ClusterSettings
+	// The rest is the truth, which the code under test does not see.
+	parent         *simCluster
+	rehearsal      bool
+	data, backedUp []int
+	newest         string
+}
+
+func (c *simCluster) descendsFrom(id string) bool {
+	return c != nil && (id == "" || c.id == id || c.parent.descendsFrom(id))
+}
+
+// simulation has three founders, each with its own store.
+type simulation struct {
+	t        *testing.T
+	rng      *rand.Rand
+	now      int64
+	stores   catalog
+	clusters []*simCluster
+	flags    Restorer // they stay set
+	// forked is whether there has been a reason to ask.
+	forked          bool
+	restored, asked int
+}
+
+func (s *simulation) start() *simCluster {
+	c := &simCluster{id: fmt.Sprint("c", len(s.clusters)), index: 1, settings: &pb.ClusterSettings{FeatureLevel: feature.Highest}}
+	s.clusters = append(s.clusters, c)
+	return c
+}
+
+func (s *simulation) backUp(c *simCluster) {
+	s.now++
+	c.newest, c.backedUp = fmt.Sprint(s.now), slices.Clone(c.data)
+	store := &s.stores[s.rng.IntN(len(s.stores))]
+	if s.rng.IntN(2) == 0 { // retention
+		store.backups = slices.DeleteFunc(store.backups, func(b backupstore.Backup) bool { return b.ClusterID == c.id })
+	}
+	store.backups = append(store.backups, backupstore.Backup{
+		Name: c.newest, Status: backupstore.Good, ClusterID: c.id, Index: c.index, Created: time.Unix(s.now, 0),
+		Summary: &pb.BackupSummary{Ancestors: c.settings.GetAncestors()},
+	})
+}
+
+// answer sets the flags as an operator would who wants any line but a rehearsal's.
+func (s *simulation) answer() {
+	var wanted []string
+	for _, c := range s.clusters {
+		if c.rehearsal {
+			s.flags.Ignore += "," + c.id
+		} else if c.newest != "" {
+			wanted = append(wanted, c.id)
+		}
+	}
+	s.flags.ClusterID = wanted[s.rng.IntN(len(wanted))]
+}
+
+func (s *simulation) restore() *simCluster {
+	found, err := s.flags.choose(s.stores)
+	if errors.Is(err, errCompeting) && s.forked {
+		s.asked++
+		s.answer()
+		found, err = s.flags.choose(s.stores)
+	}
+	must(s.t, err)
+	next := s.start()
+	if len(found) > 0 {
+		b := found[0].Backup
+		next.parent = s.clusters[slices.IndexFunc(s.clusters, func(c *simCluster) bool { return c.id == b.ClusterID })]
+		if b.Name != next.parent.newest || next.parent.rehearsal || !next.parent.descendsFrom(s.flags.ClusterID) {
+			s.t.Fatalf("asked for the line of %q, got backup %s of %+v", s.flags.ClusterID, b.Name, next.parent)
+		}
+		ancestors, _, err := s.flags.ancestry(s.stores, b)
+		must(s.t, err)
+		next.settings, next.index = state.WithAncestors(next.settings, ancestors...), highestIndex(s.stores.backups())+snapshot.Leap
+		next.data = slices.Clone(next.parent.backedUp)
+		s.restored++
+	}
+	for _, c := range s.clusters {
+		if !c.rehearsal && c.descendsFrom(s.flags.ClusterID) && slices.ContainsFunc(c.backedUp, func(w int) bool { return !slices.Contains(next.data, w) }) {
+			s.t.Fatalf("the restore has %v, but %s has backed up %v", next.data, c.id, c.backedUp)
+		}
+	}
+	return next
+}
+
+func (s *simulation) run() {
+	c := s.restore()
+	for step := range 60 {
+		switch n := s.rng.IntN(20); {
+		case n < 7:
+			c.data, c.index = append(c.data, step), c.index+1
+		case n < 13:
+			s.backUp(c)
+		case n < 17: // total loss
+			c = s.restore()
+		case n == 17: // total loss and an empty start
+			c, s.forked = s.start(), true
+		case n == 18: // a recovery, which may lose the last write
+			if last := len(c.data) - 1; last >= 0 && (c.parent == nil || last >= len(c.parent.backedUp)) {
+				c.data = c.data[:last]
+			}
+			c.index += snapshot.Leap / 10
+		case c.newest != "": // a rehearsal that writes to the same store, which the original notices
+			flags := s.flags
+			s.answer()
+			s.flags.ClusterID = c.id
+			other := s.restore()
+			s.flags, s.forked, other.rehearsal = flags, true, true
+			s.backUp(other)
+			s.backUp(c)
+			if s.rng.IntN(2) == 0 {
+				s.backUp(other)
+			}
+		}
+	}
+}
+
+func TestChoose_NewestOfTheLineOrAsks(t *testing.T) {
+	var restored, asked int
+	for seed := range uint64(1000) {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			s := simulation{t: t, rng: rand.New(rand.NewPCG(seed, 0)), stores: catalog{{requested: true}, {requested: true}, {}}, flags: Restorer{IfExists: true}}
+			s.run()
+			restored, asked = restored+s.restored, asked+s.asked
+		})
+	}
+	t.Logf("%d restores, of which %d asked first", restored, asked)
+}
+
+func TestAncestry_NameLeftOverFromTheLastRestore(t *testing.T) {
+	older, mistake := backupstore.Backup{Name: "older", ClusterID: "a", Index: 5}, backupstore.Backup{Name: "mistake", ClusterID: "a", Index: 9}
+	mistake.Summary = &pb.BackupSummary{PurgeIndex: 7, Revoked: []string{"early", "late"}}
+	c := catalog{{requested: true, single: true, backups: []backupstore.Backup{older}}, {backups: []backupstore.Backup{older, mistake}}}
+	var r Restorer
+	ancestors, newest, err := r.ancestry(c, older)
+	must(t, err)
+	notes := strings.Join(undone(older, &pb.ClusterSettings{Revoked: []*pb.RevokedCertificate{{Id: "early"}}}, newest), "\n")
+	if !strings.Contains(notes, "purges") || !strings.Contains(notes, "certificate late") || strings.Contains(notes, "early") {
+		t.Errorf("undone: %s", notes)
+	}
+	c[1].backups = append(c[1].backups, backupstore.Backup{Name: "next", ClusterID: "b", Index: 2 * snapshot.Leap, Summary: &pb.BackupSummary{Ancestors: ancestors}})
+	if _, _, err := r.ancestry(c, older); !errors.Is(err, errCompeting) {
+		t.Errorf("the same name again: %v", err)
+	}
+	if found, err := r.choose(catalog{{requested: true, backups: c[1].backups}}); err != nil || found[0].Name != "next" {
+		t.Errorf("the whole store: %v, %v", found, err)
+	}
+	r.Ignore = "x, b"
+	_, _, err = r.ancestry(c, older)
+	must(t, err)
+}

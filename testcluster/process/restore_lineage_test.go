@@ -1,0 +1,94 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build process
+
+package process
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// rebuild loses all data directories, and starts the nodes with more arguments.
+func (d *disaster) rebuild(args ...string) {
+	kill(d.t, d.hosts[0].node, d.hosts[1].node, d.hosts[2].node)
+	for _, h := range d.hosts {
+		h.dir = d.t.TempDir()
+	}
+	d.start(args, d.hosts...)
+}
+
+// awaitOutput repeats a command until it succeeds and prints a text.
+func (h hactl) awaitOutput(text string, args ...string) {
+	h.t.Helper()
+	eventually(h.t, fmt.Sprintf("%q from hactl %v", text, args), func() error {
+		if r := h.run(args...); r.code != 0 || !strings.Contains(r.stdout, text) {
+			return fmt.Errorf("%v", r)
+		}
+		return nil
+	})
+}
+
+// Each node has its own backup directory, and the flags stay as the last incident left them.
+func TestRestoreFrom_FollowsTheLine(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	d := &disaster{base: map[string][]string{}}
+	d.cluster = newCluster(t, options{nodeArgs: func(id string) []string {
+		return []string{"--backup-to", filepath.Join(dir, id), "--restore-if-exists"}
+	}})
+	for _, h := range d.hosts {
+		d.base[h.id] = h.nodeArgs[:len(h.nodeArgs)-1]
+	}
+	h := hactl{t, []string{"--endpoints", strings.Join(d.endpoints(), ",")}}
+	saveOn := func(id, value string) (cluster string) {
+		eventually(t, id+" leads", func() error {
+			if d.leader().id != id {
+				return fmt.Errorf("%v", h.run("leader", "transfer", "--to", id))
+			}
+			return nil
+		})
+		h.ok("session", "put", "s", value)
+		cluster, _ = h.json("backup", "now")["cluster_id"].(string)
+		return cluster
+	}
+	holds := func(value string) { h.awaitOutput(value, "session", "get", "s", "--value") }
+	saveOn("n1", "old")
+	first := saveOn("n3", "new")
+	d.rebuild("--restore-if-exists")
+	holds("new")
+	h.awaitOutput("Startup/Restore", "audit", "-o", "json")
+	saveOn("n2", "second")
+
+	d.rebuild()
+	empty := saveOn("n2", "empty start")
+	h.awaitOutput("a restore would wait for a choice", "status")
+	d.rebuild("--restore-if-exists")
+	d.waiting("sessions: 1, restored from")
+	d.rebuild("--restore-if-exists", "--restore-cluster", first)
+	holds("second")
+	saveOn("n2", "third")
+	d.rebuild("--restore-if-exists", "--restore-cluster", first)
+	holds("third")
+
+	saveOn("n2", "fourth")
+	h.fails(2, []string{"--yes"}, "backup", "delete", "--cluster", empty)
+	h.says([]string{"deleted"}, "backup", "delete", "--cluster", empty, "--yes")
+	for _, id := range []string{"n1", "n3"} { // either may have led
+		h.run("backup", "delete", "--cluster", empty, "--yes", "--from", filepath.Join(dir, id))
+	}
+	// A restore into an empty cluster that is already running continues the line too.
+	last, _ := h.json("backup", "now")["name"].(string)
+	d.rebuild()
+	saveOn("n1", "empty start")
+	h.ok("session", "purge", "--label", "user=42")
+	h.awaitOutput("user=42", "audit", "-o", "json")
+	if r := h.run("backup", "restore", "--from", filepath.Join(dir, "n2", last), "--yes"); r.code != 0 || !strings.Contains(r.stderr, "user=42") {
+		t.Fatalf("want a restore that names the purge: %v", r)
+	}
+	saveOn("n1", "fifth")
+	d.rebuild("--restore-if-exists")
+	holds("fifth")
+}
