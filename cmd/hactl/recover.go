@@ -20,6 +20,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/base/neterr"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -81,11 +82,15 @@ func (a *app) recoverQuorum(cmd *cobra.Command, yes, dryRun bool) error {
 	defer cancel()
 	defer a.tell(ctx, "for the old leases to expire and the survivors to elect a leader")()
 	resp, err := callRecovery(ctx, a, endpoint, pb.RecoveryServiceClient.Recover, &pb.RecoverRequest{Survivors: survivorIDs(plan)})
-	if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Canceled {
-		return adviceError{&hastate.OutcomeUnknownError{Reason: "the recovery was interrupted: " + status.Convert(err).Message()}, "run it again; if it had finished, it reports that a quorum is reachable"}
+	const again = "run it again; if it had finished, it reports that a quorum is reachable"
+	if cause := hastate.FromStatus(err); errors.Is(cause, hastate.ErrOutcomeUnknown) {
+		return adviceError{cause, again}
+	} else if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Canceled {
+		return adviceError{&hastate.OutcomeUnknownError{Reason: "the recovery was interrupted, so the survivors may serve nothing and refuse the old members until it is finished: " + status.Convert(err).Message()}, again}
 	} else if err != nil {
 		return hastate.FromStatus(err)
 	}
+	resp.GetPlan().Warnings = plan.GetWarnings()
 	return a.print(resp.GetPlan(), func(t table) {
 		t.line("recovered from the log of %s; the voters are %s", resp.GetPlan().GetSurvivors()[0].GetNodeId(), listed(resp.GetPlan().GetVoters()))
 		t.line("to add a host, including a removed one, start hanode on it with an empty data directory and --join")
@@ -141,6 +146,11 @@ func (a *app) planRecovery(cmd *cobra.Command) (plan *pb.RecoveryPlan, endpoint 
 	if plan == nil {
 		return nil, "", adviceError{errors.Join(errs...), "give the address of a surviving node with --endpoints"}
 	}
+	for _, m := range plan.GetLost() {
+		if i := slices.Index(a.endpoints, m.GetAddress()); i >= 0 && neterr.RejectedHandshake(errs[i]) != "" {
+			plan.Refusal = cmp.Or(plan.GetRefusal(), fmt.Sprintf("node %s is running, since it answers a TLS handshake (%s): fix it or stop it", m.GetNodeId(), neterr.RejectedHandshake(errs[i])))
+		}
+	}
 	return plan, endpoint, nil
 }
 
@@ -169,6 +179,9 @@ func recoveryLines(t table, plan *pb.RecoveryPlan, dryRun bool) {
 	}
 	newest := plan.GetSurvivors()[0]
 	t.line("%s has the newest log. Anything that the lost members committed after its entry %d is lost, even if it was acknowledged.", newest.GetNodeId(), newest.GetLastIndex())
+	for _, warning := range plan.GetWarnings() {
+		t.line("warning: %s", warning)
+	}
 	t.line("voters after the recovery: %s", strings.Join(plan.GetVoters(), ", "))
 	if dryRun {
 		t.line("dry run: nothing was changed")

@@ -12,6 +12,8 @@ import (
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
@@ -25,14 +27,14 @@ const termMargin = 1000
 
 // call makes one request over a connection of its own.
 func call[Req, Resp any](ctx context.Context, n *Node, address string,
-	method func(pb.SurvivorServiceClient, context.Context, Req, ...grpc.CallOption) (*Resp, error), req Req,
+	method func(pb.SurvivorServiceClient, context.Context, Req, ...grpc.CallOption) (*Resp, error), req Req, opts ...grpc.CallOption,
 ) (*Resp, error) {
 	conn, err := n.Peers.Dial(address)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = conn.Close() }()
-	return method(pb.NewSurvivorServiceClient(conn), ctx, req)
+	return method(pb.NewSurvivorServiceClient(conn), ctx, req, opts...)
 }
 
 // callSurvivor is call for a request that only the inspected node may act on.
@@ -40,12 +42,14 @@ func callSurvivor[Req, Resp any](ctx context.Context, n *Node, to answer,
 	method func(pb.SurvivorServiceClient, context.Context, Req, ...grpc.CallOption) (*Resp, error), req Req,
 ) (*Resp, error) {
 	ctx = transport.Outgoing(ctx, to.GetClusterId(), raft.ServerID(n.Peers.Introduce().GetNodeId()), raft.ServerID(to.id()))
-	resp, err := call(ctx, n, to.address, method, req)
-	if err != nil {
-		// Not wrapped: a client must not retry it as if this node were unavailable.
-		return nil, fmt.Errorf("%w: the recovery was interrupted at node %s: %s: it is safe to run it again", hastate.ErrPrecondition, to.id(), hastate.FromStatus(err).Error())
-	}
-	return resp, nil
+	return call(ctx, n, to.address, method, req)
+}
+
+// interrupted describes a recovery that failed at one node after others may have changed.
+func interrupted(at string, cause error, prepared []string) error {
+	return &hastate.OutcomeUnknownError{Reason: fmt.Sprintf(
+		"the recovery was interrupted at node %s (%s); until it is finished, the survivors it has reached (%s) may serve nothing and refuse the old members: it is safe to run it again",
+		at, status.Convert(cause).Message(), strings.Join(prepared, ", "))}
 }
 
 // PlanRecovery implements RecoveryService.
@@ -53,6 +57,9 @@ func (n *Node) PlanRecovery(ctx context.Context, _ *pb.PlanRecoveryRequest) (*pb
 	p, err := n.plan(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if p.GetRefusal() == "" {
+		p.Warnings = n.backupWarnings(ctx, p)
 	}
 	return &pb.PlanRecoveryResponse{Plan: p.RecoveryPlan}, nil
 }
@@ -121,13 +128,16 @@ func (n *Node) Recover(ctx context.Context, req *pb.RecoverRequest) (*pb.Recover
 	for _, a := range p.answers {
 		generation = max(generation, max(a.GetTerm(), a.GetGeneration(), a.GetRecovered())+termMargin)
 	}
+	var prepared []string
 	// The newest comes first: if an earlier attempt is just finishing there, nothing else changes.
 	for i, s := range p.GetSurvivors() {
 		a := p.answers[s.GetNodeId()]
 		resp, err := callSurvivor(ctx, n, a, pb.SurvivorServiceClient.Prepare,
 			&pb.PrepareRequest{Generation: generation, IfGeneration: a.GetGeneration(), IfLastTerm: s.GetLastTerm()})
-		if err != nil {
-			return nil, err
+		if prepared = append(prepared, a.id()); i == 0 && status.Code(err) == codes.FailedPrecondition {
+			return nil, fmt.Errorf("%w: node %s refused the recovery: %s: it is safe to run it again", hastate.ErrPrecondition, a.id(), status.Convert(err).Message())
+		} else if err != nil {
+			return nil, interrupted(a.id(), err, prepared)
 		}
 		p.Survivors[i] = resp.GetNode()
 		p.Survivors[i].Voter = s.GetVoter()
@@ -135,7 +145,7 @@ func (n *Node) Recover(ctx context.Context, req *pb.RecoverRequest) (*pb.Recover
 	sortByLog(p.GetSurvivors()) // only now can the logs no longer change
 	newest := p.answers[p.GetSurvivors()[0].GetNodeId()]
 	if _, err := callSurvivor(ctx, n, newest, pb.SurvivorServiceClient.Lead, &pb.LeadRequest{Generation: generation, Survivors: ids, Voters: p.GetVoters()}); err != nil {
-		return nil, err
+		return nil, interrupted(newest.id(), err, prepared)
 	}
 	if err := n.awaitVoters(ctx, newest.address, p.GetVoters()); err != nil {
 		return nil, &hastate.OutcomeUnknownError{Reason: "the recovery is stored, but not all survivors are voters under a leader yet: see 'hactl status': " + err.Error()}

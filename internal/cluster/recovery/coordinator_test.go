@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -84,5 +85,48 @@ func TestOpenGeneration_Corrupt(t *testing.T) {
 		if _, err := OpenGeneration(path); err == nil || !strings.Contains(err.Error(), "is corrupt") {
 			t.Errorf("%q: %v", content, err)
 		}
+	}
+}
+
+func (f fakeSurvivor) Prepare(context.Context, *pb.PrepareRequest) (*pb.PrepareResponse, error) {
+	return &pb.PrepareResponse{Node: f.report.GetNode()}, nil
+}
+
+type fakeStore struct {
+	pb.UnimplementedBackupPeerServiceServer
+}
+
+func (fakeStore) ListStores(context.Context, *pb.ListStoresRequest) (*pb.ListStoresResponse, error) {
+	return &pb.ListStoresResponse{Stores: []*pb.ListStoresResponse_Store{{Backups: []*pb.Backup{
+		{Name: "foreign", Status: "good", ClusterId: "d", Index: 90},
+		{Name: "partial", Status: "incomplete", ClusterId: "c", Index: 80},
+		{Name: "late", Status: "good", ClusterId: "c", Index: 11},
+	}}}}, nil
+}
+
+// soleSurvivor has a log up to index, and fails at Lead.
+func soleSurvivor(t *testing.T, index uint64) *Node {
+	t.Helper()
+	server, l := grpc.NewServer(), bufconn.Listen(1<<16)
+	pb.RegisterSurvivorServiceServer(server, fakeSurvivor{report: report("n1", 2, index).InspectResponse})
+	pb.RegisterBackupPeerServiceServer(server, fakeStore{})
+	go func() { _ = server.Serve(l) }()
+	t.Cleanup(server.Stop)
+	return &Node{Peers: fakePeers{listeners: map[string]*bufconn.Listener{"n1": l}}}
+}
+
+func TestPlan_NamesANewerBackup(t *testing.T) {
+	for index, want := range map[uint64]int{10: 1, 11: 0} {
+		resp, err := soleSurvivor(t, index).PlanRecovery(t.Context(), nil)
+		if got := resp.GetPlan().GetWarnings(); err != nil || len(got) != want || want > 0 && !strings.Contains(got[0], "backup late") {
+			t.Errorf("log up to %d: %q, %v", index, got, err)
+		}
+	}
+}
+
+func TestRecover_InterruptedAfterAChange(t *testing.T) {
+	_, err := soleSurvivor(t, 10).Recover(t.Context(), &pb.RecoverRequest{Survivors: []string{"n1"}})
+	if !errors.Is(err, hastate.ErrOutcomeUnknown) || !strings.Contains(err.Error(), "(n1) may serve nothing") {
+		t.Error(err)
 	}
 }

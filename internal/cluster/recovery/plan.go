@@ -71,9 +71,10 @@ func makePlan(cluster string, answers []answer) *plan {
 	for _, a := range answers {
 		other, seen := p.answers[a.id()]
 		switch code := status.Code(a.err); {
-		case code == codes.Unavailable || code == codes.DeadlineExceeded:
+		case !a.running() && (code == codes.Unavailable || code == codes.DeadlineExceeded):
 			absent[a.address] = "does not respond: " + status.Convert(a.err).Message()
 		case a.err != nil:
+			absent[a.address] = "is running, but cannot take part"
 			p.refuse("the node at %s is running but cannot take part (%s): fix it or stop it", a.address, status.Convert(a.err).Message())
 		case a.GetClusterId() != cluster:
 			absent[a.address] = "the node at its address has no data of this cluster"

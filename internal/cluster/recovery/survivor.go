@@ -13,11 +13,15 @@ import (
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/iolock"
+	"github.com/hastate/hastate/internal/base/neterr"
 	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/storage/datadir"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -70,7 +74,7 @@ func (n *Node) Inspect(ctx context.Context, req *pb.InspectRequest) (*pb.Inspect
 	me := n.Peers.Introduce()
 	resp := &pb.InspectResponse{ClusterId: me.GetClusterId(), BootId: me.GetBootId(), Conflict: n.Peers.Conflict()}
 	for _, a := range n.inspectAll(ctx, req.GetProbe(), nil) {
-		if a.GetClusterId() == me.GetClusterId() && a.GetGeneration() >= n.Generation.Recovered() {
+		if a.running() || a.GetClusterId() == me.GetClusterId() && a.GetGeneration() >= n.Generation.Recovered() {
 			resp.Reached = append(resp.Reached, a.address)
 		}
 	}
@@ -156,7 +160,7 @@ func (n *Node) appendEntries(ctx context.Context, req *raft.AppendEntriesRequest
 	return nil
 }
 
-// inspectTimeout bounds one Inspect without probes. A node that takes longer counts as lost.
+// inspectTimeout bounds one Inspect without probes. A node that completes no handshake by then counts as lost.
 const inspectTimeout = 2 * time.Second
 
 // answer is the outcome of an Inspect at one address.
@@ -164,6 +168,13 @@ type answer struct {
 	*pb.InspectResponse
 	address string
 	err     error
+	// connected means that the node completed the connection's handshakes.
+	connected bool
+}
+
+// running reports whether a node that gave no answer has still shown that it is running.
+func (a answer) running() bool {
+	return neterr.RejectedHandshake(a.err) != "" || a.connected && status.Code(a.err) == codes.DeadlineExceeded
 }
 
 func (a answer) id() string { return a.GetNode().GetNodeId() }
@@ -181,8 +192,9 @@ func (n *Node) inspectAll(ctx context.Context, addresses, probe []string) []answ
 	var asking sync.WaitGroup
 	for i, address := range addresses {
 		asking.Go(func() {
-			resp, err := call(ctx, n, address, pb.SurvivorServiceClient.Inspect, &pb.InspectRequest{Probe: slices.Clone(probe)})
-			answers[i] = answer{resp, address, err}
+			var server peer.Peer
+			resp, err := call(ctx, n, address, pb.SurvivorServiceClient.Inspect, &pb.InspectRequest{Probe: slices.Clone(probe)}, grpc.Peer(&server))
+			answers[i] = answer{resp, address, err, server.Addr != nil}
 		})
 	}
 	asking.Wait()

@@ -33,6 +33,7 @@ type Meter struct {
 // Replicas returns the lag of every replica, including this node, self, if it is one.
 func (m Meter) Replicas(self raft.ServerID, members []*pb.Member, offSite eligibility.OffSite, now clock.Instant) []*pb.ReplicaLag {
 	newest := eligibility.NewestIndex(members, 0)
+	own, known := m.ownLag(self, members, now)
 	var out []*pb.ReplicaLag
 	for _, r := range members {
 		if r.GetRole() != pb.MemberRole_MEMBER_ROLE_REPLICA {
@@ -41,24 +42,35 @@ func (m Meter) Replicas(self raft.ServerID, members []*pb.Member, offSite eligib
 		lag := &pb.ReplicaLag{NodeId: r.GetNodeId(), OffSiteZone: offSite[r.GetNodeId()]}
 		out = append(out, lag)
 		applied := r.GetAppliedIndex()
-		var age time.Duration
-		asOf, fresh := m.FreshAsOf()
-		switch logged := m.LoggedBy(applied); {
-		case applied == 0:
+		if applied == 0 || !known {
 			continue
-		case r.GetNodeId() != string(self):
+		}
+		// This node cannot see the writes that it lacks itself, so no replica is shown as fresher.
+		age := own
+		if r.GetNodeId() != string(self) {
 			// The age of the first entry that it lacks. A silent replica is at least as old as its silence.
-			age = max(now.Sub(m.StoredAt(applied+1)), time.Duration(r.GetLastContactMs())*time.Millisecond) //nolint:gosec // a duration
-		case fresh:
-			age = now.Sub(asOf)
-		case !logged.IsZero(): // It restarted without a leader, so only the wall clock can tell.
-			age = time.Since(logged)
-		default:
-			continue
+			age = max(age, now.Sub(m.StoredAt(applied+1)), time.Duration(r.GetLastContactMs())*time.Millisecond) //nolint:gosec // a duration
+			if logged := m.LoggedBy(applied + 1); !logged.IsZero() {                                             // that entry is from before this node started
+				age = max(age, time.Since(logged))
+			}
 		}
 		lag.Known, lag.Entries, lag.Ms = true, newest-applied, clock.Millis(max(age, 0))
 	}
 	return out
+}
+
+// ownLag is the time for which this node may lack acknowledged writes.
+func (m Meter) ownLag(self raft.ServerID, members []*pb.Member, now clock.Instant) (lag time.Duration, known bool) {
+	if asOf, fresh := m.FreshAsOf(); fresh {
+		return now.Sub(asOf), true
+	}
+	for _, r := range members {
+		if r.GetNodeId() == string(self) { // It restarted without a leader, so only the wall clock can tell.
+			logged := m.LoggedBy(r.GetAppliedIndex())
+			return time.Since(logged), !logged.IsZero()
+		}
+	}
+	return 0, false
 }
 
 // Problems names the off-site replicas that are too far behind. Those that do not respond have

@@ -24,18 +24,31 @@ func TestReplicas(t *testing.T) {
 		fresh           bool
 		entries, ms     uint64
 	}{
-		"behind":                 {"n1", 60, 0, true, 40, 39_000},
-		"up to date":             {"n1", 100, 0, true, 0, 0},
-		"silent":                 {"n1", 100, 5000, true, 0, 5000},
-		"never heard":            {"n1", 0, 0, true, 0, 0},
-		"itself, cut off":        {"r1", 100, 0, true, 0, 7000},
-		"itself, after a reboot": {"r1", 100, 0, false, 0, 90_000},
+		"behind":                                {"n1", 60, 0, true, 40, 39_000},
+		"up to date":                            {"n1", 100, 0, true, 0, 0},
+		"silent":                                {"n1", 100, 5000, true, 0, 5000},
+		"never heard":                           {"n1", 0, 0, true, 0, 0},
+		"seen by a cut-off peer":                {"r2", 100, 0, true, 0, 7000},
+		"seen after a reboot":                   {"n1", 100, 0, false, 0, 90_000},
+		"behind since before this node started": {"n1", 20, 0, true, 80, 90_000},
+		"itself, cut off":                       {"r1", 100, 0, true, 0, 7000},
+		"itself, after a reboot":                {"r1", 100, 0, false, 0, 90_000},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			meter := Meter{
-				FreshAsOf: func() (clock.Instant, bool) { return now.Add(-7 * time.Second), c.fresh },
-				StoredAt:  func(index uint64) clock.Instant { return now.Add(-time.Duration(100-min(index, 100)) * time.Second) },
-				LoggedBy:  func(uint64) time.Time { return time.Now().Add(-90 * time.Second) },
+				FreshAsOf: func() (clock.Instant, bool) {
+					if c.self == "n1" {
+						return now, c.fresh
+					}
+					return now.Add(-7 * time.Second), c.fresh
+				},
+				StoredAt: func(index uint64) clock.Instant { return now.Add(-time.Duration(100-min(index, 100)) * time.Second) },
+				LoggedBy: func(index uint64) time.Time {
+					if c.fresh && index > 21 {
+						return time.Time{}
+					}
+					return time.Now().Add(-90 * time.Second)
+				},
 			}
 			got := meter.Replicas(c.self, []*pb.Member{
 				{NodeId: "n1", Role: pb.MemberRole_MEMBER_ROLE_VOTER, AppliedIndex: 100},

@@ -1,0 +1,59 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package recovery
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/hastate/hastate/internal/backup/backupstore"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/transport"
+)
+
+// storeTimeout keeps a store that was lost with the main site from delaying a plan.
+const storeTimeout = 5 * time.Second
+
+// backupWarnings looks in the survivors' stores for a backup that has more than their logs.
+func (n *Node) backupWarnings(ctx context.Context, p *plan) (warnings []string) {
+	ctx, cancel := context.WithTimeout(transport.Outgoing(ctx, p.GetClusterId(), raft.ServerID(n.Peers.Introduce().GetNodeId()), ""), storeTimeout)
+	defer cancel()
+	ids := survivorIDs(p.RecoveryPlan)
+	listings, errs := make([]*pb.ListStoresResponse, len(ids)), make([]error, len(ids))
+	var asking sync.WaitGroup
+	for i, id := range ids {
+		asking.Go(func() {
+			conn, err := n.Peers.Dial(p.answers[id].address)
+			if errs[i] = err; err == nil {
+				listings[i], errs[i] = pb.NewBackupPeerServiceClient(conn).ListStores(ctx, &pb.ListStoresRequest{})
+				_ = conn.Close()
+			}
+		})
+	}
+	asking.Wait()
+	highest, newer := p.GetSurvivors()[0].GetLastIndex(), ""
+	for i, id := range ids {
+		if errs[i] != nil && status.Code(errs[i]) != codes.Unimplemented {
+			warnings = append(warnings, fmt.Sprintf("cannot check whether the store of node %s has a newer backup: %s", id, status.Convert(errs[i]).Message()))
+		}
+		for _, store := range listings[i].GetStores() {
+			for _, b := range store.GetBackups() {
+				usable := b.GetStatus() == string(backupstore.Good) || b.GetStatus() == string(backupstore.Unverified)
+				if usable && b.GetClusterId() == p.GetClusterId() && b.GetIndex() > highest {
+					highest, newer = b.GetIndex(), fmt.Sprintf("%s in %s of node %s", b.GetName(), store.GetLocation(), id)
+				}
+			}
+		}
+	}
+	if newer != "" {
+		warnings = append(warnings, fmt.Sprintf("the backup %s is newer than the survivors' logs (it reaches entry %d): to keep its writes, "+
+			"copy it now, because retention may remove it, and run 'hactl backup restore --from COPY' after the recovery", newer, highest))
+	}
+	return warnings
+}
