@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/grpc/credentials"
 
+	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/tlscert"
 )
 
@@ -22,7 +23,7 @@ type CertificateFiles struct {
 }
 
 // Certificate is what is in such files. A running node that has it in Config.Certificates reads them again: connections that are
-// made from then on use what is new, and the others stay.
+// made from then on use what is new, and clients that are no longer trusted are disconnected.
 type Certificate struct{ loaded *tlscert.Certificate }
 
 // OpenCertificate reads the files for the first time. check may refuse a certificate, then and later; nil: it need only fit its
@@ -67,5 +68,13 @@ func (c Config) mutualCertificate() *tlscert.Certificate {
 
 // reloader tells the other nodes of a new certificate at once: their gates know the one here by its hash.
 func (n *Node) reloader() *tlscert.Reloader {
-	return tlscert.NewReloader(n.cfg.certificates(), n.discovery.GreetSoon, n.log)
+	return tlscert.NewReloader(n.cfg.certificates(), n.discovery.CertificateChanged, n.log)
+}
+
+// revocationProblems has a line if this node's own certificate is revoked.
+func (n *Node) revocationProblems() []string {
+	if own := n.cfg.nodeCertificate(); own != nil && n.machine.CertificateRevoked(auth.CertID(own)) {
+		return []string{"its certificate is revoked, so other nodes refuse it: replace its files with a new certificate, which needs neither a restart nor a quorum"}
+	}
+	return nil
 }

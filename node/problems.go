@@ -23,6 +23,7 @@ func (n *Node) Problems() []string {
 	if why := n.dir.Problem(); why != "" {
 		lines = append(lines, why)
 	}
+	lines = append(lines, n.revocationProblems()...)
 	for _, c := range n.cfg.Certificates {
 		if why := strings.Join(c.Problems(), "; "); why != "" {
 			lines = append(lines, why)

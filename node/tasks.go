@@ -57,6 +57,9 @@ func (n *Node) addTasks() error {
 	if len(n.cfg.Certificates) > 0 {
 		add(tasks.NodeOptional, "reload certificates", n.reloader().Run)
 	}
+	if n.cfg.ClientTLS != nil {
+		add(tasks.NodeOptional, "check TLS handshakes", n.discovery.CheckHandshakes)
+	}
 
 	add(tasks.LeaderCritical, "coordinator", func(ctx context.Context) error { return n.coordinator.Load().Run(ctx) })
 	// Rollouts share the coordinator's state, so they must end with it.

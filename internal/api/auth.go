@@ -70,7 +70,7 @@ func (x *authServer) Revoke(ctx context.Context, req *pb.RevokeRequest) (*pb.Rev
 		return nil, fmt.Errorf("%w: revoking your own certificate would lock you out: revoke it with another admin certificate", hastate.ErrPrecondition)
 	}
 	if member := rpc.CallerOf(ctx).MemberUsing(id); member != "" && !req.GetForce() {
-		return nil, fmt.Errorf("%w: member %s uses this certificate and would be cut off: remove the member first, or give it a new certificate and restart it, or use --force", hastate.ErrPrecondition, member)
+		return nil, fmt.Errorf("%w: member %s uses this certificate and would be cut off: remove the member first, or give it a new certificate and wait 10 seconds, or use --force", hastate.ErrPrecondition, member)
 	}
 	by := strings.ToValidUTF8(who.Name[:min(len(who.Name), hastate.MaxTextBytes)], "")
 	revoked := &pb.RevokedCertificate{Id: id, Name: req.GetName(), RevokedBy: by}

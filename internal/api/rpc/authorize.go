@@ -26,7 +26,10 @@ func (c *Caller) authorize(ctx context.Context, m *Method) error {
 	if c == nil {
 		return nil
 	}
-	c.first.Do(func() { c.s.callers.add(c) }) // before the policy is read, so that no change is missed
+	c.first.Do(func() {
+		c.s.callers.add(c) // before the policy is read, so that no change is missed
+		c.updateTrust()    // the handshake may be long ago
+	})
 	claimed := claimedNode(ctx)
 	if m.betweenNodes() {
 		if claimed == "" && m.Name == pb.PeerService_Hello_FullMethodName && c.who.MayBeNode() {
@@ -86,6 +89,8 @@ func (c *Caller) blocked(member bool) error {
 	switch policy := c.s.cfg.Policy; {
 	case c.invalid != nil:
 		return c.deny(nil, "has an invalid role: %v", c.invalid)
+	case c.untrusted.Load() != nil:
+		return c.deny(nil, "is no longer trusted: %v", *c.untrusted.Load())
 	case policy.CertificateRevoked(c.who.CertID):
 		return c.deny(nil, "is revoked")
 	case c.who.Role == auth.NoRole && !member && policy.AuthEnforced():

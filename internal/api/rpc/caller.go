@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
+	"github.com/hastate/hastate/internal/base/timeralign"
 	"github.com/hastate/hastate/internal/security/auth"
 )
 
@@ -30,6 +31,9 @@ type Caller struct {
 	invalid error
 	conn    net.Conn
 	s       *Server
+	// recheck, if set, verifies the certificate again. untrusted is why that has failed.
+	recheck   func() error
+	untrusted atomic.Pointer[error]
 
 	// node is the node ID that the connection has proved for all methods, or nil.
 	node atomic.Pointer[string]
@@ -84,6 +88,9 @@ func (s *Server) newCaller(raw net.Conn, secure credentials.TLSInfo) *Caller {
 	c := &Caller{TLSInfo: secure, conn: raw, s: s}
 	if chains := secure.State.VerifiedChains; len(chains) > 0 {
 		c.who, c.invalid = auth.FromCertificate(chains[0][0])
+		if r, ok := s.cfg.Credentials.(rechecker); ok {
+			c.recheck = r.Recheck(secure.State.PeerCertificates)
+		}
 	}
 	return c
 }
@@ -128,12 +135,13 @@ func (l *callers) list() []*Caller {
 	return slices.Collect(maps.Keys(l.open))
 }
 
-// closeBlocked closes the connections that a change of the policy blocks, until ctx ends. That
+// closeBlocked closes the connections that a change of policy or trust blocks, until ctx ends. That
 // ends their streams, even one that is stuck in a send.
 func (s *Server) closeBlocked(ctx context.Context) {
 	for {
 		changed := s.cfg.Policy.SettingsChanged()
 		for _, c := range s.callers.list() {
+			c.updateTrust()
 			if err := c.blocked(c.node.Load() != nil); err != nil {
 				s.cfg.Logger.Info("closing a connection", "from", c.conn.RemoteAddr().String(), "reason", err)
 				_ = c.conn.Close() // gRPC sees it as lost
@@ -141,6 +149,7 @@ func (s *Server) closeBlocked(ctx context.Context) {
 		}
 		select {
 		case <-changed:
+		case <-time.After(timeralign.In(recheckEvery)):
 		case <-ctx.Done():
 			return
 		}

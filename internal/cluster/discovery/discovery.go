@@ -75,10 +75,11 @@ type Discovery struct {
 	foundIndex uint64
 	admission  admission
 	// running is when Enter started. It belongs to that goroutine.
-	running  time.Time
-	existing existingClusters
-	foreign  foreignNodes
-	silences silences
+	running    time.Time
+	existing   existingClusters
+	foreign    foreignNodes
+	silences   silences
+	handshakes handshakes
 	// conflict is why this node is suspended, nil if it is not.
 	conflict atomic.Pointer[conflict]
 	// peerRestores: a founder without data had --restore-from.
@@ -102,6 +103,7 @@ func New(cfg Config) *Discovery {
 		cfg: cfg, log: cfg.Logger, bootID: hex.EncodeToString(boot[:]), identity: cfg.Dir.Identity, machine: cfg.Dir.State, hadState: cfg.Dir.HadState,
 		GreetEvery: ExchangeInterval, GreetDue: make(chan struct{}, 1), lookupHost: net.DefaultResolver.LookupHost, progress: map[string]progress{},
 	}
+	d.handshakes.due = make(chan struct{}, 1)
 	if d.hadState || d.identity.Admitted() {
 		d.admission.admit()
 	}
@@ -117,10 +119,10 @@ func (d *Discovery) Bind(r *raft.Raft, t *transport.Transport) {
 // Suspended reports whether this node must take no part in Raft: see Suspension.
 func (d *Discovery) Suspended() bool { return d.conflict.Load() != nil || d.cfg.Generation.Removed() }
 
-// Problems has a line for a failed join, a suspension and each node of another cluster.
+// Problems has a line for a failed join, a suspension, each rejected handshake and each node of another cluster.
 func (d *Discovery) Problems() []string {
 	own := slices.DeleteFunc([]string{d.JoinProblem(), d.Suspension()}, func(why string) bool { return why == "" })
-	return append(own, d.foreign.problems(d.cfg.Clock.Now())...)
+	return slices.Concat(own, d.handshakeProblems(), d.foreign.problems(d.cfg.Clock.Now()))
 }
 
 // setJoinProblem notes why this node is in no cluster, empty when it is.

@@ -39,6 +39,8 @@ type Certificate struct {
 	files Files
 	check func(leaf *x509.Certificate) error
 	now   atomic.Pointer[credential]
+	// unloadable is why the files cannot be reloaded, as a string.
+	unloadable atomic.Value
 }
 
 // credential is what was read at one time. It never changes.
@@ -179,6 +181,11 @@ func validUntil(pair tls.Certificate, roots *x509.CertPool, now time.Time) time.
 	if err != nil {
 		return pair.Leaf.NotAfter // others may know who has signed it
 	}
+	return lastExpiry(chains)
+}
+
+// lastExpiry is when the last of the chains stops being valid.
+func lastExpiry(chains [][]*x509.Certificate) time.Time {
 	var last time.Time
 	for _, chain := range chains {
 		first := slices.MinFunc(chain, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }).NotAfter
@@ -192,7 +199,8 @@ func validUntil(pair tls.Certificate, roots *x509.CertPool, now time.Time) time.
 // Problems lists why peers reject the certificate at that time, or soon will.
 func (c *Certificate) Problems(now time.Time) []string {
 	cred := c.now.Load()
-	return slices.DeleteFunc([]string{cred.rejection, c.expiry(cred, now)}, func(s string) bool { return s == "" })
+	unloadable, _ := c.unloadable.Load().(string)
+	return slices.DeleteFunc([]string{cred.rejection, c.expiry(cred, now), unloadable}, func(s string) bool { return s == "" })
 }
 
 // expiry says that a certificate expires soon or has expired, or returns "".

@@ -4,6 +4,7 @@ package tlscert
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"strings"
 	"time"
@@ -28,7 +29,7 @@ func NewReloader(all []*Certificate, changed func(), log *slog.Logger) *Reloader
 }
 
 // renewEvery is how often the files of certificates are read again.
-const renewEvery = 10 * time.Second
+const renewEvery = 2 * time.Second
 
 // Run reads the files of the certificates again, now and then.
 func (r *Reloader) Run(ctx context.Context) error {
@@ -62,7 +63,10 @@ func (r *Reloader) Reload() {
 		case err != nil && r.told[c] != err.Error():
 			r.told[c] = err.Error()
 			r.log.Warn("cannot reload the tls certificate; the previous one stays in use", "error", err)
-		case err == nil:
+		case err != nil: // twice in a row, so not just between the writes of a certificate and its key
+			c.unloadable.Store(fmt.Sprintf("cannot reload the tls files, so changes to them have no effect and a restart would fail: %v", err))
+		default:
+			c.unloadable.Store("")
 			delete(r.told, c)
 		}
 		if news {

@@ -1,0 +1,82 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package discovery
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+
+	"github.com/hastate/hastate/internal/base/neterr"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/timeralign"
+	"github.com/hastate/hastate/transport"
+)
+
+// handshakeEvery is how often a new connection to each member is tried.
+const handshakeEvery = 5 * time.Second
+
+// handshakes has what the last new connections to the members have shown.
+type handshakes struct {
+	// rejected maps a raft.ServerID to the cause, a string.
+	rejected sync.Map
+	due      chan struct{}
+}
+
+// CertificateChanged shows this node's new certificate to the members at once.
+func (d *Discovery) CertificateChanged() {
+	retry.Wake(d.handshakes.due)
+	d.GreetSoon()
+}
+
+// CheckHandshakes tries new connections to the members until ctx ends. Open connections outlive
+// the certificates they were made with, so only a new one shows whether two nodes still trust each
+// other. It also tells the member's revocation guard which certificate this node uses now.
+func (d *Discovery) CheckHandshakes(ctx context.Context) error {
+	for retry.SleepOrWake(ctx, timeralign.In(handshakeEvery), d.handshakes.due) == nil {
+		configuration, _ := d.machine.Configuration()
+		var checks sync.WaitGroup
+		for _, server := range configuration.Servers {
+			if string(server.ID) != d.cfg.NodeID && !d.Suspended() {
+				checks.Go(func() { d.checkHandshake(ctx, server.ID) })
+			}
+		}
+		checks.Wait()
+	}
+	return nil
+}
+
+func (d *Discovery) checkHandshake(ctx context.Context, id raft.ServerID) {
+	ctx, cancel := context.WithTimeout(transport.Outgoing(ctx, d.identity.ClusterID(), raft.ServerID(d.cfg.NodeID), id), 2*helloTimeout)
+	defer cancel()
+	conn, err := d.dialNode(string(id), d.AddressOf(id))
+	if err != nil {
+		return
+	}
+	defer func() { _ = conn.Close() }()
+	// In TLS 1.3, a client learns that it was rejected only when it reads a response.
+	_, err = healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{})
+	if err == nil {
+		d.handshakes.rejected.Delete(id)
+	} else if cause := neterr.RejectedHandshake(err); cause != "" {
+		if _, known := d.handshakes.rejected.Swap(id, cause); !known {
+			d.log.Error("new TLS connections to a member fail: fix the certificates before any node restarts", "member", id, "error", cause)
+		}
+	}
+}
+
+// handshakeProblems omits the members that do not respond, which status reports with their cause.
+func (d *Discovery) handshakeProblems() (lines []string) {
+	configuration, _ := d.machine.Configuration()
+	for _, server := range configuration.Servers {
+		if cause, ok := d.handshakes.rejected.Load(server.ID); ok && d.cfg.Answers(server.ID) {
+			lines = append(lines, fmt.Sprintf("new TLS connections to %s fail (%.512s), so the next restart or network interruption separates the two nodes: "+
+				"fix their certificates and CA files first", server.ID, cause))
+		}
+	}
+	return lines
+}
