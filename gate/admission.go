@@ -19,8 +19,8 @@ type ClientLimits struct {
 	// Key identifies a client: "address" (the default), "api-key" or "header:NAME". A request without
 	// the key or header is identified by its address, which Settings.TrustedProxies may supply.
 	Key string
-	// Rate is a number of requests per period, such as "100/s" or "5/day". Health checks and CORS
-	// preflights do not count.
+	// Rate is a number of requests per period, such as "100/s" or "5/day". Health checks, model
+	// lists and CORS preflights do not count.
 	Rate string
 	// Burst is how many requests may come at once. The default is the number in Rate.
 	Burst int
@@ -76,7 +76,7 @@ func (g *Gate) admit(x *exchange, r *http.Request) *failure {
 		r.Body = http.MaxBytesReader(nil, r.Body, limit)
 	}
 	var refusal *clientlimit.Refusal
-	if clients := g.admission.clients[x.Clients]; isPreflight(r) || inference.HealthCheck(r.Method, x.upstreamPath(r)) {
+	if clients := g.admission.clients[x.Clients]; isPreflight(r) || x.Unrated {
 		x.client, refusal = clients.AdmitUnrated(r)
 	} else {
 		x.client, refusal = clients.Admit(r, x.began)

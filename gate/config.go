@@ -70,7 +70,7 @@ type Route struct {
 	StripPath bool
 	// Standbys: the requests only read, and ready standbys answer them in turn.
 	Standbys bool
-	// Resume says how a streamed completion of the OpenAI API goes on when its primary is lost.
+	// Resume says how running inference requests survive the loss of their server.
 	Resume resume.Mode
 	// Warm sends the prompts that the primary has served to its likely successor, to fill that
 	// standby's prefix cache.
@@ -117,7 +117,7 @@ type Limits struct {
 
 // DefaultLimits are used for zero fields. HoldTime is longer than a switchover drains unless told otherwise.
 var DefaultLimits = Limits{
-	Requests: 16384, Held: 4096, HoldTime: 30 * time.Second, KeptBytes: 64 << 20, KeptBody: 4 << 20,
+	Requests: 16384, Held: 4096, HoldTime: 30 * time.Second, KeptBytes: 512 << 20, KeptBody: 32 << 20,
 	HeaderBytes: 64 << 10, HeaderTime: 10 * time.Second, Slow: time.Minute, Idle: 2 * time.Minute,
 }
 
@@ -167,7 +167,7 @@ func (s Settings) Validate() error {
 			errs = append(errs, fmt.Errorf("gate: route %d strips its path prefix but has no path: set one", i))
 		}
 		if !r.Resume.Valid() {
-			errs = append(errs, fmt.Errorf("gate: unknown resume mode %q in route %d: use %s or %s, or leave it out", r.Resume, i, resume.Same, resume.Any))
+			errs = append(errs, fmt.Errorf("gate: unknown resume mode %q in route %d: use auto, always, off, same or any, or leave it out", r.Resume, i))
 		}
 		if r.Standbys && r.Warm {
 			errs = append(errs, fmt.Errorf("gate: route %d has both standbys and warm: warming needs requests that the primary serves", i))
@@ -177,7 +177,7 @@ func (s Settings) Validate() error {
 		}
 	}
 	if !s.Resume.Valid() {
-		errs = append(errs, fmt.Errorf("gate: unknown resume mode %q: use %s or %s, or leave it out", s.Resume, resume.Same, resume.Any))
+		errs = append(errs, fmt.Errorf("gate: unknown resume mode %q: use auto, always, off, same or any, or leave it out", s.Resume))
 	}
 	for i, p := range s.TrustedProxies {
 		if !p.IsValid() || p.Addr().Is4In6() {
@@ -207,6 +207,12 @@ type Config struct {
 	Candidates func(group string) []string
 	// Quorum reports whether this node is in contact with a quorum. It must not block. If it is nil, FallbackLocal is never used.
 	Quorum func() bool
+	// Inference reports whether a group's instances are inference servers, which makes resume.Auto its
+	// default. It must not block, and may be nil.
+	Inference func(group string) bool
+	// Model identifies the model version of a node's instance. A response continues only on the same
+	// one. It must not block. If it is nil, all instances count as equal.
+	Model func(group, node string) string
 	// Traffic receives the outcomes of requests. Package node sets it; it may be nil.
 	Traffic *traffic.Meter
 	// connections of clients that are open at most; 0: maxConnections. Only tests have another limit.
@@ -263,6 +269,8 @@ type Instance struct {
 	TLS *tls.Config
 	// RewriteHost is Settings.RewriteHost for this instance alone, except for same-origin browser requests.
 	RewriteHost bool
+	// SurvivesDemotion is set if a demotion leaves its running requests alone.
+	SurvivesDemotion bool
 	// Lease is the epoch under which it may be given requests at this moment; false: under none.
 	Lease func() (epoch uint64, ok bool)
 	// Holds: the lease of an epoch is valid at this moment, also when it allows no new requests any more because

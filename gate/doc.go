@@ -22,8 +22,8 @@
 // connections between the nodes. So whoever can read that traffic, or that between gates, can pass for a gate: with
 // TLS on both nobody can.
 //
-// A streamed completion whose primary is lost is continued by the next one if Route.Resume says so: the gate
-// that the client has reached keeps the request, has package resume read what passes, and asks again.
+// An inference request survives its server if Route.Resume says so: the client's gate keeps the
+// request and the output so far, and sends the request again or has the next server continue.
 //
 // A route may opt in to a Fallback, which gives up one server at a time, to ClientLimits, and to passing only
 // inference paths. The gate that the client has reached applies them.

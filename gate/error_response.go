@@ -11,9 +11,11 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
-	"strings"
+	"time"
 
 	"google.golang.org/grpc/codes"
+
+	"github.com/hastate/hastate/gate/internal/dialect"
 )
 
 // codeGone is what the log and the metrics say of a client that did not wait for its answer.
@@ -47,6 +49,14 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 	h.Set("Cache-Control", "no-store")
 	if f.status == http.StatusServiceUnavailable || f.status == http.StatusTooManyRequests {
 		h.Set("Retry-After", strconv.Itoa(max(1, int(math.Ceil(f.retryAfter.Seconds())))))
+	}
+	// SDKs sleep for all of Retry-After, and would carry a request that crashes servers to the next one.
+	if f.retryAfter > time.Minute || x.lost >= maxLost {
+		h.Set(headerShouldRetry, "false")
+	}
+	if r.Header.Get("Origin") != "" && f.status == http.StatusTooManyRequests {
+		h.Set("Access-Control-Allow-Origin", "*") // or a browser reports only a network error
+		h.Set("Access-Control-Expose-Headers", "Retry-After, "+headerShouldRetry)
 	}
 	writeFailure(w, r, x, f)
 }
@@ -83,29 +93,7 @@ func writeFailure(w http.ResponseWriter, r *http.Request, x *exchange, f *failur
 	}
 	h.Set("Content-Type", "application/json")
 	w.WriteHeader(f.status)
-	_, _ = w.Write(content(r.URL.Path, f.status, text)) // the client is gone: nobody to tell
-}
-
-// anthropicErrors are the Messages API's error types for the gate's refusals.
-var anthropicErrors = map[int]string{
-	http.StatusForbidden: "permission_error", http.StatusRequestEntityTooLarge: "request_too_large", http.StatusTooManyRequests: "rate_limit_error",
-}
-
-// content is an error in JSON, on one line.
-func content(path string, status int, text string) []byte {
-	var c any = map[string]any{"error": text, "code": status}
-	if kind := anthropicErrors[status]; kind != "" && strings.Contains(path, "/v1/messages") {
-		c = map[string]any{"type": "error", "error": map[string]any{"type": kind, "message": text}}
-	} else if strings.Contains(path, "/v1/") {
-		kind, code := "server_error", any("primary_unavailable")
-		if status == http.StatusTooManyRequests {
-			kind, code = "rate_limit_error", "rate_limit_exceeded"
-		} else if status < http.StatusInternalServerError {
-			kind, code = "invalid_request_error", nil
-		}
-		c = map[string]any{"error": map[string]any{"message": text, "type": kind, "param": nil, "code": code}}
-	}
-	return jsonLine(c)
+	_, _ = w.Write(dialect.ErrorBody(r.URL.Path, f.status, text)) // the client is gone: nobody to tell
 }
 
 // jsonLine encodes v as one line of JSON.

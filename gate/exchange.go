@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/clientlimit"
-	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/gate/internal/dialect"
 )
 
 var (
@@ -34,7 +34,7 @@ type exchange struct {
 	result
 }
 
-// requestInfo is what the request line and headers say. It does not change after newExchange.
+// requestInfo is what the request line and headers say. It does not change after the first attempt starts.
 type requestInfo struct {
 	began time.Time
 	// named is set if the client chose the group.
@@ -42,8 +42,12 @@ type requestInfo struct {
 	grpc  bool
 	// idempotent is set if the request may run twice.
 	idempotent bool
-	// modelled is set if the response needs the model to run.
-	modelled bool
+	dialect.Endpoint
+	// length is the declared length of the body, or -1.
+	length int64
+	// mayDetach is set if the request may finish on a former primary. origin is from headerOrigin.
+	mayDetach bool
+	origin    string
 	// peer is set if another gate sent the request, under epoch (0 for a standby) or as a fallback.
 	peer, asFallback bool
 	epoch            uint64
@@ -102,7 +106,7 @@ type attemptState struct {
 	try context.CancelCauseFunc
 	cut error
 	// stream is set if the response can outlive its attempt. The request's goroutine reads it without mu.
-	stream *resume.Stream
+	stream *resumable
 }
 
 // result is who served a request, for logs, metrics and traces.
@@ -121,7 +125,7 @@ func exchangeOf(ctx context.Context) *exchange { return ctx.Value(exchangeKey{})
 
 // newExchange reads what a request says of itself. Its headers are those of a gate only if peer.
 func newExchange(r *http.Request, s *Settings, peer bool) *exchange {
-	x := &exchange{requestInfo: requestInfo{began: time.Now(), peer: peer, modelled: modelled(r.Method, r.URL.Path), grpc: isGRPC(r)}}
+	x := &exchange{requestInfo: requestInfo{began: time.Now(), peer: peer, length: r.ContentLength, grpc: isGRPC(r)}}
 	x.expects = r.ProtoAtLeast(1, 1) && r.Header.Get("Expect") != ""
 	if r.ProtoMajor == 1 {
 		x.uploads = r.ContentLength != 0
@@ -138,18 +142,15 @@ func newExchange(r *http.Request, s *Settings, peer bool) *exchange {
 		x.Group = r.Header.Get(headerGroup)
 		x.epoch, _ = strconv.ParseUint(r.Header.Get(headerEpoch), 10, 64)
 		x.Standbys, x.asFallback = x.epoch == 0, r.Header.Get(headerFallback) != ""
-		x.Warm = r.Header.Get(headerWarm) != ""
+		x.Warm, x.mayDetach = r.Header.Get(headerWarm) != "", r.Header.Get(headerDetach) != ""
+		x.Endpoint, x.origin = dialect.Lookup(r.Method, r.URL.Path), r.Header.Get(headerOrigin)
 		return x
 	}
 	if s.IgnoreGroupHeader {
 		r.Header.Del(headerGroup)
 	}
 	x.Route = s.route(r.Header.Get(headerGroup), r.Host, r.URL.Path)
-	x.completion = x.Resume != resume.Off && r.Method == http.MethodPost && resume.Completion(r.URL.Path)
-	x.named = r.Header.Get(headerGroup) != ""
-	if x.Fallback != nil {
-		x.allowFallback(r)
-	}
+	x.Endpoint, x.named = dialect.Lookup(r.Method, x.upstreamPath(r)), r.Header.Get(headerGroup) != ""
 	return x
 }
 
@@ -176,12 +177,13 @@ func (x *exchange) begin(ctx context.Context) context.Context {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.try, x.cut = cancel, nil
+	x.detached.Store(false)
 	return ctx
 }
 
 // take makes the attempt that is under way the last one, unless it was cut, or its answer is a stream that
 // others can continue.
-func (x *exchange) take(s *resume.Stream) error {
+func (x *exchange) take(s *resumable) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.cut == nil {
@@ -205,7 +207,7 @@ const dying = 500 * time.Millisecond
 func (x *exchange) again() bool {
 	x.lost++
 	x.pause = x.dying / 2 // hold doubles it
-	return (x.completion || x.idempotent) && x.lost < maxLost
+	return x.lost < maxLost && x.repeatable()
 }
 
 // cancel ends the attempt that is under way, and with it the exchange if its answer has begun and cannot be continued.
@@ -251,4 +253,11 @@ func (x *exchange) why() error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.cut
+}
+
+// survivesCut reports whether the response has not begun, or can be resumed.
+func (x *exchange) survivesCut() bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return !x.answered.Load() || x.stream != nil && !x.stream.exposed.Load()
 }

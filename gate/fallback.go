@@ -11,8 +11,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/hastate/hastate/gate/internal/inference"
 )
 
 // The values of Fallback.Targets other than a URL.
@@ -81,12 +79,12 @@ type fallbackState struct {
 	url bool
 }
 
-// allowFallback lets a client's request on a route with a fallback use it, if the request is stateless.
+// allowFallback lets a client's stateless request use its route's fallback.
 func (x *exchange) allowFallback(r *http.Request) {
-	if r.Header.Get("Upgrade") == "" && inference.Stateless(r.Method, x.upstreamPath(r)) {
-		looped := slices.ContainsFunc(r.Header["Via"], func(via string) bool { return strings.Contains(via, viaFallback) })
-		x.idempotent, x.fallback = true, &fallbackState{url: r.Method == http.MethodPost && !x.grpc && !looped}
-	}
+	looped := slices.ContainsFunc(r.Header["Via"], func(via string) bool { return strings.Contains(via, viaFallback) })
+	otherModel := x.ModelSpecific && x.Fallback.Model != ""
+	x.idempotent, x.fallback = true, &fallbackState{url: r.Method == http.MethodPost && !x.grpc && !looped && !otherModel}
+	x.mayDetach = slices.Contains(x.Fallback.Targets, FallbackStandby)
 }
 
 // avoid notes that a target has failed, so that the next attempts prefer the others.

@@ -85,7 +85,7 @@ func TestFallback_IsOnlyForStatelessRequestsOnItsRoute(t *testing.T) {
 	ask(t, entry, "POST", chatPath, "{}") // the standby is being fenced
 	available.Store(true)
 	for _, path := range []string{"/sleep", "/v1/responses", "/fenced" + chatPath} {
-		if res, _ := ask(t, entry, "POST", path, "{}", headerFallback, FallbackStandby); res.StatusCode != http.StatusServiceUnavailable {
+		if res, _ := ask(t, entry, "POST", path, `{"previous_response_id":"r"}`, headerFallback, FallbackStandby); res.StatusCode != http.StatusServiceUnavailable {
 			t.Errorf("%s: %s", path, res.Status)
 		}
 	}
@@ -228,7 +228,9 @@ func TestFallback_TheURLIsNotUsedForASwitchover(t *testing.T) {
 	w := newWorld(t)
 	n := w.add("n1", nil, fallBackTo("http://"+quietAddress))
 	w.setStandbys("n2")
-	x := newExchange(httptest.NewRequestWithContext(t.Context(), http.MethodPost, textPath, nil), &n.gate.cfg.Settings, false)
+	r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, textPath, nil)
+	x := newExchange(r, &n.gate.cfg.Settings, false)
+	n.gate.classify(x, r)
 	if got, f := n.gate.choose(x); f == nil {
 		t.Errorf("while a standby takes over: %+v", got)
 	}

@@ -15,6 +15,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/hastate/hastate/gate/internal/dialect"
 )
 
 // viaFallback marks a request to a fallback URL. If the URL is another gate, that one does not send it to its
@@ -39,17 +41,20 @@ func validateFallbackURL(text string) error {
 		return errors.New("invalid URL: write it as https://api.example.org/v1")
 	case u.User != nil || u.RawQuery != "" || u.Fragment != "":
 		return errors.New("the URL must not contain credentials, a query or a fragment: put the key in an API key file")
-	case slices.ContainsFunc(endpoints, func(e string) bool { return strings.HasSuffix(strings.TrimSuffix(u.Path, "/"), e) }):
+	case namesEndpoint(strings.TrimSuffix(u.Path, "/")):
 		return errors.New("the URL names an endpoint, but the gate appends the request's path: write the base URL, such as https://api.example.org/v1")
 	}
 	return nil
 }
 
+// namesEndpoint reports whether a URL's path was copied from a provider's example request.
+func namesEndpoint(path string) bool {
+	return dialect.Lookup(http.MethodPost, path).Generates || strings.HasSuffix(path, "/embeddings")
+}
+
 var (
-	// endpoints are the endings of URLs that were copied from a provider's example request.
-	endpoints = []string{"/completions", "/embeddings", "/v1/messages", "/v1/responses", "/api/chat", "/api/generate"}
 	// unversioned are the OpenAI endpoints that servers also accept without /v1.
-	unversioned = []string{"/chat/completions", "/completions", "/embeddings", "/rerank"}
+	unversioned = []string{"/chat/completions", "/completions", "/embeddings", "/rerank", "/responses"}
 	// apiVersion finds the version in the path of a base URL, as in /v1, /v1beta/openai and /api/paas/v4.
 	apiVersion = regexp.MustCompile(`//[^/]+.*/v\d+((alpha|beta)\d*)?(/|$)`)
 )
@@ -128,7 +133,7 @@ func (g *Gate) urlRequest(ctx context.Context, x *exchange, out *http.Request) (
 	if x.Fallback.Authorization != nil {
 		authorization := x.Fallback.Authorization()
 		req.Header.Set("Authorization", authorization)
-		if strings.HasPrefix(path, "/v1/messages") {
+		if x.Dialect == dialect.Messages {
 			req.Header.Set("X-Api-Key", strings.TrimPrefix(authorization, "Bearer "))
 		}
 	}

@@ -79,7 +79,7 @@ func (g *Gate) leaveOverduePrimary(ctx context.Context, group string) {
 func (g *Gate) leaveHungStandbys(ctx context.Context) {
 	alive := map[string]bool{}
 	for x, r := range g.waitingAtPeers(followed) {
-		if r.fallback == "" {
+		if r.fallback == "" && (!x.mayDetach || r.replaced.IsZero()) {
 			continue
 		}
 		if _, known := alive[r.node]; !known {
@@ -109,9 +109,7 @@ func (g *Gate) waitingAtPeers(d time.Duration) map[*exchange]remote {
 func (g *Gate) cancelAt(x *exchange, t target, onlyIfMovable bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	x.mu.Lock()
-	movable := !x.answered.Load() || x.stream != nil
-	x.mu.Unlock()
+	movable := x.survivesCut()
 	if g.remote[x].target == t && (movable || !onlyIfMovable) {
 		x.cancel(errUnresponsive)
 	}

@@ -21,9 +21,10 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 	if out.Body != nil {
 		x.body = &body{src: out.Body, limit: g.cfg.Limits.KeptBody, total: g.keptBytesFor(x), budget: &g.kept}
 	}
+	g.classify(x, out)
 	res, err := g.reach(x, out)
 	if err == nil && x.stream != nil {
-		res.Body = g.continued(x, out, res.Body)
+		res.Body = x.stream.start(out, res.Body)
 	}
 	return res, err
 }
@@ -56,7 +57,7 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 			return nil, f
 		}
 		x.retries++
-		if !x.expects && x.resend == nil { // that body comes only when it is wanted
+		if !x.expects && x.stream == nil { // that body comes only when it is wanted
 			x.body.ahead(out.ContentLength)
 		}
 		if err := g.hold(out.Context(), x, t, f); err != nil {
@@ -119,11 +120,7 @@ func (g *Gate) request(x *exchange, t target, out *http.Request) (*http.Request,
 	req := *out
 	req.Header = out.Header.Clone()
 	req.URL = &url.URL{Scheme: "http", Opaque: out.URL.Opaque, Path: out.URL.Path, RawPath: out.URL.RawPath, RawQuery: out.URL.RawQuery, ForceQuery: out.URL.ForceQuery}
-	if resend := x.resend; resend != nil {
-		req.ContentLength, req.TransferEncoding, req.Trailer = int64(len(resend)), nil, nil
-		req.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(resend)), nil }
-		req.Body, _ = req.GetBody() // it makes no errors
-	} else if x.body != nil {
+	if x.body != nil && x.stream == nil { // a stream supplies its own body, see beforeSend
 		var err error
 		if req.Body, err = x.body.attempt(); err != nil {
 			return nil, failureIf(true, err.Error())
@@ -153,13 +150,15 @@ func (g *Gate) request(x *exchange, t target, out *http.Request) (*http.Request,
 	if !ok {
 		return nil, failureIf(true, "the gate of node "+t.node+" is not known: start it with --gate-listen")
 	}
-	req.URL.Host = t.node // the transport finds its address
-	if peer.Certificate != "" {
-		req.URL.Host += ":443" // a separate pool, so that no earlier plaintext connection is reused
-	}
+	req.URL.Host = peer.poolName(t.node)
 	req.Header.Set(headerPass, peer.Pass)
 	if t.fallback != "" {
 		req.Header.Set(headerFallback, t.fallback)
+	}
+	if x.mayDetach {
+		req.Header.Set(headerDetach, "1")
+	} else if x.resends && x.Generates {
+		req.Header.Set(headerOrigin, g.cfg.Node)
 	}
 	if x.Warm {
 		req.Header.Set(headerWarm, "1")
@@ -192,6 +191,9 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 		}
 		x.since.Store(time.Now().UnixNano())
 	}
+	if f := g.beforeSend(x, t, req); f != nil {
+		return nil, f
+	}
 	t.fenceBody(x, req)
 	res, err := way.RoundTrip(req)
 	if err != nil {
@@ -209,12 +211,16 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 		_ = res.Body.Close()
 		return nil, failed(errors.New("invalid status or unrequested protocol switch"))
 	}
+	if f := g.screenResponse(x, t, res); f != nil {
+		_ = res.Body.Close()
+		return nil, f
+	}
 	if t.fenced(req.Context(), x) {
 		// This host has slept since the lease was looked at, and nobody has cut the request yet.
 		_ = res.Body.Close() // it may be anything
 		return nil, &failure{status: http.StatusBadGateway, started: true, reason: errLeaseOver.Error()}
 	}
-	stream, f := g.streamOf(x, res)
+	stream, f := g.streamOf(x, t, res)
 	if f == nil {
 		if err := x.take(stream); err != nil {
 			f = failed(err) // it was cut

@@ -40,6 +40,7 @@ type Gate struct {
 	external   *http.Transport
 	urlWarning rate.Sometimes
 	admission  admission
+	prefills   prefillProbes
 	// buffers are those that answers are copied with.
 	buffers buffers
 
@@ -89,6 +90,7 @@ func New(cfg Config) (*Gate, error) {
 		g.beside[in.Group] = &beside{Instance: in, running: map[*exchange]bool{}}
 	}
 	g.admission, g.external, g.urlWarning.Interval = newAdmission(&g.cfg.Settings), newURLTransport(), warnEvery
+	g.prefills.byKey = map[prefillKey]*prefillProbe{}
 	g.warmer = g.newWarmer()
 	g.metrics = newMetrics(g)
 	g.instances, g.peers = g.instanceTransports(), g.peerTransports()
@@ -141,6 +143,7 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 	defer g.instances.close()
 	defer g.peers.close()
 	defer g.external.CloseIdleConnections()
+	defer g.prefills.close()
 	serve := g.server.Serve
 	if g.cfg.TLS != nil {
 		serve = func(l net.Listener) error { return g.server.ServeTLS(l, "", "") }

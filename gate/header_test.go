@@ -111,8 +111,8 @@ func TestSettings_DefaultResume(t *testing.T) {
 }
 
 func TestSettings_InvalidOptions(t *testing.T) {
-	err := Settings{Resume: "always", TrustedProxies: []netip.Prefix{{}}}.Validate()
-	for _, want := range []string{`resume mode "always"`, "trusted proxy 0"} {
+	err := Settings{Resume: "often", TrustedProxies: []netip.Prefix{{}}}.Validate()
+	for _, want := range []string{`resume mode "often"`, "trusted proxy 0"} {
 		if !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%v does not mention %s", err, want)
 		}

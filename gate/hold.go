@@ -145,7 +145,7 @@ func (g *Gate) abandon(now time.Time) {
 		}
 		g.remote[x] = r
 		since := x.since.Load()
-		if replaced && since != 0 && now.Sub(time.Unix(0, since)) >= followed && (r.lost || now.Sub(r.replaced) >= planned) {
+		if replaced && since != 0 && now.Sub(time.Unix(0, since)) >= followed && (r.lost || !x.mayDetach && now.Sub(r.replaced) >= planned) {
 			x.cancel(errReplaced)
 		}
 	}

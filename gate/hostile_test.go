@@ -115,8 +115,11 @@ func TestResume_Poison(t *testing.T) {
 	w := newWorld(t)
 	n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
+		if r.URL.Path != chatPath {
+			return
+		}
 		w.Header().Set("Content-Type", "text/event-stream")
-		_, _ = fmt.Fprintf(w, "data: {\"id\":\"a\",\"created\":1,\"choices\":[{\"index\":0,\"delta\":{\"content\":\"t%d \"},\"finish_reason\":null}]}\n\n", asked.Add(1))
+		_, _ = fmt.Fprintf(w, "data: {\"id\":\"a\",\"created\":1,\"choices\":[{\"index\":0,\"delta\":{\"content\":\" t%d\"},\"finish_reason\":null}]}\n\n", asked.Add(1))
 		_ = http.NewResponseController(w).Flush()
 		panic(http.ErrAbortHandler)
 	}), routed(resume.Any))

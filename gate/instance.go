@@ -126,6 +126,7 @@ func (g *Gate) PrimaryChanged() {
 // longer for it. It does not block.
 func (g *Gate) Cut(group string) {
 	if b := g.beside[group]; b != nil {
+		b.detach()
 		if n := b.cut(errDrained); n > 0 {
 			g.log.Warn("drain timeout exceeded; aborting running requests", "group", group, "requests", n)
 		}
@@ -147,6 +148,7 @@ func (g *Gate) Drained(ctx context.Context, group string) error {
 	if b == nil {
 		return nil
 	}
+	defer g.startMoving(ctx, b)()
 	for {
 		idle := b.quiet()
 		if idle == nil {

@@ -29,9 +29,7 @@ func (g *Gate) Paused(group string) {
 	}
 	b.mu.Lock()
 	for x := range b.running {
-		x.mu.Lock()
-		movable := !x.answered.Load() || x.stream != nil
-		x.mu.Unlock()
+		movable := x.survivesCut()
 		if x.fallback != nil && movable {
 			x.cancel(errLeaseOver)
 		}

@@ -15,16 +15,17 @@ import (
 
 // metrics are the figures of a gate. Requests that another gate has sent are counted there.
 type metrics struct {
-	requests   *prometheus.CounterVec
-	duration   *prometheus.HistogramVec
-	firstByte  *prometheus.HistogramVec
-	hold       *prometheus.HistogramVec
-	retries    *prometheus.CounterVec
-	broken     *prometheus.CounterVec
-	resumes    *prometheus.CounterVec
-	fallbacks  *prometheus.CounterVec
-	rejections *prometheus.CounterVec
-	current    []prometheus.Collector
+	requests    *prometheus.CounterVec
+	duration    *prometheus.HistogramVec
+	firstByte   *prometheus.HistogramVec
+	hold        *prometheus.HistogramVec
+	retries     *prometheus.CounterVec
+	broken      *prometheus.CounterVec
+	resumes     *prometheus.CounterVec
+	fallbacks   *prometheus.CounterVec
+	rejections  *prometheus.CounterVec
+	unprotected *prometheus.CounterVec
+	current     []prometheus.Collector
 }
 
 func newMetrics(g *Gate) *metrics {
@@ -63,6 +64,9 @@ func newMetrics(g *Gate) *metrics {
 		rejections: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "hastate_gate_rejections_total", Help: "Requests refused by a client limit (rate, concurrent, body or held) or on a protected route (path).",
 		}, []string{"group", "reason"}),
+		unprotected: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "hastate_gate_unprotected_total", Help: "Inference requests on routes with resume that at some point would not have survived the loss of their server, by reason.",
+		}, []string{"group", "reason"}),
 		current: []prometheus.Collector{
 			gauge("hastate_gate_clients", "Clients tracked for per-client limits.", g.admission.countClients),
 			gauge("hastate_gate_requests", "Requests in progress, including those forwarded by other gates.", g.requests.Load),
@@ -95,7 +99,7 @@ func (m *metrics) exportZeros(r *Route) {
 // Collectors are the figures of the gate, to be registered once.
 func (g *Gate) Collectors() []prometheus.Collector {
 	m := g.metrics
-	return slices.Concat([]prometheus.Collector{m.requests, m.duration, m.firstByte, m.hold, m.retries, m.broken, m.resumes, m.fallbacks, m.rejections}, m.current, g.warmer.Collectors())
+	return slices.Concat([]prometheus.Collector{m.requests, m.duration, m.firstByte, m.hold, m.retries, m.broken, m.resumes, m.fallbacks, m.rejections, m.unprotected}, m.current, g.warmer.Collectors())
 }
 
 // label is the group for the metrics. Clients cannot make new ones up.
@@ -141,6 +145,9 @@ func (m *metrics) count(x *exchange, code int, firstByte time.Time, broken bool)
 	if x.retries > 0 {
 		m.retries.WithLabelValues(group).Add(float64(x.retries))
 	}
+	if x.unprotected != nil {
+		m.unprotected.WithLabelValues(group, x.unprotected.Cause).Inc()
+	}
 	if broken {
 		m.broken.WithLabelValues(group).Inc()
 		if x.refused != "" {
@@ -153,6 +160,9 @@ func (m *metrics) count(x *exchange, code int, firstByte time.Time, broken bool)
 func logAccess(log *slog.Logger, x *exchange, r *http.Request, code int, bytes int64, broken bool) {
 	if id := x.spans.id(); id != "" {
 		log = log.With("trace_id", id)
+	}
+	if o := x.unprotected; o != nil {
+		log = log.With("unprotected", o.Cause, "unprotected_detail", o.Detail)
 	}
 	log.Info("request", "group", x.Group, "method", r.Method, "host", r.Host, "path", r.URL.Path, "protocol", r.Proto, "client", r.RemoteAddr,
 		"code", code, "bytes", bytes, "broken", broken, "duration", time.Since(x.began), "held", x.held, "retries", x.retries, "answered_by", x.node, "from_gate", x.peer)

@@ -4,8 +4,6 @@ package gate
 
 import (
 	"bytes"
-	"net/http"
-	"strings"
 )
 
 // Pulse is what the gate has seen of the work of the instance of a group beside this node. parts grows with each part of an answer that
@@ -18,26 +16,12 @@ func (g *Gate) Pulse(group string) (parts uint64, busy bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for x := range b.running {
-		if x.modelled {
+		if x.RunsModel {
 			busy = true
 			break
 		}
 	}
 	return b.parts.Load(), busy || b.warming.Busy() // a canary that waits behind warming is no failure
-}
-
-// modelled reports whether a model has to work for the answer to a request. Of other calls, also with POST, many are answered while the
-// engine hangs: what a model is, or how far a download has got.
-func modelled(method, path string) bool {
-	if method != http.MethodPost {
-		return false
-	}
-	switch path[strings.LastIndexByte(path, '/')+1:] {
-	case "completions", "responses", "messages", "chat", "generate", "generate_stream", "embeddings", "embed",
-		"infer", "infer_stream", "ModelInfer", "ModelStreamInfer":
-		return true
-	}
-	return false
 }
 
 // lifeless is how parts of an answer begin that a server sends while its engine hangs: what keeps a connection open, and that it has

@@ -7,7 +7,6 @@ import (
 	"io"
 	"net/http"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"time"
 )
@@ -44,7 +43,7 @@ func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Re
 	if t.beside == nil {
 		in = &watched{in, &x.since}
 	} else {
-		in = &leased{in, ctx, x, t, x.modelled && res.StatusCode < http.StatusMultipleChoices}
+		in = &leased{in, ctx, x, t, x.RunsModel && res.StatusCode < http.StatusMultipleChoices}
 	}
 	if both, ok := res.Body.(io.ReadWriteCloser); ok {
 		res.Body = struct {
@@ -84,9 +83,4 @@ func (w *watched) Read(p []byte) (int, error) {
 	w.since.Store(time.Now().UnixNano())
 	defer w.since.Store(0)
 	return w.Reader.Read(p)
-}
-
-// eventStream reports whether an answer is server-sent events that can be read on the way.
-func eventStream(res *http.Response) bool {
-	return strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") && res.ContentLength < 0 && res.Header.Get("Content-Encoding") == ""
 }

@@ -3,174 +3,295 @@
 package gate
 
 import (
+	"bytes"
+	"cmp"
 	"errors"
 	"io"
 	"net/http"
 	"strconv"
+	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/splice"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/base/prefill"
 )
 
-// What became of a stream that has lost its primary.
+// The results of a stream that has lost its server.
 const (
 	resumeDone    = "resumed"
 	resumeRefused = "refused"
 	resumeFailed  = "failed"
 )
 
-// resumeState is what an exchange needs to continue on another server.
+// resumeState is what an exchange needs to survive its server.
 type resumeState struct {
-	// completion is set if Route.Resume allows sending the request again.
-	completion bool
+	// resends is set if the route and the endpoint allow sending the request again.
+	resends bool
 	// losses counts the servers that failed during the stream.
 	losses int
-	// resend replaces the request body in later attempts, unless it is nil.
-	resend []byte
-	// refused is why the stream cannot be continued.
+	// suspect is a node whose server reported a fault. It must pass a health check before a retry.
+	suspect string
+	// unprotected is the first reason for which the request would not have survived, or nil.
+	unprotected *dialect.Obstacle
+	// refused is why a cut stream is not resumed.
 	refused string
 }
 
-// streamOf looks whether an answer is a stream that others can continue; nil: it is not. The failure is that of an answer
-// which cannot continue the stream that has begun.
-func (g *Gate) streamOf(x *exchange, res *http.Response) (*resume.Stream, *failure) {
-	fits := res.StatusCode == http.StatusOK && eventStream(res)
+var (
+	bodyNotKept = &dialect.Obstacle{Cause: dialect.CauseLimit, Detail: "the request was not buffered (see kept_body and kept_bytes in gate.limits)"}
+	usesState   = &dialect.Obstacle{Cause: dialect.CauseStateful, Detail: "the request uses state or tools of its server"}
+	unreadable  = &dialect.Obstacle{Cause: dialect.CauseOutput, Detail: "the response is compressed or in an unknown format"}
+	tooLong     = &dialect.Obstacle{Cause: dialect.CauseLimit, Detail: "the response is too long to buffer"}
+)
+
+// resumable is the body of a streamed response that outlives its server. A read waits for the next one.
+type resumable struct {
+	g       *Gate
+	x       *exchange
+	request *dialect.Request
+	out     *http.Request
+	// body is the current server's response, and lost is how it ended.
+	body io.ReadCloser
+	lost error
+	// ready is for the client, and end follows it.
+	ready []byte
+	end   error
+	// kept is this stream's part of Gate.kept.
+	kept int64
+	// exposed is set while the loss of the server would end the stream.
+	exposed atomic.Bool
+
+	// mu guards the fields below while active is set, because a planned move reads them. Otherwise
+	// they belong to the reader.
+	mu     sync.Mutex
+	active bool
+	stream *splice.Stream
+	// model identifies the model version that generated the client's output.
+	model string
+	// probe is the pending check of the current server, or nil.
+	probe *prefillProbe
+}
+
+// streamOf returns the resumable stream that a response starts or continues, or nil.
+func (g *Gate) streamOf(x *exchange, t target, res *http.Response) (*resumable, *failure) {
+	s, status := x.stream, res.StatusCode
+	fits := x.Generates && status == http.StatusOK && x.Dialect.Frames(res)
 	switch {
-	case x.stream != nil && !fits:
-		text := "the next primary responded with status " + strconv.Itoa(res.StatusCode)
-		wait := res.StatusCode >= http.StatusInternalServerError || res.StatusCode == http.StatusTooManyRequests
-		return nil, &failure{status: http.StatusBadGateway, final: !wait, reason: text}
-	case x.stream != nil || !x.completion || !fits:
-		return x.stream, nil
-	}
-	request, ok := x.body.whole(res.Request.ContentLength)
-	if !ok {
-		x.refused = "the request was not buffered (see kept_body and kept_bytes in gate.limits)"
+	case s != nil && !fits:
+		busy := status == http.StatusServiceUnavailable || status == http.StatusTooManyRequests
+		return nil, &failure{
+			status: http.StatusBadGateway, reason: "the next primary responded with status " + strconv.Itoa(status),
+			final: !busy && status < http.StatusInternalServerError, started: !busy && status >= http.StatusInternalServerError,
+		}
+	case s == nil && (!fits || !x.resends):
 		return nil, nil
+	case s == nil:
+		body, ok := x.body.whole(x.length)
+		if !ok {
+			x.unprotected, x.refused = bodyNotKept, bodyNotKept.Detail
+			return nil, nil
+		}
+		s = &resumable{g: g, x: x, request: x.Dialect.Parse(body)}
+		s.stream = splice.New(s.request, splice.Policy{ReplayOnly: x.Resume == resume.Same, Trust: x.Resume == resume.Any, Hold: x.Resume == resume.Always})
 	}
-	s, err := resume.New(x.Resume, res.Request.URL.Path, request)
-	if err != nil {
-		x.refused = err.Error()
+	if !s.stream.Delivered() {
+		s.model = g.modelOf(x.Group, t.name(g.cfg.Node))
+		s.stream.SetSupport(prefill.Support{})
+		if fields := s.stream.ProbeFields(); fields != "" {
+			s.probe = g.probePrefill(x.Group, t, res.Request, fields, prefillTTL)
+		}
 	}
 	return s, nil
 }
 
-// continued is a streamed answer that outlives its primary. Who reads it waits for the next one.
-type continued struct {
-	g   *Gate
-	x   *exchange
-	out *http.Request
-	// body is the answer of the present server, lost how that has ended.
-	body io.ReadCloser
-	lost error
-	// ready is for the client, end what comes after that.
-	ready []byte
-	end   error
-	// kept is what is counted in the gate's kept.
-	kept int64
+func (g *Gate) modelOf(group, node string) string {
+	if g.cfg.Model == nil {
+		return ""
+	}
+	return g.cfg.Model(group, node)
 }
 
-func (g *Gate) continued(x *exchange, out *http.Request, body io.ReadCloser) io.ReadCloser {
-	c := &continued{g: g, x: x, out: out, body: body}
-	return struct {
-		io.Reader
-		io.Closer
-	}{streamAPI{format: formatOpenAI}.reportErrors(c, x), c}
+// start returns the client's response body, given the first server's.
+func (s *resumable) start(out *http.Request, body io.ReadCloser) io.ReadCloser {
+	s.out, s.body = out, body
+	s.setActive(true)
+	events := readCloser{streamAPI{dialect: s.x.Dialect}.reportErrors(s, s.x), s}
+	if s.x.Resume == resume.Always {
+		return newKeepAlive(events, s.request.KeepAlive(), func() { s.x.all(nil) })
+	}
+	return events
+}
+
+type readCloser struct {
+	io.Reader
+	io.Closer
+}
+
+func (s *resumable) setActive(active bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.active = active
 }
 
 // Read implements io.Reader.
-func (c *continued) Read(p []byte) (int, error) {
-	for len(c.ready) == 0 {
-		if c.end != nil {
-			return 0, c.end
+func (s *resumable) Read(p []byte) (int, error) {
+	for len(s.ready) == 0 {
+		switch {
+		case s.end != nil:
+			return 0, s.end
+		case s.lost != nil:
+			s.lost, s.end = nil, s.switchServer(s.lost)
+		default:
+			n, err := s.body.Read(p)
+			s.feed(p[:n], err)
 		}
-		if c.lost != nil {
-			c.lost, c.end = nil, c.goOn(c.lost)
-			continue
-		}
-		n, err := c.body.Read(p)
-		var wrong error
-		c.ready, wrong = c.x.stream.Feed(p[:n])
-		switch c.lost = err; {
-		case errors.Is(wrong, resume.ErrGivenUp):
-			c.lost = wrong
-		case wrong != nil:
-			c.end = c.failed(wrong)
-		}
-		c.account()
 	}
-	n := copy(p, c.ready)
-	c.ready = c.ready[n:]
+	n := copy(p, s.ready)
+	s.ready = s.ready[n:]
 	return n, nil
 }
 
-// account counts the text that is kept among the bodies.
-func (c *continued) account() {
-	now := int64(c.x.stream.Kept()) // less than before if it has become too long: the stream forgets it then
-	if more := now - c.kept; more != 0 && c.g.kept.Add(more) > c.g.cfg.Limits.KeptBytes && more > 0 {
-		c.x.stream.Forget()
-		c.g.kept.Add(-now)
-		now = 0
+// feed processes the result of one read from the server.
+func (s *resumable) feed(p []byte, readErr error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.active {
+		s.lost = errMoved // p could make the stream impossible to continue
+		return
 	}
-	c.kept = now
+	s.pollProbe()
+	var err error
+	s.ready, err = s.stream.Feed(p)
+	switch s.lost = readErr; {
+	case errors.Is(err, splice.ErrGivenUp):
+		s.lost, s.x.suspect = err, s.x.node
+	case err != nil:
+		s.end = s.failed(err)
+	}
+	s.account()
+	o := s.stream.Obstacle()
+	if o != nil && o.Cause == dialect.CauseServer && s.probe != nil {
+		o = nil // not known yet
+	}
+	s.exposed.Store(o != nil)
+	s.x.unprotected = cmp.Or(s.x.unprotected, o)
 }
 
-// goOn has another server continue when one sends nothing more. The error is the end of the answer, io.EOF if it is whole.
-func (c *continued) goOn(lost error) error {
-	g, x := c.g, c.x
-	rest, whole := x.stream.Rest()
-	if gone := c.out.Context().Err(); gone != nil {
+func (s *resumable) pollProbe() {
+	if s.probe != nil && s.probe.finished() {
+		s.stream.SetSupport(s.probe.support)
+		s.probe = nil
+	}
+}
+
+// account counts the stream's memory against the gate's budget.
+func (s *resumable) account() {
+	now := int64(s.stream.Kept())
+	if more := now - s.kept; more != 0 && s.g.kept.Add(more) > s.g.cfg.Limits.KeptBytes && more > 0 {
+		s.stream.Release()
+	}
+	s.kept = now
+}
+
+// switchServer finds the next server after the current one's stream has ended. An error ends the
+// response, and is io.EOF if that is complete.
+func (s *resumable) switchServer(lost error) error {
+	g, x := s.g, s.x
+	s.setActive(false)
+	if gone := s.out.Context().Err(); gone != nil {
 		return gone
-	} else if whole || errors.Is(lost, io.EOF) && x.stream.Whole() {
-		c.ready = rest
+	}
+	var whole bool
+	if s.ready, whole = s.stream.End(errors.Is(lost, io.EOF)); whole {
 		return io.EOF
 	}
-	x.losses++
-	fresh := x.stream.Fresh()
-	if fresh {
-		x.lost = 0
-	}
-	if x.losses >= maxLosses || !fresh && !x.again() {
-		return c.failed(errors.New("too many model servers failed while serving this request: " + lost.Error()))
-	}
-	body, err := x.stream.Next()
-	if err != nil {
-		x.refused = err.Error()
+	if o := s.stream.Obstacle(); o != nil && o.Cause != dialect.CauseServer { // the next server may do better
+		x.refused = s.stream.Refusal(o).Error()
+		if errors.Is(lost, splice.ErrGivenUp) {
+			x.refused += " (" + lost.Error() + ")"
+		}
 		return &failure{reason: x.refused}
 	}
-	_ = c.body.Close() // it is lost
+	if !errors.Is(lost, errMoved) && !s.countLoss() {
+		return s.failed(errors.New("too many model servers failed while serving this request: " + lost.Error()))
+	}
+	_ = s.body.Close() // it has failed
 	from, cut := x.by, x.wasCut()
 	x.end()
-	x.resend, x.until, x.pause = body, time.Time{}, dying/2
+	s.probe, x.until, x.pause = nil, time.Time{}, x.dying/2
 	x.retries++
-	if err := g.hold(c.out.Context(), x, x.at, &failure{reason: lost.Error()}); err != nil {
-		return c.failed(err)
+	if err := g.hold(s.out.Context(), x, x.at, &failure{reason: lost.Error()}); err != nil {
+		return s.failed(err)
 	}
-	res, err := g.reach(x, c.out)
+	res, err := g.reach(x, s.out) //nolint:bodyclose // see Close
 	if err != nil {
-		return c.failed(err)
+		return s.failed(err)
 	}
 	if !cut {
 		from.judge(x.sample, true)
 	}
-	if c.body = res.Body; x.by.fallback != "" {
-		c.ready = []byte(": " + headerFallback + ": " + x.by.fallback + "\n\n") // the headers were sent long ago
+	if s.body = res.Body; x.by.fallback != "" && x.Dialect.Framing == dialect.SSE {
+		s.ready = append(s.ready, ": "+headerFallback+": "+x.by.fallback+"\n\n"...) // the headers were sent long ago
 	}
+	s.setActive(true)
 	g.metrics.resumes.WithLabelValues(x.label(), resumeDone).Inc()
 	return nil
 }
 
-// failed is the end of an answer that could have been continued.
-func (c *continued) failed(err error) error {
-	if c.out.Context().Err() == nil {
-		c.g.metrics.resumes.WithLabelValues(c.x.label(), resumeFailed).Inc()
+// countLoss reports whether another server may get the request, which may be what crashes them.
+func (s *resumable) countLoss() bool {
+	if s.x.losses++; s.stream.Fresh() {
+		s.x.lost = 0
+	} else if !s.x.again() {
+		return false
 	}
-	return &failure{reason: err.Error(), cause: err}
+	return s.x.losses < maxLosses
+}
+
+// prepare gives req the body with which the server at t resumes the stream.
+func (s *resumable) prepare(t target, req *http.Request) *failure {
+	refuse := func(reason string) *failure {
+		s.x.refused = reason
+		return &failure{status: http.StatusBadGateway, final: true, reason: reason}
+	}
+	if s.stream.Delivered() && s.model != s.g.modelOf(s.x.Group, t.name(s.g.cfg.Node)) {
+		return refuse("the next primary has another model version")
+	}
+	if fields := s.stream.ProbeFields(); fields != "" && s.stream.Delivered() {
+		support, err := s.g.probePrefill(s.x.Group, t, req, fields, time.Second).wait(req.Context())
+		if err != nil {
+			return failureIf(true, "cannot verify that the next primary continues responses: "+err.Error())
+		}
+		s.stream.SetSupport(support)
+	}
+	body, err := s.stream.Next(s.g.sideChannel(t, req).poster(req.Context()))
+	if o, permanent := errors.AsType[*dialect.Obstacle](err); permanent {
+		s.x.unprotected = cmp.Or(s.x.unprotected, o)
+		return refuse(err.Error())
+	} else if err != nil {
+		return failureIf(true, err.Error())
+	}
+	req.ContentLength, req.TransferEncoding, req.Trailer = int64(len(body)), nil, nil
+	req.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(body)), nil }
+	req.Body, _ = req.GetBody() // it never fails
+	return nil
+}
+
+// failed ends a stream for which resumption was tried.
+func (s *resumable) failed(err error) error {
+	if s.out.Context().Err() == nil && s.x.refused == "" {
+		s.g.metrics.resumes.WithLabelValues(s.x.label(), resumeFailed).Inc()
+	}
+	return &failure{reason: err.Error()} // without the cause, which may be io.EOF
 }
 
 // Close implements io.Closer.
-func (c *continued) Close() error {
-	c.g.kept.Add(-c.kept)
-	c.kept = 0
-	return c.body.Close()
+func (s *resumable) Close() error {
+	s.setActive(false)
+	s.g.kept.Add(-s.kept)
+	s.kept = 0
+	return s.body.Close()
 }

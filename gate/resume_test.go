@@ -42,7 +42,7 @@ func newHalfway(t testing.TB, events int) *halfway {
 }
 
 func (h *halfway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	first := h.asked.Add(1) == 1
+	first := resume.Completion(r.URL.Path) && h.asked.Add(1) == 1
 	req, err := http.NewRequestWithContext(r.Context(), r.Method, h.engine.URL()+r.URL.Path, r.Body)
 	if err != nil {
 		h.t.Error(err)
@@ -126,8 +126,14 @@ func routed(mode resume.Mode) func(*Config) {
 // resumes is what the metrics of a gate say of streams that have lost a primary.
 func resumes(t *testing.T, n *node) string {
 	t.Helper()
+	return counts(t, n.gate.metrics.resumes)
+}
+
+// counts lists the values of a counter by its second label.
+func counts(t *testing.T, counter *prometheus.CounterVec) string {
+	t.Helper()
 	registry := prometheus.NewRegistry()
-	registry.MustRegister(n.gate.metrics.resumes)
+	registry.MustRegister(counter)
 	families, err := registry.Gather()
 	if err != nil {
 		t.Fatal(err)

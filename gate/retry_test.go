@@ -89,7 +89,7 @@ func TestHold_ClientLeftDuringUpload(t *testing.T) {
 		"chunked":             head + "Transfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n",
 		"large chunked":       head + fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", len(large), large),
 		"expect":              head + "Expect: 100-continue\r\nContent-Length: 2\r\n\r\n",
-		"too large to buffer": head + "Content-Length: 9000000\r\n\r\nx",
+		"too large to buffer": head + "Content-Length: 90000000\r\n\r\nx",
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := newWorld(t).add("n1", echo, func(c *Config) { c.Limits.HoldTime = time.Hour })

@@ -95,7 +95,7 @@ func TestSettings_Validate(t *testing.T) {
 		"must begin with /":          {Routes: []Route{{Path: "chat"}}},
 		"omit the scheme":            {Routes: []Route{{Host: "http://h"}}},
 		"strips its path prefix":     {Routes: []Route{{StripPath: true}}},
-		"use same or any":            {Routes: []Route{{Resume: "always"}}},
+		"use auto, always":           {Routes: []Route{{Resume: "often"}}},
 		"at most 1000":               {Routes: make([]Route, 1001)},
 		"TLS without a certificate":  {TLS: &tls.Config{}},
 		"group of route 0 is longer": {Routes: []Route{{Group: strings.Repeat("g", 200)}}},

@@ -21,7 +21,7 @@ import (
 //  3. relay runs the reverse proxy, whose RoundTrip chooses a target, holds, retries and resumes.
 //  4. done releases its resources and records the result.
 func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if g.serveWarming(w, r) {
+	if g.serveWarming(w, r) || g.serveDrain(w, r) {
 		return
 	}
 	client, complete := r.Context(), false

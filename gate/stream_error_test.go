@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
+
+	"github.com/hastate/hastate/gate/internal/dialect"
 )
 
 const (
@@ -18,10 +20,16 @@ const (
 	rpcProgress = "event: message\r\n" + `data: {"jsonrpc":"2.0","method":"notifications/progress"}` + "\r\n\r\n"
 )
 
+var (
+	formatOpenAI, formatResponses = &streamAPI{dialect: dialect.Completions}, &streamAPI{dialect: dialect.Responses}
+	formatAnthropic, formatOllama = &streamAPI{dialect: dialect.Messages}, &streamAPI{dialect: dialect.OllamaChat}
+	formatOther, formatJSONRPC    = &streamAPI{generic: true}, &streamAPI{generic: true, jsonRPC: true}
+)
+
 // apiStreams has, for each API, an event from the middle of a stream, the final event, and the error.
 var apiStreams = []struct {
 	name, path, request string
-	format              streamFormat
+	format              *streamAPI
 	event, final, want  string
 }{
 	{
@@ -77,9 +85,9 @@ func TestStreamError_Formats(t *testing.T) {
 }
 
 // relay returns what a gate forwards of a stream that arrives byte by byte and ends with end.
-func relay(x *exchange, format streamFormat, stream string, end error) (string, error) {
+func relay(x *exchange, format *streamAPI, stream string, end error) (string, error) {
 	src := io.MultiReader(iotest.OneByteReader(strings.NewReader(stream)), iotest.ErrReader(end))
-	got, err := io.ReadAll(streamAPI{format: format}.reportErrors(src, x))
+	got, err := io.ReadAll(format.reportErrors(src, x))
 	return string(got), err
 }
 
@@ -108,7 +116,7 @@ func TestStreamError_EndMarkers(t *testing.T) {
 
 // A stream that ends cleanly is unchanged unless its last event proves that it was cut.
 func TestStreamError_CleanEnd(t *testing.T) {
-	for stream, format := range map[string]streamFormat{
+	for stream, format := range map[string]*streamAPI{
 		"data: drained\n\ndata: half":                              formatOther,
 		`data: {"choices":[{"finish_reason":"stop"}]}` + "\n\n":    formatOpenAI,
 		`data: {"content":"","stop":true}` + "\n\n":                formatOpenAI,
@@ -125,7 +133,7 @@ func TestStreamError_CleanEnd(t *testing.T) {
 
 // An incomplete event that was already forwarded does not swallow the error.
 func TestStreamError_AfterForwardedPart(t *testing.T) {
-	for stream, format := range map[string]streamFormat{"data: half": formatOther, "data: " + strings.Repeat("x", maxHeldEvent): formatOpenAI} {
+	for stream, format := range map[string]*streamAPI{"data: half": formatOther, "data: " + strings.Repeat("x", maxHeldEvent): formatOpenAI} {
 		if got, err := relay(&exchange{}, format, stream, io.ErrClosedPipe); !errors.Is(err, io.ErrClosedPipe) || !strings.HasPrefix(got, stream+"\n\ndata: {") {
 			t.Errorf("%.20q: %v after %q", stream, err, got[max(0, len(got)-200):])
 		}

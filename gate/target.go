@@ -95,3 +95,12 @@ func (g *Gate) standby(x *exchange) (target, bool) {
 	}
 	return target{node: node}, true
 }
+
+// poolName is the URL host for a node's gate; the transport finds the address. TLS has its own
+// pool, so that no earlier plaintext connection is reused.
+func (p Peer) poolName(node string) string {
+	if p.Certificate != "" {
+		return node + ":443"
+	}
+	return node
+}

@@ -38,7 +38,7 @@ func (g *Gate) countTraffic(x *exchange, r *http.Request, code int, firstByte ti
 		if x.retries > 0 || x.by.fallback != "" {
 			outcome.Saved = 1
 		}
-		if x.modelled && code < http.StatusBadRequest && !firstByte.IsZero() {
+		if x.RunsModel && code < http.StatusBadRequest && !firstByte.IsZero() {
 			firstToken = max(1, firstByte.Sub(x.began))
 		}
 	}
@@ -73,7 +73,7 @@ func (g *Gate) newSample(x *exchange, r *http.Request) *sample {
 	}
 	s := &sample{
 		server: g.cfg.Traffic.Server(x.Group), client: clientlimit.Address(r, g.cfg.TrustedProxies, x.peer),
-		readOnly: x.modelled || r.Method == http.MethodGet,
+		readOnly: x.RunsModel || r.Method == http.MethodGet,
 	}
 	s.hash.SetSeed(fingerprintSeed)
 	h := r.Header

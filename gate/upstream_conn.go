@@ -11,6 +11,8 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
+
+	"github.com/hastate/hastate/gate/internal/dialect"
 )
 
 // upstream is an HTTP/1.1 connection of http.Transport, above TLS if there is any.
@@ -61,7 +63,9 @@ func (c *upstream) Close() error {
 
 // closesAfter reports whether a connection must not be reused although the response allows it.
 // llama-server announces Keep-Alive and closes after every stream; a POST sent just then would be lost.
-func closesAfter(res *http.Response) bool { return res.Header["Keep-Alive"] != nil && eventStream(res) }
+func closesAfter(res *http.Response) bool {
+	return res.Header["Keep-Alive"] != nil && dialect.SSE.Frames(res)
+}
 
 // delivery tracks one call of RoundTrip. It belongs to the goroutine of that call.
 type delivery struct {

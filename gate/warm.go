@@ -58,10 +58,10 @@ func (g *Gate) successor(group string) string {
 // begins, so that the standby reads a long prompt while the primary still streams its answer.
 func (g *Gate) offerWarming(x *exchange, t target, res *http.Response) {
 	req := res.Request
-	if !x.Warm || t.beside == nil || t.epoch == 0 || res.StatusCode != http.StatusOK || req.Method != http.MethodPost || !warm.Supports(req.URL.Path) {
+	if !x.Warm || t.beside == nil || t.epoch == 0 || res.StatusCode != http.StatusOK || !x.Generates {
 		return
 	}
-	body, ok := x.body.whole(req.ContentLength)
+	body, ok := x.body.whole(x.length)
 	if !ok {
 		g.warmer.Unbuffered(x.Group)
 		return

@@ -32,6 +32,9 @@ var inferencePresets = []string{
 	"vllm", "sglang", "triton", "tgi", "llamacpp", "ollama", "mlserver", "torchserve", "rayserve", "oip", "openai",
 }
 
+// IsInferencePreset reports whether a Config.Kind is the preset of a model server.
+func IsInferencePreset(kind string) bool { return slices.Contains(inferencePresets, kind) }
+
 // ResolveFence returns the fence in effect. upstream is the address to which the node's gate
 // forwards requests, or empty if the node has no gate. FenceAuto becomes FenceGate for an
 // inference preset without hooks whose target and upstream are both loopback addresses, and
@@ -40,7 +43,7 @@ func (c Config) ResolveFence(upstream string) Fence {
 	switch {
 	case c.Fence != "" && c.Fence != FenceAuto:
 		return c.Fence
-	case c.Server == nil && slices.Contains(inferencePresets, c.Kind) && len(c.Hooks.Promote)+len(c.Hooks.Demote) == 0 &&
+	case c.Server == nil && IsInferencePreset(c.Kind) && len(c.Hooks.Promote)+len(c.Hooks.Demote) == 0 &&
 		isLoopbackEndpoint(c.Target) && isLoopbackEndpoint(upstream):
 		return FenceGate
 	}

@@ -97,7 +97,7 @@ func TestPresetTest(t *testing.T) {
 		}
 	}
 	var found examined
-	if code, out, _ = hactl(t, "preset", "test", s.URL, "--preset", "vllm", "-o", "json"); code != exitOK || json.Unmarshal([]byte(out), &found) != nil || found.Preset != "vllm" || len(found.Findings) != 6 {
+	if code, out, _ = hactl(t, "preset", "test", s.URL, "--preset", "vllm", "-o", "json"); code != exitOK || json.Unmarshal([]byte(out), &found) != nil || found.Preset != "vllm" || len(found.Findings) != 7 {
 		t.Errorf("code %d:\n%s", code, out)
 	}
 	if code, out, text = hactl(t, "preset", "test", s.URL, "--preset", "sglang"); code != exitFailed || !strings.Contains(text, "preset vllm, not sglang") {

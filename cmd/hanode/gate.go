@@ -103,7 +103,7 @@ func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
 	fs.StringVar(&o.TLS.Key, "gate-tls-key", o.TLS.Key, "private key of that certificate, PEM, unencrypted")
 	fs.StringVar(&o.Group, "gate-group", o.Group, "group for requests that name none and match no route (default: the group of this node's only instance, otherwise default)")
 	fs.BoolVar(&o.AccessLog, "gate-access-log", o.AccessLog, "log each request through the gate")
-	fs.StringVar(&o.Resume, "gate-resume", o.Resume, "continue an interrupted completion stream on the next primary: same (only with temperature 0 or a seed) or any (the rest may differ); default: the stream fails")
+	fs.StringVar(&o.Resume, "gate-resume", o.Resume, "how running inference requests survive a failover: auto (retry or continue), always (also hold back tool calls and other output that cannot be continued), off, same (only replay) or any (trust unverified servers); default: auto for model server presets, otherwise off")
 	fs.BoolVar(&o.Warm, "gate-warm", o.Warm, "send the long prompts that the primary has served to its likely successor, to keep that standby's prefix cache warm (default route)")
 	fs.Var(input.ListValue(&o.Fallback), "gate-fallback", "who serves stateless inference while the primary cannot, in order: standby, local (this node's server, without a quorum) and a URL; gives up one server at a time (default route)")
 	fs.StringVar(&o.FallbackKeyFile, "gate-fallback-key-file", o.FallbackKeyFile, "file with the API key for the fallback URL; clients' own credentials are never sent there")

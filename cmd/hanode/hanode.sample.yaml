@@ -39,8 +39,9 @@ gate:
   group: ""
   # Log each request.
   access_log: false
-  # Continue an interrupted completion stream on the next primary: same (only with temperature 0
-  # or a seed) or any (the rest may differ). Empty: the stream fails. A route may set its own.
+  # How running inference requests survive a failover: auto (retry or continue), always (also hold
+  # back output that cannot be continued, such as tool calls), off, same (only replay) or any (trust
+  # unverified servers). Empty: auto for model server presets, otherwise off. A route may set its own.
   resume: ""
   # warm, fallback and client are for the default route: requests that match no route. Routes do
   # not inherit them.
@@ -96,8 +97,8 @@ gate:
     hold_time: 30s
     # Memory for request bodies that are buffered for a retry: in total, and per request.
     # A larger body is sent only once.
-    kept_bytes: 64MiB
-    kept_body: 4MiB
+    kept_bytes: 512MiB
+    kept_body: 32MiB
     # Maximum size of the request headers, and the timeout for reading them.
     header_bytes: 64KiB
     header_time: 10s
@@ -115,7 +116,7 @@ gate:
   #     group: chat
   #     strip_path: true         # the model server sees the path without /chat
   #     standbys: false          # true: the requests are read-only, and go to ready standbys in turn
-  #     resume: same             # same or any, as above; empty: the gate's setting
+  #     resume: always           # as above; empty: the gate's setting
   #     warm: true               # these are as above, for this route
   #     fallback: [standby, local]
   #     fallback_key_file: ""

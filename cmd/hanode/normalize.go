@@ -17,7 +17,7 @@ import (
 // normalized returns the options with enum values, addresses and URLs in their canonical form,
 // whichever source they came from.
 func (o options) normalized() options {
-	for _, keyword := range []*string{&o.Profile, &o.LogStore, &o.Log.Level, &o.Log.Format, &o.Child.Restart, &o.Gate.Resume} {
+	for _, keyword := range []*string{&o.Profile, &o.LogStore, &o.Log.Level, &o.Log.Format, &o.Child.Restart} {
 		*keyword = input.Keyword(*keyword)
 	}
 	if o.Log.Level == "warning" {
@@ -30,9 +30,10 @@ func (o options) normalized() options {
 	for i, address := range o.Join {
 		o.Join[i] = input.Address(address)
 	}
+	o.Gate.Resume = string(resumeMode(o.Gate.Resume))
 	o.Gate.Routes = slices.Clone(o.Gate.Routes)
 	for i, route := range o.Gate.Routes {
-		o.Gate.Routes[i].Resume = resume.Mode(input.Keyword(string(route.Resume)))
+		o.Gate.Routes[i].Resume = resumeMode(string(route.Resume))
 	}
 	o.Instances = slices.Clone(o.Instances)
 	for i := range o.Instances {
@@ -45,4 +46,12 @@ func (o options) normalized() options {
 		}
 	}
 	return o
+}
+
+// resumeMode also accepts false, into which Helm and other YAML 1.1 tools turn an unquoted off.
+func resumeMode(text string) resume.Mode {
+	if text = input.Keyword(text); text == "false" {
+		return resume.Never
+	}
+	return resume.Mode(text)
 }

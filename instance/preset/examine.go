@@ -14,7 +14,7 @@ import (
 
 // Finding is what was seen of one ability of a running server.
 type Finding struct {
-	// What was looked at: "state", "models", "progress", "canary", "sleep", "silence".
+	// What was looked at: "state", "models", "progress", "canary", "sleep", "silence", "resume".
 	What string `json:"what"`
 	// Result is FindingOK, FindingMissing, FindingKey or FindingFailed.
 	Result string `json:"result"`
@@ -71,6 +71,9 @@ func Examine(ctx context.Context, name string, cfg Config) ([]Finding, error) {
 		for _, ability := range a.abilities() {
 			findings = append(findings, finding(ability.what, ability.try(ctx), "%s", ability.text))
 		}
+	}
+	if look.State == pb.InstanceState_INSTANCE_STATE_READY {
+		findings = append(findings, continuation(ctx, s, look)...)
 	}
 	return findings, nil
 }

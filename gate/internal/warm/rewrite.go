@@ -10,41 +10,9 @@ import (
 	"strings"
 
 	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/gate/internal/dialect"
 )
-
-// api describes the request body of one endpoint.
-type api struct {
-	// suffix ends the endpoint's path.
-	suffix string
-	// input names the fields that grow with a conversation, in the order the model reads them.
-	input []string
-	// limit is the field that limits generated tokens. It is in the object named options, if any.
-	options, limit string
-}
-
-// apis are matched in order. llama.cpp accepts max_tokens on its own /completion too, and Ollama's
-// OpenAI endpoints accept no other limit.
-var apis = []api{
-	{suffix: "/chat/completions", input: []string{"messages"}, limit: "max_tokens"},
-	{suffix: "/completions", input: []string{"prompt"}, limit: "max_tokens"},
-	{suffix: "/completion", input: []string{"prompt"}, limit: "max_tokens"},
-	{suffix: "/api/chat", input: []string{"messages"}, options: "options", limit: "num_predict"},
-	{suffix: "/api/generate", input: []string{"context", "prompt"}, options: "options", limit: "num_predict"},
-}
-
-func apiOf(path string) (api, bool) {
-	i := slices.IndexFunc(apis, func(a api) bool { return strings.HasSuffix(path, a.suffix) })
-	if i < 0 {
-		return api{}, false
-	}
-	return apis[i], true
-}
-
-// Supports reports whether POST requests to path can be used for warming.
-func Supports(path string) bool {
-	_, ok := apiOf(path)
-	return ok
-}
 
 // The lists below follow the source of vLLM, SGLang, llama.cpp and Ollama. Every other field is sent
 // unchanged, because it may affect the rendered prompt, the cache key or how the model is loaded.
@@ -52,7 +20,7 @@ var (
 	removedFields = slices.Concat(
 		// These conflict with a single token in a single response, or override its limit.
 		strings.Fields(`stream stream_options stream_interval max_tokens max_completion_tokens n_predict
-			min_tokens n n_cmpl best_of use_beam_search length_penalty`),
+			max_output_tokens min_tokens n n_cmpl best_of use_beam_search length_penalty`),
 		// Probabilities cost time, and those of the prompt make vLLM and SGLang bypass the cache.
 		strings.Fields(`echo logprobs top_logprobs prompt_logprobs logprob_token_ids n_probs return_hidden_states`),
 		// An ID would collide with the client's own request after a failover. keep_alive would
@@ -83,8 +51,9 @@ type prompt struct {
 // rewrite returns a request for one token with the same prompt, or false if there is none. It keeps
 // the bytes of all values, because chat templates depend on the order of keys.
 func rewrite(r Request) (prompt, bool) {
-	a, ok := apiOf(r.URL.Path)
-	if !ok || !gjson.ValidBytes(r.Body) {
+	endpoint := dialect.Lookup(http.MethodPost, r.URL.Path)
+	a := endpoint.Dialect
+	if !endpoint.Generates || !gjson.ValidBytes(r.Body) || endpoint.Stateful(r.Body) {
 		return prompt{}, false
 	}
 	scope := sha256.New()
@@ -99,9 +68,9 @@ func rewrite(r Request) (prompt, bool) {
 		case slices.Contains(statefulFields, name) && value.Type != gjson.Null, name == "cache_prompt" && value.Type == gjson.False:
 			return prompt{}, false
 		case slices.Contains(removedFields, name):
-		case slices.Contains(a.input, key.Str):
+		case slices.Contains(a.Input, key.Str):
 			inputs[key.Str] = value.Raw
-		case a.options != "" && name == a.options:
+		case a.Options != "" && name == a.Options:
 			options = value
 		default:
 			field := len(body)
@@ -113,27 +82,30 @@ func rewrite(r Request) (prompt, bool) {
 	if len(inputs) == 0 {
 		return prompt{}, false
 	}
-	body = a.appendLimit(body, options)
+	if a.Stores {
+		body = appendField(body, `"store"`, "false")
+	}
+	body = appendLimit(a, body, options)
 	start := len(body)
-	for _, name := range a.input {
+	for _, name := range a.Input {
 		if raw, ok := inputs[name]; ok {
 			body = appendField(body, `"`+name+`"`, raw)
 		}
 	}
-	r.Body, r.Header = append(body, '}'), cleanHeader(r.Header)
+	r.Body, r.Header = append(body, '}'), CleanHeader(r.Header)
 	return prompt{Request: r, scope: [sha256.Size]byte(scope.Sum(nil)), input: r.Body[start:]}, true
 }
 
 // appendLimit adds the limit of one token. Ollama's other options stay: it reloads the model when
 // one such as num_ctx changes, which would empty the cache at the first request after a failover.
-func (a api) appendLimit(body []byte, options gjson.Result) []byte {
-	if a.options == "" {
-		return appendField(body, `"`+a.limit+`"`, "1")
+func appendLimit(a *dialect.Dialect, body []byte, options gjson.Result) []byte {
+	if a.Options == "" {
+		return appendField(body, `"`+a.Limit+`"`, "1")
 	}
-	body = fmt.Appendf(body, `,%q:{%q:1`, a.options, a.limit)
+	body = fmt.Appendf(body, `,%q:{%q:1`, a.Options, a.Limit)
 	if options.IsObject() {
 		for key, value := range options.ForEach {
-			if key.Str != a.limit {
+			if key.Str != a.Limit {
 				body = appendField(body, key.Raw, value.Raw)
 			}
 		}
@@ -145,8 +117,9 @@ func appendField(body []byte, key, value string) []byte {
 	return append(append(append(append(body, ','), key...), ':'), value...)
 }
 
-// cleanHeader keeps unknown headers, because any of them may carry credentials or select a tenant.
-func cleanHeader(h http.Header) http.Header {
+// CleanHeader returns a client's headers for another request on its behalf.
+// It keeps unknown headers, because any of them may carry credentials or select a tenant.
+func CleanHeader(h http.Header) http.Header {
 	h = h.Clone()
 	for _, name := range removedHeaders {
 		h.Del(name)

@@ -1,0 +1,123 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package dialect
+
+import (
+	"fmt"
+	"net/http"
+
+	"github.com/tidwall/gjson"
+)
+
+// decodeChunk decodes what the chunks of Chat and Completions share, and returns the named field
+// of the choice. It reads the data once, because it runs for every token.
+func decodeChunk(data gjson.Result, field string, e *Event) (output gjson.Result) {
+	var choices, usage, reason gjson.Result
+	for key, value := range data.ForEach {
+		switch key.Str {
+		case "choices":
+			choices = value
+		case "usage":
+			usage = value
+		case "system_fingerprint":
+			e.FromOllama = value.Str == "fp_ollama"
+		case "prompt_progress":
+			e.Ping = value.IsObject()
+		case "error":
+			if e.fail(value) {
+				return output
+			}
+		}
+	}
+	count, index := 0, int64(0)
+	for _, choice := range choices.ForEach {
+		count++
+		for key, value := range choice.ForEach {
+			switch key.Str {
+			case field:
+				output = value
+			case "finish_reason":
+				reason = value
+			case "index":
+				index = value.Int()
+			}
+		}
+	}
+	switch reason.String() {
+	case "": // null, or TGI's empty string
+		e.Filler = count > 0
+		e.Open = count > 0 && (!usage.IsObject() || usage.Get("completion_tokens").Int() == 0 || output.Str != "" || output.Get("content").Str != "")
+	case "stop", "length", "tool_calls", "function_call", "content_filter", "repetition", "eos_token", "stop_sequence":
+		e.Finish, e.Truncated = true, reason.Str == "length"
+	case "abort", "error":
+		e.Error, e.Fault = "finish_reason "+reason.Str, true
+	default:
+		e.Opaque = &Obstacle{CauseOutput, fmt.Sprintf("unknown finish_reason %.40q", reason.String())}
+	}
+	switch {
+	case count > 1 || index != 0:
+		e.Opaque = &Obstacle{CauseOutput, "the response has multiple choices"}
+	case !choices.IsArray() && !usage.IsObject(), count > 0 && !e.Finish && !output.Exists():
+		e.Opaque = &Obstacle{CauseOutput, "the stream's events are not in the OpenAI format"}
+	}
+	return output
+}
+
+func openAIError(status int, text string) object {
+	kind, code := "server_error", any("primary_unavailable")
+	if status == http.StatusTooManyRequests {
+		kind, code = "rate_limit_error", "rate_limit_exceeded"
+	} else if status < http.StatusInternalServerError {
+		kind, code = "invalid_request_error", nil
+	}
+	return object{"message": text, "type": kind, "param": nil, "code": code}
+}
+
+func openAIErrorEvent(text string, _ []byte) []byte {
+	return []byte(dataEvent(encode(object{"error": openAIError(http.StatusBadGateway, text)})))
+}
+
+// newOpenAIWriter takes the output field of a choice without output.
+func newOpenAIWriter(empty string) Writer {
+	return &chunkWriter{
+		usage: usagePaths{"usage.prompt_tokens", "usage.completion_tokens", "usage.prompt_tokens_details.cached_tokens"},
+		end:   dataEvent("[DONE]"),
+		atLimit: func(first string, _ int) string {
+			return dataEvent(replace(replace(first, "usage", "null"), "choices", `[{"index":0,`+empty+`,"finish_reason":"length"}]`))
+		},
+	}
+}
+
+// chunkWriter is the Writer of APIs whose events are self-contained chunks.
+type chunkWriter struct {
+	usage usagePaths
+	// atLimit turns the first chunk into the event that reports the token limit. end follows it.
+	atLimit func(first string, tokens int) string
+	end     string
+
+	first    string
+	switched bool
+	tokens   int
+}
+
+func (w *chunkWriter) Write(_ *Event, data string) (before, after string) {
+	if w.first == "" {
+		w.first = data
+	}
+	if !w.switched {
+		return "", data
+	}
+	for _, name := range []string{"id", "created"} {
+		data = replace(data, name, gjson.Get(w.first, name).Raw)
+	}
+	return "", w.usage.correct(data, w.tokens)
+}
+
+func (w *chunkWriter) Switch(p Prefix) { w.switched, w.tokens = true, p.Tokens }
+
+func (w *chunkWriter) Close(p Prefix, finished bool) string {
+	if finished {
+		return w.end
+	}
+	return w.atLimit(w.first, p.Tokens) + w.end
+}

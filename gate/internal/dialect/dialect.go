@@ -1,0 +1,118 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package dialect holds what the gate knows about inference APIs: which requests are stateless, how
+// streams are framed and decoded, how errors look, and how to ask for the rest of a response.
+//
+// Lookup classifies a request once. Each API that generates text has a Dialect in its own file.
+package dialect
+
+import (
+	"bytes"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/gate/internal/inference"
+	"github.com/hastate/hastate/internal/base/prefill"
+)
+
+// Dialect is one API for generating text.
+type Dialect struct {
+	Framing
+	// Input names the request fields that grow with a conversation, in the order the model reads them.
+	Input []string
+	// Limit is the field that limits generated tokens. It is in the object named Options, if any.
+	Options, Limit string
+	// Stores is set if a server keeps responses unless the request says "store": false.
+	Stores bool
+
+	// ErrorEvent encodes an error so that the API's SDKs raise it. last is the previous event's data.
+	ErrorEvent func(text string, last []byte) []byte
+	// NewWriter returns the Writer for one response.
+	NewWriter func() Writer
+
+	// suffix ends the endpoint's path.
+	suffix string
+	decode func(data gjson.Result, e *Event)
+	// keepAlive returns an event that clients ignore. If it is nil, a comment serves.
+	keepAlive func(r *Request) string
+	// fields lists the request fields that resumption understands, and inspect checks their values.
+	fields  fieldRules
+	inspect func(r *Request)
+	// stateful reports whether a request depends on one server's state or has side effects.
+	stateful func(request gjson.Result) bool
+	// support narrows a server's support for chat to this request. It may be nil.
+	support func(r *Request, s prefill.Support) prefill.Support
+	// extend returns the request with the output so far added to its input.
+	extend func(r *Request, p Prefix, post prefill.Post) (string, error)
+}
+
+// dialects are matched in order.
+var dialects = []*Dialect{Chat, Completions, Responses, Messages, OllamaChat, OllamaGenerate, LlamaCpp}
+
+// Endpoint is what the method and path say about a request.
+type Endpoint struct {
+	// Dialect is nil unless the request belongs to an API that generates text.
+	Dialect *Dialect
+	// Generates is set if the request asks for a new response in Dialect.
+	Generates bool
+	// RunsModel is set if a response proves that the engine works.
+	RunsModel bool
+	// Stateless is set if any server with the same model can serve the request, also twice, unless
+	// Stateful says otherwise of its body.
+	Stateless bool
+	// Repeatable is Stateless, and also set for completions below an unknown path prefix.
+	Repeatable bool
+	// ModelSpecific is set if results of different models must not be mixed: vectors, scores, tokens.
+	ModelSpecific bool
+	// Unrated is set for health checks and model lists, which clients send on their own.
+	Unrated bool
+}
+
+// Lookup classifies a request. path is percent-decoded, as the server sees it.
+func Lookup(method, path string) Endpoint {
+	e, post := Endpoint{Stateless: inference.Stateless(method, path)}, method == http.MethodPost
+	if i := slices.IndexFunc(dialects, func(d *Dialect) bool { return strings.HasSuffix(path, d.suffix) }); i >= 0 {
+		e.Dialect, e.Generates, e.RunsModel = dialects[i], post, post
+	} else if strings.Contains(path, "/v1/responses/") {
+		e.Dialect = Responses
+	} else if strings.Contains(path, "/v1/messages/") {
+		e.Dialect = Messages
+	} else if strings.Contains(path, "/api/") {
+		e.Dialect = OllamaGenerate // pull, push and create stream alike
+	}
+	e.Stateless = e.Stateless || post && (path == "/v1/responses" || path == "/responses")
+	e.Repeatable = e.Stateless || post && (e.Dialect == Chat || e.Dialect == Completions)
+	switch path[strings.LastIndexByte(path, '/')+1:] {
+	case "embeddings", "embedding", "embed":
+		e.RunsModel, e.ModelSpecific = post, true
+	case "rerank", "reranking", "score", "pooling", "classify", "encode", "tokenize", "detokenize":
+		e.ModelSpecific = true
+	case "messages", "chat", "generate", "generate_stream", "infer", "infer_stream", "ModelInfer", "ModelStreamInfer":
+		e.RunsModel = post
+	}
+	listsModels := path == "/v1/models" || path == "/models" || path == "/api/tags" || strings.HasPrefix(path, "/v1/models/")
+	e.Unrated = e.Stateless && !post && listsModels || inference.HealthCheck(method, path)
+	return e
+}
+
+// Stateful reports whether a body binds its request to one server.
+func (e Endpoint) Stateful(body []byte) bool {
+	if e.Dialect == nil {
+		return !e.ModelSpecific && bytes.Contains(body, []byte("sequence_id")) // a Triton sequence, in JSON or protobuf
+	}
+	return e.Dialect.stateful != nil && (!gjson.ValidBytes(body) || e.Dialect.stateful(gjson.ParseBytes(body)))
+}
+
+// ErrorBody returns the JSON body of an error response in the format of the API at path.
+func ErrorBody(path string, status int, text string) []byte {
+	body := object{"error": text, "code": status}
+	if kind := messagesErrors[status]; kind != "" && Lookup(http.MethodPost, path).Dialect == Messages {
+		body = object{"type": "error", "error": object{"type": kind, "message": text}}
+	} else if strings.Contains(path, "/v1/") {
+		body = object{"error": openAIError(status, text)}
+	}
+	return []byte(encode(body) + "\n")
+}

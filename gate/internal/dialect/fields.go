@@ -1,0 +1,109 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package dialect
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/tidwall/gjson"
+)
+
+// fieldRule says how a stream can be resumed when its request sets a field.
+type fieldRule int
+
+const (
+	// unsupported fields prevent resumption. Every field that is not listed is unsupported.
+	unsupported fieldRule = iota
+	// replayable fields allow only a replay: the same request again, checked against what the client has.
+	replayable
+	// continuable fields also allow a continuation: the output so far is appended to the prompt.
+	continuable
+)
+
+type fieldRules map[string]fieldRule
+
+// with returns a copy with a rule for more names, which are separated by white space.
+func (f fieldRules) with(rule fieldRule, names string) fieldRules {
+	f = maps.Clone(f)
+	for name := range strings.FieldsSeq(names) {
+		f[name] = rule
+	}
+	return f
+}
+
+// limits are the fields that count generated tokens. A continuation subtracts the tokens already sent.
+var limits = []string{"max_tokens", "max_completion_tokens", "max_output_tokens", "n_predict", "num_predict", "min_tokens"}
+
+// commonFields is the allow list, checked against the source of vLLM, SGLang, llama.cpp, Ollama and TGI.
+// It omits fields that add per-token output (logprobs, token IDs), select several answers, or refer
+// to state on one server (sessions, KV transfer).
+var commonFields = fieldRules{}.with(continuable, strings.Join(limits, " ")).
+	// The input. Each dialect checks the values that matter.
+	with(continuable, `model messages prompt tools tool_choice tool_prompt parallel_tool_calls response_format
+		documents chat_template_kwargs add_special_tokens lora lora_path reasoning reasoning_effort verbosity
+		mm_processor_kwargs media_io_kwargs`).
+	// Sampling and stopping that do not depend on where the prompt ends. See also SplitsStop.
+	with(continuable, `temperature seed top_p top_k min_p typical_p top_n_sigma min_keep dynatemp_range
+		dynatemp_exponent xtc_probability xtc_threshold samplers logit_bias allowed_token_ids stop stop_token_ids
+		ignore_eos include_stop_str_in_output no_stop_trim skip_special_tokens spaces_between_special_tokens`).
+	// Penalties start afresh in a continuation.
+	with(continuable, `frequency_penalty presence_penalty repetition_penalty repeat_penalty repeat_last_n
+		dry_multiplier dry_base dry_allowed_length dry_penalty_last_n dry_sequence_breakers mirostat mirostat_tau
+		mirostat_eta`).
+	// No effect on the text.
+	with(continuable, `stream stream_options user metadata store service_tier safety_identifier prompt_cache_key
+		prompt_cache_retention priority request_id rid cache_salt extra_key cache_prompt n_cache_reuse id_slot
+		timings_per_token return_progress sse_ping_interval`).
+	// Grammars start at the first generated token.
+	with(replayable, `guided_json guided_regex guided_choice guided_grammar structured_outputs structural_tag
+		regex ebnf grammar json_schema`).
+	// These enforce a rule over the generated tokens, which a continuation would reset.
+	with(replayable, `bad_words stop_regex repetition_detection n_indent thinking_token_budget
+		thinking_budget_tokens reasoning_budget_tokens`).
+	// These repeat, truncate or rearrange the prompt, or hide generated tokens from the gate.
+	with(replayable, `echo suffix truncate_prompt_tokens truncation_side n_keep n_discard input_ids chat_template
+		add_generation_prompt continue_final_message include_reasoning separate_reasoning stream_reasoning
+		reasoning_format`)
+
+// defaults are values, as JSON, that mean the same as omitting the field. Many clients send them.
+var defaults = map[string]string{
+	"n": "1", "best_of": "1", "n_cmpl": "1", "use_beam_search": "false", "length_penalty": "1",
+	"logprobs": "false", "top_logprobs": "0", "n_probs": "0", "return_token_ids": "false",
+	"echo": "false", "suffix": `""`, "grammar": `""`, "format": `""`, "reasoning_format": `"auto"`,
+	"add_generation_prompt": "true", "continue_final_message": "false",
+	"include_reasoning": "true", "separate_reasoning": "true", "stream_reasoning": "true",
+	"background": "false", "truncation": `"disabled"`,
+}
+
+// checkFields applies the rules to a request's fields, and returns the fields.
+func (r *Request) checkFields(root gjson.Result, rules fieldRules) map[string]gjson.Result {
+	values := map[string]gjson.Result{}
+	refuse := func(format string, args ...any) {
+		if r.Unsupported == nil {
+			r.Unsupported = &Obstacle{CauseRequest, fmt.Sprintf(format, args...)}
+		}
+	}
+	for key, value := range root.ForEach {
+		name := key.Str
+		if values[name].Exists() {
+			refuse("the request has the field %.40q twice", name)
+		}
+		values[name] = value
+		switch standard, ok := defaults[name]; {
+		case value.Type == gjson.Null, ok && value.Type != gjson.JSON && value.Value() == gjson.Parse(standard).Value():
+		case name == "n" || name == "best_of" || name == "n_cmpl":
+			r.Multiple = true
+			refuse("%s is %.20s: only a single response can be continued", name, value.Raw)
+		case rules[name] == unsupported:
+			refuse("resumption does not support the request field %.40q", name)
+		case rules[name] == replayable:
+			r.replayIf(true, name+" would act differently on a continuation")
+		case slices.Contains(limits, name):
+			r.replayIf(value.Type != gjson.Number, name+" is not a number")
+		}
+	}
+	return values
+}

@@ -1,0 +1,44 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package dialect
+
+import (
+	"net/http"
+	"strconv"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/internal/base/prefill"
+)
+
+// LlamaCpp is llama.cpp's own completion API. It has no template, so it needs no probe.
+var LlamaCpp = &Dialect{
+	suffix: "/completion", Input: []string{"prompt"}, Limit: "max_tokens", fields: commonFields.with(continuable, "return_tokens"),
+	ErrorEvent: func(text string, _ []byte) []byte {
+		return []byte(dataEvent(encode(object{"error": text, "code": http.StatusBadGateway})))
+	},
+	NewWriter: func() Writer {
+		return &chunkWriter{usage: usagePaths{input: "tokens_evaluated", output: "tokens_predicted"}, atLimit: func(first string, tokens int) string {
+			last := replace(replace(first, "content", `""`), "tokens", "[]")
+			return dataEvent(set(set(set(last, "stop", "true"), "stop_type", `"limit"`), "tokens_predicted", strconv.Itoa(tokens)))
+		}}
+	},
+	decode: func(data gjson.Result, e *Event) {
+		stop := data.Get("stop")
+		if !stop.IsBool() {
+			if !e.fail(data.Get("error")) {
+				e.Opaque = unknownEvent
+			}
+			return
+		}
+		e.add(Text, "content", data.Get("content"))
+		// With several prompts or completions, each one has a final event, so none is Done.
+		e.Finish, e.Open, e.Filler, e.Ping = stop.Bool(), !stop.Bool(), !stop.Bool(), data.Get("prompt_progress").IsObject()
+	},
+	inspect: func(r *Request) {
+		r.checkPrompt()
+		r.ProbeFields = ""
+	},
+	support: func(*Request, prefill.Support) prefill.Support { return prefill.Support{Text: true, KeepsSpace: true} },
+	extend:  extendPrompt,
+}

@@ -1,0 +1,131 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package dialect
+
+import (
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/internal/base/prefill"
+)
+
+var ollamaFields = fieldRules{}.
+	with(continuable, "model messages prompt system template context raw images tools think stream options keep_alive truncate shift").
+	with(replayable, "format suffix")
+
+// OllamaChat is Ollama's own chat API.
+var OllamaChat = &Dialect{
+	suffix: "/api/chat", Framing: NDJSON, Input: []string{"messages"}, Options: "options", Limit: "num_predict", fields: ollamaFields,
+	ErrorEvent: ollamaErrorEvent,
+	NewWriter:  func() Writer { return newOllamaWriter(emptyOllamaMessage) },
+	keepAlive:  func(r *Request) string { return ollamaChunk(string(r.Body), emptyOllamaMessage+`,"done":false`) },
+	decode: func(data gjson.Result, e *Event) {
+		message := data.Get("message")
+		e.add(Reasoning, "message.thinking", message.Get("thinking"))
+		e.add(Text, "message.content", message.Get("content"))
+		if message.Get("tool_calls.0").Exists() {
+			e.Tool, e.Opaque = true, toolSent
+		}
+		decodeOllama(data, e)
+	},
+	inspect: func(r *Request) {
+		r.checkConversation(r.values["messages"])
+		r.probeWithLoadOptions()
+	},
+	support: convertedToChat,
+	extend: func(r *Request, p Prefix, _ prefill.Post) (string, error) {
+		return r.withMessage(object{"role": "assistant", "content": p.Text, "thinking": p.Reasoning}), nil
+	},
+}
+
+// OllamaGenerate is Ollama's own completion API.
+var OllamaGenerate = &Dialect{
+	suffix: "/api/generate", Framing: NDJSON, Input: []string{"context", "prompt"}, Options: "options", Limit: "num_predict", fields: ollamaFields,
+	ErrorEvent: ollamaErrorEvent,
+	NewWriter:  func() Writer { return newOllamaWriter(`"response":""`) },
+	keepAlive:  func(r *Request) string { return ollamaChunk(string(r.Body), `"response":"","done":false`) },
+	decode: func(data gjson.Result, e *Event) {
+		e.add(Reasoning, "thinking", data.Get("thinking"))
+		e.add(Text, "response", data.Get("response"))
+		if data.Get("tool_calls.0").Exists() || data.Get("total").Exists() { // total: the progress of an image
+			e.Opaque = unknownEvent
+		}
+		decodeOllama(data, e)
+	},
+	inspect: func(r *Request) {
+		r.checkPrompt()
+		r.replayIf(r.values["images"].Get("0").Exists(), "the prompt has images")
+		if r.probeWithLoadOptions(); r.values["raw"].Bool() {
+			r.ProbeFields = ""
+		}
+	},
+	support: func(r *Request, s prefill.Support) prefill.Support {
+		return prefill.Support{Text: r.ProbeFields == "" || s.Server == prefill.Ollama, KeepsSpace: true}
+	},
+	extend: extendOllamaPrompt,
+}
+
+const emptyOllamaMessage = `"message":{"role":"assistant","content":""}`
+
+// probeWithLoadOptions adds the options that make Ollama reload a model when they change.
+func (r *Request) probeWithLoadOptions() {
+	options := "{}"
+	for name := range strings.FieldsSeq("num_ctx num_batch num_gpu main_gpu use_mmap num_thread") {
+		if value := r.values["options"].Get(name); value.Exists() {
+			options = set(options, name, value.Raw)
+		}
+	}
+	r.ProbeFields = set(r.ProbeFields, "options", options)
+}
+
+func decodeOllama(data gjson.Result, e *Event) {
+	switch done := data.Get("done"); {
+	case done.IsBool():
+		e.Finish, e.Done, e.Open, e.Filler = done.Bool(), done.Bool(), !done.Bool(), !done.Bool()
+	case e.fail(data.Get("error")):
+		e.Fault = true // a request's own errors precede the stream
+	default:
+		e.Opaque, e.Done = unknownEvent, data.Get("status").Str == "success"
+	}
+}
+
+// extendOllamaPrompt has the server render the prompt, and appends the text. It then bypasses the
+// template with one that adds nothing, because a raw request would return no context.
+func extendOllamaPrompt(r *Request, p Prefix, post prefill.Post) (string, error) {
+	body := string(r.Body)
+	if gjson.Get(body, "raw").Bool() {
+		return extendPrompt(r, p, post)
+	}
+	render := func() (string, error) {
+		_, response, err := post("/api/generate", []byte(set(set(body, "stream", "false"), "_debug_render_only", "true")))
+		return gjson.GetBytes(response, "_debug_info.rendered_template").Str, err
+	}
+	prompt, err := render()
+	if err != nil {
+		return "", err
+	}
+	body = set(replace(replace(body, "context", "null"), "prompt", encode(prompt+p.Text)), "template", `"{{ .Prompt }}"`)
+	extended, err := render()
+	if err == nil && (prompt == "" || extended != prompt+p.Text) {
+		err = unverifiedText
+	}
+	return body, err
+}
+
+func ollamaErrorEvent(text string, _ []byte) []byte {
+	return []byte(encode(object{"error": text}) + "\n")
+}
+
+// ollamaChunk returns an event with the model of a request or another event, and more members.
+func ollamaChunk(from, members string) string {
+	return push(encode(object{"model": gjson.Get(from, "model").Str, "created_at": time.Now().UTC()}), members) + "\n"
+}
+
+func newOllamaWriter(empty string) Writer {
+	return &chunkWriter{usage: usagePaths{input: "prompt_eval_count", output: "eval_count"}, atLimit: func(first string, tokens int) string {
+		return ollamaChunk(first, empty+`,"done":true,"done_reason":"length","eval_count":`+strconv.Itoa(tokens))
+	}}
+}

@@ -1,0 +1,197 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package dialect
+
+import (
+	"cmp"
+	"math"
+	"strings"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/internal/base/prefill"
+)
+
+// Request is a client's request for a stream, and what it allows after output was delivered.
+type Request struct {
+	*Dialect
+	Body []byte
+	// Unsupported rules out replay and continuation, and ReplayOnly rules out continuation.
+	Unsupported, ReplayOnly *Obstacle
+	// Deterministic is set if another server may generate the same response.
+	Deterministic bool
+	// JSON is set if the text is constrained to JSON, Tools if the model may call tools, and
+	// Multiple if the stream interleaves several responses.
+	JSON, Tools, Multiple bool
+	// ProbeFields are the fields for prefill.Probe. It is empty if no probe is needed.
+	ProbeFields string
+
+	// limit is the lowest limit on generated tokens, or 0.
+	limit int
+	stops []string
+	// values are the top-level fields. They are kept only during Parse.
+	values map[string]gjson.Result
+}
+
+// Parse inspects a request. The caller must not change body afterward.
+func (d *Dialect) Parse(body []byte) *Request {
+	r := &Request{Dialect: d, Body: body}
+	if !gjson.ValidBytes(body) {
+		r.Unsupported, r.Multiple = &Obstacle{CauseRequest, "the request is not JSON"}, true
+		return r
+	}
+	root := gjson.ParseBytes(body)
+	if !root.IsObject() {
+		r.Unsupported = &Obstacle{CauseRequest, "the request is not a JSON object"}
+		return r
+	}
+	r.values = r.checkFields(root, d.fields)
+	sampling := r.values
+	if d.Options != "" {
+		sampling = r.values[d.Options].Map()
+	}
+	r.readSampling(sampling)
+	r.Tools, r.ProbeFields = r.values["tools"].Get("0").Exists(), "{}"
+	for _, name := range []string{"model", "chat_template_kwargs", "reasoning_effort", "think", "keep_alive"} {
+		if value := r.values[name]; value.Exists() {
+			r.ProbeFields = set(r.ProbeFields, name, value.Raw)
+		}
+	}
+	choice := r.values["tool_choice"]
+	kind := cmp.Or(choice.Str, choice.Get("type").Str)
+	r.replayIf(choice.Type != gjson.Null && kind != "auto" && kind != "none", "tool_choice constrains the response to a grammar")
+	d.inspect(r)
+	r.values = nil
+	return r
+}
+
+func (r *Request) readSampling(values map[string]gjson.Result) {
+	temperature, seed := values["temperature"], values["seed"]
+	// vLLM, llama.cpp and Ollama pick a random seed for -1, which llama.cpp stores as a uint32.
+	r.Deterministic = seed.Type == gjson.Number && seed.Num != -1 && seed.Num != math.MaxUint32 || temperature.Type == gjson.Number && temperature.Num == 0
+	for _, name := range limits {
+		// Servers disagree on which limit takes precedence, so each one applies.
+		if n := int(values[name].Int()); n > 0 && name != "min_tokens" && (r.limit == 0 || n < r.limit) {
+			r.limit = n
+		}
+	}
+	for _, stop := range append(values["stop"].Array(), values["stop_sequences"].Array()...) {
+		r.stops = append(r.stops, strings.Clone(stop.Str))
+	}
+}
+
+func (r *Request) replayIf(condition bool, reason string) {
+	if condition && r.ReplayOnly == nil {
+		r.ReplayOnly = &Obstacle{CauseRequest, reason}
+	}
+}
+
+// checkConversation requires a list to which an assistant message can be added.
+func (r *Request) checkConversation(list gjson.Result) {
+	var last gjson.Result
+	for _, message := range list.ForEach {
+		last = message
+	}
+	r.replayIf(!list.IsArray(), "the request has no messages")
+	r.replayIf(last.Get("role").Str == "assistant" || last.Get("type").Str == "reasoning", "the request already continues an assistant message")
+}
+
+// checkFormat reads the field that constrains the text.
+func (r *Request) checkFormat(name string, format gjson.Result) {
+	kind := format.Get("type").Str
+	r.JSON = r.JSON || kind == "json_object" || kind == "json_schema"
+	r.replayIf(format.IsObject() && kind != "text" && !r.JSON, name+" constrains the response to a grammar")
+}
+
+var (
+	unverifiedText      = &Obstacle{CauseServer, "the server is not verified to continue text in this API (see hactl preset test)"}
+	unverifiedReasoning = &Obstacle{CauseServer, "the server is not verified to continue a response with reasoning (see hactl preset test)"}
+	unknownLength       = &Obstacle{CauseServer, "without max_tokens the remaining length is unknown"}
+	restartsGrammar     = &Obstacle{CauseServer, "the server would restart the grammar of response_format"}
+)
+
+// Support returns what a server with the probed support continues of this request.
+func (r *Request) Support(probed prefill.Support) prefill.Support {
+	if r.support == nil {
+		return probed
+	}
+	return r.support(r, probed)
+}
+
+// Obstacle returns why a server cannot continue output with reasoning, text or both, or nil.
+func (r *Request) Obstacle(probed prefill.Support, reasoning, text bool) *Obstacle {
+	switch s := r.Support(probed); {
+	case r.Unsupported != nil || r.ReplayOnly != nil:
+		return cmp.Or(r.Unsupported, r.ReplayOnly)
+	case r.JSON && s.Server != prefill.LlamaCpp:
+		return restartsGrammar
+	case !s.Text && r.Dialect == Completions:
+		return unknownLength
+	case !s.Text:
+		return unverifiedText
+	case reasoning && text && !s.TextAfterReasoning, reasoning && !text && !s.Reasoning:
+		return unverifiedReasoning
+	}
+	return nil
+}
+
+// convertedToChat is the support of an API that llama.cpp and Ollama convert to a chat request. No
+// other server's handling of it can be verified.
+func convertedToChat(_ *Request, s prefill.Support) prefill.Support {
+	if s.Server != prefill.LlamaCpp && s.Server != prefill.Ollama {
+		return prefill.Support{}
+	}
+	return s
+}
+
+// Continuation returns the request for the output that follows p. post reaches the next server.
+func (r *Request) Continuation(p Prefix, post prefill.Post) ([]byte, error) {
+	body, err := r.extend(r, p, post)
+	if err != nil {
+		return nil, err
+	}
+	for _, path := range limits {
+		if r.Options != "" {
+			path = r.Options + "." + path
+		}
+		if gjson.Get(body, path).Int() > 0 { // llama.cpp and Ollama take -1 for no limit
+			body = shift(body, path, -p.Tokens)
+		}
+	}
+	return []byte(body), nil
+}
+
+// withMessage returns the request with one more message.
+func (r *Request) withMessage(message object) string {
+	body := string(r.Body)
+	return replace(body, "messages", push(gjson.Get(body, "messages").Raw, encode(message)))
+}
+
+// Exhausted reports whether that many tokens reach the request's limit.
+func (r *Request) Exhausted(tokens int) bool { return r.limit > 0 && tokens >= r.limit }
+
+// SplitsStop reports whether text ends with the start of a stop sequence. Servers search only their
+// own output, so a continuation would run past it. TGI sends such text; the others hold it back.
+func (r *Request) SplitsStop(text []byte) bool {
+	const maxSearch = 1 << 10
+	searched := 0
+	for _, stop := range r.stops {
+		if searched += len(stop); searched > maxSearch {
+			return true
+		}
+		for n := min(len(stop), len(text)); n > 0; n-- {
+			if string(text[len(text)-n:]) == stop[:n] {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// KeepAlive returns an event that the API's clients ignore.
+func (r *Request) KeepAlive() string {
+	if r.keepAlive == nil {
+		return ": keep-alive\n\n"
+	}
+	return r.keepAlive(r)
+}

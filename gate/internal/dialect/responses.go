@@ -1,0 +1,118 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package dialect
+
+import (
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/internal/base/prefill"
+)
+
+// Responses is the OpenAI Responses API.
+var Responses = &Dialect{
+	suffix: "/responses", Input: []string{"input"}, Limit: "max_output_tokens", Stores: true,
+	fields: commonFields.with(continuable, "input instructions text include max_tool_calls client_metadata").with(replayable, "truncation"),
+	ErrorEvent: func(text string, last []byte) []byte {
+		// The API defines the flat fields, but the SDKs raise only on "error".
+		detail := openAIError(http.StatusBadGateway, text)
+		return []byte(typedEvent("error", object{
+			"message": text, "param": nil, "code": detail["code"], "error": detail,
+			"sequence_number": gjson.GetBytes(last, "sequence_number").Int() + 1,
+		}))
+	},
+	NewWriter: func() Writer { return new(responsesWriter) },
+	decode:    decodeResponses,
+	stateful:  usesServerState,
+	inspect: func(r *Request) {
+		if input := r.values["input"]; input.Type != gjson.String {
+			r.checkConversation(input)
+		}
+		r.checkFormat("text.format", r.values["text"].Get("format"))
+		r.replayIf(strings.Contains(r.values["include"].Raw, "logprobs"), "the response includes logprobs")
+	},
+	support: convertedToChat,
+	extend:  extendResponses,
+}
+
+// clientTools are the types of tools that the client runs. The server runs all others.
+var clientTools = strings.Fields("function custom namespace local_shell apply_patch computer computer_use_preview")
+
+func usesServerState(request gjson.Result) bool {
+	for key, value := range request.ForEach {
+		stateful := false
+		switch key.Str {
+		case "previous_response_id", "conversation", "prompt":
+			stateful = value.String() != ""
+		case "background":
+			stateful = value.Bool()
+		case "tools":
+			stateful = slices.ContainsFunc(value.Array(), func(tool gjson.Result) bool { return !slices.Contains(clientTools, tool.Get("type").Str) })
+		case "input":
+			stateful = value.IsArray() && value.Get(`#(type=="item_reference")`).Exists()
+		}
+		if stateful {
+			return true
+		}
+	}
+	return false
+}
+
+func extendResponses(r *Request, p Prefix, _ prefill.Post) (string, error) {
+	body := string(r.Body)
+	input := gjson.Get(body, "input")
+	items := input.Raw
+	if input.Type == gjson.String {
+		items = `[{"role":"user","content":` + items + `}]`
+	}
+	if p.Reasoning != "" { // llama.cpp reads content, and Ollama encrypted_content
+		items = push(items, encode(object{
+			"type": "reasoning", "summary": []object{}, "content": []object{{"type": "reasoning_text", "text": p.Reasoning}}, "encrypted_content": p.Reasoning,
+		}))
+	}
+	if p.Text != "" {
+		items = push(items, encode(object{"type": "message", "role": "assistant", "status": "incomplete", "content": []object{{"type": "output_text", "text": p.Text}}}))
+	}
+	return replace(body, "input", items), nil
+}
+
+func decodeResponses(data gjson.Result, e *Event) {
+	e.Type = data.Get("type").Str
+	kind, ok := strings.CutPrefix(e.Type, "response.")
+	e.Open = ok && strings.Contains(kind, ".")
+	switch kind {
+	case "created", "in_progress":
+		e.Open = true
+	case "output_text.delta":
+		e.Filler = true
+		e.add(Text, "delta", data.Get("delta"))
+	case "reasoning_text.delta", "reasoning_summary_text.delta":
+		e.Filler = true
+		e.add(Reasoning, "delta", data.Get("delta"))
+	case "content_part.added", "reasoning_part.added", "reasoning_summary_part.added":
+		if data.Get("content_index").Int()+data.Get("summary_index").Int() > 0 {
+			e.Opaque = severalParts
+		}
+	case "output_text.done", "reasoning_text.done", "reasoning_summary_text.done", "content_part.done", "reasoning_part.done", "reasoning_summary_part.done":
+	case "output_item.added", "output_item.done":
+		if item := data.Get("item.type").Str; item == "message" {
+			e.FinishUnlessTools = kind == "output_item.done" && data.Get("item.status").Str == "completed"
+		} else if item != "reasoning" {
+			e.Tool, e.Opaque = true, toolSent
+		}
+	case "function_call_arguments.delta", "function_call_arguments.done":
+		e.Tool, e.Opaque = true, toolSent
+	case "completed", "incomplete":
+		e.Finish, e.Done, e.Truncated = true, true, kind == "incomplete"
+	case "failed":
+		e.Done = true
+		e.fail(data.Get("response.error"))
+	default:
+		if !e.fail(data.Get("error")) && (kind != "error" || !e.fail(data)) {
+			e.Opaque = unknownEvent
+		}
+	}
+}

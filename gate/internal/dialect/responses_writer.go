@@ -1,0 +1,227 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package dialect
+
+import (
+	"cmp"
+	"encoding/json"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/tidwall/gjson"
+)
+
+// responsesWriter maps the output items of later servers to those that the client has, renumbers
+// their events, and puts the whole text into the events that repeat it.
+type responsesWriter struct {
+	// response is the object in response.created, and last is the data of the latest event.
+	response, last string
+	items          []*outputItem
+	switched       bool
+	tokens         int
+	// sequence is the latest sequence number, kept from the first Switch on.
+	sequence int64
+}
+
+type outputItem struct {
+	kind, id string
+	index    int
+	// raw is the item as the client last saw it, and deltaType the type of its delta events.
+	raw, deltaType string
+	open           bool
+	// inherited is set if an earlier server began the item. Only then is text kept.
+	inherited bool
+	text      []byte
+	// source is the item's ID at the current server, or "" if that has not mentioned it.
+	source string
+}
+
+var responsesUsage = usagePaths{"response.usage.input_tokens", "response.usage.output_tokens", "response.usage.input_tokens_details.cached_tokens"}
+
+func (w *responsesWriter) Switch(p Prefix) {
+	if !w.switched {
+		w.sequence = gjson.Get(w.last, "sequence_number").Int()
+	}
+	w.switched, w.tokens = true, p.Tokens
+	for _, item := range w.items {
+		item.inherited, item.source, item.text = true, "", []byte(p.Text)
+		if item.kind == "reasoning" {
+			item.text = []byte(p.Reasoning)
+		}
+	}
+}
+
+func (w *responsesWriter) Write(e *Event, data string) (before, after string) {
+	w.last = data
+	switch {
+	case e.Type == "response.created" || e.Type == "response.in_progress":
+		if w.switched {
+			return "", ""
+		}
+		w.response = gjson.Get(data, "response").Raw
+	case e.Done && w.switched:
+		before = w.finishInherited(true)
+		data = w.final(data)
+	case e.Type == "response.output_item.added":
+		before, data = w.add(e, data)
+	case w.switched || !e.Filler || len(w.items) == 0 || w.items[len(w.items)-1].deltaType == "":
+		data = w.inItem(e, data)
+	}
+	if w.switched && data != "" {
+		w.sequence++
+		data = replace(data, "sequence_number", strconv.FormatInt(w.sequence, 10))
+	}
+	return before, data
+}
+
+// find returns the item that an event belongs to, or nil. An unknown ID claims the inherited item
+// of its kind, because llama.cpp ends prefilled items that it never added.
+func (w *responsesWriter) find(e *Event, data string) *outputItem {
+	source, kind := itemID(data), gjson.Get(data, "item.type").Str
+	if strings.HasPrefix(e.Type, "response.output_text.") {
+		kind = "message"
+	}
+	i := slices.IndexFunc(w.items, func(item *outputItem) bool { return item.source == source })
+	if i < 0 {
+		i = slices.IndexFunc(w.items, func(item *outputItem) bool { return item.inherited && item.source == "" && item.kind == kind })
+	}
+	if i < 0 || source == "" {
+		return nil
+	}
+	w.items[i].source = source
+	return w.items[i]
+}
+
+func itemID(data string) string {
+	return cmp.Or(gjson.Get(data, "item_id").Str, gjson.Get(data, "item.id").Str, gjson.Get(data, "item.call_id").Str)
+}
+
+func (w *responsesWriter) add(e *Event, data string) (before, after string) {
+	if item := w.find(e, data); item != nil && item.inherited {
+		return "", ""
+	}
+	raw, id := gjson.Get(data, "item"), itemID(data)
+	item := &outputItem{kind: raw.Get("type").Str, id: id, source: id, index: len(w.items), raw: raw.Raw, open: true}
+	if slices.ContainsFunc(w.items, func(other *outputItem) bool { return other.kind == item.kind }) {
+		e.Opaque = cmp.Or(e.Opaque, severalParts)
+	}
+	if w.items = append(w.items, item); !w.switched {
+		return "", data
+	}
+	return w.finishInherited(false), replace(data, "output_index", strconv.Itoa(item.index))
+}
+
+func (w *responsesWriter) inItem(e *Event, data string) string {
+	item := w.find(e, data)
+	if item == nil {
+		if len(e.Deltas) > 0 {
+			e.Opaque = unknownEvent
+		}
+		return data
+	}
+	if item.inherited {
+		if !item.open || strings.HasSuffix(e.Type, "_part.added") {
+			return ""
+		}
+		data = item.adopt(e, data)
+	}
+	if len(e.Deltas) > 0 {
+		item.deltaType = e.Type
+	} else if e.Type == "response.output_item.done" {
+		item.open, item.raw = false, gjson.Get(data, "item").Raw
+	}
+	if w.switched {
+		data = replace(data, "output_index", strconv.Itoa(item.index))
+	}
+	return data
+}
+
+// adopt gives a later server's event the ID and the whole text of an inherited item.
+func (item *outputItem) adopt(e *Event, data string) string {
+	for _, d := range e.Deltas {
+		item.text = append(item.text, d.Text...)
+	}
+	data = replace(replace(data, "item_id", encode(item.id)), "item.id", encode(item.id))
+	if strings.HasSuffix(e.Type, ".done") {
+		text := encode(string(item.text))
+		for _, path := range []string{"text", "part.text", "item.content.0.text", "item.summary.0.text"} {
+			data = replace(data, path, text)
+		}
+	}
+	return data
+}
+
+// finishInherited ends the open inherited items: all, or those the current server has not mentioned.
+func (w *responsesWriter) finishInherited(all bool) string {
+	var events strings.Builder
+	for _, item := range w.items {
+		if !item.inherited || !item.open || !all && item.source != "" {
+			continue
+		}
+		text, list, index := string(item.text), "content", "content_index"
+		part := object{"type": "reasoning_text", "text": text}
+		if item.kind == "message" {
+			part["type"], part["annotations"] = "output_text", []object{}
+		} else if strings.Contains(item.deltaType, "summary") {
+			part["type"], list, index = "summary_text", "summary", "summary_index"
+		}
+		if kind, ok := strings.CutSuffix(item.deltaType, ".delta"); ok {
+			events.WriteString(w.event(kind+".done", object{"item_id": item.id, "output_index": item.index, index: 0, "text": text}))
+		}
+		if item.kind == "message" {
+			events.WriteString(w.event("response.content_part.done", object{"item_id": item.id, "output_index": item.index, index: 0, "part": part}))
+		}
+		item.open, item.raw = false, replace(set(item.raw, list, encode([]object{part})), "status", `"completed"`)
+		events.WriteString(w.event("response.output_item.done", object{"output_index": item.index, "item": json.RawMessage(item.raw)}))
+	}
+	return events.String()
+}
+
+// event frames a synthesized event. Like llama.cpp's own, it has no number if the stream has none.
+func (w *responsesWriter) event(kind string, fields object) string {
+	if w.sequence++; gjson.Get(w.last, "sequence_number").Exists() {
+		fields["sequence_number"] = w.sequence
+	}
+	return typedEvent(kind, fields)
+}
+
+// output lists the finished items.
+func (w *responsesWriter) output() string {
+	list := "[]"
+	for _, item := range w.items {
+		if !item.open {
+			list = push(list, item.raw)
+		}
+	}
+	return list
+}
+
+// final makes a later server's last event describe the whole response.
+func (w *responsesWriter) final(data string) string {
+	output := w.output()
+	for _, item := range w.items {
+		if last := gjson.Get(data, "response.output.#(id=="+encode(item.id)+")"); item.open && last.Exists() {
+			output = push(output, last.Raw) // the server sent no output_item.done for it
+		}
+	}
+	for _, name := range []string{"id", "created_at", "max_output_tokens"} {
+		data = replace(data, "response."+name, gjson.Get(w.response, name).Raw)
+	}
+	return responsesUsage.correct(replace(data, "response.output", output), w.tokens)
+}
+
+func (w *responsesWriter) Close(p Prefix, finished bool) string {
+	w.Switch(p)
+	events, status := w.finishInherited(true), "completed"
+	response := set(cmp.Or(w.response, "{}"), "output", w.output())
+	if !finished {
+		status, response = "incomplete", set(response, "incomplete_details", `{"reason":"max_output_tokens"}`)
+	}
+	// SDKs require the usage. The input's length was lost with the server.
+	response = set(set(response, "status", encode(status)), "usage", encode(object{
+		"input_tokens": 0, "output_tokens": p.Tokens, "total_tokens": p.Tokens,
+		"input_tokens_details": object{"cached_tokens": 0}, "output_tokens_details": object{"reasoning_tokens": 0},
+	}))
+	return events + w.event("response."+status, object{"response": json.RawMessage(response)})
+}

@@ -1,0 +1,211 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package splice
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"hash/maphash"
+	"slices"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/internal/base/prefill"
+)
+
+var (
+	replayRoute      = &dialect.Obstacle{Cause: dialect.CauseRequest, Detail: "the route allows only an identical replay"}
+	limitReached     = &dialect.Obstacle{Cause: dialect.CauseRequest, Detail: "the response reached its end or its token limit"}
+	unverifiedOllama = &dialect.Obstacle{Cause: dialect.CauseServer, Detail: "this Ollama is not verified to continue a response"}
+	insideStop       = &dialect.Obstacle{Cause: dialect.CauseRequest, Detail: "the response may have been cut inside a stop sequence"}
+)
+
+// ProbeFields returns the fields with which to probe servers, or "" if the result would not matter.
+func (s *Stream) ProbeFields() string {
+	if s.policy.ReplayOnly || cmp.Or(s.request.Unsupported, s.request.ReplayOnly, s.delivered.opaque, s.delivered.replayOnly) != nil {
+		return ""
+	}
+	return s.request.ProbeFields
+}
+
+// SetSupport records what the current server can continue, or before Next, the next one.
+func (s *Stream) SetSupport(support prefill.Support) {
+	support.Text = support.Text || s.policy.Trust && support.Server == prefill.Unknown
+	s.support = support
+}
+
+// continuationObstacle returns why output of a shape cannot be continued, or nil.
+func (s *Stream) continuationObstacle(output *shape) *dialect.Obstacle {
+	if o := cmp.Or(s.request.Unsupported, output.opaque, output.replayOnly); o != nil {
+		return o
+	} else if s.policy.ReplayOnly {
+		return replayRoute
+	} else if output.ollama && s.support.Server == prefill.Unknown {
+		return unverifiedOllama // no trust: its template decides
+	}
+	return s.request.Obstacle(s.support, output.reasoning, output.text)
+}
+
+// continuesExactly reports whether output can be continued without generating any of it again.
+func (s *Stream) continuesExactly(output *shape) bool {
+	return s.continuationObstacle(output) == nil && (!output.endsInSpace || s.request.Support(s.support).KeepsSpace)
+}
+
+func (s *Stream) replayable() bool {
+	return s.request.Deterministic && !s.continued && s.request.Unsupported == nil && s.delivered.opaque == nil
+}
+
+// Obstacle returns why the response would fail if its server were lost now, or nil.
+func (s *Stream) Obstacle() *dialect.Obstacle {
+	if !s.delivered.any || s.replayable() || s.policy.Hold && s.Finished() && !s.released {
+		return nil
+	}
+	return s.continuationObstacle(&s.delivered)
+}
+
+// Finished reports whether the client has all of the output.
+func (s *Stream) Finished() bool { return s.finished || s.done }
+
+// Movable reports whether a healthy server can be left without risk. A replay may differ, and a
+// discarded tool call may not come again.
+func (s *Stream) Movable() bool {
+	return !s.Finished() && (!s.delivered.any || s.continuesExactly(&s.delivered) && s.cutObstacle() == nil && !s.server.received.tool)
+}
+
+// cutObstacle returns why the output cannot be continued at this particular place, or nil.
+func (s *Stream) cutObstacle() *dialect.Obstacle {
+	switch {
+	case s.finished, s.request.Exhausted(s.tokens):
+		return limitReached
+	case s.request.SplitsStop(s.tracks[dialect.Text].text):
+		return insideStop
+	}
+	return nil
+}
+
+func (s *Stream) prefix() dialect.Prefix {
+	return dialect.Prefix{Reasoning: string(s.tracks[dialect.Reasoning].text), Text: string(s.tracks[dialect.Text].text), Tokens: s.tokens}
+}
+
+// Refusal explains an obstacle to continuation, and why there is no replay either.
+func (s *Stream) Refusal(o *dialect.Obstacle) error {
+	switch {
+	case s.request.Unsupported != nil || s.delivered.opaque != nil:
+		return o
+	case s.continued:
+		return fmt.Errorf("the response so far came from more than one server, and %w", o)
+	}
+	return fmt.Errorf("without temperature 0 or a seed, another server would generate a different response, and %w", o)
+}
+
+// Next discards the held events and returns the request for the next server, which post reaches.
+// The error wraps a *dialect.Obstacle unless it comes from post.
+func (s *Stream) Next(post prefill.Post) ([]byte, error) {
+	s.owesTool = s.owesTool || s.delivered.text && s.server.received.tool
+	s.server, s.retried = server{later: s.delivered.any, received: s.delivered}, true
+	if !s.delivered.any {
+		return s.request.Body, nil
+	}
+	p := s.prefix()
+	if o := cmp.Or(s.continuationObstacle(&s.delivered), s.cutObstacle()); o != nil {
+		if !s.replayable() {
+			return nil, s.Refusal(o)
+		}
+		return s.replay(p), nil
+	}
+	input := p
+	if s.delivered.endsInSpace && !s.request.Support(s.support).KeepsSpace {
+		// The template would drop the white space, so the server has to generate it again.
+		if input.Text = trimSpace(p.Text); input.Text == "" {
+			return s.replay(p), nil
+		}
+		input.Tokens -= max(s.blank, 1)
+	}
+	body, err := s.request.Continuation(input, post)
+	if err != nil {
+		return nil, err
+	}
+	text, space := s.tracks[dialect.Text], p.Text[len(input.Text):]
+	text.expect(len(space), maphash.String(text.hash.Seed(), space))
+	s.tracks[dialect.Reasoning].repeat = 0
+	s.continued, s.server.prefilled, p.Tokens = true, len(p.Text), input.Tokens
+	s.writer.Switch(p)
+	return body, nil
+}
+
+// replay prepares for a server that generates all of p again.
+func (s *Stream) replay(p dialect.Prefix) []byte {
+	for _, t := range s.tracks {
+		t.expect(t.length, t.hash.Sum64())
+	}
+	p.Tokens = 0
+	s.writer.Switch(p)
+	return s.request.Body
+}
+
+// reconcile removes from a later server's event the output that the client has, after comparing it.
+func (s *Stream) reconcile(e *event) error {
+	fresh := e.Deltas[:0]
+	for _, d := range e.Deltas {
+		if t := s.tracks[d.Track]; t != nil && t.repeat > 0 {
+			n := min(t.repeat, len(d.Text))
+			_, _ = t.repeated.WriteString(d.Text[:n]) // it never fails
+			if t.repeat -= n; t.repeat == 0 && t.repeated.Sum64() != t.want {
+				return ErrDiffers
+			}
+			d.Text = d.Text[n:]
+			e.data = d.ReplaceText(e.data, d.Text)
+		}
+		if d.Text != "" {
+			fresh = append(fresh, d)
+		}
+	}
+	if e.Deltas = fresh; e.hasOutput() || e.Finish || e.FinishUnlessTools || e.Done {
+		for _, t := range s.tracks {
+			if t.repeat > 0 {
+				return ErrDiffers
+			}
+		}
+	}
+	switch {
+	case s.finished && len(e.Deltas) > 0, e.Opaque != nil && !gjson.Valid(e.data), e.ReplayOnly != nil && s.server.prefilled > 0:
+		return ErrDiffers
+	case e.Done && !e.Finish && !s.Finished():
+		return errors.New("the next primary ended the stream without a known finish_reason")
+	}
+	return nil
+}
+
+// checkContinuation looks for signs that a server did not continue the text, which includes e's.
+// A rendered prompt says nothing about the server's output parser or grammar.
+func (s *Stream) checkContinuation(e *event) error {
+	// A shorter opening may recur by chance.
+	const minOpening, maxOpening = 8, 48
+	text, n := s.tracks[dialect.Text].text, s.server.prefilled
+	if n == 0 || s.released {
+		return nil
+	}
+	opening := bytes.TrimSpace(text[:min(n, maxOpening)])
+	repeats := s.support.Server == prefill.Unknown && len(opening) >= minOpening && bytes.HasPrefix(bytes.TrimSpace(text[n:]), opening)
+	switch {
+	case repeats, slices.ContainsFunc(e.Deltas, func(d dialect.Delta) bool { return d.Track == dialect.Reasoning }):
+		return errors.New("the next primary started a new response instead of continuing")
+	case !e.Finish || e.Truncated || s.request.Exhausted(s.tokens):
+	case s.owesTool && !s.server.received.tool:
+		return errors.New("the next primary did not repeat the interrupted tool call")
+	case s.request.JSON && bytes.IndexAny(opening, "{[") == 0 && !gjson.ValidBytes(text):
+		return errors.New("the next primary did not continue the JSON value")
+	}
+	return nil
+}
+
+// CheckText returns why not even a response of plain text could be resumed, or nil.
+func (s *Stream) CheckText() error {
+	if o := s.continuationObstacle(&shape{text: true}); o != nil && !s.replayable() {
+		return s.Refusal(o)
+	}
+	return nil
+}

@@ -1,0 +1,367 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package splice joins the streams of several servers into one response. It does no I/O: the gate
+// feeds it what a server sends, and it returns what the client gets and what to ask the next server.
+//
+// Events without output wait for the next event with output. So when a server is lost, the client
+// has either nothing, or a stream that ends with a delta, or all of the output. The request is then
+// sent again, continued or replayed, or its stream is closed.
+package splice
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"hash/maphash"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/internal/base/prefill"
+)
+
+// The errors of Feed.
+var (
+	// ErrGivenUp means that the server aborted the response. Another one may succeed.
+	ErrGivenUp = errors.New("the primary aborted the request")
+	// ErrDiffers means that the server's output does not match what the client has.
+	ErrDiffers = errors.New("the next primary generated a different response, so the stream cannot be continued")
+)
+
+const (
+	// maxEvent bounds an incomplete event, and maxKept the recorded output and held events together.
+	maxEvent, maxKept = 4 << 20, 16 << 20
+	maxTracks         = 1024
+	// maxHold is below the five minutes after which some agents give up on a stream without output.
+	maxHold = 4 * time.Minute
+)
+
+// Policy is what a route allows.
+type Policy struct {
+	// ReplayOnly forbids continuation.
+	ReplayOnly bool
+	// Trust continues plain text on servers that cannot render a prompt.
+	Trust bool
+	// Hold keeps back output that could not be continued.
+	Hold bool
+}
+
+// Stream is a response as its client sees it. It is not safe for concurrent use.
+type Stream struct {
+	request *dialect.Request
+	policy  Policy
+	writer  dialect.Writer
+	// support is that of the current server, which the next one is expected to share.
+	support prefill.Support
+
+	// delivered describes the client's output, and tracks and tokens record it.
+	delivered      shape
+	tracks         map[string]*track
+	tokens, size   int
+	finished, done bool
+	// blank counts the latest tokens that are only white space.
+	blank int
+	// continued is set once a server has continued the output, which rules out a replay.
+	continued bool
+	// retried is set from the second server on.
+	retried bool
+	// owesTool is set if a tool call that followed the client's output was discarded.
+	owesTool bool
+	// released is set once no text is recorded or held, and raw once nothing is decoded.
+	released, raw bool
+
+	server server
+	out    []byte
+}
+
+// shape is what decides whether some output can be resumed.
+type shape struct {
+	any, reasoning, text, tool, endsInSpace, ollama bool
+	// opaque rules out resumption, and replayOnly rules out continuation.
+	opaque, replayOnly *dialect.Obstacle
+}
+
+// track is one string of the response, such as its text. A replay needs only its length and hash.
+type track struct {
+	text   []byte
+	length int
+	hash   maphash.Hash
+	// The current server must first repeat so many bytes. repeated must then have the sum want.
+	repeat   int
+	repeated maphash.Hash
+	want     uint64
+}
+
+func (t *track) expect(length int, sum uint64) {
+	t.repeat, t.want = length, sum
+	t.repeated.SetSeed(t.hash.Seed())
+}
+
+// server is the state of the current server's stream.
+type server struct {
+	// later is set if the client has output of an earlier server, and fresh if it has some of this one.
+	later, fresh bool
+	// prefilled is the length of the text that the server was asked to continue.
+	prefilled int
+	// mayEnd is set if the latest event does not require another.
+	mayEnd bool
+	// partial is an incomplete event.
+	partial []byte
+	// held are events that the client does not have yet. received is delivered plus their output.
+	held      []event
+	heldBytes int
+	heldSince time.Time
+	received  shape
+}
+
+// event is a decoded event. head and tail frame its data.
+type event struct {
+	dialect.Event
+	head, data, tail string
+}
+
+func (e *event) hasOutput() bool { return len(e.Deltas) > 0 || e.Opaque != nil }
+
+var tooManyTracks = &dialect.Obstacle{Cause: dialect.CauseLimit, Detail: "the response has too many tool calls"}
+
+var lateReasoning = &dialect.Obstacle{Cause: dialect.CauseOutput, Detail: "the response has reasoning after text"}
+
+func (s *shape) add(e *event) {
+	s.any, s.tool = s.any || e.hasOutput(), s.tool || e.Tool
+	s.ollama = s.ollama || e.FromOllama
+	s.opaque, s.replayOnly = cmp.Or(s.opaque, e.Opaque), cmp.Or(s.replayOnly, e.ReplayOnly)
+	for _, d := range e.Deltas {
+		switch {
+		case d.Track == dialect.Text:
+			s.text, s.endsInSpace = true, trimSpace(d.Text) != d.Text
+		case d.Track == dialect.Reasoning && !s.text:
+			s.reasoning = true
+		case s.replayOnly != nil:
+		case d.Track == dialect.Reasoning:
+			s.replayOnly = lateReasoning
+		default:
+			s.replayOnly = &dialect.Obstacle{Cause: dialect.CauseOutput, Detail: fmt.Sprintf("part of the response's %.40s was sent", d.Track)}
+			if e.Tool {
+				s.replayOnly.Cause = dialect.CauseTool
+			}
+		}
+	}
+}
+
+func trimSpace(text string) string { return strings.TrimRightFunc(text, unicode.IsSpace) }
+
+// New returns the stream for a request.
+func New(request *dialect.Request, policy Policy) *Stream {
+	s := &Stream{request: request, policy: policy, writer: request.NewWriter(), tracks: map[string]*track{dialect.Text: {}, dialect.Reasoning: {}}}
+	s.SetSupport(prefill.Support{})
+	return s
+}
+
+// Feed takes any part of a server's stream and returns complete events for the client, which are
+// valid until the next call. After an error the rest of that server's stream must be discarded.
+func (s *Stream) Feed(p []byte) ([]byte, error) {
+	if s.raw {
+		return p, nil
+	}
+	const overlap = len("\n\r") // the part of a terminator that an earlier call may have seen
+	s.out = s.out[:0]
+	from := max(0, len(s.server.partial)-overlap)
+	if len(s.server.partial) > 0 {
+		s.server.partial = append(s.server.partial, p...)
+		p = s.server.partial
+	}
+	for n := s.request.EventEnd(p[from:]); n > 0; n = s.request.EventEnd(p) {
+		if err := s.receive(p[:from+n]); err != nil {
+			s.server.partial, s.server.mayEnd = nil, false
+			return s.out, err
+		}
+		p, from = p[from+n:], 0
+	}
+	s.server.partial = append(s.server.partial[:0], p...)
+	switch {
+	case len(p) > maxEvent && s.server.later:
+		return s.out, ErrDiffers
+	case len(p) > maxEvent:
+		s.raw = true
+		s.release("the stream has events that are too long")
+		err := s.flush()
+		s.out, s.server.partial = append(s.out, s.server.partial...), nil
+		return s.out, err
+	case s.Kept() > maxKept:
+		s.Release()
+		err := s.flush()
+		return s.out, err
+	case !s.server.heldSince.IsZero() && time.Since(s.server.heldSince) > maxHold:
+		s.release("output was held back for " + maxHold.String())
+	}
+	if s.released && !s.server.heldSince.IsZero() {
+		err := s.flush()
+		return s.out, err
+	}
+	return s.out, nil
+}
+
+// receive handles one complete event.
+func (s *Stream) receive(framed []byte) error {
+	start, end := s.request.Data(framed)
+	if start == end {
+		s.out = append(s.out, framed...) // a comment
+		return nil
+	}
+	text := string(framed)
+	e := event{Event: s.request.Decode(text[start:end]), head: text[:start], data: text[start:end], tail: text[end:]}
+	switch {
+	case e.Ping && !e.hasOutput() && !e.Finish:
+		if !s.server.later {
+			s.out = append(s.out, framed...)
+		}
+		return nil
+	case e.Fault && !s.done:
+		return fmt.Errorf("%w: %.200s", ErrGivenUp, e.Error)
+	case e.Error != "" && s.retried && !s.server.fresh:
+		return fmt.Errorf("the next primary refused to continue the response: %.200s", e.Error)
+	case e.Error != "":
+		if e.Done = true; s.policy.Hold {
+			s.server.held = nil // it may be half a tool call
+		}
+	case s.server.later:
+		if err := s.reconcile(&e); err != nil || e.Filler && !e.hasOutput() && !s.server.fresh {
+			return err
+		}
+	}
+	s.server.mayEnd = !e.Open
+	e.Finish = (e.Finish || e.FinishUnlessTools && !s.request.Tools) && !s.request.Multiple
+	s.server.received.add(&e)
+	s.server.held, s.server.heldBytes = append(s.server.held, e), s.server.heldBytes+len(framed)
+	if !s.holds(&e) {
+		return s.flush()
+	}
+	if e.hasOutput() && s.server.heldSince.IsZero() {
+		s.server.heldSince = time.Now()
+	}
+	return nil
+}
+
+// holds reports whether the latest event has to wait.
+func (s *Stream) holds(e *event) bool {
+	switch {
+	case e.Finish || e.Done || s.finished || s.done:
+		return false
+	case !e.hasOutput(): // waiting is pointless once the response cannot be resumed
+		return s.policy.Hold || !s.delivered.any || s.delivered.opaque == nil && s.request.Unsupported == nil
+	}
+	return s.policy.Hold && !s.released && !s.continuesExactly(&s.server.received)
+}
+
+// flush delivers the held events.
+func (s *Stream) flush() error {
+	held := s.server.held
+	defer clear(held)
+	s.server.held, s.server.heldBytes, s.server.heldSince = held[:0], 0, time.Time{}
+	for i := range held {
+		e := &held[i]
+		s.record(e)
+		if err := s.checkContinuation(e); err != nil {
+			return err
+		}
+		before, data := s.writer.Write(&e.Event, e.data)
+		if s.out = append(s.out, before...); data != "" {
+			s.out = append(append(append(s.out, e.head...), data...), e.tail...)
+		} else if e.hasOutput() {
+			return ErrDiffers // it belongs to a block that has ended
+		}
+		s.delivered.add(e)
+		s.server.fresh, s.finished, s.done = s.server.fresh || e.hasOutput(), s.finished || e.Finish, s.done || e.Done
+	}
+	s.server.received = s.delivered
+	return nil
+}
+
+func (s *Stream) record(e *event) {
+	if len(e.Deltas) > 0 {
+		s.tokens, s.blank = s.tokens+1, s.blank+1
+		if trimSpace(e.Deltas[0].Text) != "" {
+			s.blank = 0
+		}
+	}
+	if len(s.tracks) > maxTracks {
+		e.Opaque = tooManyTracks
+		return
+	}
+	for _, d := range e.Deltas {
+		t := s.tracks[d.Track]
+		if t == nil {
+			t = new(track)
+			s.tracks[d.Track] = t
+		}
+		_, _ = t.hash.WriteString(d.Text) // it never fails
+		if t.length += len(d.Text); !s.released && (d.Track == dialect.Text || d.Track == dialect.Reasoning) {
+			t.text, s.size = append(t.text, d.Text...), s.size+len(d.Text)
+		}
+	}
+}
+
+// Kept returns how many bytes are recorded or held.
+func (s *Stream) Kept() int { return s.size + s.server.heldBytes }
+
+// Release gives up continuation to free memory. The next Feed returns the held output.
+func (s *Stream) Release() { s.release("the response is too long to buffer") }
+
+func (s *Stream) release(reason string) {
+	o := &dialect.Obstacle{Cause: dialect.CauseLimit, Detail: reason}
+	s.released, s.size, s.delivered.replayOnly = true, 0, o
+	if s.raw || s.request.Dialect == dialect.Responses { // whose closing events need the text
+		s.delivered.any, s.delivered.opaque = true, o
+	}
+	for _, t := range s.tracks {
+		t.text = nil
+	}
+}
+
+// Fresh reports whether the client has output from the current server.
+func (s *Stream) Fresh() bool { return s.server.fresh }
+
+// Delivered reports whether the client has any output.
+func (s *Stream) Delivered() bool { return s.delivered.any }
+
+// Whole reports whether the response is complete if the server now ends it in good order.
+func (s *Stream) Whole() bool {
+	return s.done || s.finished || s.raw || s.server.mayEnd && !s.server.later && (s.server.received.opaque != nil || s.request.Multiple)
+}
+
+// End handles the end of a server's stream, which is clean if HTTP marked it as complete. It
+// returns the remaining events for the client, and whether they complete the response.
+func (s *Stream) End(clean bool) ([]byte, bool) {
+	s.out = s.out[:0]
+	if rest := s.server.partial; clean && len(rest) > 0 {
+		// The final event may lack only its terminator.
+		start, end := s.request.Data(rest)
+		if e := s.request.Decode(string(rest[start:end])); e.Done || e.Finish {
+			s.server.partial = nil
+			if s.receive(append(rest[:end], s.request.Terminator()...)) != nil {
+				return s.out, false
+			}
+		}
+	}
+	switch {
+	case s.done:
+	case s.raw:
+		return nil, clean
+	case s.finished, s.atLimit():
+		s.out = append(s.out, s.writer.Close(s.prefix(), s.finished)...)
+	case clean && s.Whole():
+		err := s.flush()
+		return append(s.out, s.server.partial...), err == nil
+	default:
+		return s.out, false
+	}
+	return s.out, true
+}
+
+// atLimit reports whether the client has all the tokens it asked for. A replay is preferred to
+// closing such a stream, because it yields the server's own closing events.
+func (s *Stream) atLimit() bool {
+	plain := cmp.Or(s.delivered.opaque, s.request.Unsupported, s.request.ReplayOnly) == nil && !s.delivered.tool
+	return plain && s.request.Exhausted(s.tokens) && (s.policy.Hold || !s.replayable())
+}

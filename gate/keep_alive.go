@@ -1,0 +1,84 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"time"
+)
+
+// keepAliveInterval is below the read timeouts of common clients; that of httpx is 5 s.
+const keepAliveInterval = 3 * time.Second
+
+// keepAlive adds an event to a stream whenever that is silent between two events.
+type keepAlive struct {
+	src   io.ReadCloser
+	event string
+	// interrupt makes a pending read of src return.
+	interrupt func()
+	// reading is set while a goroutine reads src into buffer. It reports to results.
+	reading bool
+	buffer  []byte
+	results chan readResult
+	// ready is for the client, and err follows it.
+	ready []byte
+	err   error
+	// inEvent is set if the client has part of an oversized event.
+	inEvent bool
+}
+
+type readResult struct {
+	n   int
+	err error
+}
+
+func newKeepAlive(src io.ReadCloser, event string, interrupt func()) *keepAlive {
+	return &keepAlive{src: src, event: event, interrupt: interrupt, buffer: make([]byte, bufferBytes), results: make(chan readResult, 1)}
+}
+
+func (k *keepAlive) Read(p []byte) (int, error) {
+	for len(k.ready) == 0 {
+		if k.err != nil {
+			return 0, k.err
+		}
+		if !k.reading {
+			k.reading = true
+			go k.readSource()
+		}
+		select {
+		case r := <-k.results:
+			k.reading, k.ready, k.err = false, k.buffer[:r.n], r.err
+			k.inEvent = !bytes.HasSuffix(k.ready, []byte("\n"))
+		case <-time.After(keepAliveInterval):
+			if !k.inEvent {
+				k.ready = []byte(k.event)
+			}
+		}
+	}
+	n := copy(p, k.ready)
+	k.ready = k.ready[n:]
+	return n, nil
+}
+
+// readSource confines a panic to its request, as net/http does for a handler.
+func (k *keepAlive) readSource() {
+	var r readResult
+	defer func() {
+		if p := recover(); p != nil {
+			r.err = fmt.Errorf("panic while reading a stream: %v", p)
+		}
+		k.results <- r
+	}()
+	r.n, r.err = k.src.Read(k.buffer)
+}
+
+func (k *keepAlive) Close() error {
+	if k.reading {
+		k.interrupt()
+		<-k.results
+		k.reading = false
+	}
+	return k.src.Close()
+}

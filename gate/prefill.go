@@ -1,0 +1,128 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hastate/hastate/internal/base/prefill"
+)
+
+const (
+	// prefillTTL is how long a probe serves new streams. A continuation asks for a recent one.
+	prefillTTL = 5 * time.Minute
+	// maxPrefillProbes bounds the cache, whose keys depend on requests.
+	maxPrefillProbes = 256
+)
+
+// prefillProbes caches what servers can continue. Concurrent streams share a probe.
+type prefillProbes struct {
+	running sync.WaitGroup
+	// mu guards the fields below.
+	mu     sync.Mutex
+	byKey  map[prefillKey]*prefillProbe
+	closed bool
+}
+
+type prefillKey struct {
+	group, node, model string
+	epoch              uint64
+	fields             [sha256.Size]byte
+}
+
+type prefillProbe struct {
+	began  time.Time
+	cancel context.CancelFunc
+	// done is closed once support and err are set.
+	done    chan struct{}
+	support prefill.Support
+	err     error
+}
+
+func (p *prefillProbe) finished() bool {
+	select {
+	case <-p.done:
+		return true
+	default:
+		return false
+	}
+}
+
+func (p *prefillProbe) wait(ctx context.Context) (prefill.Support, error) {
+	select {
+	case <-p.done:
+		return p.support, p.err
+	case <-ctx.Done():
+		return prefill.Support{}, context.Cause(ctx)
+	}
+}
+
+// probePrefill returns a probe of the server at t that is running, or succeeded within maxAge. req
+// is the request of an attempt there. It does not block.
+func (g *Gate) probePrefill(group string, t target, req *http.Request, fields string, maxAge time.Duration) *prefillProbe {
+	c, node := &g.prefills, t.name(g.cfg.Node)
+	key := prefillKey{group, node, g.modelOf(group, node), t.epoch, sha256.Sum256([]byte(fields))}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if p := c.byKey[key]; p != nil && (!p.finished() || p.err == nil && time.Since(p.began) < maxAge) {
+		return p
+	}
+	if len(c.byKey) >= maxPrefillProbes {
+		maps.DeleteFunc(c.byKey, func(_ prefillKey, p *prefillProbe) bool { return p.finished() })
+	}
+	p := &prefillProbe{began: time.Now(), done: make(chan struct{})}
+	if c.closed || len(c.byKey) >= maxPrefillProbes {
+		p.err = errors.New("the gate is stopping, or too many checks are running")
+		close(p.done)
+		return p
+	}
+	ctx, cancel := context.WithCancel(context.Background()) // it outlives the request
+	post := g.sideChannel(t, req).poster(ctx)
+	p.cancel, c.byKey[key] = cancel, p
+	c.running.Go(func() {
+		defer close(p.done)
+		defer cancel()
+		p.support, p.err = prefill.Probe(post, fields)
+	})
+	return p
+}
+
+func (c *prefillProbes) close() {
+	defer c.running.Wait()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.closed = true
+	for _, p := range c.byKey {
+		p.cancel()
+	}
+}
+
+// Continuation describes what each server that has streamed for this gate's clients can continue,
+// one line each, as of its latest check.
+func (g *Gate) Continuation() []string {
+	latest := map[prefillKey]*prefillProbe{}
+	g.prefills.mu.Lock()
+	for key, p := range g.prefills.byKey {
+		server := prefillKey{group: key.group, node: key.node, model: key.model}
+		if p.finished() && p.err == nil && (latest[server] == nil || p.began.After(latest[server].began)) {
+			latest[server] = p
+		}
+	}
+	g.prefills.mu.Unlock()
+	var lines []string
+	for server, p := range latest {
+		if server.model == g.modelOf(server.group, server.node) {
+			lines = append(lines, fmt.Sprintf("group %s on %s: %s", server.group, server.node, p.support))
+		}
+	}
+	slices.Sort(lines)
+	return lines
+}

@@ -1,0 +1,149 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"sync/atomic"
+
+	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/resume"
+)
+
+// headerShouldRetry overrides the retry rules of the OpenAI and Anthropic SDKs.
+const headerShouldRetry = "X-Should-Retry"
+
+// classify decides whether a client's request may run twice, and on a fallback target.
+func (g *Gate) classify(x *exchange, out *http.Request) {
+	if x.peer || !x.Repeatable || out.Header.Get("Upgrade") != "" {
+		return
+	}
+	if x.Resume == resume.Off && g.cfg.Inference != nil && g.cfg.Inference(x.Group) {
+		x.Resume = resume.Auto
+	}
+	enabled := x.Resume != resume.Off && x.Resume != resume.Never
+	if x.Generates && x.Dialect.Stores && (enabled || x.Fallback != nil) {
+		if o := x.checkStateless(); o != nil {
+			if enabled {
+				x.unprotected, x.refused = o, o.Detail
+			}
+			return
+		}
+	}
+	x.resends = enabled && out.Method == http.MethodPost
+	if x.Fallback != nil && x.Stateless {
+		x.allowFallback(out)
+	}
+}
+
+// checkStateless reads the whole body, and returns why the request must stay on one server, or nil.
+func (x *exchange) checkStateless() *dialect.Obstacle {
+	for x.body != nil && x.length <= x.body.limit && !x.body.ended.Load() && x.body.readMore() {
+	}
+	if body, ok := x.body.whole(x.length); !ok {
+		return bodyNotKept
+	} else if x.Stateful(body) {
+		return usesState
+	}
+	return nil
+}
+
+// repeatable reports whether a request that reached a server may go to another.
+func (x *exchange) repeatable() bool {
+	if x.idempotent || !x.resends {
+		return x.idempotent
+	}
+	body, ok := x.body.whole(x.length)
+	return !ok || !x.Stateful(body) // a server cannot have run an incomplete request
+}
+
+// beforeSend checks a server that reported a fault, and builds the request that resumes a stream.
+func (g *Gate) beforeSend(x *exchange, t target, req *http.Request) *failure {
+	if x.suspect == t.name(g.cfg.Node) && g.sideChannel(t, req).health(req.Context()) >= http.StatusInternalServerError {
+		return failureIf(true, "the model server's engine has failed")
+	}
+	if x.stream != nil {
+		return x.stream.prepare(t, req)
+	}
+	return nil
+}
+
+// screenResponse fails an attempt whose response is worth another: an error of a dead engine, or a
+// body that is cut before the client has any of it.
+func (g *Gate) screenResponse(x *exchange, t target, res *http.Response) *failure {
+	switch status := res.StatusCode; {
+	case !x.resends || x.grpc || x.stream != nil:
+	case !x.body.again():
+		x.unprotected = bodyNotKept
+	case status == http.StatusInternalServerError, status == http.StatusBadGateway, status == http.StatusServiceUnavailable:
+		if x.lost+1 >= maxLost {
+			res.Header.Set(headerShouldRetry, "false")
+		} else if x.repeatable() && g.engineFailed(x, t, res) {
+			x.suspect = t.name(g.cfg.Node)
+			return &failure{status: http.StatusBadGateway, started: true, reason: "the model server responded with status " + strconv.Itoa(status)}
+		}
+	case status == http.StatusOK && (!x.Generates || !x.Dialect.Frames(res)):
+		if err := g.readAhead(x, res); err != nil {
+			return failed(err)
+		}
+	}
+	return nil
+}
+
+// engineFailed tells a dead engine from a healthy server's error or overload, which the client gets.
+func (g *Gate) engineFailed(x *exchange, t target, res *http.Response) bool {
+	health := g.sideChannel(t, res.Request).health(res.Request.Context())
+	// Ollama has no health route, and responds with 500 when its runner dies.
+	unknown := health != http.StatusOK && res.StatusCode != http.StatusServiceUnavailable && (x.Generates || x.ModelSpecific)
+	return health >= http.StatusInternalServerError || unknown
+}
+
+// readAhead buffers a JSON document, which is useless in part, or else the first part of a body.
+func (g *Gate) readAhead(x *exchange, res *http.Response) error {
+	limit, obstacle := int64(1), unreadable
+	if strings.HasPrefix(res.Header.Get("Content-Type"), "application/json") && (res.ContentLength >= 0 || x.Generates || x.ModelSpecific) {
+		limit, obstacle = g.cfg.Limits.KeptBody, tooLong
+	}
+	b := &bufferedBody{rest: res.Body, budget: &g.kept}
+	res.Body = b
+	chunk := g.buffers.Get()
+	defer g.buffers.Put(chunk)
+	for b.size < limit && g.kept.Load() < g.cfg.Limits.KeptBytes {
+		n, err := b.rest.Read(chunk)
+		b.head.Write(chunk[:n])
+		b.size += int64(n)
+		if g.kept.Add(int64(n)); errors.Is(err, io.EOF) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+	}
+	x.unprotected = obstacle
+	return nil
+}
+
+// bufferedBody is a response body whose first size bytes were read ahead and count against budget.
+type bufferedBody struct {
+	head   bytes.Buffer
+	rest   io.ReadCloser
+	size   int64
+	budget *atomic.Int64
+}
+
+func (b *bufferedBody) Read(p []byte) (int, error) {
+	if b.head.Len() > 0 {
+		return b.head.Read(p)
+	}
+	return b.rest.Read(p)
+}
+
+func (b *bufferedBody) Close() error {
+	b.budget.Add(-b.size)
+	b.size = 0
+	return b.rest.Close()
+}

@@ -1,0 +1,75 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"net/url"
+	"time"
+
+	"github.com/hastate/hastate/gate/internal/warm"
+	"github.com/hastate/hastate/internal/base/prefill"
+)
+
+// renderTimeout allows for Ollama, which loads the model to render a prompt.
+const renderTimeout = 30 * time.Second
+
+// sideChannel sends the gate's own requests to the server of an attempt, with the client's
+// credentials. Another gate forwards them like any request.
+type sideChannel struct {
+	through       http.RoundTripper
+	address, host string
+	header        http.Header
+	limit         int64
+}
+
+// sideChannel takes the request of an attempt at t.
+func (g *Gate) sideChannel(t target, req *http.Request) sideChannel {
+	c := sideChannel{through: g.peers.http1, address: req.URL.Host, host: req.Host, header: warm.CleanHeader(req.Header), limit: g.cfg.Limits.KeptBody}
+	if t.beside != nil {
+		c.through = g.instances.http1
+	}
+	c.header.Del(headerWarm)
+	c.header.Del("Content-Encoding")
+	c.header.Set("Content-Type", "application/json")
+	return c
+}
+
+func (c sideChannel) do(ctx context.Context, timeout time.Duration, method, path string, body []byte) (int, []byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, method, "", bytes.NewReader(body))
+	if err != nil {
+		return 0, nil, err
+	}
+	req.URL, req.Host, req.Header = &url.URL{Scheme: "http", Host: c.address, Path: path}, c.host, c.header
+	res, err := c.through.RoundTrip(req)
+	if err != nil {
+		return 0, nil, failed(err)
+	}
+	defer func() { _ = res.Body.Close() }()
+	if res.Header.Get(headerOutcome) != "" {
+		return 0, nil, errors.New(res.Header.Get(headerReason))
+	}
+	response, err := io.ReadAll(io.LimitReader(res.Body, c.limit))
+	return res.StatusCode, response, err
+}
+
+func (c sideChannel) poster(ctx context.Context) prefill.Post {
+	return func(path string, body []byte) (int, []byte, error) {
+		return c.do(ctx, renderTimeout, http.MethodPost, path, body)
+	}
+}
+
+// health returns the status of the server's /health, or 502 if there is no response.
+func (c sideChannel) health(ctx context.Context) int {
+	status, _, err := c.do(ctx, dialTimeout, http.MethodGet, "/health", nil)
+	if err != nil {
+		return http.StatusBadGateway
+	}
+	return status
+}

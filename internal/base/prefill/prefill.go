@@ -1,0 +1,142 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package prefill finds out whether a model server continues an unfinished assistant message.
+//
+// That depends on the server's version, flags and chat template, and a server that starts a new
+// message instead still responds with 200. So the server is asked to render sample conversations.
+package prefill
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"strings"
+
+	"github.com/tidwall/gjson"
+)
+
+// Server is a family of servers, told apart by how they render a prompt.
+type Server int
+
+// The values of Support.Server. Unknown could not render a prompt.
+const (
+	Unknown Server = iota
+	LlamaCpp
+	VLLM
+	TGI
+	Ollama
+)
+
+// Support is what one server continues with one model. The zero value is nothing.
+type Support struct {
+	Server Server
+	// Text, Reasoning and TextAfterReasoning are where a message can be continued.
+	Text, Reasoning, TextAfterReasoning bool
+	// KeepsSpace is set if trailing white space reaches the model.
+	KeepsSpace bool
+}
+
+// String describes the result for operators.
+func (s Support) String() string {
+	switch {
+	case s.Server == Unknown:
+		return "the server does not render chat prompts, so continuation cannot be verified"
+	case !s.Text:
+		return "the server or its chat template does not continue an assistant message"
+	case s.Reasoning && s.TextAfterReasoning:
+		return "continues text and reasoning"
+	case s.TextAfterReasoning:
+		return "continues text, also after reasoning, but not inside reasoning"
+	}
+	return "continues text, but not responses with reasoning"
+}
+
+// Post sends a JSON request to a path of the server.
+type Post func(path string, body []byte) (status int, response []byte, err error)
+
+type object = map[string]any
+
+// Probe checks a server. fields is a JSON object with the model and the other request fields that
+// affect rendering. An error means that the result is not known yet.
+func Probe(post Post, fields string) (Support, error) {
+	const text, reasoning, space = "Sample reply", "Sample thought", " \n\n"
+	p := prober{post: post, fields: object{}}
+	for key, value := range gjson.Parse(fields).ForEach {
+		p.fields[key.Str] = json.RawMessage(value.Raw)
+	}
+	for server := LlamaCpp; server <= Ollama; server++ {
+		prompt := p.render(server, "", text)
+		if prompt == "" {
+			continue
+		}
+		s := Support{Server: server, Text: strings.HasSuffix(prompt, text)}
+		if !s.Text {
+			return s, nil
+		}
+		s.KeepsSpace = strings.HasSuffix(p.render(server, "", text+space), text+space)
+		both := p.render(server, reasoning, text)
+		s.TextAfterReasoning = strings.HasSuffix(both, text) && strings.Contains(both, reasoning)
+		// Only llama.cpp starts its output parser in the state in which the prefill ends.
+		s.Reasoning = server == LlamaCpp && strings.HasSuffix(p.render(server, reasoning+space, ""), reasoning+space)
+		return s, p.err
+	}
+	return Support{}, p.err
+}
+
+// prober sends nothing after its first error.
+type prober struct {
+	post   Post
+	fields object
+	err    error
+}
+
+// render returns the prompt for a conversation that ends with an assistant message, or "".
+func (p *prober) render(server Server, reasoning, text string) string {
+	last := object{"role": "assistant", "content": text}
+	if reasoning != "" {
+		last["reasoning_content"], last["reasoning"], last["thinking"] = reasoning, reasoning, reasoning
+	}
+	request := maps.Clone(p.fields)
+	request["messages"] = []object{{"role": "user", "content": "Hello"}, last}
+	switch server {
+	case LlamaCpp:
+		return p.call("/apply-template", request).Get("prompt").Str
+	case VLLM:
+		tokens := p.call("/tokenize", request).Get("tokens")
+		if !tokens.Get("0").Exists() {
+			return ""
+		}
+		return p.call("/detokenize", object{"model": request["model"], "tokens": json.RawMessage(tokens.Raw)}).Get("prompt").Str
+	case TGI:
+		return p.call("/chat_tokenize", request).Get("templated_text").Str
+	default:
+		// The other options stay, or Ollama would reload the model. A version that ignores the
+		// debug field generates one token.
+		options := object{}
+		raw, _ := request["options"].(json.RawMessage)
+		for key, value := range gjson.ParseBytes(raw).Map() {
+			options[key] = json.RawMessage(value.Raw)
+		}
+		options["num_predict"] = 1
+		request["options"], request["stream"], request["_debug_render_only"] = options, false, true
+		return p.call("/api/chat", request).Get("_debug_info.rendered_template").Str
+	}
+}
+
+func (p *prober) call(path string, request object) gjson.Result {
+	body, err := json.Marshal(request)
+	if p.err != nil || err != nil {
+		return gjson.Result{}
+	}
+	status, response, err := p.post(path, body)
+	switch {
+	case err != nil:
+		p.err = fmt.Errorf("POST %s: %w", path, err)
+	case status == http.StatusOK:
+		return gjson.ParseBytes(response)
+	case status == http.StatusTooManyRequests, status >= http.StatusBadGateway:
+		p.err = fmt.Errorf("POST %s: status %d", path, status) // 500 is how llama.cpp reports a template's error
+	}
+	return gjson.Result{}
+}

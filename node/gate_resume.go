@@ -1,0 +1,29 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package node
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/hastate/hastate/instance"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// inference implements gate.Config.Inference. A preset reports its name as the engine, so a node
+// without an instance knows it too.
+func (s groupsSeen) inference(group string) bool {
+	for _, in := range s.n.cfg.Instances {
+		if in.Group == group {
+			return instance.IsInferencePreset(in.Attach.Kind)
+		}
+	}
+	return slices.ContainsFunc(s.n.machine.Instances(group), func(in *pb.Instance) bool { return instance.IsInferencePreset(in.GetEngine()) })
+}
+
+// model implements gate.Config.Model.
+func (s groupsSeen) model(group, node string) string {
+	in, _ := s.n.machine.Instance(group, node)
+	m := in.GetModel()
+	return cmp.Or(m.GetDigest(), m.GetName()+":"+m.GetVersion())
+}
