@@ -215,3 +215,4 @@ bench-compare: ## this tree's nodes beside those of REF, by benchstat; REPETITIO
 	@REF='$(REF)' REPETITIONS='$(REPETITIONS)' ARGS='$(ARGS)' scripts/bench-compare.sh
 
 include deploy/packages/release.mk
+include testcluster/clients/clients.mk

@@ -100,6 +100,10 @@ func environment(store string) []string {
 
 // createModel has a server of its own put the model into a folder, and returns the digest that all servers will show.
 func createModel(t *testing.T, store string, file []byte) string {
+	return createModelWithTemplate(t, store, file, "")
+}
+
+func createModelWithTemplate(t *testing.T, store string, file []byte, template string) string {
 	api := addresses(t, 1)[0]
 	p := start(t, proc.Spec{Name: "ollama", Path: "/usr/bin/env", Args: append(environment(store), "OLLAMA_HOST="+api, *ollamaPath, "serve")})
 	eventually(t, "Ollama", func() error {
@@ -117,7 +121,7 @@ func createModel(t *testing.T, store string, file []byte) string {
 	}
 	_ = resp.Body.Close() // only the status counts
 	resp, err = post(within(t), "http://"+api+"/api/create", object{
-		"model": realModel + ":" + realTag, "files": object{"tiny.gguf": blob}, "stream": false,
+		"model": realModel + ":" + realTag, "files": object{"tiny.gguf": blob}, "template": template, "stream": false,
 		"parameters": object{"num_thread": 1}, // several would wait for each other, for milliseconds a step on a busy machine
 	})
 	if err != nil {

@@ -1,0 +1,23 @@
+# SPDX-License-Identifier: Apache-2.0
+# The Makefile's targets for the tests with real SDKs.
+
+CLIENTS := testcluster/clients
+.PHONY: test-clients lint-clients nodejs
+test-clients lint-clients: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
+
+# The SDKs need Node.js 22.
+nodejs:
+	@node -e 'process.exit(parseInt(process.versions.node) < 22 ? 1 : 0)' 2>/dev/null || \
+		MAMBA_ROOT_PREFIX=$(TOOLS)/mamba micromamba create --quiet --yes --prefix $(TOOLS)/nodejs --override-channels --channel conda-forge 'nodejs>=22'
+
+$(CLIENTS)/node_modules/.package-lock.json: $(CLIENTS)/package-lock.json | nodejs
+	cd $(CLIENTS) && npm ci --ignore-scripts --no-audit --no-fund
+
+lint-clients: $(CLIENTS)/node_modules/.package-lock.json ## eslint on the SDK tests
+	cd $(CLIENTS) && node_modules/.bin/eslint .
+
+test-clients: lint-clients ## real SDKs through a gate while a real llama-server or Ollama fails: a table; RUN=llamacpp-host-killed
+	@llama='$(LLAMA_SERVER)' ollama='$(OLLAMA)'; \
+		llama=$${llama:-$$(scripts/model-server.sh llama-server)} && ollama=$${ollama:-$$(scripts/model-server.sh ollama)} && \
+		go test -count=1 -tags process -timeout 15m -run '^TestClients$$/($(RUN))' -v ./testcluster/process \
+		-args -nodejs "$$(command -v node)" -llama-server "$$llama" -ollama "$$ollama"
