@@ -18,6 +18,7 @@ import (
 type ClientLimits struct {
 	// Key identifies a client: "address" (the default), "api-key" or "header:NAME". A request without
 	// the key or header is identified by its address, which Settings.TrustedProxies may supply.
+	// With Settings.APIKeys, the default and "api-key" are the name of the key.
 	Key string
 	// Rate is a number of requests per period, such as "100/s" or "5/day". Health checks, model
 	// lists and CORS preflights do not count.
@@ -34,19 +35,24 @@ func (l *ClientLimits) newTable(s *Settings) (*clientlimit.Table, error) {
 	if l.BodyBytes < 0 {
 		return nil, errors.New("the body size must not be negative: omit it for no limit")
 	}
-	return clientlimit.New(clientlimit.Config{Key: l.Key, Rate: l.Rate, Burst: l.Burst, Concurrent: l.Concurrent, Trusted: s.TrustedProxies})
+	key := l.Key
+	if s.APIKeys != nil && (key == "" || clientlimit.IsAPIKey(key)) {
+		key = "header:" + headerClient
+	}
+	return clientlimit.New(clientlimit.Config{Key: key, Rate: l.Rate, Burst: l.Burst, Concurrent: l.Concurrent, Trusted: s.TrustedProxies})
 }
 
 // admission is the state of the checks that a client's request passes before it is forwarded.
 type admission struct {
-	clients map[*ClientLimits]*clientlimit.Table
-	allowed inference.Rules
+	clients         map[*ClientLimits]*clientlimit.Table
+	allowed, denied inference.Rules
 }
 
 // newAdmission expects settings that are valid.
 func newAdmission(s *Settings) admission {
 	a := admission{clients: map[*ClientLimits]*clientlimit.Table{}}
 	a.allowed, _ = inference.Parse(s.AllowPaths...)
+	a.denied, _ = inference.Parse(s.DenyPaths...)
 	for _, r := range s.allRoutes() {
 		if r.Clients != nil {
 			a.clients[r.Clients], _ = r.Clients.newTable(s)
@@ -66,6 +72,9 @@ func (a admission) countClients() (n int64) {
 func (g *Gate) admit(x *exchange, r *http.Request) *failure {
 	if x.Protect && !inference.Allowed(r.Method, x.upstreamPath(r), g.admission.allowed) {
 		return g.rejected(x, "path", &failure{status: http.StatusForbidden, reason: "this gate passes only inference requests (see --gate-protect and --gate-allow-paths)"})
+	}
+	if x.Protect && g.admission.denied.Denies(r.Method, x.upstreamPath(r)) {
+		return g.rejected(x, "path", &failure{status: http.StatusForbidden, reason: "this gate denies the path (see --gate-deny-paths)"})
 	}
 	if x.Clients == nil {
 		return nil

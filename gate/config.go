@@ -40,6 +40,10 @@ type Settings struct {
 	// AllowPaths are more requests that protected routes pass, as "[METHOD:]/path". In the path, * is
 	// one segment and a final ** is one or more.
 	AllowPaths []string
+	// DenyPaths are requests that protected routes refuse in any case, written like AllowPaths.
+	DenyPaths []string
+	// APIKeys are the keys that clients need on every route. If it is nil, the model server gets their credentials.
+	APIKeys *APIKeys
 	// IgnoreGroupHeader ignores X-HA-Group from clients, so that only the routes select a group.
 	IgnoreGroupHeader bool
 	// Warming bounds the warming of all routes.
@@ -269,6 +273,8 @@ type Instance struct {
 	TLS *tls.Config
 	// RewriteHost is Settings.RewriteHost for this instance alone, except for same-origin browser requests.
 	RewriteHost bool
+	// Authorization returns the header that replaces a key of Settings.APIKeys. It may be nil, or return "".
+	Authorization func() string
 	// SurvivesDemotion is set if a demotion leaves its running requests alone.
 	SurvivesDemotion bool
 	// Lease is the epoch under which it may be given requests at this moment; false: under none.

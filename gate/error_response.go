@@ -54,7 +54,10 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 	if f.retryAfter > time.Minute || x.lost >= maxLost {
 		h.Set(headerShouldRetry, "false")
 	}
-	if r.Header.Get("Origin") != "" && f.status == http.StatusTooManyRequests {
+	if f.status == http.StatusUnauthorized {
+		h.Set("WWW-Authenticate", "Bearer")
+	}
+	if r.Header.Get("Origin") != "" && (f.status == http.StatusTooManyRequests || f.status == http.StatusUnauthorized) {
 		h.Set("Access-Control-Allow-Origin", "*") // or a browser reports only a network error
 		h.Set("Access-Control-Expose-Headers", "Retry-After, "+headerShouldRetry)
 	}
@@ -110,6 +113,8 @@ func grpcCode(f *failure) codes.Code {
 	switch {
 	case f.started:
 		return codes.Aborted
+	case f.status == http.StatusUnauthorized:
+		return codes.Unauthenticated
 	case f.status == http.StatusForbidden:
 		return codes.PermissionDenied
 	case f.status == http.StatusTooManyRequests || f.status == http.StatusRequestEntityTooLarge:

@@ -66,6 +66,8 @@ type clientState struct {
 	uploads bool
 	// conn is nil unless Run serves the request over HTTP/1.
 	conn *admitted
+	// keyName is the name of the client's key in Settings.APIKeys, or empty.
+	keyName string
 	// client is set on a route with ClientLimits once the request is admitted.
 	client *clientlimit.Client
 	// slow is set when the client has timed out.

@@ -139,6 +139,9 @@ func (g *Gate) request(x *exchange, t target, out *http.Request) (*http.Request,
 	}
 	if t.beside != nil {
 		req.URL.Host = t.beside.Address
+		if x.keyName != "" {
+			t.beside.authorize(req.Header)
+		}
 		// Servers recognize a browser's same-origin request by comparing Origin with Host.
 		_, origin, _ := strings.Cut(req.Header.Get("Origin"), "://")
 		if x.rewriteHost || t.beside.RewriteHost && (origin == "" || origin != req.Host) {

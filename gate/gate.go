@@ -139,6 +139,7 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 		_ = g.server.Close()
 	})
 	wait.Go(func() { g.watchFallbacks(ctx) })
+	wait.Go(func() { g.reloadKeys(ctx) })
 	g.server.BaseContext = func(net.Listener) context.Context { return ctx } // connections that were taken over, too
 	defer g.instances.close()
 	defer g.peers.close()

@@ -32,7 +32,7 @@ func (g *Gate) hold(ctx context.Context, x *exchange, failed target, f *failure)
 	}
 	held := g.held.Add(1)
 	defer g.held.Add(-1)
-	if held > int64(limits.Held) {
+	if held > g.heldLimit(x) {
 		return &failure{status: http.StatusServiceUnavailable, started: f.started, reason: f.reason + ", and too many requests are already waiting"}
 	} else if x.client != nil {
 		if refusal := g.enqueue(x, held, f); refusal != nil {

@@ -62,7 +62,7 @@ func newMetrics(g *Gate) *metrics {
 			Name: "hastate_gate_fallbacks_total", Help: "Attempts at a fallback target (standby, local or url), by result: served or failed.",
 		}, []string{"group", "target", "result"}),
 		rejections: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "hastate_gate_rejections_total", Help: "Requests refused by a client limit (rate, concurrent, body or held) or on a protected route (path).",
+			Name: "hastate_gate_rejections_total", Help: "Requests refused by a client limit (rate, concurrent, body or held), on a protected route (path) or for their API key (key).",
 		}, []string{"group", "reason"}),
 		unprotected: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "hastate_gate_unprotected_total", Help: "Inference requests on routes with resume that at some point would not have survived the loss of their server, by reason.",
@@ -163,6 +163,9 @@ func logAccess(log *slog.Logger, x *exchange, r *http.Request, code int, bytes i
 	}
 	if o := x.unprotected; o != nil {
 		log = log.With("unprotected", o.Cause, "unprotected_detail", o.Detail)
+	}
+	if x.keyName != "" {
+		log = log.With("key_name", x.keyName)
 	}
 	log.Info("request", "group", x.Group, "method", r.Method, "host", r.Host, "path", r.URL.Path, "protocol", r.Proto, "client", r.RemoteAddr,
 		"code", code, "bytes", bytes, "broken", broken, "duration", time.Since(x.began), "held", x.held, "retries", x.retries, "answered_by", x.node, "from_gate", x.peer)

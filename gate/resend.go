@@ -70,7 +70,7 @@ func (g *Gate) beforeSend(x *exchange, t target, req *http.Request) *failure {
 	if x.stream != nil {
 		return x.stream.prepare(t, req)
 	}
-	return nil
+	return g.checkServerKey(x, t, req)
 }
 
 // screenResponse fails an attempt whose response is worth another: an error of a dead engine, or a

@@ -44,10 +44,12 @@ func (s *Settings) validateOptions() error {
 		}
 		protected = protected || r.Protect
 	}
-	if _, err := inference.Parse(s.AllowPaths...); err != nil {
-		errs = append(errs, fmt.Errorf("gate: allowed paths: %w", err))
-	} else if len(s.AllowPaths) > 0 && !protected {
-		errs = append(errs, errors.New("gate: allowed paths have no effect without protect: turn it on, or remove them"))
+	for kind, paths := range map[string][]string{"allowed": s.AllowPaths, "denied": s.DenyPaths} {
+		if _, err := inference.Parse(paths...); err != nil {
+			errs = append(errs, fmt.Errorf("gate: %s paths: %w", kind, err))
+		} else if len(paths) > 0 && !protected {
+			errs = append(errs, fmt.Errorf("gate: %s paths have no effect without protect: turn it on, or remove them", kind))
+		}
 	}
 	return errors.Join(errs...)
 }

@@ -55,6 +55,9 @@ func (g *Gate) screen(x *exchange, r *http.Request) *failure {
 	if f := g.refuse(r, r.Header.Get(headerPass)); f != nil {
 		return f
 	}
+	if f := g.authenticate(x, r); f != nil {
+		return f
+	}
 	return g.admit(x, r)
 }
 
@@ -109,6 +112,9 @@ func (g *Gate) refuse(r *http.Request, pass string) *failure {
 func (g *Gate) rewrite(p *httputil.ProxyRequest) {
 	x := exchangeOf(p.In.Context())
 	dropOurs(p.Out.Header)
+	if x.keyName != "" {
+		p.Out.Header.Set(headerClient, x.keyName)
+	}
 	g.cfg.forwarded(p.In, p.Out.Header, x.peer)
 	p.Out.Header.Del("Expect") // the client is told to go on when its body is read
 	dropReserved(p.In.Trailer) // the announced names; upload.Read drops the values

@@ -80,7 +80,12 @@ func (g *Gate) sendWarming(ctx context.Context, node string, r warm.Request) err
 	if !ok || primary.Node != g.cfg.Node {
 		return warm.ErrRefused
 	}
+	client := r.Header.Get(headerClient)
 	dropOurs(r.Header)
+	if client != "" {
+		r.Header.Set(headerClient, client)
+		r.Header.Del("Authorization") // the standby's gate adds its own server's key
+	}
 	r.Header.Set(headerPass, peer.Pass)
 	r.Header.Set(headerGroup, r.Group)
 	r.Header.Set(headerWarming, strconv.FormatUint(primary.Epoch, 10))
@@ -136,6 +141,9 @@ func (g *Gate) warmInstance(r *http.Request) error {
 	}
 	dropOurs(out.Header)
 	out.Header.Set(headerGroup, group)
+	if r.Header.Get(headerClient) != "" {
+		b.authorize(out.Header)
+	}
 
 	var watcher sync.WaitGroup
 	defer watcher.Wait()

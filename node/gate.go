@@ -16,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/primary/eligibility"
@@ -70,8 +71,12 @@ func (n *Node) openGate() error {
 		if err != nil {
 			return err
 		}
+		key, err := preset.OpenKey(in.Attach.KeyFile)
+		if err != nil {
+			return err
+		}
 		cfg.Instances = append(cfg.Instances, gate.Instance{
-			Group: in.Group, Address: in.Address, TLS: secure,
+			Group: in.Group, Address: in.Address, TLS: secure, Authorization: key.Header,
 			SurvivesDemotion: in.Attach.Fence == instance.FenceGate && in.Attach.Kind != instance.KindGRPC && len(in.Attach.Hooks.Demote) == 0,
 			// An Ollama on loopback responds with 403 to a Host header that is not a local name.
 			RewriteHost: in.Attach.Kind == "ollama",

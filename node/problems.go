@@ -17,7 +17,7 @@ func (n *Node) Problems() []string {
 	if why := n.problemOfGate(n.discovery.Peers()); why != "" {
 		lines = append(lines, why)
 	}
-	lines = slices.Concat(lines, n.recovery.Problems(), n.routes.Problems(), n.promotionProblems(), n.tasks.Problems(), n.backups.Problems())
+	lines = slices.Concat(lines, n.recovery.Problems(), n.routes.Problems(), n.gate.Problems(), n.promotionProblems(), n.tasks.Problems(), n.backups.Problems())
 	// That no leader is known, or that the node is behind, the status says by itself.
 	lines = append(n.storageProblems(), lines...)
 	if why := n.dir.Problem(); why != "" {

@@ -34,6 +34,8 @@ type gateOptions struct {
 	Client            clientOptions    `yaml:"client"`
 	Protect           bool             `yaml:"protect"`
 	AllowPaths        []string         `yaml:"allow_paths" input:"list"`
+	DenyPaths         []string         `yaml:"deny_paths" input:"list"`
+	APIKeysFile       string           `yaml:"api_keys_file"`
 	IgnoreGroupHeader bool             `yaml:"ignore_group_header"`
 	TrustedProxies    []string         `yaml:"trusted_proxies" input:"list"`
 	RewriteHost       bool             `yaml:"rewrite_host"`
@@ -93,7 +95,7 @@ type routeOptions struct {
 }
 
 func defaultGateOptions() gateOptions {
-	return gateOptions{Limits: gateLimitOptions(gate.DefaultLimits), Routes: []routeOptions{}, TrustedProxies: []string{}, Fallback: []string{}, AllowPaths: []string{}}
+	return gateOptions{Limits: gateLimitOptions(gate.DefaultLimits), Routes: []routeOptions{}, TrustedProxies: []string{}, Fallback: []string{}, AllowPaths: []string{}, DenyPaths: []string{}}
 }
 
 func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
@@ -108,13 +110,15 @@ func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
 	fs.Var(input.ListValue(&o.Fallback), "gate-fallback", "who serves stateless inference while the primary cannot, in order: standby, local (this node's server, without a quorum) and a URL; gives up one server at a time (default route)")
 	fs.StringVar(&o.FallbackKeyFile, "gate-fallback-key-file", o.FallbackKeyFile, "file with the API key for the fallback URL; clients' own credentials are never sent there")
 	fs.StringVar(&o.FallbackModel, "gate-fallback-model", o.FallbackModel, "model name to request from the fallback URL (default: the client's)")
-	fs.StringVar(&o.Client.Key, "gate-client-key", o.Client.Key, "what identifies a client for limits: address (the default), api-key or header:NAME; any --gate-client-* flag also limits each client to a fair share of the held requests (default route, per gate)")
+	fs.StringVar(&o.Client.Key, "gate-client-key", o.Client.Key, "what identifies a client for limits: address (the default), api-key (the default with --gate-api-keys-file) or header:NAME; any --gate-client-* flag also limits each client to a fair share of the held requests (default route, per gate)")
 	fs.StringVar(&o.Client.Rate, "gate-client-rate", o.Client.Rate, "request rate per client, such as 100/s or 5/day (default: no limit)")
 	fs.IntVar(&o.Client.Burst, "gate-client-burst", o.Client.Burst, "requests that a client may send at once (default: the number in --gate-client-rate)")
 	fs.IntVar(&o.Client.Concurrent, "gate-client-concurrent", o.Client.Concurrent, "requests in progress per client (default: no limit)")
 	fs.Int64Var(&o.Client.BodyBytes, "gate-client-body-bytes", o.Client.BodyBytes, "maximum `size` of a request body, such as 1MiB (default: no limit)")
 	fs.BoolVar(&o.Protect, "gate-protect", o.Protect, "pass only inference requests, on every route; others, such as the model server's sleep, load and delete endpoints, get 403")
 	fs.Var(input.ListValue(&o.AllowPaths), "gate-allow-paths", "more requests that --gate-protect passes, comma-separated, such as /metrics,POST:/app/*/run,GET:/ui/**")
+	fs.Var(input.ListValue(&o.DenyPaths), "gate-deny-paths", "requests that --gate-protect refuses although they are inference, written like --gate-allow-paths")
+	fs.StringVar(&o.APIKeysFile, "gate-api-keys-file", o.APIKeysFile, "file with the keys that clients need, one NAME: KEY per line; reloaded when it changes. The model server then gets the key of --instance-api-key-file")
 	fs.BoolVar(&o.IgnoreGroupHeader, "gate-ignore-group-header", o.IgnoreGroupHeader, "ignore X-HA-Group from clients, so that only the routes select a group")
 	fs.Var(input.ListValue(&o.TrustedProxies), "gate-trusted-proxies", "CIDR ranges or IP addresses of load balancers whose Forwarded and X-Forwarded-* headers are kept, comma-separated; if set, those headers are dropped from other clients")
 	fs.BoolVar(&o.RewriteHost, "gate-rewrite-host", o.RewriteHost, "send the model server its own address as Host instead of the client's (the ollama preset does this by itself)")
@@ -124,7 +128,7 @@ func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
 // unused reports whether features of the gate are set although it is disabled. That is no error, because
 // a witness may share its configuration with the other nodes.
 func (o gateOptions) unused() bool {
-	return o.Listen == "" && (o.Warm || o.Protect || len(o.Fallback)+len(o.Routes) > 0 || o.Client != clientOptions{})
+	return o.Listen == "" && (o.Warm || o.Protect || o.APIKeysFile != "" || len(o.Fallback)+len(o.Routes) > 0 || o.Client != clientOptions{})
 }
 
 // config turns what people wrote into what the node takes.
@@ -146,6 +150,12 @@ func (o gateOptions) config() (node.GateConfig, error) {
 	}
 	c.Fallback, c.Clients = defaults.Fallback, defaults.Clients
 	c.Protect, c.AllowPaths, c.IgnoreGroupHeader = o.Protect, o.AllowPaths, o.IgnoreGroupHeader
+	c.DenyPaths = o.DenyPaths
+	if o.APIKeysFile != "" && o.Listen != "" {
+		if c.APIKeys, err = gate.OpenAPIKeys(o.APIKeysFile); err != nil {
+			return c, fmt.Errorf("gate: %w", err)
+		}
+	}
 	for i, r := range o.Routes {
 		route, err := r.route()
 		if err != nil {

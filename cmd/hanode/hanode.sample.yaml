@@ -81,6 +81,11 @@ gate:
   protect: false
   # More requests that protected routes pass, such as [/metrics, "POST:/app/*/run", "GET:/ui/**"].
   allow_paths: []
+  # Requests that protected routes refuse although they are inference, written alike.
+  deny_paths: []
+  # File with the keys that clients need, one "NAME: KEY" per line, reloaded when it changes. Limits
+  # and logs then use the name. Empty: the model server gets the client's credentials.
+  api_keys_file: ""
   # Ignore X-HA-Group from clients, so that only the routes select a group.
   ignore_group_header: false
   # CIDR ranges or IP addresses of load balancers whose Forwarded and X-Forwarded-* headers are
@@ -278,7 +283,7 @@ child:
 #                              # empty: the system CAs
 #     server_name: ""          # name to verify in the certificate; empty: the host of target
 #     api_key_file: ""         # file with the server's API key (Authorization: Bearer), reloaded
-#                              # when it changes. Clients send their own key.
+#                              # when it changes. With gate.api_keys_file it replaces clients' keys.
 #     version: ""              # registered NAME:VERSION that the server is started with (not for
 #                              # grpc). Only ollama, triton and grpc report their model; the others
 #                              # need this to be eligible in a group with a desired model.

@@ -32,6 +32,11 @@ func parseKey(key string) (func(*http.Request) string, error) {
 	return nil, fmt.Errorf("invalid client key %q: use address, api-key or header:NAME", key)
 }
 
+// IsAPIKey reports whether a Config.Key identifies clients by their credentials.
+func IsAPIKey(key string) bool {
+	return slices.Contains([]string{"api-key", "api_key", "header:authorization", "header:x-api-key", "header:api-key"}, strings.ToLower(strings.ReplaceAll(key, " ", "")))
+}
+
 // apiKey returns the key in the OpenAI or Anthropic form, without the scheme, whose spelling may vary.
 func apiKey(r *http.Request) string {
 	if words := strings.Fields(r.Header.Get("Authorization")); len(words) > 0 {

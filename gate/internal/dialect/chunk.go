@@ -65,9 +65,12 @@ func decodeChunk(data gjson.Result, field string, e *Event) (output gjson.Result
 
 func openAIError(status int, text string) object {
 	kind, code := "server_error", any("primary_unavailable")
-	if status == http.StatusTooManyRequests {
+	switch {
+	case status == http.StatusTooManyRequests:
 		kind, code = "rate_limit_error", "rate_limit_exceeded"
-	} else if status < http.StatusInternalServerError {
+	case status == http.StatusUnauthorized:
+		kind, code = "invalid_request_error", "invalid_api_key"
+	case status < http.StatusInternalServerError:
 		kind, code = "invalid_request_error", nil
 	}
 	return object{"message": text, "type": kind, "param": nil, "code": code}

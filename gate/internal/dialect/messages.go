@@ -47,6 +47,7 @@ var Messages = &Dialect{
 
 // messagesErrors are the API's error types for the gate's refusals.
 var messagesErrors = map[int]string{
+	http.StatusUnauthorized: "authentication_error", http.StatusNotFound: "not_found_error",
 	http.StatusForbidden: "permission_error", http.StatusRequestEntityTooLarge: "request_too_large", http.StatusTooManyRequests: "rate_limit_error",
 }
 

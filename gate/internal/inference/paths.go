@@ -24,6 +24,7 @@ var stateless = mustParse(
 	"POST /chat/completions", "POST /completions", "POST /completion", "POST /infill", "POST /embedding", "POST /embeddings",
 	"POST /rerank", "POST /reranking", "POST /v2/rerank", "POST /score", "POST /pooling", "POST /classify", "POST /encode",
 	"POST /tokenize", "POST /detokenize", "POST /apply-template", "POST /generate", "POST /generate_stream", "GET /models",
+	"POST /v2/embed", "POST /v1/chat/completions/batch", "POST /v1/classify",
 	// Ollama
 	"POST /api/chat", "POST /api/generate", "POST /api/embed", "POST /api/embeddings", "POST /api/show", "GET /api/tags", "GET /api/version",
 	// Open Inference Protocol (Triton, MLServer)
@@ -41,6 +42,7 @@ var bound = mustParse(
 	"GET /v1/realtime", "POST /invocations", "POST /v2/models/*/infer_stream",
 	oip+"ModelStreamInfer", torchServe+"StreamPredictions",
 	"GET /", "GET /version", "GET /info", "GET /props", "GET /api/ps", "GET /model_info", "GET /get_model_info",
+	"GET /index.html", "GET /bundle.js", "GET /bundle.css", // the web page of llama.cpp
 	"POST /grpc.health.v1.Health/Watch",
 )
 
@@ -72,6 +74,19 @@ func HealthCheck(method, path string) bool {
 // percent-decoded.
 func Allowed(method, path string, extra Rules) bool {
 	return Stateless(method, path) || bound.match(method, path) || extra.match(method, path)
+}
+
+// unguarded are the allowed routes on which vLLM does not check its API key.
+var unguarded = mustParse("/invocations", "/score", "/rerank", "/pooling", "/classify", "/tokenize", "/detokenize")
+
+// Unguarded reports whether a server may run a request without checking its API key.
+func Unguarded(method, path string) bool {
+	return method == http.MethodPost && unguarded.match(method, path)
+}
+
+// Denies reports whether a request that is Allowed matches a rule. A preflight passes, since it may be for another method.
+func (rules Rules) Denies(method, path string) bool {
+	return method != http.MethodOptions && rules.match(method, path)
 }
 
 var methods = []string{http.MethodGet, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete}

@@ -35,7 +35,7 @@ var (
 	// removedHeaders identify the client's own request or describe its body.
 	removedHeaders = strings.Fields(`Accept Accept-Encoding Content-Length Content-Md5 Content-Digest Expect
 		Idempotency-Key X-Idempotency-Key X-Request-Id Traceparent Tracestate Baggage`)
-	credentialHeaders = strings.Fields(`Authorization Api-Key X-Api-Key`)
+	credentialHeaders = strings.Fields(`Authorization Api-Key X-Api-Key X-Ha-Client`)
 )
 
 // prompt is a request that has been rewritten for warming.

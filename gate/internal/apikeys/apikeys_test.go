@@ -1,0 +1,49 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package apikeys
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func write(t *testing.T, path, content string) string {
+	t.Helper()
+	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func TestOpen(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "keys")
+	for _, content := range []string{"web: sk-1==", "\ufeff# keys\r\n\r\nweb = \"sk-1==\" # new\r\nweb old\r\n", "web\tsk-1==\rci:x", "web=sk-1=="} {
+		if f, err := Open(write(t, path, content)); err != nil || f.Name("sk-1==") != "web" || f.Name("sk-1") != "" || f.Name("") != "" {
+			t.Errorf("%q: %v", content, err)
+		}
+	}
+	for _, content := range []string{"", "secret", "secret==", "web:", "web :", "web: #secret", "web: secret two", "a: secret\nb: secret", "web: secret\u200b"} {
+		if _, err := Open(write(t, path, content)); err == nil || strings.Contains(err.Error(), "secret") {
+			t.Errorf("%q: %v", content, err)
+		}
+	}
+}
+
+func TestReload(t *testing.T) {
+	path := write(t, filepath.Join(t.TempDir(), "keys"), "a: key")
+	f, err := Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, step := range []struct {
+		content, name string
+		problem       bool
+	}{{"b: k", "a", false}, {"b: key", "a", false}, {"b: key", "b", false}, {"bad", "b", false}, {"bad", "b", true}, {"", "b", false}, {"", "", true}} {
+		write(t, path, step.content)
+		if f.Reload(); f.Name("key") != step.name || (f.Problem() != "") != step.problem {
+			t.Errorf("step %d: name %q, problem %q", i, f.Name("key"), f.Problem())
+		}
+	}
+}
