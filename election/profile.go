@@ -30,8 +30,8 @@ type Profile struct {
 	// FenceMargin is how long before the end of its lease a holder begins to
 	// fence itself, so that the instance is silent when the lease ends.
 	FenceMargin time.Duration
-	// Stall: a log write or an apply that takes longer than this ends the
-	// process, so that another node can lead (G9).
+	// Stall: a log write or an apply that takes longer than this makes the
+	// node refuse API calls until it completes (G9).
 	Stall time.Duration
 	// GrantSlack is added to the leader's wait for a lease; it covers rounding
 	// and timer granularity, not clock rate.

@@ -3,6 +3,7 @@
 package testcluster
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -129,6 +130,7 @@ func TestFailsafe_AllDisks(t *testing.T) {
 					waitProblem(t, c.holder, "failsafe renewals")
 					c.wantProbe(c.leader, "/livez", http.StatusOK)
 					c.wantProbe(c.leader, "/gate", http.StatusOK)
+					c.wantProbe(c.leader, "/readyz?gate=true", http.StatusOK)
 				})
 				c.heal()
 				for _, m := range c.Members {
@@ -215,6 +217,7 @@ func TestPause_RelaysNothingAndEnds(t *testing.T) {
 			t.Fatalf("the stream ended during the pause: %v", <-done)
 		}
 		c.wantProbe(c.standby, "/gate", http.StatusServiceUnavailable)
+		c.wantProbe(c.standby, "/readyz?gate=true", http.StatusServiceUnavailable)
 		if wait.Elapse(10 * time.Second); len(done) == 0 || <-done == nil {
 			t.Error("the stream was not cut after the hold time")
 		}
@@ -235,6 +238,27 @@ func TestPause_EndsWithAnotherPrimary(t *testing.T) {
 		}
 		if g := c.group(); g.GetFailoversSinceCalm() != 0 {
 			t.Errorf("a failover after a quorum loss counts: %v", g)
+		}
+	})
+}
+
+func TestLapse_ARepeatedlyFailingHolderYields(t *testing.T) {
+	withGrayCluster(t, func(t *testing.T, c *grayCluster) {
+		c.expectLeaseLoss()
+		for _, want := range []*Member{c.holder, c.holder, c.standby} {
+			c.Network.Cut(raft.ServerID(c.holder.ID), raft.ServerID(c.leader.ID))
+			wait.Until(t, Patience, func() error {
+				if _, ok := primary(c.holder.Node()); ok {
+					return errors.New("the lease is valid")
+				}
+				return nil
+			})
+			c.heal()
+			var got *Member
+			if got, c.epoch = c.WaitPrimary(c.epoch); got != want {
+				t.Fatalf("%s is the primary, want %s", got.ID, want.ID)
+			}
+			stays(t, c.Cluster, got, c.epoch)
 		}
 	})
 }

@@ -45,7 +45,7 @@ serving group to another model, use 'hactl rollout start'.`,
 	}
 	f := cmd.Flags()
 	f.DurationVar(&s.ttl, "lease", 0, "lease duration from the next grant on; at least the profile's (0: the profile's)")
-	f.Uint32Var(&s.maxFailovers, "max-failovers", 0, "suspend automatic failover after this many failovers without a calm period (0: never); manual failovers count, planned stops of the primary's node do not")
+	f.Uint32Var(&s.maxFailovers, "max-failovers", 0, "delay automatic failover by 20s after this many failovers without a calm period (0: never); manual failovers count, planned stops of the primary's node do not")
 	f.DurationVar(&s.calm, "calm", 0, "time without a failover that resets the count of --max-failovers (0: 10m)")
 	f.Uint64Var(&s.maxLag, "max-lag", 0, "a candidate may be at most this many log entries behind (0: no limit)")
 	f.DurationVar(&s.drain, "drain", 0, "drain timeout: how long a switchover waits for in-flight requests, at most 1h (1m when the primary's node is stopped); new requests wait or are refused meanwhile (0: 10s)")

@@ -231,7 +231,7 @@ func (a *app) noteHeld(cmd *cobra.Command, group string) {
 	}
 	now, err := groupNow(cmd.Context(), c, group, pb.ReadLevel_READ_LEVEL_LINEARIZABLE)
 	if g := now.GetGroup(); err == nil && g.GetHeld() {
-		_, _ = fmt.Fprintf(a.err, "automatic failover of group %s is suspended: it is held after %d failovers, including manual ones; run hactl group resume %s\n",
+		_, _ = fmt.Fprintf(a.err, "automatic failover of group %s is delayed: it is held after %d failovers, including manual ones; run hactl group resume %s\n",
 			group, g.GetFailoversSinceCalm(), group)
 	}
 }

@@ -73,7 +73,7 @@ func TestFullDisk(t *testing.T) {
 	}
 }
 
-// fullDisk: a node whose disk is full ends with an error that says so, the others
+// fullDisk: a node whose disk is full keeps running and says so, the others
 // go on, and it catches up when it has space again.
 func fullDisk(t *testing.T, leads bool) {
 	c := newCluster(t, options{dirs: []string{filepath.Join(smallDisk(t), "data")}})
@@ -97,22 +97,14 @@ func fullDisk(t *testing.T, leads bool) {
 	l := startLoad(t, c)
 	l.progress(20)
 	free := fill(t, filepath.Dir(full.dir))
-	code := ended(t, full.node)
-	tail := full.node.Tail()
-	if code != exitFailed || !strings.Contains(tail, "hanode: ") || !strings.Contains(tail, "no space left on device") {
-		t.Fatalf("exit code %d:\n%s", code, tail)
-	}
-	t.Logf("it ended with: %s", tail[strings.Index(tail, "hanode: "):])
+	eventually(t, "a log write to fail", func() error {
+		if tail := full.node.Tail(); !strings.Contains(tail, "no space left on device") || !strings.Contains(tail, "storage is stalled") {
+			return errors.New(tail)
+		}
+		return nil
+	})
 	l.progress(50)
-
-	// It does not start while there is no space, and says why.
-	c.startNode(full)
-	if code := ended(t, full.node); code != exitFailed || !strings.Contains(full.node.Tail(), "no space left on device") {
-		t.Errorf("restarted with a full disk: exit code %d:\n%s", code, full.node.Tail())
-	}
-	l.progress(20)
 	free()
-	c.startNode(full)
 	l.progress(20)
 	acked := l.stop()
 	c.leader()

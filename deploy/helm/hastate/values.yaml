@@ -81,9 +81,9 @@ livenessProbe:
   periodSeconds: 10
   timeoutSeconds: 5
   failureThreshold: 3
-# With a gate fallback that serves without a quorum, use the path /livez here.
+# A pod stays in the Service without a Raft leader for as long as its gate can serve.
 readinessProbe:
-  httpGet: {path: /readyz, port: http}
+  httpGet: {path: "/readyz?gate=true", port: http}
   periodSeconds: 2
   timeoutSeconds: 2
   failureThreshold: 5

@@ -125,10 +125,14 @@ func (s *Server) probeGate(w http.ResponseWriter, r *http.Request) {
 }
 
 // probeReady answers whether this node can serve the API. With instances=true, its model servers
-// must also have loaded, which is what a rolling restart has to wait for.
+// must also have loaded, which is what a rolling restart has to wait for. With gate=true, a gate that
+// can serve is enough.
 func (s *Server) probeReady(w http.ResponseWriter, r *http.Request) {
 	p := s.newProbe()
 	p.OK, p.Reason = s.cfg.Ready()
+	if !p.OK && r.URL.Query().Get("gate") == "true" && s.cfg.Gate != nil && s.cfg.Gate(r.Context(), r.URL.Query().Get("group")) == nil {
+		p.OK, p.Reason = true, "only the gate can serve: "+p.Reason
+	}
 	if p.OK && r.URL.Query().Get("instances") == "true" {
 		for _, group := range slices.Sorted(maps.Keys(s.cfg.Holders)) {
 			if why := whyNotLoaded(s.cfg.Holders[group]); why != "" {

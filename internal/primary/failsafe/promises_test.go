@@ -1,0 +1,89 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package failsafe
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/state/feature"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+type voter struct {
+	*Promises
+	clock     clock.Fake
+	group     *pb.Group
+	level     uint32
+	settled   uint64
+	promoted  clock.Instant
+	suspended bool
+}
+
+func (v *voter) Group(string) (*pb.Group, bool) { return v.group, v.group != nil }
+func (v *voter) FeatureLevel() uint32           { return v.level }
+func (v *voter) SettledConfiguration() uint64   { return v.settled }
+func (v *voter) PromotedAt() clock.Instant      { return v.promoted }
+func (v *voter) Configuration() (raft.Configuration, uint64) {
+	return raft.Configuration{Servers: []raft.Server{{ID: "a"}, {ID: "b"}, {ID: "c"}, {ID: "replica", Suffrage: raft.Nonvoter}}}, 1
+}
+
+var lease = election.NewLease("g", 5, time.Second, 0)
+
+// threeVoters returns the holder of lease and one of the other two.
+func threeVoters() (holder, other *voter) {
+	all := map[string]*voter{}
+	for _, id := range []string{"a", "b", "c"} {
+		v := &voter{level: feature.Level3, settled: 1, group: &pb.Group{Name: "g", Holder: "a", Epoch: 5, TtlMs: 1000, Phase: pb.GroupPhase_GROUP_PHASE_SERVING}}
+		v.Promises = New(Config{
+			State: v, Raft: v, Suspended: func() bool { return v.suspended }, Clock: &v.clock,
+			Ask: func(_ context.Context, id string, req *pb.PromiseRequest) error { return all[id].Give(req) },
+		})
+		v.clock.Advance(time.Minute)
+		all[id] = v
+	}
+	return all["a"], all["c"]
+}
+
+func TestCollect_OneRefusalIsEnough(t *testing.T) {
+	for name, change := range map[string]func(holder, other *voter){
+		"level 2":               func(h, _ *voter) { h.level = feature.Level2 },
+		"restarted":             func(_, v *voter) { v.Promises = New(v.cfg) },
+		"recovering":            func(_, v *voter) { v.suspended = true },
+		"pending configuration": func(_, v *voter) { v.settled = 0 },
+		"newer configuration":   func(_, v *voter) { v.settled = 9 },
+		"revoked":               func(_, v *voter) { v.group.Revoked = true },
+		"newer epoch":           func(_, v *voter) { v.group.Epoch++ },
+		"deleted":               func(_, v *voter) { v.group = nil },
+		"about to grant":        func(_, v *voter) { v.Close(v.group) },
+	} {
+		holder, other := threeVoters()
+		if change(holder, other); holder.Collect(t.Context(), lease) == nil {
+			t.Errorf("%s: the lease was renewed", name)
+		}
+	}
+}
+
+func TestPromise_BindsForOneLease(t *testing.T) {
+	holder, leader := threeVoters()
+	if err := holder.Collect(t.Context(), lease); err != nil || leader.WaitFrom("g") != leader.clock.Now() {
+		t.Fatalf("the wait starts at %v: %v", leader.WaitFrom("g"), err)
+	}
+	if leader.clock.Advance(election.WaiterTTL(time.Second)); leader.Close(leader.group) {
+		t.Error("the leader may grant during its promise")
+	}
+	if leader.clock.Advance(1); !leader.Close(leader.group) {
+		t.Error("the leader may not grant after its promise")
+	}
+	if err := holder.Collect(t.Context(), election.NewLease("g", 6, time.Second, 0)); err != nil {
+		t.Errorf("the next epoch gets no promise: %v", err)
+	}
+	if leader.promoted = leader.clock.Now(); leader.WaitFrom("other") != leader.promoted {
+		t.Error("a new voter does not wait")
+	}
+}

@@ -1,0 +1,46 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package holder
+
+import (
+	"testing"
+	"time"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+func TestMachinePause(t *testing.T) {
+	const lapsed, ready = 2 * time.Second, pb.InstanceState_INSTANCE_STATE_READY
+	type nomination = *pb.NominateRequest
+	for name, meanwhile := range map[string]func(*script, nomination){
+		"nothing":              func(*script, nomination) {},
+		"an unseen primary":    func(_ *script, n nomination) { n.Epoch = 7 },
+		"an unseen revocation": func(_ *script, n nomination) { n.AfterLapse = false },
+		"a revocation":         func(s *script, _ nomination) { s.do(lapsed, s.record(func(g *pb.Group) { g.Revoked = true })) },
+		"a fence":              func(s *script, _ nomination) { s.do(lapsed, evFence{req: &pb.FenceRequest{Epoch: 5}}) },
+		"another model": func(s *script, _ nomination) {
+			s.do(lapsed, evStatus{Status{State: ready, Model: &pb.ModelRef{Digest: "other"}}})
+		},
+		"a restart": func(s *script, _ nomination) {
+			s.do(lapsed, evStatus{Status{State: pb.InstanceState_INSTANCE_STATE_DOWN}})
+			s.do(lapsed, evStatus{Status{State: ready}})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScript(t, false)
+			s.m.maxPause = time.Minute
+			s.serve()
+			s.expect(lapsed, evTimer{}, "STANDBY 5, demote 5 ABORT")
+			s.do(lapsed, evDemoted{epoch: 5, call: s.m.fence.call})
+			req := &pb.NominateRequest{Nomination: 8, Epoch: 5, AfterLapse: true}
+			meanwhile(s, req)
+			s.do(lapsed, evNominate{id: 2, req: req})
+			s.do(lapsed, s.grant(9, 8))
+			paused := s.m.role.Paused
+			s.expect(lapsed, evPromoted{epoch: 9}, "PRIMARY 9, serve")
+			if want := name == "nothing"; paused != want || (s.m.pause.first == 5) != want || s.m.role.Paused {
+				t.Errorf("paused until the promotion: %v; requests continue from epoch %d", paused, s.m.pause.first)
+			}
+		})
+	}
+}
