@@ -1,0 +1,198 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package testcluster
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"encoding/json"
+	"errors"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/election"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// succeeds returns a function that checks the error of a call and drops its value.
+func succeeds(t *testing.T) func(any, error) {
+	return func(_ any, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func wantItems(t *testing.T, chat *client.Conversation, want ...[]byte) {
+	t.Helper()
+	if got, err := chat.Items(t.Context()); err != nil || !slices.EqualFunc(got, want, bytes.Equal) {
+		t.Fatalf("the %d items differ from the %d expected; error: %v", len(got), len(want), err)
+	}
+}
+
+func storedSessions(t *testing.T, s *client.Sessions) (all []*pb.Session) {
+	t.Helper()
+	for session, err := range s.List(t.Context(), client.ListOptions{}) {
+		succeeds(t)(nil, err)
+		all = append(all, session)
+	}
+	return all
+}
+
+func withSessions(t *testing.T, test func(*testing.T, *client.Sessions)) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{Nodes: 1, NoInstances: true, Profile: election.Wan})
+		c.WaitLeader()
+		test(t, c.Client().Sessions("chat"))
+	})
+}
+
+func TestConversation_Layout1(t *testing.T) {
+	withSessions(t, func(t *testing.T, s *client.Sessions) {
+		ok, ctx := succeeds(t), t.Context()
+		var fixture struct {
+			Items    [][]byte
+			Sessions map[string][]byte
+		}
+		file, err := os.ReadFile("../testdata/conversation-v1.json.gz")
+		ok(nil, err)
+		reader, err := gzip.NewReader(bytes.NewReader(file))
+		ok(nil, err)
+		ok(nil, json.NewDecoder(reader).Decode(&fixture))
+		for id, value := range fixture.Sessions {
+			ok(s.Put(ctx, &pb.PutRequest{Session: &pb.Session{Id: id, Value: value}}))
+		}
+		chat := s.Conversation("fixture", client.ConversationOptions{})
+		wantItems(t, chat, fixture.Items...)
+		for range fixture.Items {
+			_, _, err := chat.Pop(ctx)
+			ok(nil, err)
+		}
+		ok(chat.Append(ctx, fixture.Items...))
+		fixture.Sessions["conv/fixture"] = []byte(strings.NewReplacer(" ", "", `"pops": 0`, `"pops":4`).Replace(string(fixture.Sessions["conv/fixture"])))
+		for _, session := range storedSessions(t, s) {
+			if !bytes.Equal(session.GetValue(), fixture.Sessions[session.GetId()]) {
+				t.Errorf("%s was written as %.200q", session.GetId(), session.GetValue())
+			}
+		}
+		for _, damage := range [][3]string{{"conv-data/G1/0000", "", "overwritten"}, {"conv/fixture", `{"version":2}`, "upgrade"}, {"conv/fixture", "x", "not a conversation"}} {
+			ok(s.Put(ctx, &pb.PutRequest{Session: &pb.Session{Id: damage[0], Value: []byte(damage[1])}}))
+			if _, err := chat.Items(ctx); !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), damage[2]) {
+				t.Errorf("%q: %v", damage, err)
+			}
+		}
+	})
+}
+
+func TestConversation_ActsLikeAList(t *testing.T) {
+	withSessions(t, func(t *testing.T, s *client.Sessions) {
+		ok, ctx, random := succeeds(t), t.Context(), rand.NewChaCha8([32]byte{})
+		chat := s.Conversation("c", client.ConversationOptions{})
+		var model [][]byte
+		for range 60 {
+			if n := len(model); n > 0 && random.Uint64()%5 < 2 {
+				if item, found, err := chat.Pop(ctx); !found || !bytes.Equal(item, model[n-1]) {
+					t.Fatalf("popped the wrong item: %v", err)
+				}
+				model = model[:n-1]
+			} else {
+				item := make([]byte, []int{0, 9, 65532, 65534, 600_000}[random.Uint64()%5])
+				ok(random.Read(item))
+				ok(chat.AppendAt(ctx, n, item))
+				model = append(model, item)
+			}
+			if last, err := chat.Last(ctx, 2); !slices.EqualFunc(last, model[max(0, len(model)-2):], bytes.Equal) {
+				t.Fatalf("wrong last items: %v", err)
+			}
+		}
+		for _, size := range []int{client.MaxAppendBytes - 4, 2 << 20} {
+			model = append(model, make([]byte, size))
+			ok(chat.Append(ctx, model[len(model)-1]))
+		}
+		_, full := chat.Append(ctx, make([]byte, client.MaxAppendBytes-4))
+		_, repeated := chat.AppendAt(ctx, len(model)-1, nil)
+		_, fenced := s.Conversation("c", client.ConversationOptions{Epoch: 99}).Append(ctx, nil)
+		stale := chat.ClearAt(ctx, 1)
+		if !errors.Is(full, hastate.ErrLimit) || !errors.Is(repeated, hastate.ErrConflict) || !errors.Is(fenced, hastate.ErrFenced) || !errors.Is(stale, hastate.ErrConflict) {
+			t.Errorf("full: %v; repeated: %v; fenced: %v; stale: %v", full, repeated, fenced, stale)
+		}
+		wantItems(t, chat, model...)
+		ok(nil, chat.Clear(ctx))
+		if left := storedSessions(t, s); len(left) > 0 {
+			t.Errorf("%d sessions are left", len(left))
+		}
+	})
+}
+
+func TestConversation_Expiry(t *testing.T) {
+	withSessions(t, func(t *testing.T, s *client.Sessions) {
+		ok, ctx, large := succeeds(t), t.Context(), make([]byte, 400_000)
+		kept, mortal := s.Conversation("kept", client.ConversationOptions{}), s.Conversation("mortal", client.ConversationOptions{TTL: time.Minute})
+		ok(kept.Append(ctx, large))
+		before := len(storedSessions(t, s))
+		interrupted, cancel := context.WithCancel(ctx)
+		go func() {
+			defer cancel()
+			_ = s.Watch(ctx, "", 0, func(change client.SessionChange) error {
+				if strings.HasSuffix(change.Event.GetSession().GetId(), "/0008") {
+					return context.Canceled
+				}
+				return nil
+			})
+		}()
+		synctest.Wait()
+		if _, err := kept.Append(interrupted, make([]byte, 14<<20)); err == nil {
+			t.Fatal("the append was not interrupted")
+		}
+		ok(mortal.Append(ctx, large))
+		for range 14 { // past the first TTL of the chunks
+			time.Sleep(50 * time.Second)
+			ok(mortal.Append(ctx))
+		}
+		wantItems(t, mortal, large)
+		time.Sleep(12 * time.Minute)
+		wantItems(t, mortal)
+		wantItems(t, kept, large)
+		if left := storedSessions(t, s); len(left) != before {
+			t.Errorf("%d sessions are left, want %d", len(left), before)
+		}
+	})
+}
+
+func TestConversation_ConcurrentAppendsSurviveTheLeader(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{})
+		c.WaitReady()
+		leader, ctx := c.WaitLeader(), within(t)
+		chat := c.Client().Sessions("chat").Conversation("c", client.ConversationOptions{})
+		want := make([][]byte, 16)
+		var wg sync.WaitGroup
+		for i := range want {
+			wg.Go(func() {
+				item := bytes.Repeat([]byte{byte(i)}, 5+i%2*400_000)
+				n, err := chat.Append(ctx, item)
+				if err != nil || n > len(want) {
+					t.Errorf("length %d: %v", n, err)
+					return
+				}
+				if want[n-1] = item; n == 1 {
+					leader.Crash()
+				}
+			})
+		}
+		wg.Wait()
+		wantItems(t, chat, want...)
+	})
+}
