@@ -93,11 +93,18 @@ func (w *groupWatch) current() error {
 			continue
 		}
 		// Without a revision: who resumes in the middle of the state starts anew.
-		if err := w.stream.Send(&pb.WatchResponse{Group: g, Primary: w.s.primaryOf(g)}); err != nil {
+		if err := w.send(&pb.WatchResponse{Group: g}); err != nil {
 			return err
 		}
 	}
 	return w.heartbeat()
+}
+
+// send adds the group's primary and the gates to a message.
+func (w *groupWatch) send(res *pb.WatchResponse) error {
+	res.Primary = w.s.primaryOf(res.GetGroup())
+	res.Gates = w.s.gateURLs(w.stream.Context(), res.GetPrimary().GetNodeId())
+	return w.stream.Send(res)
 }
 
 func (w *groupWatch) wants(group string) bool { return len(w.wanted) == 0 || w.wanted[group] }
@@ -202,5 +209,5 @@ func (w *groupWatch) event(e Event) error {
 	if g == nil || !w.wants(g.GetName()) {
 		return nil
 	}
-	return w.stream.Send(&pb.WatchResponse{Revision: e.Revision, Group: g, Primary: w.s.primaryOf(g), Transition: e.Transition, Deleted: e.Group != nil && e.Removed})
+	return w.send(&pb.WatchResponse{Revision: e.Revision, Group: g, Transition: e.Transition, Deleted: e.Group != nil && e.Removed})
 }

@@ -21,6 +21,11 @@ import (
 // queryKey is the context key of a request's url.Values.
 type queryKey struct{}
 
+// withoutQuery returns the context for a call that does not take its arguments from the query.
+func withoutQuery(ctx context.Context) context.Context {
+	return context.WithValue(ctx, queryKey{}, nil)
+}
+
 // strictConn drops the metadata that the gateway derives from headers, and refuses the unknown
 // query parameters that the gateway ignores.
 type strictConn struct{ conn grpc.ClientConnInterface }

@@ -69,6 +69,10 @@ func refusal(httpStatus int, c codes.Code, format string, args ...any) error {
 }
 
 func writeError(w http.ResponseWriter, err error) {
+	if errors.Is(err, errNotModified) {
+		w.WriteHeader(http.StatusNotModified)
+		return
+	}
 	httpStatus, body := describe(status.Convert(err))
 	if own, ok := errors.AsType[*runtime.HTTPStatusError](err); ok {
 		_, body = describe(status.Convert(own.Err))

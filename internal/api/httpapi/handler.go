@@ -13,6 +13,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"time"
 
 	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
 	"google.golang.org/grpc"
@@ -42,6 +43,7 @@ func NewHandler(conn grpc.ClientConnInterface) http.Handler {
 		runtime.WithMarshalerOption(runtime.MIMEWildcard, marshaler{jsonpb}),
 		runtime.WithUnescapingMode(runtime.UnescapingModeAllExceptReserved), // a name may contain %2F
 		runtime.WithDisablePathLengthFallback(),
+		runtime.WithForwardResponseOption(markVacant),
 		runtime.WithOutgoingHeaderMatcher(func(string) (string, bool) { return "", false }),
 		runtime.WithErrorHandler(func(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, _ *http.Request, err error) {
 			writeError(w, err)
@@ -51,6 +53,7 @@ func NewHandler(conn grpc.ClientConnInterface) http.Handler {
 		}),
 	)
 	ctx, c := context.Background(), strictConn{conn}
+	sessions := conditionalSessions{pb.NewSessionServiceClient(c)}
 	if err := errors.Join(
 		gw.RegisterAuditServiceHandlerClient(ctx, mux, pb.NewAuditServiceClient(c)),
 		gw.RegisterAuthServiceHandlerClient(ctx, mux, pb.NewAuthServiceClient(c)),
@@ -63,7 +66,10 @@ func NewHandler(conn grpc.ClientConnInterface) http.Handler {
 		gw.RegisterGroupServiceHandlerClient(ctx, mux, pb.NewGroupServiceClient(c)),
 		gw.RegisterModelServiceHandlerClient(ctx, mux, pb.NewModelServiceClient(c)),
 		gw.RegisterRecoveryServiceHandlerClient(ctx, mux, pb.NewRecoveryServiceClient(c)),
-		gw.RegisterSessionServiceHandlerClient(ctx, mux, pb.NewSessionServiceClient(c)),
+		gw.RegisterSessionServiceHandlerClient(ctx, mux, sessions),
+		mux.HandlePath(http.MethodGet, valueRoute, sessions.getValue),
+		mux.HandlePath(http.MethodHead, valueRoute, sessions.getValue),
+		mux.HandlePath(http.MethodPut, valueRoute, sessions.putValue),
 		mux.HandlePath(http.MethodGet, "/v1/openapi.json", func(w http.ResponseWriter, _ *http.Request, _ map[string]string) {
 			w.Header().Set("Content-Type", "application/json")
 			_, _ = w.Write(openAPI)
@@ -97,11 +103,12 @@ func prepare(w http.ResponseWriter, r *http.Request) (*http.Request, error) {
 	} else if err != nil {
 		return nil, status.Errorf(codes.InvalidArgument, "reading the request body: %v", err)
 	}
-	if n := bytes.Count(body, []byte(",")); n > maxCommas {
+	if n := bytes.Count(body, []byte(",")); n > maxCommas && !putsRawValue(r) {
 		return nil, hastate.ToStatus(&hastate.LimitError{Limit: "commas in a request body", Maximum: maxCommas, Actual: uint64(n)})
 	}
 	// The gateway would ignore a misplaced argument, which may be an epoch or a dry run.
 	switch takesBody := r.Method == http.MethodPost || r.Method == http.MethodPut; {
+	case putsRawValue(r):
 	case takesBody && r.URL.RawQuery != "":
 		return nil, status.Errorf(codes.InvalidArgument, "%s takes its arguments in a JSON body, not in the query", r.Method)
 	case !takesBody && len(body) > 0:
@@ -111,7 +118,15 @@ func prepare(w http.ResponseWriter, r *http.Request) (*http.Request, error) {
 	case len(body) > 0 && !json.Valid(body):
 		return nil, status.Errorf(codes.InvalidArgument, "the request body is not one JSON value: %v", json.Unmarshal(body, new(struct{})))
 	}
-	r = r.Clone(context.WithValue(r.Context(), queryKey{}, r.URL.Query()))
+	conditions, err := parseConditions(w, r)
+	if err != nil {
+		return nil, err
+	}
+	r = r.Clone(context.WithValue(r.Context(), conditionsKey{}, conditions))
+	if r.URL.RawQuery, err = expandPeriod(r.URL.RawQuery, time.Now()); err != nil {
+		return nil, err
+	}
+	r = r.WithContext(context.WithValue(r.Context(), queryKey{}, r.URL.Query()))
 	r.Body = io.NopCloser(bytes.NewReader(body))
 	r.URL.RawPath = r.URL.EscapedPath() // or the gateway decodes %25 twice
 	return r, nil

@@ -1458,7 +1458,9 @@ type WatchResponse struct {
 	// deletions.
 	Primaries []*Primary `protobuf:"bytes,7,rep,name=primaries,proto3" json:"primaries,omitempty"`
 	// The group was deleted: group is what it was, without a holder.
-	Deleted       bool `protobuf:"varint,8,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	Deleted bool `protobuf:"varint,8,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// With primary: the gates, as GetPrimary would answer.
+	Gates         []string `protobuf:"bytes,9,rep,name=gates,proto3" json:"gates,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1547,6 +1549,13 @@ func (x *WatchResponse) GetDeleted() bool {
 		return x.Deleted
 	}
 	return false
+}
+
+func (x *WatchResponse) GetGates() []string {
+	if x != nil {
+		return x.Gates
+	}
+	return nil
 }
 
 type ConfigureRequest struct {
@@ -2660,7 +2669,7 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\x06drains\x18\x05 \x03(\v2\x11.hastate.v1.DrainR\x06drains\"M\n" +
 	"\fWatchRequest\x12\x16\n" +
 	"\x06groups\x18\x01 \x03(\tR\x06groups\x12%\n" +
-	"\x0eafter_revision\x18\x02 \x01(\x04R\rafterRevision\"\xd7\x02\n" +
+	"\x0eafter_revision\x18\x02 \x01(\x04R\rafterRevision\"\xed\x02\n" +
 	"\rWatchResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12'\n" +
@@ -2671,7 +2680,8 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"transition\x12\x1c\n" +
 	"\theartbeat\x18\x06 \x01(\bR\theartbeat\x121\n" +
 	"\tprimaries\x18\a \x03(\v2\x13.hastate.v1.PrimaryR\tprimaries\x12\x18\n" +
-	"\adeleted\x18\b \x01(\bR\adeleted\"\xf5\x01\n" +
+	"\adeleted\x18\b \x01(\bR\adeleted\x12\x14\n" +
+	"\x05gates\x18\t \x03(\tR\x05gates\"\xf5\x01\n" +
 	"\x10ConfigureRequest\x12/\n" +
 	"\arequest\x18\x01 \x01(\v2\x15.hastate.v1.RequestIdR\arequest\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12/\n" +

@@ -274,7 +274,7 @@ class WatchRequest(_message.Message):
     def __init__(self, groups: _Optional[_Iterable[str]] = ..., after_revision: _Optional[int] = ...) -> None: ...
 
 class WatchResponse(_message.Message):
-    __slots__ = ("header", "revision", "group", "primary", "transition", "heartbeat", "primaries", "deleted")
+    __slots__ = ("header", "revision", "group", "primary", "transition", "heartbeat", "primaries", "deleted", "gates")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
@@ -283,6 +283,7 @@ class WatchResponse(_message.Message):
     HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
     PRIMARIES_FIELD_NUMBER: _ClassVar[int]
     DELETED_FIELD_NUMBER: _ClassVar[int]
+    GATES_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ReplyHeader
     revision: int
     group: Group
@@ -291,7 +292,8 @@ class WatchResponse(_message.Message):
     heartbeat: bool
     primaries: _containers.RepeatedCompositeFieldContainer[Primary]
     deleted: bool
-    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., revision: _Optional[int] = ..., group: _Optional[_Union[Group, _Mapping]] = ..., primary: _Optional[_Union[Primary, _Mapping]] = ..., transition: _Optional[_Union[Transition, _Mapping]] = ..., heartbeat: _Optional[bool] = ..., primaries: _Optional[_Iterable[_Union[Primary, _Mapping]]] = ..., deleted: _Optional[bool] = ...) -> None: ...
+    gates: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., revision: _Optional[int] = ..., group: _Optional[_Union[Group, _Mapping]] = ..., primary: _Optional[_Union[Primary, _Mapping]] = ..., transition: _Optional[_Union[Transition, _Mapping]] = ..., heartbeat: _Optional[bool] = ..., primaries: _Optional[_Iterable[_Union[Primary, _Mapping]]] = ..., deleted: _Optional[bool] = ..., gates: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ConfigureRequest(_message.Message):
     __slots__ = ("request", "group", "policy", "desired_model", "clear_desired_model")
