@@ -1,15 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """A FastAPI agent whose conversations go on after its host is killed. See the README for how to run it.
 
-Each turn is one line of JSON in a session. The client numbers its turns, so a turn that it repeats after a failover
-is answered from the session and recorded only once.
+Each turn is one item of a conversation. The client numbers its turns, so a turn that it repeats after a failover
+is answered from the history and recorded only once.
 """
 
 import asyncio
 import contextlib
-import json
 import os
 from collections.abc import AsyncIterator
+from datetime import timedelta
 
 from fastapi import FastAPI, HTTPException, Request
 from fastapi.responses import JSONResponse
@@ -53,20 +53,20 @@ async def generate(history: list[Turn], text: str) -> AsyncIterator[str]:
         yield word
 
 
-def parse(session: hastate.Session | None) -> list[Turn]:
-    return [Turn(**json.loads(line)) for line in session.value.splitlines()] if session else []
+async def turns(conversation: hastate.AsyncConversation) -> list[Turn]:
+    return [Turn.model_validate_json(item) for item in await conversation.items()]
 
 
 @app.get("/chats/{chat}")
 async def read(chat: str) -> list[Turn]:
-    return parse(await client.sessions().get(chat))
+    return await turns(hastate.AsyncConversation(client.sessions(), chat))
 
 
 @app.put("/chats/{chat}/turns/{number}")
 async def talk(chat: str, number: int, message: Message) -> Turn:
     async with instance.work() as lease:
-        session = await lease.sessions.get(chat)
-        history = parse(session)
+        conversation = hastate.AsyncConversation(lease.sessions, chat, ttl=timedelta(days=1))
+        history = await turns(conversation)
         if 0 <= number < len(history) and history[number].text == message.text:
             return history[number]
         if number != len(history):
@@ -76,6 +76,5 @@ async def talk(chat: str, number: int, message: Message) -> Turn:
             words.append(word)
             lease.progress()
         turn = Turn(text=message.text, reply=" ".join(words))
-        line = turn.model_dump_json().encode() + b"\n"
-        await lease.sessions.append(chat, line, offset=session.end_offset if session else 0, ttl=24 * 3600)
+        await conversation.append(turn.model_dump_json().encode(), at=number)
         return turn

@@ -101,7 +101,7 @@ def test_conversations_survive_kills(tmp_path, pytestconfig):
         for worker in workers:
             worker.result()
         for chat, acknowledged in chats.items():
-            assert [json.loads(line) for line in client.sessions().get(chat).value.splitlines()] == acknowledged
+            assert [json.loads(item) for item in hastate.Conversation(client.sessions(), chat).items()] == acknowledged
         print(f"{sum(map(len, chats.values()))} turns and {len(counted)} compare-and-sets")
 
 
@@ -122,6 +122,7 @@ def test_paused_primary_is_fenced(tmp_path):
         allow_failovers(cluster, client)
         old = wait_for(lambda: append_as_primary(0, "old"))
         wait_for(lambda: set(serving(client).gates) == {f"http://{host.gate}" for host in cluster.hosts})
+        wait_for(lambda: len(next(client.watch_primary()).gates) == len(cluster.hosts))
         watch = client.watch_primary()
         assert next(watch).epoch >= old.epoch
         with cluster.host(old.node_id).paused():

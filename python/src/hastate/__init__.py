@@ -1,7 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Find a group's primary, keep sessions that survive failovers, and make a Python server a hastate instance."""
 
+from ._agent_session import AgentSession
+from ._batch import Batch, Result
 from ._client import AsyncClient, AsyncSessions, Client, Sessions
+from ._conversation import AsyncConversation, Conversation
 from ._errors import (
     Closed,
     Conflict,
@@ -25,12 +28,16 @@ from ._types import Change, Model, Primary, Session
 
 __all__ = [
     "TLS",
+    "AgentSession",
     "AsyncClient",
+    "AsyncConversation",
     "AsyncSessions",
+    "Batch",
     "Change",
     "Client",
     "Closed",
     "Conflict",
+    "Conversation",
     "Error",
     "Fenced",
     "Instance",
@@ -46,6 +53,7 @@ __all__ = [
     "OutcomeUnknown",
     "PermissionDenied",
     "Primary",
+    "Result",
     "Session",
     "Sessions",
     "Unavailable",

@@ -7,9 +7,10 @@ import threading
 import time
 from collections.abc import Sequence
 
+from ._arguments import Duration, deadline_in, seconds
 from ._errors import NoPrimary, Unavailable
 from ._pool import Pool
-from ._sessions import SessionOperations, deadline_in, seconds
+from ._sessions import SessionOperations
 from ._steps import Steps, Stream, async_iterable, awaitable, blocking, iterable
 from ._target import TLS, resolve
 from ._types import Primary, to_primary
@@ -29,6 +30,7 @@ class Sessions(SessionOperations):
     append = blocking(SessionOperations._append)
     touch = blocking(SessionOperations._touch)
     delete = blocking(SessionOperations._delete)
+    commit = blocking(SessionOperations._commit)
     list = iterable(SessionOperations._list)
     watch = iterable(SessionOperations._watch)
 
@@ -41,6 +43,7 @@ class AsyncSessions(SessionOperations):
     append = awaitable(SessionOperations._append)
     touch = awaitable(SessionOperations._touch)
     delete = awaitable(SessionOperations._delete)
+    commit = awaitable(SessionOperations._commit)
     list = async_iterable(SessionOperations._list)
     watch = async_iterable(SessionOperations._watch)
 
@@ -57,8 +60,8 @@ class _ClientOperations:
         context: str | None = None,
         tls: TLS | None = None,
         allow_plaintext: bool = False,
-        timeout: float = 10.0,
-        attempt_timeout: float = 1.0,
+        timeout: Duration = 10.0,
+        attempt_timeout: Duration = 1.0,
         name: str = "python",
     ) -> None:
         """Creates a client without connecting.
@@ -82,7 +85,7 @@ class _ClientOperations:
             self._newest[group] = max(position, self._newest.get(group, position))
             return self._newest[group] == position
 
-    def _primary(self, group: str = DEFAULT_GROUP, *, timeout: float | None = None) -> Steps[Primary]:
+    def _primary(self, group: str = DEFAULT_GROUP, *, timeout: Duration | None = None) -> Steps[Primary]:
         """Asks the cluster for a group's primary. Raises NoPrimary if none serves, and NotFound without the group."""
         group = group or DEFAULT_GROUP
 
@@ -116,7 +119,7 @@ class _ClientOperations:
             if found is not None:
                 existed_at = max(existed_at, response.revision, response.group.revision)
                 if self._is_current(group, found):
-                    current = to_primary(group, found)
+                    current = to_primary(group, found, last.gates if last and response.heartbeat else response.gates)
             elif response.heartbeat and (last is None or response.revision > existed_at):
                 current = Primary(group, epoch=last.epoch if last else 0)
             if current and current != last:

@@ -9,6 +9,7 @@ from google.protobuf import any_pb2
 from .v1 import errors_pb2, rpc_status_pb2
 
 STATUS_DETAILS = "grpc-status-details-bin"
+_VALUE_LIMITS = ("bytes of the session value", "bytes of value", "bytes of data")
 
 
 class Error(Exception):
@@ -147,6 +148,8 @@ def _from_detail(detail: any_pb2.Any, message: str) -> Error | None:
     if detail.Unpack(limit := errors_pb2.LimitExceeded()):
         if "_queue_" in limit.limit:
             return Overloaded(message)
+        if limit.limit in _VALUE_LIMITS:
+            message += ": use a Conversation, or raise it up to 512KiB with hactl group set --session-value-bytes"
         return LimitExceeded(message, limit.limit, limit.maximum, limit.actual)
     kind = _BY_DETAIL.get(detail.TypeName())
     return kind(message) if kind else None

@@ -12,11 +12,12 @@ from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from typing import Any, Generic, Protocol, TypeVar
 
+from ._arguments import Duration, seconds
 from ._client import DEFAULT_GROUP
 from ._errors import Error, InvalidArgument, NotPrimary
 from ._role import Lease, Role, S, boot_time
 from ._service import Service
-from ._sessions import SessionOperations, seconds
+from ._sessions import SessionOperations
 from ._steps import call_soon
 from ._target import is_local
 from ._types import Model
@@ -46,7 +47,7 @@ class Instance(Generic[S]):
         group: str = DEFAULT_GROUP,
         model: Model | None = None,
         ready: bool = True,
-        stall_timeout: float | None = None,
+        stall_timeout: Duration | None = None,
         allow_plaintext: bool = False,
     ) -> None:
         """`listen` is hanode's --instance-target. It is unauthenticated, so off loopback it needs `allow_plaintext`.

@@ -10,6 +10,7 @@ import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, TypeVar
 
 import grpc
@@ -19,6 +20,7 @@ from ._errors import (
     Closed,
     Error,
     Interrupted,
+    InvalidArgument,
     NoLeader,
     OtherCluster,
     PermissionDenied,
@@ -28,7 +30,7 @@ from ._errors import (
     from_rpc,
 )
 from ._steps import Backoff, Signal, Steps, Stream, Wait
-from ._target import Target
+from ._target import TLS, Target
 from .v1 import cluster_pb2
 
 M = TypeVar("M", bound=Message)
@@ -39,6 +41,7 @@ MAX_MESSAGE_BYTES = 4 << 20
 DEADLINE_GRACE = 1.0  # seconds that gRPC gets to report a deadline itself
 MAX_PATIENCE = 8  # the most attempt timeouts that one attempt gets when all nodes are slow
 SILENCE = 3  # attempt timeouts without a message after which a stream's node is probed
+RELOAD_INTERVAL = 1.0  # seconds between checks for renewed TLS files
 CHANNEL_OPTIONS = (
     ("grpc.enable_http_proxy", 0),
     ("grpc.service_config_disable_resolution", 1),
@@ -76,10 +79,12 @@ class Pool:
     """Uses one node until it fails, and then the next."""
 
     def __init__(self, target: Target, attempt_timeout: float) -> None:
+        self._tls, self._files = target.tls, _read_files(target.tls)
         self._credentials = target.tls.credentials() if target.tls else None
         self._attempt_timeout = attempt_timeout
         self._lock = threading.RLock()
         self._nodes = [Node(address) for address in dict.fromkeys(target.endpoints)]
+        self._checked = time.monotonic()  # when the TLS files were last read
         self._cluster = ""
         self._pid = 0  # of the process that has used it
         self._has_certificate = bool(target.tls and target.tls.cert)
@@ -89,6 +94,20 @@ class Pool:
         if self._credentials:
             return grpc.secure_channel(address, self._credentials, CHANNEL_OPTIONS)
         return grpc.insecure_channel(address, CHANNEL_OPTIONS)
+
+    def _reload_credentials(self) -> None:
+        """Switches to renewed TLS files. Calls on the old connections are retried."""
+        self._checked = time.monotonic()
+        if not self._tls or (files := _read_files(self._tls)) == self._files:
+            return
+        self._files = files
+        try:
+            self._credentials = self._tls.credentials()
+        except (InvalidArgument, OSError) as error:  # a renewal may be half done
+            log.warning("keeping the previous TLS certificate: %s", error)
+            return
+        for node in self._nodes:
+            node.disconnect()
 
     def _inherited(self) -> bool:
         """Whether a parent process opened the connections. Calls on them would never return."""
@@ -224,6 +243,8 @@ class Pool:
     def _channel(self, node: Node) -> grpc.Channel:
         if self.closed.is_set:
             raise Closed("the client is closed")
+        if time.monotonic() - self._checked >= RELOAD_INTERVAL:
+            self._reload_credentials()
         if not node.channel:
             self._pid, node.channel = os.getpid(), self._dial(node.address)
         return node.channel
@@ -253,6 +274,13 @@ class Pool:
             self._cluster = self._cluster or header.cluster_id
         if header.cluster_id not in ("", self._cluster):
             raise OtherCluster(f"node {header.node_id!r} belongs to cluster {header.cluster_id}, not {self._cluster}")
+
+
+def _read_files(tls: TLS | None) -> list[bytes]:
+    try:
+        return [Path(path).read_bytes() for path in (tls.ca, tls.cert, tls.key) if path] if tls else []
+    except OSError:  # TLS.credentials reports it
+        return []
 
 
 def _serialize(message: Message) -> bytes:

@@ -3,12 +3,11 @@
 
 from __future__ import annotations
 
-import math
-import time
-from collections.abc import Callable, Mapping
-from typing import TypeVar
+from collections.abc import Callable, Mapping, Sequence
 
-from ._errors import Compacted, Fenced, InvalidArgument, NotFound
+from ._arguments import ID, Duration, deadline_in, required, to_id
+from ._batch import Batch, Result
+from ._errors import Compacted, Fenced, NotFound
 from ._pool import Pool
 from ._steps import Backoff, Steps, Stream, Wait
 from ._types import Change, Session, to_session
@@ -16,29 +15,7 @@ from ._writer import Writer
 from .v1 import common_pb2
 from .v1 import session_pb2 as pb
 
-T = TypeVar("T")
 PAGE_SIZE = 1000
-
-
-def deadline_in(timeout: float | None, default: float) -> float:
-    return time.monotonic() + (default if timeout is None else seconds("timeout", timeout))
-
-
-def seconds(name: str, value: float) -> float:
-    if not 0 < value < 1e9:
-        raise InvalidArgument(f"{name} must be a positive number of seconds below 1e9, not {value!r}")
-    return value
-
-
-def _required(name: str, value: T, kind: type[T]) -> T:
-    """Checks an argument's type. Protobuf would take None for an empty value, which overwrites a session."""
-    if not isinstance(value, kind):
-        raise TypeError(f"{name} must be {kind.__name__}, not {type(value).__name__}")
-    return value
-
-
-def _ttl_ms(ttl: float | None) -> int:
-    return 0 if ttl is None else math.ceil(seconds("ttl", ttl) * 1000)
 
 
 def _level(local: bool) -> common_pb2.ReadLevel:
@@ -48,107 +25,108 @@ def _level(local: bool) -> common_pb2.ReadLevel:
 class SessionOperations:
     def __init__(self, pool: Pool, writer: Writer, timeout: float, group: str, epoch: int) -> None:
         self._pool, self._writer, self._timeout = pool, writer, timeout
-        self.group, self.epoch = group, _required("epoch", epoch, int)
+        self.group, self.epoch = group, required("epoch", epoch, int)
         self._on_fenced: Callable[[Fenced], None] | None = None
 
-    def _write(self, op: pb.SessionOp, timeout: float | None) -> Steps[pb.SessionOpResult]:
+    def _apply(self, ops: Sequence[pb.SessionOp], deadline: float) -> Steps[Sequence[pb.SessionOpResult]]:
+        request = pb.BatchRequest(ops=ops)
+        for op in request.ops:
+            target = op.put.session if op.HasField("put") else op.ListFields()[0][1]
+            target.group, target.epoch = self.group, self.epoch
         try:
-            return (yield from self._writer.write(op, deadline_in(timeout, self._timeout)))
+            return (yield from self._writer.write(request, deadline))
         except Fenced as error:
             if self._on_fenced:
                 self._on_fenced(error)
             raise
 
+    def _commit(self, batch: Batch, *, timeout: Duration | None = None) -> Steps[list[Result]]:
+        """Applies all writes of a batch or none, and returns their results in order."""
+        if not required("batch", batch, Batch)._ops:
+            return []
+        results = yield from self._apply(batch._ops, deadline_in(timeout, self._timeout))
+        return [Result(result.revision, result.end_offset, result.deleted) for result in results]
+
     def _put(
         self,
-        id: str,
+        id: ID,
         value: bytes,
         *,
         if_revision: int | None = None,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         owner: str = "",
         labels: Mapping[str, str] | None = None,
         pointers: Mapping[str, str] | None = None,
         base_offset: int = 0,
         model_digest: str = "",
         adapter: str = "",
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Steps[int]:
         """Replaces a session and returns its revision.
 
         With `if_revision`, raises Conflict unless the session has that revision; 0 means that it must not exist.
         The session expires `ttl` seconds after its last write.
         """
-        session = pb.Session(
-            group=self.group,
-            id=id,
-            value=_required("value", value, bytes),
-            base_offset=base_offset,
-            epoch=self.epoch,
-            ttl_ms=_ttl_ms(ttl),
+        batch = Batch().put(
+            id,
+            value,
+            if_revision=if_revision,
+            ttl=ttl,
             owner=owner,
             labels=labels,
             pointers=pointers,
+            base_offset=base_offset,
             model_digest=model_digest,
             adapter=adapter,
         )
-        put = pb.PutRequest(session=session, if_revision=if_revision, if_absent=if_revision == 0)
-        return (yield from self._write(pb.SessionOp(put=put), timeout)).revision
+        return (yield from self._commit(batch, timeout=timeout))[0].revision
 
     def _append(
         self,
-        id: str,
+        id: ID,
         data: bytes,
         *,
         offset: int,
         trim_before: int = 0,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         owner: str = "",
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Steps[int]:
         """Appends at `offset` and returns the new end offset.
 
         Offset 0 creates the session, with `ttl`. Repeating an append succeeds and changes nothing; any other offset
         but the end raises Conflict. `trim_before` drops the bytes before that offset.
         """
-        append = pb.AppendRequest(
-            group=self.group,
-            id=id,
-            offset=_required("offset", offset, int),
-            data=_required("data", data, bytes),
-            epoch=self.epoch,
-            trim_before=trim_before,
-            owner=owner,
-            ttl_ms=_ttl_ms(ttl),
-        )
-        return (yield from self._write(pb.SessionOp(append=append), timeout)).end_offset
+        batch = Batch().append(id, data, offset=offset, trim_before=trim_before, ttl=ttl, owner=owner)
+        return (yield from self._commit(batch, timeout=timeout))[0].end_offset
 
-    def _delete(self, id: str, *, if_revision: int | None = None, timeout: float | None = None) -> Steps[bool]:
+    def _delete(self, id: ID, *, if_revision: int | None = None, timeout: Duration | None = None) -> Steps[bool]:
         """Deletes a session and returns whether it existed."""
-        if if_revision == 0:  # the API would take it for no condition
-            raise InvalidArgument("if_revision must be the revision of an existing session, not 0")
-        delete = pb.DeleteRequest(group=self.group, id=id, if_revision=if_revision, epoch=self.epoch)
-        return (yield from self._write(pb.SessionOp(delete=delete), timeout)).deleted
+        batch = Batch().delete(id, if_revision=if_revision)
+        return (yield from self._commit(batch, timeout=timeout))[0].deleted
 
-    def _touch(self, id: str, *, ttl: float | None = None, timeout: float | None = None) -> Steps[int]:
+    def _touch(self, id: ID, *, ttl: Duration | None = None, timeout: Duration | None = None) -> Steps[int]:
         """Restarts a session's TTL, optionally with a new length, and returns its revision."""
-        touch = pb.TouchRequest(group=self.group, id=id, ttl_ms=_ttl_ms(ttl), epoch=self.epoch)
-        return (yield from self._write(pb.SessionOp(touch=touch), timeout)).revision
+        batch = Batch().touch(id, ttl=ttl)
+        return (yield from self._commit(batch, timeout=timeout))[0].revision
 
-    def _get(self, id: str, *, local: bool = False, timeout: float | None = None) -> Steps[Session | None]:
+    def _get(self, id: ID, *, local: bool = False, timeout: Duration | None = None) -> Steps[Session | None]:
         """Returns a session, or None. A `local` read works without a quorum but may be stale."""
+        session = yield from self._fetch(to_id(id), deadline_in(timeout, self._timeout), local)
+        return to_session(session) if session else None
+
+    def _fetch(self, id: str, deadline: float, local: bool = False) -> Steps[pb.Session | None]:
         request = pb.GetRequest(group=self.group, id=id, level=_level(local))
-        deadline = deadline_in(timeout, self._timeout)
         try:
             reply = yield from self._pool.call(
                 "SessionService/Get", request, pb.GetResponse, deadline, needs_leader=not local
             )
         except NotFound:
             return None
-        return to_session(reply.session)
+        return reply.session
 
     def _list(
-        self, prefix: str = "", *, keys_only: bool = False, local: bool = False, timeout: float | None = None
+        self, prefix: str = "", *, keys_only: bool = False, local: bool = False, timeout: Duration | None = None
     ) -> Stream[Session]:
         """Yields the sessions whose IDs start with `prefix`, in order of ID. The timeout applies to each page."""
         request = pb.ListRequest(

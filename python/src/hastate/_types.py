@@ -30,7 +30,7 @@ class Primary:
     """False while the group is vacant or its instance is being promoted."""
     model: Model | None = None
     gates: tuple[str, ...] = ()
-    """Base URLs that forward to the primary, its own gate first. Only primary() sets them, not a watch."""
+    """Base URLs that forward to the primary, its own gate first. A watch updates them when the group changes."""
 
 
 @dataclass(frozen=True)

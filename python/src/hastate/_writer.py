@@ -6,6 +6,7 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
+from collections.abc import Sequence
 
 from ._errors import ClientExpired, Conflict, Error, Fenced, LimitExceeded, NotFound, OutcomeUnknown, Unavailable
 from ._pool import MAX_MESSAGE_BYTES, Doubt, Pool
@@ -48,8 +49,8 @@ class Writer:
         self._slots, self._registering = Semaphore(MAX_IN_FLIGHT), Semaphore(1)
         self._registration: _Registration | None = None
 
-    def write(self, op: pb.SessionOp, deadline: float) -> Steps[pb.SessionOpResult]:
-        if (size := op.ByteSize()) > MAX_MESSAGE_BYTES:
+    def write(self, request: pb.BatchRequest, deadline: float) -> Steps[Sequence[pb.SessionOpResult]]:
+        if (size := request.ByteSize()) > MAX_MESSAGE_BYTES:
             message = f"the request has {size} bytes, the limit is {MAX_MESSAGE_BYTES}"
             raise LimitExceeded(message, "message_bytes", MAX_MESSAGE_BYTES, size)
         if not (yield from self._slots.acquire(deadline)):
@@ -57,21 +58,23 @@ class Writer:
         try:
             for _ in range(MAX_REGISTRATIONS):
                 with contextlib.suppress(ClientExpired):  # nothing was applied, so a new client ID is safe
-                    return (yield from self._send((yield from self._register(deadline)), op, deadline))
+                    return (yield from self._send((yield from self._register(deadline)), request, deadline))
             raise Unavailable("the cluster keeps dropping this client's ID: it has too many writers")
         finally:
             self._slots.release()
 
-    def _send(self, registration: _Registration, op: pb.SessionOp, deadline: float) -> Steps[pb.SessionOpResult]:
+    def _send(
+        self, registration: _Registration, request: pb.BatchRequest, deadline: float
+    ) -> Steps[Sequence[pb.SessionOpResult]]:
         while (request_id := registration.begin()) is None:
             if time.monotonic() >= deadline:
                 raise Unavailable("timed out behind an earlier write that has no response yet")
             yield Wait(self._pool.closed, 0.02)
         doubt = Doubt()
         try:
-            request = pb.BatchRequest(request=request_id, ops=[op])
+            request.request.CopyFrom(request_id)
             reply = yield from self._pool.call("SessionService/Batch", request, pb.BatchResponse, deadline, doubt=doubt)
-            return reply.results[0]
+            return reply.results
         except (Conflict, Fenced, NotFound):
             raise  # the state machine decides these after deduplication, so they hold for all attempts
         except Error as error:
