@@ -42,6 +42,11 @@ type Candidate struct {
 	WarmedAgo time.Duration
 	// OffSite is set if its node is a replica in a zone without voters.
 	OffSite bool
+	// Impaired is why it would not serve clients although it may be ready, or empty.
+	Impaired string
+	// FailedBefore is set if it failed nearly all requests as a primary and has not recovered since.
+	// HasServed is set if it has served requests in the current epoch.
+	FailedBefore, HasServed bool
 }
 
 // Suspended reports whether the candidate is a standby that its node has put to sleep or stopped.
@@ -85,6 +90,8 @@ type Preference struct {
 	// AllowOffSite also takes off-site instances, after equally ready ones at the main site. Without
 	// it, they must be named by Only.
 	AllowOffSite bool
+	// LastResort also takes impaired instances, after all others. It is for a group without a primary.
+	LastResort bool
 }
 
 // OffSiteReason is the Refusal.Reason of an off-site instance.
@@ -135,7 +142,7 @@ func PutLast(ranked []Candidate, node string) []Candidate {
 	}
 	last := ranked[i]
 	ranked = slices.Delete(ranked, i, i+1)
-	cold := slices.IndexFunc(ranked, func(c Candidate) bool { return c.State != pb.InstanceState_INSTANCE_STATE_READY })
+	cold := slices.IndexFunc(ranked, func(c Candidate) bool { return c.State != pb.InstanceState_INSTANCE_STATE_READY || c.Impaired != "" })
 	if cold < 0 || last.State != pb.InstanceState_INSTANCE_STATE_READY || last.Unwilling {
 		return append(ranked, last)
 	}
@@ -187,6 +194,8 @@ func refusal(c Candidate, p Preference) string {
 		return fmt.Sprintf("the node is %d entries behind, %d are allowed: check its disk and network, or raise 'hactl group set --max-lag'", p.NewestIndex-c.AppliedIndex, p.MaxLag)
 	case c.Unwilling && !p.Force:
 		return c.WhyUnwilling()
+	case c.Impaired != "" && p.Only == "" && !p.Force && !p.LastResort:
+		return c.Impaired
 	case c.Tags.GetNoFailover() && p.Only == "" && !p.Force:
 		return "the instance is tagged no-failover: restart its node without --no-failover, or name it with --to"
 	}
@@ -214,12 +223,14 @@ func compare(a, b Candidate, p Preference) int {
 	return cmp.Or(
 		cmp.Compare(yes(!a.Tags.GetNoFailover()), yes(!b.Tags.GetNoFailover())),
 		cmp.Compare(yes(!a.Unwilling), yes(!b.Unwilling)),
+		cmp.Compare(yes(a.Impaired == ""), yes(b.Impaired == "")),
 		cmp.Compare(b.readiness(), a.readiness()),
 		cmp.Compare(yes(!a.OffSite), yes(!b.OffSite)),
 		cmp.Compare(yes(p.wantsModel(a)), yes(p.wantsModel(b))),
 		cmp.Compare(yes(!p.lags(a)), yes(!p.lags(b))),
 		cmp.Compare(yes(a.Waking), yes(b.Waking)),
 		cmp.Compare(yes(a.NodeID != p.Failed), yes(b.NodeID != p.Failed)),
+		cmp.Compare(yes(!a.FailedBefore), yes(!b.FailedBefore)),
 		cmp.Compare(b.Tags.GetPriority(), a.Tags.GetPriority()),
 		cmp.Compare(yes(p.Zone != "" && a.Tags.GetZone() == p.Zone), yes(p.Zone != "" && b.Tags.GetZone() == p.Zone)),
 		cmp.Compare(yes(a.StandbyMode == ""), yes(b.StandbyMode == "")),

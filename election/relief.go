@@ -54,3 +54,19 @@ func Relieve(v ReliefView) string {
 	}
 	return ""
 }
+
+// ReplaceImpaired returns the standby that takes over from an impaired primary, or empty if none is
+// better. One that has failed before gets another turn only if the primary has shown that the
+// requests can be served, so instances that are equally bad are each tried once.
+func ReplaceImpaired(g *pb.Group, primary Candidate, ranked []Candidate) string {
+	if primary.Impaired == "" || g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING || g.GetPaused() || g.GetHeld() || g.GetRevoked() {
+		return ""
+	}
+	for _, c := range ranked {
+		usable := c.State == pb.InstanceState_INSTANCE_STATE_READY || c.Suspended()
+		if usable && c.NodeID != primary.NodeID && c.Impaired == "" && (!c.FailedBefore || primary.HasServed || !primary.FailedBefore) {
+			return c.NodeID
+		}
+	}
+	return ""
+}

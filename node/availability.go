@@ -14,4 +14,14 @@ import (
 func (n *Node) openAvailability() {
 	pb.RegisterAvailabilityServiceServer(n.grpcServer, availability.Server{State: n.machine, Read: n.reads.Read, Now: time.Now})
 	n.tasks.Add(tasks.LeaderOptional, "record expired leases", availability.ExpiryReporter{State: n.machine, Expired: n.services.RunOut, Propose: n.proposer.Propose}.Run)
+	if n.gate != nil {
+		requests := &availability.RequestReporter{NodeID: n.cfg.NodeID, State: n.machine, Take: n.traffic.Take, Propose: n.proposer.Propose}
+		n.tasks.Add(tasks.NodeOptional, "record request counts", requests.Run)
+	}
+}
+
+// outages implements api.Config.Outages.
+func (n *Node) outages(group string, history []*pb.Transition) map[uint64]*pb.Outage {
+	spans, _ := n.machine.Availability(group)
+	return availability.OutagesOf(history, spans)
 }

@@ -33,9 +33,11 @@ import (
 	"github.com/hastate/hastate/internal/consensus/raftnode"
 	"github.com/hastate/hastate/internal/consensus/readindex"
 	"github.com/hastate/hastate/internal/observe/probe"
+	"github.com/hastate/hastate/internal/observe/traffic"
 	"github.com/hastate/hastate/internal/primary/coordinate"
 	"github.com/hastate/hastate/internal/primary/failsafe"
 	"github.com/hastate/hastate/internal/primary/holder"
+	"github.com/hastate/hastate/internal/primary/impairment"
 	"github.com/hastate/hastate/internal/primary/routecheck"
 	"github.com/hastate/hastate/internal/security/audit"
 	"github.com/hastate/hastate/internal/storage/datadir"
@@ -85,6 +87,9 @@ type Node struct {
 	gate   *gate.Gate
 	gates  gates
 	routes *routecheck.Checker
+
+	traffic    traffic.Meter
+	impairment *impairment.Monitor
 
 	listener, httpListener net.Listener
 	gateListener           net.Listener

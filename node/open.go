@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/internal/api"
 	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/backup"
+	"github.com/hastate/hastate/internal/base/tasks"
 	"github.com/hastate/hastate/internal/cluster/discovery"
 	"github.com/hastate/hastate/internal/cluster/member"
 	"github.com/hastate/hastate/internal/cluster/replicalag"
@@ -89,6 +90,9 @@ func (n *Node) openServices() error {
 			n.routes.Addresses[in.Group] = in.Address
 		}
 	}
+	n.openImpairment()
+	space := &datadir.SpaceMonitor{Path: n.cfg.DataDir}
+	n.tasks.Add(tasks.NodeOptional, "check free disk space", space.Run)
 	archives := &backup.Archives{Config: backup.Config{
 		NodeID: n.cfg.NodeID, Version: n.cfg.Version, Dir: n.dir, Raft: n.raft, LeaderlessAfter: staleLeases * n.cfg.Profile.Lease,
 		NotLeader: n.notLeader, Clock: n.cfg.Clock, Logger: n.log,
@@ -98,8 +102,9 @@ func (n *Node) openServices() error {
 		NodeID: n.cfg.NodeID, Version: n.cfg.Version, Profile: n.cfg.Profile, State: api.Machine{Machine: n.machine}, Proposer: n.proposer,
 		Reader: n.reads, Raft: n.consensus.View(), Promises: n.promises, Log: n.dir.Log, Peers: n.transport, Groups: groups{n}, Membership: n.discovery.Membership(n.members),
 		Snapshots: archives, Policy: n.machine, Greeter: n.discovery, Holders: holders{n}, Clock: n.cfg.Clock, Address: n.discovery.AddressOf,
-		InTouch: n.inTouch, Current: n.shownNew, Problems: n.Problems, OtherProfiles: n.discovery.OtherProfiles,
+		InTouch: n.inTouch, Current: n.shownNew, Problems: func() []string { return slices.Concat(space.Problems(), n.Problems()) }, OtherProfiles: n.discovery.OtherProfiles,
 		CheckRoutes: n.routes.CheckAll, Ineligible: n.unusableStandby, SilenceCause: n.discovery.SilenceCause, Suspended: n.discovery.Suspended,
+		ReportHealth: n.receiveHealth, Traffic: n.traffic.LastMinute, Outages: n.outages,
 		HasGate: n.hasGate, Gates: n.knownGates, ClientIdle: fsm.ClientIdle, Logger: n.log,
 	}); err != nil {
 		return err

@@ -17,6 +17,9 @@ import (
 
 // ineligible is why the local instance of a group could not take over now, or empty if it could.
 func (n *Node) ineligible(ctx context.Context, group string, h *holder.Holder) string {
+	ctx, cancel := context.WithTimeout(ctx, api.RouteCheckTimeout)
+	defer cancel()
+	n.routes.CheckInstance(ctx, group)
 	newest := eligibility.NewestIndex(n.members.Members(), 0)
 	local, err := peerHolder{n: n, h: h}.Canvass(ctx, &pb.CanvassRequest{Group: group})
 	if err != nil {
@@ -29,20 +32,16 @@ func (n *Node) ineligible(ctx context.Context, group string, h *holder.Holder) s
 	if len(refusals) > 0 {
 		return refusals[0].Reason
 	}
-	ctx, cancel := context.WithTimeout(ctx, api.RouteCheckTimeout)
-	defer cancel()
-	n.routes.CheckInstance(ctx, group)
 	return n.unusableStandby(group)
 }
 
-// unusableStandby is what status and /standby hold against the local instance of a group beyond
-// the election's rule, or empty. Elections do not use it.
-func (n *Node) unusableStandby(group string) string {
-	// A node with stale state may not know what the group requires.
+// unusableStandby says that this node's state is stale, or is empty. Status and /standby report
+// that at once. Elections wait until it has lasted: see impairment.Monitor.Stale.
+func (n *Node) unusableStandby(string) string {
 	if ready, why := n.Ready(); !ready {
 		return why
 	}
-	return n.routes.InstanceProblem(group)
+	return ""
 }
 
 // promotionProblems names the local instances whose last promotion failed. They remain candidates.

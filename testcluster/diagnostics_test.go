@@ -49,7 +49,8 @@ func TestStatus_WrongGateAdvertise(t *testing.T) {
 		c := withFaultyStandby(t, func(cfg *node.Config) { cfg.Gate.Advertise = closed })
 		for _, m := range c.Members {
 			waitStatus(t, m, true, func(st *pb.StatusResponse) bool {
-				return len(st.GetProblems()) == 2 && hasProblem(st, "n1: ", "gate of n2", closed, "--gate-advertise")
+				return len(st.GetProblems()) == 3 && hasProblem(st, "standby n2 cannot take over", "unreachable from n1, n3") &&
+					hasProblem(st, "n1: ", "gate of n2", closed, "--gate-advertise")
 			})
 		}
 	})

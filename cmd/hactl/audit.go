@@ -45,7 +45,9 @@ Refused calls and snapshot downloads are only in the nodes' logs, as "audit" lin
 }
 
 // parseSince returns a --since value in Unix milliseconds, 0 if it is empty.
-func parseSince(text string, now time.Time) (int64, error) {
+func parseSince(text string, now time.Time) (int64, error) { return parseTime("--since", text, now) }
+
+func parseTime(flag, text string, now time.Time) (int64, error) {
 	if text = strings.TrimSpace(text); text == "" {
 		return 0, nil
 	}
@@ -57,7 +59,7 @@ func parseSince(text string, now time.Time) (int64, error) {
 			return max(t.UnixMilli(), 0), nil
 		}
 	}
-	return 0, usagef("--since %q is not a duration (24h, 7d), a date (2026-01-31) or an RFC 3339 time", text)
+	return 0, usagef("%s %q is not a duration (24h, 7d), a date (2026-01-31) or an RFC 3339 time", flag, text)
 }
 
 func (a *app) audit(cmd *cobra.Command, req *pb.ListAuditRequest, limit int, local bool) error {

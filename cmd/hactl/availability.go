@@ -14,16 +14,19 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate/internal/observe/describe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 func (a *app) availabilityCmd() *cobra.Command {
-	var since, percent string
+	var since, until, percent string
 	var local bool
 	cmd := &cobra.Command{
 		Use: "availability [GROUP]", Short: "Show a group's availability, its outages by cause and its error budget",
-		Long: `Show the share of the recorded time in which the group had a serving primary.
+		Long: `Show the share of the recorded time in which the group had a serving primary,
+and how many requests the gates served, saved and failed.
 Downtime includes lost quorums and times when all nodes were off. Time without a
 record is unknown, and counts neither as up nor as down. The cluster keeps 400 days.
 -o wide also lists the newest outages and each day since the record began.`,
@@ -31,12 +34,23 @@ record is unknown, and counts neither as up nor as down. The cluster keeps 400 d
 		Args:    cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			now := time.Now()
-			from, err := parseSince(since, now)
+			to, err := parseTime("--until", until, now)
+			if err != nil {
+				return err
+			}
+			base := now
+			if to != 0 && !cmd.Flags().Changed("since") {
+				base = time.UnixMilli(min(to, now.UnixMilli()))
+			}
+			from, err := parseSince(since, base)
 			if err != nil {
 				return err
 			}
 			if from >= now.UnixMilli() {
 				return usagef("--since %s is not in the past", since)
+			}
+			if until != "" && to <= from {
+				return usagef("--until %s is not after --since %s", until, since)
 			}
 			var objective float64
 			if cmd.Flags().Changed("objective") {
@@ -46,12 +60,13 @@ record is unknown, and counts neither as up nor as down. The cluster keeps 400 d
 			}
 			return a.onGroup(reads, func(cmd *cobra.Command, group string) error {
 				// The API takes 0 for its default period, but here it means all time.
-				return a.availability(cmd, &pb.GetAvailabilityRequest{Group: group, SinceUnixMs: max(from, 1), ObjectivePercent: objective}, local)
+				return a.availability(cmd, &pb.GetAvailabilityRequest{Group: group, SinceUnixMs: max(from, 1), UntilUnixMs: to, ObjectivePercent: objective}, local)
 			})(cmd, args)
 		},
 	}
 	f := cmd.Flags()
 	f.StringVar(&since, "since", "30d", "start at this `time`: a duration such as 24h or 7d, a UTC date, or an RFC 3339 time")
+	f.StringVar(&until, "until", "", "end at this `time`, in the formats of --since (default: now)")
 	f.StringVar(&percent, "objective", "", "show the error budget for this availability `percent`, such as 99.9")
 	f.BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
 	return cmd
@@ -87,6 +102,10 @@ func availabilityTable(t table, r *pb.GetAvailabilityResponse) {
 	t.row("Down, unplanned:", longMillis(all.GetUnplannedDownMs())+" in "+counted(all.GetUnplannedOutages(), "outage"))
 	t.row("Down, planned:", longMillis(all.GetPlannedDownMs())+" in "+counted(all.GetPlannedOutages(), "outage"))
 	t.row("Unknown:", longMillis(all.GetUnknownMs()))
+	if q := r.GetRequests(); proto.Size(q.GetCounts()) > 0 {
+		t.row("Requests:", describe.Requests(q.GetCounts()))
+		t.row("Requests counted:", seconds(q.GetStartUnixMs())+" to "+seconds(q.GetEndUnixMs()))
+	}
 	if all.GetUnplannedOutages() > 0 {
 		t.row("MTTF:", longMillis(r.GetMttfMs()))
 		t.row("MTTR:", longMillis(r.GetMttrMs()))

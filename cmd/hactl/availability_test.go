@@ -19,6 +19,7 @@ func TestAvailability_Usage(t *testing.T) {
 		{"--objective", "high"},
 		{"--since", "2999-01-01"},
 		{"--since", "0s"},
+		{"--until", "1960-01-01"},
 	} {
 		var stderr strings.Builder
 		code := run(t.Context(), append([]string{"availability", "--timeout", "1s", "--endpoints", "unix:" + t.TempDir() + "/none"}, args...), nil, io.Discard, &stderr)

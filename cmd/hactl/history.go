@@ -24,9 +24,9 @@ func (a *app) historyCmd() *cobra.Command {
 	var since string
 	cmd := &cobra.Command{
 		Use: "history [GROUP]", Short: "Show who was primary when, why it changed and how long it took",
-		Long: `Show each change of the primary, its reason, and the downtime (TOOK). -o wide splits
-the downtime into detection, grant, promotion and announcement. Only time during
-which nodes were running is measured; if all were down, REASON says since when.
+		Long: `Show each change of the primary, its reason, and the downtime (TOOK). The downtime
+and the cause in brackets are those of 'hactl availability'. -o wide adds the phases
+that running nodes measured: detection, grant, promotion and announcement.
 A canceled switchover has no number, and is listed only until its primary's node exits.`,
 		Args: cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -65,26 +65,31 @@ func (a *app) history(cmd *cobra.Command, group string, limit uint32, since int6
 		}
 		resp.Transitions, resp.Cancelled = slices.DeleteFunc(all, before), slices.DeleteFunc(resp.GetCancelled(), before)
 	}
-	return cmp.Or(a.print(resp, func(t table) { transitionsTable(t, withCancelled(resp, int(limit))) }), old)
+	return cmp.Or(a.print(resp, func(t table) { historyTable(t, withCancelled(resp, int(limit)), resp.GetOutages()) }), old)
 }
 
 var withCancelled, detail = describe.History, describe.TransitionDetail
 
-func transitionsTable(t table, transitions []*pb.Transition) {
+func transitionsTable(t table, transitions []*pb.Transition) { historyTable(t, transitions, nil) }
+
+func historyTable(t table, transitions []*pb.Transition, outages map[uint64]*pb.Outage) {
 	head := []any{"#", "GRANTED", "KIND", "OUTCOME", "FROM", "TO", "EPOCH", "TOOK"}
 	if t.wide {
 		head = append(head, "DETECT", "GRANT", "PROMOTE", "SERVE", "NOTICED BY")
 	}
 	t.head(append(head, prose("REASON"))...)
 	for _, tr := range transitions {
-		why := describe.TransitionReason(tr)
+		why, outage := describe.TransitionReason(tr), outages[tr.GetNumber()]
+		if outage != nil && !outage.GetPlanned() {
+			why += " [" + enum("OUTAGE_CAUSE_", outage.GetCause()) + "]"
+		}
 		number := ""
 		if tr.GetNumber() > 0 { // what was cancelled has none
 			number = strconv.FormatUint(tr.GetNumber(), 10)
 		}
 		cells := []any{
 			number, stamp(cmp.Or(tr.GetGrantedUnixMs(), tr.GetEndedUnixMs())), enum("TRANSITION_KIND_", tr.GetKind()), enum("TRANSITION_OUTCOME_", tr.GetOutcome()),
-			tr.GetFrom(), tr.GetTo(), tr.GetEpoch(), millis(tr.GetDetectMs() + tr.GetGrantMs() + tr.GetPromoteMs() + tr.GetServeMs()),
+			tr.GetFrom(), tr.GetTo(), tr.GetEpoch(), millis(describe.Downtime(tr, outage)),
 		}
 		if t.wide {
 			cells = append(cells, millis(tr.GetDetectMs()), millis(tr.GetGrantMs()), millis(tr.GetPromoteMs()), millis(tr.GetServeMs()), tr.GetDetectedBy())

@@ -50,7 +50,7 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 		AppliedIndex: applied,
 		Members:      there.members,
 		Groups:       s.cfg.State.Groups(),
-		Instances:    s.instances("", there.members),
+		Instances:    s.instances("", there.cuts.running(there.members)),
 		Version:      s.cfg.Version,
 		UptimeMs:     uint64(time.Since(s.started).Milliseconds()),
 		Profile:      s.cfg.Profile.Name,
@@ -60,6 +60,8 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 	res.FeatureLevels = s.cfg.Membership.FeatureLevels()
 	there.candidates[s.cfg.NodeID] = s.ownCandidates(ctx)
 	s.nameLeader(res)
+	s.addTraffic(res, there)
+	there.cuts.exclude(there.candidates, res.GetInstances(), res.GetLeaderId(), newest)
 	for _, g := range res.GetGroups() {
 		standbys := s.standbys(g, instancesOf(g.GetName(), res.GetInstances()), there.candidates, newest)
 		if res.GetLeaderId() == "" {
@@ -94,10 +96,24 @@ func (s *Services) nameLeader(res *pb.StatusResponse) {
 	}
 }
 
-// problems is what is wrong, one line each.
+// problems is what is wrong, one line each. Causes come before their effects: nodes and links,
+// then the leader, then the groups.
 func (s *Services) problems(st *pb.StatusResponse, there surroundings) []string {
 	var out []string
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
+	out = slices.Concat(there.cuts.problems(), s.ownProblems(), there.problems)
+	for _, m := range there.members {
+		if there.cuts.involve(m.GetNodeId()) {
+			continue
+		}
+		if by, cause := there.missedBy[m.GetNodeId()], s.cfg.SilenceCause(m.GetNodeId()); by != "" && cause != "" {
+			add("member %s at %s does not respond to %s: %s", m.GetNodeId(), m.GetAddress(), by, cause)
+		} else if by != "" {
+			add("member %s at %s does not respond to %s: check that it is running and reachable, or remove it", m.GetNodeId(), m.GetAddress(), by)
+		} else if slices.Contains(there.silent, m.GetNodeId()) {
+			add("health query to member %s timed out: check it with 'hactl --endpoints %s status'", m.GetNodeId(), m.GetAddress())
+		}
+	}
 	switch {
 	case st.GetLeaderId() == "" && len(there.missedBy) == 0 && len(s.cfg.Problems()) > 0:
 		add("no leader is known to %s", s.cfg.NodeID) // the others are there, and it says itself what it lacks
@@ -108,17 +124,10 @@ func (s *Services) problems(st *pb.StatusResponse, there surroundings) []string 
 	case !st.GetLeaderKnown():
 		add("the state of %s may be stale: no leader has confirmed it since the node started", s.cfg.NodeID)
 	}
-	out = slices.Concat(out, s.ownProblems(), there.problems)
-	for _, m := range there.members {
-		if by, cause := there.missedBy[m.GetNodeId()], s.cfg.SilenceCause(m.GetNodeId()); by != "" && cause != "" {
-			add("member %s at %s does not respond to %s: %s", m.GetNodeId(), m.GetAddress(), by, cause)
-		} else if by != "" {
-			add("member %s at %s does not respond to %s: check that it is running and reachable, or remove it", m.GetNodeId(), m.GetAddress(), by)
-		} else if slices.Contains(there.silent, m.GetNodeId()) {
-			add("health query to member %s timed out: check it with 'hactl --endpoints %s status'", m.GetNodeId(), m.GetAddress())
-		}
-	}
 	for i, g := range st.GetGroups() {
+		if why := st.GetFailingPrimaries()[g.GetName()]; why != "" {
+			add("group %s: primary %s does not serve clients: %s", g.GetName(), g.GetHolder(), why)
+		}
 		instances := instancesOf(g.GetName(), st.GetInstances())
 		for _, line := range append(s.groupProblems(g, instances, st.GetQuorum()), failoverProblems(st, g, instances, st.GetStandbys()[i])...) {
 			add("group %s%s", g.GetName(), line)
@@ -132,12 +141,12 @@ func (s *Services) problems(st *pb.StatusResponse, there surroundings) []string 
 func (s *Services) ownProblems() []string {
 	var out []string
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
+	for _, line := range slices.Concat(s.cfg.Problems(), s.gateProblems()) {
+		add("%s: %s", s.cfg.NodeID, line)
+	}
 	err := s.caughtUp()
 	if leader, _ := s.leader(); leader != "" && err != nil {
 		add("%s: %v", s.cfg.NodeID, err)
-	}
-	for _, line := range slices.Concat(s.cfg.Problems(), s.gateProblems()) {
-		add("%s: %s", s.cfg.NodeID, line)
 	}
 	return out
 }

@@ -22,7 +22,7 @@ const peerPatience = 250 * time.Millisecond
 
 // drains asks all nodes that can be reached what only they know: which of their primaries drain, which drains were taken back, and what is
 // wrong with them. silent are those that have not answered before ctx ends.
-func (s *Services) drains(ctx context.Context, members []*pb.Member, req *pb.DrainsRequest) (all *pb.DrainsResponse, candidates canvasses, silent []string) {
+func (s *Services) drains(ctx context.Context, members []*pb.Member, req *pb.DrainsRequest) (all *pb.DrainsResponse, byNode map[string]*pb.DrainsResponse, silent []string) {
 	others := slices.DeleteFunc(slices.Clone(members), func(m *pb.Member) bool { return m.GetNodeId() == s.cfg.NodeID || !m.GetReachable() })
 	answers := make([]*pb.DrainsResponse, len(others))
 	var asking sync.WaitGroup
@@ -30,7 +30,7 @@ func (s *Services) drains(ctx context.Context, members []*pb.Member, req *pb.Dra
 		asking.Go(func() { answers[i] = s.drainsOf(ctx, m.GetNodeId(), req) })
 	}
 	asking.Wait()
-	all, candidates = s.cfg.Holders.Drains(), canvasses{}
+	all, byNode = s.cfg.Holders.Drains(), map[string]*pb.DrainsResponse{}
 	configured := map[string]bool{}
 	maps.Copy(configured, all.GetBackupsConfigured())
 	all.BackupsConfigured = configured
@@ -39,14 +39,14 @@ func (s *Services) drains(ctx context.Context, members []*pb.Member, req *pb.Dra
 		if resp == nil {
 			silent = append(silent, others[i].GetNodeId())
 		}
-		candidates[others[i].GetNodeId()] = resp.GetCandidates()
+		byNode[others[i].GetNodeId()] = resp
 		all.Drains = append(all.Drains, resp.GetDrains()...)
 		all.Cancelled = append(all.Cancelled, resp.GetCancelled()...)
 		all.BackupWarnings = append(all.BackupWarnings, resp.GetBackupWarnings()...)
 		all.Problems = append(all.Problems, resp.GetProblems()...)
 	}
 	slices.SortFunc(all.GetDrains(), func(a, b *pb.Drain) int { return cmp.Compare(a.GetGroup(), b.GetGroup()) })
-	return all, candidates, silent
+	return all, byNode, silent
 }
 
 // drainsOf asks one node, nil if it does not answer.

@@ -123,7 +123,7 @@ func TestCluster_StatusRemoved(t *testing.T) {
 			r.members = []*pb.Member{{NodeId: "n1", Reachable: true}, {NodeId: "n2", Reachable: answers}}
 		})
 		st, err := pb.NewClusterServiceClient(r.conn).Status(t.Context(), &pb.StatusRequest{})
-		if lines := st.GetProblems(); err != nil || !strings.HasPrefix(lines[0], want) || answers && lines[0] != want || lines[1] != "n1: it was removed" {
+		if lines := st.GetProblems(); err != nil || !strings.HasPrefix(lines[len(lines)-1], want) || answers && lines[len(lines)-1] != want || lines[0] != "n1: it was removed" {
 			t.Errorf("n2 answers %v: problems %q, %v", answers, lines, err)
 		}
 	}

@@ -24,6 +24,14 @@ type Gate struct {
 	Silent bool
 }
 
+func (g Gate) url() string {
+	u := url.URL{Scheme: "http", Host: g.Address}
+	if g.TLS {
+		u.Scheme = "https"
+	}
+	return u.String()
+}
+
 // gateURLs lists the gates that the caller can use, the best first.
 func (s *Services) gateURLs(ctx context.Context, primary string) []string {
 	if s.cfg.Gates == nil {
@@ -45,11 +53,7 @@ func (s *Services) gateURLs(ctx context.Context, primary string) []string {
 	slices.SortFunc(gates, func(a, b Gate) int { return cmp.Or(rank(a)-rank(b), cmp.Compare(a.NodeID, b.NodeID)) })
 	urls := make([]string, len(gates))
 	for i, g := range gates {
-		u := url.URL{Scheme: "http", Host: g.Address}
-		if g.TLS {
-			u.Scheme = "https"
-		}
-		urls[i] = u.String()
+		urls[i] = g.url()
 	}
 	return urls
 }

@@ -230,5 +230,6 @@ func (x *groupServer) History(ctx context.Context, req *pb.HistoryRequest) (*pb.
 	if req.GetLevel() != pb.ReadLevel_READ_LEVEL_LOCAL {
 		others = x.s.worthAsking(x.s.cfg.Membership.Members())
 	}
-	return &pb.HistoryResponse{Transitions: x.s.cfg.State.History(g.GetName(), limit), Cancelled: x.s.cancelled(ctx, g.GetName(), others)}, nil
+	history := x.s.cfg.State.History(g.GetName(), limit)
+	return &pb.HistoryResponse{Transitions: history, Outages: x.s.cfg.Outages(g.GetName(), history), Cancelled: x.s.cancelled(ctx, g.GetName(), others)}, nil
 }

@@ -68,6 +68,9 @@ type surroundings struct {
 	// backups says which of the nodes that responded have backup settings.
 	backups        map[string]bool
 	backupWarnings []string
+	// responses are those of the other nodes, by node ID.
+	responses map[string]*pb.DrainsResponse
+	cuts      cutLinks
 }
 
 // known is around without a question to anybody.
@@ -90,8 +93,12 @@ func (s *Services) around(ctx context.Context, checkRoutes bool) surroundings {
 		there  surroundings
 	)
 	asking.Go(func() {
-		all, candidates, silent := s.drains(ctx, s.worthAsking(s.cfg.Membership.Members()), &pb.DrainsRequest{CheckRoutes: checkRoutes})
-		there.candidates, there.backups, there.backupWarnings = candidates, all.GetBackupsConfigured(), all.GetBackupWarnings()
+		all, byNode, silent := s.drains(ctx, s.worthAsking(s.cfg.Membership.Members()), &pb.DrainsRequest{CheckRoutes: checkRoutes})
+		there.responses, there.candidates = byNode, canvasses{}
+		for id, resp := range byNode {
+			there.candidates[id] = resp.GetCandidates()
+		}
+		there.backups, there.backupWarnings = all.GetBackupsConfigured(), all.GetBackupWarnings()
 		there.drains, there.problems, there.silent = all.GetDrains(), all.GetProblems(), silent
 	})
 	if checkRoutes {
@@ -101,6 +108,7 @@ func (s *Services) around(ctx context.Context, checkRoutes bool) surroundings {
 	asking.Wait()
 	there.members, there.missedBy = members, missedBy
 	s.missUnreachable(&there)
+	there.cuts = s.findCutLinks(there.responses)
 	return there
 }
 
@@ -110,5 +118,5 @@ func (s *Services) aroundAt(ctx context.Context, level pb.ReadLevel) ([]*pb.Memb
 		return s.cfg.Membership.Members(), s.cfg.Holders.Drains().GetDrains()
 	}
 	there := s.around(ctx, false)
-	return there.members, there.drains
+	return there.cuts.running(there.members), there.drains
 }

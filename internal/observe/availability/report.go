@@ -41,10 +41,7 @@ func report(spans []*pb.AvailabilitySpan, ongoing *pb.AvailabilitySpan, since, u
 	}
 	for _, s := range slices.Backward(spans) {
 		if !s.GetMerged() && len(s.GetDown()) > 0 && overlap(s, since, until) > 0 && len(r.Outages) < maxOutages {
-			down := s.GetDown()[0]
-			r.Outages = append(r.Outages, &pb.Outage{
-				StartUnixMs: s.GetStartUnixMs(), DownMs: down.GetDownMs(), Cause: down.GetCause(), Planned: state.Planned(down.GetCause()), Ongoing: s == ongoing,
-			})
+			r.Outages = append(r.Outages, outageOf(s, s == ongoing))
 		}
 	}
 	return r
@@ -99,4 +96,23 @@ func budget(t *pb.AvailabilityTotals, objective float64) *pb.ErrorBudget {
 	down := t.GetPlannedDownMs() + t.GetUnplannedDownMs()
 	allowed := uint64(math.Round(float64(t.GetUpMs()+down) * (100 - objective) / 100))
 	return &pb.ErrorBudget{ObjectivePercent: objective, AllowedMs: allowed, LeftMs: int64(allowed) - int64(down)}
+}
+
+func outageOf(s *pb.AvailabilitySpan, ongoing bool) *pb.Outage {
+	down := s.GetDown()[0]
+	return &pb.Outage{StartUnixMs: s.GetStartUnixMs(), DownMs: down.GetDownMs(), Cause: down.GetCause(), Planned: state.Planned(down.GetCause()), Ongoing: ongoing}
+}
+
+// OutagesOf returns the outage that each transition ended, by transition number. One log entry
+// ends both, so they have the same end time.
+func OutagesOf(history []*pb.Transition, spans []*pb.AvailabilitySpan) map[uint64]*pb.Outage {
+	outages := map[uint64]*pb.Outage{}
+	for _, t := range history {
+		for _, s := range spans {
+			if !s.GetMerged() && len(s.GetDown()) > 0 && s.GetEndUnixMs() == t.GetEndedUnixMs() {
+				outages[t.GetNumber()] = outageOf(s, false)
+			}
+		}
+	}
+	return outages
 }

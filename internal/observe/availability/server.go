@@ -54,6 +54,10 @@ func (s Server) GetAvailability(ctx context.Context, req *pb.GetAvailabilityRequ
 	if !found {
 		return nil, fmt.Errorf("%w: group %q does not exist", hastate.ErrNotFound, name)
 	}
+	var requests *pb.RequestPeriod
+	if s.State.FeatureLevel() >= feature.Level3 {
+		requests = sumRequests(s.State.Requests(name), since, until, now)
+	}
 	spans, cursor := s.State.Availability(name)
 	end := cursor.GetSeenUnixMs()
 	// A cursor of an earlier epoch is from a backup, and a local read may be stale.
@@ -71,7 +75,7 @@ func (s Server) GetAvailability(ctx context.Context, req *pb.GetAvailabilityRequ
 		}
 	}
 	resp := report(spans, ongoing, since, until)
-	resp.Group = name
+	resp.Group, resp.Requests = name, requests
 	if objective > 0 {
 		resp.Budget = budget(resp.GetTotals(), objective)
 	}

@@ -162,6 +162,8 @@ func causeOf(t *pb.Transition) string {
 	switch kind, why := t.GetKind(), cause.OfTransition(t); {
 	case why == cause.Drill:
 		return causeDrill
+	case why == cause.Impaired:
+		return causeInstanceFailed
 	case kind == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER:
 		return causeSwitchover
 	case kind == pb.TransitionKind_TRANSITION_KIND_FORCED:

@@ -32,6 +32,7 @@ type transitionView struct {
 	At     int64
 	Level  string
 	Took   uint64
+	Outage *pb.Outage
 	Phases []phaseView
 }
 
@@ -49,10 +50,10 @@ func (s *Server) timeline(ctx context.Context, group string) (any, error) {
 	}
 	resp, err := call(ctx, s.nodes.client(), client.Repeatable, pb.NewGroupServiceClient, pb.GroupServiceClient.History,
 		&pb.HistoryRequest{Group: group, Limit: timelineLimit, Level: pb.ReadLevel_READ_LEVEL_LOCAL})
-	return newTimeline(describe.History(resp, timelineLimit)), err
+	return newTimeline(describe.History(resp, timelineLimit), resp.GetOutages()), err
 }
 
-func newTimeline(transitions []*pb.Transition) []transitionView {
+func newTimeline(transitions []*pb.Transition, outages map[uint64]*pb.Outage) []transitionView {
 	views := make([]transitionView, len(transitions))
 	longest := uint64(1)
 	for i, tr := range transitions {
@@ -65,15 +66,15 @@ func newTimeline(transitions []*pb.Transition) []transitionView {
 		switch {
 		case tr.GetOutcome() == pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED:
 			v.Level = bad
+		case cause.OfTransition(tr) == cause.Impaired: // a switchover, but not a planned one
 		case tr.GetKind() == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER, cause.OfTransition(tr) == cause.Drill:
 			v.Level = planned
 		case tr.GetKind() == pb.TransitionKind_TRANSITION_KIND_INITIAL:
 			v.Level = unknown
 		}
-		for _, p := range v.Phases {
-			v.Took += p.Ms
-		}
-		views[i], longest = v, max(longest, v.Took)
+		v.Outage = outages[tr.GetNumber()]
+		v.Took = describe.Downtime(tr, v.Outage)
+		views[i], longest = v, max(longest, describe.Downtime(tr, nil))
 	}
 	for _, v := range views {
 		start := 0.0

@@ -51,6 +51,7 @@ var templates = template.Must(template.New("").Funcs(template.FuncMap{
 	"memberRole": describe.MemberRole,
 	"lag":        describe.Lag,
 	"step":       describe.RolloutStep,
+	"requests":   describe.Requests,
 	"reason":     describe.TransitionReason,
 }).ParseFS(files, "panels.html"))
 

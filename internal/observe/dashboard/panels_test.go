@@ -64,7 +64,7 @@ func TestTimelinePanel(t *testing.T) {
 	views := newTimeline([]*pb.Transition{
 		{Kind: pb.TransitionKind_TRANSITION_KIND_FAILOVER, Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED, DetectMs: 1500, PromoteMs: 500, Reason: "a", Detail: "b"},
 		{GrantMs: 200},
-	})
+	}, nil)
 	shows(t, "timeline", views, "failover, failed", "2.0 s a; b detect 1.5 s grant 0 ms promote 500 ms")
 	if promote, grant := views[0].Phases[2], views[1].Phases[1]; promote.Start != 75 || promote.Width != 25 || grant.Width != 10 {
 		t.Errorf("the bars are not to one scale: %+v, %+v", promote, grant)
@@ -102,6 +102,22 @@ func TestCertificateExpiry(t *testing.T) {
 	for left, level := range map[time.Duration]string{30 * day: good, 3 * day: warning, -day: bad} {
 		if v := newCertificateView("", &x509.Certificate{NotBefore: time.Now().Add(-90 * day), NotAfter: time.Now().Add(left)}); v.Level != level {
 			t.Errorf("%v left: %s", left, v.Level)
+		}
+	}
+}
+
+func TestStatus_NotWellWhenStaleOrFailing(t *testing.T) {
+	gate := &pb.GateStatus{NodeId: "n1", Url: "https://gpu1:8080", Traffic: &pb.GateTraffic{FirstTokenMs: 250, Requests: &pb.RequestCounts{Served: 7, Failed: 2}}}
+	for want, st := range map[string]*pb.StatusResponse{
+		"Stale data": {LeaderId: "n1", LeaderContactMs: 6000},
+		"https://gpu1:8080|7 served|2 failed at a gate|first token 250 ms": {LeaderId: "n1", Gates: []*pb.GateStatus{gate, {NodeId: "n2"}}},
+	} {
+		var html strings.Builder
+		err := templates.ExecuteTemplate(&html, "status", newStatusView(st))
+		for part := range strings.SplitSeq(want, "|") {
+			if err != nil || !strings.Contains(html.String(), part) || strings.Contains(html.String(), "All is well") {
+				t.Errorf("want %q, got %v: %s", part, err, &html)
+			}
 		}
 	}
 }

@@ -20,6 +20,9 @@ const (
 	unknown = "unknown"
 )
 
+// staleMillis is the age from which a node's state is stale, as OVERDUE_MS in page/app.js.
+const staleMillis = 5000
+
 type statusView struct {
 	*pb.StatusResponse
 	Level, Headline, Advice string
@@ -81,6 +84,10 @@ func newStatusView(st *pb.StatusResponse) statusView {
 		if len(v.Cards) > 0 {
 			v.Headline = "Serving, with " + v.Headline
 		}
+	case st.GetLeaderContactMs() > staleMillis:
+		v.Level, v.Headline = warning, "Stale data: no contact with the leader for "+duration(st.GetLeaderContactMs())
+	case slices.ContainsFunc(st.GetGates(), func(g *pb.GateStatus) bool { return g.GetTraffic().GetRequests().GetFailed() > 0 }):
+		v.Level, v.Headline = warning, "Serving, but requests failed in the last minute"
 	}
 	return v
 }
@@ -92,6 +99,10 @@ func newGroupView(g *pb.Group, st *pb.StatusResponse) groupView {
 		v.Level = good
 	case describe.Draining:
 		v.Level = planned
+	}
+	serving := v.Level == good
+	if serving && st.GetFailingPrimaries()[g.GetName()] != "" {
+		v.Level, v.State.Phase = bad, "failing"
 	}
 	var standbys *pb.Standbys
 	if i := slices.IndexFunc(st.GetStandbys(), func(s *pb.Standbys) bool { return s.GetGroup() == g.GetName() }); i >= 0 {
@@ -119,7 +130,7 @@ func newGroupView(g *pb.Group, st *pb.StatusResponse) groupView {
 			}
 		}
 		// An operator may also choose a ready instance that automatic failover would not.
-		row.Target = v.Level == good && (row.Level == planned || in.GetState() == pb.InstanceState_INSTANCE_STATE_READY)
+		row.Target = serving && (row.Level == planned || in.GetState() == pb.InstanceState_INSTANCE_STATE_READY)
 		v.Instances = append(v.Instances, row)
 	}
 	return v

@@ -4,6 +4,7 @@ package describe
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -29,4 +30,16 @@ func TransitionDetail(tr *pb.Transition) string {
 		return failed + strings.TrimPrefix(rest, failed)
 	}
 	return tr.GetDetail()
+}
+
+// Downtime returns the milliseconds without service that a transition ended. outage is its entry in
+// the availability record; if that is nil, the measured phases are added up.
+func Downtime(tr *pb.Transition, outage *pb.Outage) uint64 {
+	return cmp.Or(outage.GetDownMs(), tr.GetDetectMs()+tr.GetGrantMs()+tr.GetPromoteMs()+tr.GetServeMs())
+}
+
+// Requests summarizes request counts.
+func Requests(c *pb.RequestCounts) string {
+	return fmt.Sprintf("%d served (%d saved by a retry or resumption), %d failed at a gate, %d failed by the model server",
+		c.GetServed(), c.GetSaved(), c.GetFailed(), c.GetServerErrors())
 }

@@ -15,6 +15,8 @@ const (
 	minDuration = 3 * time.Second
 	// maxGap without a failure ends a run.
 	maxGap = time.Minute
+	// recoveryStreak successes in a row end an outage.
+	recoveryStreak = 3
 	// healthyStreak successes in a row show that a server works.
 	healthyStreak = 10
 	maxClients    = 256
@@ -92,7 +94,7 @@ func (s *Server) Record(a Attempt) {
 		}
 		weight, r.proven = -1, false
 	}
-	if r.requests++; s.streak >= healthyStreak || 100*r.failed < failingPercent*r.requests {
+	if r.requests++; s.streak >= recoveryStreak || 100*r.failed < failingPercent*r.requests {
 		*r = failureRun{}
 	} else if _, seen := r.clients[a.Client]; seen || len(r.clients) < maxClients {
 		r.clients[a.Client] += weight

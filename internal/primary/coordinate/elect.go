@@ -49,6 +49,8 @@ type choice struct {
 	only, never, first, last string
 	// force also takes what is not hot.
 	force bool
+	// lastResort also takes impaired instances.
+	lastResort bool
 	// regrant: a grant to first gives back what it had before the order.
 	regrant bool
 	// patient waits for a lease however long it runs.
@@ -112,7 +114,7 @@ func (c *Coordinator) elect(ctx context.Context, g *pb.Group, ch choice) (uint64
 	}
 	decided := c.cfg.Clock.Now()
 	if g.GetPhase() != pb.GroupPhase_GROUP_PHASE_VACANT && ch.want == election.WantNone {
-		d.Reason += whyExpired(g.GetHolder(), candidates)
+		d.Reason += c.explainExpiry(g, candidates)
 	}
 	ch.ailing = ailingSince(g.GetHolder(), candidates)
 	ch, wait := c.afterLapse(g, candidates, ch)
@@ -122,6 +124,7 @@ func (c *Coordinator) elect(ctx context.Context, g *pb.Group, ch choice) (uint64
 	if d.OnlyLastHolder {
 		ch.only = election.LastHolder(g)
 	}
+	ch.lastResort = true
 	ranked, refusals := c.rank(g, candidates, ch)
 	if ch.first == "" {
 		demoteFailedGrants(ranked, c.cfg.State.History(g.GetName(), grantHistory))
@@ -309,7 +312,7 @@ func (c *Coordinator) rank(g *pb.Group, candidates []election.Candidate, ch choi
 	applied, _ := c.cfg.State.Applied()
 	r, _ := c.cfg.State.Rollout(g.GetName())
 	preference := eligibility.Preference(g, r, applied)
-	preference.Only, preference.Force = ch.only, ch.force
+	preference.Only, preference.Force, preference.LastResort = ch.only, ch.force, ch.lastResort
 	candidates = slices.DeleteFunc(slices.Clone(candidates), func(cand election.Candidate) bool {
 		return ch.never != "" && cand.NodeID == ch.never
 	})

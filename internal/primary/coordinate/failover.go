@@ -211,6 +211,16 @@ func (c *Coordinator) revoke(ctx context.Context, g *pb.Group, reason string) er
 	return nil
 }
 
+// explainExpiry is whyExpired, but does not blame a model server that went down with its node.
+func (c *Coordinator) explainExpiry(g *pb.Group, candidates []election.Candidate) string {
+	if slices.ContainsFunc(candidates, func(cand election.Candidate) bool {
+		return cand.NodeID == g.GetHolder() && cand.State != pb.InstanceState_INSTANCE_STATE_READY && cand.RunsSince > c.cfg.StoredAt(g.GetLastRenew())
+	}) {
+		return fmt.Sprintf(": node %s was restarted", g.GetHolder())
+	}
+	return whyExpired(g.GetHolder(), candidates)
+}
+
 // whyExpired is what the canvass has shown of a holder whose lease ran out: in the history a lost host and a model server that
 // hangs would look the same.
 func whyExpired(holder string, candidates []election.Candidate) string {

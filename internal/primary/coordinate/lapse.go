@@ -53,7 +53,7 @@ func (c *Coordinator) afterLapse(g *pb.Group, candidates []election.Candidate, c
 	switch {
 	case i < 0:
 		return ch, outage && c.cfg.Clock.Now().Sub(c.born) < c.cfg.Profile.Lease
-	case !healthy || c.transition(g).GetOutcome() != pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING:
+	case !healthy || candidates[i].Impaired != "" || c.transition(g).GetOutcome() != pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING:
 	case !outage && c.keepsLapsing(g):
 		ch.last = last
 	default:

@@ -41,6 +41,7 @@ func Candidate(node string, r *pb.CanvassResponse) election.Candidate {
 		NodeID: node, State: r.GetState(), ModelDigest: r.GetModelDigest(), AppliedIndex: r.GetAppliedIndex(), Load: r.GetLoad(),
 		Tags: r.GetTags(), Unwilling: r.GetUnwilling(), UnwillingReason: r.GetUnwillingReason(), Reason: r.GetReason(),
 		StandbyMode: r.GetStandbyMode(), Waking: r.GetWaking(),
+		Impaired: r.GetImpaired(), FailedBefore: r.GetFailedBefore(), HasServed: r.GetHasServed(),
 		WarmedAgo: time.Duration(r.GetWarmedMs()) * time.Millisecond, //nolint:gosec // a duration
 	}
 }

@@ -199,7 +199,7 @@ func (l *loop) publishSnapshot() {
 		Group: l.cfg.Group, NodeID: l.cfg.NodeID, Phase: m.phase.String(), Role: l.role, Epoch: m.lease.Epoch(),
 		Known: m.known, Status: m.status, Guarded: m.canKill || m.gateFences || m.info.Has(pb.Capability_CAPABILITY_LEASE), Stopping: m.stopping, UnwillingUntil: m.unwillingUntil, Reason: m.ended,
 		Unclean: m.clean.needed && m.clean.epoch > 0, Rollout: m.rollout, Lacks: m.lacks(), Unable: m.unable(),
-		BackoffCause: m.backoffCause, PromoteError: cmp.Or(m.promoteErr, m.wakeErr), NeverRan: m.status.Stopped && !m.wasReady,
+		Restarts: m.restarts, BackoffCause: m.backoffCause, PromoteError: cmp.Or(m.promoteErr, m.wakeErr), NeverRan: m.status.Stopped && !m.wasReady,
 		FirstEpoch: m.pause.first, Failsafe: m.held() && m.hold.failsafe.active,
 		Unfenced: m.unfenced(), Wanted: rollout.Wanted(m.rec, m.rollout, m.node, m.status.Model.GetDigest()),
 	}

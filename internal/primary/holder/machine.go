@@ -108,6 +108,7 @@ type machine struct {
 	unwillingUntil        clock.Instant
 	// backoffCause is the failure that started the back-off. promoteErr: see Snapshot.PromoteError.
 	backoffCause, promoteErr string
+	restarts                 int
 	// wakeErr is why a suspended standby could not be woken, until it is READY. wasReady is set once it has been.
 	wakeErr  string
 	wasReady bool

@@ -55,6 +55,7 @@ func (m *machine) comeBack(now clock.Instant) {
 	}
 	m.ownFailures, m.demoteErr = 0, nil
 	m.promoteErr = ""
+	m.restarts++
 	m.clean.at, m.clean.tries = min(m.clean.at, now), 0
 	if m.phase == phaseFencing && !m.fence.demoting {
 		m.fence.demoteAt = min(m.fence.demoteAt, now)

@@ -146,6 +146,8 @@ type Snapshot struct {
 	BackoffCause string
 	// PromoteError is the last promotion failure that the instance caused, until a promotion succeeds or the instance restarts.
 	PromoteError string
+	// Restarts counts how often the instance came back after it was down.
+	Restarts int
 	// PromisedUntil is until when a grant may come that this node has consented to.
 	PromisedUntil clock.Instant
 	// Reason is why the last lease ended, for people.

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package routecheck checks that a node's gate can connect to its model servers and to the gates of
-// other nodes. The results are for status and /standby only, never for elections.
+// other nodes. Package impairment turns the results into decisions.
 package routecheck
 
 import (
@@ -29,8 +29,10 @@ import (
 const (
 	// routeTimeout bounds each step of a check. It is how long the gate waits for a connection.
 	routeTimeout = 2 * time.Second
-	// routeInterval is the time between checks of a route that is not known to work.
+	// routeInterval is the time between checks of a route.
 	routeInterval = 2 * time.Second
+	// instanceRounds is how many intervals pass between checks of a working route to an instance.
+	instanceRounds = 5
 )
 
 // Checker checks the routes of one gate. A nil Checker, for a node without a gate, has no routes.
@@ -44,6 +46,9 @@ type Checker struct {
 	Gate    func(node string) (gate.Peer, bool)
 	Answers func(raft.ServerID) bool
 	Canvass func(ctx context.Context, node string, req *pb.CanvassRequest) (*pb.CanvassResponse, error)
+
+	// Report tells another node whether this gate can connect to its gate. It may be nil.
+	Report func(ctx context.Context, node string, reachable bool)
 
 	routes routeResults
 }
@@ -128,13 +133,15 @@ func (c *Checker) checkEach(ctx context.Context, routes []route) {
 	checks.Wait()
 }
 
-// Run checks the routes that are not known to work, until ctx ends. A status request
+// Run checks the routes until ctx ends. A status request
 // cannot wait long enough to tell a slow network from an address that drops packets.
 func (c *Checker) Run(ctx context.Context) error {
-	for retry.Sleep(ctx, timeralign.In(routeInterval)) == nil {
+	for round := 0; retry.Sleep(ctx, timeralign.In(routeInterval)) == nil; round++ {
 		routes := c.neededRoutes()
 		c.routes.keep(routes)
-		c.checkEach(ctx, slices.DeleteFunc(routes, func(r route) bool { return c.routes.get(r).works }))
+		c.checkEach(ctx, slices.DeleteFunc(routes, func(r route) bool {
+			return r.node == c.NodeID && round%instanceRounds != 0 && c.routes.get(r).works
+		}))
 	}
 	return nil
 }
@@ -149,6 +156,7 @@ func (c *Checker) checkRoute(ctx context.Context, r route) {
 	}
 	deadline, limited := ctx.Deadline() // a dial can time out just before ctx does
 	interrupted := ctx.Err() != nil || limited && !time.Now().Before(deadline)
+	failedBefore := c.routes.get(r).failure != ""
 	c.routes.update(r, func(result *routeResult) {
 		result.works = err == nil
 		switch {
@@ -159,6 +167,11 @@ func (c *Checker) checkRoute(ctx context.Context, r route) {
 			result.failure = ""
 		}
 	})
+	if failed := c.routes.get(r).failure != ""; (failed || failedBefore) && r.node != c.NodeID && c.Report != nil {
+		ctx, cancel := context.WithTimeout(ctx, routeTimeout)
+		defer cancel()
+		c.Report(ctx, r.node, !failed)
+	}
 }
 
 // isUp reports whether the other end of a route should accept connections now.

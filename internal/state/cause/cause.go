@@ -30,6 +30,8 @@ const (
 	Drill
 	Restored
 	Recovered
+	// Impaired is the replacement of a primary that held its lease but did not serve clients.
+	Impaired
 )
 
 // Released versions store these texts, so they must not change.
@@ -44,6 +46,7 @@ const (
 	OperatorPrefix    = "operator: "
 	RolloutPrefix     = "rollout to "
 	DrillPrefix       = "drill: "
+	ImpairedPrefix    = "the primary does not serve clients: "
 	InterruptedSuffix = ", and no handover followed"
 )
 
@@ -67,6 +70,8 @@ func Of(reason string) Cause {
 		return Drill
 	case strings.HasPrefix(reason, RolloutPrefix):
 		return Rollout
+	case strings.HasPrefix(reason, ImpairedPrefix):
+		return Impaired
 	case strings.HasPrefix(reason, ExpiredPrefix):
 		return LeaseExpired
 	}

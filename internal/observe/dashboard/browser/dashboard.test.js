@@ -144,6 +144,7 @@ test("dashboard", async (t) => {
     const survivors = cluster.ids.filter((id) => id !== victim).map((id) => cluster.nodes[id]);
     for (const node of survivors) node.kill("SIGSTOP");
     await see("#status > .stale", /Stale data from .*no node responds/);
+    await see("h1", "Status unknown");
     await see("#timeline > .stale", "Stale data from");
     assert.equal(await page.locator("#status button:enabled").count(), 0);
     assert.match(await page.title(), /^Stale/);

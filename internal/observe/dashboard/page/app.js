@@ -147,6 +147,7 @@ function render() {
   show("#live", stale ? "stale" : "live", `badge end ${stale ? "warning" : "good"}`);
   document.title = `${stale ? "Stale" : document.querySelector("h1")?.textContent} · hastate`;
   if (stale) {
+    if (overview.updated) show("#status h1", "Status unknown");
     for (const button of overview.content.querySelectorAll("button")) button.disabled = true;
     return;
   }

@@ -1,0 +1,74 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package node
+
+import (
+	"context"
+
+	"github.com/hastate/hastate/internal/base/tasks"
+	"github.com/hastate/hastate/internal/primary/impairment"
+	"github.com/hastate/hastate/internal/state/feature"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// openImpairment connects what the gates observe to elections and status.
+func (n *Node) openImpairment() {
+	n.impairment = &impairment.Monitor{
+		NodeID: n.cfg.NodeID, Group: n.machine.Group, Traffic: &n.traffic, RouteProblem: n.routes.InstanceProblem,
+		Holders: n.holders,
+		OtherGates: func() (ids []string) {
+			for _, g := range n.knownGates() {
+				if g.NodeID != n.cfg.NodeID && !g.Silent {
+					ids = append(ids, g.NodeID)
+				}
+			}
+			return ids
+		},
+		Stale: func() string {
+			if _, leader := n.Leader(); leader != "" {
+				return n.unusableStandby("")
+			}
+			return ""
+		},
+		Replace: func(ctx context.Context, group string) {
+			if _, leader := n.Leader(); leader != "" {
+				n.sendHealth(ctx, leader, &pb.ReportHealthRequest{Report: &pb.ReportHealthRequest_ImpairedGroup{ImpairedGroup: group}})
+			}
+		},
+		Record: func(ctx context.Context, report *pb.ReportService) bool {
+			if n.machine.FeatureLevel() < feature.Level3 {
+				return false
+			}
+			_, err := n.proposer.Propose(ctx, &pb.Command{Op: &pb.Command_ReportService{ReportService: report}})
+			return err == nil
+		},
+	}
+	if n.routes != nil {
+		n.gate.SetTraffic(&n.traffic)
+		n.routes.Report = func(ctx context.Context, to string, reachable bool) {
+			n.sendHealth(ctx, to, &pb.ReportHealthRequest{Report: &pb.ReportHealthRequest_GateReachable{GateReachable: reachable}})
+		}
+	}
+	if len(n.holders) > 0 {
+		n.tasks.Add(tasks.NodeOptional, "check that instances serve clients", n.impairment.Run)
+	}
+}
+
+// sendHealth does not retry, because reports repeat.
+func (n *Node) sendHealth(ctx context.Context, to string, req *pb.ReportHealthRequest) {
+	req.NodeId = n.cfg.NodeID
+	if _, err := ask(ctx, n, to, req, pb.PeerServiceServer.ReportHealth, pb.PeerServiceClient.ReportHealth); err != nil {
+		n.log.Debug("cannot send a health report", "peer", to, "error", err)
+	}
+}
+
+func (n *Node) receiveHealth(req *pb.ReportHealthRequest) {
+	switch report := req.GetReport().(type) {
+	case *pb.ReportHealthRequest_GateReachable:
+		n.impairment.GateReachable(req.GetNodeId(), report.GateReachable)
+	case *pb.ReportHealthRequest_ImpairedGroup:
+		if c := n.coordinator.Load(); c != nil {
+			c.ReplaceImpaired(report.ImpairedGroup)
+		}
+	}
+}
