@@ -138,12 +138,21 @@ func (s *Scheduler) attempt(ctx context.Context, forced bool) (b backupstore.Bac
 	return b, nil
 }
 
+// list returns the backups of all clusters, or only this one's if another's are unreadable.
+func (s *Scheduler) list(ctx context.Context, clusterID string) ([]backupstore.Backup, error) {
+	all, err := s.plan.store.List(ctx, "")
+	if errors.Is(err, backupstore.ErrManifest) {
+		return s.plan.store.List(ctx, clusterID)
+	}
+	return all, err
+}
+
 // survey returns the cluster's newest good backup, or the zero Backup, and whether a restore would pass over it.
 func (s *Scheduler) survey(ctx context.Context, clusterID string) (b backupstore.Backup, superseded bool, err error) {
 	if err := s.plan.store.Prepare(); err != nil {
 		return b, false, err
 	}
-	list, err := s.plan.store.List(ctx, "")
+	list, err := s.list(ctx, clusterID)
 	if err != nil {
 		return b, false, err
 	}
@@ -199,7 +208,7 @@ func (s *Scheduler) refresh(ctx context.Context, last backupstore.Backup, forced
 // prune applies retention after checked was read back. A failure is reported, and retried after the next backup.
 func (s *Scheduler) prune(ctx context.Context, checked backupstore.Backup) {
 	s.progress("remove old backups", 0, 0)
-	list, failure := s.plan.store.List(ctx, "")
+	list, failure := s.list(ctx, checked.ClusterID)
 	if failure == nil {
 		s.noteRivals(lineage.Group(list).Heads(), checked.ClusterID)
 	}

@@ -3,6 +3,7 @@
 package autobackup
 
 import (
+	"os"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -77,4 +78,15 @@ func TestParseSchedule_Forms(t *testing.T) {
 	if got := next(next(saturday)).Sub(next(saturday)); got != 365*24*time.Hour {
 		t.Errorf("1y is %v", got)
 	}
+}
+
+func TestUnreadableForeignManifest_DoesNotStopBackups(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, Settings{})
+		foreign := w.settings.To + "/hastate-19990101T000000.000Z-other-1-00000000.snap.zst"
+		must(0, os.MkdirAll(foreign+".json", 0o700))
+		must(0, os.WriteFile(foreign, nil, 0o600))
+		w.lead()
+		w.has(0)
+	})
 }

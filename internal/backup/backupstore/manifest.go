@@ -98,7 +98,7 @@ func (s *Store) List(ctx context.Context, clusterID string) ([]Backup, error) {
 			continue
 		}
 		if b, err = s.readManifest(ctx, b); err != nil {
-			return nil, fmt.Errorf("read the manifest of %s in %s: %w", name, s, err)
+			return nil, fmt.Errorf("%w of %s in %s: %w", ErrManifest, name, s, err)
 		}
 		switch {
 		case b.Status == Good && !stored: // its upload ended after the listing, or it is being deleted

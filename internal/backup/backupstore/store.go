@@ -25,6 +25,8 @@ var (
 	ErrNoBackup = errors.New("no good backup")
 	// ErrCorrupt means that a backup was read and is corrupt or truncated.
 	ErrCorrupt = errors.New("the backup is corrupt")
+	// ErrManifest means that the store was listed, but a manifest in it is unreadable.
+	ErrManifest = errors.New("cannot read the manifest")
 	// ErrKey means that a backup is encrypted and no identity decrypts it.
 	ErrKey = errors.New("cannot decrypt the backup")
 )

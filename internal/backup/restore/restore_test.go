@@ -232,3 +232,19 @@ func TestRestore_KeepsRolesAndAudit(t *testing.T) {
 		t.Errorf("enforced: %v, revoked: %v, audit trail: %v", m.AuthEnforced(), m.RevokedCertificates(), audit)
 	}
 }
+
+// Every later version must read testdata/level3, which hanode wrote: a cluster with one session,
+// and its restored successor with two.
+func TestLevel3Fixture(t *testing.T) {
+	t.Parallel()
+	f := newFounder(t, t.TempDir(), "testdata/level3")
+	c, err := f.catalog(t.Context(), nil)
+	must(t, err)
+	if s := c.backups()[0].Summary; s.GetSessions() != 2 || len(s.GetAncestors()) != 1 || s.GetAncestors()[0].GetIndex() != c.backups()[1].Index {
+		t.Errorf("summary in the manifest: %v", s)
+	}
+	must(t, f.restore(t))
+	if s := f.Dir.State.BackupSummary(); s.GetSessions() != 2 || len(s.GetAncestors()) != 2 {
+		t.Errorf("restored: %v", s)
+	}
+}

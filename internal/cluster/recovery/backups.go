@@ -12,7 +12,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/hastate/hastate/internal/backup/backupstore"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
 )
@@ -44,7 +43,7 @@ func (n *Node) backupWarnings(ctx context.Context, p *plan) (warnings []string) 
 		}
 		for _, store := range listings[i].GetStores() {
 			for _, b := range store.GetBackups() {
-				usable := b.GetStatus() == string(backupstore.Good) || b.GetStatus() == string(backupstore.Unverified)
+				usable := b.GetStatus() == "good" || b.GetStatus() == "unverified"
 				if usable && b.GetClusterId() == p.GetClusterId() && b.GetIndex() > highest {
 					highest, newer = b.GetIndex(), fmt.Sprintf("%s in %s of node %s", b.GetName(), store.GetLocation(), id)
 				}
