@@ -61,6 +61,7 @@ func TestUpgrade(t *testing.T) { testUpgrade(t, release010) }
 func TestUpgradeFrom020(t *testing.T) { testUpgrade(t, release020) }
 
 func testUpgrade(t *testing.T, from release) {
+	t.Helper()
 	u := &upgrade{from: from, release: buildRelease(t, from), gates: map[string]string{}}
 	t.Parallel() // after the build, which would starve the clusters of other tests
 	u.cluster = newCluster(t, options{models: true, program: filepath.Join(u.release, "hanode"), nodeArgs: func(id string) []string {

@@ -24,6 +24,7 @@ import (
 )
 
 func eachRelease(t *testing.T, test func(t *testing.T, release string)) {
+	t.Helper()
 	for _, release := range []string{"v0.1.0", "v0.2.0"} {
 		t.Run(release, func(t *testing.T) { test(t, release) })
 	}
@@ -32,6 +33,7 @@ func eachRelease(t *testing.T, test func(t *testing.T, release string)) {
 func TestFixture_DataDirectory(t *testing.T) { eachRelease(t, testDataDirectory) }
 
 func testDataDirectory(t *testing.T, release string) {
+	t.Helper()
 	for _, store := range []string{"bolt", "segments"} {
 		t.Run(store, func(t *testing.T) {
 			dir := unpack(t, release, store)
@@ -64,6 +66,7 @@ func testDataDirectory(t *testing.T, release string) {
 func TestFixture_Rollout(t *testing.T) { eachRelease(t, testRollout) }
 
 func testRollout(t *testing.T, release string) {
+	t.Helper()
 	dir := unpack(t, release, "rollout")
 	want := expected[pb.GetRolloutResponse](t, dir, "rollout").GetRollout()
 	if want.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_RUNNING {
@@ -90,6 +93,7 @@ func testRollout(t *testing.T, release string) {
 func TestFixture_Archive(t *testing.T) { eachRelease(t, testArchive) }
 
 func testArchive(t *testing.T, release string) {
+	t.Helper()
 	dir := unpack(t, release, "archive")
 	archive, err := os.ReadFile(filepath.Join(dir, "state.hasnap"))
 	if err != nil {
