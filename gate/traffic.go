@@ -66,7 +66,7 @@ type sample struct {
 }
 
 // newSample starts to hash a request. It returns nil if the response would say nothing about a
-// local model server: one whose engine has failed still responds to monitoring.
+// local model server: one whose engine has failed still responds to monitoring and tokenizes.
 func (g *Gate) newSample(x *exchange, r *http.Request) *sample {
 	if g.cfg.Traffic == nil || g.beside[x.Group] == nil || isMonitoring(r.Method, x.upstreamPath(r)) {
 		return nil
@@ -88,7 +88,9 @@ func (g *Gate) newSample(x *exchange, r *http.Request) *sample {
 
 func isMonitoring(method, path string) bool {
 	switch path[strings.LastIndexByte(path, '/')+1:] {
-	case "metrics", "models", "tags", "ps", "version":
+	case "tokenize", "detokenize", "chat_tokenize", "apply-template", "show":
+		return true
+	case "props", "metrics", "models", "tags", "ps", "version":
 		return method == http.MethodGet
 	}
 	return method == http.MethodOptions || inference.HealthCheck(method, path)

@@ -5,6 +5,8 @@ package node
 import (
 	"context"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/hastate/hastate/internal/base/tasks"
 	"github.com/hastate/hastate/internal/primary/impairment"
 	"github.com/hastate/hastate/internal/state/feature"
@@ -43,6 +45,7 @@ func (n *Node) openImpairment() {
 			return err == nil
 		},
 	}
+	pb.RegisterGateHealthServiceServer(n.grpcServer, gateHealthServer{receive: n.receiveHealth})
 	if n.routes != nil {
 		n.gate.SetTraffic(&n.traffic)
 		n.routes.Report = func(ctx context.Context, to string, reachable bool) {
@@ -57,7 +60,15 @@ func (n *Node) openImpairment() {
 // sendHealth does not retry, because reports repeat.
 func (n *Node) sendHealth(ctx context.Context, to string, req *pb.ReportHealthRequest) {
 	req.NodeId = n.cfg.NodeID
-	if _, err := ask(ctx, n, to, req, pb.PeerServiceServer.ReportHealth, pb.PeerServiceClient.ReportHealth); err != nil {
+	if to == n.cfg.NodeID {
+		n.receiveHealth(req)
+		return
+	}
+	conn, err := n.transport.Conn(raft.ServerID(to))
+	if err == nil {
+		_, err = pb.NewGateHealthServiceClient(conn).ReportHealth(ctx, req)
+	}
+	if err != nil {
 		n.log.Debug("cannot send a health report", "peer", to, "error", err)
 	}
 }
@@ -71,4 +82,14 @@ func (n *Node) receiveHealth(req *pb.ReportHealthRequest) {
 			c.ReplaceImpaired(report.ImpairedGroup)
 		}
 	}
+}
+
+type gateHealthServer struct {
+	pb.UnimplementedGateHealthServiceServer
+	receive func(*pb.ReportHealthRequest)
+}
+
+func (s gateHealthServer) ReportHealth(_ context.Context, req *pb.ReportHealthRequest) (*pb.ReportHealthResponse, error) {
+	s.receive(req)
+	return &pb.ReportHealthResponse{}, nil
 }

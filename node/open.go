@@ -90,7 +90,6 @@ func (n *Node) openServices() error {
 			n.routes.Addresses[in.Group] = in.Address
 		}
 	}
-	n.openImpairment()
 	space := &datadir.SpaceMonitor{Path: n.cfg.DataDir}
 	n.tasks.Add(tasks.NodeOptional, "check free disk space", space.Run)
 	archives := &backup.Archives{Config: backup.Config{
@@ -104,7 +103,7 @@ func (n *Node) openServices() error {
 		Snapshots: archives, Policy: n.machine, Greeter: n.discovery, Holders: holders{n}, Clock: n.cfg.Clock, Address: n.discovery.AddressOf,
 		InTouch: n.inTouch, Current: n.shownNew, Problems: func() []string { return slices.Concat(space.Problems(), n.Problems()) }, OtherProfiles: n.discovery.OtherProfiles,
 		CheckRoutes: n.routes.CheckAll, Ineligible: n.unusableStandby, SilenceCause: n.discovery.SilenceCause, Suspended: n.discovery.Suspended,
-		ReportHealth: n.receiveHealth, Traffic: n.traffic.LastMinute, Outages: n.outages,
+		Traffic: n.traffic.LastMinute, Outages: n.outages,
 		HasGate: n.hasGate, Gates: n.knownGates, ClientIdle: fsm.ClientIdle, Logger: n.log,
 	}); err != nil {
 		return err
@@ -125,6 +124,7 @@ func (n *Node) openServices() error {
 	n.openRecovery()
 	n.openDrills()
 	n.openAvailability()
+	n.openImpairment()
 	pb.RegisterAuditServiceServer(n.grpcServer, audit.Server{State: n.machine, Read: n.reads.Read})
 	return nil
 }

@@ -25,9 +25,6 @@ func (c *Config) completeDiagnostics() {
 	if c.Ineligible == nil {
 		c.Ineligible = func(string) string { return "" }
 	}
-	if c.ReportHealth == nil {
-		c.ReportHealth = func(*pb.ReportHealthRequest) {}
-	}
 	if c.Traffic == nil {
 		c.Traffic = func() *pb.GateTraffic { return nil }
 	}

@@ -111,14 +111,6 @@ func (x *peerServer) Drains(ctx context.Context, req *pb.DrainsRequest) (*pb.Dra
 	return all, nil
 }
 
-func (x *peerServer) ReportHealth(_ context.Context, req *pb.ReportHealthRequest) (*pb.ReportHealthResponse, error) {
-	if err := checkNodeID(req.GetNodeId()); err != nil {
-		return nil, err
-	}
-	x.s.cfg.ReportHealth(req)
-	return &pb.ReportHealthResponse{}, nil
-}
-
 func (s *Services) noInstance(group string) string {
 	return fmt.Sprintf("node %s has no instance in group %q", s.cfg.NodeID, group)
 }

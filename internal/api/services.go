@@ -75,8 +75,6 @@ type Config struct {
 	// Ineligible is why the local instance of a group is no usable standby although a canvass does not say so,
 	// or empty. It is for Status alone; nil: always empty.
 	Ineligible func(group string) string
-	// ReportHealth receives what the gates of other nodes observe; nil: it is ignored.
-	ReportHealth func(*pb.ReportHealthRequest)
 	// Traffic returns the recent requests of this node's gate; nil: there are none.
 	Traffic func() *pb.GateTraffic
 	// Outages returns the outages that transitions of a group ended, by number; nil: none are known.

@@ -3442,7 +3442,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x0eRequestPreVote\x12!.hastate.v1.RequestPreVoteRequest\x1a\".hastate.v1.RequestPreVoteResponse\x12K\n" +
 	"\n" +
 	"TimeoutNow\x12\x1d.hastate.v1.TimeoutNowRequest\x1a\x1e.hastate.v1.TimeoutNowResponse\x12\\\n" +
-	"\x0fInstallSnapshot\x12\".hastate.v1.InstallSnapshotRequest\x1a#.hastate.v1.InstallSnapshotResponse(\x012\x89\x06\n" +
+	"\x0fInstallSnapshot\x12\".hastate.v1.InstallSnapshotRequest\x1a#.hastate.v1.InstallSnapshotResponse(\x012\xb6\x05\n" +
 	"\vPeerService\x12<\n" +
 	"\x05Hello\x12\x18.hastate.v1.HelloRequest\x1a\x19.hastate.v1.HelloResponse\x129\n" +
 	"\x04Join\x12\x17.hastate.v1.JoinRequest\x1a\x18.hastate.v1.JoinResponse\x12F\n" +
@@ -3453,7 +3453,8 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\aGranted\x12\x1a.hastate.v1.GrantedRequest\x1a\x1b.hastate.v1.GrantedResponse\x12<\n" +
 	"\x05Fence\x12\x18.hastate.v1.FenceRequest\x1a\x19.hastate.v1.FenceResponse\x12N\n" +
 	"\vCancelDrain\x12\x1e.hastate.v1.CancelDrainRequest\x1a\x1f.hastate.v1.CancelDrainResponse\x12?\n" +
-	"\x06Drains\x12\x19.hastate.v1.DrainsRequest\x1a\x1a.hastate.v1.DrainsResponse\x12Q\n" +
+	"\x06Drains\x12\x19.hastate.v1.DrainsRequest\x1a\x1a.hastate.v1.DrainsResponse2f\n" +
+	"\x11GateHealthService\x12Q\n" +
 	"\fReportHealth\x12\x1f.hastate.v1.ReportHealthRequest\x1a .hastate.v1.ReportHealthResponseB7Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1b\x06proto3"
 
 var (
@@ -3578,7 +3579,7 @@ var file_hastate_v1_internal_proto_depIdxs = []int32{
 	33, // 47: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
 	35, // 48: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
 	37, // 49: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
-	39, // 50: hastate.v1.PeerService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
+	39, // 50: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
 	6,  // 51: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
 	4,  // 52: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
 	8,  // 53: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
@@ -3596,7 +3597,7 @@ var file_hastate_v1_internal_proto_depIdxs = []int32{
 	34, // 65: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
 	36, // 66: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
 	38, // 67: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
-	40, // 68: hastate.v1.PeerService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
+	40, // 68: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
 	51, // [51:69] is the sub-list for method output_type
 	33, // [33:51] is the sub-list for method input_type
 	33, // [33:33] is the sub-list for extension type_name
@@ -3629,7 +3630,7 @@ func file_hastate_v1_internal_proto_init() {
 			NumEnums:      1,
 			NumMessages:   45,
 			NumExtensions: 0,
-			NumServices:   2,
+			NumServices:   3,
 		},
 		GoTypes:           file_hastate_v1_internal_proto_goTypes,
 		DependencyIndexes: file_hastate_v1_internal_proto_depIdxs,

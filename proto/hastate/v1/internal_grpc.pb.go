@@ -351,17 +351,16 @@ var RaftService_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	PeerService_Hello_FullMethodName        = "/hastate.v1.PeerService/Hello"
-	PeerService_Join_FullMethodName         = "/hastate.v1.PeerService/Join"
-	PeerService_Forward_FullMethodName      = "/hastate.v1.PeerService/Forward"
-	PeerService_ReadIndex_FullMethodName    = "/hastate.v1.PeerService/ReadIndex"
-	PeerService_Canvass_FullMethodName      = "/hastate.v1.PeerService/Canvass"
-	PeerService_Nominate_FullMethodName     = "/hastate.v1.PeerService/Nominate"
-	PeerService_Granted_FullMethodName      = "/hastate.v1.PeerService/Granted"
-	PeerService_Fence_FullMethodName        = "/hastate.v1.PeerService/Fence"
-	PeerService_CancelDrain_FullMethodName  = "/hastate.v1.PeerService/CancelDrain"
-	PeerService_Drains_FullMethodName       = "/hastate.v1.PeerService/Drains"
-	PeerService_ReportHealth_FullMethodName = "/hastate.v1.PeerService/ReportHealth"
+	PeerService_Hello_FullMethodName       = "/hastate.v1.PeerService/Hello"
+	PeerService_Join_FullMethodName        = "/hastate.v1.PeerService/Join"
+	PeerService_Forward_FullMethodName     = "/hastate.v1.PeerService/Forward"
+	PeerService_ReadIndex_FullMethodName   = "/hastate.v1.PeerService/ReadIndex"
+	PeerService_Canvass_FullMethodName     = "/hastate.v1.PeerService/Canvass"
+	PeerService_Nominate_FullMethodName    = "/hastate.v1.PeerService/Nominate"
+	PeerService_Granted_FullMethodName     = "/hastate.v1.PeerService/Granted"
+	PeerService_Fence_FullMethodName       = "/hastate.v1.PeerService/Fence"
+	PeerService_CancelDrain_FullMethodName = "/hastate.v1.PeerService/CancelDrain"
+	PeerService_Drains_FullMethodName      = "/hastate.v1.PeerService/Drains"
 )
 
 // PeerServiceClient is the client API for PeerService service.
@@ -394,8 +393,6 @@ type PeerServiceClient interface {
 	CancelDrain(ctx context.Context, in *CancelDrainRequest, opts ...grpc.CallOption) (*CancelDrainResponse, error)
 	// Drains lists the instances of a node that drain, drains that were taken back, and what is wrong with the node.
 	Drains(ctx context.Context, in *DrainsRequest, opts ...grpc.CallOption) (*DrainsResponse, error)
-	// ReportHealth passes on what a node's gate has observed.
-	ReportHealth(ctx context.Context, in *ReportHealthRequest, opts ...grpc.CallOption) (*ReportHealthResponse, error)
 }
 
 type peerServiceClient struct {
@@ -509,16 +506,6 @@ func (c *peerServiceClient) Drains(ctx context.Context, in *DrainsRequest, opts 
 	return out, nil
 }
 
-func (c *peerServiceClient) ReportHealth(ctx context.Context, in *ReportHealthRequest, opts ...grpc.CallOption) (*ReportHealthResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ReportHealthResponse)
-	err := c.cc.Invoke(ctx, PeerService_ReportHealth_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 // PeerServiceServer is the server API for PeerService service.
 // All implementations must embed UnimplementedPeerServiceServer
 // for forward compatibility.
@@ -549,8 +536,6 @@ type PeerServiceServer interface {
 	CancelDrain(context.Context, *CancelDrainRequest) (*CancelDrainResponse, error)
 	// Drains lists the instances of a node that drain, drains that were taken back, and what is wrong with the node.
 	Drains(context.Context, *DrainsRequest) (*DrainsResponse, error)
-	// ReportHealth passes on what a node's gate has observed.
-	ReportHealth(context.Context, *ReportHealthRequest) (*ReportHealthResponse, error)
 	mustEmbedUnimplementedPeerServiceServer()
 }
 
@@ -590,9 +575,6 @@ func (UnimplementedPeerServiceServer) CancelDrain(context.Context, *CancelDrainR
 }
 func (UnimplementedPeerServiceServer) Drains(context.Context, *DrainsRequest) (*DrainsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Drains not implemented")
-}
-func (UnimplementedPeerServiceServer) ReportHealth(context.Context, *ReportHealthRequest) (*ReportHealthResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ReportHealth not implemented")
 }
 func (UnimplementedPeerServiceServer) mustEmbedUnimplementedPeerServiceServer() {}
 func (UnimplementedPeerServiceServer) testEmbeddedByValue()                     {}
@@ -784,24 +766,6 @@ func _PeerService_Drains_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PeerService_ReportHealth_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ReportHealthRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(PeerServiceServer).ReportHealth(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: PeerService_ReportHealth_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PeerServiceServer).ReportHealth(ctx, req.(*ReportHealthRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 // PeerService_ServiceDesc is the grpc.ServiceDesc for PeerService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -845,10 +809,6 @@ var PeerService_ServiceDesc = grpc.ServiceDesc{
 			MethodName: "Drains",
 			Handler:    _PeerService_Drains_Handler,
 		},
-		{
-			MethodName: "ReportHealth",
-			Handler:    _PeerService_ReportHealth_Handler,
-		},
 	},
 	Streams: []grpc.StreamDesc{
 		{
@@ -858,5 +818,113 @@ var PeerService_ServiceDesc = grpc.ServiceDesc{
 			ClientStreams: true,
 		},
 	},
+	Metadata: "hastate/v1/internal.proto",
+}
+
+const (
+	GateHealthService_ReportHealth_FullMethodName = "/hastate.v1.GateHealthService/ReportHealth"
+)
+
+// GateHealthServiceClient is the client API for GateHealthService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// GateHealthService is for nodes only.
+type GateHealthServiceClient interface {
+	// ReportHealth passes on what a node's gate has observed.
+	ReportHealth(ctx context.Context, in *ReportHealthRequest, opts ...grpc.CallOption) (*ReportHealthResponse, error)
+}
+
+type gateHealthServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewGateHealthServiceClient(cc grpc.ClientConnInterface) GateHealthServiceClient {
+	return &gateHealthServiceClient{cc}
+}
+
+func (c *gateHealthServiceClient) ReportHealth(ctx context.Context, in *ReportHealthRequest, opts ...grpc.CallOption) (*ReportHealthResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReportHealthResponse)
+	err := c.cc.Invoke(ctx, GateHealthService_ReportHealth_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// GateHealthServiceServer is the server API for GateHealthService service.
+// All implementations must embed UnimplementedGateHealthServiceServer
+// for forward compatibility.
+//
+// GateHealthService is for nodes only.
+type GateHealthServiceServer interface {
+	// ReportHealth passes on what a node's gate has observed.
+	ReportHealth(context.Context, *ReportHealthRequest) (*ReportHealthResponse, error)
+	mustEmbedUnimplementedGateHealthServiceServer()
+}
+
+// UnimplementedGateHealthServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedGateHealthServiceServer struct{}
+
+func (UnimplementedGateHealthServiceServer) ReportHealth(context.Context, *ReportHealthRequest) (*ReportHealthResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportHealth not implemented")
+}
+func (UnimplementedGateHealthServiceServer) mustEmbedUnimplementedGateHealthServiceServer() {}
+func (UnimplementedGateHealthServiceServer) testEmbeddedByValue()                           {}
+
+// UnsafeGateHealthServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to GateHealthServiceServer will
+// result in compilation errors.
+type UnsafeGateHealthServiceServer interface {
+	mustEmbedUnimplementedGateHealthServiceServer()
+}
+
+func RegisterGateHealthServiceServer(s grpc.ServiceRegistrar, srv GateHealthServiceServer) {
+	// If the following call panics, it indicates UnimplementedGateHealthServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&GateHealthService_ServiceDesc, srv)
+}
+
+func _GateHealthService_ReportHealth_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportHealthRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(GateHealthServiceServer).ReportHealth(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: GateHealthService_ReportHealth_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(GateHealthServiceServer).ReportHealth(ctx, req.(*ReportHealthRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// GateHealthService_ServiceDesc is the grpc.ServiceDesc for GateHealthService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var GateHealthService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "hastate.v1.GateHealthService",
+	HandlerType: (*GateHealthServiceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "ReportHealth",
+			Handler:    _GateHealthService_ReportHealth_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
 	Metadata: "hastate/v1/internal.proto",
 }
