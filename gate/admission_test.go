@@ -52,10 +52,10 @@ func TestProtect_RefusesEverySpellingOfAnAdministrativePath(t *testing.T) {
 func TestGroupHeader_DoesNotEscapeARoute(t *testing.T) {
 	limits, fallback := &ClientLimits{Rate: "1/s"}, &Fallback{Targets: []string{FallbackStandby}}
 	s := Settings{Group: "default", Fallback: fallback, Routes: []Route{{Path: "/chat", Group: "chat", Protect: true, Clients: limits}}}
-	if r := s.route("chat", "h", "/sleep"); !r.Protect || r.Clients != limits || r.Fallback != nil {
+	if r, _ := s.route("chat", "h", "/sleep"); !r.Protect || r.Clients != limits || r.Fallback != nil {
 		t.Errorf("named group: %+v", r)
 	}
-	if r := s.route("", "h", "/sleep"); r.Protect || r.Clients != nil || r.Fallback != fallback {
+	if r, _ := s.route("", "h", "/sleep"); r.Protect || r.Clients != nil || r.Fallback != fallback {
 		t.Errorf("default route: %+v", r)
 	}
 	twoSteps(t, tell("n1", nil), func(t *testing.T, _, entry *node) {

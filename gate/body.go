@@ -153,6 +153,12 @@ func (b *body) gather(length int64) ([]byte, bool) {
 	return b.kept, errors.Is(b.err, io.EOF) && b.again()
 }
 
+// readAll reads and keeps as much of the body as there is room for.
+func (b *body) readAll() {
+	for b != nil && !b.ended.Load() && b.readMore() {
+	}
+}
+
 // readMore reads and keeps the next part of the body. It reports false if no room is left for that.
 func (b *body) readMore() bool {
 	if !b.mu.TryLock() {

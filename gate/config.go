@@ -32,6 +32,8 @@ type Settings struct {
 	Resume resume.Mode
 	// Warm is Route.Warm for the default route: requests that match no route. Routes do not inherit it.
 	Warm bool
+	// Balance is that of the default route.
+	Balance Balance
 	// Fallback and Clients are those of the default route. Routes do not inherit them.
 	Fallback *Fallback
 	Clients  *ClientLimits
@@ -68,12 +70,17 @@ type Route struct {
 	Host string
 	// Path is what the path begins with, in whole segments: /chat fits /chat and /chat/x.
 	Path string
+	// Model is the model that the request names; a final * matches any rest. A request that names
+	// none prefers a route without Model, and then one to Settings.Group.
+	Model string
 	// Group is that of Settings if empty.
 	Group string
 	// StripPath takes Path away before the instance sees it.
 	StripPath bool
 	// Standbys: the requests only read, and ready standbys answer them in turn.
 	Standbys bool
+	// Balance distributes stateless inference over all ready servers.
+	Balance Balance
 	// Resume says how running inference requests survive the loss of their server.
 	Resume resume.Mode
 	// Warm sends the prompts that the primary has served to its likely successor, to fill that
@@ -209,6 +216,9 @@ type Config struct {
 	// Candidates returns the ready standbys of a group that could replace its primary and have the same
 	// model, best first. It must not block. If it is nil, Cluster.Standbys is used.
 	Candidates func(group string) []string
+	// Members returns the nodes over which a group is balanced, in priority order, whether they respond
+	// or not. It must not block. If it is nil, they are the primary and Candidates.
+	Members func(group string) []string
 	// Quorum reports whether this node is in contact with a quorum. It must not block. If it is nil, FallbackLocal is never used.
 	Quorum func() bool
 	// Inference reports whether a group's instances are inference servers, which makes resume.Auto its
@@ -275,6 +285,14 @@ type Instance struct {
 	RewriteHost bool
 	// Authorization returns the header that replaces a key of Settings.APIKeys. It may be nil, or return "".
 	Authorization func() string
+	// Capacity is how many requests it runs at once. If it is 0, the gate asks a server whose Kind, the
+	// name of its preset, can tell.
+	Capacity int
+	Kind     string
+	// Weight is its relative share of conversations with BalanceSpread. The default is 1.
+	Weight float64
+	// Status must not block, and may be nil.
+	Status func() InstanceStatus
 	// SurvivesDemotion is set if a demotion leaves its running requests alone.
 	SurvivesDemotion bool
 	// Lease is the epoch under which it may be given requests at this moment; false: under none.

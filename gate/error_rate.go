@@ -49,6 +49,11 @@ func (g *Gate) Tally(group string, since uint64) Tally {
 
 // judge counts an attempt that the instance has seen.
 func (t target) judge(s *sample, failed bool) {
+	if t.balanced && t.beside != nil {
+		if epoch, primary := t.beside.Lease(); primary {
+			t.epoch = epoch
+		}
+	}
 	if t.beside == nil || t.epoch == 0 {
 		return // another gate counts it, or it was asked as a standby
 	}
@@ -70,7 +75,7 @@ func (x *exchange) judge(w http.Header, broken bool) {
 	}
 	s, code := x.sample, x.outcome(x.status, w)
 	// Neither a rejected request nor load shedding shows whether the server works.
-	if code/100 == 4 || code == http.StatusServiceUnavailable && x.by.beside != nil && x.by.beside.count() > 0 {
+	if code/100 == 4 || code == http.StatusServiceUnavailable && x.by.beside != nil && x.by.beside.count()+len(x.by.beside.slots.exchanges()) > 0 {
 		s = nil
 	}
 	x.by.judge(s, broken || x.status >= http.StatusInternalServerError || badStatus(w))

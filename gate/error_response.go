@@ -80,6 +80,8 @@ func writeFailure(w http.ResponseWriter, r *http.Request, x *exchange, f *failur
 		text = fmt.Sprintf("group %q: %s", x.Group, f.reason) // the client's doing, not the primary's
 	}
 	switch {
+	case f.code != "":
+		text = f.reason
 	case f.started:
 		text += ": the request may have had an effect, retry only if it is idempotent"
 	case f.status == http.StatusServiceUnavailable:
@@ -96,7 +98,7 @@ func writeFailure(w http.ResponseWriter, r *http.Request, x *exchange, f *failur
 	}
 	h.Set("Content-Type", "application/json")
 	w.WriteHeader(f.status)
-	_, _ = w.Write(dialect.ErrorBody(r.URL.Path, f.status, text)) // the client is gone: nobody to tell
+	_, _ = w.Write(dialect.WithErrorCode(dialect.ErrorBody(r.URL.Path, f.status, text), f.code)) // the client is gone: nobody to tell
 }
 
 // jsonLine encodes v as one line of JSON.

@@ -37,6 +37,8 @@ type exchange struct {
 // requestInfo is what the request line and headers say. It does not change after the first attempt starts.
 type requestInfo struct {
 	began time.Time
+	// byModel are the routes among which the request's model decides, or nil.
+	byModel []Route
 	// named is set if the client chose the group.
 	named bool
 	grpc  bool
@@ -83,8 +85,9 @@ type retryState struct {
 	held         time.Duration
 	until        time.Time
 	pause, dying time.Duration
-	// fallback is set if the request may use Route.Fallback.
+	// fallback is set if a server without the lease may serve the request, and balanced if Route.Balance applies.
 	fallback *fallbackState
+	balanced *balanceState
 }
 
 // attemptState is the attempt in progress, which other goroutines may cancel.
@@ -146,12 +149,13 @@ func newExchange(r *http.Request, s *Settings, peer bool) *exchange {
 		x.Standbys, x.asFallback = x.epoch == 0, r.Header.Get(headerFallback) != ""
 		x.Warm, x.mayDetach = r.Header.Get(headerWarm) != "", r.Header.Get(headerDetach) != ""
 		x.Endpoint, x.origin = dialect.Lookup(r.Method, r.URL.Path), r.Header.Get(headerOrigin)
+		x.acceptBalanced(r)
 		return x
 	}
 	if s.IgnoreGroupHeader {
 		r.Header.Del(headerGroup)
 	}
-	x.Route = s.route(r.Header.Get(headerGroup), r.Host, r.URL.Path)
+	x.Route, x.byModel = s.route(r.Header.Get(headerGroup), r.Host, r.URL.Path)
 	x.Endpoint, x.named = dialect.Lookup(r.Method, x.upstreamPath(r)), r.Header.Get(headerGroup) != ""
 	return x
 }

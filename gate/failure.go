@@ -18,6 +18,8 @@ type failure struct {
 	final  bool
 	reason string
 	cause  error
+	// code replaces the error code in the OpenAI API, unless it is empty.
+	code string
 	// retryAfter is when a request that got 429 may succeed.
 	retryAfter time.Duration
 }

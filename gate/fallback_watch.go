@@ -31,7 +31,7 @@ func (g *Gate) watchFallbacks(ctx context.Context) {
 			wait.Go(func() { every(ctx, overduePoll, func() { g.leaveOverduePrimary(ctx, r.Group) }) })
 		}
 	}
-	if len(groups) > 0 {
+	if len(groups)+len(g.pools) > 0 {
 		every(ctx, followed, func() { g.leaveHungStandbys(ctx) })
 	}
 }
@@ -62,7 +62,7 @@ func (g *Gate) leaveOverduePrimary(ctx context.Context, group string) {
 	}
 	usable := map[query]bool{}
 	for x, r := range g.waitingAtPeers(0) {
-		if x.Group != group || r.node != p.Node || r.epoch == 0 || !r.retryable || !x.body.again() {
+		if x.Group != group || x.Fallback == nil || r.node != p.Node || r.epoch == 0 || !r.retryable || !x.body.again() {
 			continue
 		}
 		q := query{x.Fallback, r.url && !x.answered.Load()}
@@ -79,7 +79,7 @@ func (g *Gate) leaveOverduePrimary(ctx context.Context, group string) {
 func (g *Gate) leaveHungStandbys(ctx context.Context) {
 	alive := map[string]bool{}
 	for x, r := range g.waitingAtPeers(followed) {
-		if r.fallback == "" && (!x.mayDetach || r.replaced.IsZero()) {
+		if r.fallback == "" && !r.balanced && (!x.mayDetach || r.replaced.IsZero()) {
 			continue
 		}
 		if _, known := alive[r.node]; !known {

@@ -18,6 +18,9 @@ import (
 // proxy sends its requests with.
 func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 	x := exchangeOf(out.Context())
+	if format, ok := listFormats[out.URL.Path]; ok && x.byModel != nil && out.Method == http.MethodGet {
+		return g.listModels(x, out, format), nil
+	}
 	if out.Body != nil {
 		x.body = &body{src: out.Body, limit: g.cfg.Limits.KeptBody, total: g.keptBytesFor(x), budget: &g.kept}
 	}
@@ -40,6 +43,8 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 			var res *http.Response
 			if res, f = g.try(x, t, out); f == nil {
 				return res, nil
+			} else if g.overflows(x, t, f) {
+				continue
 			}
 		}
 		last := x.peer || f.final || f.started && t.fallback != fallbackURL && !x.again() // of a request by another gate that one decides
@@ -70,14 +75,9 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 func (g *Gate) try(x *exchange, t target, out *http.Request) (*http.Response, *failure) {
 	ctx := x.begin(out.Context())
 	x.at = t
-	if t.beside != nil && t.epoch != 0 {
-		if !t.beside.enter(x, t.epoch) {
-			x.end()
-			return nil, failureIf(true, "the primary's lease has just expired")
-		}
-		x.leave = t.beside.leave
-	} else if t.beside != nil && out.Method == http.MethodPost {
-		x.leave = t.beside.yieldWarming()
+	if f := t.enter(x, out.Method); f != nil {
+		x.end()
+		return nil, f
 	}
 	res, f := g.forward(ctx, x, t, out)
 	if f == nil {
@@ -157,6 +157,8 @@ func (g *Gate) request(x *exchange, t target, out *http.Request) (*http.Request,
 	req.Header.Set(headerPass, peer.Pass)
 	if t.fallback != "" {
 		req.Header.Set(headerFallback, t.fallback)
+	} else if t.balanced {
+		req.Header.Set(headerBalance, x.balanced.encode())
 	}
 	if x.mayDetach {
 		req.Header.Set(headerDetach, "1")

@@ -30,6 +30,7 @@ type Gate struct {
 	log     *slog.Logger
 	pass    string
 	beside  map[string]*beside
+	pools   map[string]*pool
 	proxy   *httputil.ReverseProxy
 	server  *http.Server
 	metrics *metrics
@@ -84,10 +85,10 @@ func New(cfg Config) (*Gate, error) {
 	cfg.Limits, cfg.Group = cfg.Limits.withDefaults(), groupOf(cfg)
 	g := &Gate{
 		cfg: cfg, log: cfg.Logger, pass: rand.Text(), beside: map[string]*beside{},
-		roles: make(chan struct{}), remote: map[*exchange]remote{},
+		roles: make(chan struct{}), remote: map[*exchange]remote{}, pools: newPools(&cfg.Settings),
 	}
 	for _, in := range cfg.Instances {
-		g.beside[in.Group] = &beside{Instance: in, running: map[*exchange]bool{}}
+		g.beside[in.Group] = &beside{Instance: in, running: map[*exchange]bool{}, slots: slots{running: map[*exchange]time.Time{}}, capacityWanted: make(chan struct{}, 1)}
 	}
 	g.admission, g.external, g.urlWarning.Interval = newAdmission(&g.cfg.Settings), newURLTransport(), warnEvery
 	g.prefills.byKey = map[prefillKey]*prefillProbe{}
@@ -140,6 +141,12 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 	})
 	wait.Go(func() { g.watchFallbacks(ctx) })
 	wait.Go(func() { g.reloadKeys(ctx) })
+	for group := range g.pools {
+		wait.Go(func() { g.watchPool(ctx, group) })
+	}
+	for _, b := range g.beside {
+		wait.Go(func() { g.watchCapacity(ctx, b) })
+	}
 	g.server.BaseContext = func(net.Listener) context.Context { return ctx } // connections that were taken over, too
 	defer g.instances.close()
 	defer g.peers.close()
@@ -164,6 +171,7 @@ func (g *Gate) tick(now time.Time, clients *limited) {
 	g.abandon(now)
 	for _, b := range g.beside {
 		b.forgetCut()
+		b.cutIfFailed()
 	}
 	if now.Sub(g.silences.looked) > unconfirmed/4 {
 		g.silences.looked = now

@@ -99,13 +99,13 @@ func TestRewriteHost_SameOrigin(t *testing.T) {
 
 func TestSettings_DefaultResume(t *testing.T) {
 	s := Settings{Resume: resume.Same}
-	if got := s.route("", "h", "/").Resume; got != resume.Same {
-		t.Errorf("without routes: %q", got)
+	if got, _ := s.route("", "h", "/"); got.Resume != resume.Same {
+		t.Errorf("without routes: %q", got.Resume)
 	}
 	s.Routes = []Route{{Path: "/own", Resume: resume.Any}, {Path: "/unset"}}
 	for path, want := range map[string]resume.Mode{"/own": resume.Any, "/unset": resume.Same, "/other": resume.Same} {
-		if got := s.route("", "h", path).Resume; got != want {
-			t.Errorf("%s: got %q, want %q", path, got, want)
+		if got, _ := s.route("", "h", path); got.Resume != want {
+			t.Errorf("%s: got %q, want %q", path, got.Resume, want)
 		}
 	}
 }

@@ -26,7 +26,7 @@ func (g *Gate) hold(ctx context.Context, x *exchange, failed target, f *failure)
 		x.fallback.avoid(failed)
 		if began.After(x.until) { // targets that fail slowly could alternate forever
 			return g.holdTimeout(f)
-		} else if t, none := g.choose(x); none == nil && t.fallback != "" {
+		} else if t, none := g.choose(x); none == nil && (t.fallback != "" || t.balanced) {
 			return nil
 		}
 	}
@@ -59,7 +59,9 @@ func (g *Gate) hold(ctx context.Context, x *exchange, failed target, f *failure)
 		}
 		changed, roles := g.cfg.Cluster.Changed(), g.rolesChanged()
 		t, none := g.choose(x)
-		if none == nil && (rested || t != failed) {
+		// A server that failed in the pool needs the same pause as the primary.
+		same := t == failed || failed.balanced && t.name(g.cfg.Node) == failed.name(g.cfg.Node)
+		if none == nil && (rested || !same) {
 			return nil
 		}
 		select {

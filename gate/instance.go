@@ -17,6 +17,10 @@ type beside struct {
 	Instance
 	tally   tally
 	warming warm.Standby
+	slots   slots
+	// reportedCapacity is the server's own figure, which capacityWanted keeps current.
+	reportedCapacity atomic.Int64
+	capacityWanted   chan struct{}
 	// parts are those of answers that show that it works: see Gate.Pulse.
 	parts atomic.Uint64
 
@@ -57,6 +61,9 @@ func (b *beside) remove(x *exchange) {
 
 // cut ends all that runs. It does not wait.
 func (b *beside) cut(why error) int {
+	if !b.SurvivesDemotion {
+		b.slots.cut(why)
+	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for x := range b.running {
@@ -151,8 +158,10 @@ func (g *Gate) Drained(ctx context.Context, group string) error {
 	defer g.startMoving(ctx, b)()
 	for {
 		idle := b.quiet()
-		if idle == nil {
+		if idle == nil && b.SurvivesDemotion {
 			return nil
+		} else if idle == nil {
+			return b.slots.drained(ctx)
 		}
 		select {
 		case <-idle:

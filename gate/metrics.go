@@ -23,6 +23,7 @@ type metrics struct {
 	broken      *prometheus.CounterVec
 	resumes     *prometheus.CounterVec
 	fallbacks   *prometheus.CounterVec
+	balanced    *prometheus.CounterVec
 	rejections  *prometheus.CounterVec
 	unprotected *prometheus.CounterVec
 	current     []prometheus.Collector
@@ -61,8 +62,11 @@ func newMetrics(g *Gate) *metrics {
 		fallbacks: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "hastate_gate_fallbacks_total", Help: "Attempts at a fallback target (standby, local or url), by result: served or failed.",
 		}, []string{"group", "target", "result"}),
+		balanced: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "hastate_gate_balanced_total", Help: "Balanced requests by the node that served them, and why: first (choice), overflow (that was full) or queued (all were full).",
+		}, []string{"group", "server", "choice"}),
 		rejections: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "hastate_gate_rejections_total", Help: "Requests refused by a client limit (rate, concurrent, body or held), on a protected route (path) or for their API key (key).",
+			Name: "hastate_gate_rejections_total", Help: "Requests refused by a client limit (rate, concurrent, body or held), on a protected route (path), for their API key (key) or for an unknown model (model).",
 		}, []string{"group", "reason"}),
 		unprotected: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "hastate_gate_unprotected_total", Help: "Inference requests on routes with resume that at some point would not have survived the loss of their server, by reason.",
@@ -99,7 +103,7 @@ func (m *metrics) exportZeros(r *Route) {
 // Collectors are the figures of the gate, to be registered once.
 func (g *Gate) Collectors() []prometheus.Collector {
 	m := g.metrics
-	return slices.Concat([]prometheus.Collector{m.requests, m.duration, m.firstByte, m.hold, m.retries, m.broken, m.resumes, m.fallbacks, m.rejections, m.unprotected}, m.current, g.warmer.Collectors())
+	return slices.Concat([]prometheus.Collector{m.requests, m.duration, m.firstByte, m.hold, m.retries, m.broken, m.resumes, m.fallbacks, m.balanced, m.rejections, m.unprotected}, m.current, g.warmer.Collectors())
 }
 
 // label is the group for the metrics. Clients cannot make new ones up.

@@ -10,6 +10,9 @@ func (g *Gate) Problems() []string {
 		return nil
 	}
 	lines := []string{g.cfg.APIKeys.problem()}
+	for group := range g.pools {
+		lines = append(lines, g.poolProblems(group)...)
+	}
 	slices.Sort(lines)
 	return slices.DeleteFunc(lines, func(line string) bool { return line == "" })
 }

@@ -4,6 +4,7 @@ package gate
 
 import (
 	"bytes"
+	"slices"
 )
 
 // Pulse is what the gate has seen of the work of the instance of a group beside this node. parts grows with each part of an answer that
@@ -13,6 +14,7 @@ func (g *Gate) Pulse(group string) (parts uint64, busy bool) {
 	if b == nil {
 		return 0, false
 	}
+	busy = slices.ContainsFunc(b.slots.exchanges(), func(x *exchange) bool { return x.RunsModel })
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for x := range b.running {

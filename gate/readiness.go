@@ -16,7 +16,13 @@ func (g *Gate) Check(ctx context.Context, group string) error {
 		return errors.New("the gate is shutting down")
 	}
 	x := &exchange{}
-	x.Group = cmp.Or(group, g.cfg.Group)
+	r, byModel := g.cfg.route("", "", "/")
+	if x.Group = cmp.Or(group, g.cfg.Group); group == "" && byModel != nil {
+		x.Group = r.Group
+	}
+	if g.pools[x.Group] != nil && len(g.servers(x.Group)) > 0 {
+		return nil
+	}
 	for _, r := range g.cfg.allRoutes() {
 		if r.Group == x.Group && r.Fallback != nil {
 			if _, usable := g.fallbackTarget(&r, fallbackState{url: true}, true); usable {

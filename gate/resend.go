@@ -20,10 +20,13 @@ const headerShouldRetry = "X-Should-Retry"
 
 // classify decides whether a client's request may run twice, and on a fallback target.
 func (g *Gate) classify(x *exchange, out *http.Request) {
+	if x.peer && x.balanced != nil {
+		x.body.readAll() // a refusal during the upload would look like a lost connection
+	}
 	if x.peer || !x.Repeatable || out.Header.Get("Upgrade") != "" {
 		return
 	}
-	if x.Resume == resume.Off && g.cfg.Inference != nil && g.cfg.Inference(x.Group) {
+	if x.Resume == resume.Off && (x.Balance != "" || g.cfg.Inference != nil && g.cfg.Inference(x.Group)) {
 		x.Resume = resume.Auto
 	}
 	enabled := x.Resume != resume.Off && x.Resume != resume.Never
@@ -38,6 +41,9 @@ func (g *Gate) classify(x *exchange, out *http.Request) {
 	x.resends = enabled && out.Method == http.MethodPost
 	if x.Fallback != nil && x.Stateless {
 		x.allowFallback(out)
+	}
+	if x.Balance != "" && x.Stateless {
+		x.allowBalancing()
 	}
 }
 

@@ -40,6 +40,12 @@ func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Re
 		g.markFallback(x, t, res)
 	}
 	in := io.Reader(res.Body)
+	if t.balanced {
+		g.markBalanced(x, res)
+		if t.beside != nil && x.RunsModel {
+			in = t.beside.slots.measure(x, res, in)
+		}
+	}
 	if t.beside == nil {
 		in = &watched{in, &x.since}
 	} else {

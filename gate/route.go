@@ -27,7 +27,8 @@ func (g *Gate) Groups() []string {
 	groups, all := []string{}, false
 	for _, t := range g.cfg.Routes {
 		groups = append(groups, cmp.Or(t.Group, g.cfg.Group))
-		if all = t.Host == "" && strings.Trim(t.Path, "/") == ""; all {
+		anywhere := t.Host == "" && strings.Trim(t.Path, "/") == ""
+		if all = all || anywhere; anywhere && t.Model == "" {
 			break // the others, and the group without a route, are never asked for
 		}
 	}
@@ -40,19 +41,30 @@ func (g *Gate) Groups() []string {
 
 // route finds the route of a request for a path of a host. A group that the client has named wins; of that
 // group's routes it then is the first that fits.
-func (s *Settings) route(named, host, asked string) Route {
+// If the request's model matters, byModel has the routes that routeByModel selects from.
+func (s *Settings) route(named, host, asked string) (r Route, byModel []Route) {
 	if len(s.Routes) == 0 {
-		return s.defaultRoute(named)
+		return s.defaultRoute(named), nil
 	}
 	host, clean := hostOf(host), path.Clean("/"+asked)
 	for _, t := range s.Routes {
 		t.Group, t.Resume = cmp.Or(t.Group, s.Group), cmp.Or(t.Resume, s.Resume)
 		t.Protect = t.Protect || s.Protect
-		if (named == "" || named == t.Group) && fitsHost(t.Host, host) && fitsPath(t.Path, clean) {
-			return t
+		switch {
+		case named != "" && named != t.Group, !fitsHost(t.Host, host), !fitsPath(t.Path, clean):
+		case t.Model != "":
+			byModel = append(byModel, t)
+		case byModel == nil:
+			return t, nil
+		default:
+			return t, append(byModel, t)
 		}
 	}
-	return s.defaultRoute(named)
+	if byModel == nil {
+		return s.defaultRoute(named), nil
+	}
+	// The default route would let a request escape its route's limits by omitting the model.
+	return byModel[max(0, slices.IndexFunc(byModel, func(t Route) bool { return t.Group == s.Group }))], byModel
 }
 
 // defaultRoute is the route of a request that matches none. A client that names another group does
@@ -61,7 +73,7 @@ func (s *Settings) route(named, host, asked string) Route {
 func (s *Settings) defaultRoute(named string) Route {
 	r := Route{Group: cmp.Or(named, s.Group), Resume: s.Resume, Clients: s.Clients, Protect: s.Protect}
 	if r.Group == s.Group {
-		r.Warm, r.Fallback = s.Warm, s.Fallback
+		r.Warm, r.Fallback, r.Balance = s.Warm, s.Fallback, s.Balance
 		return r
 	}
 	for _, t := range s.Routes {

@@ -21,6 +21,19 @@ func (s *Settings) allRoutes() []Route {
 	return routes
 }
 
+// validateChoice checks the options that select a group's server or a model.
+func (r Route) validateChoice() error {
+	switch {
+	case r.Balance != "" && r.Balance != BalanceSpread && r.Balance != BalanceSpill:
+		return fmt.Errorf("unknown balance mode %q: use %s or %s, or leave it out", r.Balance, BalanceSpread, BalanceSpill)
+	case r.Balance != "" && r.Standbys:
+		return errors.New("balance already uses the standbys: remove standbys")
+	case strings.Contains(strings.TrimSuffix(r.Model, "*"), "*"):
+		return fmt.Errorf("model %q may have * only at its end", r.Model)
+	}
+	return nil
+}
+
 // validateOptions checks the fallback, client limits and path rule of each route.
 func (s *Settings) validateOptions() error {
 	var errs []error
@@ -29,8 +42,11 @@ func (s *Settings) validateOptions() error {
 		name := fmt.Sprint("route ", i)
 		if i == len(s.Routes) {
 			name = "the default route"
-		} else if r.Host == "" && strings.Trim(r.Path, "/") == "" && (s.Warm || s.Fallback != nil || s.Clients != nil) {
-			errs = append(errs, fmt.Errorf("gate: %s matches every request, so warm, fallback and client limits of the default route have no effect: set them in %[1]s", name))
+		} else if r.Host == "" && strings.Trim(r.Path, "/") == "" && (s.Warm || s.Balance != "" || s.Fallback != nil || s.Clients != nil) {
+			errs = append(errs, fmt.Errorf("gate: %s matches every request, so balance, warm, fallback and client limits of the default route have no effect: set them in %[1]s", name))
+		}
+		if err := r.validateChoice(); err != nil {
+			errs = append(errs, fmt.Errorf("gate: %s: %w", name, err))
 		}
 		if r.Fallback != nil {
 			if err := r.Fallback.validate(); err != nil {

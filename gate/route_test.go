@@ -39,7 +39,7 @@ func TestRoute(t *testing.T) {
 		if c.named != "" {
 			r.Header.Set("X-HA-Group", c.named)
 		}
-		if got := s.route(r.Header.Get(headerGroup), r.Host, r.URL.Path); got.Group != c.group || got.Standbys != c.standbys {
+		if got, _ := s.route(r.Header.Get(headerGroup), r.Host, r.URL.Path); got.Group != c.group || got.Standbys != c.standbys {
 			t.Errorf("%s %s: %+v", c.url, c.named, got)
 		}
 	}

@@ -21,13 +21,13 @@ import (
 //  3. relay runs the reverse proxy, whose RoundTrip chooses a target, holds, retries and resumes.
 //  4. done releases its resources and records the result.
 func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if g.serveWarming(w, r) || g.serveDrain(w, r) {
+	if g.serveWarming(w, r) || g.serveDrain(w, r) || g.serveReport(w, r) {
 		return
 	}
 	client, complete := r.Context(), false
 	x, r, reply := g.open(w, r)
 	defer func() { g.done(x, r, reply, !complete && client.Err() == nil) }()
-	if f := g.screen(x, r); f != nil {
+	if f := g.screen(x, r, reply); f != nil {
 		g.fail(reply, r, f)
 	} else {
 		g.relay(x, r, reply)
@@ -50,12 +50,15 @@ func (g *Gate) open(w http.ResponseWriter, r *http.Request) (*exchange, *http.Re
 	return x, r, reply
 }
 
-// screen runs the checks that precede reading the body.
-func (g *Gate) screen(x *exchange, r *http.Request) *failure {
+// screen runs the checks that precede forwarding. Only a route by model makes it read the body.
+func (g *Gate) screen(x *exchange, r *http.Request, w *reply) *failure {
 	if f := g.refuse(r, r.Header.Get(headerPass)); f != nil {
 		return f
 	}
 	if f := g.authenticate(x, r); f != nil {
+		return f
+	}
+	if f := g.routeByModel(x, r, w); f != nil {
 		return f
 	}
 	return g.admit(x, r)

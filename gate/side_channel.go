@@ -34,6 +34,7 @@ func (g *Gate) sideChannel(t target, req *http.Request) sideChannel {
 		c.through = g.instances.http1
 	}
 	c.header.Del(headerWarm)
+	c.header.Del(headerBalance)
 	c.header.Del("Content-Encoding")
 	c.header.Set("Content-Type", "application/json")
 	return c

@@ -18,6 +18,8 @@ type target struct {
 	silent bool
 	// fallback is the kind of fallback target, or empty. With fallbackURL there is neither beside nor node.
 	fallback string
+	// balanced is set if it serves as one of a pool, without a lease.
+	balanced bool
 }
 
 // name is the node of a target, for logs and traces.
@@ -28,10 +30,38 @@ func (t target) name(self string) string {
 	return cmp.Or(t.node, self)
 }
 
-// choose finds where a request is to go now. The failure says why nowhere.
+// enter registers an attempt with the local instance, if that is the target.
+func (t target) enter(x *exchange, method string) *failure {
+	switch {
+	case t.beside == nil:
+	case t.balanced:
+		return t.beside.takeSlot(x)
+	case t.epoch != 0:
+		if !t.beside.enter(x, t.epoch) {
+			return failureIf(true, "the primary's lease has just expired")
+		}
+		x.leave = t.beside.leave
+	case method == http.MethodPost:
+		x.leave = t.beside.yieldWarming()
+	}
+	return nil
+}
+
+// choose returns the first usable target of those that the route and the request allow, or why there is none:
+//
+//  1. the balanced servers in the request's order, or with Route.Standbys the next standby;
+//  2. the primary, under its lease;
+//  3. the fallback targets.
+//
+// A target that has just failed the request is skipped while a later one is usable.
 func (g *Gate) choose(x *exchange) (target, *failure) {
+	if x.balanced != nil {
+		if t, ok := g.chooseBalanced(x); ok {
+			return t, nil
+		}
+	}
 	t, f := g.chooseRegular(x)
-	if x.fallback == nil || f != nil && f.final {
+	if x.fallback == nil || x.Fallback == nil || f != nil && f.final {
 		return t, f
 	}
 	t.silent = t.silent && !g.quickKnocks.answered(t.node)

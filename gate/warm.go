@@ -58,7 +58,11 @@ func (g *Gate) successor(group string) string {
 // begins, so that the standby reads a long prompt while the primary still streams its answer.
 func (g *Gate) offerWarming(x *exchange, t target, res *http.Response) {
 	req := res.Request
-	if !x.Warm || t.beside == nil || t.epoch == 0 || res.StatusCode != http.StatusOK || !x.Generates {
+	second := ""
+	if t.balanced {
+		second = x.balanced.second
+	}
+	if !x.Warm || t.beside == nil || t.epoch == 0 && second == "" || res.StatusCode != http.StatusOK || !x.Generates {
 		return
 	}
 	body, ok := x.body.whole(x.length)
@@ -66,7 +70,7 @@ func (g *Gate) offerWarming(x *exchange, t target, res *http.Response) {
 		g.warmer.Unbuffered(x.Group)
 		return
 	}
-	r := warm.Request{Group: x.Group, URL: req.URL, Host: req.Host, Header: req.Header, Body: body}
+	r := warm.Request{Group: x.Group, Node: second, URL: req.URL, Host: req.Host, Header: req.Header, Body: body}
 	if r.Host == t.beside.Address {
 		r.Host = "" // the standby's model server has another address
 	}
@@ -77,7 +81,7 @@ func (g *Gate) offerWarming(x *exchange, t target, res *http.Response) {
 func (g *Gate) sendWarming(ctx context.Context, node string, r warm.Request) error {
 	primary := g.cfg.Cluster.Primary(r.Group)
 	peer, ok := g.cfg.Cluster.Peer(node)
-	if !ok || primary.Node != g.cfg.Node {
+	if !ok || r.Node == "" && primary.Node != g.cfg.Node {
 		return warm.ErrRefused
 	}
 	client := r.Header.Get(headerClient)
@@ -89,6 +93,9 @@ func (g *Gate) sendWarming(ctx context.Context, node string, r warm.Request) err
 	r.Header.Set(headerPass, peer.Pass)
 	r.Header.Set(headerGroup, r.Group)
 	r.Header.Set(headerWarming, strconv.FormatUint(primary.Epoch, 10))
+	if r.Node != "" {
+		r.Header.Set(headerBalance, "1")
+	}
 	if r.Host == "" {
 		r.Header.Set(headerRewriteHost, "1")
 	}
@@ -132,7 +139,8 @@ func (g *Gate) warmInstance(r *http.Request) error {
 	group := r.Header.Get(headerGroup)
 	epoch, _ := strconv.ParseUint(r.Header.Get(headerWarming), 10, 64) // 0 is older than any epoch
 	b := g.beside[group]
-	if !b.acceptsFallback() || g.granted(b, epoch) {
+	balanced := r.Header.Get(headerBalance) != ""
+	if !b.acceptsFallback() || g.granted(b, epoch, balanced) || b.count() > 0 {
 		return warm.ErrRefused
 	}
 	out := warm.Request{URL: r.URL, Host: r.Host, Header: r.Header.Clone(), Body: body}
@@ -150,7 +158,7 @@ func (g *Gate) warmInstance(r *http.Request) error {
 	ctx, cancel := context.WithCancelCause(r.Context())
 	defer cancel(nil)
 	watcher.Go(func() {
-		g.awaitGrant(ctx, b, epoch)
+		g.awaitGrant(ctx, b, epoch, balanced)
 		cancel(warm.ErrRefused)
 	})
 	return b.warming.Do(ctx, func(ctx context.Context) error {
@@ -170,16 +178,17 @@ func (g *Gate) warmInstance(r *http.Request) error {
 
 // granted reports whether the local instance has a lease, or any node was granted one after epoch.
 // A grant precedes the promotion, whose canary must not wait behind a warming request.
-func (g *Gate) granted(b *beside, epoch uint64) bool {
+// On a balanced route the primary is warmed like any server.
+func (g *Gate) granted(b *beside, epoch uint64, balanced bool) bool {
 	_, primary := b.Lease()
-	return primary || g.cfg.Cluster.Primary(b.Group).Epoch > epoch
+	return primary && !balanced || g.cfg.Cluster.Primary(b.Group).Epoch > epoch
 }
 
 // awaitGrant returns when granted is true or ctx ends.
-func (g *Gate) awaitGrant(ctx context.Context, b *beside, epoch uint64) {
+func (g *Gate) awaitGrant(ctx context.Context, b *beside, epoch uint64, balanced bool) {
 	for ctx.Err() == nil {
 		cluster, roles := g.cfg.Cluster.Changed(), g.rolesChanged()
-		if g.granted(b, epoch) {
+		if g.granted(b, epoch, balanced) {
 			return
 		}
 		select {

@@ -128,6 +128,9 @@ type InstanceConfig struct {
 	// Address for its clients.
 	Address string
 	Tags    *pb.InstanceTags
+	// Capacity and Weight are for balanced routes: see gate.Instance.
+	Capacity int
+	Weight   float64
 	// Attach says how it is watched and told of its role.
 	Attach instance.Config
 	// Version is the name and version of the registered model that the server was started with, for one that
@@ -258,6 +261,9 @@ func (c Config) Validate() error {
 			add("instance %d: group %q already has an instance on this node", i, in.Group)
 		}
 		groups[in.Group] = true
+		if valid := in.Capacity >= 0 && in.Weight >= 0 && in.Weight <= 1e6; !valid {
+			add("instance %d: capacity must not be negative, and weight must be between 0 and 1000000: omit them for the defaults", i)
+		}
 		if in.Address == "" && c.Gate.Listen != "" {
 			add("instance %d has no address: the gate needs one to forward client requests", i)
 		}

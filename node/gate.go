@@ -63,6 +63,7 @@ func (n *Node) openGate() error {
 	}
 	cfg := gate.Config{Settings: n.cfg.Gate.Settings, Node: n.cfg.NodeID, Cluster: groupsSeen{n}, Logger: n.log, Candidates: groupsSeen{n}.candidates}
 	cfg.Inference, cfg.Model = groupsSeen{n}.inference, groupsSeen{n}.model
+	cfg.Members = groupsSeen{n}.members
 	// Waiting for a restore is not a loss of quorum: the local instance may have the wrong model.
 	cfg.Quorum = func() bool { _, leader := n.Leader(); return leader != "" || n.discovery.CheckRestored() != nil }
 	for _, in := range n.cfg.Instances {
@@ -77,6 +78,7 @@ func (n *Node) openGate() error {
 		}
 		cfg.Instances = append(cfg.Instances, gate.Instance{
 			Group: in.Group, Address: in.Address, TLS: secure, Authorization: key.Header,
+			Kind: in.Attach.Kind, Capacity: in.Capacity, Weight: in.Weight, Status: func() gate.InstanceStatus { return n.instanceStatus(in.Group) },
 			SurvivesDemotion: in.Attach.Fence == instance.FenceGate && in.Attach.Kind != instance.KindGRPC && len(in.Attach.Hooks.Demote) == 0,
 			// An Ollama on loopback responds with 403 to a Host header that is not a local name.
 			RewriteHost: in.Attach.Kind == "ollama",

@@ -24,6 +24,9 @@ func (s groupsSeen) inference(group string) bool {
 // model implements gate.Config.Model.
 func (s groupsSeen) model(group, node string) string {
 	in, _ := s.n.machine.Instance(group, node)
-	m := in.GetModel()
+	return modelID(in.GetModel())
+}
+
+func modelID(m *pb.ModelRef) string {
 	return cmp.Or(m.GetDigest(), m.GetName()+":"+m.GetVersion())
 }

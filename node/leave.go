@@ -46,7 +46,12 @@ func (n *Node) leave(cause error) {
 	if errors.Is(cause, ErrServerEnded) {
 		reason += ": " + ErrServerEnded.Error()
 	}
+	var balanced sync.WaitGroup
+	for group := range n.holders {
+		balanced.Go(func() { requests{gate: n.gate, group: group}.Withdraw(ctx, n.stopDrain(group)) })
+	}
 	n.handOff(ctx, n.stopDrain, reason)
+	balanced.Wait()
 	if n.raft.State() == raft.Leader {
 		// What is left of the time belongs to the requests through the gate.
 		soon, end := context.WithTimeout(ctx, handoffTime/2)

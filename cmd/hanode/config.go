@@ -93,6 +93,8 @@ type instanceOptions struct {
 	CA        string        `yaml:"ca"`
 	Name      string        `yaml:"server_name"`
 	KeyFile   string        `yaml:"api_key_file"`
+	Capacity  int           `yaml:"capacity"`
+	Weight    float64       `yaml:"weight"`
 	Stall     stallOptions  `yaml:"stall"`
 	Canary    canaryOptions `yaml:"canary"`
 	Tags      tagOptions    `yaml:"tags"`
@@ -187,6 +189,8 @@ func bindFlags(fs *pflag.FlagSet, o *options, in *instanceOptions) {
 	fs.IntVar(&in.Canary.Failures, "instance-canary-failures", in.Canary.Failures, fmt.Sprintf("consecutive failed canary requests after which the model server has failed (presets; 0: %d)", verdict.Defaults.Canaries))
 	fs.BoolVar(&in.Canary.Blind, "instance-canary-blind", in.Canary.Blind, "send canary requests even if the server does not report whether it is busy (presets)")
 	fs.BoolVar(&in.Tags.NoFailover, "no-failover", in.Tags.NoFailover, "never promote the instance automatically")
+	fs.IntVar(&in.Capacity, "instance-capacity", in.Capacity, "requests that the model server runs at once, for balanced routes (default: what the server reports)")
+	fs.Float64Var(&in.Weight, "instance-weight", in.Weight, "relative share of conversations that the model server gets with --gate-balance spread (default: 1)")
 	fs.Int32Var(&in.Tags.Priority, "priority", in.Tags.Priority, "failover priority of the instance; higher is preferred")
 	fs.StringVar(&in.Tags.Zone, "zone", in.Tags.Zone, "zone of the instance")
 	input.Flags(fs)
@@ -212,7 +216,7 @@ func stallUsage(when string, value time.Duration) string {
 var instanceFlags = []string{
 	"group", "instance-kind", "instance-target", "instance-address", "instance-interval", "instance-timeout",
 	"instance-fail-after", "instance-promote", "instance-demote", "instance-fence", "instance-standby", "instance-version", "instance-model", "instance-metrics", "instance-ca",
-	"instance-server-name", "instance-api-key-file",
+	"instance-server-name", "instance-api-key-file", "instance-capacity", "instance-weight",
 	"instance-stall-decode", "instance-stall-prefill", "instance-stall-idle",
 	"instance-canary-interval", "instance-canary-failures", "instance-canary-blind", "no-failover", "priority", "zone",
 }

@@ -27,6 +27,7 @@ type gateOptions struct {
 	AccessLog         bool             `yaml:"access_log"`
 	Resume            string           `yaml:"resume"`
 	Warm              bool             `yaml:"warm"`
+	Balance           string           `yaml:"balance"`
 	Warming           warmingOptions   `yaml:"warming"`
 	Fallback          []string         `yaml:"fallback" input:"list"`
 	FallbackKeyFile   string           `yaml:"fallback_key_file"`
@@ -83,6 +84,8 @@ type routeOptions struct {
 	Host            string        `yaml:"host"`
 	Path            string        `yaml:"path"`
 	Group           string        `yaml:"group"`
+	Model           string        `yaml:"model"`
+	Balance         string        `yaml:"balance"`
 	StripPath       bool          `yaml:"strip_path"`
 	Standbys        bool          `yaml:"standbys"`
 	Resume          resume.Mode   `yaml:"resume"`
@@ -106,6 +109,7 @@ func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
 	fs.StringVar(&o.Group, "gate-group", o.Group, "group for requests that name none and match no route (default: the group of this node's only instance, otherwise default)")
 	fs.BoolVar(&o.AccessLog, "gate-access-log", o.AccessLog, "log each request through the gate")
 	fs.StringVar(&o.Resume, "gate-resume", o.Resume, "how running inference requests survive a failover: auto (retry or continue), always (also hold back tool calls and other output that cannot be continued), off, same (only replay) or any (trust unverified servers); default: auto for model server presets, otherwise off")
+	fs.StringVar(&o.Balance, "gate-balance", o.Balance, "serve stateless inference on all ready servers: spread (each conversation stays on one) or spill (fill them by --priority); gives up one server at a time (default route)")
 	fs.BoolVar(&o.Warm, "gate-warm", o.Warm, "send the long prompts that the primary has served to its likely successor, to keep that standby's prefix cache warm (default route)")
 	fs.Var(input.ListValue(&o.Fallback), "gate-fallback", "who serves stateless inference while the primary cannot, in order: standby, local (this node's server, without a quorum) and a URL; gives up one server at a time (default route)")
 	fs.StringVar(&o.FallbackKeyFile, "gate-fallback-key-file", o.FallbackKeyFile, "file with the API key for the fallback URL; clients' own credentials are never sent there")
@@ -128,7 +132,7 @@ func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
 // unused reports whether features of the gate are set although it is disabled. That is no error, because
 // a witness may share its configuration with the other nodes.
 func (o gateOptions) unused() bool {
-	return o.Listen == "" && (o.Warm || o.Protect || o.APIKeysFile != "" || len(o.Fallback)+len(o.Routes) > 0 || o.Client != clientOptions{})
+	return o.Listen == "" && (o.Warm || o.Protect || o.Balance != "" || o.APIKeysFile != "" || len(o.Fallback)+len(o.Routes) > 0 || o.Client != clientOptions{})
 }
 
 // config turns what people wrote into what the node takes.
@@ -150,7 +154,7 @@ func (o gateOptions) config() (node.GateConfig, error) {
 	}
 	c.Fallback, c.Clients = defaults.Fallback, defaults.Clients
 	c.Protect, c.AllowPaths, c.IgnoreGroupHeader = o.Protect, o.AllowPaths, o.IgnoreGroupHeader
-	c.DenyPaths = o.DenyPaths
+	c.DenyPaths, c.Balance = o.DenyPaths, gate.Balance(input.Keyword(o.Balance))
 	if o.APIKeysFile != "" && o.Listen != "" {
 		if c.APIKeys, err = gate.OpenAPIKeys(o.APIKeysFile); err != nil {
 			return c, fmt.Errorf("gate: %w", err)
@@ -181,6 +185,7 @@ func (o gateOptions) config() (node.GateConfig, error) {
 // route converts the options and reads the fallback's API key.
 func (o routeOptions) route() (gate.Route, error) {
 	r := gate.Route{Host: o.Host, Path: o.Path, Group: o.Group, StripPath: o.StripPath, Standbys: o.Standbys, Resume: o.Resume, Warm: o.Warm, Protect: o.Protect}
+	r.Model, r.Balance = strings.TrimSpace(o.Model), gate.Balance(input.Keyword(o.Balance))
 	if o.Client != (clientOptions{}) {
 		r.Clients = new(gate.ClientLimits(o.Client))
 	}

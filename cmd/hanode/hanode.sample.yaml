@@ -43,9 +43,12 @@ gate:
   # back output that cannot be continued, such as tool calls), off, same (only replay) or any (trust
   # unverified servers). Empty: auto for model server presets, otherwise off. A route may set its own.
   resume: ""
-  # warm, fallback and client are for the default route: requests that match no route. Routes do
+  # balance, warm, fallback and client are for the default route: requests that match no route. Routes do
   # not inherit them.
   #
+  # Serve stateless inference on all ready servers: spread (each conversation stays on one) or spill
+  # (fill them by priority). This gives up "one server at a time" for the route. Empty: off.
+  balance: ""
   # Send the long prompts that the primary has served to its likely successor, to keep that
   # standby's prefix cache warm.
   warm: false
@@ -118,11 +121,13 @@ gate:
   # routes:
   #   - host: chat.example.org   # or "*.example.org"; empty: any
   #     path: /chat              # path prefix; empty: any
+  #     model: llama-3*          # the request's model; a final * matches any rest; empty: any
   #     group: chat
   #     strip_path: true         # the model server sees the path without /chat
   #     standbys: false          # true: the requests are read-only, and go to ready standbys in turn
   #     resume: always           # as above; empty: the gate's setting
   #     warm: true               # these are as above, for this route
+  #     balance: spread
   #     fallback: [standby, local]
   #     fallback_key_file: ""
   #     fallback_model: ""
@@ -284,6 +289,8 @@ child:
 #     server_name: ""          # name to verify in the certificate; empty: the host of target
 #     api_key_file: ""         # file with the server's API key (Authorization: Bearer), reloaded
 #                              # when it changes. With gate.api_keys_file it replaces clients' keys.
+#     capacity: 0              # requests at once, for balanced routes; 0: what the server reports
+#     weight: 0                # relative share of conversations with balance: spread; 0: 1
 #     version: ""              # registered NAME:VERSION that the server is started with (not for
 #                              # grpc). Only ollama, triton and grpc report their model; the others
 #                              # need this to be eligible in a group with a desired model.

@@ -106,6 +106,14 @@ func (e Endpoint) Stateful(body []byte) bool {
 	return e.Dialect.stateful != nil && (!gjson.ValidBytes(body) || e.Dialect.stateful(gjson.ParseBytes(body)))
 }
 
+// WithErrorCode sets the code of an ErrorBody, if its API has one and code is not empty.
+func WithErrorCode(body []byte, code string) []byte {
+	if code == "" {
+		return body
+	}
+	return []byte(replace(string(body), "error.code", encode(code)))
+}
+
 // ErrorBody returns the JSON body of an error response in the format of the API at path.
 func ErrorBody(path string, status int, text string) []byte {
 	body := object{"error": text, "code": status}

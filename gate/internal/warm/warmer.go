@@ -43,6 +43,8 @@ var DefaultLimits = Limits{MinBytes: 2 << 10, Queue: 256, QueueBytes: 32 << 20, 
 // Request is a POST request to a model server.
 type Request struct {
 	Group string
+	// Node is the node to warm. If it is empty, Config.Successor decides.
+	Node string
 	// URL has the path and query. Host is the Host header; empty means the server's own address.
 	URL    *url.URL
 	Host   string
@@ -157,7 +159,7 @@ func (w *Warmer) Run(ctx context.Context) {
 		case <-check:
 		}
 		for _, j := range w.running {
-			if w.cfg.Successor(j.Group) != j.node {
+			if j.Node == "" && w.cfg.Successor(j.Group) != j.node {
 				j.cancel(ErrRefused)
 			}
 		}
@@ -197,7 +199,7 @@ func (w *Warmer) remove(i int) *job {
 
 // start sends a prompt in the background, or drops it.
 func (w *Warmer) start(ctx context.Context, j *job, finished chan<- *job) {
-	j.node = w.cfg.Successor(j.Group)
+	j.node = cmp.Or(j.Node, w.cfg.Successor(j.Group))
 	switch {
 	case j.node == "":
 		w.metrics.drop(j.Group, droppedNoStandby)

@@ -137,6 +137,12 @@ func (l *loop) keepModel(ctx context.Context) {
 // errOther: the instance should not have that model any more, or has other things to do.
 var errOther = errors.New("the instance no longer needs this model, or is busy")
 
+// BalancedRequests is implemented by Requests that also reach the instance while it is a standby.
+type BalancedRequests interface {
+	// Withdraw drains those requests, and admits none until restore is called.
+	Withdraw(ctx context.Context, timeout time.Duration) (restore func())
+}
+
 // bring loads a model and waits until the instance is ready with it.
 func (l *loop) bring(ctx context.Context, want *pb.ModelRef) error {
 	limit := instance.DefaultLoadTimeout
@@ -150,6 +156,10 @@ func (l *loop) bring(ctx context.Context, want *pb.ModelRef) error {
 		defer func() { <-l.loading }()
 	case <-ctx.Done():
 		return ctx.Err()
+	}
+	if balanced, ok := l.cfg.Requests.(BalancedRequests); ok {
+		g, _ := l.cfg.State.Group(l.cfg.Group)
+		defer balanced.Withdraw(ctx, time.Duration(cmp.Or(g.GetPolicy().GetDrainMs(), hastate.DefaultDrainMillis))*time.Millisecond)()
 	}
 	if l.toLoad(l.Status()).GetDigest() != want.GetDigest() {
 		return errOther // whoever had the turn before has done it

@@ -1,0 +1,155 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"cmp"
+	"crypto/rand"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/gate/internal/balance"
+)
+
+// Balance says how a route distributes stateless inference over the primary and the ready standbys
+// with its model version. These requests need no lease, and may run twice. Empty turns it off.
+type Balance string
+
+const (
+	// BalanceSpread keeps each conversation on one server, unless that one is full.
+	BalanceSpread Balance = "spread"
+	// BalanceSpill fills the servers in priority order.
+	BalanceSpill Balance = "spill"
+)
+
+const (
+	// headerServer names the node that began a balanced response.
+	headerServer = "X-Ha-Server"
+	// headerBalance marks a balanced request between gates, and holds its placement as a URL query.
+	headerBalance = "X-Ha-Balance"
+	// reasonFull is the reason with which a gate refuses a request above its placement's limit.
+	reasonFull = "the model server is full"
+)
+
+// placement is what the client's gate asks of the gate at a server.
+type placement struct {
+	// limit is the number of running requests at which to refuse this one, or 0 for none.
+	limit int
+	// model is the version that the server must have.
+	model string
+	// second is the node whose cache to warm, or empty.
+	second string
+}
+
+func (p placement) encode() string {
+	return url.Values{"limit": {strconv.Itoa(p.limit)}, "model": {p.model}, "second": {p.second}}.Encode()
+}
+
+// balanceState is what a balanced request remembers between attempts.
+type balanceState struct {
+	placement
+	key balance.Key
+	// full are the nodes that have refused it.
+	full []string
+	// choice is the metric label of the current target.
+	choice string
+}
+
+// acceptBalanced reads the placement of another gate's request, if it has one.
+func (x *exchange) acceptBalanced(r *http.Request) {
+	if query, _ := url.ParseQuery(r.Header.Get(headerBalance)); len(query) > 0 {
+		limit, _ := strconv.Atoi(query.Get("limit"))
+		x.balanced = &balanceState{placement: placement{limit, query.Get("model"), query.Get("second")}}
+	}
+}
+
+// allowBalancing lets a client's request go to any server, if its body binds it to none.
+func (x *exchange) allowBalancing() {
+	if x.body != nil && x.checkStateless() != nil {
+		return
+	}
+	body, _ := x.body.whole(x.length)
+	if x.Generates && x.Dialect.Stores && gjson.GetBytes(body, "store").Type != gjson.False {
+		return // the next turn will look for it on the primary
+	}
+	x.idempotent, x.balanced, x.fallback = true, &balanceState{}, cmp.Or(x.fallback, &fallbackState{})
+	if x.Generates {
+		x.balanced.key = x.Dialect.Conversation(body)
+	} else {
+		_, _ = rand.Read(x.balanced.key[:]) // it never fails
+	}
+}
+
+// needsSlot reports whether a request counts against a server's capacity.
+func (x *exchange) needsSlot() bool { return x.length != 0 && !x.Unrated }
+
+// balancedAt is the target for a node's server.
+func (g *Gate) balancedAt(group, node string) target {
+	if node == g.cfg.Node {
+		return target{beside: g.beside[group], balanced: true}
+	}
+	return target{node: node, balanced: true}
+}
+
+// chooseBalanced returns the best server that has not refused or failed the request, and sets its placement.
+func (g *Gate) chooseBalanced(x *exchange) (target, bool) {
+	if x.peer {
+		return g.balancedAt(x.Group, g.cfg.Node), g.beside[x.Group] != nil
+	}
+	s := x.balanced
+	servers := slices.DeleteFunc(g.servers(x.Group), func(server balance.Server) bool {
+		return x.fallback.avoids(g.balancedAt(x.Group, server.Node))
+	})
+	if len(servers) == 0 {
+		return target{}, false
+	}
+	if x.Balance == BalanceSpread && x.needsSlot() {
+		balance.Spread(servers, s.key)
+	} else {
+		balance.Spill(servers)
+	}
+	node := s.place(servers, x.Balance)
+	s.model, s.second = g.modelOf(x.Group, node), ""
+	if i := slices.IndexFunc(servers, func(other balance.Server) bool { return other.Node != node }); i >= 0 {
+		s.second = servers[i].Node
+	}
+	return g.balancedAt(x.Group, node), true
+}
+
+// place picks one of the ordered servers, and sets limit and choice.
+func (s *balanceState) place(servers []balance.Server, mode Balance) string {
+	s.choice = "first"
+	for i, server := range servers {
+		if s.limit = server.Capacity; mode == BalanceSpread {
+			s.limit = balance.Limit(servers, server)
+		}
+		// A report is a moment old, so only a queue saves asking.
+		if !slices.Contains(s.full, server.Node) && (i == 0 || s.limit == 0 || server.Running <= s.limit) {
+			return server.Node
+		}
+		s.choice = "overflow"
+	}
+	s.limit, s.choice = 0, "queued"
+	return balance.Queue(servers, s.key).Node
+}
+
+// overflows reports whether an attempt failed only because its server is full, and notes that.
+func (g *Gate) overflows(x *exchange, t target, f *failure) bool {
+	if x.peer || !t.balanced || f.reason != reasonFull || x.balanced.limit == 0 {
+		return false
+	}
+	x.balanced.full = append(x.balanced.full, t.name(g.cfg.Node))
+	return true
+}
+
+// markBalanced tells the client which server responds.
+func (g *Gate) markBalanced(x *exchange, res *http.Response) {
+	res.Header.Set(headerServer, x.node)
+	if x.balanced.full = nil; !x.peer && x.needsSlot() {
+		g.metrics.balanced.WithLabelValues(x.Group, x.node, x.balanced.choice).Inc()
+	}
+}

@@ -1,0 +1,117 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package balance orders model servers for a request. The order depends only on the request and on
+// what the servers' gates report, so all gates agree without sharing state.
+package balance
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"math"
+	"slices"
+)
+
+const (
+	// penalty divides the weight of a degraded server. The rest of its traffic shows when it recovers.
+	penalty = 8
+	// overload is how far a server may exceed its share of the load when all are full.
+	overload = 1.25
+	// slack is how many more requests than that make a server of unknown capacity full.
+	slack = 4
+)
+
+// Report is what a gate says about its model server. Gates exchange it as JSON.
+type Report struct {
+	// Accepting is set if the server takes new requests, and Draining if running ones should move.
+	Accepting bool `json:"accepting"`
+	Draining  bool `json:"draining"`
+	// Running counts the requests from all gates. Capacity is 0 if it is unknown.
+	Running  int     `json:"running"`
+	Capacity int     `json:"capacity"`
+	Weight   float64 `json:"weight"`
+	Pace
+}
+
+// Server is a server that accepts requests.
+type Server struct {
+	Node string
+	Report
+	// Degraded is set by MarkDegraded. It says what is wrong, or is empty.
+	Degraded string
+}
+
+func (s Server) penalized(value float64) float64 {
+	if s.Degraded != "" {
+		return value / penalty
+	}
+	return value
+}
+
+// Key identifies a conversation.
+type Key = [sha256.Size]byte
+
+// Spread sorts servers by weighted rendezvous hashing. Removing one keeps the order of the others.
+func Spread(servers []Server, key Key) {
+	score := func(s Server) float64 {
+		sum := sha256.Sum256(append(key[:], s.Node...))
+		uniform := (float64(binary.BigEndian.Uint32(sum[:])) + 0.5) / (1 << 32)
+		return -math.Log(uniform) / s.penalized(s.Weight)
+	}
+	slices.SortFunc(servers, func(a, b Server) int { return cmp.Compare(score(a), score(b)) })
+}
+
+// Spill keeps the order of servers, but puts the degraded ones last.
+func Spill(servers []Server) {
+	slices.SortStableFunc(servers, func(a, b Server) int { return cmp.Compare(b.penalized(1), a.penalized(1)) })
+}
+
+// share is the part of the servers' load that s should have: by capacity if all are known, or else by weight.
+func share(servers []Server, s Server) float64 {
+	size := func(s Server) float64 { return s.penalized(float64(s.Capacity)) }
+	if !capacitiesKnown(servers) {
+		size = func(s Server) float64 { return s.penalized(s.Weight) }
+	}
+	total := 0.0
+	for _, other := range servers {
+		total += size(other)
+	}
+	return float64(Load(servers)) * size(s) / total
+}
+
+func capacitiesKnown(servers []Server) bool {
+	return !slices.ContainsFunc(servers, func(s Server) bool { return s.Capacity == 0 })
+}
+
+// Load is the number of requests on all servers.
+func Load(servers []Server) (n int) {
+	for _, s := range servers {
+		n += s.Running
+	}
+	return n
+}
+
+// Limit is the number of requests at which s is full on a route that spreads.
+func Limit(servers []Server, s Server) int {
+	return cmp.Or(s.Capacity, int(overload*share(servers, s))+slack)
+}
+
+// Queue returns the server at which a request waits when all are full: the conversation's first
+// choice among those that are not far above their share.
+func Queue(servers []Server, key Key) Server {
+	servers = slices.Clone(servers)
+	Spread(servers, key)
+	return servers[max(0, slices.IndexFunc(servers, func(s Server) bool { return float64(s.Running) <= overload*share(servers, s) }))]
+}
+
+// Reserve returns the largest server and the capacity that is left without it, or false if that is unknown.
+func Reserve(servers []Server) (largest string, left int, ok bool) {
+	if len(servers) < 2 || !capacitiesKnown(servers) {
+		return "", 0, false
+	}
+	for _, s := range servers {
+		left += s.Capacity
+	}
+	s := slices.MaxFunc(servers, func(a, b Server) int { return a.Capacity - b.Capacity })
+	return s.Node, left - s.Capacity, true
+}

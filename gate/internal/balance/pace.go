@@ -1,0 +1,97 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package balance
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+const (
+	// A median needs minSamples of the last maxSamples, none older than sampleAge.
+	minSamples, maxSamples = 5, 15
+	sampleAge              = 2 * time.Minute
+	// A server is slow at these multiples of its peers' time. Whole responses vary more than events.
+	slowEvents, slowResponses = 3, 5
+	// Shorter times than these are noise.
+	minEvent, minResponse = 2 * time.Millisecond, 50 * time.Millisecond
+)
+
+// Pace is how well a server has done recently. Zero times are unknown.
+type Pace struct {
+	// Event is the median time between two events of a stream, and Response that of a response without streaming.
+	Event    time.Duration `json:"event_ns"`
+	Response time.Duration `json:"response_ns"`
+	// Failing is set if its last responses were all server errors.
+	Failing bool `json:"failing"`
+}
+
+// Meter measures a Pace. The caller synchronizes it.
+type Meter struct{ Events, Responses, Failures Samples }
+
+// Pace returns the result at a time.
+func (m *Meter) Pace(now time.Time) Pace {
+	return Pace{Event: m.Events.median(now), Response: m.Responses.median(now), Failing: len(m.Failures.recent(now)) >= minSamples}
+}
+
+// Samples are the most recent measurements of one kind.
+type Samples []sample
+
+type sample struct {
+	at    time.Time
+	value time.Duration
+}
+
+// Add records a measurement.
+func (s *Samples) Add(now time.Time, value time.Duration) {
+	*s = append((*s)[max(0, len(*s)+1-maxSamples):], sample{now, value})
+}
+
+func (s *Samples) recent(now time.Time) (values []time.Duration) {
+	for _, one := range *s {
+		if now.Sub(one.at) < sampleAge {
+			values = append(values, one.value)
+		}
+	}
+	return values
+}
+
+func (s *Samples) median(now time.Time) time.Duration {
+	values := s.recent(now)
+	if len(values) < minSamples {
+		return 0
+	}
+	slices.Sort(values)
+	return max(1, values[len(values)/2])
+}
+
+// MarkDegraded marks the servers that fail, or are far slower than most of their peers.
+func MarkDegraded(servers []Server) {
+	someWork := slices.ContainsFunc(servers, func(s Server) bool { return !s.Failing })
+	for i, s := range servers {
+		events := slowdown(servers, s, minEvent, func(p Pace) time.Duration { return p.Event })
+		responses := slowdown(servers, s, minResponse, func(p Pace) time.Duration { return p.Response })
+		switch {
+		case s.Failing && someWork:
+			servers[i].Degraded = "fails its requests"
+		case events >= slowEvents, events == 0 && responses >= slowResponses:
+			servers[i].Degraded = fmt.Sprintf("is %.0f times slower than its peers", max(events, responses))
+		}
+	}
+}
+
+// slowdown is the median ratio of a server's time to that of its peers, or 0. A lower weight excuses it.
+func slowdown(servers []Server, s Server, floor time.Duration, of func(Pace) time.Duration) float64 {
+	var ratios []float64
+	for _, peer := range servers {
+		if peer.Node != s.Node && of(peer.Pace) > 0 {
+			ratios = append(ratios, float64(of(s.Pace))/float64(max(floor, of(peer.Pace)))*min(1, s.Weight/peer.Weight))
+		}
+	}
+	if len(ratios) == 0 {
+		return 0
+	}
+	slices.Sort(ratios)
+	return ratios[(len(ratios)-1)/2]
+}

@@ -1,0 +1,65 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package dialect
+
+import (
+	"crypto/sha256"
+	"io"
+	"strings"
+
+	"github.com/tidwall/gjson"
+)
+
+// rawPromptBytes is how much of a prompt without turns identifies it.
+const rawPromptBytes = 4 << 10
+
+// assistantTurns start the model's turn in common chat templates.
+var assistantTurns = []string{"|>assistant", "<|assistant|>", "<start_of_turn>model", "[/INST]", "<｜Assistant｜>", "\nAssistant:", "### Response:"}
+
+// Conversation returns a digest that all turns of a conversation share: that of prompt_cache_key,
+// or of the input before the model's first response.
+func (d *Dialect) Conversation(body []byte) [sha256.Size]byte {
+	if key := gjson.GetBytes(body, "prompt_cache_key").Str; key != "" {
+		return sha256.Sum256([]byte(key))
+	}
+	field, hash := d.Input[len(d.Input)-1], sha256.New()
+	input, asked := gjson.GetBytes(body, field), false
+	switch {
+	case field == "prompt":
+		return sha256.Sum256([]byte(firstTurn(input.String())))
+	case !input.IsArray():
+		return sha256.Sum256([]byte(input.Str))
+	}
+	for _, message := range input.ForEach {
+		role := message.Get("role").Str
+		if asked && role != "user" && role != "system" && role != "developer" {
+			break
+		}
+		asked = asked || role == "user"
+		writeContent(hash, message.Get("content"))
+	}
+	return [sha256.Size]byte(hash.Sum(nil))
+}
+
+// writeContent omits what clients change between turns: cache markers, and whether text is a string or a block.
+func writeContent(w io.Writer, content gjson.Result) {
+	for _, block := range content.Array() {
+		_, _ = io.WriteString(w, block.Str) // a hash never fails
+		for key, value := range block.ForEach {
+			if block.IsObject() && key.Str != "type" && key.Str != "cache_control" {
+				_, _ = io.WriteString(w, value.String())
+			}
+		}
+	}
+}
+
+func firstTurn(prompt string) string {
+	turn := prompt
+	for _, marker := range assistantTurns {
+		turn, _, _ = strings.Cut(turn, marker)
+	}
+	if len(turn) < len(prompt) {
+		return turn
+	}
+	return prompt[:min(len(prompt), rawPromptBytes)]
+}

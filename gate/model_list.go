@@ -1,0 +1,117 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"io"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/tidwall/gjson"
+)
+
+// listTimeout is how long a list of models waits for a group.
+const listTimeout = 2 * time.Second
+
+// listFormat names the array in an API's list of models, and the field with an entry's name.
+type listFormat struct{ array, name string }
+
+var (
+	openAIList  = listFormat{"data", "id"}
+	listFormats = map[string]listFormat{"/v1/models": openAIList, "/models": openAIList, "/api/tags": {"models", "name"}}
+)
+
+// entry describes a model of which only the name is known.
+func (f listFormat) entry(name string) json.RawMessage {
+	if f == openAIList {
+		return jsonLine(map[string]any{"id": name, "object": "model", "created": 0, "owned_by": "hastate"})
+	}
+	return jsonLine(map[string]any{"name": name, "model": name, "digest": strings.Repeat("0", 64), "size": 0, "details": struct{}{}})
+}
+
+// groupList is one group's response. status is 0 if there was none.
+type groupList struct {
+	status int
+	header http.Header
+	body   []byte
+}
+
+func (l *groupList) refused() bool {
+	return l.status == http.StatusUnauthorized || l.status == http.StatusForbidden
+}
+
+// listModels responds with the models of all routes that a client can select by name.
+func (g *Gate) listModels(x *exchange, out *http.Request, format listFormat) *http.Response {
+	lists := map[string]*groupList{}
+	var fetches sync.WaitGroup
+	for _, r := range x.byModel {
+		if lists[r.Group] == nil {
+			list := &groupList{}
+			lists[r.Group] = list
+			fetches.Go(func() { *list = g.fetchList(x, r, out) })
+		}
+	}
+	fetches.Wait()
+	entries := format.merge(x.byModel, lists)
+	merged := &groupList{http.StatusOK, http.Header{"Content-Type": {"application/json"}}, jsonLine(map[string]any{"object": "list", format.array: entries})}
+	all := slices.Collect(maps.Values(lists))
+	for _, list := range all {
+		maps.Copy(merged.header, copyHeaders(list.header, []string{"Access-Control-Allow-Origin", "Access-Control-Allow-Credentials", "Vary"}))
+	}
+	accepted := slices.ContainsFunc(all, func(l *groupList) bool { return l.status == http.StatusOK })
+	if i := slices.IndexFunc(all, (*groupList).refused); i >= 0 && !accepted {
+		merged = all[i]
+	}
+	return &http.Response{
+		StatusCode: merged.status, Header: merged.header, Request: out,
+		Body: io.NopCloser(bytes.NewReader(merged.body)), ContentLength: int64(len(merged.body)),
+	}
+}
+
+// merge keeps the models that are routed to the group that lists them. A route's exact name is
+// always there: its group may be failing over, or its server may accept any name.
+func (f listFormat) merge(routes []Route, lists map[string]*groupList) []json.RawMessage {
+	entries := []json.RawMessage{}
+	for i, r := range routes {
+		list, before := lists[r.Group], len(entries)
+		for _, entry := range gjson.GetBytes(list.body, f.array).Array() {
+			if gjson.Valid(entry.Raw) && routeFor(routes, entry.Get(f.name).Str) == i {
+				entries = append(entries, json.RawMessage(entry.Raw))
+			}
+		}
+		if len(entries) == before && r.Model != "" && !strings.HasSuffix(r.Model, "*") && routeFor(routes, r.Model) == i && !list.refused() {
+			entries = append(entries, f.entry(r.Model))
+		}
+	}
+	return entries
+}
+
+// fetchList sends a client's request for the list of models along one route.
+func (g *Gate) fetchList(client *exchange, r Route, out *http.Request) groupList {
+	x := &exchange{Route: r, requestInfo: client.requestInfo}
+	ctx, cancel := context.WithTimeout(context.WithValue(out.Context(), exchangeKey{}, x), listTimeout)
+	defer cancel()
+	x.all, x.keyName, x.dying = func(error) { cancel() }, client.keyName, client.dying
+	defer x.end()
+	req := out.Clone(ctx)
+	req.Body, req.ContentLength, req.TransferEncoding = nil, 0, nil
+	req.Header.Del("Accept-Encoding")
+	g.classify(x, req)
+	res, err := g.reach(x, req)
+	if err != nil {
+		return groupList{}
+	}
+	defer func() { _ = res.Body.Close() }()
+	body, err := io.ReadAll(io.LimitReader(res.Body, DefaultLimits.KeptBody))
+	if err != nil {
+		return groupList{}
+	}
+	return groupList{res.StatusCode, res.Header, body}
+}

@@ -1,0 +1,64 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package node
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/primary/eligibility"
+	"github.com/hastate/hastate/internal/primary/holder"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// members implements gate.Config.Members. At equal priority the primary comes first.
+func (s groupsSeen) members(group string) []string {
+	g, _ := s.n.machine.Group(group)
+	r, _ := s.n.machine.Rollout(group)
+	instances, offSite, primary := s.n.machine.Instances(group), s.n.members.OffSite(), election.LastHolder(g)
+	if primary == "" {
+		return nil // the group's model version is not known yet
+	}
+	far := offSite.In(g, instances)
+	nodes := slices.DeleteFunc(eligibility.Substitutes(g, r, instances, offSite), func(id string) bool { return id == primary || far.Has(id) })
+	slices.Sort(nodes)
+	if in, _ := s.n.machine.Instance(group, primary); in.GetModel() != nil || in.GetState() == pb.InstanceState_INSTANCE_STATE_READY {
+		nodes = slices.Insert(nodes, 0, primary)
+	}
+	if len(nodes) == 0 {
+		return nil
+	}
+	model := s.model(group, nodes[0])
+	nodes = slices.DeleteFunc(nodes, func(id string) bool { return s.model(group, id) != model })
+	priority := func(id string) int32 {
+		in, _ := s.n.machine.Instance(group, id)
+		return in.GetTags().GetPriority()
+	}
+	slices.SortStableFunc(nodes, func(a, b string) int { return cmp.Compare(priority(b), priority(a)) })
+	return nodes
+}
+
+// instanceStatus implements gate.Instance.Status.
+func (n *Node) instanceStatus(group string) gate.InstanceStatus {
+	s := n.holders[group].Status().Status
+	return gate.InstanceStatus{
+		Model: modelID(s.Model), Running: int(s.InFlight), Queued: int(s.Queued),
+		Failed: s.State == pb.InstanceState_INSTANCE_STATE_DOWN || s.State == pb.InstanceState_INSTANCE_STATE_FAILED,
+	}
+}
+
+var _ holder.BalancedRequests = requests{}
+
+// Withdraw implements holder.BalancedRequests.
+func (r requests) Withdraw(ctx context.Context, timeout time.Duration) (restore func()) {
+	if r.gate == nil {
+		return func() {}
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return r.gate.Withdraw(ctx, r.group)
+}

@@ -1,0 +1,104 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package testcluster
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	fake "github.com/hastate/hastate/examples/fakeengine/engine"
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/node"
+)
+
+// underBalancedLoad runs a fault while clients stream through the gate of one standby, and fails if any notices.
+func underBalancedLoad(t *testing.T, mode resume.Mode, fault func(c *Cluster, s *engines, primary, standby *Member)) {
+	t.Helper()
+	s := &engines{tb: t, mode: mode, all: map[string]*fake.Engine{}}
+	c := New(t, Options{Configure: func(c *node.Config) {
+		s.configure(c)
+		c.Gate.Routes[0].Balance = gate.BalanceSpread
+		c.Instances[0] = node.InstanceConfig{Address: c.Instances[0].Address, Capacity: 2, Attach: instance.Config{Kind: "vllm", Target: s.all[c.NodeID].URL()}}
+	}})
+	c.WaitReady()
+	time.Sleep(5 * time.Second)
+	p, err := c.Client().Primary(within(t), "")
+	if err != nil || !p.Serving() {
+		t.Fatal(p, err)
+	}
+	primary, client := c.Member(p.NodeID), httpClient(t)
+	standbys := c.Others(primary)
+	entry := gatesOf(standbys)[0]
+	var over atomic.Bool
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	defer over.Store(true)
+	for i := range 6 {
+		clients.Go(func() {
+			for round := 0; !over.Load(); round++ {
+				if err := s.ask(within(t), client, entry, fmt.Sprint("question ", i, " ", round), new(atomic.Int64)); err != nil {
+					t.Errorf("client %d, round %d: %v", i, round, err)
+					return
+				}
+			}
+		})
+	}
+	time.Sleep(2 * time.Second)
+	fault(c, s, primary, standbys[1])
+	time.Sleep(5 * time.Second)
+}
+
+func TestBalance_FaultsStayInvisible(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		mode  resume.Mode
+		fault func(c *Cluster, s *engines, primary, standby *Member)
+	}{
+		"server killed": {resume.Auto, func(_ *Cluster, s *engines, primary, _ *Member) { s.all[primary.ID].Kill() }},
+		"server hung": {resume.Auto, func(_ *Cluster, s *engines, _, standby *Member) {
+			if err := s.all[standby.ID].SetFault(fake.Fault{Hang: fake.HangAll}); err != nil {
+				s.tb.Error(err)
+			}
+		}},
+		"quorum lost": {resume.Auto, func(c *Cluster, _ *engines, primary, standby *Member) {
+			c.expectLeaseLoss()
+			primary.Crash()
+			standby.Crash()
+		}},
+		"restarts without resumption": {resume.Never, func(c *Cluster, _ *engines, primary, standby *Member) {
+			for _, m := range []*Member{standby, primary} {
+				m.Stop()
+				m.Start()
+				c.WaitReady()
+			}
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) { underBalancedLoad(t, c.mode, c.fault) })
+		})
+	}
+}
+
+func TestBalance_StatusNamesSlowServerAndMissingReserve(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		underBalancedLoad(t, resume.Auto, func(_ *Cluster, s *engines, primary, standby *Member) {
+			if err := s.all[standby.ID].SetFault(fake.Fault{TokensPerSecond: 10}); err != nil || len(primary.Node().Problems()) > 0 {
+				t.Error(err, primary.Node().Problems())
+			}
+			time.Sleep(45 * time.Second)
+			got := strings.Join(primary.Node().Problems(), "\n")
+			if !strings.Contains(got, standby.ID+" is 5 times slower") || !strings.Contains(got, "has capacity for 4") {
+				t.Errorf("problems: %q", got)
+			}
+		})
+	})
+}
