@@ -67,9 +67,11 @@ func (n *Node) openBackups(archives *backup.Archives, erased func(index uint64) 
 	n.backups = autobackup.New(plan, autobackup.NodeSource{Dir: n.dir, Read: n.reads.Read, Erased: erased, Archive: archives.Save, Generation: n.generation.Current}, n.log)
 	archives.Restored = n.backups.Trigger
 	pb.RegisterBackupPeerServiceServer(n.grpcServer, n.storeServer())
-	pb.RegisterBackupServiceServer(n.grpcServer, autobackup.Server{
+	server := autobackup.Server{
 		Scheduler: n.backups, IsLeader: func() bool { return n.raft.State() == raft.Leader }, NotLeader: n.notLeader,
-	})
+	}
+	pb.RegisterBackupServiceServer(n.grpcServer, server)
+	pb.RegisterBackupDeletionServiceServer(n.grpcServer, server)
 	if plan != nil {
 		n.tasks.Add(tasks.LeaderOptional, "take backups", n.backups.Run)
 	}

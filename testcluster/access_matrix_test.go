@@ -50,12 +50,12 @@ var mayCall = map[string]string{
 	"hastate.v1.FeatureService/UpgradeCluster":     "node admin legacy",
 	"hastate.v1.AuditService/ListAudit":            "node admin legacy",
 
-	"hastate.v1.BackupService/TakeBackup":      "node admin legacy",
-	"hastate.v1.BackupService/ListBackups":     "node admin operator legacy",
-	"hastate.v1.BackupService/DeleteBackup":    "node admin legacy",
-	"hastate.v1.BackupPeerService/ListStores":  "node",
-	"hastate.v1.BackupPeerService/FetchBackup": "node",
-	"hastate.v1.BackupService/ReadBackup":      "node admin legacy",
+	"hastate.v1.BackupService/TakeBackup":           "node admin legacy",
+	"hastate.v1.BackupService/ListBackups":          "node admin operator legacy",
+	"hastate.v1.BackupDeletionService/DeleteBackup": "node admin legacy",
+	"hastate.v1.BackupPeerService/ListStores":       "node",
+	"hastate.v1.BackupPeerService/FetchBackup":      "node",
+	"hastate.v1.BackupService/ReadBackup":           "node admin legacy",
 
 	"hastate.v1.RecoveryService/PlanRecovery": "node admin legacy",
 	"hastate.v1.RecoveryService/Recover":      "node admin legacy",
@@ -279,7 +279,7 @@ func (c *secureCluster) checkAccess(k accessCase, methods map[string]protoreflec
 		wait.Until(c.t, Patience, func() error { // an election or a closed connection decides nothing
 			err = callOnce(ctx, conn, method, harmlessRequest(method, k.enforced))
 			// For backups, a follower redirects a caller that it has authorized.
-			redirected := strings.Contains(name, "BackupService") && errors.Is(hastate.FromStatus(err), hastate.ErrNotLeader)
+			redirected := strings.Contains(name, "v1.Backup") && errors.Is(hastate.FromStatus(err), hastate.ErrNotLeader)
 			if code := status.Code(err); k.who != "other-ca" && !redirected && (code == codes.Unavailable || code == codes.Aborted) {
 				return fmt.Errorf("%s: %w", name, err)
 			}

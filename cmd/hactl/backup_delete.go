@@ -78,7 +78,7 @@ func (b *backupNoun) delete(cmd *cobra.Command, names []string, yes bool) error 
 
 func (b *backupNoun) deleteOne(cmd *cobra.Command, store *backupstore.Store, backup backupstore.Backup) (warning string, err error) {
 	if !cmd.Flags().Changed("from") {
-		resp, err := call(b.app, cmd, client.Once, time.Minute, unary(pb.NewBackupServiceClient, pb.BackupServiceClient.DeleteBackup, &pb.DeleteBackupRequest{Name: backup.Name}))
+		resp, err := call(b.app, cmd, client.Once, time.Minute, unary(pb.NewBackupDeletionServiceClient, pb.BackupDeletionServiceClient.DeleteBackup, &pb.DeleteBackupRequest{Name: backup.Name}))
 		return resp.GetWarning(), err
 	}
 	ctx, cancel := b.within(cmd, time.Minute)

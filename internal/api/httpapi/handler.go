@@ -59,6 +59,7 @@ func NewHandler(conn grpc.ClientConnInterface) http.Handler {
 		gw.RegisterAuthServiceHandlerClient(ctx, mux, pb.NewAuthServiceClient(c)),
 		gw.RegisterAvailabilityServiceHandlerClient(ctx, mux, pb.NewAvailabilityServiceClient(c)),
 		gw.RegisterBackupServiceHandlerClient(ctx, mux, pb.NewBackupServiceClient(c)),
+		gw.RegisterBackupDeletionServiceHandlerClient(ctx, mux, pb.NewBackupDeletionServiceClient(c)),
 		gw.RegisterClusterServiceHandlerClient(ctx, mux, pb.NewClusterServiceClient(c)),
 		gw.RegisterDrillServiceHandlerClient(ctx, mux, pb.NewDrillServiceClient(c)),
 		gw.RegisterErasureServiceHandlerClient(ctx, mux, pb.NewErasureServiceClient(c)),

@@ -55,7 +55,7 @@ http:
 
     - {selector: hastate.v1.BackupService.ListBackups, get: "/v1/backups"}
     - {selector: hastate.v1.BackupService.TakeBackup, post: "/v1/backups", body: "*"}
-    - {selector: hastate.v1.BackupService.DeleteBackup, delete: "/v1/backups/{name}"}
+    - {selector: hastate.v1.BackupDeletionService.DeleteBackup, delete: "/v1/backups/{name}"}
     - {selector: hastate.v1.RecoveryService.PlanRecovery, get: "/v1/recovery"}
     - {selector: hastate.v1.RecoveryService.Recover, post: "/v1/recovery", body: "*"}
 

@@ -83,7 +83,7 @@ var methods = []Method{
 
 	write(pb.BackupService_TakeBackup_FullMethodName, auth.Admin).mustBeRead(),
 	read(pb.BackupService_ListBackups_FullMethodName, auth.Operator).within(time.Minute),
-	write(pb.BackupService_DeleteBackup_FullMethodName, auth.Admin).within(time.Minute),
+	write(pb.BackupDeletionService_DeleteBackup_FullMethodName, auth.Admin).within(time.Minute),
 	read(pb.BackupService_ReadBackup_FullMethodName, auth.Admin).transfer(),
 
 	read(pb.RecoveryService_PlanRecovery_FullMethodName, auth.Admin).within(MoveDeadline),

@@ -17,9 +17,10 @@ import (
 
 const progressInterval = 500 * time.Millisecond
 
-// Server is the BackupService.
+// Server is the BackupService and the BackupDeletionService.
 type Server struct {
 	pb.UnimplementedBackupServiceServer
+	pb.UnimplementedBackupDeletionServiceServer
 	Scheduler *Scheduler
 	IsLeader  func() bool
 	// NotLeader returns the error that redirects a call.

@@ -841,13 +841,14 @@ const file_hastate_v1_backup_proto_rawDesc = "" +
 	"\blocation\x18\x01 \x01(\tR\blocation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"+\n" +
 	"\x13FetchBackupResponse\x12\x14\n" +
-	"\x05chunk\x18\x01 \x01(\fR\x05chunk2\xd0\x02\n" +
+	"\x05chunk\x18\x01 \x01(\fR\x05chunk2\xfd\x01\n" +
 	"\rBackupService\x12M\n" +
 	"\n" +
 	"TakeBackup\x12\x1d.hastate.v1.TakeBackupRequest\x1a\x1e.hastate.v1.TakeBackupResponse0\x01\x12N\n" +
 	"\vListBackups\x12\x1e.hastate.v1.ListBackupsRequest\x1a\x1f.hastate.v1.ListBackupsResponse\x12M\n" +
 	"\n" +
-	"ReadBackup\x12\x1d.hastate.v1.ReadBackupRequest\x1a\x1e.hastate.v1.ReadBackupResponse0\x01\x12Q\n" +
+	"ReadBackup\x12\x1d.hastate.v1.ReadBackupRequest\x1a\x1e.hastate.v1.ReadBackupResponse0\x012j\n" +
+	"\x15BackupDeletionService\x12Q\n" +
 	"\fDeleteBackup\x12\x1f.hastate.v1.DeleteBackupRequest\x1a .hastate.v1.DeleteBackupResponse2\xb2\x01\n" +
 	"\x11BackupPeerService\x12K\n" +
 	"\n" +
@@ -893,13 +894,13 @@ var file_hastate_v1_backup_proto_depIdxs = []int32{
 	1,  // 5: hastate.v1.BackupService.TakeBackup:input_type -> hastate.v1.TakeBackupRequest
 	3,  // 6: hastate.v1.BackupService.ListBackups:input_type -> hastate.v1.ListBackupsRequest
 	5,  // 7: hastate.v1.BackupService.ReadBackup:input_type -> hastate.v1.ReadBackupRequest
-	7,  // 8: hastate.v1.BackupService.DeleteBackup:input_type -> hastate.v1.DeleteBackupRequest
+	7,  // 8: hastate.v1.BackupDeletionService.DeleteBackup:input_type -> hastate.v1.DeleteBackupRequest
 	9,  // 9: hastate.v1.BackupPeerService.ListStores:input_type -> hastate.v1.ListStoresRequest
 	11, // 10: hastate.v1.BackupPeerService.FetchBackup:input_type -> hastate.v1.FetchBackupRequest
 	2,  // 11: hastate.v1.BackupService.TakeBackup:output_type -> hastate.v1.TakeBackupResponse
 	4,  // 12: hastate.v1.BackupService.ListBackups:output_type -> hastate.v1.ListBackupsResponse
 	6,  // 13: hastate.v1.BackupService.ReadBackup:output_type -> hastate.v1.ReadBackupResponse
-	8,  // 14: hastate.v1.BackupService.DeleteBackup:output_type -> hastate.v1.DeleteBackupResponse
+	8,  // 14: hastate.v1.BackupDeletionService.DeleteBackup:output_type -> hastate.v1.DeleteBackupResponse
 	10, // 15: hastate.v1.BackupPeerService.ListStores:output_type -> hastate.v1.ListStoresResponse
 	12, // 16: hastate.v1.BackupPeerService.FetchBackup:output_type -> hastate.v1.FetchBackupResponse
 	11, // [11:17] is the sub-list for method output_type
@@ -923,7 +924,7 @@ func file_hastate_v1_backup_proto_init() {
 			NumEnums:      0,
 			NumMessages:   14,
 			NumExtensions: 0,
-			NumServices:   2,
+			NumServices:   3,
 		},
 		GoTypes:           file_hastate_v1_backup_proto_goTypes,
 		DependencyIndexes: file_hastate_v1_backup_proto_depIdxs,

@@ -21,10 +21,9 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	BackupService_TakeBackup_FullMethodName   = "/hastate.v1.BackupService/TakeBackup"
-	BackupService_ListBackups_FullMethodName  = "/hastate.v1.BackupService/ListBackups"
-	BackupService_ReadBackup_FullMethodName   = "/hastate.v1.BackupService/ReadBackup"
-	BackupService_DeleteBackup_FullMethodName = "/hastate.v1.BackupService/DeleteBackup"
+	BackupService_TakeBackup_FullMethodName  = "/hastate.v1.BackupService/TakeBackup"
+	BackupService_ListBackups_FullMethodName = "/hastate.v1.BackupService/ListBackups"
+	BackupService_ReadBackup_FullMethodName  = "/hastate.v1.BackupService/ReadBackup"
 )
 
 // BackupServiceClient is the client API for BackupService service.
@@ -40,8 +39,6 @@ type BackupServiceClient interface {
 	ListBackups(ctx context.Context, in *ListBackupsRequest, opts ...grpc.CallOption) (*ListBackupsResponse, error)
 	// ReadBackup sends a backup as it is stored: compressed, and possibly encrypted.
 	ReadBackup(ctx context.Context, in *ReadBackupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadBackupResponse], error)
-	// DeleteBackup removes one backup from the store.
-	DeleteBackup(ctx context.Context, in *DeleteBackupRequest, opts ...grpc.CallOption) (*DeleteBackupResponse, error)
 }
 
 type backupServiceClient struct {
@@ -100,16 +97,6 @@ func (c *backupServiceClient) ReadBackup(ctx context.Context, in *ReadBackupRequ
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type BackupService_ReadBackupClient = grpc.ServerStreamingClient[ReadBackupResponse]
 
-func (c *backupServiceClient) DeleteBackup(ctx context.Context, in *DeleteBackupRequest, opts ...grpc.CallOption) (*DeleteBackupResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(DeleteBackupResponse)
-	err := c.cc.Invoke(ctx, BackupService_DeleteBackup_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 // BackupServiceServer is the server API for BackupService service.
 // All implementations must embed UnimplementedBackupServiceServer
 // for forward compatibility.
@@ -123,8 +110,6 @@ type BackupServiceServer interface {
 	ListBackups(context.Context, *ListBackupsRequest) (*ListBackupsResponse, error)
 	// ReadBackup sends a backup as it is stored: compressed, and possibly encrypted.
 	ReadBackup(*ReadBackupRequest, grpc.ServerStreamingServer[ReadBackupResponse]) error
-	// DeleteBackup removes one backup from the store.
-	DeleteBackup(context.Context, *DeleteBackupRequest) (*DeleteBackupResponse, error)
 	mustEmbedUnimplementedBackupServiceServer()
 }
 
@@ -143,9 +128,6 @@ func (UnimplementedBackupServiceServer) ListBackups(context.Context, *ListBackup
 }
 func (UnimplementedBackupServiceServer) ReadBackup(*ReadBackupRequest, grpc.ServerStreamingServer[ReadBackupResponse]) error {
 	return status.Error(codes.Unimplemented, "method ReadBackup not implemented")
-}
-func (UnimplementedBackupServiceServer) DeleteBackup(context.Context, *DeleteBackupRequest) (*DeleteBackupResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method DeleteBackup not implemented")
 }
 func (UnimplementedBackupServiceServer) mustEmbedUnimplementedBackupServiceServer() {}
 func (UnimplementedBackupServiceServer) testEmbeddedByValue()                       {}
@@ -208,24 +190,6 @@ func _BackupService_ReadBackup_Handler(srv interface{}, stream grpc.ServerStream
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type BackupService_ReadBackupServer = grpc.ServerStreamingServer[ReadBackupResponse]
 
-func _BackupService_DeleteBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(DeleteBackupRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(BackupServiceServer).DeleteBackup(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: BackupService_DeleteBackup_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(BackupServiceServer).DeleteBackup(ctx, req.(*DeleteBackupRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 // BackupService_ServiceDesc is the grpc.ServiceDesc for BackupService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -236,10 +200,6 @@ var BackupService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListBackups",
 			Handler:    _BackupService_ListBackups_Handler,
-		},
-		{
-			MethodName: "DeleteBackup",
-			Handler:    _BackupService_DeleteBackup_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{
@@ -254,6 +214,114 @@ var BackupService_ServiceDesc = grpc.ServiceDesc{
 			ServerStreams: true,
 		},
 	},
+	Metadata: "hastate/v1/backup.proto",
+}
+
+const (
+	BackupDeletionService_DeleteBackup_FullMethodName = "/hastate.v1.BackupDeletionService/DeleteBackup"
+)
+
+// BackupDeletionServiceClient is the client API for BackupDeletionService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// BackupDeletionService works on the same store as BackupService. Only the leader answers.
+type BackupDeletionServiceClient interface {
+	// DeleteBackup removes one backup from the store.
+	DeleteBackup(ctx context.Context, in *DeleteBackupRequest, opts ...grpc.CallOption) (*DeleteBackupResponse, error)
+}
+
+type backupDeletionServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewBackupDeletionServiceClient(cc grpc.ClientConnInterface) BackupDeletionServiceClient {
+	return &backupDeletionServiceClient{cc}
+}
+
+func (c *backupDeletionServiceClient) DeleteBackup(ctx context.Context, in *DeleteBackupRequest, opts ...grpc.CallOption) (*DeleteBackupResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeleteBackupResponse)
+	err := c.cc.Invoke(ctx, BackupDeletionService_DeleteBackup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// BackupDeletionServiceServer is the server API for BackupDeletionService service.
+// All implementations must embed UnimplementedBackupDeletionServiceServer
+// for forward compatibility.
+//
+// BackupDeletionService works on the same store as BackupService. Only the leader answers.
+type BackupDeletionServiceServer interface {
+	// DeleteBackup removes one backup from the store.
+	DeleteBackup(context.Context, *DeleteBackupRequest) (*DeleteBackupResponse, error)
+	mustEmbedUnimplementedBackupDeletionServiceServer()
+}
+
+// UnimplementedBackupDeletionServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedBackupDeletionServiceServer struct{}
+
+func (UnimplementedBackupDeletionServiceServer) DeleteBackup(context.Context, *DeleteBackupRequest) (*DeleteBackupResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteBackup not implemented")
+}
+func (UnimplementedBackupDeletionServiceServer) mustEmbedUnimplementedBackupDeletionServiceServer() {}
+func (UnimplementedBackupDeletionServiceServer) testEmbeddedByValue()                               {}
+
+// UnsafeBackupDeletionServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to BackupDeletionServiceServer will
+// result in compilation errors.
+type UnsafeBackupDeletionServiceServer interface {
+	mustEmbedUnimplementedBackupDeletionServiceServer()
+}
+
+func RegisterBackupDeletionServiceServer(s grpc.ServiceRegistrar, srv BackupDeletionServiceServer) {
+	// If the following call panics, it indicates UnimplementedBackupDeletionServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&BackupDeletionService_ServiceDesc, srv)
+}
+
+func _BackupDeletionService_DeleteBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteBackupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupDeletionServiceServer).DeleteBackup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BackupDeletionService_DeleteBackup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupDeletionServiceServer).DeleteBackup(ctx, req.(*DeleteBackupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// BackupDeletionService_ServiceDesc is the grpc.ServiceDesc for BackupDeletionService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var BackupDeletionService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "hastate.v1.BackupDeletionService",
+	HandlerType: (*BackupDeletionServiceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "DeleteBackup",
+			Handler:    _BackupDeletionService_DeleteBackup_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
 	Metadata: "hastate/v1/backup.proto",
 }
 

@@ -80,7 +80,7 @@ func local_request_BackupService_ListBackups_0(ctx context.Context, marshaler ru
 	return msg, metadata, err
 }
 
-func request_BackupService_DeleteBackup_0(ctx context.Context, marshaler runtime.Marshaler, client extHastatev1.BackupServiceClient, req *http.Request, pathParams map[string]string) (proto.Message, runtime.ServerMetadata, error) {
+func request_BackupDeletionService_DeleteBackup_0(ctx context.Context, marshaler runtime.Marshaler, client extHastatev1.BackupDeletionServiceClient, req *http.Request, pathParams map[string]string) (proto.Message, runtime.ServerMetadata, error) {
 	var (
 		protoReq extHastatev1.DeleteBackupRequest
 		metadata runtime.ServerMetadata
@@ -101,7 +101,7 @@ func request_BackupService_DeleteBackup_0(ctx context.Context, marshaler runtime
 	return msg, metadata, err
 }
 
-func local_request_BackupService_DeleteBackup_0(ctx context.Context, marshaler runtime.Marshaler, server extHastatev1.BackupServiceServer, req *http.Request, pathParams map[string]string) (proto.Message, runtime.ServerMetadata, error) {
+func local_request_BackupDeletionService_DeleteBackup_0(ctx context.Context, marshaler runtime.Marshaler, server extHastatev1.BackupDeletionServiceServer, req *http.Request, pathParams map[string]string) (proto.Message, runtime.ServerMetadata, error) {
 	var (
 		protoReq extHastatev1.DeleteBackupRequest
 		metadata runtime.ServerMetadata
@@ -151,25 +151,35 @@ func RegisterBackupServiceHandlerServer(ctx context.Context, mux *runtime.ServeM
 		}
 		forward_BackupService_ListBackups_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
 	})
-	mux.Handle(http.MethodDelete, pattern_BackupService_DeleteBackup_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
+
+	return nil
+}
+
+// RegisterBackupDeletionServiceHandlerServer registers the http handlers for service BackupDeletionService to "mux".
+// UnaryRPC     :call BackupDeletionServiceServer directly.
+// StreamingRPC :currently unsupported pending https://github.com/grpc/grpc-go/issues/906.
+// Note that using this registration option will cause many gRPC library features to stop working. Consider using RegisterBackupDeletionServiceHandlerFromEndpoint instead.
+// GRPC interceptors will not work for this type of registration. To use interceptors, you must use the "runtime.WithMiddlewares" option in the "runtime.NewServeMux" call.
+func RegisterBackupDeletionServiceHandlerServer(ctx context.Context, mux *runtime.ServeMux, server extHastatev1.BackupDeletionServiceServer) error {
+	mux.Handle(http.MethodDelete, pattern_BackupDeletionService_DeleteBackup_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
 		ctx, cancel := context.WithCancel(req.Context())
 		defer cancel()
 		var stream runtime.ServerTransportStream
 		ctx = grpc.NewContextWithServerTransportStream(ctx, &stream)
 		inboundMarshaler, outboundMarshaler := runtime.MarshalerForRequest(mux, req)
-		annotatedContext, err := runtime.AnnotateIncomingContext(ctx, mux, req, "/hastate.v1.BackupService/DeleteBackup", runtime.WithHTTPPathPattern("/v1/backups/{name}"))
+		annotatedContext, err := runtime.AnnotateIncomingContext(ctx, mux, req, "/hastate.v1.BackupDeletionService/DeleteBackup", runtime.WithHTTPPathPattern("/v1/backups/{name}"))
 		if err != nil {
 			runtime.HTTPError(ctx, mux, outboundMarshaler, w, req, err)
 			return
 		}
-		resp, md, err := local_request_BackupService_DeleteBackup_0(annotatedContext, inboundMarshaler, server, req, pathParams)
+		resp, md, err := local_request_BackupDeletionService_DeleteBackup_0(annotatedContext, inboundMarshaler, server, req, pathParams)
 		md.HeaderMD, md.TrailerMD = metadata.Join(md.HeaderMD, stream.Header()), metadata.Join(md.TrailerMD, stream.Trailer())
 		annotatedContext = runtime.NewServerMetadataContext(annotatedContext, md)
 		if err != nil {
 			runtime.HTTPError(annotatedContext, mux, outboundMarshaler, w, req, err)
 			return
 		}
-		forward_BackupService_DeleteBackup_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
+		forward_BackupDeletionService_DeleteBackup_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
 	})
 
 	return nil
@@ -245,34 +255,79 @@ func RegisterBackupServiceHandlerClient(ctx context.Context, mux *runtime.ServeM
 		}
 		forward_BackupService_ListBackups_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
 	})
-	mux.Handle(http.MethodDelete, pattern_BackupService_DeleteBackup_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
+	return nil
+}
+
+var (
+	pattern_BackupService_TakeBackup_0  = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "backups"}, ""))
+	pattern_BackupService_ListBackups_0 = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "backups"}, ""))
+)
+
+var (
+	forward_BackupService_TakeBackup_0  = runtime.ForwardResponseStream
+	forward_BackupService_ListBackups_0 = runtime.ForwardResponseMessage
+)
+
+// RegisterBackupDeletionServiceHandlerFromEndpoint is same as RegisterBackupDeletionServiceHandler but
+// automatically dials to "endpoint" and closes the connection when "ctx" gets done.
+func RegisterBackupDeletionServiceHandlerFromEndpoint(ctx context.Context, mux *runtime.ServeMux, endpoint string, opts []grpc.DialOption) (err error) {
+	conn, err := grpc.NewClient(endpoint, opts...)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if err != nil {
+			if cerr := conn.Close(); cerr != nil {
+				grpclog.Errorf("Failed to close conn to %s: %v", endpoint, cerr)
+			}
+			return
+		}
+		go func() {
+			<-ctx.Done()
+			if cerr := conn.Close(); cerr != nil {
+				grpclog.Errorf("Failed to close conn to %s: %v", endpoint, cerr)
+			}
+		}()
+	}()
+	return RegisterBackupDeletionServiceHandler(ctx, mux, conn)
+}
+
+// RegisterBackupDeletionServiceHandler registers the http handlers for service BackupDeletionService to "mux".
+// The handlers forward requests to the grpc endpoint over "conn".
+func RegisterBackupDeletionServiceHandler(ctx context.Context, mux *runtime.ServeMux, conn *grpc.ClientConn) error {
+	return RegisterBackupDeletionServiceHandlerClient(ctx, mux, extHastatev1.NewBackupDeletionServiceClient(conn))
+}
+
+// RegisterBackupDeletionServiceHandlerClient registers the http handlers for service BackupDeletionService
+// to "mux". The handlers forward requests to the grpc endpoint over the given implementation of "extHastatev1.BackupDeletionServiceClient".
+// Note: the gRPC framework executes interceptors within the gRPC handler. If the passed in "extHastatev1.BackupDeletionServiceClient"
+// doesn't go through the normal gRPC flow (creating a gRPC client etc.) then it will be up to the passed in
+// "extHastatev1.BackupDeletionServiceClient" to call the correct interceptors. This client ignores the HTTP middlewares.
+func RegisterBackupDeletionServiceHandlerClient(ctx context.Context, mux *runtime.ServeMux, client extHastatev1.BackupDeletionServiceClient) error {
+	mux.Handle(http.MethodDelete, pattern_BackupDeletionService_DeleteBackup_0, func(w http.ResponseWriter, req *http.Request, pathParams map[string]string) {
 		ctx, cancel := context.WithCancel(req.Context())
 		defer cancel()
 		inboundMarshaler, outboundMarshaler := runtime.MarshalerForRequest(mux, req)
-		annotatedContext, err := runtime.AnnotateContext(ctx, mux, req, "/hastate.v1.BackupService/DeleteBackup", runtime.WithHTTPPathPattern("/v1/backups/{name}"))
+		annotatedContext, err := runtime.AnnotateContext(ctx, mux, req, "/hastate.v1.BackupDeletionService/DeleteBackup", runtime.WithHTTPPathPattern("/v1/backups/{name}"))
 		if err != nil {
 			runtime.HTTPError(ctx, mux, outboundMarshaler, w, req, err)
 			return
 		}
-		resp, md, err := request_BackupService_DeleteBackup_0(annotatedContext, inboundMarshaler, client, req, pathParams)
+		resp, md, err := request_BackupDeletionService_DeleteBackup_0(annotatedContext, inboundMarshaler, client, req, pathParams)
 		annotatedContext = runtime.NewServerMetadataContext(annotatedContext, md)
 		if err != nil {
 			runtime.HTTPError(annotatedContext, mux, outboundMarshaler, w, req, err)
 			return
 		}
-		forward_BackupService_DeleteBackup_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
+		forward_BackupDeletionService_DeleteBackup_0(annotatedContext, mux, outboundMarshaler, w, req, resp, mux.GetForwardResponseOptions()...)
 	})
 	return nil
 }
 
 var (
-	pattern_BackupService_TakeBackup_0   = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "backups"}, ""))
-	pattern_BackupService_ListBackups_0  = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1}, []string{"v1", "backups"}, ""))
-	pattern_BackupService_DeleteBackup_0 = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1, 1, 0, 4, 1, 5, 2}, []string{"v1", "backups", "name"}, ""))
+	pattern_BackupDeletionService_DeleteBackup_0 = runtime.MustPattern(runtime.NewPattern(1, []int{2, 0, 2, 1, 1, 0, 4, 1, 5, 2}, []string{"v1", "backups", "name"}, ""))
 )
 
 var (
-	forward_BackupService_TakeBackup_0   = runtime.ForwardResponseStream
-	forward_BackupService_ListBackups_0  = runtime.ForwardResponseMessage
-	forward_BackupService_DeleteBackup_0 = runtime.ForwardResponseMessage
+	forward_BackupDeletionService_DeleteBackup_0 = runtime.ForwardResponseMessage
 )
