@@ -105,9 +105,8 @@ func (c *prefillProbes) close() {
 	}
 }
 
-// Continuation describes what each server that has streamed for this gate's clients can continue,
-// one line each, as of its latest check.
-func (g *Gate) Continuation() []string {
+// Warnings names the servers that could not continue a chat response when this gate last checked.
+func (g *Gate) Warnings() []string {
 	latest := map[prefillKey]*prefillProbe{}
 	g.prefills.mu.Lock()
 	for key, p := range g.prefills.byKey {
@@ -119,8 +118,9 @@ func (g *Gate) Continuation() []string {
 	g.prefills.mu.Unlock()
 	var lines []string
 	for server, p := range latest {
-		if server.model == g.modelOf(server.group, server.node) {
-			lines = append(lines, fmt.Sprintf("group %s on %s: %s", server.group, server.node, p.support))
+		if !p.support.Text && server.model == g.modelOf(server.group, server.node) {
+			lines = append(lines, fmt.Sprintf("gate %s: streams of group %s on %s need --gate-resume always to survive a failover: %s",
+				g.cfg.Node, server.group, server.node, p.support))
 		}
 	}
 	slices.Sort(lines)

@@ -69,6 +69,9 @@ func TestResend(t *testing.T) {
 				t.Errorf("%d calls, %v after %q", calls.Load(), err, got)
 			}
 			until(t, equals("requests", entry.gate.requests.Load, 0))
+			if c.unprotected == dialect.CauseServer && len(entry.gate.Warnings()) != 1 {
+				t.Errorf("warnings: %q", entry.gate.Warnings())
+			}
 			if got := counts(t, entry.gate.metrics.unprotected); strings.TrimSuffix(got, " 1") != c.unprotected {
 				t.Errorf("unprotected: %q, want %q", got, c.unprotected)
 			}
@@ -131,7 +134,9 @@ func TestDrain_MovesStreams(t *testing.T) {
 		w.standbys = []string{"n2"}
 		w.serve(old, 7)
 		got, err := interrupted(t, w.nodes[entry], chatPath, completion(chatPath, ""), func() {
-			until(t, equals("verified servers", func() int64 { return int64(len(w.nodes[entry].gate.Continuation())) }, 1))
+			until(t, equals("movable streams", func() int64 {
+				return int64(old.gate.askToMove(t.Context(), entry, old.gate.beside["default"], drainCount))
+			}, 1))
 			old.hold(0, false)
 			if err := old.gate.Drained(t.Context(), "default"); err != nil {
 				t.Error(err)
@@ -141,7 +146,7 @@ func TestDrain_MovesStreams(t *testing.T) {
 		if err != nil || !strings.HasSuffix(plain(t, got), "data: [DONE]\n\n") {
 			t.Errorf("through %s: %v after %s", entry, err, got)
 		}
-		if lines := w.nodes[entry].gate.Continuation(); len(lines) != 2 || !strings.HasPrefix(lines[1], "group default on n2: continues text") {
+		if lines := w.nodes[entry].gate.Warnings(); len(lines) > 0 {
 			t.Errorf("status: %q", lines)
 		}
 	}

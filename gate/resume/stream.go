@@ -3,8 +3,6 @@
 package resume
 
 import (
-	"net/http"
-
 	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/internal/splice"
 )
@@ -19,7 +17,7 @@ var (
 
 // Completion reports whether Stream can follow responses to a path.
 func Completion(path string) bool {
-	d := dialect.Lookup(http.MethodPost, path).Dialect
+	d := dialect.Lookup("POST", path).Dialect
 	return d == dialect.Chat || d == dialect.Completions
 }
 
@@ -33,7 +31,7 @@ type Stream struct {
 // not change body afterward.
 func New(mode Mode, path string, body []byte) (*Stream, error) {
 	d := dialect.Completions
-	if dialect.Lookup(http.MethodPost, path).Dialect == dialect.Chat {
+	if dialect.Lookup("POST", path).Dialect == dialect.Chat {
 		d = dialect.Chat
 	}
 	s := splice.New(d.Parse(body), splice.Policy{ReplayOnly: mode == Same, Trust: true})

@@ -100,6 +100,7 @@ func (t *track) expect(length int, sum uint64) {
 
 // server is the state of the current server's stream.
 type server struct {
+	decoder
 	// later is set if the client has output of an earlier server, and fresh if it has some of this one.
 	later, fresh bool
 	// prefilled is the length of the text that the server was asked to continue.
@@ -210,7 +211,7 @@ func (s *Stream) receive(framed []byte) error {
 		return nil
 	}
 	text := string(framed)
-	e := event{Event: s.request.Decode(text[start:end]), head: text[:start], data: text[start:end], tail: text[end:]}
+	e := event{Event: s.server.decode(s.request.Dialect, text[start:end]), head: text[:start], data: text[start:end], tail: text[end:]}
 	switch {
 	case e.Ping && !e.hasOutput() && !e.Finish:
 		if !s.server.later {
