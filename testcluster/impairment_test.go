@@ -177,3 +177,27 @@ func TestStatus_LeaseLoss(t *testing.T) {
 		})
 	})
 }
+
+func TestAvailability_CountsFailuresWithoutQuorum(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f := newFailingServers(t)
+		f.expectLeaseLoss()
+		for _, m := range f.Members {
+			f.Network.Isolate(raftID(m))
+		}
+		wait.Elapse(3 * time.Second)
+		f.send(2, "/infer", 1)
+		f.client.Timeout = time.Second // this client gives up while the gate holds its request
+		if res, err := f.client.Get("http://" + f.Members[2].Node().GateAddress()); err == nil {
+			res.Body.Close()
+			t.Errorf("got %s without a primary", res.Status)
+		}
+		f.Network.Heal()
+		wait.Elapse(20 * time.Second)
+		r, err := pb.NewAvailabilityServiceClient(dial(t, f.Members[0])).GetAvailability(within(t), &pb.GetAvailabilityRequest{})
+		if got := r.GetRequests().GetCounts(); err != nil || got.GetFailed() != 3 || got.GetServed() != 0 || f.statuses[503] != 2 {
+			t.Errorf("reported %v, %v; the client got %v", got, err, f.statuses)
+		}
+	})
+}

@@ -74,7 +74,7 @@ type Change struct {
 // List returns all mutants, in the order of the guarantees that they break. It is
 // the caller's to keep.
 func List() []Mutant {
-	return slices.Concat(leaseMutants, failsafeMutants, holderMutants, fencingMutants, durabilityMutants, damageMutants, readMutants, onceMutants, watchMutants, modelMutants, raftMutants)
+	return slices.Concat(leaseMutants, failsafeMutants, holderMutants, gateMutants, fencingMutants, durabilityMutants, damageMutants, readMutants, onceMutants, watchMutants, modelMutants, raftMutants)
 }
 
 // Find returns the mutant of a name.

@@ -90,7 +90,7 @@ func stamping(node string, target *url.URL, failing *atomic.Bool) http.Handler {
 		return nil
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if failing.Load() && r.UserAgent() == userAgent {
+		if failing.Load() && r.UserAgent() == userAgent && strings.HasSuffix(r.URL.Path, "completions") {
 			http.Error(w, "CUDA error", http.StatusInternalServerError)
 			return
 		}
