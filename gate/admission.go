@@ -70,7 +70,7 @@ func (a admission) countClients() (n int64) {
 
 // admit applies the route's path rule and client limits. A request from another gate has passed them there.
 func (g *Gate) admit(x *exchange, r *http.Request) *failure {
-	if x.Protect && !inference.Allowed(r.Method, x.upstreamPath(r), g.admission.allowed) {
+	if _, stored := g.storedCall(x, r); x.Protect && !stored && !inference.Allowed(r.Method, x.upstreamPath(r), g.admission.allowed) {
 		return g.rejected(x, "path", &failure{status: http.StatusForbidden, reason: "this gate passes only inference requests (see --gate-protect and --gate-allow-paths)"})
 	}
 	if x.Protect && g.admission.denied.Denies(r.Method, x.upstreamPath(r)) {

@@ -16,6 +16,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/observe/traffic"
 )
@@ -37,6 +38,9 @@ type Settings struct {
 	// Fallback and Clients are those of the default route. Routes do not inherit them.
 	Fallback *Fallback
 	Clients  *ClientLimits
+	// StoreResponses is that of the default route. Responses has the limits for all routes.
+	StoreResponses bool
+	Responses      ResponseLimits
 	// Protect turns on Route.Protect for every route.
 	Protect bool
 	// AllowPaths are more requests that protected routes pass, as "[METHOD:]/path". In the path, * is
@@ -90,6 +94,8 @@ type Route struct {
 	Fallback *Fallback
 	// Clients are the limits of each client, or nil for none.
 	Clients *ClientLimits
+	// StoreResponses keeps the prompts and outputs of /v1/responses in the cluster, for previous_response_id.
+	StoreResponses bool
 	// Protect passes only inference requests. Others, such as a server's sleep, load and delete
 	// endpoints, get 403.
 	Protect bool
@@ -207,6 +213,8 @@ func (s Settings) Validate() error {
 // Config is what a Gate needs. All fields are required but Settings, Instances and Logger.
 type Config struct {
 	Settings
+	// Client is where routes store responses. It may be nil if none does.
+	Client *client.Client
 	// Node is the id of this node.
 	Node    string
 	Cluster Cluster

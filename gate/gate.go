@@ -20,12 +20,16 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/gate/internal/responses"
 	"github.com/hastate/hastate/gate/internal/warm"
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // Gate forwards requests. It is an http.Handler; Run serves it.
 type Gate struct {
+	// responses is nil unless a route stores them.
+	responses *responses.Store
+
 	cfg     Config
 	log     *slog.Logger
 	pass    string
@@ -92,6 +96,9 @@ func New(cfg Config) (*Gate, error) {
 	}
 	g.admission, g.external, g.urlWarning.Interval = newAdmission(&g.cfg.Settings), newURLTransport(), warnEvery
 	g.prefills.byKey = map[prefillKey]*prefillProbe{}
+	if err := g.openResponses(); err != nil {
+		return nil, err
+	}
 	g.warmer = g.newWarmer()
 	g.metrics = newMetrics(g)
 	g.instances, g.peers = g.instanceTransports(), g.peerTransports()

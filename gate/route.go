@@ -73,6 +73,7 @@ func (s *Settings) route(named, host, asked string) (r Route, byModel []Route) {
 func (s *Settings) defaultRoute(named string) Route {
 	r := Route{Group: cmp.Or(named, s.Group), Resume: s.Resume, Clients: s.Clients, Protect: s.Protect}
 	if r.Group == s.Group {
+		r.StoreResponses = s.StoreResponses
 		r.Warm, r.Fallback, r.Balance = s.Warm, s.Fallback, s.Balance
 		return r
 	}

@@ -36,14 +36,14 @@ func (r Route) validateChoice() error {
 
 // validateOptions checks the fallback, client limits and path rule of each route.
 func (s *Settings) validateOptions() error {
-	var errs []error
+	errs := []error{s.validateResponses()}
 	protected := false
 	for i, r := range s.allRoutes() {
 		name := fmt.Sprint("route ", i)
 		if i == len(s.Routes) {
 			name = "the default route"
-		} else if r.Host == "" && strings.Trim(r.Path, "/") == "" && (s.Warm || s.Balance != "" || s.Fallback != nil || s.Clients != nil) {
-			errs = append(errs, fmt.Errorf("gate: %s matches every request, so balance, warm, fallback and client limits of the default route have no effect: set them in %[1]s", name))
+		} else if r.Host == "" && strings.Trim(r.Path, "/") == "" && (s.Warm || s.StoreResponses || s.Balance != "" || s.Fallback != nil || s.Clients != nil) {
+			errs = append(errs, fmt.Errorf("gate: %s matches every request, so balance, warm, store_responses, fallback and client limits of the default route have no effect: set them in %[1]s", name))
 		}
 		if err := r.validateChoice(); err != nil {
 			errs = append(errs, fmt.Errorf("gate: %s: %w", name, err))

@@ -74,6 +74,10 @@ func (g *Gate) relay(x *exchange, r *http.Request, w *reply) {
 			x.tell = func() { w.ResponseWriter.WriteHeader(http.StatusContinue) }
 		}
 	}
+	if id, ok := g.storedCall(x, r); ok {
+		g.relayStored(x, r, w, id)
+		return
+	}
 	g.proxy.ServeHTTP(w, r)
 }
 

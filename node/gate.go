@@ -94,8 +94,10 @@ func (n *Node) openGate() error {
 			},
 		})
 	}
-	var err error
-	n.gate, err = gate.New(cfg)
+	err := n.openGateClient(&cfg)
+	if err == nil {
+		n.gate, err = gate.New(cfg)
+	}
 	return err
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc"
 
+	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/instance"
@@ -83,6 +84,8 @@ type Node struct {
 	backups   *autobackup.Scheduler
 	drills    drillFaults
 
+	// gateClient is nil unless the gate stores responses.
+	gateClient *client.Client
 	// gate is nil if there is none; gates are those of the others.
 	gate   *gate.Gate
 	gates  gates

@@ -251,6 +251,9 @@ func (n *Node) leaderHint() (id, address string) {
 func (n *Node) Close() error {
 	n.closed.Do(func() {
 		var errs []error
+		if n.gateClient != nil {
+			errs = append(errs, n.gateClient.Close())
+		}
 		if n.grpcServer != nil {
 			n.grpcServer.Stop() // streams of peers never end by themselves
 			n.services.Wait()

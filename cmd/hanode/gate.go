@@ -27,8 +27,11 @@ type gateOptions struct {
 	AccessLog         bool             `yaml:"access_log"`
 	Resume            string           `yaml:"resume"`
 	Warm              bool             `yaml:"warm"`
+	StoreResponses    bool             `yaml:"store_responses"`
 	Balance           string           `yaml:"balance"`
 	Warming           warmingOptions   `yaml:"warming"`
+	ResponsesTTL      time.Duration    `yaml:"responses_ttl"`
+	ResponsesQuota    int64            `yaml:"responses_quota" input:"size"`
 	Fallback          []string         `yaml:"fallback" input:"list"`
 	FallbackKeyFile   string           `yaml:"fallback_key_file"`
 	FallbackModel     string           `yaml:"fallback_model"`
@@ -90,6 +93,7 @@ type routeOptions struct {
 	Standbys        bool          `yaml:"standbys"`
 	Resume          resume.Mode   `yaml:"resume"`
 	Warm            bool          `yaml:"warm"`
+	StoreResponses  bool          `yaml:"store_responses"`
 	Fallback        []string      `yaml:"fallback" input:"list"`
 	FallbackKeyFile string        `yaml:"fallback_key_file"`
 	FallbackModel   string        `yaml:"fallback_model"`
@@ -110,6 +114,9 @@ func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
 	fs.BoolVar(&o.AccessLog, "gate-access-log", o.AccessLog, "log each request through the gate")
 	fs.StringVar(&o.Resume, "gate-resume", o.Resume, "how running inference requests survive a failover: auto (retry or continue), always (also hold back tool calls and other output that cannot be continued), off, same (only replay) or any (trust unverified servers); default: auto for model server presets, otherwise off")
 	fs.StringVar(&o.Balance, "gate-balance", o.Balance, "serve stateless inference on all ready servers: spread (each conversation stays on one) or spill (fill them by --priority); gives up one server at a time (default route)")
+	fs.BoolVar(&o.StoreResponses, "gate-store-responses", o.StoreResponses, "store the prompts and outputs of /v1/responses in the cluster, so that previous_response_id works on any server and after a failover (default route)")
+	fs.DurationVar(&o.ResponsesTTL, "gate-responses-ttl", o.ResponsesTTL, "how long a chain of stored responses is kept after its last change (default: 30d)")
+	fs.Int64Var(&o.ResponsesQuota, "gate-responses-quota", o.ResponsesQuota, "maximum `size` of the stored responses of one named API key, or of all clients without --gate-api-keys-file (default: 1GiB)")
 	fs.BoolVar(&o.Warm, "gate-warm", o.Warm, "send the long prompts that the primary has served to its likely successor, to keep that standby's prefix cache warm (default route)")
 	fs.Var(input.ListValue(&o.Fallback), "gate-fallback", "who serves stateless inference while the primary cannot, in order: standby, local (this node's server, without a quorum) and a URL; gives up one server at a time (default route)")
 	fs.StringVar(&o.FallbackKeyFile, "gate-fallback-key-file", o.FallbackKeyFile, "file with the API key for the fallback URL; clients' own credentials are never sent there")
@@ -132,7 +139,7 @@ func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
 // unused reports whether features of the gate are set although it is disabled. That is no error, because
 // a witness may share its configuration with the other nodes.
 func (o gateOptions) unused() bool {
-	return o.Listen == "" && (o.Warm || o.Protect || o.Balance != "" || o.APIKeysFile != "" || len(o.Fallback)+len(o.Routes) > 0 || o.Client != clientOptions{})
+	return o.Listen == "" && (o.Warm || o.StoreResponses || o.Protect || o.Balance != "" || o.APIKeysFile != "" || len(o.Fallback)+len(o.Routes) > 0 || o.Client != clientOptions{})
 }
 
 // config turns what people wrote into what the node takes.
@@ -140,6 +147,7 @@ func (o gateOptions) config() (node.GateConfig, error) {
 	c := node.GateConfig{Listen: o.Listen, Advertise: o.Advertise}
 	c.Group, c.AccessLog, c.Limits = o.Group, o.AccessLog, gate.Limits(o.Limits)
 	c.Resume, c.RewriteHost = resume.Mode(o.Resume), o.RewriteHost
+	c.StoreResponses, c.Responses = o.StoreResponses, gate.ResponseLimits{TTL: o.ResponsesTTL, Quota: o.ResponsesQuota}
 	c.Warm, c.Warming = o.Warm, gate.Warming(o.Warming)
 	for _, text := range o.TrustedProxies {
 		prefix, err := input.Prefix(text)
@@ -186,6 +194,7 @@ func (o gateOptions) config() (node.GateConfig, error) {
 func (o routeOptions) route() (gate.Route, error) {
 	r := gate.Route{Host: o.Host, Path: o.Path, Group: o.Group, StripPath: o.StripPath, Standbys: o.Standbys, Resume: o.Resume, Warm: o.Warm, Protect: o.Protect}
 	r.Model, r.Balance = strings.TrimSpace(o.Model), gate.Balance(input.Keyword(o.Balance))
+	r.StoreResponses = o.StoreResponses
 	if o.Client != (clientOptions{}) {
 		r.Clients = new(gate.ClientLimits(o.Client))
 	}

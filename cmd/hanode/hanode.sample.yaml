@@ -49,6 +49,13 @@ gate:
   # Serve stateless inference on all ready servers: spread (each conversation stays on one) or spill
   # (fill them by priority). This gives up "one server at a time" for the route. Empty: off.
   balance: ""
+  # Store the prompts and outputs of /v1/responses in the cluster, for previous_response_id. Each
+  # route has its own store_responses.
+  store_responses: false
+  # For all routes: how long a chain of responses is kept after its last change (30d), and how much
+  # one named API key may store (1GiB). 0 selects the default.
+  responses_ttl: 0s
+  responses_quota: 0
   # Send the long prompts that the primary has served to its likely successor, to keep that
   # standby's prefix cache warm.
   warm: false

@@ -1,0 +1,192 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package responses
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/client"
+)
+
+// outputRoom is what a request must leave free of a size limit, for its response and for deletions.
+const outputRoom = 1 << 20
+
+// object keeps the order of keys within its values, on which chat templates depend.
+type object map[string]json.RawMessage
+
+func encode(v any) json.RawMessage {
+	var out bytes.Buffer
+	encoder := json.NewEncoder(&out)
+	encoder.SetEscapeHTML(false)
+	_ = encoder.Encode(v) // raw values come from validated JSON
+	return bytes.TrimSpace(out.Bytes())
+}
+
+// request has the fields of a request that concern the store.
+type request struct {
+	Previous     string `json:"previous_response_id"`
+	Store        bool   `json:"store"`
+	User         string `json:"user"`
+	Safety       string `json:"safety_identifier"`
+	Background   bool   `json:"background"`
+	Conversation any    `json:"conversation"`
+
+	fields object
+	input  []json.RawMessage
+}
+
+func parseRequest(body []byte) (*request, error) {
+	r := &request{Store: true}
+	body = bytes.TrimPrefix(body, []byte("\uFEFF"))
+	if err := json.Unmarshal(body, &r.fields); err != nil || r.fields == nil {
+		return nil, invalid("the request body must be one uncompressed JSON object")
+	} else if err := json.Unmarshal(body, r); err != nil {
+		return nil, invalid("a field has the wrong type: %v", err)
+	}
+	if input := r.fields["input"]; bytes.HasPrefix(input, []byte(`"`)) {
+		r.input = append(r.input, encode(object{"role": encode("user"), "content": input}))
+	} else if input != nil && json.Unmarshal(input, &r.input) != nil {
+		return nil, invalid("input must be a string or an array")
+	}
+	switch r.User = cmp.Or(r.User, r.Safety); {
+	case r.Background:
+		return nil, invalid("background is not supported on a route that stores responses")
+	case r.Conversation != nil:
+		return nil, invalid("conversation is not supported: use previous_response_id")
+	case slices.ContainsFunc(r.input, func(item json.RawMessage) bool { return gjson.GetBytes(item, "type").Str == "item_reference" }):
+		return nil, invalid("item_reference is not supported: send the item itself, or use previous_response_id")
+	case r.Store && (len(r.User) > hastate.MaxTextBytes || strings.ContainsFunc(r.User, unicode.IsControl)):
+		return nil, invalid("user and safety_identifier must have at most %d bytes, and no control characters", hastate.MaxTextBytes)
+	}
+	return r, nil
+}
+
+// Turn is one request that creates a response.
+type Turn struct {
+	store    *Store
+	owner    Owner
+	thread   string
+	previous *string
+	// record has no ID if the response is not to be stored.
+	record record
+}
+
+// Begin checks a request, and returns a stateless one that contains its history.
+func (s *Store) Begin(ctx context.Context, o Owner, body []byte) (*Turn, []byte, error) {
+	r, err := parseRequest(body)
+	if err != nil {
+		return nil, nil, err
+	}
+	t := &Turn{store: s, owner: o, thread: newToken(), record: record{Version: recordVersion, User: r.User, Input: r.input}}
+	stored := 0
+	if r.Previous != "" {
+		if stored, err = t.follow(ctx, r); err != nil {
+			return nil, nil, err
+		}
+	}
+	if r.Store {
+		size := len(encode(t.record))
+		if size+outputRoom > min(client.MaxAppendBytes, client.MaxConversationBytes-stored) {
+			return nil, nil, &Error{http.StatusRequestEntityTooLarge, fmt.Sprintf(
+				`too large to store: the limits are %d MiB for an input and %d MiB for a chain of responses: start a new chain, or send "store": false`,
+				(client.MaxAppendBytes-outputRoom)>>20, (client.MaxConversationBytes-outputRoom)>>20)}
+		}
+		if err := s.checkQuota(ctx, o, size); err != nil {
+			return nil, nil, err
+		}
+		t.record.ID = IDPrefix + t.thread + newToken()
+	}
+	delete(r.fields, "previous_response_id")
+	r.fields["store"] = encode(false)
+	return t, encode(r.fields), nil
+}
+
+// follow adds the history to a request, chooses the turn's thread, and returns the size of that.
+func (t *Turn) follow(ctx context.Context, r *request) (int, error) {
+	thread, err := t.store.load(ctx, t.owner, r.Previous)
+	if err != nil {
+		return 0, err
+	}
+	items, err := thread.history(r.Previous)
+	if err != nil {
+		return 0, err
+	}
+	items = append(items, r.input...)
+	index := thread.live[r.Previous]
+	user := thread.records[index].User
+	t.previous, t.record.User, r.fields["input"] = new(r.Previous), cmp.Or(r.User, user), encode(items)
+	// A branch gets a copy: many branches would fill one thread, and a purge selects threads by their one user.
+	if t.record.User != user || slices.ContainsFunc(thread.records[index+1:], func(r record) bool { return r.Response != nil }) {
+		t.record.Input = items
+		return 0, nil
+	}
+	t.thread, t.record.Parent = thread.name, r.Previous
+	return thread.bytes, nil
+}
+
+var errMalformed = &Error{http.StatusBadGateway, "the model server's response is not a response object"}
+
+// label makes a server's response object describe the client's request.
+func (t *Turn) label(response []byte) ([]byte, error) {
+	var fields object
+	if json.Unmarshal(response, &fields) != nil || fields == nil {
+		return nil, errMalformed
+	}
+	if fields["previous_response_id"], fields["store"] = encode(t.previous), encode(t.record.ID != ""); t.record.ID != "" {
+		fields["id"] = encode(t.record.ID)
+	}
+	return encode(fields), nil
+}
+
+// Finish commits a server's final response object, and returns the one for the client.
+func (t *Turn) Finish(ctx context.Context, response []byte) ([]byte, error) {
+	response, err := t.label(response)
+	if err != nil || t.record.ID == "" || gjson.GetBytes(response, "status").Str == "failed" {
+		return response, err
+	}
+	if !gjson.GetBytes(response, "output").Exists() {
+		return nil, errMalformed
+	}
+	t.record.Response = response
+	item, conversation := encode(t.record), t.store.conversation(t.owner, t.thread, t.record.User)
+	length, err := conversation.Append(ctx, item)
+	if err != nil {
+		return nil, err
+	}
+	size := int64(len(item))
+	if t.record.Parent == "" {
+		size += threadCharge
+	} else if length == 1 { // the thread was purged or has expired meanwhile
+		return nil, cmp.Or(conversation.Clear(ctx), notFound(t.record.Parent))
+	}
+	t.store.account(t.owner).bytes.Add(size)
+	return response, nil
+}
+
+// Event returns the data of a stream's event as the client must get it. It commits before it returns the final one.
+func (t *Turn) Event(ctx context.Context, data []byte) (_ []byte, err error) {
+	var fields object
+	if bytes.Contains(data, []byte(`"response"`)) {
+		_ = json.Unmarshal(data, &fields) // anything but an object passes unchanged
+	}
+	switch kind := gjson.ParseBytes(fields["type"]).Str; {
+	case fields["response"] == nil:
+		return data, nil
+	case kind == "response.completed" || kind == "response.incomplete":
+		fields["response"], err = t.Finish(ctx, fields["response"])
+	default:
+		fields["response"], err = t.label(fields["response"])
+	}
+	return encode(fields), err
+}
