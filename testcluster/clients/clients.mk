@@ -21,3 +21,17 @@ test-clients: lint-clients ## real SDKs through a gate while a real llama-server
 		llama=$${llama:-$$(scripts/model-server.sh llama-server)} && ollama=$${ollama:-$$(scripts/model-server.sh ollama)} && \
 		go test -count=1 -tags process -timeout 15m -run '^TestClients$$/($(RUN))' -v ./testcluster/process \
 		-args -nodejs "$$(command -v node)" -llama-server "$$llama" -ollama "$$ollama"
+
+.PHONY: test-agents bench-conversations
+AGENTS_PYTHON ?= $(TOOLS)/python-agents/bin/python
+
+$(TOOLS)/python-agents/bin/python:
+	MAMBA_ROOT_PREFIX=$(TOOLS)/mamba micromamba create --quiet --yes --prefix $(TOOLS)/python-agents --override-channels --channel conda-forge \
+		openai-agents=0.10.5 grpcio protobuf pytest
+
+test-agents: $(AGENTS_PYTHON) ## the Python OpenAI Agents SDK converses while the host of a real llama-server is killed five times
+	@llama='$(LLAMA_SERVER)'; llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \
+		go test -count=1 -tags process -run '^TestAgentConversations$$' -v ./testcluster/process -args -agents-python '$(AGENTS_PYTHON)' -llama-server "$$llama"
+
+bench-conversations: ## 200 conversations grow to 2 MB each: append latency, memory, and no lost lease
+	go test -count=1 -tags process -run '^TestConversationLoad$$' -v ./testcluster/process -args -conversations 200
