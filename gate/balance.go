@@ -5,6 +5,7 @@ package gate
 import (
 	"cmp"
 	"crypto/rand"
+	"encoding/hex"
 	"net/http"
 	"net/url"
 	"slices"
@@ -43,10 +44,12 @@ type placement struct {
 	model string
 	// second is the node whose cache to warm, or empty.
 	second string
+	// conversation identifies a request that generates text, and is otherwise empty.
+	conversation string
 }
 
 func (p placement) encode() string {
-	return url.Values{"limit": {strconv.Itoa(p.limit)}, "model": {p.model}, "second": {p.second}}.Encode()
+	return url.Values{"limit": {strconv.Itoa(p.limit)}, "model": {p.model}, "second": {p.second}, "conversation": {p.conversation}}.Encode()
 }
 
 // balanceState is what a balanced request remembers between attempts.
@@ -63,7 +66,7 @@ type balanceState struct {
 func (x *exchange) acceptBalanced(r *http.Request) {
 	if query, _ := url.ParseQuery(r.Header.Get(headerBalance)); len(query) > 0 {
 		limit, _ := strconv.Atoi(query.Get("limit"))
-		x.balanced = &balanceState{placement: placement{limit, query.Get("model"), query.Get("second")}}
+		x.balanced = &balanceState{placement: placement{limit, query.Get("model"), query.Get("second"), query.Get("conversation")}}
 	}
 }
 
@@ -79,6 +82,7 @@ func (x *exchange) allowBalancing() {
 	x.idempotent, x.balanced, x.fallback = true, &balanceState{}, cmp.Or(x.fallback, &fallbackState{})
 	if x.Generates {
 		x.balanced.key = x.Dialect.Conversation(body)
+		x.balanced.conversation = hex.EncodeToString(x.balanced.key[:8])
 	} else {
 		_, _ = rand.Read(x.balanced.key[:]) // it never fails
 	}

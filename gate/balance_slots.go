@@ -46,6 +46,7 @@ type slots struct {
 	// used counts those that need a slot, and withdrawn the calls of Withdraw that are in effect.
 	used, withdrawn int
 	meter           balance.Meter
+	overflow        balance.Overflow
 }
 
 func (s *slots) exchanges() []*exchange {
@@ -94,7 +95,7 @@ func (b *beside) takeSlot(x *exchange) *failure {
 	}
 	s.mu.Lock()
 	running, withdrawn := leased+s.used, s.withdrawn > 0
-	if limit := x.balanced.limit; need > 0 && limit > 0 && running >= limit {
+	if need > 0 && !s.overflow.Admit(x.balanced.conversation, running, x.balanced.limit) {
 		s.mu.Unlock()
 		return failureIf(true, reasonFull)
 	}

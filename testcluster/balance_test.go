@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/node"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // underBalancedLoad runs a fault while clients stream through the gate of one standby, and fails if any notices.
@@ -100,5 +101,34 @@ func TestBalance_StatusNamesSlowServerAndMissingReserve(t *testing.T) {
 				t.Errorf("problems: %q", got)
 			}
 		})
+	})
+}
+
+func TestBalance_SpillsByPriorityAndMovesAtAStop(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := &engines{tb: t, all: map[string]*fake.Engine{}}
+		c := New(t, Options{Configure: func(c *node.Config) {
+			s.configure(c)
+			c.Gate.Routes[0].Balance = gate.BalanceSpill
+			c.Instances[0].Tags = &pb.InstanceTags{Priority: map[string]int32{"n3": 2, "n2": 1}[c.NodeID]}
+		}})
+		c.WaitReady()
+		c.WaitPrimary(0)
+		if err := s.all["n3"].SetFault(fake.Fault{TokensPerSecond: 1}); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(5 * time.Second)
+		var running atomic.Int64
+		done, entry := make(chan error, 1), c.Member("n1").Node().GateAddress()
+		go func() { done <- s.ask(within(t), httpClient(t), entry, "question", &running) }()
+		if time.Sleep(5 * time.Second); running.Load() != 1 {
+			t.Error("the request is not on the slow server with the highest priority")
+		}
+		began := time.Now()
+		c.Member("n3").Stop()
+		if err := <-done; err != nil || time.Since(began) > 5*time.Second {
+			t.Errorf("the stream did not move before the drain timeout: %v after %v", err, time.Since(began))
+		}
 	})
 }

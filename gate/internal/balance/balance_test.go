@@ -63,3 +63,11 @@ func TestMarkDegraded(t *testing.T) {
 		}
 	}
 }
+
+func TestOverflow_DisplacesTheSameConversation(t *testing.T) {
+	var o Overflow
+	got := []bool{o.Admit("a", 8, 8), o.Admit("a", 7, 8), o.Admit("b", 7, 8), o.Admit("a", 3, 8), o.Admit("a", 7, 8), o.Admit("", 8, 8), o.Admit("", 7, 8)}
+	if !slices.Equal(got, []bool{false, false, true, true, true, false, true}) {
+		t.Error(got)
+	}
+}
