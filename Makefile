@@ -15,7 +15,7 @@ VERSION := $(shell cat internal/base/build/VERSION)
 SEED ?=
 ROUNDS ?= 50
 
-.PHONY: test-chart test-kubernetes site-drill help build test exhaustive govulncheck race process test-serving test-ollama test-llamacpp test-traffic lint fmt proto verify breaking compat golden docs tidy soak soak-steady chaos chaos-mutants demo fuzz tools flaky bench bench-failover bench-first-token bench-fallback bench-saturation bench-gate bench-compare
+.PHONY: test-chart test-kubernetes site-drill help build test exhaustive govulncheck race process test-serving test-ollama test-llamacpp test-traffic lint fmt proto verify breaking compat golden docs tidy soak soak-steady chaos chaos-mutants demo fuzz tools flaky bench bench-failover bench-first-token bench-fallback bench-balance bench-saturation bench-gate bench-compare
 
 help: ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -203,6 +203,9 @@ bench-fallback: ## time until a gate serves a new request after a host is lost o
 
 bench-saturation: ## do primaries keep their leases for an hour while processor and disk are busy? ARGS="-time 10m -timings lan,lan:2s"
 	@cd bench && go build -o ../bin/bench . && ../bin/bench saturate $(ARGS)
+
+bench-balance: ## a balanced route beside the primary alone and HAProxy; ARGS=-faults or ARGS="-llama-server /PATH/PROGRAM"
+	@cd bench && go build -o ../bin/bench . && ../bin/bench balance $(ARGS)
 
 bench-gate: ## what the gate costs, beside HAProxy and nginx; ARGS="-work small -clients 1 -repetitions 9"
 	@cd bench && go build -o ../bin/bench . && ../bin/bench gate $(ARGS)

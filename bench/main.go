@@ -7,6 +7,7 @@
 // primary: `make bench-failover`. With gate it measures what the gate costs, beside HAProxy and nginx:
 // `make bench-gate`. With plot it draws what -details has kept of the first two.
 // With first-token and fallback it compares a route with and without warming or a fallback.
+// With balance it compares a balanced route with the primary alone and with HAProxy.
 package main
 
 import (
@@ -37,7 +38,7 @@ import (
 const exitUsage = 2
 
 // verbs are those for people.
-const verbs = failoverVerb + ", " + saturateVerb + ", " + gateVerb + ", " + firstTokenVerb + ", " + fallbackVerb + " and " + plotVerb
+const verbs = failoverVerb + ", " + saturateVerb + ", " + gateVerb + ", " + firstTokenVerb + ", " + fallbackVerb + ", " + balanceVerb + " and " + plotVerb
 
 // legend stands between the table and the line of JSON.
 const legend = `server us: processor time of all nodes together for one operation.
@@ -53,6 +54,8 @@ func main() {
 			os.Exit(limit.EchoMain(os.Args[2:]))
 		case failover.LoadVerb:
 			os.Exit(failover.LoadMain(os.Args[2:]))
+		case front.CachingEngineVerb:
+			os.Exit(front.CachingEngineMain(os.Args[2:]))
 		case front.EngineVerb:
 			os.Exit(front.EngineMain(os.Args[2:]))
 		}
@@ -70,6 +73,8 @@ func main() {
 		code = runFirstToken(ctx, rest, os.Stdout, os.Stderr)
 	case fallbackVerb:
 		code = runFallback(ctx, rest, os.Stdout, os.Stderr)
+	case balanceVerb:
+		code = runBalance(ctx, rest, os.Stdout, os.Stderr)
 	case plotVerb:
 		code = runPlot(rest, os.Stdout, os.Stderr)
 	case modelVerb:
