@@ -109,7 +109,7 @@ var holderMutants = []Mutant{
 			},
 			{
 				File: "internal/primary/holder/machine.go",
-				Old:  `		at = min(m.lease.FenceAt(h.margin), h.spareEnd)`,
+				Old:  `		at = min(m.lease.FenceAt(h.margin), h.spareEnd, m.failsafeAt())`,
 				New:  `		at = h.spareEnd`,
 			},
 			{
@@ -119,8 +119,8 @@ var holderMutants = []Mutant{
 			},
 			{
 				File: "internal/primary/holder/holder.go",
-				Old:  `	return s.Epoch == epoch && h.cfg.Clock.Now() < s.ValidUntil`,
-				New:  `	return s.Epoch == epoch`,
+				Old:  `	return (s.Epoch == epoch || s.continues(epoch) && s.Role.Kind != RoleStandby) && h.cfg.Clock.Now() < s.ValidUntil`,
+				New:  `	return (s.Epoch == epoch || s.continues(epoch) && s.Role.Kind != RoleStandby)`,
 			},
 			{ // which ends the lease of an instance that counts it a little later
 				File: "internal/primary/holder/machine.go",
