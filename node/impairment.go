@@ -47,7 +47,6 @@ func (n *Node) openImpairment() {
 	}
 	pb.RegisterGateHealthServiceServer(n.grpcServer, gateHealthServer{receive: n.receiveHealth})
 	if n.routes != nil {
-		n.gate.SetTraffic(&n.traffic)
 		n.routes.Report = func(ctx context.Context, to string, reachable bool) {
 			n.sendHealth(ctx, to, &pb.ReportHealthRequest{Report: &pb.ReportHealthRequest_GateReachable{GateReachable: reachable}})
 		}
