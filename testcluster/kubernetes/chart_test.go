@@ -130,6 +130,8 @@ func TestChart_Values(t *testing.T) {
 			"Certificate/llm spec.issuerRef.name": "corp", "Issuer/llm-ca kind": absent,
 			"Certificate/llm spec.secretName": "nodes", pod + "volumes.2.secret.secretName": "nodes",
 		}},
+		"backups kept for 1w": {"--set backup.enabled=true,backup.existingClaim=b,backup.maxAge=1w", map[string]any{config + ".backup.max_age": "1w"}},
+		"backups kept for 1y": {"--set backup.enabled=true,backup.existingClaim=b,backup.maxAge=1y", map[string]any{config + ".backup.max_age": "1y"}},
 		"backups and monitoring": {
 			"--set backup.enabled=true,backup.s3.url=s3://bucket/prod,backup.s3.endpoint=http://127.0.0.1:1,backup.s3.region=test,backup.s3.credentialsSecretName=s3," +
 				"backup.maxAge=30d,serviceMonitor.enabled=true,config.gate.resume=same,config.gate.limits.kept_bytes=134217728",
