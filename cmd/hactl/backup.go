@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -110,6 +111,7 @@ func (b *backupNoun) withStore(cmd *cobra.Command, timeout time.Duration, use st
 		return usagef("the --s3 flags need --from s3://BUCKET/PREFIX")
 	}
 	if cmd.Flags().Changed("from") {
+		b.from.CredentialsFile = cmp.Or(b.from.CredentialsFile, os.Getenv("HANODE_S3_CREDENTIALS_FILE")) // as in a pod of the chart
 		store, err := backupstore.Open(b.from)
 		if err != nil {
 			return usageError{err}

@@ -136,6 +136,9 @@ func (b *backupNoun) restore(cmd *cobra.Command, args []string, yes bool) error 
 func (b *backupNoun) download(ctx context.Context, store *backupstore.Store, args []string, f *os.File) (name string, err error) {
 	// The running cluster is no default: it may be a new, empty one that has already backed itself up.
 	list, err := b.candidates(ctx, store, "", args)
+	if err == nil && len(args) == 0 {
+		b.warnOfNewerBackups(ctx, store)
+	}
 	for i, backup := range list {
 		if i > 0 {
 			b.notef("warning: trying an older backup: %v", err)
@@ -145,4 +148,18 @@ func (b *backupNoun) download(ctx context.Context, store *backupstore.Store, arg
 		}
 	}
 	return "", err
+}
+
+// warnOfNewerBackups says where there may be newer state than the backup that was chosen.
+func (b *backupNoun) warnOfNewerBackups(ctx context.Context, store *backupstore.Store) {
+	if b.from.Location == "" && !backupstore.IsS3(store.String()) {
+		b.notef("warning: only the leader's directory was searched; unless it is shared, another node may have a newer backup")
+	}
+	if b.cluster == "" {
+		return
+	}
+	all, _ := store.List(ctx, "") // the manifests of other clusters may be unreadable
+	if successors := lineage.Group(all).HeadsOf(b.cluster).Filter(func(c *lineage.Cluster) bool { return c.ID != b.cluster }); len(successors) > 0 {
+		b.notef("warning: --cluster leaves out the clusters that were restored from it: %s", successors)
+	}
 }

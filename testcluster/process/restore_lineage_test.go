@@ -73,6 +73,10 @@ func TestRestoreFrom_FollowsTheLine(t *testing.T) {
 	d.rebuild("--restore-if-exists", "--restore-cluster", first)
 	holds("third")
 
+	saveOn("n1", "third")
+	if r := h.run("backup", "restore", "--cluster", first); !strings.Contains(r.stderr, "leaves out") || !strings.Contains(r.stderr, "only the leader's directory") {
+		t.Errorf("want warnings about newer backups: %v", r)
+	}
 	saveOn("n2", "fourth")
 	h.fails(2, []string{"--yes"}, "backup", "delete", "--cluster", empty)
 	h.says([]string{"deleted"}, "backup", "delete", "--cluster", empty, "--yes")

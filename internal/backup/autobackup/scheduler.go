@@ -62,6 +62,8 @@ func (s *Scheduler) Run(ctx context.Context) error {
 	backoff := retry.Backoff{First: firstRetry, Max: maxRetry}
 	timer := time.NewTimer(0)
 	defer timer.Stop()
+	newcomers := time.NewTicker(newcomerEvery)
+	defer newcomers.Stop()
 	events := rate.NewLimiter(rate.Every(triggerInterval), triggerBurst)
 	var changed <-chan struct{}
 	var due time.Time
@@ -71,6 +73,10 @@ func (s *Scheduler) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-timer.C:
+		case <-newcomers.C:
+			if changed == nil || !s.hasNewcomer(ctx) { // nil: an attempt is already scheduled
+				continue
+			}
 		case <-s.deleted:
 		case <-changed:
 			changed = nil
@@ -159,8 +165,9 @@ func (s *Scheduler) survey(ctx context.Context, clusterID string) (b backupstore
 	if i := slices.IndexFunc(list, func(b backupstore.Backup) bool { return b.ClusterID == clusterID && b.Status == backupstore.Good }); i >= 0 {
 		b = list[i]
 	}
-	s.update(func(st *status) { st.last = b })
-	heads := lineage.Group(list).Heads()
+	clusters := lineage.Group(list)
+	s.update(func(st *status) { st.last, st.surveyed = b, clusters })
+	heads := clusters.Heads()
 	if heads.Find(clusterID) == nil {
 		return b, true, nil
 	}

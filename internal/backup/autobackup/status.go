@@ -26,6 +26,8 @@ type status struct {
 	failure, retention error
 	// rivals lists the clusters whose backups compete with this one's.
 	rivals string
+	// surveyed are the clusters that had a finished backup at the last survey.
+	surveyed lineage.Clusters
 
 	// started is zero between attempts. moved is when the attempt last made progress.
 	started, moved time.Time

@@ -57,7 +57,7 @@ func TestRehearsalInTheSameStore_IsOutdatedAndReported(t *testing.T) {
 		if got := successor.Warnings(); got != nil {
 			t.Errorf("a predecessor is reported: %q", got)
 		}
-		elapse(surveyEvery)
+		elapse(15 * time.Second)
 		w.has(0, 0)
 		if got := s.Warnings(); len(got) != 1 || !strings.Contains(got[0], `"copy" (as of 2000-01-01T00:01:00Z, sessions: 7`) {
 			t.Errorf("warnings: %q", got)

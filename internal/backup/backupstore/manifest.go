@@ -113,6 +113,18 @@ func (s *Store) List(ctx context.Context, clusterID string) ([]Backup, error) {
 	return list, nil
 }
 
+// Clusters returns the IDs of the clusters that have a backup. Unlike List, it reads no manifests.
+func (s *Store) Clusters(ctx context.Context) (map[string]bool, error) {
+	sizes, err := s.objects.list(ctx)
+	ids := map[string]bool{}
+	for name := range sizes {
+		if b, ok := parseName(name); ok {
+			ids[b.ClusterID] = true
+		}
+	}
+	return ids, err
+}
+
 // sortNewestFirst orders clusters by time, and the backups of one cluster by log index, because clocks differ between leaders.
 func sortNewestFirst(list []Backup) {
 	slices.SortFunc(list, func(a, b Backup) int { return cmp.Compare(b.Name, a.Name) })

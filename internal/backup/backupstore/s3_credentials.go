@@ -32,9 +32,13 @@ type credentialChain struct {
 
 func newCredentialChain(file string) *credentialChain {
 	if file != "" { // the environment, including AWS_PROFILE, may be the model server's
-		return &credentialChain{required: true, sources: []credentialSource{
+		c := &credentialChain{required: true, sources: []credentialSource{
 			{"the [default] profile in " + file, &credentials.FileAWSCredentials{Filename: file, Profile: "default"}},
 		}}
+		if profile := os.Getenv("AWS_PROFILE"); profile != "" && profile != "default" {
+			c.sources = append(c.sources, credentialSource{"the [" + profile + "] profile in " + file, &credentials.FileAWSCredentials{Filename: file, Profile: profile}})
+		}
+		return c
 	}
 	c := &credentialChain{sources: []credentialSource{
 		{"AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY", &credentials.EnvAWS{}},
@@ -75,7 +79,7 @@ func (s credentialSource) cause(err error) string {
 	_, unreadable := errors.AsType[*fs.PathError](err)
 	switch {
 	case isFile && !unreadable: // a syntax error quotes its line, which may hold the key
-		return "missing, malformed, or without aws_access_key_id and aws_secret_access_key"
+		return "missing, malformed, or without aws_access_key_id and aws_secret_access_key (in lowercase)"
 	case err == nil:
 		return "not both set"
 	}

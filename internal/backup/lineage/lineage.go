@@ -25,6 +25,8 @@ type Cluster struct {
 	// Backups are its finished backups, newest first. There is at least one.
 	Backups   []backupstore.Backup
 	Ancestors []*pb.Ancestor
+	// Inferred means that Ancestors is deduced from the log index, not recorded.
+	Inferred bool
 	// lastAlive is when it last wrote or confirmed a backup.
 	lastAlive time.Time
 }
@@ -61,11 +63,13 @@ func Group(all []backupstore.Backup) (cs Clusters) {
 }
 
 // inferAncestors is for a restore below feature level 3, whose only trace is the leap of the log index.
+// A cluster with a backup from before its leap started empty, and may have restored anything since.
 func (c *Cluster) inferAncestors(earlier Clusters) {
-	if len(earlier) == 1 && c.Backups[0].Index >= earlier[0].Backups[0].Index+snapshot.Leap {
+	if len(earlier) == 1 && c.Backups[len(c.Backups)-1].Index >= earlier[0].Backups[0].Index+snapshot.Leap {
 		if c.Ancestors = earlier[0].AsAncestors(); !c.supersedes(earlier[0]) {
 			c.Ancestors = nil // they ran at the same time
 		}
+		c.Inferred = c.Ancestors != nil
 	}
 }
 

@@ -117,9 +117,13 @@ func (r *Restorer) ancestry(c catalog, b backupstore.Backup) (ancestors []*pb.An
 	if r.ClusterID != "" && b.ClusterID != r.ClusterID && parent.Ancestor(r.ClusterID) == nil {
 		return nil, nil, fmt.Errorf("%s is a backup of cluster %q, but --restore-cluster is %q", b.Name, b.ClusterID, r.ClusterID)
 	}
-	// The name may be left over from the last restore.
-	if successors := all.Filter(func(c *lineage.Cluster) bool { return c.Ancestor(b.ClusterID).GetNamedIndex() == b.Index }); len(successors) > 0 {
-		return nil, nil, fmt.Errorf("%w: %s was restored before, and newer backups continue from it: set --restore-from to their store, or rule them out with --restore-ignore: %s",
+	// The name may be left over from the last restore. Below feature level 3, that one did not record it.
+	continues := func(c *lineage.Cluster) bool {
+		a := c.Ancestor(b.ClusterID)
+		return a != nil && (c.Inferred || a.GetNamedIndex() == b.Index)
+	}
+	if successors := all.Filter(continues); len(successors) > 0 {
+		return nil, nil, fmt.Errorf("%w: the cluster of %s was restored before, and newer backups continue from it: set --restore-from to their store, or rule them out with --restore-ignore: %s",
 			errCompeting, b.Name, successors)
 	}
 	ancestors[len(ancestors)-1].NamedIndex = b.Index

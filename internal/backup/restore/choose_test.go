@@ -174,3 +174,17 @@ func TestAncestry_NameLeftOverFromTheLastRestore(t *testing.T) {
 	_, _, err = r.ancestry(c, older)
 	must(t, err)
 }
+
+func TestWithoutRecordedAncestry_Asks(t *testing.T) {
+	original := backupstore.Backup{Name: "original", ClusterID: "a", Index: 5, Created: time.Unix(1, 0)}
+	empty := backupstore.Backup{Name: "empty", ClusterID: "b", Index: 2, Created: time.Unix(2, 0)}
+	restored := backupstore.Backup{Name: "restored", ClusterID: "b", Index: 2 * snapshot.Leap, Created: time.Unix(3, 0)}
+	var r Restorer
+	if _, err := r.choose(catalog{{requested: true, backups: []backupstore.Backup{original, empty, restored}}}); !errors.Is(err, errCompeting) {
+		t.Errorf("an empty start that restored its own backup: %v", err)
+	}
+	named := catalog{{requested: true, single: true, backups: []backupstore.Backup{original}}, {backups: []backupstore.Backup{restored}}}
+	if _, _, err := r.ancestry(named, original); !errors.Is(err, errCompeting) {
+		t.Errorf("a name left over from the last restore: %v", err)
+	}
+}
