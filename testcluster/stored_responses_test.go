@@ -24,7 +24,7 @@ import (
 )
 
 // echoResponses is a stateless Responses server. Its output is the last input in upper case, and
-// "seen" lists all inputs. The input "slow" takes a second.
+// "seen" lists all inputs. The input "slow" takes a second, and the output for "named" has an ID.
 func echoResponses(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
 	request := gjson.ParseBytes(body)
@@ -34,16 +34,22 @@ func echoResponses(w http.ResponseWriter, r *http.Request) {
 	}
 	var seen []string
 	for _, item := range request.Get("input").Array() {
-		seen = append(seen, item.Str+item.Get("content").Str)
+		seen = append(seen, item.Str+item.Get("content").Str+item.Get("id").Str)
 	}
 	last := seen[len(seen)-1]
 	if last == "slow" {
 		time.Sleep(time.Second)
 	}
 	response := fmt.Sprintf(`{"id":"upstream","seen":%q,"output":[{"content":%q}]}`, strings.Join(seen, " "), strings.ToUpper(last))
+	if last == "named" {
+		response = strings.Replace(response, `[{`, `[{"id":"msg_1",`, 1)
+	}
 	if request.Get("stream").Bool() {
 		w.Header().Set("Content-Type", "text/event-stream")
 		fmt.Fprint(w, `data: {"type":"response.created","response":{"id":"upstream"}}`+"\n\n")
+		if last == "named" {
+			fmt.Fprint(w, `data: {"item": {"id": "msg_1"}}`+"\n\n"+`data: {"item_id":"msg_1"}`+"\n\n")
+		}
 		w.(http.Flusher).Flush()
 		response = `data: {"type":"response.completed","response":` + response + "}\n\n"
 	}
@@ -131,6 +137,36 @@ func TestStoredResponses_Chain(t *testing.T) {
 			s.call("POST", "/v1/responses", body, 400, "")
 		}
 		s.wantEmpty()
+	})
+}
+
+func TestStoredResponses_ItemReference(t *testing.T) {
+	withResponseStore(t, func(t *testing.T, s *responseStore) {
+		stream := s.call("POST", "/v1/responses", `{"input":"named","stream":true,"user":"42"}`, 200, "")
+		response := regexp.MustCompile(`resp_\w+`).FindString(stream)
+		item := "msg_1" + strings.TrimPrefix(response, "resp")
+		if strings.Count(stream, `"`+item+`"`) != 3 {
+			t.Fatalf("not every event has the item ID %s: %s", item, stream)
+		}
+		refer := func(id string, status int, want string) {
+			t.Helper()
+			s.create("", `"input":[{"type":"item_reference","id":"`+id+`"},{"content":"b"}]`, status, want)
+		}
+		refer(item, 200, `"NAMEDmsg_1 b"`)
+		s.create(response, `"input":"b"`, 200, `"named NAMEDmsg_1 b"`)
+		for _, session := range storedSessions(t, s.Client().Sessions("gate-responses")) {
+			if session.GetLabels()["user"] != "42" {
+				t.Errorf("a purge of the user would miss %s", session.GetId())
+			}
+		}
+		refer("msg_1", 404, "send the item itself")
+		refer("x"+item, 404, "send the item itself")
+		s.key = "other"
+		refer(item, 404, "not found")
+		s.key = "secret"
+		s.call("DELETE", "/v1/responses/"+response, "", 200, "")
+		refer(item, 404, "not found")
+		s.call("POST", "/v1/responses", `{"input":"named","store":false}`, 200, `"msg_1"`)
 	})
 }
 

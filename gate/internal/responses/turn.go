@@ -64,8 +64,6 @@ func parseRequest(body []byte) (*request, error) {
 		return nil, invalid("background is not supported on a route that stores responses")
 	case r.Conversation != nil:
 		return nil, invalid("conversation is not supported: use previous_response_id")
-	case slices.ContainsFunc(r.input, func(item json.RawMessage) bool { return gjson.GetBytes(item, "type").Str == "item_reference" }):
-		return nil, invalid("item_reference is not supported: send the item itself, or use previous_response_id")
 	case r.Store && (len(r.User) > hastate.MaxTextBytes || strings.ContainsFunc(r.User, unicode.IsControl)):
 		return nil, invalid("user and safety_identifier must have at most %d bytes, and no control characters", hastate.MaxTextBytes)
 	}
@@ -86,6 +84,9 @@ type Turn struct {
 func (s *Store) Begin(ctx context.Context, o Owner, body []byte) (*Turn, []byte, error) {
 	r, err := parseRequest(body)
 	if err != nil {
+		return nil, nil, err
+	}
+	if err := s.resolve(ctx, o, r); err != nil {
 		return nil, nil, err
 	}
 	t := &Turn{store: s, owner: o, thread: newToken(), record: record{Version: recordVersion, User: r.User, Input: r.input}}
@@ -122,6 +123,7 @@ func (t *Turn) follow(ctx context.Context, r *request) (int, error) {
 	if err != nil {
 		return 0, err
 	}
+	untag(items)
 	items = append(items, r.input...)
 	index := thread.live[r.Previous]
 	user := thread.records[index].User
@@ -145,6 +147,13 @@ func (t *Turn) label(response []byte) ([]byte, error) {
 	}
 	if fields["previous_response_id"], fields["store"] = encode(t.previous), encode(t.record.ID != ""); t.record.ID != "" {
 		fields["id"] = encode(t.record.ID)
+	}
+	var output []json.RawMessage
+	if json.Unmarshal(fields["output"], &output) == nil {
+		for i, item := range output {
+			output[i] = t.tag(item, "id")
+		}
+		fields["output"] = encode(output)
 	}
 	return encode(fields), nil
 }
@@ -182,7 +191,7 @@ func (t *Turn) Event(ctx context.Context, data []byte) (_ []byte, err error) {
 	}
 	switch kind := gjson.ParseBytes(fields["type"]).Str; {
 	case fields["response"] == nil:
-		return data, nil
+		return t.tag(t.tag(data, "item_id"), "item.id"), nil
 	case kind == "response.completed" || kind == "response.incomplete":
 		fields["response"], err = t.Finish(ctx, fields["response"])
 	default:
