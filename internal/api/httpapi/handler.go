@@ -13,6 +13,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
@@ -33,7 +34,16 @@ const (
 )
 
 //go:embed generated/openapi.swagger.json
-var openAPI []byte
+var generatedOpenAPI string
+
+//go:embed raw_value.openapi.json
+var valueOpenAPI string
+
+// openAPI adds valueRoute, which has no RPC, to the generated document.
+func openAPI() string {
+	const paths = `"paths": {`
+	return strings.Replace(generatedOpenAPI, paths, paths+`"`+valueRoute+`": `+valueOpenAPI+",", 1)
+}
 
 // NewHandler returns the routes under /v1/. They call conn with whatever rights it has, and no
 // request header reaches it. Changes that a browser sends from another origin are refused. Without
@@ -73,7 +83,7 @@ func NewHandler(conn grpc.ClientConnInterface) http.Handler {
 		mux.HandlePath(http.MethodPut, valueRoute, sessions.putValue),
 		mux.HandlePath(http.MethodGet, "/v1/openapi.json", func(w http.ResponseWriter, _ *http.Request, _ map[string]string) {
 			w.Header().Set("Content-Type", "application/json")
-			_, _ = w.Write(openAPI)
+			_, _ = io.WriteString(w, openAPI())
 		}),
 	); err != nil {
 		panic(err) // only a malformed constant pattern fails

@@ -72,12 +72,19 @@ func TestEveryPublicMethodHasARouteOrAReason(t *testing.T) {
 	if title := document.Get("info.title").String(); title != "hastate" {
 		t.Errorf("the OpenAPI document has the title %q", title)
 	}
+	if !gjson.Valid(document.Raw) || len(document.Get("paths").Map()[valueRoute].Map()) != 2 {
+		t.Errorf("the OpenAPI document is invalid, or lacks GET and PUT of %s", valueRoute)
+	}
 	verbs := map[string]string{}
 	for path, operations := range document.Get("paths").Map() {
 		for verb, operation := range operations.Map() {
 			conn.method, verb = "", strings.ToUpper(verb)
 			do(h, verb, regexp.MustCompile(`\{.*?\}`).ReplaceAllString(path, "1"), map[string]string{"PUT": "{}"}[verb])
-			if want := "/hastate.v1." + strings.Replace(operation.Get("operationId").String(), "_", "/", 1); conn.method != want {
+			id := operation.Get("operationId").String()
+			if path == valueRoute {
+				id = strings.TrimSuffix(id, "Value")
+			}
+			if want := "/hastate.v1." + strings.Replace(id, "_", "/", 1); conn.method != want {
 				t.Errorf("%s %s calls %q, want %s: is its service registered in handler.go?", verb, path, conn.method, want)
 			}
 			verbs[conn.method] = verb
