@@ -2,7 +2,8 @@
 
 // Package resume names the ways in which a gate lets running requests survive their server.
 //
-// Mode is a supported API, as part of node.Config. The rest of this package is kept for compatibility only.
+// Mode is a supported API, as part of node.Config. The rest of this package is kept for compatibility only:
+// Stream behaves as in release 0.2.0, and the gate does not use it.
 package resume
 
 import (

@@ -25,17 +25,14 @@ func pieces(texts ...string) (stream string) {
 	return stream
 }
 
-func requestWith(path, extra string) string {
-	if path == textPath {
-		return `{"prompt":"hi"` + extra + "}"
-	}
-	return `{"messages":[{"role":"user","content":"hi"}]` + extra + "}"
-}
-
 // received returns a stream in mode Any whose client has received events. extra adds request fields.
 func received(t *testing.T, path, extra, events string) *Stream {
 	t.Helper()
-	s, err := New(Any, path, []byte(requestWith(path, extra)))
+	input := `{"messages":[{"role":"user","content":"hi"}]`
+	if path == textPath {
+		input = `{"prompt":"hi"`
+	}
+	s, err := New(Any, path, []byte(input+extra+"}"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -49,7 +46,7 @@ func TestNew_AllowList(t *testing.T) {
 	for extra, want := range map[string]string{
 		`"future_option":1`:               `"future_option"`,
 		`"MAX_TOKENS":5`:                  `"MAX_TOKENS"`, // Ollama ignores case
-		`"n_cmpl":2`:                      "n_cmpl",
+		`"n_cmpl":2`:                      `"n_cmpl"`,
 		`"n":{}`:                          "single response",
 		`"n_probs":3`:                     `"n_probs"`,
 		`"use_beam_search":true`:          `"use_beam_search"`,
@@ -78,6 +75,7 @@ func TestNext_ReplayOnly(t *testing.T) {
 	ollama := strings.ReplaceAll(two, `{"choices"`, `{"system_fingerprint":"fp_ollama","choices"`)
 	for _, c := range []struct{ path, extra, events, why string }{
 		{chatPath, `,"echo":true`, two, "echo"},
+		{chatPath, `,"presence_penalty":1.5`, two, "presence_penalty"},
 		{chatPath, `,"truncate_prompt_tokens":10`, two, "truncate_prompt_tokens"},
 		{chatPath, `,"include_reasoning":false`, two, "include_reasoning"},
 		{chatPath, `,"add_generation_prompt":false`, two, "add_generation_prompt"},
@@ -88,18 +86,21 @@ func TestNext_ReplayOnly(t *testing.T) {
 		{chatPath, `,"max_completion_tokens":9,"n_predict":2`, two, "token limit"},
 		{chatPath, `,"stop":"END"`, two, "stop sequence"},
 		{textPath, `,"max_tokens":9,"stop":["x","END"]`, two, "stop sequence"},
+		{chatPath, `,"stream_options":{"include_usage":true}`, two + piece("", `"stop"`), "usage"},
 		{chatPath, "", ollama, "Ollama"},
 		{textPath, `,"max_tokens":9`, ollama, "Ollama"},
 	} {
 		s := received(t, c.path, c.extra+`,"temperature":0`, c.events)
-		if next, err := s.Next(); err != nil || string(next) != requestWith(c.path, c.extra+`,"temperature":0`) {
+		if next, err := s.Next(); err != nil || string(next) != string(s.asked.body) {
 			t.Errorf("%s: the deterministic request became %s, %v", c.why, next, err)
 		}
 		var next []byte
-		s, err := New(Any, c.path, []byte(strings.Replace(requestWith(c.path, c.extra+`,"temperature":0`), `"temperature":0`, `"temperature":1`, 1)))
+		s, err := New(Any, c.path, []byte(strings.Replace(string(s.asked.body), `"temperature":0`, `"temperature":1`, 1)))
 		if err == nil {
 			_, _ = feed(s, c.events, 50)
-			next, err = s.Next()
+			if _, whole := s.Rest(); !whole {
+				next, err = s.Next()
+			}
 		}
 		if err == nil || !strings.Contains(err.Error(), c.why) {
 			t.Errorf("%s: the sampled request became %s, %v", c.why, next, err)
@@ -135,6 +136,17 @@ func TestRest_FinishReasons(t *testing.T) {
 		}
 		if got != want || s.Whole() != (want == "whole") {
 			t.Errorf("finish_reason %s: %s, want %s", reason, got, want)
+		}
+	}
+}
+
+// llama.cpp and TGI send no separate usage chunk for a text completion. Ollama does, after zeros.
+func TestRest_UsageWithFinishReason(t *testing.T) {
+	for tokens, want := range map[int]bool{1: true, 0: false} {
+		last := fmt.Sprintf(`data: {"choices":[{"text":"","finish_reason":"stop"}],"usage":{"completion_tokens":%d}}`+"\n\n", tokens)
+		s := received(t, textPath, `,"max_tokens":9,"stream_options":{"include_usage":true}`, pieces(" a")+last)
+		if _, whole := s.Rest(); whole != want {
+			t.Errorf("with %d completion tokens: whole is %v", tokens, whole)
 		}
 	}
 }

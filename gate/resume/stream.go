@@ -3,62 +3,254 @@
 package resume
 
 import (
-	"github.com/hastate/hastate/gate/internal/dialect"
-	"github.com/hastate/hastate/gate/internal/splice"
+	"bytes"
+	"cmp"
+	"errors"
+	"hash/maphash"
+	"strings"
+	"unicode"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/gate/internal/sse"
 )
 
-// The errors of Feed.
+// What Feed says of a server.
 var (
-	// ErrGivenUp means that the server aborted its response. Another one may succeed.
-	ErrGivenUp = splice.ErrGivenUp
-	// ErrDiffers means that the server's output does not match what the client has.
-	ErrDiffers = splice.ErrDiffers
+	// ErrGivenUp: it has ended its answer by itself before that was whole. Another may do better.
+	ErrGivenUp = errors.New("the primary aborted the request")
+	// ErrDiffers: it does not answer what the client already has. There is no way on.
+	ErrDiffers = errors.New("the next primary generated a different response, so the stream cannot be continued")
 )
 
-// Completion reports whether Stream can follow responses to a path.
-func Completion(path string) bool {
-	d := dialect.Lookup("POST", path).Dialect
-	return d == dialect.Chat || d == dialect.Completions
-}
+const (
+	// maxEvent bounds what is kept of an event that is not whole.
+	maxEvent = 1 << 20
+	// maxText bounds the text that is kept for another server to go on with.
+	maxText = 4 << 20
+)
 
-// Stream is an OpenAI completion stream as its client sees it, whichever servers generate it. It
-// cannot probe a server, so it treats every mode but Same as Any. It is not safe for concurrent use.
+// Stream is a streamed answer as its client sees it, whichever servers make it. It is not safe for concurrent
+// use.
 type Stream struct {
-	stream splice.Stream
+	asked request
+	// tracks are the texts of the answer by their names: content, reasoning_content and so on.
+	tracks map[string]*track
+	// text is the answer itself, if a server may go on with it; pieces is in how many it came, blank how many of the last
+	// were nothing but space.
+	text          []byte
+	pieces, blank int
+	// id and created are those of the first server, as JSON.
+	id, created string
+	// begun: the client has got something; finished: the reason of the end; counted: what the answer has cost; done: all.
+	begun, finished, counted, done bool
+	// odd is why nothing can follow but what this very server sends; empty: nothing is in the way.
+	odd string
+	// raw: its events are not looked at any more.
+	raw bool
+	// differs: the present server has made something else than the client has.
+	differs bool
+
+	// later: this is not the first server. silent: the client has got nothing new of it yet.
+	later, silent bool
+	// overlap is the space at the end of text that the server was not shown. It may make that again.
+	overlap string
+	// prefixBytes and prefixTokens measure the text that the present server was asked to continue.
+	prefixBytes, prefixTokens int
+	// partial is an event that is not whole, out what the client gets.
+	partial, out []byte
 }
 
-// New returns the stream for a request, or why its response could not be resumed. The caller must
-// not change body afterward.
+// track is one text of an answer.
+type track struct {
+	// sent is how much of it the client has, sum its hash.
+	sent int
+	sum  maphash.Hash
+	// seen is how much of it the present server has made, check its hash until that has caught up.
+	seen  int
+	check maphash.Hash
+}
+
+// New begins with a request. The error says why its answer could not go on at another server. The request must not
+// be changed later.
 func New(mode Mode, path string, body []byte) (*Stream, error) {
-	d := dialect.Completions
-	if dialect.Lookup("POST", path).Dialect == dialect.Chat {
-		d = dialect.Chat
-	}
-	s := splice.New(d.Parse(body), splice.Policy{ReplayOnly: mode == Same, Trust: true})
-	if err := s.CheckText(); err != nil {
+	asked, err := read(mode, path, body)
+	if err != nil {
 		return nil, err
 	}
-	return &Stream{*s}, nil
+	return &Stream{asked: asked, tracks: map[string]*track{}}, nil
 }
 
-// Feed takes any part of a server's stream and returns complete events for the client, which are
-// valid until the next call. After an error the rest of that server's stream must be discarded.
-func (s *Stream) Feed(p []byte) ([]byte, error) { return s.stream.Feed(p) }
+// Feed takes what a server sends, in parts of any size, and returns what the client gets: whole events only. That is valid
+// until the next call. After an error the server has nothing more to say.
+func (s *Stream) Feed(p []byte) ([]byte, error) {
+	if s.raw {
+		return p, nil
+	}
+	s.out = s.out[:0]
+	rest := p
+	if len(s.partial) > 0 {
+		s.partial = append(s.partial, p...)
+		rest = s.partial
+	}
+	for {
+		n := sse.EventEnd(rest)
+		if n == 0 {
+			break
+		}
+		if err := s.event(rest[:n]); err != nil {
+			s.partial = s.partial[:0]
+			return s.out, err
+		}
+		rest = rest[n:]
+	}
+	if s.partial = append(s.partial[:0], rest...); len(s.partial) <= maxEvent {
+		return s.out, nil
+	}
+	if s.silent {
+		return s.out, ErrDiffers
+	}
+	s.raw, s.odd = true, "the stream has events that are too long"
+	return append(s.out, s.partial...), nil
+}
 
-// Whole reports whether the response is complete if the server now ends it in good order.
-func (s *Stream) Whole() bool { return s.stream.Whole() }
+// event takes one event.
+func (s *Stream) event(e []byte) error {
+	at, end := sse.Data(e)
+	if at == 0 {
+		s.out = append(s.out, e...) // a comment, which keeps the connection alive
+		return nil
+	}
+	data := string(e[at:end])
+	switch {
+	case strings.TrimSpace(data) == "[DONE]":
+		if s.differs || s.behind() {
+			return ErrDiffers
+		}
+		if s.later && !s.finished && !s.done {
+			return errors.New("the next primary ended the stream without a known finish_reason")
+		}
+		s.done = true
+	case !gjson.Valid(data):
+		if s.later {
+			return ErrDiffers
+		}
+		s.odd = "the stream has events that are not JSON"
+	default:
+		edits, pass, err := s.chunk(gjson.Parse(data))
+		if err != nil || !pass {
+			return err
+		}
+		s.out = append(s.out, e[:at]...)
+		from := 0
+		for _, c := range edits {
+			s.out = append(append(s.out, data[from:c.at]...), c.text...)
+			from = c.at + c.length
+		}
+		s.out = append(append(s.out, data[from:]...), e[end:]...)
+		s.begun = true
+		return nil
+	}
+	s.out, s.begun = append(s.out, e...), true
+	return nil
+}
 
-// Fresh reports whether the client has output from the current server.
-func (s *Stream) Fresh() bool { return s.stream.Fresh() }
+// Whole reports whether the client has the whole answer if its server ends now in good order.
+func (s *Stream) Whole() bool { return s.done || s.finished || s.raw }
 
-// Rest returns the closing events of a response that lacks nothing else, or false.
-func (s *Stream) Rest() ([]byte, bool) { return s.stream.End(false) }
+// Fresh reports whether the client has got anything of the answer from the present server.
+func (s *Stream) Fresh() bool { return !s.silent && len(s.tracks) > 0 }
 
-// Kept returns how many bytes of the response are buffered.
-func (s *Stream) Kept() int { return s.stream.Kept() }
+// Rest is what makes an answer whole that its server has left after the last word; false: more is missing.
+func (s *Stream) Rest() ([]byte, bool) {
+	switch {
+	case s.done:
+		return nil, true
+	case s.finished && (!s.asked.usage || s.counted):
+		return []byte("data: [DONE]\n\n"), true
+	}
+	return nil, false
+}
 
-// Forget frees them. The response can then only be replayed.
-func (s *Stream) Forget() { s.stream.Release() }
+// Kept is how many bytes of the answer are kept.
+func (s *Stream) Kept() int { return cap(s.text) }
 
-// Next returns the request for the next server, or why there can be none.
-func (s *Stream) Next() ([]byte, error) { return s.stream.Next(nil) }
+// Forget gives them back. The answer can then only be made again.
+func (s *Stream) Forget() {
+	s.text = nil
+	if s.asked.bound == "" {
+		s.asked.bound = "the response text is too long to buffer"
+	}
+}
+
+// Next is the request for the next server, once the present one is lost. The error says why there can be none.
+func (s *Stream) Next() ([]byte, error) {
+	s.partial, s.later, s.silent, s.overlap, s.differs = s.partial[:0], true, true, "", false
+	if s.odd != "" {
+		return nil, errors.New(s.odd)
+	}
+	for _, t := range s.tracks {
+		t.seen = 0
+		t.check.Reset()
+	}
+	if len(s.tracks) == 0 && !s.finished {
+		return s.asked.body, nil // nothing has been said yet
+	}
+	s.bind()
+	if err := s.asked.refusal(); err != nil {
+		return nil, err
+	}
+	if s.asked.bound != "" {
+		return s.asked.body, nil
+	}
+	text, pieces := string(s.text), s.pieces
+	if s.asked.chat {
+		// Templates of chats cut space at the end of a message.
+		text = strings.TrimRightFunc(text, unicode.IsSpace)
+		if s.overlap = string(s.text[len(text):]); s.overlap != "" {
+			pieces -= max(s.blank, 1)
+		}
+	}
+	for _, t := range s.tracks {
+		t.seen = t.sent
+	}
+	if text == "" {
+		return s.asked.body, nil // there is nothing to go on with: it begins anew
+	}
+	s.asked.once = "the response so far came from more than one server"
+	s.prefixBytes, s.prefixTokens = len(s.text), pieces
+	return s.asked.goOn(text, pieces)
+}
+
+// bind rules out a continuation if what the client has received does not allow one.
+func (s *Stream) bind() {
+	why := ""
+	switch {
+	case s.finished:
+		why = "only the usage event is missing"
+	case s.asked.exhausted(s.pieces):
+		why = "the response reached its token limit without a finish_reason"
+	case s.asked.splitsStop(s.text):
+		why = "the response may have been cut inside a stop sequence"
+	}
+	for name := range s.tracks {
+		if name != "content" && name != "text" {
+			why = "part of the response's " + name + " was sent"
+		}
+	}
+	s.asked.bound = cmp.Or(s.asked.bound, why)
+}
+
+// restarted reports whether a server that was asked to continue has started a new answer: it repeats
+// the opening of the text, or it reasons. The latter also happens when a reasoning parser takes the
+// rest of the answer for reasoning.
+func (s *Stream) restarted() bool {
+	// A shorter opening may recur by chance.
+	const minOpening, maxOpening = 8, 48
+	if s.prefixBytes == 0 || len(s.text) < s.prefixBytes {
+		return false
+	}
+	opening := bytes.TrimSpace(s.text[:min(s.prefixBytes, maxOpening)])
+	return s.tracks["reasoning"] != nil || s.tracks["reasoning_content"] != nil ||
+		len(opening) >= minOpening && bytes.HasPrefix(bytes.TrimSpace(s.text[s.prefixBytes:]), opening)
+}

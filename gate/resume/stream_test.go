@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 
@@ -124,14 +123,6 @@ func (a told) equal(b told) bool {
 	return a.text == b.text && a.thought == b.thought && a.name == b.name && a.args == b.args && len(a.id) == len(b.id) && len(a.names) == 1 && a.ends == 1 && a.costs == 1 && a.dones == 1
 }
 
-// withUsage adds the usage event of whole, which a stream that Rest completes may have lost.
-func withUsage(got, whole string) string {
-	if strings.Contains(got, `"usage"`) {
-		return got
-	}
-	return got + whole[strings.LastIndex(whole, "data: {"):strings.Index(whole, "data: [DONE]")]
-}
-
 // feed gives a stream to s in parts of some size and returns what the client gets.
 func feed(s *Stream, stream string, size int) (string, error) {
 	var out bytes.Buffer
@@ -148,9 +139,6 @@ func feed(s *Stream, stream string, size int) (string, error) {
 }
 
 const (
-	chatPath, textPath = "/chat/completions", "/completions"
-	maxEvent           = 4 << 20
-
 	chatRequest = `{"messages":[{"role":"user","content":"hello"}],"temperature":0,"max_tokens":50,"stream":true,"stream_options":{"include_usage":true}}`
 	textRequest = `{"prompt":"hello","temperature":0,"max_tokens":50,"stream":true,"stream_options":{"include_usage":true}}`
 )
@@ -191,7 +179,7 @@ func TestSame_CutAnywhere(t *testing.T) {
 					if err != nil {
 						t.Fatal(err)
 					}
-					if first.ping == "" && !strings.HasPrefix(whole, got) {
+					if !strings.HasPrefix(whole, got) {
 						t.Fatalf("the first server's words were changed: %q", got)
 					}
 					like := whole
@@ -199,10 +187,10 @@ func TestSame_CutAnywhere(t *testing.T) {
 						like = again // nobody knows of the first one
 					}
 					if rest, whole := s.Rest(); whole {
-						got = withUsage(got, like) + string(rest)
+						got += string(rest)
 					} else {
 						next, err := s.Next()
-						if err != nil || string(next) != map[bool]string{true: chatRequest, false: textRequest}[chat] {
+						if err != nil || string(next) != string(s.asked.body) {
 							t.Fatalf("%s: %v", next, err)
 						}
 						more, err := feed(s, again, 1+cut%97)
@@ -255,8 +243,8 @@ func TestAny_GoesOn(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if rest, complete := s.Rest(); complete {
-				got = withUsage(got, whole) + string(rest)
+			if rest, whole := s.Rest(); whole {
+				got += string(rest)
 			} else {
 				next, err := s.Next()
 				if err != nil {
@@ -281,7 +269,7 @@ func TestAny_GoesOn(t *testing.T) {
 				if !strings.HasSuffix(text, strings.Join(words, "")) {
 					t.Fatal(words)
 				}
-				if left := q.Get("max_tokens").Int(); left != int64(50-len(tokens)+len(words)) {
+				if left := q.Get("max_tokens").Int(); !s.finished && left != int64(50-len(tokens)+len(words)) {
 					t.Fatalf("cut at %d: %d tokens are left for %q", cut, left, words)
 				}
 				more, err := feed(s, styles[0].answer(2, chat, words), 100)
@@ -320,15 +308,15 @@ func TestNext_Refuses(t *testing.T) {
 	const sampled = `{"messages":[{"role":"user","content":"hello"}],"stream":true}`
 	for _, c := range []struct{ name, request, events, why string }{
 		{"text", sampled, event(`{"content":"a"}`), ""},
-		{"nothing yet", sampled, ": ping\n\n", ""},
+		{"nothing yet", sampled, event(`{"role":"assistant","content":""}`), ""},
 		{"a tool call", sampled, event(`{"tool_calls":[{"index":0,"id":"x","function":{"name":"f","arguments":"{"}}]}`), "tool_calls"},
 		{"sound", chatRequest, event(`{"audio":{"id":"x"}}`), "audio"},
-		{"reasoning", sampled, event(`{"reasoning_content":"hm"}`), "reasoning"},
+		{"reasoning", sampled, event(`{"reasoning_content":"hm"}`), "reasoning_content"},
 		{"reasoning that can be made again", chatRequest, event(`{"reasoning_content":"hm"}`), ""},
 		{"multiple choices", chatRequest, strings.Replace(event(`{"content":"a"}`), `"index":0`, `"index":1`, 1), "multiple choices"},
 		{"no JSON", chatRequest, "data: hello\n\n", "not JSON"},
 		{"an event without an end", chatRequest, "data: {" + strings.Repeat(" ", maxEvent), "too long"},
-		{"a text without an end", sampled, strings.Repeat(event(`{"content":"`+strings.Repeat("x", 1<<16)+`"}`), 257), "too long"},
+		{"a text without an end", sampled, strings.Repeat(event(`{"content":"`+strings.Repeat("x", 1<<16)+`"}`), 65), "too long"},
 	} {
 		s, err := New(Any, "/v1/chat/completions", []byte(c.request))
 		if err != nil {
@@ -398,7 +386,7 @@ func FuzzFeed(f *testing.F) {
 			}
 			first := stream[:min(int(cut), len(stream))]
 			got, err := feed(s, string(first), int(size)+1)
-			if slices.ContainsFunc(strings.Split(got, "\n"), func(line string) bool { return !bytes.Contains(first, []byte(line)) }) { // comments may overtake events
+			if !bytes.HasPrefix(first, []byte(got)) {
 				t.Fatalf("%q became %q", first, got)
 			}
 			if err != nil && !errors.Is(err, ErrGivenUp) {

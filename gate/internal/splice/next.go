@@ -201,11 +201,3 @@ func (s *Stream) checkContinuation(e *event) error {
 	}
 	return nil
 }
-
-// CheckText returns why not even a response of plain text could be resumed, or nil.
-func (s *Stream) CheckText() error {
-	if o := s.continuationObstacle(&shape{text: true}); o != nil && !s.replayable() {
-		return s.Refusal(o)
-	}
-	return nil
-}
