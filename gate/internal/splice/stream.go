@@ -273,6 +273,9 @@ func (s *Stream) flush() error {
 			return ErrDiffers // it belongs to a block that has ended
 		}
 		s.delivered.add(e)
+		if e.Open && e.hasOutput() {
+			s.finished = false // such as a second message in Responses
+		}
 		s.server.fresh, s.finished, s.done = s.server.fresh || e.hasOutput(), s.finished || e.Finish, s.done || e.Done
 	}
 	s.server.received = s.delivered

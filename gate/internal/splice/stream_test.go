@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"net/http"
@@ -19,9 +18,9 @@ import (
 
 	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/internal/base/prefill"
+	"github.com/hastate/hastate/internal/testutil/exhaustive"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
-
-var everyByte = flag.Bool("every-byte", false, "cut streams at every byte, instead of around each event's end and at random bytes")
 
 type scenario struct {
 	name, path, body string
@@ -103,7 +102,7 @@ func cutAnywhere(t *testing.T, post prefill.Post, c scenario, policy Policy) {
 	}
 	checked := map[string]bool{}
 	for cut := range len(original) + 1 {
-		if !*everyByte && cut < len(original) && !bytes.Contains(original[max(cut-1, 0):cut+1], []byte("\n")) && random.IntN(200) > 0 {
+		if !exhaustive.Enabled() && cut < len(original) && !bytes.Contains(original[max(cut-1, 0):cut+1], []byte("\n")) && random.IntN(200) > 0 {
 			continue
 		}
 		s := New(request, policy)
@@ -183,14 +182,14 @@ func TestContinuationKeepsTrailingSpace(t *testing.T) {
 
 func TestHoldLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		for wait, more := range map[time.Duration]string{maxHold + 1: toolChunk, 0: strings.Repeat(textChunk(strings.Repeat("x", maxKept/16)), 16)} {
+		for delay, more := range map[time.Duration]string{maxHold + 1: toolChunk, 0: strings.Repeat(textChunk(strings.Repeat("x", maxKept/16)), 16)} {
 			s := chatStream("", Policy{Hold: true}, prefill.Support{})
 			if got := must(s.Feed([]byte(toolChunk))); len(got) > 0 || s.Obstacle() != nil {
 				t.Fatalf("%s was not held", got)
 			}
-			<-time.After(wait)
+			wait.Elapse(delay)
 			if got := must(s.Feed([]byte(more))); string(got) != toolChunk+more || s.Obstacle().Cause != dialect.CauseLimit || s.Kept() != 0 {
-				t.Errorf("after %v: delivered %d bytes, kept %d, obstacle %v", wait, len(got), s.Kept(), s.Obstacle())
+				t.Errorf("after %v: delivered %d bytes, kept %d, obstacle %v", delay, len(got), s.Kept(), s.Obstacle())
 			}
 		}
 	})
