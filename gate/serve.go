@@ -152,7 +152,7 @@ func (g *Gate) done(x *exchange, r *http.Request, w *reply, broken bool) {
 	}
 	code := x.outcome(cmp.Or(w.code, x.status, codeGone), w.Header())
 	g.metrics.count(x, code, w.firstByte, broken)
-	g.countTraffic(x, r, code, w.firstByte, broken)
+	g.countTraffic(x, code, w.firstByte, broken)
 	x.spans.end(x, code, broken)
 	x.judge(w.Header(), broken)
 	if g.cfg.AccessLog {

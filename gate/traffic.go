@@ -7,19 +7,17 @@ import (
 	"io"
 	"net/http"
 	"net/netip"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/clientlimit"
-	"github.com/hastate/hastate/gate/internal/inference"
 	"github.com/hastate/hastate/internal/observe/traffic"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // countTraffic records a client request by what the client got.
-func (g *Gate) countTraffic(x *exchange, r *http.Request, code int, firstByte time.Time, broken bool) {
-	if g.cfg.Traffic == nil || x.peer || x.slow.Load() || inference.HealthCheck(r.Method, x.upstreamPath(r)) {
+func (g *Gate) countTraffic(x *exchange, code int, firstByte time.Time, broken bool) {
+	if g.cfg.Traffic == nil || x.peer || x.slow.Load() || x.HealthCheck {
 		return
 	}
 	var outcome pb.RequestCounts
@@ -68,7 +66,7 @@ type sample struct {
 // newSample starts to hash a request. It returns nil if the response would say nothing about a
 // local model server: one whose engine has failed still responds to monitoring and tokenizes.
 func (g *Gate) newSample(x *exchange, r *http.Request) *sample {
-	if g.cfg.Traffic == nil || g.beside[x.Group] == nil || isMonitoring(r.Method, x.upstreamPath(r)) {
+	if g.cfg.Traffic == nil || g.beside[x.Group] == nil || x.SkipsEngine {
 		return nil
 	}
 	s := &sample{
@@ -84,16 +82,6 @@ func (g *Gate) newSample(x *exchange, r *http.Request) *sample {
 		s.ReadCloser, r.Body = r.Body, s
 	}
 	return s
-}
-
-func isMonitoring(method, path string) bool {
-	switch path[strings.LastIndexByte(path, '/')+1:] {
-	case "tokenize", "detokenize", "chat_tokenize", "apply-template", "show":
-		return true
-	case "props", "metrics", "models", "tags", "ps", "version":
-		return method == http.MethodGet
-	}
-	return method == http.MethodOptions || inference.HealthCheck(method, path)
 }
 
 func (s *sample) Read(p []byte) (int, error) {

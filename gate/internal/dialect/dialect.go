@@ -69,6 +69,10 @@ type Endpoint struct {
 	ModelSpecific bool
 	// Unrated is set for health checks and model lists, which clients send on their own.
 	Unrated bool
+	// HealthCheck is set for liveness and readiness checks.
+	HealthCheck bool
+	// SkipsEngine is set if a server whose engine has failed may still serve the request.
+	SkipsEngine bool
 }
 
 // Lookup classifies a request. path is percent-decoded, as the server sees it.
@@ -85,7 +89,8 @@ func Lookup(method, path string) Endpoint {
 	}
 	e.Stateless = e.Stateless || post && (path == "/v1/responses" || path == "/responses")
 	e.Repeatable = e.Stateless || post && (e.Dialect == Chat || e.Dialect == Completions)
-	switch path[strings.LastIndexByte(path, '/')+1:] {
+	name := path[strings.LastIndexByte(path, '/')+1:]
+	switch name {
 	case "embeddings", "embedding", "embed":
 		e.RunsModel, e.ModelSpecific = post, true
 	case "rerank", "reranking", "score", "pooling", "classify", "encode", "tokenize", "detokenize":
@@ -94,8 +99,21 @@ func Lookup(method, path string) Endpoint {
 		e.RunsModel = post
 	}
 	listsModels := path == "/v1/models" || path == "/models" || path == "/api/tags" || strings.HasPrefix(path, "/v1/models/")
-	e.Unrated = e.Stateless && !post && listsModels || inference.HealthCheck(method, path)
+	e.HealthCheck = inference.HealthCheck(method, path)
+	e.Unrated = e.Stateless && !post && listsModels || e.HealthCheck
+	e.SkipsEngine = e.HealthCheck || skipsEngine(method, name)
 	return e
+}
+
+// skipsEngine reports whether the last element of a path names a tokenizer or monitoring route.
+func skipsEngine(method, name string) bool {
+	switch name {
+	case "tokenize", "detokenize", "chat_tokenize", "apply-template", "show":
+		return true
+	case "props", "metrics", "models", "tags", "ps", "version":
+		return method == http.MethodGet || method == http.MethodOptions
+	}
+	return method == http.MethodOptions
 }
 
 // Stateful reports whether a body binds its request to one server.
