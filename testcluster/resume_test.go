@@ -4,6 +4,7 @@ package testcluster
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -28,10 +29,12 @@ type engines struct {
 	tb   testing.TB
 	mode resume.Mode
 	all  map[string]*fake.Engine
+	// dialect is the server to imitate, by default vLLM.
+	dialect string
 }
 
 func (s *engines) configure(c *node.Config) {
-	e := fake.New(fake.Config{Dialect: "vllm", Slots: 64, Fault: fake.Fault{TokensPerSecond: 50}})
+	e := fake.New(fake.Config{Dialect: cmp.Or(s.dialect, "vllm"), Slots: 64, Fault: fake.Fault{TokensPerSecond: 50}})
 	if err := e.Start(); err != nil {
 		s.tb.Fatal(err)
 	}
