@@ -5,10 +5,14 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/exec"
+	"slices"
+	"strings"
 
 	"github.com/hastate/hastate/bench/failover"
 	"github.com/hastate/hastate/bench/front"
@@ -31,6 +35,7 @@ func runBalance(ctx context.Context, args []string, stdout, stderr io.Writer) in
 	if code, ended := refused(fs.Name(), err, stderr); ended {
 		return code
 	}
+	var failed error
 	found, err := compareFunc(func(ctx context.Context, o failover.Options, dir string) (compared, error) {
 		self, err := os.Executable()
 		if err != nil {
@@ -41,6 +46,7 @@ func runBalance(ctx context.Context, args []string, stdout, stderr io.Writer) in
 		if err != nil {
 			return compared{}, err
 		}
+		failed = gateFailures(runs)
 		figures := map[string]any{"runs": runs}
 		if !b.Faults {
 			figures["throughput_vs_primary"] = runs["spread"].PerSecond / runs["primary"].PerSecond
@@ -49,11 +55,22 @@ func runBalance(ctx context.Context, args []string, stdout, stderr io.Writer) in
 		return compared{figures: figures}, writeDetails(details, runs)
 	}).inScratch(ctx, o)
 	if err == nil {
-		err = json.NewEncoder(stdout).Encode(found.figures)
+		err = errors.Join(json.NewEncoder(stdout).Encode(found.figures), failed)
 	}
 	if err != nil {
 		fmt.Fprintf(stderr, "%s: %v\n", fs.Name(), err)
 		return 1
 	}
 	return 0
+}
+
+// gateFailures names the runs in which a request through a gate failed. HAProxy's failures are only reported.
+func gateFailures(runs map[string]failover.Served) error {
+	var errs []error
+	for _, name := range slices.Sorted(maps.Keys(runs)) {
+		if run := runs[name]; run.Failed > 0 && !strings.HasPrefix(name, "haproxy") {
+			errs = append(errs, fmt.Errorf("%s: %d requests failed, the first with: %s", name, run.Failed, run.FirstError))
+		}
+	}
+	return errors.Join(errs...)
 }
