@@ -79,3 +79,13 @@ func TestProtect_UnguardedAndDeniedPaths(t *testing.T) {
 		}
 	}, func(c *Config) { c.Protect, c.DenyPaths = true, []string{"/pooling"} })
 }
+
+func TestProtect_DenyListAlone(t *testing.T) {
+	twoSteps(t, echo, func(t *testing.T, _, entry *node) {
+		for path, want := range map[string]int{"/app/run": 200, "/sleep": 403, "/sleep/": 403, "/a/../sleep": 403, "/%73leep": 403} {
+			if res, text := ask(t, entry, "POST", path, "{}"); res.StatusCode != want {
+				t.Errorf("%s: %d %s", path, res.StatusCode, text)
+			}
+		}
+	}, func(c *Config) { c.Protect, c.AllowPaths, c.DenyPaths = true, []string{"/**"}, []string{"/sleep"} })
+}

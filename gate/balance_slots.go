@@ -79,6 +79,7 @@ func (b *beside) report() balance.Report {
 		return balance.Report{}
 	}
 	r := balance.Report{Accepting: b.Ready(), Draining: b.demoting(), Running: b.count(), Capacity: b.capacity(), Weight: cmp.Or(b.Weight, 1)}
+	r.StoresNothing = b.storesNothing.Load()
 	s := &b.slots
 	s.mu.Lock()
 	defer s.mu.Unlock()

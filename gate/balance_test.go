@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 )
 
@@ -24,7 +25,7 @@ func newPool(t *testing.T, mode Balance, serve func(id string, w http.ResponseWr
 			} else if serve != nil {
 				serve(id, w, r)
 			}
-		}), append(change, func(c *Config) { c.Balance, c.Instances[0].Kind, c.probeTimeout = mode, "llamacpp", patienceOfTests })...))
+		}), append([]func(*Config){func(c *Config) { c.Balance, c.Instances[0].Kind, c.probeTimeout = mode, "llamacpp", patienceOfTests }}, change...)...))
 	}
 	w.serve(nodes[0], 7)
 	for _, n := range nodes {
@@ -60,7 +61,7 @@ func TestBalance_Spread(t *testing.T) {
 	if len(used) != 3 {
 		t.Errorf("servers: %v", homes)
 	}
-	for request, balanced := range map[string]bool{`/v1/responses {"store":false}`: true, "/v1/responses {}": false, "/sleep {}": false, `/v2/models/m/infer {"sequence_id":1}`: false} {
+	for request, balanced := range map[string]bool{`/v1/responses {"store":false}`: true, "/v1/responses {}": true, `/v1/responses {"previous_response_id":"a"}`: false, "/sleep {}": false, `/v2/models/m/infer {"sequence_id":1}`: false} {
 		path, body, _ := strings.Cut(request, " ")
 		if res, _ := ask(t, nodes[1], "POST", path, body); (res.Header.Get(headerEpoch) != "7") != balanced {
 			t.Errorf("%s: %v", request, res.Header)
@@ -121,5 +122,59 @@ func TestBalance_WarmsTheSecondChoice(t *testing.T) {
 	nodes[0].w.nodes[home].instance.Close()
 	if want, _ := warmed.Load("first"); serverOf(t, nodes[0], 1) != want {
 		t.Errorf("%s was warmed, but is not the second choice", want)
+	}
+}
+
+func TestBalance_ResponsesStayOnAPrimaryThatMayStoreThem(t *testing.T) {
+	t.Parallel()
+	for name, storeOff := range map[string]bool{"vllm": true, "vllm with its store": false, "sglang": false} {
+		t.Run(name, func(t *testing.T) {
+			nodes := newPool(t, BalanceSpread, func(_ string, w http.ResponseWriter, r *http.Request) {
+				if body, _ := io.ReadAll(r.Body); storeOff && strings.Contains(string(body), `"background":true`) {
+					http.Error(w, "set `VLLM_ENABLE_RESPONSES_API_STORE=1`", http.StatusBadRequest)
+				} else if strings.Contains(string(body), "previous_response_id") {
+					http.NotFound(w, r)
+				}
+			}, func(c *Config) { c.Instances[0].Kind, c.Instances[0].Capacity = strings.Fields(name)[0], 2 })
+			g := nodes[0].gate
+			b := g.beside["default"]
+			if b.detectStore(t.Context(), sideChannel{through: g.instances.http1, address: b.Address, header: http.Header{}, limit: bufferBytes}) && b.storesNothing.Load() != storeOff {
+				t.Errorf("storesNothing is not %v", storeOff)
+			}
+			for body, balanced := range map[string]bool{"{}": storeOff, `{"store":false}`: true} {
+				until(t, func() error {
+					if res, _ := ask(t, nodes[1], "POST", "/v1/responses", body); (res.Header.Get(headerServer) != "") != balanced {
+						return fmt.Errorf("%s: %v", body, res.Header)
+					}
+					return nil
+				})
+			}
+		})
+	}
+}
+
+func TestBalance_LeavesAHungHost(t *testing.T) {
+	t.Parallel()
+	var hung atomic.Bool
+	thaw := make(chan struct{})
+	defer close(thaw)
+	nodes := newPool(t, BalanceSpill, func(id string, _ http.ResponseWriter, _ *http.Request) {
+		if id == "n1" {
+			hung.Store(true)
+			<-thaw
+		}
+	}, func(c *Config) {
+		c.probeTimeout = reportTimeout
+		c.Instances[0].Available = func() bool { // the gate calls it for each report
+			if c.Node == "n1" && hung.Load() {
+				<-thaw
+			}
+			return true
+		}
+	})
+	for !hung.Load() {
+		if res, text := ask(t, nodes[1], "POST", "/v1/embeddings", "{}"); res.StatusCode != http.StatusOK || res.Header.Get(headerServer) == "n1" {
+			t.Fatal(res.Status, res.Header, text)
+		}
 	}
 }

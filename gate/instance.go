@@ -18,9 +18,11 @@ type beside struct {
 	tally   tally
 	warming warm.Standby
 	slots   slots
-	// reportedCapacity is the server's own figure, which capacityWanted keeps current.
+	// reportedCapacity is the server's own figure. capacityWanted starts the polling for it.
 	reportedCapacity atomic.Int64
 	capacityWanted   chan struct{}
+	// storesNothing is set if the server is known to keep no responses.
+	storesNothing atomic.Bool
 	// parts are those of answers that show that it works: see Gate.Pulse.
 	parts atomic.Uint64
 

@@ -39,8 +39,10 @@ func (g *Gate) routeByModel(x *exchange, r *http.Request, w *reply) *failure {
 		return nil
 	}
 	model, inPath := strings.CutPrefix(x.upstreamPath(r), "/v1/models/")
-	if !inPath {
-		if r.Method != http.MethodPost || r.ContentLength == 0 || !x.Repeatable && x.Dialect != dialect.Responses {
+	if model == "/v1/realtime" && r.URL.Query().Has("model") {
+		model = r.URL.Query().Get("model")
+	} else if !inPath {
+		if !x.mayNameModel(r) {
 			return nil
 		}
 		var f *failure
@@ -55,6 +57,13 @@ func (g *Gate) routeByModel(x *exchange, r *http.Request, w *reply) *failure {
 	x.Route = x.byModel[i]
 	x.Endpoint = dialect.Lookup(r.Method, x.upstreamPath(r))
 	return nil
+}
+
+// mayNameModel reports whether a request's body may select a route. File uploads and administrative requests do not.
+func (x *exchange) mayNameModel(r *http.Request) bool {
+	path, isJSON := x.upstreamPath(r), strings.HasPrefix(r.Header.Get("Content-Type"), "application/json")
+	other := strings.HasPrefix(path, "/v1/images/") || isJSON && (strings.HasPrefix(path, "/v1/") || path == "/invocations")
+	return r.Method == http.MethodPost && r.ContentLength != 0 && (x.Repeatable || x.Dialect == dialect.Responses || other)
 }
 
 // readModel buffers the body to find its model, and lets the next stage read it from the start.

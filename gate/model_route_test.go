@@ -48,3 +48,19 @@ func TestRoute_ByModel(t *testing.T) {
 		}
 	})
 }
+
+func TestModelRoute_OtherInferenceEndpoints(t *testing.T) {
+	twoSteps(t, echo, func(t *testing.T, _, entry *node) {
+		for path, unknown := range map[string]int{"/v1/images/generations": 404, "/v1/moderations": 404, "/invocations": 404, "/v1/realtime": 404, "/api/pull": 200} {
+			for model, want := range map[string]int{"llama": 200, "other": unknown} {
+				method, target, body := "POST", path, `{"model":"`+model+`"}`
+				if path == "/v1/realtime" {
+					method, target, body = "GET", path+"?model="+model, ""
+				}
+				if res, text := ask(t, entry, method, target, body, "Content-Type", "application/json"); res.StatusCode != want {
+					t.Errorf("%s for %s: %s %s", path, model, res.Status, text)
+				}
+			}
+		}
+	}, func(c *Config) { c.Routes = []Route{{Model: "llama"}} })
+}

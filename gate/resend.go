@@ -43,7 +43,7 @@ func (g *Gate) classify(x *exchange, out *http.Request) {
 		x.allowFallback(out)
 	}
 	if x.Balance != "" && x.Stateless {
-		x.allowBalancing()
+		g.allowBalancing(x)
 	}
 }
 

@@ -3,6 +3,7 @@
 package testcluster
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -15,6 +16,7 @@ import (
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -130,5 +132,50 @@ func TestBalance_SpillsByPriorityAndMovesAtAStop(t *testing.T) {
 		if err := <-done; err != nil || time.Since(began) > 5*time.Second {
 			t.Errorf("the stream did not move before the drain timeout: %v after %v", err, time.Since(began))
 		}
+	})
+}
+
+func TestBalance_RolloutDrainsBeforeItLoads(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := &engines{tb: t, mode: resume.Never, all: map[string]*fake.Engine{}}
+		c := New(t, Options{Model: version(1), Configure: func(c *node.Config) {
+			s.configure(c)
+			c.Gate.Routes[0].Balance, c.Instances[0].Capacity = gate.BalanceSpread, 2
+		}})
+		cl := registerVersions(t, c)
+		time.Sleep(5 * time.Second)
+		for _, m := range c.Members {
+			defer m.Instance.HoldLoads()()
+			if err := s.all[m.ID].SetFault(fake.Fault{TokensPerSecond: 15}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		var clients sync.WaitGroup
+		defer clients.Wait()
+		client, entry := httpClient(t), gatesOf(c.Members)[0]
+		for i := range 6 { // two on each server
+			clients.Go(func() {
+				if err := s.ask(within(t), client, entry, fmt.Sprint("question ", i), new(atomic.Int64)); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		time.Sleep(200 * time.Millisecond)
+		if err := startRollout(t, cl, version(2), nil); err != nil {
+			t.Fatal(err)
+		}
+		wait.Until(t, Patience, func() error {
+			for _, m := range c.Members {
+				m.Instance.mu.Lock()
+				state := m.Instance.state
+				m.Instance.mu.Unlock()
+				if state == pb.InstanceState_INSTANCE_STATE_LOADING {
+					s.all[m.ID].Kill() // a real load restarts the server
+					return nil
+				}
+			}
+			return errors.New("no server is loading")
+		})
 	})
 }

@@ -30,6 +30,8 @@ type Report struct {
 	Running  int     `json:"running"`
 	Capacity int     `json:"capacity"`
 	Weight   float64 `json:"weight"`
+	// StoresNothing is set if the server is known to ignore "store" in Responses requests.
+	StoresNothing bool `json:"stores_nothing"`
 	Pace
 }
 

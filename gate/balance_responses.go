@@ -1,0 +1,37 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"bytes"
+	"context"
+	"net/http"
+	"slices"
+
+	"github.com/hastate/hastate/gate/internal/balance"
+)
+
+// storeProbe is a request that vLLM refuses without generating. If its response store is off, the
+// error names storeVariable. Otherwise it is about the unknown ID.
+const (
+	storeProbe    = `{"input":"probe","store":true,"background":true,"previous_response_id":"resp_hastate_probe"}`
+	storeVariable = "VLLM_ENABLE_RESPONSES_API_STORE"
+)
+
+// detectStore finds out whether the server ignores "store" in Responses requests. It returns false if it got no response.
+func (b *beside) detectStore(ctx context.Context, c sideChannel) bool {
+	if b.Kind != "vllm" {
+		b.storesNothing.Store(b.Kind == "llamacpp" || b.Kind == "ollama")
+		return true
+	}
+	c.header.Set("Content-Type", "application/json")
+	status, body, err := c.do(ctx, dialTimeout, http.MethodPost, "/v1/responses", []byte(storeProbe))
+	b.storesNothing.Store(status == http.StatusBadRequest && bytes.Contains(body, []byte(storeVariable)))
+	return err == nil
+}
+
+// mayStore reports whether a server of a balanced group might keep a response for a later request.
+func (g *Gate) mayStore(group string) bool {
+	servers := g.servers(group)
+	return len(servers) == 0 || slices.ContainsFunc(servers, func(s balance.Server) bool { return !s.StoresNothing })
+}
