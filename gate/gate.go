@@ -51,6 +51,8 @@ type Gate struct {
 
 	// requests are under way, held of them wait; kept bytes of their bodies are in memory.
 	requests, held, kept atomic.Int64
+	// holdMu serializes increments of held.
+	holdMu sync.Mutex
 	// turn is for standbys.
 	turn atomic.Uint64
 

@@ -30,14 +30,11 @@ func (g *Gate) hold(ctx context.Context, x *exchange, failed target, f *failure)
 			return nil
 		}
 	}
-	held := g.held.Add(1)
+	if refusal := g.startHolding(x, f); refusal != nil {
+		return refusal
+	}
 	defer g.held.Add(-1)
-	if held > g.heldLimit(x) {
-		return &failure{status: http.StatusServiceUnavailable, started: f.started, reason: f.reason + ", and too many requests are already waiting"}
-	} else if x.client != nil {
-		if refusal := g.enqueue(x, held, f); refusal != nil {
-			return refusal
-		}
+	if x.client != nil {
 		defer x.client.Dequeue()
 	}
 	defer x.spans.hold(f).End()
@@ -76,6 +73,24 @@ func (g *Gate) hold(ctx context.Context, x *exchange, failed target, f *failure)
 			return context.Cause(ctx)
 		}
 	}
+}
+
+// startHolding counts a request as held, or refuses it. A refused request is never counted, not even
+// briefly: a flood of them would take the places of other clients.
+func (g *Gate) startHolding(x *exchange, f *failure) *failure {
+	g.holdMu.Lock()
+	defer g.holdMu.Unlock()
+	held := g.held.Load() + 1
+	if held > g.heldLimit(x) {
+		return &failure{status: http.StatusServiceUnavailable, started: f.started, reason: f.reason + ", and too many requests are already waiting"}
+	}
+	if x.client != nil {
+		if refusal := g.enqueue(x, held, f); refusal != nil {
+			return refusal
+		}
+	}
+	g.held.Add(1)
+	return nil
 }
 
 // holdTimeout is the failure of a request that has waited for the whole hold time.

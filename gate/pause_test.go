@@ -3,13 +3,16 @@
 package gate
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"time"
 )
 
 func TestPause_HoldsBackTheRequestBody(t *testing.T) {
@@ -66,5 +69,56 @@ func TestHold_ANodeThatStopsAnswers503(t *testing.T) {
 	stop(errors.New("the log is corrupt"))
 	if <-done; res.Code != http.StatusServiceUnavailable || !strings.Contains(res.Body.String(), "try again") {
 		t.Errorf("%d %s", res.Code, res.Body)
+	}
+}
+
+func TestPause_WebSocket(t *testing.T) {
+	const frame = "\x81\x05hello"
+	for name, returns := range map[string]bool{"the lease returns": true, "the lease is lost": false} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			paused, decided := make(chan struct{}, 16), make(chan struct{})
+			n := w.add("n1", takeOver, func(c *Config) {
+				c.Instances[0].AwaitLease = func(ctx context.Context, _ uint64) bool {
+					paused <- struct{}{}
+					select {
+					case <-decided:
+						return returns
+					case <-ctx.Done():
+						return false
+					}
+				}
+			})
+			w.serve(n, 7)
+			c, err := net.Dial("tcp", n.address)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer c.Close()
+			_ = c.SetDeadline(time.Now().Add(time.Minute))
+			_, _ = io.WriteString(c, "GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+			r := bufio.NewReader(c)
+			if res, err := http.ReadResponse(r, nil); err != nil || res.StatusCode != http.StatusSwitchingProtocols {
+				t.Fatal(res, err)
+			}
+			n.mu.Lock()
+			n.epoch, n.held = 0, 0
+			n.mu.Unlock()
+			_, _ = io.WriteString(c, frame)
+			echoed := make(chan string, 1)
+			go func() {
+				got, _ := io.ReadAll(io.LimitReader(r, int64(len(frame))))
+				echoed <- string(got)
+			}()
+			select {
+			case <-paused:
+			case got := <-echoed:
+				t.Fatalf("no pause: the client got %q", got)
+			}
+			close(decided)
+			if got := <-echoed; (got == frame) != returns {
+				t.Errorf("the client got %q", got)
+			}
+		})
 	}
 }
