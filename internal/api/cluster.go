@@ -108,6 +108,8 @@ func (s *Services) problems(st *pb.StatusResponse, there surroundings) []string 
 		}
 		if by, cause := there.missedBy[m.GetNodeId()], s.cfg.SilenceCause(m.GetNodeId()); by != "" && cause != "" {
 			add("member %s at %s does not respond to %s: %s", m.GetNodeId(), m.GetAddress(), by, cause)
+		} else if by != "" && len(there.responses[m.GetNodeId()].GetProblems()) > 0 {
+			add("member %s at %s is running, but does not respond to %s in Raft: fix its problems above", m.GetNodeId(), m.GetAddress(), by)
 		} else if by != "" {
 			add("member %s at %s does not respond to %s: check that it is running and reachable, or remove it", m.GetNodeId(), m.GetAddress(), by)
 		} else if slices.Contains(there.silent, m.GetNodeId()) {

@@ -23,7 +23,11 @@ const peerPatience = 250 * time.Millisecond
 // drains asks all nodes that can be reached what only they know: which of their primaries drain, which drains were taken back, and what is
 // wrong with them. silent are those that have not answered before ctx ends.
 func (s *Services) drains(ctx context.Context, members []*pb.Member, req *pb.DrainsRequest) (all *pb.DrainsResponse, byNode map[string]*pb.DrainsResponse, silent []string) {
-	others := slices.DeleteFunc(slices.Clone(members), func(m *pb.Member) bool { return m.GetNodeId() == s.cfg.NodeID || !m.GetReachable() })
+	others := slices.DeleteFunc(slices.Clone(members), func(m *pb.Member) bool {
+		// A node whose storage is down is unreachable for Raft, but still in contact, and can say why.
+		contact := time.Duration(m.GetLastContactMs()) * time.Millisecond
+		return m.GetNodeId() == s.cfg.NodeID || !m.GetReachable() && (contact == 0 || contact > s.cfg.Profile.Lease)
+	})
 	answers := make([]*pb.DrainsResponse, len(others))
 	var asking sync.WaitGroup
 	for i, m := range others {
@@ -36,7 +40,9 @@ func (s *Services) drains(ctx context.Context, members []*pb.Member, req *pb.Dra
 	all.BackupsConfigured = configured
 	for i, resp := range answers {
 		maps.Copy(configured, resp.GetBackupsConfigured())
-		if resp == nil {
+		if resp == nil && !others[i].GetReachable() {
+			continue
+		} else if resp == nil {
 			silent = append(silent, others[i].GetNodeId())
 		}
 		byNode[others[i].GetNodeId()] = resp
