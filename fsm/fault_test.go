@@ -13,7 +13,9 @@ import (
 	"testing"
 	"unsafe"
 
+	"github.com/hashicorp/raft"
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
 
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -47,13 +49,18 @@ func TestUnreadable_SaysSo(t *testing.T) {
 	session := strings.Repeat("unread ", 4096)
 	reads := readers("bad")
 	maps.Copy(reads, map[string]func(*Machine) error{
-		"append": func(m *Machine) (err error) {
-			defer func() {
-				err, _ = recover().(error)
-				m.endApplyTx() // as the end of the process does
-			}()
-			apply(t, m, sessions(opAppend(&pb.AppendRequest{Group: "g", Id: "bad", Offset: uint64(len(session)), Data: []byte("more")})))
-			return nil
+		"append": func(m *Machine) error {
+			more := sessions(opAppend(&pb.AppendRequest{Group: "g", Id: "bad", Offset: uint64(len(session)), Data: []byte("more")}))
+			data, err := proto.Marshal(&pb.Entry{Commands: []*pb.Command{more}})
+			if err != nil {
+				return err
+			}
+			applied, _ := m.Applied()
+			err, _ = m.Apply(&raft.Log{Index: applied + 1, Term: 1, Data: data}).(error)
+			if m.flush() == nil {
+				t.Error("a partly applied entry was flushed")
+			}
+			return err
 		},
 		"flush": func(m *Machine) error {
 			for i := range 3 { // Each moves what is left of the oldest block.

@@ -306,6 +306,11 @@ func (m *Machine) Close() error {
 // halt stops the Machine for good. It must not be called with mu held.
 func (m *Machine) halt(err error) error {
 	m.mu.Lock()
+	return m.haltAndUnlock(err)
+}
+
+// haltAndUnlock is halt for a caller that holds mu.
+func (m *Machine) haltAndUnlock(err error) error {
 	first := m.failed == nil
 	if first {
 		m.failed = err

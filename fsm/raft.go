@@ -31,7 +31,7 @@ func (m *Machine) ApplyBatch(logs []*raft.Log) []any {
 	return out
 }
 
-func (m *Machine) applyLog(l *raft.Log) any {
+func (m *Machine) applyLog(l *raft.Log) (response any) {
 	if m.seen(l.Index) {
 		return nil
 	}
@@ -48,11 +48,10 @@ func (m *Machine) applyLog(l *raft.Log) any {
 	}
 	m.readAhead(entry)
 	m.mu.Lock()
-	defer m.mu.Unlock()
+	defer m.finishApply(&response)
 	if m.failed != nil {
 		return m.failed
 	}
-	var response any
 	switch l.Type {
 	case raft.LogCommand:
 		response = m.applyEntry(l.Index, entry)
@@ -65,6 +64,24 @@ func (m *Machine) applyLog(l *raft.Log) any {
 		m.behind.Store(m.active.bytes >= lagFactor*m.opts.FlushBytes)
 	}
 	return response
+}
+
+// readFailure is the panic that abandons an entry for which the state file cannot be read.
+type readFailure struct{ error }
+
+// finishApply releases mu. After an abandoned entry it halts the Machine first, so that the partly
+// applied state is neither read nor flushed.
+func (m *Machine) finishApply(response *any) {
+	switch p := recover().(type) {
+	case nil:
+		m.mu.Unlock()
+	case readFailure:
+		m.endApplyTx()
+		*response = m.haltAndUnlock(p.error)
+	default:
+		m.mu.Unlock()
+		panic(p)
+	}
 }
 
 // seen is the guard against applying an entry twice: after a restart Raft
@@ -175,9 +192,8 @@ func (m store) Get(t state.Table, key string) proto.Message {
 	}
 	rec, err := inFile(m.beginApplyTx(), t, key)
 	if err != nil {
-		// Going on would make this node's state another one than that of the others; the process has
-		// to end.
-		panic(m.damaged(err))
+		// Going on would make this node's state another one than that of the others.
+		panic(readFailure{m.damaged(err)})
 	}
 	return rec
 }
@@ -189,7 +205,7 @@ func (m store) ReadSession(n uint32) *pb.Session {
 	}
 	x, err := e.read(m.beginApplyTx(), m.index.key(n))
 	if err != nil {
-		panic(m.damaged(err)) // as in Get
+		panic(readFailure{m.damaged(err)}) // as in Get
 	}
 	return x
 }

@@ -98,6 +98,8 @@ type Faults struct {
 	HostBoot string
 	// WatchdogOff disables the stall watchdog.
 	WatchdogOff bool
+	// TransferStuck replaces the measurement of how long a leadership transfer has been stuck.
+	TransferStuck func() time.Duration
 	// Wall is the wall clock for stamps that people read; nil: time.Now.
 	Wall func() time.Time
 	// Entry is called with each encoded entry that was gathered for Raft, before Raft

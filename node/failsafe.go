@@ -20,7 +20,7 @@ import (
 
 // openFailsafe builds what keeps primaries in service while the log makes no progress.
 func (n *Node) openFailsafe() error {
-	n.promises = failsafe.New(failsafe.Config{State: n.machine, Raft: n.consensus, Suspended: n.mustNotLead, Ask: n.askPromise, Clock: n.cfg.Clock})
+	n.promises = failsafe.New(failsafe.Config{State: n.machine, Raft: n.consensus, Suspended: n.mustNotLead, StorageFailure: n.storageFailure, Ask: n.askPromise, Clock: n.cfg.Clock})
 	n.locator = &failsafe.Locator{
 		Profile: n.cfg.Profile, Stale: n.routesStale, Describe: n.consensus.DescribePeer, Found: func() { n.gate.PrimaryChanged() },
 		Peers: func() []string { return slices.Collect(maps.Keys(n.gates.all())) },
@@ -43,7 +43,7 @@ func (n *Node) askPromise(ctx context.Context, voter string, req *pb.PromiseRequ
 // routesStale reports whether the local state may not show the primaries of the gate's groups.
 func (n *Node) routesStale() bool {
 	asOf, known := n.reads.FreshAsOf()
-	return !known || n.cfg.Clock.Now().Sub(asOf) > n.cfg.Profile.Lease || slices.ContainsFunc(n.gate.Groups(), func(group string) bool {
+	return !known || n.storageFailure() != nil || n.cfg.Clock.Now().Sub(asOf) > n.cfg.Profile.Lease || slices.ContainsFunc(n.gate.Groups(), func(group string) bool {
 		g, _ := n.machine.Group(group)
 		late, _ := n.services.Overdue(g)
 		return late

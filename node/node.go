@@ -104,6 +104,10 @@ type Node struct {
 	coordinator atomic.Pointer[coordinate.Coordinator]
 	nominations atomic.Uint32
 
+	// storageErr is the first storage error that cannot be retried.
+	storageErr atomic.Pointer[error]
+	// running is set once Run has been called.
+	running atomic.Bool
 	// halt carries the first error after which nothing may go on.
 	halt   chan error
 	closed sync.Once
@@ -225,6 +229,7 @@ func (n *Node) Run(ctx context.Context) error {
 	work, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer cancel(nil)
 	n.dir.Retry.Enable(work)
+	n.running.Store(true)
 	fatal := make(chan error, 1)
 	wait := n.tasks.StartNode(work, func(err error) {
 		select {

@@ -38,7 +38,7 @@ import (
 func (n *Node) openData() (err error) {
 	if n.dir, err = datadir.Open(datadir.Config{
 		Path: n.cfg.DataDir, NodeID: n.cfg.NodeID, Version: n.cfg.Version, LogStore: n.cfg.LogStore, LogFault: n.cfg.Faults.Log,
-		Clock: n.cfg.Clock, Logger: n.log, Halt: n.fail,
+		Clock: n.cfg.Clock, Logger: n.log, Halt: n.failStorage,
 	}); err != nil {
 		return err
 	}
@@ -61,7 +61,7 @@ func (n *Node) openRaft() (err error) {
 		NodeID: c.NodeID, Dir: n.dir, Profile: c.Profile, Snapshot: raftnode.SnapshotPolicy(c.Snapshot),
 		Transport:     transport.Options{Dial: slices.Concat(c.dialOptions(), n.generation.DialOptions(), n.drills.isolation.DialOptions()), AllowPlaintext: c.AllowPlaintext, Fault: c.Faults.Network},
 		Stalled:       func(what string, d time.Duration) error { return &StalledError{What: what, For: d} },
-		BeforeLeading: n.ensureCluster, Suspended: n.mustNotLead, IgnoreStalls: c.Faults.WatchdogOff, Halted: n.halt, Clock: c.Clock, Logger: n.log,
+		BeforeLeading: n.ensureCluster, Suspended: n.mustNotLead, StorageFailure: n.storageFailure, IgnoreStalls: c.Faults.WatchdogOff, Halted: n.halt, Clock: c.Clock, Logger: n.log,
 	}); err != nil {
 		return err
 	}

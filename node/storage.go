@@ -20,12 +20,17 @@ func (n *Node) slowDisk() time.Duration { return n.cfg.Profile.Heartbeat / 2 }
 
 // storageProblems names the trouble with the disk, and the leases that depend on failsafe renewals.
 func (n *Node) storageProblems() (lines []string) {
-	if err := n.dir.Retry.Failure(); err != nil {
+	if err := n.storageFailure(); err != nil {
+		lines = append(lines, fmt.Sprintf("its storage has failed, so it does not vote until it is restarted or replaced: %v", err))
+	} else if err := n.dir.Retry.Failure(); err != nil {
 		lines = append(lines, fmt.Sprintf("writes to its data directory fail and are being retried (%v): %s", err, cmp.Or(diskerr.Remedy(err), "check the disk")))
 	} else if d := n.dir.Log.Latency(); d >= n.slowDisk() && !n.consensus.StorageDown() {
 		lines = append(lines, fmt.Sprintf("its disk is slow: Raft log writes take %v: check what else uses the disk", d.Round(10*time.Millisecond)))
 	} else if !n.consensus.Serving() {
 		lines = append(lines, "a write to its data directory is stalled: check the disk")
+	}
+	if n.consensus.FollowerOnly() {
+		lines = append(lines, "it cannot be the leader after a stuck leadership transfer: restart it")
 	}
 	for _, group := range slices.Sorted(maps.Keys(n.holders)) {
 		if n.holders[group].Status().Failsafe {
@@ -38,7 +43,7 @@ func (n *Node) storageProblems() (lines []string) {
 // checkServesAPI sends clients to another node if this one was removed or its storage is down.
 func (n *Node) checkServesAPI() error {
 	if n.consensus.StorageDown() {
-		return hastate.ToStatus(fmt.Errorf("the storage of node %s is stalled: %w", n.cfg.NodeID, &hastate.NotLeaderError{}))
+		return hastate.ToStatus(fmt.Errorf("the storage of node %s is stalled or has failed: %w", n.cfg.NodeID, &hastate.NotLeaderError{}))
 	}
 	return n.discovery.CheckMember()
 }
@@ -49,7 +54,7 @@ func (n *Node) awaitStorage(ctx context.Context) (err error) {
 		if what, d := n.consensus.StorageStall(); what != "" {
 			err = &StalledError{What: what, For: d}
 		}
-		return err != nil || n.consensus.Serving()
+		return err != nil || n.consensus.Serving() || n.storageFailure() != nil
 	})
 	return err
 }

@@ -36,7 +36,14 @@ func (n *Node) addTasks() error {
 	})
 	add(tasks.NodeCritical, "join", n.discovery.Enter)
 	add(tasks.NodeCritical, "kick", n.consensus.Kick)
-	add(tasks.NodeCritical, "watchdog", func(ctx context.Context) error { return n.consensus.Watchdog(ctx, n.batcher.TransferStuck) })
+	transferStuck := n.batcher.TransferStuck
+	if n.cfg.Faults.TransferStuck != nil {
+		transferStuck = n.cfg.Faults.TransferStuck
+	}
+	add(tasks.NodeCritical, "watchdog", func(ctx context.Context) error { return n.consensus.Watchdog(ctx, transferStuck) })
+	if n.gate != nil {
+		add(tasks.NodeCritical, "outlive a storage failure", n.outliveStorage)
+	}
 	add(tasks.NodeCritical, "compaction", n.consensus.Compact)
 	add(tasks.NodeCritical, "addresses", n.discovery.FollowMembers)
 	add(tasks.NodeCritical, "exchange", n.discovery.Exchange)

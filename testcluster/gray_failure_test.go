@@ -31,7 +31,7 @@ type grayCluster struct {
 	epoch                   uint64
 }
 
-func withGrayCluster(t *testing.T, test func(*testing.T, *grayCluster)) {
+func withGrayCluster(t *testing.T, test func(*testing.T, *grayCluster), options ...func(*node.Config)) {
 	t.Helper()
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -40,6 +40,9 @@ func withGrayCluster(t *testing.T, test func(*testing.T, *grayCluster)) {
 			s.configure(cfg)
 			cfg.HTTPListen = newAddress(t)
 			cfg.Instances[0].Attach = instance.Config{Kind: instance.KindHTTP, Target: s.servers[cfg.NodeID].URL, Fence: instance.FenceGate}
+			for _, option := range options {
+				option(cfg)
+			}
 		}})}
 		c.standby, c.leader, c.holder = c.Members[0], c.Members[1], c.Members[2] // the ranking prefers n1
 		c.WaitReady()

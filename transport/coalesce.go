@@ -153,6 +153,9 @@ func (c *coalescer) offer(ctx context.Context, b *batch) (<-chan raft.RPCRespons
 	if ctx.Err() != nil { // select would choose at random
 		return nil, status.FromContextError(ctx.Err()).Err()
 	}
+	if err := c.t.refusal(); err != nil {
+		return nil, err
+	}
 	c.gather(b)
 	for {
 		var more <-chan arrival

@@ -89,6 +89,8 @@ type Options struct {
 	// is false, heartbeats, appends, snapshots and vote requests stay here, so
 	// that another node takes over (a stalled disk). A TimeoutNow goes out.
 	Serving func() bool
+	// Refuse, if set, keeps requests from Raft while it returns an error.
+	Refuse func() error
 	// BeforePreVote is called with a candidate's pre-vote request before that goes to Raft, and may wait, not beyond ctx; nil:
 	// nothing is called.
 	BeforePreVote func(ctx context.Context, r *raft.RequestPreVoteRequest)

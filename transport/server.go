@@ -39,6 +39,9 @@ func checkHeader(from raft.ServerID, r raft.WithRPCHeader) error {
 // with the caller's deadline: a request that Raft has not taken by then is
 // dropped.
 func (t *Transport) handOver(ctx context.Context, command any, reader io.Reader) (any, error) {
+	if err := t.refusal(); err != nil {
+		return nil, err
+	}
 	// Raft does not wait when it responds, and may respond after we are gone.
 	answer := make(chan raft.RPCResponse, 1)
 	if ctx.Err() != nil { // select would choose at random
@@ -52,6 +55,16 @@ func (t *Transport) handOver(ctx context.Context, command any, reader io.Reader)
 		return nil, t.stopping()
 	}
 	return t.await(ctx, answer)
+}
+
+// refusal is the error of Options.Refuse as a gRPC status.
+func (t *Transport) refusal() error {
+	if t.opts.Refuse != nil {
+		if err := t.opts.Refuse(); err != nil {
+			return status.Error(codes.Unavailable, err.Error())
+		}
+	}
+	return nil
 }
 
 func (t *Transport) await(ctx context.Context, answer <-chan raft.RPCResponse) (any, error) {

@@ -110,6 +110,9 @@ func (d *Discovery) FollowMembers(ctx context.Context) error {
 			members[m.GetNodeId()] = true
 			d.learnRecord(recorded, m, atStart)
 		}
+		if len(members) == 0 { // a halted state shows none, but the gate still needs their addresses
+			members = before
+		}
 		for id := range before {
 			if !members[id] && id != d.cfg.NodeID {
 				d.forget(id)

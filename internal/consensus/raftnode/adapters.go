@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -19,7 +20,7 @@ import (
 // stable is the log store as raft keeps its term and vote in it. Raft panics when
 // it cannot save the term, which would end the process with a stack trace and
 // without a word to the others. Here raft ends instead, and only raft: the log
-// store has told the node already, which leaves in good order.
+// store has told the node already.
 type stable struct {
 	*logstore.Store
 	n *Node
@@ -38,6 +39,10 @@ type entryLog struct {
 	sendsSnapshot func() bool
 	// configuration is Node.storedConfiguration.
 	configuration *atomic.Uint64
+	// failure is Config.StorageFailure.
+	failure func() error
+	// exit is Node.exitRaft.
+	exit func()
 }
 
 // GetLog reads an entry. NewRaft does not want to know what commands say.
@@ -46,7 +51,14 @@ func (l entryLog) GetLog(index uint64, out *raft.Log) error {
 		defer l.noteConfigurations(out)
 		return l.Outline(index, out)
 	}
-	return l.Store.GetLog(index, out)
+	err := l.Store.GetLog(index, out)
+	if err != nil && !errors.Is(err, raft.ErrLogNotFound) {
+		// Raft panics if it cannot read a committed entry to apply it. Its other callers handle the error.
+		if pc, _, _, _ := runtime.Caller(1); strings.HasSuffix(runtime.FuncForPC(pc).Name(), ".processLogs") {
+			l.exit()
+		}
+	}
+	return err
 }
 
 // opening is the transport as raft has it. NewRaft gives it a handler after it has looked through the log, and before raft's own
@@ -92,6 +104,9 @@ func (o opening) SetHeartbeatHandler(handler func(raft.RPC)) {
 func (l entryLog) StoreLogs(logs []*raft.Log) error {
 	if len(logs) == 0 {
 		return nil
+	}
+	if err := l.failure(); err != nil {
+		return err // a leader steps down
 	}
 	l.noteConfigurations(logs...)
 	stored := l.transport.Storing(logs)
@@ -139,10 +154,15 @@ func (s *stable) SetUint64(key []byte, value uint64) error {
 	if err == nil {
 		return nil
 	}
-	<-s.n.raftReady // it may run before NewRaft has returned
-	s.n.Raft.Shutdown()
-	runtime.Goexit() // raft's main goroutine, with what it has deferred
+	s.n.exitRaft()
 	return errors.New("not reached")
+}
+
+// exitRaft shuts Raft down from its main goroutine, in place of a panic. It does not return.
+func (n *Node) exitRaft() {
+	<-n.raftReady // it may run before NewRaft has returned
+	n.Raft.Shutdown()
+	runtime.Goexit() // raft's main goroutine, with what it has deferred
 }
 
 // startRaft starts raft over the transport. Raft panics when it cannot save its term, or read an entry: of a large log the older
@@ -164,7 +184,7 @@ func (n *Node) startRaft() (err error) {
 		}
 	}()
 	scanned := new(atomic.Bool)
-	n.Raft, err = raft.NewRaft(n.raftConfig(), n.applier, entryLog{n.logs, n.Transport, scanned, n.sendsSnapshot, &n.storedConfiguration}, &stable{Store: n.logs, n: n}, n.cfg.Dir.Snapshots,
+	n.Raft, err = raft.NewRaft(n.raftConfig(), n.applier, entryLog{n.logs, n.Transport, scanned, n.sendsSnapshot, &n.storedConfiguration, n.cfg.StorageFailure, n.exitRaft}, &stable{Store: n.logs, n: n}, n.cfg.Dir.Snapshots,
 		opening{n.Transport, scanned, &n.preVotes, &n.fromStart, n.logs, n.yields})
 	if err == nil {
 		close(n.raftReady)

@@ -71,3 +71,19 @@ func TestEntryLog_WholeEntriesAfterTheScan(t *testing.T) {
 		t.Error("an entry that was not read is applied")
 	}
 }
+
+func TestGetLog_AnUnreadableCommittedEntryEndsOnlyRaft(t *testing.T) {
+	n, err := open(t, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	from := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("n2"), Addr: []byte("n2")}
+	_, err = n.Transport.Deliver(t.Context(), &raft.AppendEntriesRequest{RPCHeader: from, Term: 1, Entries: []*raft.Log{{Index: 1, Term: 1}}}, nil)
+	if err = errors.Join(err, n.logs.Close()); err != nil {
+		t.Fatal(err)
+	}
+	_, err = n.Transport.Deliver(t.Context(), &raft.AppendEntriesRequest{RPCHeader: from, Term: 1, PrevLogEntry: 1, PrevLogTerm: 1, LeaderCommitIndex: 1}, nil)
+	if state := n.Raft.State(); state != raft.Shutdown {
+		t.Errorf("Raft is %v: %v", state, err)
+	}
+}

@@ -38,6 +38,9 @@ type Config struct {
 	Transport transport.Options
 	// Suspended reports that this node must neither lead nor stand for election.
 	Suspended func() bool
+	// StorageFailure, if set, returns the error after which the data directory takes no more writes, or nil.
+	// From then on, Raft neither sends, receives nor stores anything.
+	StorageFailure func() error
 	// BeforeLeading, if set, runs in each term after the barrier is applied and before Barrier reports it.
 	BeforeLeading func(context.Context) error
 	// Stalled makes the error with which Watchdog ends.
@@ -75,6 +78,8 @@ type Node struct {
 	}
 	standstills standstills
 	storageDown atomic.Bool
+	// followerOnly: see FollowerOnly.
+	followerOnly atomic.Bool
 	// storedConfiguration is the highest index at which a configuration was ever in the log.
 	storedConfiguration atomic.Uint64
 	// started is when Open was called.
@@ -83,6 +88,9 @@ type Node struct {
 
 // Open starts Raft. It receives no requests until the caller registers Transport with a gRPC server.
 func Open(cfg Config) (_ *Node, err error) {
+	if cfg.StorageFailure == nil {
+		cfg.StorageFailure = func() error { return nil }
+	}
 	n := &Node{
 		cfg: cfg, log: cfg.Logger, logs: cfg.Dir.Log, machine: cfg.Dir.State, started: cfg.Clock.Now(),
 		notify: make(chan bool, 8), raftReady: make(chan struct{}), leadership: leadership{wake: make(chan struct{}, 1)},
@@ -91,6 +99,7 @@ func Open(cfg Config) (_ *Node, err error) {
 	o.ID, o.Resolve, o.ClusterID, o.OnClusterID = raft.ServerID(cfg.NodeID), id.Resolve, id.ClusterID, id.Pin
 	o.Heartbeat, o.Quiet, o.Election = cfg.Profile.Heartbeat, cfg.Profile.Quiet, cfg.Profile.Heartbeat
 	o.Serving, o.BeforePreVote, o.Logger, o.Clock = n.participates, n.beforePreVote, n.log, cfg.Clock
+	o.Refuse = cfg.StorageFailure
 	if n.Transport, err = transport.New(o); err != nil {
 		return nil, err
 	}
@@ -112,11 +121,11 @@ func (n *Node) Serving() bool {
 	if n.cfg.IgnoreStalls {
 		return true
 	}
-	return n.logs.Stalled() < n.cfg.Profile.Heartbeat && n.applier.stalled() < n.cfg.Profile.Stall
+	return n.cfg.StorageFailure() == nil && n.logs.Stalled() < n.cfg.Profile.Heartbeat && n.applier.stalled() < n.cfg.Profile.Stall
 }
 
 // participates reports whether this node may lead or stand for election.
-func (n *Node) participates() bool { return !n.cfg.Suspended() && n.Serving() }
+func (n *Node) participates() bool { return !n.cfg.Suspended() && !n.FollowerOnly() && n.Serving() }
 
 // raftConfig derives raft's configuration from the profile.
 func (n *Node) raftConfig() *raft.Config {

@@ -12,15 +12,16 @@ import (
 	"github.com/hastate/hastate/internal/base/timeralign"
 )
 
-// Watchdog watches for stalled storage, which the node outlives. It returns the error of
-// Config.Stalled only for a leadership transfer that never ends: transferStuck is how long Raft has
-// refused writes for one.
+// Watchdog watches for stalled storage, which the node outlives. transferStuck is how long Raft has
+// refused writes for a leadership transfer. After one that never ends the node is FollowerOnly, and
+// Watchdog returns the error of Config.Stalled if no other node leads, since a restart may then help.
 func (n *Node) Watchdog(ctx context.Context, transferStuck func() time.Duration) error {
 	if n.cfg.IgnoreStalls {
 		<-ctx.Done()
 		return nil
 	}
 	var storage, transfer repeated
+	var lastLed time.Time
 	interval := n.cfg.Profile.Heartbeat / 3
 	return apart(ctx, interval, func() error {
 		if !n.stoodStill(interval + timeralign.Step) { // else a write need not be slow that seems to be
@@ -35,12 +36,20 @@ func (n *Node) Watchdog(ctx context.Context, transferStuck func() time.Duration)
 			n.log.Info("storage has recovered: rejoining the cluster")
 		}
 		// raft#696: it would refuse every write for as long as it leads.
-		if d := transferStuck(); transfer.seen(d > max(n.cfg.Profile.Stall, 2*n.cfg.Profile.Heartbeat)) {
+		if d := transferStuck(); transfer.seen(d > max(n.cfg.Profile.Stall, 2*n.cfg.Profile.Heartbeat)) && !n.followerOnly.Swap(true) {
+			n.log.Error("a Raft leadership transfer is stuck: this node still votes and serves, but cannot be the leader until it is restarted")
+		}
+		if _, leader := n.Raft.LeaderWithID(); !n.FollowerOnly() || leader != "" && string(leader) != n.cfg.NodeID {
+			lastLed = time.Now()
+		} else if d := time.Since(lastLed); d > 2*n.cfg.Profile.Stall {
 			return n.cfg.Stalled("a Raft leadership transfer", d)
 		}
 		return nil
 	})
 }
+
+// FollowerOnly reports that a stuck leadership transfer keeps this process from leading again.
+func (n *Node) FollowerOnly() bool { return n.followerOnly.Load() }
 
 // StorageStall returns what has made no progress for Profile.Stall, or "", and for how long.
 func (n *Node) StorageStall() (what string, d time.Duration) {
@@ -53,8 +62,8 @@ func (n *Node) StorageStall() (what string, d time.Duration) {
 	return "", 0
 }
 
-// StorageDown reports whether Watchdog sees a StorageStall. It is cheap enough for every request.
-func (n *Node) StorageDown() bool { return n.storageDown.Load() }
+// StorageDown reports a storage failure, or a StorageStall that Watchdog sees. It is cheap enough for every request.
+func (n *Node) StorageDown() bool { return n.storageDown.Load() || n.cfg.StorageFailure() != nil }
 
 // View is Raft for callers that route by leadership. A leader that is stuck in a write cannot step
 // down, so View hides its leadership while StorageDown.

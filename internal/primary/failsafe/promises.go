@@ -33,12 +33,14 @@ type Raft interface {
 	PromotedAt() clock.Instant
 }
 
-// Config is what Promises needs. All fields are required.
+// Config is what Promises needs. All fields but StorageFailure are required.
 type Config struct {
 	State State
 	Raft  Raft
 	// Suspended reports that this node cannot speak as a member, as during a recovery.
 	Suspended func() bool
+	// StorageFailure returns an error once this process can never lead again. Its state may be unreadable then.
+	StorageFailure func() error
 	// Ask calls Give on a voter, which may be this node.
 	Ask   func(ctx context.Context, voter string, req *pb.PromiseRequest) error
 	Clock clock.Clock
@@ -94,7 +96,7 @@ func (p *Promises) Give(req *pb.PromiseRequest) error {
 		return refusal("the node is suspended or recovering")
 	case settled == 0 || settled != req.GetConfigurationIndex():
 		return refusal("the membership is changing")
-	case !known:
+	case !known && (p.cfg.StorageFailure == nil || p.cfg.StorageFailure() == nil):
 		return refusal("the group is not known")
 	case g.GetEpoch() > req.GetEpoch(), g.GetEpoch() == req.GetEpoch() && (g.GetRevoked() || g.GetHolder() == ""):
 		return refusal("the epoch was revoked or has ended")

@@ -62,7 +62,7 @@ type Options struct {
 	Retry *diskerr.Retrier
 	// Halt is called once, after the first write that failed for good or when the log is found
 	// damaged, on the goroutine that found it, which may be raft's main loop: it must not wait for raft. It is
-	// to cut the node off from its peers at once and to end the process: raft
+	// to cut the node off from its peers at once: raft
 	// panics when it cannot store a term, and this store takes no more writes.
 	Halt func(error)
 }
