@@ -123,6 +123,10 @@ fmt: tools ## format
 lint: tools ## linters, import laws included
 	$(TOOLS)/golangci-lint run --build-tags kubernetes,process,chaos ./...
 
+.PHONY: lint-bench
+lint-bench: tools ## the same for the code in bench/ that is newer than release 0.2.0
+	cd bench && $(TOOLS)/golangci-lint run --new-from-rev 493affa9 ./...
+
 proto: tools ## regenerate the protocol code
 	PATH="$(TOOLS):$$PATH" buf generate
 
