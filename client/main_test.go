@@ -50,7 +50,7 @@ func TestImports(t *testing.T) {
 		t.Fatal(err)
 	}
 	const ours = "github.com/hastate/hastate"
-	allowed := map[string]bool{ours: true, ours + "/client": true, ours + "/internal/security/auth": true, ours + "/internal/base/clock": true, ours + "/internal/base/retry": true, ours + "/proto/hastate/v1": true}
+	allowed := map[string]bool{ours: true, ours + "/client": true, ours + "/internal/security/auth": true, ours + "/internal/base/clock": true, ours + "/internal/base/retry": true, ours + "/internal/base/sockets": true, ours + "/proto/hastate/v1": true}
 	for _, pkg := range strings.Fields(string(out)) {
 		if strings.HasPrefix(pkg, ours) && !allowed[pkg] {
 			t.Errorf("client imports %s", pkg)
