@@ -42,9 +42,9 @@ func (h holders) For(group string) (api.Holder, bool) {
 
 // Drains is how the instances of this node drain, and what was taken back of that.
 func (h holders) Drains() *pb.DrainsResponse {
-	all := &pb.DrainsResponse{BackupsConfigured: map[string]bool{h.n.cfg.NodeID: h.n.cfg.Backup.To != ""}, BackupWarnings: h.n.backups.Warnings()}
+	all := &pb.DrainsResponse{BackupsConfigured: map[string]bool{h.n.cfg.NodeID: h.n.cfg.Backup.To != ""}, Warnings: h.n.backups.Warnings()}
 	if h.n.gate != nil {
-		all.BackupWarnings = append(all.BackupWarnings, h.n.gate.Warnings()...) // status lists all warnings alike
+		all.Warnings = append(all.Warnings, h.n.gate.Warnings()...)
 	}
 	for _, held := range h.n.holders {
 		if d := held.Draining(); d != nil {

@@ -86,7 +86,7 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 	res.Problems = s.problems(res, there)
 	s.addReplicas(res, there)
 	addBackupSettings(res, there.backups)
-	res.Warnings = append(res.Warnings, there.backupWarnings...)
+	res.Warnings = append(res.Warnings, there.warnings...)
 	return res, nil
 }
 

@@ -48,7 +48,7 @@ func (s *Services) drains(ctx context.Context, members []*pb.Member, req *pb.Dra
 		byNode[others[i].GetNodeId()] = resp
 		all.Drains = append(all.Drains, resp.GetDrains()...)
 		all.Cancelled = append(all.Cancelled, resp.GetCancelled()...)
-		all.BackupWarnings = append(all.BackupWarnings, resp.GetBackupWarnings()...)
+		all.Warnings = append(all.Warnings, resp.GetWarnings()...)
 		all.Problems = append(all.Problems, resp.GetProblems()...)
 	}
 	slices.SortFunc(all.GetDrains(), func(a, b *pb.Drain) int { return cmp.Compare(a.GetGroup(), b.GetGroup()) })

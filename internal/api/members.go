@@ -66,8 +66,8 @@ type surroundings struct {
 	// candidates are the instances of the nodes that have answered.
 	candidates canvasses
 	// backups says which of the nodes that responded have backup settings.
-	backups        map[string]bool
-	backupWarnings []string
+	backups  map[string]bool
+	warnings []string
 	// responses are those of the other nodes, by node ID.
 	responses map[string]*pb.DrainsResponse
 	cuts      cutLinks
@@ -98,7 +98,7 @@ func (s *Services) around(ctx context.Context, checkRoutes bool) surroundings {
 		for id, resp := range byNode {
 			there.candidates[id] = resp.GetCandidates()
 		}
-		there.backups, there.backupWarnings = all.GetBackupsConfigured(), all.GetBackupWarnings()
+		there.backups, there.warnings = all.GetBackupsConfigured(), all.GetWarnings()
 		there.drains, there.problems, there.silent = all.GetDrains(), all.GetProblems(), silent
 	})
 	if checkRoutes {

@@ -2804,9 +2804,9 @@ type DrainsResponse struct {
 	Candidates map[string]*CanvassResponse `protobuf:"bytes,15,rep,name=candidates,proto3" json:"candidates,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Whether the node has backup settings, under its own ID. Empty from nodes that are older than this field.
 	BackupsConfigured map[string]bool `protobuf:"bytes,16,rep,name=backups_configured,json=backupsConfigured,proto3" json:"backups_configured,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	// The leader's warnings about its backup store.
-	BackupWarnings []string     `protobuf:"bytes,17,rep,name=backup_warnings,json=backupWarnings,proto3" json:"backup_warnings,omitempty"`
-	Traffic        *GateTraffic `protobuf:"bytes,30,opt,name=traffic,proto3" json:"traffic,omitempty"`
+	// Warnings of the node's gate, and the leader's about its backup store.
+	Warnings []string     `protobuf:"bytes,17,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Traffic  *GateTraffic `protobuf:"bytes,30,opt,name=traffic,proto3" json:"traffic,omitempty"`
 	// The members as this node sees them.
 	Members       []*Member `protobuf:"bytes,31,rep,name=members,proto3" json:"members,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2878,9 +2878,9 @@ func (x *DrainsResponse) GetBackupsConfigured() map[string]bool {
 	return nil
 }
 
-func (x *DrainsResponse) GetBackupWarnings() []string {
+func (x *DrainsResponse) GetWarnings() []string {
 	if x != nil {
-		return x.BackupWarnings
+		return x.Warnings
 	}
 	return nil
 }
@@ -3402,7 +3402,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x06serves\x18\x01 \x01(\bR\x06serves\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"2\n" +
 	"\rDrainsRequest\x12!\n" +
-	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\"\xe7\x04\n" +
+	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\"\xda\x04\n" +
 	"\x0eDrainsResponse\x12)\n" +
 	"\x06drains\x18\x01 \x03(\v2\x11.hastate.v1.DrainR\x06drains\x124\n" +
 	"\tcancelled\x18\x02 \x03(\v2\x16.hastate.v1.TransitionR\tcancelled\x12\x1a\n" +
@@ -3410,8 +3410,8 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\n" +
 	"candidates\x18\x0f \x03(\v2*.hastate.v1.DrainsResponse.CandidatesEntryR\n" +
 	"candidates\x12`\n" +
-	"\x12backups_configured\x18\x10 \x03(\v21.hastate.v1.DrainsResponse.BackupsConfiguredEntryR\x11backupsConfigured\x12'\n" +
-	"\x0fbackup_warnings\x18\x11 \x03(\tR\x0ebackupWarnings\x121\n" +
+	"\x12backups_configured\x18\x10 \x03(\v21.hastate.v1.DrainsResponse.BackupsConfiguredEntryR\x11backupsConfigured\x12\x1a\n" +
+	"\bwarnings\x18\x11 \x03(\tR\bwarnings\x121\n" +
 	"\atraffic\x18\x1e \x01(\v2\x17.hastate.v1.GateTrafficR\atraffic\x12,\n" +
 	"\amembers\x18\x1f \x03(\v2\x12.hastate.v1.MemberR\amembers\x1aZ\n" +
 	"\x0fCandidatesEntry\x12\x10\n" +
