@@ -94,7 +94,7 @@ linters:
             - pkg: github.com/hastate/hastate/testcluster
               desc: tests only
         state:
-          files: ["**/internal/state/*.go", "**/internal/state/wire/*.go", "**/internal/state/feature/*.go", "!$test"]
+          files: ["**/internal/state/**", "!$test"]
           list-mode: strict # the state machine reads no clock or randomness and does no I/O
           allow:
             - bytes$

@@ -32,7 +32,7 @@ func TestAPIKeys(t *testing.T) {
 	server := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, "[%s|%s|%s]", r.Header.Get("Authorization"), r.Header.Get("X-Api-Key"), r.Header.Get(headerClient))
 	})
-	twoSteps(t, server, func(t *testing.T, _, entry *node) {
+	twoSteps(t, server, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
 		for _, c := range []struct {
 			method, path, header, value, want string
 			status                            int
@@ -70,7 +70,7 @@ func TestProtect_UnguardedAndDeniedPaths(t *testing.T) {
 			w.WriteHeader(http.StatusUnauthorized)
 		}
 	})
-	twoSteps(t, vllm, func(t *testing.T, _, entry *node) {
+	twoSteps(t, vllm, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
 		for request, want := range map[string]int{"/invocations key": 200, "/invocations no": 401, "/score no": 401, "/v2/embed key": 200, "/pooling key": 403} {
 			path, key, _ := strings.Cut(request, " ")
 			if res, text := ask(t, entry, "POST", path, "{}", "Authorization", "Bearer "+key); res.StatusCode != want {
@@ -81,7 +81,7 @@ func TestProtect_UnguardedAndDeniedPaths(t *testing.T) {
 }
 
 func TestProtect_DenyListAlone(t *testing.T) {
-	twoSteps(t, echo, func(t *testing.T, _, entry *node) {
+	twoSteps(t, echo, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
 		for path, want := range map[string]int{"/app/run": 200, "/sleep": 403, "/sleep/": 403, "/a/../sleep": 403, "/%73leep": 403} {
 			if res, text := ask(t, entry, "POST", path, "{}"); res.StatusCode != want {
 				t.Errorf("%s: %d %s", path, res.StatusCode, text)

@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // Pipelined, split and held requests on one connection are all answered, in order.
@@ -106,7 +108,9 @@ func TestHeaderTime_SecondRequest(t *testing.T) {
 	w := newWorld(t)
 	n := w.add("n1", echo, func(cfg *Config) { cfg.Limits.HeaderTime, cfg.Limits.Idle = 100*time.Millisecond, time.Hour })
 	w.serve(n, 7)
-	until(t, func() error { // on a busy machine, the first request can time out as well
+	stalls := wait.Stalls(t)
+	until(t, func() error { // in a stall, the first request can time out as well
+		before := stalls.Load()
 		v := visit(t, n)
 		_, _ = io.WriteString(v.conn, request("POST", "/", "five.")+"POST / HT")
 		got, err := io.ReadAll(v.in)
@@ -114,7 +118,11 @@ func TestHeaderTime_SecondRequest(t *testing.T) {
 			t.Fatalf("the connection stays open after %q", got)
 		}
 		if strings.Count(string(got), "HTTP/1.1 200") != 1 {
-			return fmt.Errorf("want one response, got %q, %w", got, err)
+			err = fmt.Errorf("want one response, got %q, %w", got, err)
+			if !wait.Stalled(t, stalls, before, err) {
+				t.Fatal(err)
+			}
+			return err
 		}
 		return nil
 	})

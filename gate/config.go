@@ -18,7 +18,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/gate/resume"
-	"github.com/hastate/hastate/internal/observe/traffic"
+	"github.com/hastate/hastate/internal/primary/traffic"
 )
 
 // Settings are what an operator chooses. The zero value is one group, the default limits

@@ -17,7 +17,7 @@ func TestRoute_ByModel(t *testing.T) {
 		n, _ := io.Copy(io.Discard, r.Body)
 		fmt.Fprintf(w, `{"group":%q,"bytes":%d,"data":[{"id":"qwen-%[3]s"}],"models":[{"name":"qwen-%[3]s"}]}`, r.Header.Get(headerGroup), n, r.Header.Get(headerGroup))
 	})
-	twoSteps(t, server, func(t *testing.T, _, entry *node) {
+	twoSteps(t, server, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
 		const form = "--b\r\nContent-Disposition: form-data; name=\"model\"\r\n\r\nqwen\r\n--b--\r\n"
 		for _, c := range []struct {
 			request, body, field, want string
@@ -50,7 +50,7 @@ func TestRoute_ByModel(t *testing.T) {
 }
 
 func TestModelRoute_OtherInferenceEndpoints(t *testing.T) {
-	twoSteps(t, echo, func(t *testing.T, _, entry *node) {
+	twoSteps(t, echo, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
 		for path, unknown := range map[string]int{"/v1/images/generations": 404, "/v1/moderations": 404, "/invocations": 404, "/v1/realtime": 404, "/api/pull": 200} {
 			for model, want := range map[string]int{"llama": 200, "other": unknown} {
 				method, target, body := "POST", path, `{"model":"`+model+`"}`

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/clientlimit"
-	"github.com/hastate/hastate/internal/observe/traffic"
+	"github.com/hastate/hastate/internal/primary/traffic"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

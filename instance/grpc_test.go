@@ -147,7 +147,7 @@ func TestGRPC_Promote(t *testing.T) {
 // is unknown then: unless that is wanted the call is made again, with more time.
 func inTime(t *testing.T, want error, call func(d time.Duration) error) error {
 	t.Helper()
-	late := wait.Lateness(t)
+	late := wait.Stalls(t)
 	for d := time.Second; ; d *= 3 {
 		before := late.Load()
 		err := call(d)

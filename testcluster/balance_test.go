@@ -31,7 +31,7 @@ func underBalancedLoad(t *testing.T, mode resume.Mode, fault func(c *Cluster, s 
 		c.Instances[0] = node.InstanceConfig{Address: c.Instances[0].Address, Capacity: 2, Attach: instance.Config{Kind: "vllm", Target: s.all[c.NodeID].URL()}}
 	}})
 	c.WaitReady()
-	time.Sleep(5 * time.Second)
+	wait.Elapse(5 * time.Second)
 	p, err := c.Client().Primary(within(t), "")
 	if err != nil || !p.Serving() {
 		t.Fatal(p, err)
@@ -53,9 +53,9 @@ func underBalancedLoad(t *testing.T, mode resume.Mode, fault func(c *Cluster, s 
 			}
 		})
 	}
-	time.Sleep(2 * time.Second)
+	wait.Elapse(2 * time.Second)
 	fault(c, s, primary, standbys[1])
-	time.Sleep(5 * time.Second)
+	wait.Elapse(5 * time.Second)
 }
 
 func TestBalance_FaultsStayInvisible(t *testing.T) {
@@ -97,7 +97,7 @@ func TestBalance_StatusNamesSlowServerAndMissingReserve(t *testing.T) {
 			if err := s.all[standby.ID].SetFault(fake.Fault{TokensPerSecond: 10}); err != nil || len(primary.Node().Problems()) > 0 {
 				t.Error(err, primary.Node().Problems())
 			}
-			time.Sleep(45 * time.Second)
+			wait.Elapse(45 * time.Second)
 			got := strings.Join(primary.Node().Problems(), "\n")
 			if !strings.Contains(got, standby.ID+" is 5 times slower") || !strings.Contains(got, "has capacity for 4") {
 				t.Errorf("problems: %q", got)
@@ -120,11 +120,11 @@ func TestBalance_SpillsByPriorityAndMovesAtAStop(t *testing.T) {
 		if err := s.all["n3"].SetFault(fake.Fault{TokensPerSecond: 1}); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(5 * time.Second)
+		wait.Elapse(5 * time.Second)
 		var running atomic.Int64
 		done, entry := make(chan error, 1), c.Member("n1").Node().GateAddress()
 		go func() { done <- s.ask(within(t), httpClient(t), entry, "question", &running) }()
-		if time.Sleep(5 * time.Second); running.Load() != 1 {
+		if wait.Elapse(5 * time.Second); running.Load() != 1 {
 			t.Error("the request is not on the slow server with the highest priority")
 		}
 		began := time.Now()
@@ -144,7 +144,7 @@ func TestBalance_RolloutDrainsBeforeItLoads(t *testing.T) {
 			c.Gate.Routes[0].Balance, c.Instances[0].Capacity = gate.BalanceSpread, 2
 		}})
 		cl := registerVersions(t, c)
-		time.Sleep(5 * time.Second)
+		wait.Elapse(5 * time.Second)
 		for _, m := range c.Members {
 			defer m.Instance.HoldLoads()()
 			if err := s.all[m.ID].SetFault(fake.Fault{TokensPerSecond: 15}); err != nil {
@@ -161,7 +161,7 @@ func TestBalance_RolloutDrainsBeforeItLoads(t *testing.T) {
 				}
 			})
 		}
-		time.Sleep(200 * time.Millisecond)
+		wait.Elapse(200 * time.Millisecond)
 		if err := startRollout(t, cl, version(2), nil); err != nil {
 			t.Fatal(err)
 		}

@@ -20,11 +20,13 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // succeeds returns a function that checks the error of a call and drops its value.
 func succeeds(t *testing.T) func(any, error) {
+	t.Helper()
 	return func(_ any, err error) {
 		t.Helper()
 		if err != nil {
@@ -50,6 +52,7 @@ func storedSessions(t *testing.T, s *client.Sessions) (all []*pb.Session) {
 }
 
 func withSessions(t *testing.T, test func(*testing.T, *client.Sessions)) {
+	t.Helper()
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := New(t, Options{Nodes: 1, NoInstances: true, Profile: election.Wan})
@@ -59,7 +62,7 @@ func withSessions(t *testing.T, test func(*testing.T, *client.Sessions)) {
 }
 
 func TestConversation_Layout1(t *testing.T) {
-	withSessions(t, func(t *testing.T, s *client.Sessions) {
+	withSessions(t, func(t *testing.T, s *client.Sessions) { //nolint:thelper // the body of the test
 		ok, ctx := succeeds(t), t.Context()
 		var fixture struct {
 			Items    [][]byte
@@ -96,7 +99,7 @@ func TestConversation_Layout1(t *testing.T) {
 }
 
 func TestConversation_ActsLikeAList(t *testing.T) {
-	withSessions(t, func(t *testing.T, s *client.Sessions) {
+	withSessions(t, func(t *testing.T, s *client.Sessions) { //nolint:thelper // the body of the test
 		ok, ctx, random := succeeds(t), t.Context(), rand.NewChaCha8([32]byte{})
 		chat := s.Conversation("c", client.ConversationOptions{})
 		var model [][]byte
@@ -136,7 +139,7 @@ func TestConversation_ActsLikeAList(t *testing.T) {
 }
 
 func TestConversation_Expiry(t *testing.T) {
-	withSessions(t, func(t *testing.T, s *client.Sessions) {
+	withSessions(t, func(t *testing.T, s *client.Sessions) { //nolint:thelper // the body of the test
 		ok, ctx, large := succeeds(t), t.Context(), make([]byte, 400_000)
 		kept, mortal := s.Conversation("kept", client.ConversationOptions{}), s.Conversation("mortal", client.ConversationOptions{TTL: time.Minute})
 		ok(kept.Append(ctx, large))
@@ -157,11 +160,11 @@ func TestConversation_Expiry(t *testing.T) {
 		}
 		ok(mortal.Append(ctx, large))
 		for range 14 { // past the first TTL of the chunks
-			time.Sleep(50 * time.Second)
+			wait.Elapse(50 * time.Second)
 			ok(mortal.Append(ctx))
 		}
 		wantItems(t, mortal, large)
-		time.Sleep(70 * time.Second)
+		wait.Elapse(70 * time.Second)
 		wantItems(t, mortal)
 		wantItems(t, kept, large)
 		inGrace := func(s *pb.Session) bool { return s.GetTtlMs() == 11*60_000 }

@@ -123,7 +123,7 @@ func TestFailsafe_AllDisks(t *testing.T) {
 		"disk is slow":      func(f *LogFault) { f.Slow(600 * time.Millisecond) },
 	} {
 		t.Run(problem, func(t *testing.T) {
-			withGrayCluster(t, func(t *testing.T, c *grayCluster) {
+			withGrayCluster(t, func(t *testing.T, c *grayCluster) { //nolint:thelper // the body of the test
 				c.unnoticed(func() {
 					for _, m := range []*Member{c.leader, c.standby, c.holder} {
 						fault(m.Log)
@@ -151,7 +151,7 @@ func TestFailsafe_AllDisks(t *testing.T) {
 
 // A holder that is stuck as the Raft leader commits nothing, while the new leader could grant.
 func TestFailsafe_LeaderKeepsItsPromise(t *testing.T) {
-	withGrayCluster(t, func(t *testing.T, c *grayCluster) {
+	withGrayCluster(t, func(t *testing.T, c *grayCluster) { //nolint:thelper // the body of the test
 		makeLead(t, c.Cluster, c.holder)
 		c.holder.Log.Stall()
 		wait.Elapse(10 * time.Second)
@@ -177,7 +177,7 @@ func TestFailsafe_NeedsEveryVoter(t *testing.T) {
 }
 
 func TestStall_ClientsMoveOn(t *testing.T) {
-	withGrayCluster(t, func(t *testing.T, c *grayCluster) {
+	withGrayCluster(t, func(t *testing.T, c *grayCluster) { //nolint:thelper // the body of the test
 		cl, err := client.Dial(client.Options{Endpoints: []string{c.leader.config.Listen, c.standby.config.Listen}})
 		if err != nil {
 			t.Fatal(err)
@@ -197,7 +197,7 @@ func TestStall_ClientsMoveOn(t *testing.T) {
 }
 
 func TestPause_StreamsOutliveQuorumLosses(t *testing.T) {
-	withGrayCluster(t, func(t *testing.T, c *grayCluster) {
+	withGrayCluster(t, func(t *testing.T, c *grayCluster) { //nolint:thelper // the body of the test
 		c.unnoticed(func() {
 			for range 11 {
 				c.isolate(c.Members...)
@@ -213,7 +213,7 @@ func TestPause_StreamsOutliveQuorumLosses(t *testing.T) {
 }
 
 func TestPause_RelaysNothingAndEnds(t *testing.T) {
-	withGrayCluster(t, func(t *testing.T, c *grayCluster) {
+	withGrayCluster(t, func(t *testing.T, c *grayCluster) { //nolint:thelper // the body of the test
 		done := c.stream(c.holder)
 		c.isolate(c.Members...)
 		if wait.Elapse(25 * time.Second); len(done) > 0 {
@@ -228,7 +228,7 @@ func TestPause_RelaysNothingAndEnds(t *testing.T) {
 }
 
 func TestPause_EndsWithAnotherPrimary(t *testing.T) {
-	withGrayCluster(t, func(t *testing.T, c *grayCluster) {
+	withGrayCluster(t, func(t *testing.T, c *grayCluster) { //nolint:thelper // the body of the test
 		done := c.stream(c.holder)
 		c.isolate(c.Members...)
 		wait.Elapse(3 * time.Second)
@@ -246,7 +246,7 @@ func TestPause_EndsWithAnotherPrimary(t *testing.T) {
 }
 
 func TestLapse_ARepeatedlyFailingHolderYields(t *testing.T) {
-	withGrayCluster(t, func(t *testing.T, c *grayCluster) {
+	withGrayCluster(t, func(t *testing.T, c *grayCluster) { //nolint:thelper // the body of the test
 		c.expectLeaseLoss()
 		for _, want := range []*Member{c.holder, c.holder, c.standby} {
 			c.Network.Cut(raft.ServerID(c.holder.ID), raft.ServerID(c.leader.ID))
@@ -267,7 +267,7 @@ func TestLapse_ARepeatedlyFailingHolderYields(t *testing.T) {
 }
 
 func TestHold_FailsOverInTheEnd(t *testing.T) {
-	withGrayCluster(t, func(t *testing.T, c *grayCluster) {
+	withGrayCluster(t, func(t *testing.T, c *grayCluster) { //nolint:thelper // the body of the test
 		if _, err := pb.NewGroupServiceClient(dial(t, c.leader)).Configure(within(t), &pb.ConfigureRequest{Policy: &pb.GroupPolicy{MaxFailovers: 1}}); err != nil {
 			t.Fatal(err)
 		}
@@ -284,7 +284,7 @@ func TestHold_FailsOverInTheEnd(t *testing.T) {
 }
 
 func TestSlowDisk_LeaderHandsOver(t *testing.T) {
-	withGrayCluster(t, func(t *testing.T, c *grayCluster) {
+	withGrayCluster(t, func(t *testing.T, c *grayCluster) { //nolint:thelper // the body of the test
 		c.leader.Log.Slow(200 * time.Millisecond)
 		c.unnoticed(func() { wait.Elapse(5 * time.Second) })
 		next := c.WaitLeader()
@@ -303,7 +303,7 @@ func TestSlowDisk_LeaderHandsOver(t *testing.T) {
 }
 
 func TestCrashLoop_LeavesTheElectionToOthers(t *testing.T) {
-	withGrayCluster(t, func(t *testing.T, c *grayCluster) {
+	withGrayCluster(t, func(t *testing.T, c *grayCluster) { //nolint:thelper // the body of the test
 		for range 8 {
 			c.leader.Crash()
 			c.leader.Start()

@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 )
 
@@ -48,7 +49,7 @@ func TestHTTPAPI_AsCurlUsersExpect(t *testing.T) {
 			}
 		}})
 		primary, _ := c.WaitPrimary(0)
-		time.Sleep(2 * time.Second)
+		wait.Elapse(2 * time.Second)
 		other := c.Others(primary)[0].Node()
 		api, tag := "http://"+other.APIAddress()+"/v1", ""
 		const session, hi = "/groups/default/sessions/a%2Fb", `{"session":{"value":"aGk=","labels":{"user":"seven"}}}`
@@ -89,7 +90,7 @@ func TestHTTPAPI_AsCurlUsersExpect(t *testing.T) {
 			}
 		}
 		primary.Crash()
-		time.Sleep(20 * time.Second)
+		wait.Elapse(20 * time.Second)
 		for _, path := range []string{"/groups/default/primary", "/groups/default", "/groups", "/status", "/watch"} {
 			if _, _, body := fetch(t, "GET", api+path, ""); strings.Contains(body, "PHASE_SERVING") || !strings.Contains(body, "PHASE_VACANT") {
 				t.Errorf("%s without a primary: %s", path, body)

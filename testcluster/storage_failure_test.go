@@ -45,7 +45,7 @@ func TestStorageFailure_KeepsServing(t *testing.T) {
 	for name, fault := range map[string]func(*Member){"log": failSync, "state": haltState} {
 		for i, role := range []string{"standby", "leader", "primary"} {
 			t.Run(name+" of the "+role, func(t *testing.T) {
-				withGrayCluster(t, func(t *testing.T, c *grayCluster) {
+				withGrayCluster(t, func(t *testing.T, c *grayCluster) { //nolint:thelper // the body of the test
 					m := c.Members[i]
 					c.unnoticed(func() {
 						fault(m)
@@ -83,7 +83,7 @@ func TestStorageFailure_KeepsServing(t *testing.T) {
 }
 
 func TestStorageFailure_ExitsWithoutAPrimary(t *testing.T) {
-	withGrayCluster(t, func(t *testing.T, c *grayCluster) {
+	withGrayCluster(t, func(t *testing.T, c *grayCluster) { //nolint:thelper // the body of the test
 		failSync(c.standby)
 		waitProblem(t, c.standby, "storage has failed")
 		c.holder.Crash()
@@ -98,7 +98,7 @@ func TestStorageFailure_ExitsWithoutAPrimary(t *testing.T) {
 
 func TestStuckTransfer_TheLeaderBecomesAFollower(t *testing.T) {
 	var stuck atomic.Int64
-	withGrayCluster(t, func(t *testing.T, c *grayCluster) {
+	withGrayCluster(t, func(t *testing.T, c *grayCluster) { //nolint:thelper // the body of the test
 		c.unnoticed(func() {
 			stuck.Store(int64(time.Minute))
 			wait.Elapse(15 * time.Second)
@@ -114,7 +114,7 @@ func TestStuckTransfer_TheLeaderBecomesAFollower(t *testing.T) {
 }
 
 func TestFailsafe_AReplicaGateServes(t *testing.T) {
-	withGrayCluster(t, func(t *testing.T, c *grayCluster) {
+	withGrayCluster(t, func(t *testing.T, c *grayCluster) { //nolint:thelper // the body of the test
 		replica := c.Join("r1", true)
 		c.WaitReady()
 		c.servers.waitGates(t, gatesOf(c.Members))

@@ -19,6 +19,7 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -38,7 +39,7 @@ func echoResponses(w http.ResponseWriter, r *http.Request) {
 	}
 	last := seen[len(seen)-1]
 	if last == "slow" {
-		time.Sleep(time.Second)
+		wait.Elapse(time.Second)
 	}
 	response := fmt.Sprintf(`{"id":"upstream","seen":%q,"output":[{"content":%q}]}`, strings.Join(seen, " "), strings.ToUpper(last))
 	if last == "named" {
@@ -64,6 +65,7 @@ type responseStore struct {
 }
 
 func withResponseStore(t *testing.T, test func(*testing.T, *responseStore)) {
+	t.Helper()
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		address := httpServer(t, http.HandlerFunc(echoResponses)).Listener.Addr().String()
@@ -141,7 +143,7 @@ func TestStoredResponses_Chain(t *testing.T) {
 }
 
 func TestStoredResponses_ItemReference(t *testing.T) {
-	withResponseStore(t, func(t *testing.T, s *responseStore) {
+	withResponseStore(t, func(t *testing.T, s *responseStore) { //nolint:thelper // the body of the test
 		stream := s.call("POST", "/v1/responses", `{"input":"named","stream":true,"user":"42"}`, 200, "")
 		response := regexp.MustCompile(`resp_\w+`).FindString(stream)
 		item := "msg_1" + strings.TrimPrefix(response, "resp")
@@ -171,7 +173,7 @@ func TestStoredResponses_ItemReference(t *testing.T) {
 }
 
 func TestStoredResponses_Format1(t *testing.T) {
-	withResponseStore(t, func(t *testing.T, s *responseStore) {
+	withResponseStore(t, func(t *testing.T, s *responseStore) { //nolint:thelper // the body of the test
 		const id = "resp_hattttttttttttttttttttttttrrrrrrrrrrrrrrrrrrrrrrr"
 		thread := s.Client().Sessions("gate-responses").Conversation("e3b0c44298fc1c149afbf4c8996fb924/9e1c6b737e02d6778e2c91459bd878ae", client.ConversationOptions{})
 		succeeds(t)(thread.Append(t.Context(),
@@ -184,7 +186,7 @@ func TestStoredResponses_Format1(t *testing.T) {
 }
 
 func TestStoredResponses_PurgeQuotaAndExpiry(t *testing.T) {
-	withResponseStore(t, func(t *testing.T, s *responseStore) {
+	withResponseStore(t, func(t *testing.T, s *responseStore) { //nolint:thelper // the body of the test
 		id := s.create("", `"input":"a","user":"42"`, 200, "")
 		s.create(id, `"input":"b"`, 200, "")
 		id = s.create(id, `"input":"branch"`, 200, "")
@@ -201,21 +203,21 @@ func TestStoredResponses_PurgeQuotaAndExpiry(t *testing.T) {
 		s.wantEmpty()
 
 		s.create("", `"input":"`+strings.Repeat("a", 14<<20)+`"`, 413, "14 MiB")
-		time.Sleep(30 * time.Second)
+		wait.Elapse(30 * time.Second)
 		id = s.create("", `"input":"`+strings.Repeat("a", 400_000)+`"`, 200, "")
-		time.Sleep(35 * time.Second)
+		wait.Elapse(35 * time.Second)
 		for range s.Running() {
 			s.create(id, `"input":"b"`, 429, "--gate-responses-quota")
 		}
 		s.create(id, `"input":"b","store":false`, 200, "")
-		time.Sleep(30 * time.Second)
+		wait.Elapse(30 * time.Second)
 		s.create(id, `"input":"b"`, 404, "expired")
 		s.create("", `"input":"b"`, 200, "")
 	})
 }
 
 func TestStoredResponses_NoQuorum(t *testing.T) {
-	withResponseStore(t, func(t *testing.T, s *responseStore) {
+	withResponseStore(t, func(t *testing.T, s *responseStore) { //nolint:thelper // the body of the test
 		primary, _ := s.WaitPrimary(0)
 		var id string
 		for range s.Running() {
@@ -226,7 +228,7 @@ func TestStoredResponses_NoQuorum(t *testing.T) {
 		for _, m := range others {
 			m.Crash()
 		}
-		time.Sleep(10 * time.Second)
+		wait.Elapse(10 * time.Second)
 		if got := s.call("POST", "/v1/responses", `{"input":"b","stream":true}`, 200, "was not stored"); strings.Contains(got, "response.completed") {
 			t.Errorf("completed without a commit: %s", got)
 		}

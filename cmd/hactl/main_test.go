@@ -57,7 +57,7 @@ func (s suite) Run() int {
 // The scripts run hactl as a process of its own against a fake node in this one.
 func TestScripts(t *testing.T) {
 	t.Parallel()
-	machine := wait.Lateness(t)
+	machine := wait.Stalls(t)
 	testscript.Run(t, testscript.Params{
 		Dir:                 "testdata/script",
 		RequireExplicitExec: true,

@@ -24,7 +24,7 @@ var disturbed = regexp.MustCompile(`it may have been done|inject the fault|the p
 // runDrill runs a drill once the cluster is ready for it, and repeats one that a measured stall has disturbed.
 func runDrill(h hactl, args ...string) (r result) {
 	h.t.Helper()
-	late := wait.Lateness(h.t)
+	late := wait.Stalls(h.t)
 	eventually(h.t, "an undisturbed drill", func() error {
 		before := late.Load()
 		r = h.run(append([]string{"drill", "--yes"}, args...)...)

@@ -135,11 +135,11 @@ func TestFenceGate(t *testing.T) {
 	} {
 		t.Run(fault.name, func(t *testing.T) {
 			f.waitWhole(t, 0)
-			stream := f.background(t, endless)
+			stream := f.background(t, 160) // eight seconds, so it outlasts the fault
 			primary, epoch := f.primary(t, f.hosts[0], 0)
 			fault.cause(t, primary, epoch)
-			if s := <-stream; s.err == nil {
-				t.Error("the former primary's stream was not cut")
+			if s := <-stream; s.err != nil {
+				t.Errorf("the stream did not survive: %v", s.err)
 			}
 			f.waitWhole(t, epoch)
 			if after := f.pids(t); after != before {

@@ -33,7 +33,7 @@ type road struct {
 // of their configuration file.
 func newRoad(t *testing.T, preset, config string) *road {
 	t.Helper()
-	r := &road{servers: &servers{dialect: dialect{preset: preset}, engines: map[string]engine{}, late: wait.Lateness(t)}, gates: map[string]string{}, journals: map[string]string{}}
+	r := &road{servers: &servers{dialect: dialect{preset: preset}, engines: map[string]engine{}, late: wait.Stalls(t)}, gates: map[string]string{}, journals: map[string]string{}}
 	dir := t.TempDir()
 	file := filepath.Join(dir, "hanode.yaml")
 	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {

@@ -60,7 +60,7 @@ type summary struct {
 // is planned must cost none of them anything; of a host that is killed only what was at it may be lost, and everybody
 // whose gate lives is told.
 func TestTraffic(t *testing.T) {
-	r := newRoad(t, "vllm", gateConfig(""))
+	r := newRoad(t, "vllm", gateConfig("off")) // no request may then reach two servers
 	sum := summary{
 		Streams: *trafficStreams, Rate: *trafficRate, Switchovers: *trafficSwitchovers, Failovers: *trafficFailovers, Seed: *trafficSeed,
 	}

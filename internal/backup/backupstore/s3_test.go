@@ -105,7 +105,10 @@ func TestS3_AddressingAndCredentials(t *testing.T) {
 	const keys = "[default]\naws_access_key_id = backupkey\naws_secret_access_key = testsecret\n"
 	for _, step := range [][2]string{
 		{strings.Replace(keys, "default", "model", 1), ""},
-		{"testsecret\n", "malformed"}, {strings.Replace(keys, "backupkey", "oldkey", 1), file}, {keys, ""}, {"\ufeff" + strings.ReplaceAll(keys, "\n", "\r\n"), ""},
+		{"testsecret\n", "malformed"},
+		{strings.Replace(keys, "backupkey", "oldkey", 1), file},
+		{keys, ""},
+		{"\ufeff" + strings.ReplaceAll(keys, "\n", "\r\n"), ""},
 	} {
 		must(0, os.WriteFile(file, []byte(step[0]), 0o600))
 		check(b, step[1])

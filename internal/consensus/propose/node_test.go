@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -98,32 +99,30 @@ func TestNode_BrokenStream(t *testing.T) {
 // TestNode_LeaderHangs: a leader that takes commands and never answers is given
 // up at the deadline, and left when another leads.
 func TestNode_LeaderHangs(t *testing.T) {
-	leader, follower, lr, fr, peers := pair(t)
-	err := hastate.ErrNoLeader
-	// On a busy machine the command may not get to the leader in time.
-	for limit := 50 * time.Millisecond; errors.Is(err, hastate.ErrNoLeader) && limit < 10*time.Second; limit *= 2 {
-		ctx, cancel := context.WithTimeout(t.Context(), limit)
-		_, err = follower.ProposeOnce(ctx, named("a"))
-		cancel()
-	}
-	wantIs(t, err, hastate.ErrOutcomeUnknown)
-	stuck := lr.next()
+	synctest.Test(t, func(t *testing.T) {
+		leader, follower, lr, fr, peers := pair(t)
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		_, err := follower.ProposeOnce(ctx, named("a"))
+		wantIs(t, err, hastate.ErrOutcomeUnknown)
+		stuck := lr.next()
 
-	got := make(chan outcome, 1)
-	follower.ProposeAsync(named("b"), func(res *pb.Result, err error) { got <- outcome{res, err} })
-	wait.Until(t, 5*time.Second, func() error {
-		if leader.cfg.Local.queue.waiting() == 0 {
-			return errors.New("the leader has not got the second command")
+		got := make(chan outcome, 1)
+		follower.ProposeAsync(named("b"), func(res *pb.Result, err error) { got <- outcome{res, err} })
+		wait.Until(t, 5*time.Second, func() error {
+			if leader.cfg.Local.queue.waiting() == 0 {
+				return errors.New("the leader has not got the second command")
+			}
+			return nil
+		})
+		anotherLeads(t, peers, fr)
+		res, err := follower.Propose(t.Context(), named("c"))
+		if err != nil || res.GetMessage() != "c" {
+			t.Fatalf("propose at the new leader: %v, %v", res, err)
 		}
-		return nil
+		wantIs(t, (<-got).err, hastate.ErrOutcomeUnknown)
+		stuck.ok()
 	})
-	anotherLeads(t, peers, fr)
-	res, err := follower.Propose(t.Context(), named("c"))
-	if err != nil || res.GetMessage() != "c" {
-		t.Fatalf("propose at the new leader: %v, %v", res, err)
-	}
-	wantIs(t, (<-got).err, hastate.ErrOutcomeUnknown)
-	stuck.ok()
 }
 
 func TestNode_NoLeader(t *testing.T) {

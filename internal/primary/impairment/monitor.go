@@ -17,8 +17,8 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/timeralign"
-	"github.com/hastate/hastate/internal/observe/traffic"
 	"github.com/hastate/hastate/internal/primary/holder"
+	"github.com/hastate/hastate/internal/primary/traffic"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

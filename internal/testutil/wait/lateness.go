@@ -14,7 +14,18 @@ const latenessInterval = 10 * time.Millisecond
 // test runs. What it says may excuse a test that is about time.
 func Lateness(tb testing.TB) *atomic.Int64 {
 	tb.Helper()
-	const every, normal = latenessInterval, 5 * time.Millisecond
+	return delaysOver(tb, 5*time.Millisecond)
+}
+
+// Stalls is Lateness without jitter: it counts only single delays that can explain a missed timeout.
+func Stalls(tb testing.TB) *atomic.Int64 {
+	tb.Helper()
+	return delaysOver(tb, minStall)
+}
+
+func delaysOver(tb testing.TB, normal time.Duration) *atomic.Int64 {
+	tb.Helper()
+	const every = latenessInterval
 	var total atomic.Int64
 	stop, done := make(chan struct{}), make(chan struct{})
 	go func() {
@@ -45,7 +56,7 @@ func Lateness(tb testing.TB) *atomic.Int64 {
 const minStall = 50 * time.Millisecond
 
 // Stalled is the only excuse for a test on real time that has missed a timeout: it reports whether the process has stalled
-// since lateness showed before. If so it logs a line that CI counts. It never excuses wrong output.
+// since a counter from Stalls showed before. If so it logs a line that CI counts. It never excuses wrong output.
 func Stalled(log interface{ Logf(string, ...any) }, lateness *atomic.Int64, before int64, missed any) bool {
 	<-time.After(2 * latenessInterval) // a stall that has just ended is not counted yet
 	stall := time.Duration(lateness.Load() - before)

@@ -43,7 +43,7 @@ func (l *logStall) Before(op string) error {
 	if open != nil && !passes {
 		<-open
 	}
-	time.Sleep(time.Duration(l.delayMS.Load()) * time.Millisecond)
+	time.Sleep(time.Duration(l.delayMS.Load()) * time.Millisecond) //nolint:forbidigo // the injected latency of a disk
 	return nil
 }
 

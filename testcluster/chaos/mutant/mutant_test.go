@@ -125,6 +125,8 @@ func TestTableIsComplete(t *testing.T) {
 		}
 		if pkg, test, ok := strings.Cut(m.UnitTest, " "); !ok || !strings.HasPrefix(pkg, "./") || !strings.HasPrefix(test, "Test") {
 			t.Errorf("%s: unit test %q has not the form './package TestName'", m.Name, m.UnitTest)
+		} else if !hasTest(pkg, test) {
+			t.Errorf("%s: %s has no %s", m.Name, pkg, test)
 		}
 	}
 	if len(names) < 20 {
@@ -138,6 +140,15 @@ func TestTableIsComplete(t *testing.T) {
 	if len(guarantees) != 10 {
 		t.Errorf("guarantees %v", slices.Sorted(maps.Keys(guarantees)))
 	}
+}
+
+func hasTest(pkg, test string) bool {
+	name, _, _ := strings.Cut(test, "/")
+	files, _ := filepath.Glob(filepath.Join("../../..", pkg, "*_test.go"))
+	return slices.ContainsFunc(files, func(file string) bool {
+		source, err := os.ReadFile(file)
+		return err == nil && strings.Contains(string(source), "func "+name+"(")
+	})
 }
 
 func TestFind(t *testing.T) {

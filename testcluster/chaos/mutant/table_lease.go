@@ -52,7 +52,7 @@ var leaseMutants = []Mutant{
 		}},
 		Guarantee: "G1", Check: OnePrimary, Faults: "late-grant", Limit: 3 * time.Minute,
 		How:      "late-grant: the leader loses the primary beside it, decides, and its Grant waits for a CPU until another leader has granted to another candidate and it leads again. Both leases are valid until the second holder hears that its epoch is over.",
-		UnitTest: "./fsm TestGrantComparesEpochAndLastRenew",
+		UnitTest: "./internal/state TestGrantComparesEpochAndLastRenew",
 	},
 	{
 		Name:       "clocks-5-percent-off",
@@ -234,5 +234,5 @@ var fencingMutants = []Mutant{{
 	}},
 	Guarantee: "G2", Check: OnePrimary, Faults: "kill-model,switchover", Limit: time.Minute,
 	How:      "After any failover or switchover: a write with the epoch of before is acknowledged.",
-	UnitTest: "./fsm TestSessionEpochCheck",
+	UnitTest: "./internal/state TestSessionEpochCheck",
 }}

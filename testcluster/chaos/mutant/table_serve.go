@@ -45,7 +45,7 @@ var readMutants = []Mutant{
 		}},
 		Guarantee: "G4", Check: Linearizability, Faults: "kill-node", Limit: time.Minute,
 		How:      "Two clients that compare and set one key; at once, also without a fault.",
-		UnitTest: "./fsm TestPut",
+		UnitTest: "./internal/state TestPut",
 	},
 }
 
@@ -85,7 +85,7 @@ var onceMutants = []Mutant{
 		}},
 		Guarantee: "G5", Check: Linearizability, Faults: "kill-node", Limit: time.Minute,
 		How:      "Two clients that append to one session; at once, also without a fault.",
-		UnitTest: "./fsm TestAppend",
+		UnitTest: "./internal/state TestAppend",
 	},
 }
 
@@ -135,7 +135,7 @@ var watchMutants = []Mutant{
 		}},
 		Guarantee: "G10", Check: History, Faults: "kill-model", Limit: time.Minute,
 		How:      "A primary is taken away and its group gets another epoch without a transition.",
-		UnitTest: "./fsm TestHistory",
+		UnitTest: "./internal/state TestHistory",
 	},
 }
 
