@@ -23,12 +23,13 @@ import (
 // llamaServerPath is the real thing.
 var llamaServerPath = flag.String("llama-server", "", "program llama-server of llama.cpp for TestLlamaCpp; empty: it is skipped")
 
-// resuming are routes on which an answer goes on at the next primary, in both ways.
+// resuming are routes on which an answer goes on at the next primary, in both ways, and one on which it does not.
 const resuming = `
 gate:
   routes:
     - {path: /any, strip_path: true, resume: any}
     - {path: /same, strip_path: true, resume: same}
+    - {path: /off, strip_path: true, resume: "off"}
     - {}
 `
 
@@ -148,11 +149,18 @@ func (l *llamas) load(t *testing.T) string {
 	return fmt.Sprintf("three are ready, and all that the preset asks for is there\t%s serves", h.id)
 }
 
+// unresumed starts an endless answer that the gate does not resume.
+func (l *llamas) unresumed(t *testing.T) <-chan spoken {
+	off := *l.realServers
+	off.path = "/off" + l.path
+	return off.background(t, endless)
+}
+
 // impatient: the answer takes longer than the group drains.
 func (l *llamas) impatient(t *testing.T) string {
 	l.drain(t, time.Second)
 	h, epoch := l.primary(t, l.hosts[0], 0)
-	answer := l.background(t, endless)
+	answer := l.unresumed(t)
 	begun := time.Now()
 	if err := l.switchOver(t); err != nil {
 		t.Fatal(err)
@@ -196,7 +204,7 @@ func (l *llamas) resumed(t *testing.T, route string) string {
 // serverStopped: it closes its port, and does nothing for its clients any more, but does not end while it has one.
 func (l *llamas) serverStopped(t *testing.T) string {
 	h, epoch := l.primary(t, l.hosts[0], 0)
-	answer := l.background(t, endless)
+	answer := l.unresumed(t)
 	begun := time.Now()
 	hit(t, l.server(t, h), syscall.SIGTERM)
 	outcome := l.replaced(t, h, epoch, begun, realSlack)

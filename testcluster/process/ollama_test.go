@@ -207,20 +207,18 @@ func (o *ollamas) freeze(t *testing.T, h *host, epoch uint64) string {
 func (o *ollamas) runnerKilled(t *testing.T) string {
 	h, epoch := o.primary(t, o.hosts[0], 0)
 	runner := o.pid(t, h, ollamaRunner)
-	answer := o.background(t, endless)
+	const long = 2000
+	answer := o.background(t, long)
 	begun := time.Now()
 	hit(t, runner, syscall.SIGKILL)
-	cut := <-answer
-	if cut.err == nil {
-		t.Errorf("%+v, although its runner was killed", cut)
-	}
+	(<-answer).whole(t, long)
 	const tokens = 10
 	o.speak(within(t), o.hosts[0], tokens, nil).whole(t, tokens)
 	took := time.Since(begun)
 	if next, after := o.primary(t, o.hosts[0], 0); next != h || after != epoch {
 		t.Errorf("%s serves under epoch %d", next.id, after)
 	}
-	return fmt.Sprintf("answers again after %v\t%v", took.Round(10*time.Millisecond), cut.err)
+	return fmt.Sprintf("answers again after %v\tthe running answer was continued", took.Round(10*time.Millisecond))
 }
 
 // runnerLost: its server cannot start another one.

@@ -5,6 +5,7 @@ package dialect
 import (
 	"fmt"
 	"net/http"
+	"strconv"
 
 	"github.com/tidwall/gjson"
 )
@@ -112,6 +113,9 @@ func (w *chunkWriter) Write(_ *Event, data string) (before, after string) {
 	}
 	for _, name := range []string{"id", "created"} {
 		data = replace(data, name, gjson.Get(w.first, name).Raw)
+	}
+	if n := gjson.Get(data, "timings.predicted_n"); n.Exists() { // llama.cpp counts its output here too
+		data = set(data, "timings.predicted_n", strconv.Itoa(int(n.Int())+w.tokens))
 	}
 	return "", w.usage.correct(data, w.tokens)
 }
