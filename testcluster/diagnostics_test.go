@@ -57,7 +57,7 @@ func TestStatus_WrongGateAdvertise(t *testing.T) {
 }
 
 func TestStatus_FailedPromotion(t *testing.T) {
-	t.Parallel()
+	// Not parallel: a forked hook briefly shares other tests' file locks, and their fake time would not wait for it.
 	synctest.Test(t, func(t *testing.T) {
 		c := withFaultyStandby(t, func(cfg *node.Config) {
 			cfg.Instances[0].Attach.Hooks = instance.Hooks{Promote: []string{"false"}, Demote: []string{"true"}}

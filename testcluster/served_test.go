@@ -76,7 +76,7 @@ func generate(t *testing.T, gate string, tokens int) func(lines int) error {
 
 // A canary waits behind a long answer. While that flows through the gate the primary stays, and when it stops flowing another takes over.
 func TestFailover_CanariesWait(t *testing.T) {
-	t.Parallel()
+	// Not parallel: a forked hook briefly shares other tests' file locks, and their fake time would not wait for it.
 	synctest.Test(t, func(t *testing.T) {
 		const perSecond = 20
 		s := oneAtATime{}

@@ -65,8 +65,10 @@ func (l *dirLock) missing() bool {
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// Close gives the folder back.
-func (l *dirLock) Close() error { return l.file.Close() }
+// Close releases the lock. Closing the file is not enough: a child process shares it between fork and exec.
+func (l *dirLock) Close() error {
+	return errors.Join(unix.Flock(int(l.file.Fd()), unix.LOCK_UN), l.file.Close())
+}
 
 // CheckPresent notes whether the data folder is still there. Without it the node works on with files that nobody finds again: it must
 // not end for that, as they may be the last copy.
