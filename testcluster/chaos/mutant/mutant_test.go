@@ -31,17 +31,23 @@ var faults = strings.Fields(`kill-node kill-model kill-host kill-all pause-node 
 
 var checks = []string{Linearizability, OnePrimary, ExactlyOnce, Watch, Convergence, Promotion, History, FalseFailover, Durability, Availability, Stream, Fence, Restart, "report"}
 
-// TestGuaranteesDoc: every test that the guarantees rest on exists, and every seeded bug
-// is named there.
-func TestGuaranteesDoc(t *testing.T) {
-	doc, err := os.ReadFile(filepath.Join(root(t), "docs", "guarantees.md"))
+func TestChaosDoc_ListsEveryMutant(t *testing.T) {
+	doc, err := os.ReadFile(filepath.Join(root(t), "docs", "chaos.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, m := range List() {
-		if m.Name != "clocks-5-percent-off" && !strings.Contains(string(doc), m.Name) {
-			t.Errorf("docs/guarantees.md does not name %s", m.Name)
+		if !strings.Contains(string(doc), "| "+m.Guarantee+" | "+m.Name+" |") {
+			t.Errorf("docs/chaos.md does not list %s under %s", m.Name, m.Guarantee)
 		}
+	}
+}
+
+// TestGuaranteesDoc: every test that the guarantees rest on exists.
+func TestGuaranteesDoc(t *testing.T) {
+	doc, err := os.ReadFile(filepath.Join(root(t), "docs", "guarantees.md"))
+	if err != nil {
+		t.Fatal(err)
 	}
 	exists := map[string]bool{}
 	err = filepath.WalkDir(root(t), func(path string, d fs.DirEntry, err error) error {
