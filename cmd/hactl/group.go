@@ -133,8 +133,7 @@ func (a *app) groupDeleteCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "delete GROUP", Short: "Delete a group that has no instances",
 		Long: `Delete a group with its policy and history. This is refused while any node has an
-instance in the group, which would recreate it, and unless all nodes run the same
-version of hanode.`,
+instance in the group, which would recreate it.`,
 		Args: exactly(1), ValidArgsFunction: a.completeGroups,
 		RunE: a.onGroup(changes, func(cmd *cobra.Command, group string) error {
 			question := fmt.Sprintf("delete group %q with its policy and history?", group)
