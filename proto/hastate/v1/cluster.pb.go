@@ -497,8 +497,10 @@ type StatusResponse struct {
 	Gates []*GateStatus `protobuf:"bytes,40,rep,name=gates,proto3" json:"gates,omitempty"`
 	// Why a primary holds its lease but does not serve clients, by group. Primaries on other nodes need ask_others.
 	FailingPrimaries map[string]string `protobuf:"bytes,41,rep,name=failing_primaries,json=failingPrimaries,proto3" json:"failing_primaries,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// One for each checked chat server, sorted by group and node ID. It needs ask_others.
+	ResumeSupport []*ResumeSupport `protobuf:"bytes,45,rep,name=resume_support,json=resumeSupport,proto3" json:"resume_support,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -720,6 +722,93 @@ func (x *StatusResponse) GetFailingPrimaries() map[string]string {
 	return nil
 }
 
+func (x *StatusResponse) GetResumeSupport() []*ResumeSupport {
+	if x != nil {
+		return x.ResumeSupport
+	}
+	return nil
+}
+
+// ResumeSupport is which chat responses of another server a model server can continue.
+type ResumeSupport struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Group  string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	NodeId string                 `protobuf:"bytes,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// The model's name in requests.
+	Model string `protobuf:"bytes,3,opt,name=model,proto3" json:"model,omitempty"`
+	// True if the server is verified to continue at least plain text.
+	Verified bool `protobuf:"varint,4,opt,name=verified,proto3" json:"verified,omitempty"`
+	// What it continues, or why it does not.
+	Detail        string `protobuf:"bytes,5,opt,name=detail,proto3" json:"detail,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResumeSupport) Reset() {
+	*x = ResumeSupport{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResumeSupport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResumeSupport) ProtoMessage() {}
+
+func (x *ResumeSupport) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResumeSupport.ProtoReflect.Descriptor instead.
+func (*ResumeSupport) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ResumeSupport) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *ResumeSupport) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *ResumeSupport) GetModel() string {
+	if x != nil {
+		return x.Model
+	}
+	return ""
+}
+
+func (x *ResumeSupport) GetVerified() bool {
+	if x != nil {
+		return x.Verified
+	}
+	return false
+}
+
+func (x *ResumeSupport) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
 // ReplicaLag is how far a replica is behind, as the answering node knows it. Nodes report their
 // progress once a second, so a healthy replica shows up to that much lag.
 type ReplicaLag struct {
@@ -739,7 +828,7 @@ type ReplicaLag struct {
 
 func (x *ReplicaLag) Reset() {
 	*x = ReplicaLag{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -751,7 +840,7 @@ func (x *ReplicaLag) String() string {
 func (*ReplicaLag) ProtoMessage() {}
 
 func (x *ReplicaLag) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -764,7 +853,7 @@ func (x *ReplicaLag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaLag.ProtoReflect.Descriptor instead.
 func (*ReplicaLag) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ReplicaLag) GetNodeId() string {
@@ -816,7 +905,7 @@ type Quorum struct {
 
 func (x *Quorum) Reset() {
 	*x = Quorum{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -828,7 +917,7 @@ func (x *Quorum) String() string {
 func (*Quorum) ProtoMessage() {}
 
 func (x *Quorum) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -841,7 +930,7 @@ func (x *Quorum) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quorum.ProtoReflect.Descriptor instead.
 func (*Quorum) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Quorum) GetVoters() uint32 {
@@ -883,7 +972,7 @@ type Standbys struct {
 
 func (x *Standbys) Reset() {
 	*x = Standbys{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -895,7 +984,7 @@ func (x *Standbys) String() string {
 func (*Standbys) ProtoMessage() {}
 
 func (x *Standbys) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -908,7 +997,7 @@ func (x *Standbys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standbys.ProtoReflect.Descriptor instead.
 func (*Standbys) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Standbys) GetGroup() string {
@@ -958,7 +1047,7 @@ type IneligibleStandby struct {
 
 func (x *IneligibleStandby) Reset() {
 	*x = IneligibleStandby{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -970,7 +1059,7 @@ func (x *IneligibleStandby) String() string {
 func (*IneligibleStandby) ProtoMessage() {}
 
 func (x *IneligibleStandby) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -983,7 +1072,7 @@ func (x *IneligibleStandby) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IneligibleStandby.ProtoReflect.Descriptor instead.
 func (*IneligibleStandby) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *IneligibleStandby) GetNodeId() string {
@@ -1010,7 +1099,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1022,7 +1111,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1035,7 +1124,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListMembersRequest) GetLevel() ReadLevel {
@@ -1055,7 +1144,7 @@ type ListMembersResponse struct {
 
 func (x *ListMembersResponse) Reset() {
 	*x = ListMembersResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1067,7 +1156,7 @@ func (x *ListMembersResponse) String() string {
 func (*ListMembersResponse) ProtoMessage() {}
 
 func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1080,7 +1169,7 @@ func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersResponse.ProtoReflect.Descriptor instead.
 func (*ListMembersResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListMembersResponse) GetHeader() *ReplyHeader {
@@ -1109,7 +1198,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1121,7 +1210,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1134,7 +1223,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AddMemberRequest) GetNodeId() string {
@@ -1168,7 +1257,7 @@ type AddMemberResponse struct {
 
 func (x *AddMemberResponse) Reset() {
 	*x = AddMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1180,7 +1269,7 @@ func (x *AddMemberResponse) String() string {
 func (*AddMemberResponse) ProtoMessage() {}
 
 func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1193,7 +1282,7 @@ func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberResponse.ProtoReflect.Descriptor instead.
 func (*AddMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AddMemberResponse) GetHeader() *ReplyHeader {
@@ -1221,7 +1310,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1233,7 +1322,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1246,7 +1335,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RemoveMemberRequest) GetNodeId() string {
@@ -1272,7 +1361,7 @@ type RemoveMemberResponse struct {
 
 func (x *RemoveMemberResponse) Reset() {
 	*x = RemoveMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1284,7 +1373,7 @@ func (x *RemoveMemberResponse) String() string {
 func (*RemoveMemberResponse) ProtoMessage() {}
 
 func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1297,7 +1386,7 @@ func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
 func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RemoveMemberResponse) GetHeader() *ReplyHeader {
@@ -1316,7 +1405,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1328,7 +1417,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1341,7 +1430,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PromoteMemberRequest) GetNodeId() string {
@@ -1360,7 +1449,7 @@ type PromoteMemberResponse struct {
 
 func (x *PromoteMemberResponse) Reset() {
 	*x = PromoteMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1372,7 +1461,7 @@ func (x *PromoteMemberResponse) String() string {
 func (*PromoteMemberResponse) ProtoMessage() {}
 
 func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1385,7 +1474,7 @@ func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*PromoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PromoteMemberResponse) GetHeader() *ReplyHeader {
@@ -1404,7 +1493,7 @@ type DemoteMemberRequest struct {
 
 func (x *DemoteMemberRequest) Reset() {
 	*x = DemoteMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1416,7 +1505,7 @@ func (x *DemoteMemberRequest) String() string {
 func (*DemoteMemberRequest) ProtoMessage() {}
 
 func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1429,7 +1518,7 @@ func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*DemoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DemoteMemberRequest) GetNodeId() string {
@@ -1448,7 +1537,7 @@ type DemoteMemberResponse struct {
 
 func (x *DemoteMemberResponse) Reset() {
 	*x = DemoteMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1460,7 +1549,7 @@ func (x *DemoteMemberResponse) String() string {
 func (*DemoteMemberResponse) ProtoMessage() {}
 
 func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1473,7 +1562,7 @@ func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*DemoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DemoteMemberResponse) GetHeader() *ReplyHeader {
@@ -1493,7 +1582,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1505,7 +1594,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1518,7 +1607,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TransferLeadershipRequest) GetTo() string {
@@ -1538,7 +1627,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1550,7 +1639,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1563,7 +1652,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TransferLeadershipResponse) GetHeader() *ReplyHeader {
@@ -1592,7 +1681,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1604,7 +1693,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1617,7 +1706,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SaveSnapshotRequest) GetLevel() ReadLevel {
@@ -1648,7 +1737,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1660,7 +1749,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1673,7 +1762,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SaveSnapshotResponse) GetChunk() []byte {
@@ -1707,7 +1796,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1719,7 +1808,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1732,7 +1821,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RestoreSnapshotRequest) GetChunk() []byte {
@@ -1756,7 +1845,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1768,7 +1857,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1781,7 +1870,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RestoreSnapshotResponse) GetHeader() *ReplyHeader {
@@ -1818,7 +1907,7 @@ type GateStatus struct {
 
 func (x *GateStatus) Reset() {
 	*x = GateStatus{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1830,7 +1919,7 @@ func (x *GateStatus) String() string {
 func (*GateStatus) ProtoMessage() {}
 
 func (x *GateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1843,7 +1932,7 @@ func (x *GateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateStatus.ProtoReflect.Descriptor instead.
 func (*GateStatus) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GateStatus) GetNodeId() string {
@@ -1879,7 +1968,7 @@ type GateTraffic struct {
 
 func (x *GateTraffic) Reset() {
 	*x = GateTraffic{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1891,7 +1980,7 @@ func (x *GateTraffic) String() string {
 func (*GateTraffic) ProtoMessage() {}
 
 func (x *GateTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1904,7 +1993,7 @@ func (x *GateTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateTraffic.ProtoReflect.Descriptor instead.
 func (*GateTraffic) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GateTraffic) GetRequests() *RequestCounts {
@@ -1959,7 +2048,7 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"ask_others\x18\x02 \x01(\bR\taskOthers\x12\x1f\n" +
 	"\vonly_leader\x18\x03 \x01(\bR\n" +
-	"onlyLeader\"\xb9\t\n" +
+	"onlyLeader\"\xfb\t\n" +
 	"\x0eStatusResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -1991,10 +2080,17 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\bwarnings\x18\x18 \x03(\tR\bwarnings\x122\n" +
 	"\breplicas\x18\x1c \x03(\v2\x16.hastate.v1.ReplicaLagR\breplicas\x12,\n" +
 	"\x05gates\x18( \x03(\v2\x16.hastate.v1.GateStatusR\x05gates\x12]\n" +
-	"\x11failing_primaries\x18) \x03(\v20.hastate.v1.StatusResponse.FailingPrimariesEntryR\x10failingPrimaries\x1aC\n" +
+	"\x11failing_primaries\x18) \x03(\v20.hastate.v1.StatusResponse.FailingPrimariesEntryR\x10failingPrimaries\x12@\n" +
+	"\x0eresume_support\x18- \x03(\v2\x19.hastate.v1.ResumeSupportR\rresumeSupport\x1aC\n" +
 	"\x15FailingPrimariesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x89\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x88\x01\n" +
+	"\rResumeSupport\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x17\n" +
+	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x14\n" +
+	"\x05model\x18\x03 \x01(\tR\x05model\x12\x1a\n" +
+	"\bverified\x18\x04 \x01(\bR\bverified\x12\x16\n" +
+	"\x06detail\x18\x05 \x01(\tR\x06detail\"\x89\x01\n" +
 	"\n" +
 	"ReplicaLag\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\"\n" +
@@ -2103,7 +2199,7 @@ func file_hastate_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_hastate_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                    // 0: hastate.v1.MemberRole
 	(*UpgradeClusterRequest)(nil),      // 1: hastate.v1.UpgradeClusterRequest
@@ -2112,95 +2208,97 @@ var file_hastate_v1_cluster_proto_goTypes = []any{
 	(*Member)(nil),                     // 4: hastate.v1.Member
 	(*StatusRequest)(nil),              // 5: hastate.v1.StatusRequest
 	(*StatusResponse)(nil),             // 6: hastate.v1.StatusResponse
-	(*ReplicaLag)(nil),                 // 7: hastate.v1.ReplicaLag
-	(*Quorum)(nil),                     // 8: hastate.v1.Quorum
-	(*Standbys)(nil),                   // 9: hastate.v1.Standbys
-	(*IneligibleStandby)(nil),          // 10: hastate.v1.IneligibleStandby
-	(*ListMembersRequest)(nil),         // 11: hastate.v1.ListMembersRequest
-	(*ListMembersResponse)(nil),        // 12: hastate.v1.ListMembersResponse
-	(*AddMemberRequest)(nil),           // 13: hastate.v1.AddMemberRequest
-	(*AddMemberResponse)(nil),          // 14: hastate.v1.AddMemberResponse
-	(*RemoveMemberRequest)(nil),        // 15: hastate.v1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),       // 16: hastate.v1.RemoveMemberResponse
-	(*PromoteMemberRequest)(nil),       // 17: hastate.v1.PromoteMemberRequest
-	(*PromoteMemberResponse)(nil),      // 18: hastate.v1.PromoteMemberResponse
-	(*DemoteMemberRequest)(nil),        // 19: hastate.v1.DemoteMemberRequest
-	(*DemoteMemberResponse)(nil),       // 20: hastate.v1.DemoteMemberResponse
-	(*TransferLeadershipRequest)(nil),  // 21: hastate.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 22: hastate.v1.TransferLeadershipResponse
-	(*SaveSnapshotRequest)(nil),        // 23: hastate.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 24: hastate.v1.SaveSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 25: hastate.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 26: hastate.v1.RestoreSnapshotResponse
-	(*GateStatus)(nil),                 // 27: hastate.v1.GateStatus
-	(*GateTraffic)(nil),                // 28: hastate.v1.GateTraffic
-	nil,                                // 29: hastate.v1.FeatureLevels.MembersEntry
-	nil,                                // 30: hastate.v1.StatusResponse.FailingPrimariesEntry
-	nil,                                // 31: hastate.v1.Standbys.ModesEntry
-	(*ReplyHeader)(nil),                // 32: hastate.v1.ReplyHeader
-	(*Group)(nil),                      // 33: hastate.v1.Group
-	(*Instance)(nil),                   // 34: hastate.v1.Instance
-	(*Primary)(nil),                    // 35: hastate.v1.Primary
-	(*Drain)(nil),                      // 36: hastate.v1.Drain
-	(ReadLevel)(0),                     // 37: hastate.v1.ReadLevel
-	(*RequestCounts)(nil),              // 38: hastate.v1.RequestCounts
+	(*ResumeSupport)(nil),              // 7: hastate.v1.ResumeSupport
+	(*ReplicaLag)(nil),                 // 8: hastate.v1.ReplicaLag
+	(*Quorum)(nil),                     // 9: hastate.v1.Quorum
+	(*Standbys)(nil),                   // 10: hastate.v1.Standbys
+	(*IneligibleStandby)(nil),          // 11: hastate.v1.IneligibleStandby
+	(*ListMembersRequest)(nil),         // 12: hastate.v1.ListMembersRequest
+	(*ListMembersResponse)(nil),        // 13: hastate.v1.ListMembersResponse
+	(*AddMemberRequest)(nil),           // 14: hastate.v1.AddMemberRequest
+	(*AddMemberResponse)(nil),          // 15: hastate.v1.AddMemberResponse
+	(*RemoveMemberRequest)(nil),        // 16: hastate.v1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),       // 17: hastate.v1.RemoveMemberResponse
+	(*PromoteMemberRequest)(nil),       // 18: hastate.v1.PromoteMemberRequest
+	(*PromoteMemberResponse)(nil),      // 19: hastate.v1.PromoteMemberResponse
+	(*DemoteMemberRequest)(nil),        // 20: hastate.v1.DemoteMemberRequest
+	(*DemoteMemberResponse)(nil),       // 21: hastate.v1.DemoteMemberResponse
+	(*TransferLeadershipRequest)(nil),  // 22: hastate.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 23: hastate.v1.TransferLeadershipResponse
+	(*SaveSnapshotRequest)(nil),        // 24: hastate.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 25: hastate.v1.SaveSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 26: hastate.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 27: hastate.v1.RestoreSnapshotResponse
+	(*GateStatus)(nil),                 // 28: hastate.v1.GateStatus
+	(*GateTraffic)(nil),                // 29: hastate.v1.GateTraffic
+	nil,                                // 30: hastate.v1.FeatureLevels.MembersEntry
+	nil,                                // 31: hastate.v1.StatusResponse.FailingPrimariesEntry
+	nil,                                // 32: hastate.v1.Standbys.ModesEntry
+	(*ReplyHeader)(nil),                // 33: hastate.v1.ReplyHeader
+	(*Group)(nil),                      // 34: hastate.v1.Group
+	(*Instance)(nil),                   // 35: hastate.v1.Instance
+	(*Primary)(nil),                    // 36: hastate.v1.Primary
+	(*Drain)(nil),                      // 37: hastate.v1.Drain
+	(ReadLevel)(0),                     // 38: hastate.v1.ReadLevel
+	(*RequestCounts)(nil),              // 39: hastate.v1.RequestCounts
 }
 var file_hastate_v1_cluster_proto_depIdxs = []int32{
-	32, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
-	29, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
+	33, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
+	30, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
 	0,  // 2: hastate.v1.Member.role:type_name -> hastate.v1.MemberRole
-	32, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
+	33, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 4: hastate.v1.StatusResponse.members:type_name -> hastate.v1.Member
-	33, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
-	34, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
-	35, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
-	36, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
-	8,  // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
-	9,  // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
+	34, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
+	35, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
+	36, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
+	37, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
+	9,  // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
+	10, // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
 	3,  // 11: hastate.v1.StatusResponse.feature_levels:type_name -> hastate.v1.FeatureLevels
-	7,  // 12: hastate.v1.StatusResponse.replicas:type_name -> hastate.v1.ReplicaLag
-	27, // 13: hastate.v1.StatusResponse.gates:type_name -> hastate.v1.GateStatus
-	30, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
-	10, // 15: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
-	31, // 16: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
-	37, // 17: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
-	32, // 18: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 19: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
-	32, // 20: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 21: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
-	32, // 22: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	32, // 23: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	32, // 24: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	32, // 25: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
-	37, // 26: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
-	32, // 27: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
-	28, // 28: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	38, // 29: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
-	5,  // 30: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
-	11, // 31: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
-	13, // 32: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
-	15, // 33: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
-	17, // 34: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
-	19, // 35: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
-	21, // 36: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
-	23, // 37: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
-	25, // 38: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
-	1,  // 39: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
-	6,  // 40: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
-	12, // 41: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
-	14, // 42: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
-	16, // 43: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
-	18, // 44: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
-	20, // 45: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
-	22, // 46: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
-	24, // 47: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
-	26, // 48: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
-	2,  // 49: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
-	40, // [40:50] is the sub-list for method output_type
-	30, // [30:40] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	8,  // 12: hastate.v1.StatusResponse.replicas:type_name -> hastate.v1.ReplicaLag
+	28, // 13: hastate.v1.StatusResponse.gates:type_name -> hastate.v1.GateStatus
+	31, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
+	7,  // 15: hastate.v1.StatusResponse.resume_support:type_name -> hastate.v1.ResumeSupport
+	11, // 16: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
+	32, // 17: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
+	38, // 18: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
+	33, // 19: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 20: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
+	33, // 21: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 22: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
+	33, // 23: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	33, // 24: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	33, // 25: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	33, // 26: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
+	38, // 27: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
+	33, // 28: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
+	29, // 29: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
+	39, // 30: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
+	5,  // 31: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
+	12, // 32: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
+	14, // 33: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
+	16, // 34: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
+	18, // 35: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
+	20, // 36: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
+	22, // 37: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
+	24, // 38: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
+	26, // 39: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
+	1,  // 40: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
+	6,  // 41: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
+	13, // 42: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
+	15, // 43: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
+	17, // 44: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
+	19, // 45: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
+	21, // 46: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
+	23, // 47: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
+	25, // 48: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
+	27, // 49: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
+	2,  // 50: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
+	41, // [41:51] is the sub-list for method output_type
+	31, // [31:41] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_cluster_proto_init() }
@@ -2217,7 +2315,7 @@ func file_hastate_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_cluster_proto_rawDesc), len(file_hastate_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   31,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -2808,7 +2808,9 @@ type DrainsResponse struct {
 	Warnings []string     `protobuf:"bytes,17,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	Traffic  *GateTraffic `protobuf:"bytes,30,opt,name=traffic,proto3" json:"traffic,omitempty"`
 	// The members as this node sees them.
-	Members       []*Member `protobuf:"bytes,31,rep,name=members,proto3" json:"members,omitempty"`
+	Members []*Member `protobuf:"bytes,31,rep,name=members,proto3" json:"members,omitempty"`
+	// Of the node's own model servers.
+	ResumeSupport []*ResumeSupport `protobuf:"bytes,35,rep,name=resume_support,json=resumeSupport,proto3" json:"resume_support,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2895,6 +2897,13 @@ func (x *DrainsResponse) GetTraffic() *GateTraffic {
 func (x *DrainsResponse) GetMembers() []*Member {
 	if x != nil {
 		return x.Members
+	}
+	return nil
+}
+
+func (x *DrainsResponse) GetResumeSupport() []*ResumeSupport {
+	if x != nil {
+		return x.ResumeSupport
 	}
 	return nil
 }
@@ -3402,7 +3411,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x06serves\x18\x01 \x01(\bR\x06serves\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"2\n" +
 	"\rDrainsRequest\x12!\n" +
-	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\"\xda\x04\n" +
+	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\"\x9c\x05\n" +
 	"\x0eDrainsResponse\x12)\n" +
 	"\x06drains\x18\x01 \x03(\v2\x11.hastate.v1.DrainR\x06drains\x124\n" +
 	"\tcancelled\x18\x02 \x03(\v2\x16.hastate.v1.TransitionR\tcancelled\x12\x1a\n" +
@@ -3413,7 +3422,8 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x12backups_configured\x18\x10 \x03(\v21.hastate.v1.DrainsResponse.BackupsConfiguredEntryR\x11backupsConfigured\x12\x1a\n" +
 	"\bwarnings\x18\x11 \x03(\tR\bwarnings\x121\n" +
 	"\atraffic\x18\x1e \x01(\v2\x17.hastate.v1.GateTrafficR\atraffic\x12,\n" +
-	"\amembers\x18\x1f \x03(\v2\x12.hastate.v1.MemberR\amembers\x1aZ\n" +
+	"\amembers\x18\x1f \x03(\v2\x12.hastate.v1.MemberR\amembers\x12@\n" +
+	"\x0eresume_support\x18# \x03(\v2\x19.hastate.v1.ResumeSupportR\rresumeSupport\x1aZ\n" +
 	"\x0fCandidatesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x121\n" +
 	"\x05value\x18\x02 \x01(\v2\x1b.hastate.v1.CanvassResponseR\x05value:\x028\x01\x1aD\n" +
@@ -3525,8 +3535,9 @@ var file_hastate_v1_internal_proto_goTypes = []any{
 	(*Transition)(nil),              // 50: hastate.v1.Transition
 	(*GateTraffic)(nil),             // 51: hastate.v1.GateTraffic
 	(*Member)(nil),                  // 52: hastate.v1.Member
-	(*Command)(nil),                 // 53: hastate.v1.Command
-	(*Result)(nil),                  // 54: hastate.v1.Result
+	(*ResumeSupport)(nil),           // 53: hastate.v1.ResumeSupport
+	(*Command)(nil),                 // 54: hastate.v1.Command
+	(*Result)(nil),                  // 55: hastate.v1.Result
 }
 var file_hastate_v1_internal_proto_depIdxs = []int32{
 	0,  // 0: hastate.v1.RaftLog.type:type_name -> hastate.v1.RaftLogType
@@ -3559,50 +3570,51 @@ var file_hastate_v1_internal_proto_depIdxs = []int32{
 	45, // 27: hastate.v1.DrainsResponse.backups_configured:type_name -> hastate.v1.DrainsResponse.BackupsConfiguredEntry
 	51, // 28: hastate.v1.DrainsResponse.traffic:type_name -> hastate.v1.GateTraffic
 	52, // 29: hastate.v1.DrainsResponse.members:type_name -> hastate.v1.Member
-	53, // 30: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
-	54, // 31: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
-	28, // 32: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
-	5,  // 33: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
-	3,  // 34: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
-	7,  // 35: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
-	9,  // 36: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
-	11, // 37: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
-	13, // 38: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
-	15, // 39: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
-	18, // 40: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
-	21, // 41: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
-	23, // 42: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
-	25, // 43: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
-	27, // 44: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
-	29, // 45: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
-	31, // 46: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
-	33, // 47: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
-	35, // 48: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
-	37, // 49: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
-	39, // 50: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
-	6,  // 51: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
-	4,  // 52: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
-	8,  // 53: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
-	10, // 54: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
-	12, // 55: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
-	14, // 56: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
-	17, // 57: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
-	20, // 58: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
-	22, // 59: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
-	24, // 60: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
-	26, // 61: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
-	28, // 62: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
-	30, // 63: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
-	32, // 64: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
-	34, // 65: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
-	36, // 66: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
-	38, // 67: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
-	40, // 68: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
-	51, // [51:69] is the sub-list for method output_type
-	33, // [33:51] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	53, // 30: hastate.v1.DrainsResponse.resume_support:type_name -> hastate.v1.ResumeSupport
+	54, // 31: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
+	55, // 32: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
+	28, // 33: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
+	5,  // 34: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
+	3,  // 35: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
+	7,  // 36: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
+	9,  // 37: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
+	11, // 38: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
+	13, // 39: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
+	15, // 40: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
+	18, // 41: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
+	21, // 42: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
+	23, // 43: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
+	25, // 44: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
+	27, // 45: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
+	29, // 46: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
+	31, // 47: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
+	33, // 48: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
+	35, // 49: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
+	37, // 50: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
+	39, // 51: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
+	6,  // 52: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
+	4,  // 53: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
+	8,  // 54: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
+	10, // 55: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
+	12, // 56: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
+	14, // 57: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
+	17, // 58: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
+	20, // 59: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
+	22, // 60: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
+	24, // 61: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
+	26, // 62: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
+	28, // 63: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
+	30, // 64: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
+	32, // 65: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
+	34, // 66: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
+	36, // 67: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
+	38, // 68: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
+	40, // 69: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
+	52, // [52:70] is the sub-list for method output_type
+	34, // [34:52] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_internal_proto_init() }

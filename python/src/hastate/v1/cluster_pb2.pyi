@@ -92,7 +92,7 @@ class StatusRequest(_message.Message):
     def __init__(self, with_hash: _Optional[bool] = ..., ask_others: _Optional[bool] = ..., only_leader: _Optional[bool] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("header", "raft_state", "leader_id", "leader_address", "last_log_index", "commit_index", "applied_index", "leader_contact_ms", "state_hash", "members", "groups", "instances", "primaries", "version", "uptime_ms", "profile", "problems", "hash_index", "leader_known", "drains", "quorum", "standbys", "feature_levels", "warnings", "replicas", "gates", "failing_primaries")
+    __slots__ = ("header", "raft_state", "leader_id", "leader_address", "last_log_index", "commit_index", "applied_index", "leader_contact_ms", "state_hash", "members", "groups", "instances", "primaries", "version", "uptime_ms", "profile", "problems", "hash_index", "leader_known", "drains", "quorum", "standbys", "feature_levels", "warnings", "replicas", "gates", "failing_primaries", "resume_support")
     class FailingPrimariesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -127,6 +127,7 @@ class StatusResponse(_message.Message):
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
     GATES_FIELD_NUMBER: _ClassVar[int]
     FAILING_PRIMARIES_FIELD_NUMBER: _ClassVar[int]
+    RESUME_SUPPORT_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ReplyHeader
     raft_state: str
     leader_id: str
@@ -154,7 +155,22 @@ class StatusResponse(_message.Message):
     replicas: _containers.RepeatedCompositeFieldContainer[ReplicaLag]
     gates: _containers.RepeatedCompositeFieldContainer[GateStatus]
     failing_primaries: _containers.ScalarMap[str, str]
-    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., raft_state: _Optional[str] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., last_log_index: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., leader_contact_ms: _Optional[int] = ..., state_hash: _Optional[str] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[_group_pb2.Group, _Mapping]]] = ..., instances: _Optional[_Iterable[_Union[_group_pb2.Instance, _Mapping]]] = ..., primaries: _Optional[_Iterable[_Union[_group_pb2.Primary, _Mapping]]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., profile: _Optional[str] = ..., problems: _Optional[_Iterable[str]] = ..., hash_index: _Optional[int] = ..., leader_known: _Optional[bool] = ..., drains: _Optional[_Iterable[_Union[_group_pb2.Drain, _Mapping]]] = ..., quorum: _Optional[_Union[Quorum, _Mapping]] = ..., standbys: _Optional[_Iterable[_Union[Standbys, _Mapping]]] = ..., feature_levels: _Optional[_Union[FeatureLevels, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., replicas: _Optional[_Iterable[_Union[ReplicaLag, _Mapping]]] = ..., gates: _Optional[_Iterable[_Union[GateStatus, _Mapping]]] = ..., failing_primaries: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    resume_support: _containers.RepeatedCompositeFieldContainer[ResumeSupport]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., raft_state: _Optional[str] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., last_log_index: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., leader_contact_ms: _Optional[int] = ..., state_hash: _Optional[str] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[_group_pb2.Group, _Mapping]]] = ..., instances: _Optional[_Iterable[_Union[_group_pb2.Instance, _Mapping]]] = ..., primaries: _Optional[_Iterable[_Union[_group_pb2.Primary, _Mapping]]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., profile: _Optional[str] = ..., problems: _Optional[_Iterable[str]] = ..., hash_index: _Optional[int] = ..., leader_known: _Optional[bool] = ..., drains: _Optional[_Iterable[_Union[_group_pb2.Drain, _Mapping]]] = ..., quorum: _Optional[_Union[Quorum, _Mapping]] = ..., standbys: _Optional[_Iterable[_Union[Standbys, _Mapping]]] = ..., feature_levels: _Optional[_Union[FeatureLevels, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., replicas: _Optional[_Iterable[_Union[ReplicaLag, _Mapping]]] = ..., gates: _Optional[_Iterable[_Union[GateStatus, _Mapping]]] = ..., failing_primaries: _Optional[_Mapping[str, str]] = ..., resume_support: _Optional[_Iterable[_Union[ResumeSupport, _Mapping]]] = ...) -> None: ...
+
+class ResumeSupport(_message.Message):
+    __slots__ = ("group", "node_id", "model", "verified", "detail")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    MODEL_FIELD_NUMBER: _ClassVar[int]
+    VERIFIED_FIELD_NUMBER: _ClassVar[int]
+    DETAIL_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    node_id: str
+    model: str
+    verified: bool
+    detail: str
+    def __init__(self, group: _Optional[str] = ..., node_id: _Optional[str] = ..., model: _Optional[str] = ..., verified: _Optional[bool] = ..., detail: _Optional[str] = ...) -> None: ...
 
 class ReplicaLag(_message.Message):
     __slots__ = ("node_id", "off_site_zone", "known", "entries", "ms")
