@@ -11,8 +11,8 @@ import (
 // Promise is what one voter remembers of the failsafe renewals of one group. A holder that cannot
 // commit a renewal extends its lease if every voter promises not to grant the group for one lease.
 //
-// A holder asks only while its lease is valid, and counts from when it asked. So one lease after
-// a voter has seen the lease expire, no request is left that could extend it.
+// No grant that can succeed is proposed while the lease is valid. So a voter needs to vouch only for
+// the time since the lease expired: see Lease.Overrun.
 type Promise struct {
 	// GivenAt is the time of the newest promise. As the leader, the voter waits one lease from then.
 	GivenAt clock.Instant
@@ -21,14 +21,21 @@ type Promise struct {
 	ClosedEpoch uint64
 }
 
-// Give promises, unless the voter may have proposed a competing grant within the last lease.
+// Overrun is the longest that the lease can have been expired when a voter promises, if the holder
+// accepts promises until deadline. It allows for a slow clock at the holder.
+func (l Lease) Overrun(deadline clock.Instant) time.Duration {
+	d := max(deadline.Sub(l.ValidUntil()), 0)
+	return d + (d+RhoInverse-2)/(RhoInverse-1)
+}
+
+// Give promises, unless the voter may have proposed a competing grant within the last overrun.
 // started is when its process began: an earlier process may have proposed one until then.
-func (p *Promise) Give(epoch uint64, ttl time.Duration, started, now clock.Instant) bool {
+func (p *Promise) Give(epoch uint64, overrun time.Duration, started, now clock.Instant) bool {
 	closed := started
 	if epoch <= p.ClosedEpoch {
 		closed = max(closed, p.ClosedAt)
 	}
-	if now <= closed.Add(WaiterTTL(ttl)) {
+	if overrun > 0 && now <= closed.Add(WaiterTTL(overrun)) {
 		return false
 	}
 	p.GivenAt = now

@@ -5,12 +5,14 @@ package election
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/hastate/hastate/internal/testutil/exhaustive"
 )
 
 // The failsafe model wraps the one in statespace_model_test.go. The first holder may also ask all
-// voters for promises, any number of times; each request and the response may be late or lost.
+// voters for promises, any number of times and also after its lease has expired; each request and the
+// response may be late or lost. The storage of one voter at a time may fail until it restarts.
 // C may be promoted or demoted once, and B may recover from a lost quorum. Promise makes the decisions.
 
 // entryConfig changes whether C votes.
@@ -22,9 +24,13 @@ const (
 	doExtend
 	doReconfigure
 	doRecover
+	doFailStorage
 )
 
 const nodeB, nodeC = 1, 2
+
+// horizon is the greatest age in ticks at which a lease is revived, and up to which voters count.
+const horizon = 4
 
 // voterMemory holds ages in ticks.
 type voterMemory struct{ given, closed, started uint8 }
@@ -36,6 +42,13 @@ type failsafeState struct {
 	// not promised. askedNew is set if it names the second configuration.
 	asked, missing uint8
 	askedNew       bool
+	// overrunMS is that of the request, and window is the greatest age at which its response counts.
+	overrunMS uint16
+	window    uint8
+	// pastStale is by how many ticks the first lease is older than config.stale.
+	pastStale uint8
+	// failed is 1 + the voter whose storage has failed, or 0.
+	failed uint8
 	// recovering is 1 + the ticks since B prepared for a recovery, or 0.
 	recovering uint8
 }
@@ -43,7 +56,7 @@ type failsafeState struct {
 type failsafeConfig struct {
 	config
 	// replica is set if C starts without a vote.
-	replica, reconfigure, recovery bool
+	replica, reconfigure, recovery, storage bool
 	// bug names the rule that is switched off.
 	bug string
 }
@@ -76,10 +89,15 @@ func (c *failsafeConfig) raftStep(s *failsafeState, do step) (bool, string) {
 		return false, ""
 	case do.kind == doReplicate && !c.votes(n, do.b):
 		return false, "" // it commits nothing; C catches up with its promotion
+	case s.needsFailedStorage(do):
+		return false, ""
 	case do.kind == doRestart:
-		*v = voterMemory{given: c.stale, closed: c.stale}
-		if c.bug == "a restarted voter promises at once" {
-			v.started = c.stale
+		if s.failed == do.a+1 {
+			s.failed = 0
+		}
+		*v = voterMemory{given: c.stale, closed: horizon}
+		if c.bug == "a restarted voter revives a lease" {
+			v.started = horizon
 		}
 	case do.kind == doGrant && !n.handover:
 		if g, _ := n.group(n.commit, &c.rules); g.vacant {
@@ -100,9 +118,46 @@ func (c *failsafeConfig) raftStep(s *failsafeState, do step) (bool, string) {
 	return ok, broken
 }
 
+// needsFailedStorage reports whether an action writes to failed storage. What the voter sent before
+// the failure may still arrive.
+func (s *failsafeState) needsFailedStorage(do step) bool {
+	switch do.kind {
+	case doElect:
+		return s.failed == do.a+1 || s.failed == do.b+1
+	case doReplicate, doInstall:
+		return s.failed == do.b+1
+	case doGrant, doAppendRenewal, doRelease, doReconfigure:
+		return s.failed == do.a+1
+	}
+	return false
+}
+
+// ask starts a request. Its response counts until the lease expires or, to revive it, for one tick.
+func (c *failsafeConfig) ask(s *failsafeState, revive bool) bool {
+	at := int(c.holder - 1)
+	age := s.node[at].q + s.pastStale
+	lease, now := NewLease("g", 1, c.ttl, c.then(at, age)), c.then(at, 0)
+	tick := now.Sub(c.then(at, 1))
+	deadline := lease.ValidUntil()
+	if revive {
+		deadline = now.Add(tick)
+	}
+	s.window, s.overrunMS = uint8(deadline.Sub(now)/tick), uint16((lease.Overrun(deadline) + time.Millisecond - 1).Milliseconds())
+	if c.bug == "an expired holder asks like a valid one" {
+		s.overrunMS = 0
+	}
+	if c.bug == "a late response counts" {
+		s.window = c.stale - 1
+	}
+	return age <= horizon && now < deadline
+}
+
 func (c *failsafeConfig) age(s *failsafeState) {
+	if s.node[c.holder-1].q == c.stale {
+		s.pastStale = min(s.pastStale+1, horizon+1-c.stale)
+	}
 	for i, v := range s.voters {
-		s.voters[i] = voterMemory{min(v.given+1, c.stale), min(v.closed+1, c.stale), min(v.started+1, c.stale)}
+		s.voters[i] = voterMemory{min(v.given+1, c.stale), min(v.closed+1, horizon), min(v.started+1, horizon)}
 	}
 	for _, age := range []*uint8{&s.asked, &s.recovering} {
 		if *age > 0 {
@@ -120,13 +175,14 @@ func (c *failsafeConfig) failsafeStep(s *failsafeState, do step) bool {
 		if c.replica != s.askedNew || c.bug == "a majority is enough" {
 			s.missing &^= 1 << nodeC
 		}
-		return (c.valid(at, c.lease(at, h)) || c.bug == "an expired holder asks") && (!s.askedNew || reconfigured(s.newestLog(), s.committed))
+		return c.ask(s, do.b == 1) && (!s.askedNew || reconfigured(s.newestLog(), s.committed))
 	case doPromise:
 		switch {
+		case s.failed == do.a+1 && c.bug == "a voter with failed storage always promises":
 		case s.missing&(1<<do.a) == 0,
 			reconfigured(n, n.n) != s.askedNew && c.bug != "configurations are not compared",
 			s.recovering > 0 && do.a == nodeB && c.bug != "a recovering voter promises",
-			!c.promise(s, do.a).Give(1, c.ttl, c.then(int(do.a), s.voters[do.a].started), c.then(int(do.a), 0)):
+			!c.promise(s, do.a).Give(1, time.Duration(s.overrunMS)*time.Millisecond, c.then(int(do.a), s.voters[do.a].started), c.then(int(do.a), 0)):
 			return false
 		}
 		s.voters[do.a].given = 0
@@ -142,13 +198,18 @@ func (c *failsafeConfig) failsafeStep(s *failsafeState, do step) bool {
 		c.keep(at, h, c.lease(at, h).Renewed(1, c.then(at, q)), q)
 		s.asked = 0
 	case doReconfigure:
-		if !c.reconfigure || !n.barrier() || reconfigured(n, n.n) || !c.push(n, entry{kind: entryNoop}) {
+		if !c.reconfigure || s.needsFailedStorage(do) || !n.barrier() || reconfigured(n, n.n) || !c.push(n, entry{kind: entryNoop}) {
 			return false
 		}
 		n.log[n.n-1].kind = entryConfig
 	case doRecover:
 		s.recovering = max(s.recovering, 1)
 		return c.recovery
+	case doFailStorage:
+		if !c.storage || s.failed != 0 {
+			return false
+		}
+		s.failed = do.a + 1
 	}
 	return true
 }
@@ -158,13 +219,22 @@ func (c *failsafeConfig) tidyFailsafe(s *failsafeState) {
 	c.tidy(&s.state)
 	h := &s.node[c.holder-1]
 	ended := h.epoch != 1 || h.over
-	if ended || s.asked == 0 || s.asked > c.stale {
-		s.asked, s.missing, s.askedNew = 0, 0, false
+	if ended || s.asked == 0 || s.asked-1 > s.window {
+		s.asked, s.missing, s.askedNew, s.window = 0, 0, false, 0
+	}
+	if s.missing == 0 {
+		s.overrunMS = 0
+	}
+	if ended || h.q < c.stale {
+		s.pastStale = 0
+	}
+	if ended {
+		s.failed = 0 // working storage only allows more
 	}
 	for i := range s.voters {
 		n := &s.node[i]
 		if ended { // forgetting only lets the leader grant sooner
-			s.voters[i] = voterMemory{c.stale, c.stale, c.stale}
+			s.voters[i] = voterMemory{c.stale, horizon, horizon}
 		} else if n.n == c.entries || !n.leads && n.term == c.terms {
 			s.voters[i].given = c.stale // it will propose nothing
 		}
@@ -173,10 +243,10 @@ func (c *failsafeConfig) tidyFailsafe(s *failsafeState) {
 
 func (c *failsafeConfig) model() model[failsafeState] {
 	start := failsafeState{state: c.begin()}
-	steps := append([]step{{kind: doAsk}, {kind: doAsk, a: 1}, {kind: doExtend}, {kind: doRecover}, {kind: doReconfigure}, {kind: doReconfigure, a: nodeB}}, all...)
+	steps := append([]step{{kind: doAsk}, {kind: doAsk, a: 1}, {kind: doAsk, b: 1}, {kind: doAsk, a: 1, b: 1}, {kind: doExtend}, {kind: doRecover}, {kind: doReconfigure}, {kind: doReconfigure, a: nodeB}}, all...)
 	for i := range uint8(nodes) {
-		start.voters[i] = voterMemory{c.stale, c.stale, c.stale}
-		steps = append(steps, step{kind: doPromise, a: i})
+		start.voters[i] = voterMemory{c.stale, horizon, horizon}
+		steps = append(steps, step{kind: doPromise, a: i}, step{kind: doFailStorage, a: i})
 	}
 	next := func(s *failsafeState, emit func(step, *failsafeState, string)) {
 		var t failsafeState
@@ -199,7 +269,7 @@ func (c *failsafeConfig) model() model[failsafeState] {
 		if do.kind < doAsk {
 			return c.tell(do, &s.state)
 		}
-		return []string{"the holder asks for promises", name(do.a) + " promises", "the holder extends its lease", name(do.a) + " changes the vote of C", "B begins a recovery"}[do.kind-doAsk]
+		return []string{"the holder asks for promises", name(do.a) + " promises", "the holder extends its lease", name(do.a) + " changes the vote of C", "B begins a recovery", "the storage of " + name(do.a) + " fails"}[do.kind-doAsk]
 	}
 	return model[failsafeState]{start: start, next: next, check: c.checkFailsafe, tell: tell}
 }
@@ -223,12 +293,15 @@ func failsafeConfigs() map[string]failsafeConfig {
 		})
 	}
 	return map[string]failsafeConfig{
-		"election":  {config: base(2, 3, 0, 0)},
-		"renewal":   {config: base(1, 3, 1, 0)},
-		"restart":   {config: base(2, 3, 0, 1)},
-		"promotion": {config: base(2, 4, 0, 0), reconfigure: true, replica: true},
-		"demotion":  {config: base(2, 3, 0, 0), reconfigure: true},
-		"recovery":  {config: base(1, 2, 0, 0), recovery: true},
+		"election":                       {config: base(2, 3, 0, 0)},
+		"renewal":                        {config: base(1, 3, 1, 0)},
+		"restart":                        {config: base(2, 3, 0, 1)},
+		"promotion":                      {config: base(2, 4, 0, 0), reconfigure: true, replica: true},
+		"demotion":                       {config: base(2, 3, 0, 0), reconfigure: true},
+		"recovery":                       {config: base(1, 2, 0, 0), recovery: true},
+		"failed storage":                 {config: base(2, 3, 0, 0), storage: true},
+		"failed storage and a restart":   {config: base(1, 2, 0, 1), storage: true},
+		"failed storage and a promotion": {config: base(1, 3, 0, 0), storage: true, reconfigure: true, replica: true},
 	}
 }
 
@@ -247,16 +320,18 @@ func TestStateSpace_Failsafe(t *testing.T) {
 func TestStateSpace_FailsafeMutantsRefuted(t *testing.T) {
 	const forgetful = "a restarted voter forgets its promise"
 	for bug, in := range map[string]string{
-		"the leader ignores its promise":           "election",
-		"a voter promises after proposing a grant": "election",
-		"a majority is enough":                     "election",
-		"an expired holder asks":                   "election",
-		"the holder counts from the response":      "election",
-		"a restarted voter promises at once":       "restart",
-		forgetful:                                  "restart",
-		"a new voter does not wait":                "promotion",
-		"configurations are not compared":          "promotion",
-		"a recovering voter promises":              "recovery",
+		"the leader ignores its promise":              "election",
+		"a voter promises after proposing a grant":    "election",
+		"a majority is enough":                        "election",
+		"a late response counts":                      "election",
+		"a voter with failed storage always promises": "failed storage",
+		"an expired holder asks like a valid one":     "election",
+		"the holder counts from the response":         "election",
+		"a restarted voter revives a lease":           "restart",
+		forgetful:                                     "restart",
+		"a new voter does not wait":                   "promotion",
+		"configurations are not compared":             "promotion",
+		"a recovering voter promises":                 "recovery",
 	} {
 		t.Run(bug, func(t *testing.T) {
 			c := failsafeConfigs()[in]

@@ -20,7 +20,10 @@ import (
 
 // openFailsafe builds what keeps primaries in service while the log makes no progress.
 func (n *Node) openFailsafe() error {
-	n.promises = failsafe.New(failsafe.Config{State: n.machine, Raft: n.consensus, Suspended: n.mustNotLead, StorageFailure: n.storageFailure, Ask: n.askPromise, Clock: n.cfg.Clock})
+	n.promises = failsafe.New(failsafe.Config{
+		State: n.machine, Raft: n.consensus, Suspended: n.mustNotLead, StorageFailure: n.storageFailure, Ask: n.askPromise, Clock: n.cfg.Clock,
+		CanGrant: func() bool { return n.Leading() && n.consensus.Serving() },
+	})
 	n.locator = &failsafe.Locator{
 		Profile: n.cfg.Profile, Stale: n.routesStale, Describe: n.consensus.DescribePeer, Found: func() { n.gate.PrimaryChanged() },
 		Peers: func() []string { return slices.Collect(maps.Keys(n.gates.all())) },
@@ -60,10 +63,9 @@ func (n *Node) sighted(group string, p gate.Primary) gate.Primary {
 	return gate.Primary{Node: s.Node, Holder: s.Node, Epoch: s.Epoch, Exists: true, Silent: time.Since(s.At) > 2*n.cfg.Profile.Renew}
 }
 
-// maxPause is how long an instance's responses may wait for a lapsed lease to return. They cannot
-// if a demotion reaches the server, which may end them as if they were complete.
+// maxPause is how long an instance's responses may wait for a lapsed lease to return.
 func (n *Node) maxPause(in InstanceConfig) time.Duration {
-	if a := in.Attach; a.Fence != instance.FenceGate || a.Kind == instance.KindGRPC || len(a.Hooks.Demote) > 0 {
+	if in.Attach.Fence != instance.FenceGate {
 		return 0
 	}
 	return cmp.Or(n.cfg.Gate.Limits.HoldTime, gate.DefaultLimits.HoldTime)

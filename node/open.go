@@ -218,6 +218,7 @@ func (n *Node) openHolders() (err error) {
 			Current: func() bool { ready, _ := n.Ready(); return ready },
 			OnRole:  n.tellGate(in.Group), OnLease: in.tellOf(n.cfg.Faults.OnLease), Kill: in.Kill,
 			Standby: in.Attach.Standby, Suspender: suspender, Failsafe: n.promises.Collect, MaxPause: n.maxPause(in),
+			DemoteAborts: in.Attach.Kind == instance.KindGRPC || len(in.Attach.Hooks.Demote) > 0, DiskTrouble: n.diskTrouble,
 		})
 		if err != nil {
 			return err

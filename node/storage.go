@@ -18,6 +18,10 @@ import (
 // slowDisk is the latency of log writes from which a disk counts as slow.
 func (n *Node) slowDisk() time.Duration { return n.cfg.Profile.Heartbeat / 2 }
 
+func (n *Node) diskTrouble() bool {
+	return !n.consensus.Serving() || n.dir.Log.Latency() >= n.slowDisk()
+}
+
 // storageProblems names the trouble with the disk, and the leases that depend on failsafe renewals.
 func (n *Node) storageProblems() (lines []string) {
 	if err := n.storageFailure(); err != nil {

@@ -9,7 +9,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/hastate/hastate/internal/base/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
@@ -18,10 +17,6 @@ import (
 func failsafeFaults() []fault {
 	return []fault{
 		{kind: "stall-all", family: "disk", weight: 2, alone: true, what: "log writes hang on all nodes for seven leases: no primary moves", inject: func(ctx context.Context, s *stage, d *draw) (broken, error) {
-			// G1 forbids a voter to promise for one lease after it starts (ADR 18), as in the previous round.
-			if err := retry.Sleep(ctx, d.lease); err != nil {
-				return broken{}, err
-			}
 			_, err := impairDisks(ctx, d, stallLog, resumeLog, s.members...)
 			return broken{what: "log writes hang on all nodes", spared: s.groups}, err
 		}},

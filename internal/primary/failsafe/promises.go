@@ -41,6 +41,8 @@ type Config struct {
 	Suspended func() bool
 	// StorageFailure returns an error once this process can never lead again. Its state may be unreadable then.
 	StorageFailure func() error
+	// CanGrant reports that this node is the leader and its disk works.
+	CanGrant func() bool
 	// Ask calls Give on a voter, which may be this node.
 	Ask   func(ctx context.Context, voter string, req *pb.PromiseRequest) error
 	Clock clock.Clock
@@ -60,9 +62,9 @@ func New(cfg Config) *Promises {
 	return &Promises{cfg: cfg, started: cfg.Clock.Now(), groups: map[string]election.Promise{}}
 }
 
-// Collect asks every voter for a promise. If it succeeds, the lease counts as renewed at any time
-// before the call at which it was valid.
-func (p *Promises) Collect(ctx context.Context, lease election.Lease) error {
+// Collect asks every voter for a promise. If it succeeds before deadline, the lease counts as renewed
+// at any time before the call. The lease may have expired, but must not have been released.
+func (p *Promises) Collect(ctx context.Context, lease election.Lease, deadline clock.Instant) error {
 	if err := feature.Require(p.cfg.State.FeatureLevel(), feature.Level3, "a failsafe renewal"); err != nil {
 		return err
 	}
@@ -70,7 +72,12 @@ func (p *Promises) Collect(ctx context.Context, lease election.Lease) error {
 	if len(members.Servers) == 0 {
 		return refusal("the voters are not known")
 	}
-	req := &pb.PromiseRequest{Group: lease.Group(), Epoch: lease.Epoch(), TtlMs: uint32(lease.TTL().Milliseconds()), ConfigurationIndex: index}
+	overrun := lease.Overrun(deadline)
+	if g, _ := p.cfg.State.Group(lease.Group()); overrun > 0 && index > g.GetLastRenew() {
+		return refusal("the membership may have changed since the lease expired") // a former voter may have proposed a grant
+	}
+	// The TTL of a request is how long it outlives the lease.
+	req := &pb.PromiseRequest{Group: lease.Group(), Epoch: lease.Epoch(), TtlMs: uint32((overrun + time.Millisecond - 1).Milliseconds()), ConfigurationIndex: index}
 	calls, ctx := errgroup.WithContext(ctx)
 	for _, s := range members.Servers {
 		if s.Suffrage != raft.Voter {
@@ -100,11 +107,14 @@ func (p *Promises) Give(req *pb.PromiseRequest) error {
 		return refusal("the group is not known")
 	case g.GetEpoch() > req.GetEpoch(), g.GetEpoch() == req.GetEpoch() && (g.GetRevoked() || g.GetHolder() == ""):
 		return refusal("the epoch was revoked or has ended")
+	case req.GetTtlMs() > 0 && p.cfg.CanGrant():
+		// Otherwise a holder that cannot reach some other voter would delay the grant with each attempt.
+		return refusal("the lease has lapsed, and the leader can grant a new one")
 	}
 	if !p.update(req.GetGroup(), func(e *election.Promise, now clock.Instant) bool {
 		return e.Give(req.GetEpoch(), time.Duration(req.GetTtlMs())*time.Millisecond, p.started, now)
 	}) {
-		return refusal("the node has just started, or has seen the lease expire")
+		return refusal("the node has restarted or proposed a grant since the lease expired")
 	}
 	return nil
 }
@@ -130,7 +140,7 @@ func (p *Promises) WaitFrom(group string) clock.Instant {
 }
 
 // Close must succeed before the leader acts on a lease that it has waited out. It fails if a
-// promise was given meanwhile, and otherwise refuses further ones.
+// promise was given meanwhile, and otherwise keeps the lease from being revived.
 func (p *Promises) Close(g *pb.Group) bool {
 	return p == nil || g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT || p.update(g.GetName(), func(e *election.Promise, now clock.Instant) bool {
 		return e.Close(g.GetEpoch(), time.Duration(g.GetTtlMs())*time.Millisecond, now)

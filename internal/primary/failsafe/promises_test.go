@@ -23,6 +23,7 @@ type voter struct {
 	settled   uint64
 	promoted  clock.Instant
 	suspended bool
+	leads     bool
 }
 
 func (v *voter) Group(string) (*pb.Group, bool) { return v.group, v.group != nil }
@@ -39,10 +40,11 @@ var lease = election.NewLease("g", 5, time.Second, 0)
 func threeVoters() (holder, other *voter) {
 	all := map[string]*voter{}
 	for _, id := range []string{"a", "b", "c"} {
-		v := &voter{level: feature.Level3, settled: 1, group: &pb.Group{Name: "g", Holder: "a", Epoch: 5, TtlMs: 1000, Phase: pb.GroupPhase_GROUP_PHASE_SERVING}}
+		v := &voter{level: feature.Level3, settled: 1, group: &pb.Group{Name: "g", Holder: "a", Epoch: 5, LastRenew: 5, TtlMs: 1000, Phase: pb.GroupPhase_GROUP_PHASE_SERVING}}
 		v.Promises = New(Config{
 			State: v, Raft: v, Suspended: func() bool { return v.suspended }, Clock: &v.clock,
-			Ask: func(_ context.Context, id string, req *pb.PromiseRequest) error { return all[id].Give(req) },
+			CanGrant: func() bool { return v.leads },
+			Ask:      func(_ context.Context, id string, req *pb.PromiseRequest) error { return all[id].Give(req) },
 		})
 		v.clock.Advance(time.Minute)
 		all[id] = v
@@ -53,17 +55,15 @@ func threeVoters() (holder, other *voter) {
 func TestCollect_OneRefusalIsEnough(t *testing.T) {
 	for name, change := range map[string]func(holder, other *voter){
 		"level 2":               func(h, _ *voter) { h.level = feature.Level2 },
-		"restarted":             func(_, v *voter) { v.Promises = New(v.cfg) },
 		"recovering":            func(_, v *voter) { v.suspended = true },
 		"pending configuration": func(_, v *voter) { v.settled = 0 },
 		"newer configuration":   func(_, v *voter) { v.settled = 9 },
 		"revoked":               func(_, v *voter) { v.group.Revoked = true },
 		"newer epoch":           func(_, v *voter) { v.group.Epoch++ },
 		"deleted":               func(_, v *voter) { v.group = nil },
-		"about to grant":        func(_, v *voter) { v.Close(v.group) },
 	} {
 		holder, other := threeVoters()
-		if change(holder, other); holder.Collect(t.Context(), lease) == nil {
+		if change(holder, other); holder.Collect(t.Context(), lease, lease.ValidUntil()) == nil {
 			t.Errorf("%s: the lease was renewed", name)
 		}
 	}
@@ -71,7 +71,7 @@ func TestCollect_OneRefusalIsEnough(t *testing.T) {
 
 func TestPromise_BindsForOneLease(t *testing.T) {
 	holder, leader := threeVoters()
-	if err := holder.Collect(t.Context(), lease); err != nil || leader.WaitFrom("g") != leader.clock.Now() {
+	if err := holder.Collect(t.Context(), lease, lease.ValidUntil()); err != nil || leader.WaitFrom("g") != leader.clock.Now() {
 		t.Fatalf("the wait starts at %v: %v", leader.WaitFrom("g"), err)
 	}
 	if leader.clock.Advance(election.WaiterTTL(time.Second)); leader.Close(leader.group) {
@@ -80,10 +80,30 @@ func TestPromise_BindsForOneLease(t *testing.T) {
 	if leader.clock.Advance(1); !leader.Close(leader.group) {
 		t.Error("the leader may not grant after its promise")
 	}
-	if err := holder.Collect(t.Context(), election.NewLease("g", 6, time.Second, 0)); err != nil {
+	if err := holder.Collect(t.Context(), election.NewLease("g", 6, time.Second, 0), lease.ValidUntil().Add(time.Second)); err != nil {
 		t.Errorf("the next epoch gets no promise: %v", err)
 	}
 	if leader.promoted = leader.clock.Now(); leader.WaitFrom("other") != leader.promoted {
 		t.Error("a new voter does not wait")
+	}
+}
+
+func TestCollect_AfterExpiry(t *testing.T) {
+	for name, change := range map[string]func(holder, other *voter){
+		"nothing":             func(_, _ *voter) {},
+		"a restart":           func(_, v *voter) { v.Promises = New(v.cfg) },
+		"a grant":             func(_, v *voter) { v.Close(v.group) },
+		"a working leader":    func(_, v *voter) { v.leads = true },
+		"a membership change": func(h, _ *voter) { h.group.LastRenew = 0 },
+	} {
+		holder, other := threeVoters()
+		change(holder, other)
+		if err := holder.Collect(t.Context(), lease, lease.ValidUntil()); err != nil {
+			t.Errorf("%s: a valid lease is not renewed: %v", name, err)
+		}
+		other.clock.Advance(10200 * time.Millisecond) // 10 s on a slow clock, as a fast one counts them
+		if err := holder.Collect(t.Context(), lease, lease.ValidUntil().Add(10*time.Second)); (err == nil) != (name == "nothing") {
+			t.Errorf("%s: reviving the lease: %v", name, err)
+		}
 	}
 }

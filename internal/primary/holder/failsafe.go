@@ -20,42 +20,49 @@ type failsafe struct {
 	err error
 }
 
-// actFailsafe asks the voters for promises. The lease was valid at q.
+// actFailsafe asks the voters for promises. They count from q if they arrive before deadline.
 type actFailsafe struct {
-	lease   election.Lease
-	q       clock.Instant
-	timeout time.Duration
+	lease       election.Lease
+	q, deadline clock.Instant
+	timeout     time.Duration
 }
 
 // evFailsafe is the result of actFailsafe.
 type evFailsafe struct {
-	epoch uint64
-	q     clock.Instant
-	err   error
+	epoch       uint64
+	q, deadline clock.Instant
+	err         error
 }
 
 // failsafeAt is when the voters are asked next: once half of the lease has passed without a renewal.
 // A primary that the log has not announced gets none, so that another one can be.
 func (m *machine) failsafeAt() clock.Instant {
-	if !m.hasFailsafe || !m.hold.served || m.hold.failsafe.asking {
+	if !m.hasFailsafe || !m.hold.served || m.hold.failsafe.asking || m.phase == phasePaused && !m.pause.revivable {
 		return never
 	}
 	return max(m.lease.ValidUntil().Add(-m.lease.TTL()/2), m.hold.failsafe.retryAt)
 }
 
-// tickFailsafe must run only while the lease is valid at now.
 func (m *machine) tickFailsafe(now clock.Instant) {
-	if now >= m.failsafeAt() {
-		m.hold.failsafe.asking = true
-		m.do(actFailsafe{lease: m.lease, q: now, timeout: m.lease.FenceAt(m.hold.margin).Sub(now)})
+	if now < m.failsafeAt() {
+		return
 	}
+	a := actFailsafe{lease: m.lease, q: now, deadline: m.lease.ValidUntil(), timeout: m.lease.FenceAt(m.hold.margin).Sub(now)}
+	if m.phase == phasePaused {
+		a.deadline, a.timeout = now.Add(m.hold.call), m.hold.call
+	}
+	m.hold.failsafe.asking = true
+	m.do(a)
 }
 
 func (e evFailsafe) apply(m *machine, now clock.Instant) {
-	if !m.held() || e.epoch != m.lease.Epoch() {
+	if !m.held() && m.phase != phasePaused || e.epoch != m.lease.Epoch() {
 		return
 	}
 	h, f := &m.hold, &m.hold.failsafe
+	if e.err == nil && now >= e.deadline {
+		e.err = context.DeadlineExceeded
+	}
 	if f.asking, f.err = false, e.err; e.err != nil {
 		f.retryAt = now.Add(h.renew / 4)
 		return
@@ -64,6 +71,9 @@ func (e evFailsafe) apply(m *machine, now clock.Instant) {
 		m.warnf("epoch %d: renewals do not commit in time; keeping the lease by failsafe renewals", e.epoch)
 	}
 	m.lease, f.active = m.lease.Renewed(e.epoch, e.q), true
+	if m.phase == phasePaused {
+		m.revive()
+	}
 	if h.counted() {
 		h.touchAt = min(h.touchAt, now)
 	}
@@ -71,6 +81,6 @@ func (e evFailsafe) apply(m *machine, now clock.Instant) {
 
 func (l *loop) askVoters(a actFailsafe) {
 	l.call(a.timeout, func(ctx context.Context) event {
-		return evFailsafe{epoch: a.lease.Epoch(), q: a.q, err: l.cfg.Failsafe(ctx, a.lease)}
+		return evFailsafe{epoch: a.lease.Epoch(), q: a.q, deadline: a.deadline, err: l.cfg.Failsafe(ctx, a.lease, a.deadline)}
 	})
 }

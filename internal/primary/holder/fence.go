@@ -273,8 +273,8 @@ func (e evFence) apply(m *machine, now clock.Instant) {
 	no := func(format string, args ...any) {
 		m.do(actAnswer{id: e.id, response: &pb.FenceResponse{Reason: fmt.Sprintf(format, args...)}})
 	}
-	if epoch == m.pause.epoch {
-		m.pause.until = now
+	if epoch != 0 && epoch == m.pause.epoch {
+		m.cutPaused(now)
 	}
 	switch {
 	case epoch != 0 && epoch == m.silent:

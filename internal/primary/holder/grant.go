@@ -108,8 +108,15 @@ func older(a, b *pb.Group) bool {
 
 // overInLog ends an epoch that the log has moved past.
 func (m *machine) overInLog(now clock.Instant, reason string) {
-	if m.held() {
+	switch {
+	case m.held():
 		m.abort(now, reason, false)
+	case m.phase == phasePaused && m.regranted():
+		m.soil(m.lease.Epoch()) // it is demoted after all unless the next promotion succeeds
+		m.over = m.lease.Epoch()
+		m.toIdle()
+	case m.phase == phasePaused:
+		m.cutPaused(now)
 	}
 	m.fence.inLog = true
 	if m.phase == phaseFenced {
@@ -328,11 +335,13 @@ func (e evServed) apply(m *machine, now clock.Instant) {
 
 // apply goes on after a renewal.
 func (e evRenewed) apply(m *machine, now clock.Instant) {
-	if !m.held() || e.epoch != m.lease.Epoch() {
+	if e.epoch != m.lease.Epoch() {
 		return
 	}
 	h := &m.hold
-	h.renewals--
+	if h.renewals--; !m.held() {
+		return
+	}
 	switch e.outcome {
 	case accepted:
 		m.lease = m.lease.Renewed(e.epoch, e.q)

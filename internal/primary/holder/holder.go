@@ -46,10 +46,14 @@ type Config struct {
 	// Requests may be nil: then only the instance knows what it has to finish.
 	Requests Requests
 	// Failsafe collects a promise from every voter when renewals do not commit. It may be nil.
-	Failsafe func(context.Context, election.Lease) error
+	Failsafe func(ctx context.Context, lease election.Lease, deadline clock.Instant) error
+	// DiskTrouble reports that this node's disk is slow or down. It must not block, and may be nil.
+	DiskTrouble func() bool
 	// MaxPause is how long running requests wait for the next grant after a lapse. It must be 0
-	// unless the gate is the fence and Demote leaves the instance's work alone.
+	// unless the gate is the fence.
 	MaxPause time.Duration
+	// DemoteAborts is set if Demote ends the instance's work. It is then put off while requests are paused.
+	DemoteAborts bool
 	// Moved: a former process of this node may have run beside another instance, which nobody can silence from here.
 	Moved bool
 	// BareAfter is after what time a primary without a model is told to load it; 0: 30 s.

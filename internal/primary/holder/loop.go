@@ -79,6 +79,7 @@ func (h *Holder) Run(ctx context.Context) error {
 	l.m.gateFences = l.m.gated && h.cfg.Requests.Fences()
 	l.m.pace, l.m.moved = pace, h.cfg.Moved
 	l.m.hasFailsafe, l.m.maxPause = h.cfg.Failsafe != nil, h.cfg.MaxPause
+	l.m.demoteAborts, l.m.diskTrouble = h.cfg.DemoteAborts, h.cfg.DiskTrouble
 	l.step(l.look()) // nothing is held yet, so that it may take its time
 	l.wg.Go(func() { l.follow(calls) })
 	l.wg.Go(func() { l.watch(calls) })
@@ -206,7 +207,7 @@ func (l *loop) publishSnapshot() {
 	if m.held() {
 		s.ValidUntil = m.lease.ValidUntil()
 	}
-	if m.phase == phaseFencing || m.phase == phaseFenced {
+	if m.phase == phaseFencing || m.phase == phaseFenced || m.phase == phasePaused {
 		s.Ailing = m.fence.since
 	}
 	if m.phase == phaseDraining {

@@ -54,10 +54,13 @@ const (
 	// phaseFenced: the instance is silent; the epoch waits to be handed over or
 	// released in the log.
 	phaseFenced
+	// phasePaused: the lease has lapsed and the gate relays nothing, but the instance is not demoted
+	// and the epoch is not released. See pause.
+	phasePaused
 )
 
 func (p phase) String() string {
-	return [...]string{"idle", "promoting", "serving", "draining", "fencing", "fenced"}[p]
+	return [...]string{"idle", "promoting", "serving", "draining", "fencing", "fenced", "paused"}[p]
 }
 
 // consent is an answered nomination.
@@ -80,9 +83,11 @@ type machine struct {
 	gated bool
 	// gateFences: the gate is the fence, and only an instance that has failed is killed.
 	gateFences bool
-	// hasFailsafe and maxPause: see Config.Failsafe and Config.MaxPause.
-	hasFailsafe bool
-	maxPause    time.Duration
+	// hasFailsafe, maxPause, demoteAborts and diskTrouble: see Config.
+	hasFailsafe  bool
+	maxPause     time.Duration
+	demoteAborts bool
+	diskTrouble  func() bool
 	// moved: see Config.Moved.
 	moved bool
 	// pace is how long after a renewal the next one is due, for an interval; nil: so long.
@@ -248,6 +253,9 @@ func (m *machine) tick(now clock.Instant) {
 	if m.held() {
 		m.tickHeld(now)
 	}
+	if m.tickPause(now); m.phase == phasePaused {
+		m.tickFailsafe(now)
+	}
 	if m.phase == phaseFencing {
 		m.tickFencing(now)
 	}
@@ -340,6 +348,8 @@ func (m *machine) wake() clock.Instant {
 				at = min(at, h.touchAt)
 			}
 		}
+	case phasePaused:
+		at = m.failsafeAt()
 	case phaseFencing:
 		if !f.demoting {
 			at = min(at, f.demoteAt)

@@ -4,6 +4,7 @@ package holder
 
 import (
 	"context"
+	"slices"
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
@@ -21,17 +22,50 @@ type pause struct {
 	model string
 	// next is the epoch under which the requests continue once the instance is promoted.
 	next uint64
+	// revivable is set if the disks may allow no new grant, so that failsafe renewals are still tried.
+	revivable bool
 }
 
-// lapse ends a lease that could not be renewed.
+// lapse stops serving under a lease that could not be renewed. An instance that counts the lease
+// itself aborts its work now, so its requests cannot pause.
 func (m *machine) lapse(now clock.Instant) {
 	if err := m.hold.failsafe.err; err != nil {
 		m.warnf("epoch %d: the failsafe renewal failed: %v", m.lease.Epoch(), err)
 	}
-	if m.maxPause > 0 && m.phase == phaseServing {
+	if m.maxPause > 0 && m.phase == phaseServing && !m.hold.counted() {
 		m.pause = pause{first: m.pause.first, epoch: m.lease.Epoch(), until: now.Add(m.maxPause), model: m.status.Model.GetDigest()}
+		m.pause.revivable = m.hold.failsafe.active || m.diskTrouble != nil && m.diskTrouble()
+		if m.pause.revivable || m.demoteAborts {
+			m.phase, m.fence.since, m.ended = phasePaused, now, election.ReasonNotRenewed
+			m.setRole(RoleStandby)
+			m.warnf("epoch %d is paused: %s", m.lease.Epoch(), m.ended)
+			return
+		}
 	}
 	m.abort(now, election.ReasonNotRenewed, true)
+}
+
+// revive leaves phasePaused under the same epoch.
+func (m *machine) revive() {
+	m.phase, m.fence = phaseServing, freshFence()
+	m.setRole(RolePrimary)
+	m.logf("epoch %d continues: every voter has confirmed that it was not replaced", m.lease.Epoch())
+}
+
+// regranted reports whether the group's record is a grant under which paused requests continue.
+func (m *machine) regranted() bool {
+	return m.rec.GetHolder() == m.node && slices.ContainsFunc(m.consents, func(c consent) bool {
+		return c.number == m.rec.GetNomination() && c.lapsed == m.pause.epoch
+	})
+}
+
+// cutPaused cuts the paused requests, and then demotes the instance if that was put off.
+func (m *machine) cutPaused(now clock.Instant) {
+	m.pause = pause{}
+	m.setRole(m.role.Kind)
+	if m.phase == phasePaused {
+		m.abort(now, election.ReasonNotRenewed, true)
+	}
 }
 
 // tickPause cuts paused requests that can no longer continue.
@@ -39,12 +73,11 @@ func (m *machine) tickPause(now clock.Instant) {
 	p := m.pause
 	switch {
 	case p.epoch == 0:
-	case now >= p.until, m.stopping, m.rec.GetRevoked(),
+	case now >= p.until, m.stopping, m.rec.GetRevoked(), m.trouble() != "",
 		m.status.State != pb.InstanceState_INSTANCE_STATE_READY, m.status.Model.GetDigest() != p.model,
 		m.rec.GetEpoch() > p.epoch && m.rec.GetHolder() != m.node,
 		m.lease.Epoch() != p.epoch && (m.lease.Epoch() != p.next || !m.held()):
-		m.pause = pause{}
-		m.setRole(m.role.Kind)
+		m.cutPaused(now)
 	}
 }
 

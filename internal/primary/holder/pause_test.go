@@ -44,3 +44,44 @@ func TestMachinePause(t *testing.T) {
 		})
 	}
 }
+
+func TestMachinePause_PutsOffTheDemotion(t *testing.T) {
+	const lapsed = 2 * time.Second
+	regrant := func(s *script, afterLapse bool) event {
+		s.do(lapsed, evNominate{id: 2, req: &pb.NominateRequest{Nomination: 8, Epoch: 5, AfterLapse: afterLapse}})
+		return s.grant(9, 8)
+	}
+	for name, end := range map[string]func(*script){
+		"regrant":          func(s *script) { s.do(lapsed, regrant(s, true)); s.do(lapsed, evPromoted{epoch: 9}) },
+		"failed promotion": func(s *script) { s.do(lapsed, regrant(s, true)); s.do(lapsed, evPromoted{epoch: 9, err: errLapsed}) },
+		"late grant":       func(s *script) { s.do(2*lapsed, regrant(s, true)) },
+		"forced grant":     func(s *script) { s.do(lapsed, regrant(s, false)) },
+		"another primary":  func(s *script) { s.do(lapsed, s.record(func(g *pb.Group) { g.Epoch, g.Holder = 7, "other" })) },
+		"revocation":       func(s *script) { s.do(lapsed, s.record(func(g *pb.Group) { g.Revoked = true })) },
+		"fence":            func(s *script) { s.do(lapsed, evFence{req: &pb.FenceRequest{Epoch: 5}}) },
+		"handoff":          func(s *script) { s.do(lapsed, evHandoff{id: 3}) },
+		"stop":             func(s *script) { s.do(lapsed, evStop{}) },
+		"timeout":          func(s *script) { s.do(lapsed+time.Minute, evTimer{}) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScript(t, false)
+			s.m.maxPause, s.m.demoteAborts = time.Minute, true
+			s.serve()
+			s.expect(lapsed, evTimer{}, "STANDBY 5")
+			end(s)
+			if want := name == "regrant"; (s.m.pause.first == 5) != want || s.m.fence.demoting == want || s.m.role.Paused {
+				t.Errorf("requests continue from epoch %d; demoting: %v; role: %+v", s.m.pause.first, s.m.fence.demoting, s.m.role)
+			}
+		})
+	}
+}
+
+func TestMachinePause_NotIfTheInstanceCountsTheLease(t *testing.T) {
+	s := newScript(t, false)
+	s.m.maxPause, s.m.demoteAborts = time.Minute, true
+	s.serve()
+	s.m.hold.countsUntil = at(time.Second)
+	if s.expect(2*time.Second, evTimer{}, "STANDBY 5, demote 5 ABORT"); s.m.role.Paused {
+		t.Error("requests wait for work that the instance has aborted")
+	}
+}
