@@ -46,6 +46,7 @@ var addedAtLevel = [feature.Highest + 1][]string{
 		"ArchiveHeader.summary", "BackupSummary.sessions", "BackupSummary.groups", "BackupSummary.ancestors", "BackupSummary.purge_index", "BackupSummary.revoked",
 		"Grant.cluster_fault", "RenewBatch.Item.after_failsafe",
 		"Command.report_requests", "ReportRequests.group", "ReportRequests.batch", "ReportRequests.counts", "ReportRequests.node_id",
+		"ReportRequests.in_flight", "ReportRequests.process", "ReportRequests.unix_ms", "Grant.leader_age_ms", "Grant.holder_survived",
 		"RequestCounts.served", "RequestCounts.saved", "RequestCounts.failed", "RequestCounts.server_errors",
 		"ClusterRecord.request_period", "RequestPeriod.start_unix_ms", "RequestPeriod.end_unix_ms", "RequestPeriod.counts",
 		"ClusterRecord.request_batches", "RequestBatches.last",

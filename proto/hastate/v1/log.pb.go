@@ -1139,9 +1139,13 @@ type Grant struct {
 	DetectMs   uint64         `protobuf:"varint,10,opt,name=detect_ms,json=detectMs,proto3" json:"detect_ms,omitempty"`
 	GrantMs    uint64         `protobuf:"varint,11,opt,name=grant_ms,json=grantMs,proto3" json:"grant_ms,omitempty"`
 	// The lease lapsed through no fault of its instance, so the failover limit ignores this grant.
-	ClusterFault  bool `protobuf:"varint,12,opt,name=cluster_fault,json=clusterFault,proto3" json:"cluster_fault,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ClusterFault bool `protobuf:"varint,12,opt,name=cluster_fault,json=clusterFault,proto3" json:"cluster_fault,omitempty"`
+	// For how long the proposer has been the leader; 0 if unknown.
+	LeaderAgeMs uint64 `protobuf:"varint,13,opt,name=leader_age_ms,json=leaderAgeMs,proto3" json:"leader_age_ms,omitempty"`
+	// The last holder's node responds, and has not restarted since its last renewal.
+	HolderSurvived bool `protobuf:"varint,14,opt,name=holder_survived,json=holderSurvived,proto3" json:"holder_survived,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Grant) Reset() {
@@ -1254,6 +1258,20 @@ func (x *Grant) GetGrantMs() uint64 {
 func (x *Grant) GetClusterFault() bool {
 	if x != nil {
 		return x.ClusterFault
+	}
+	return false
+}
+
+func (x *Grant) GetLeaderAgeMs() uint64 {
+	if x != nil {
+		return x.LeaderAgeMs
+	}
+	return 0
+}
+
+func (x *Grant) GetHolderSurvived() bool {
+	if x != nil {
+		return x.HolderSurvived
 	}
 	return false
 }
@@ -4319,9 +4337,15 @@ type ReportRequests struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// A random number. A retry has the same one and is ignored.
-	Batch         uint64         `protobuf:"varint,2,opt,name=batch,proto3" json:"batch,omitempty"`
-	Counts        *RequestCounts `protobuf:"bytes,3,opt,name=counts,proto3" json:"counts,omitempty"`
-	NodeId        string         `protobuf:"bytes,4,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Batch  uint64         `protobuf:"varint,2,opt,name=batch,proto3" json:"batch,omitempty"`
+	Counts *RequestCounts `protobuf:"bytes,3,opt,name=counts,proto3" json:"counts,omitempty"`
+	NodeId string         `protobuf:"bytes,4,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// The requests in flight. They count as failed if this process never reports again.
+	InFlight uint64 `protobuf:"varint,5,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"`
+	// A random number that changes when the node restarts.
+	Process uint64 `protobuf:"varint,6,opt,name=process,proto3" json:"process,omitempty"`
+	// The time of the log entry. Only set in RequestBatches.
+	UnixMs        int64 `protobuf:"varint,7,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4382,6 +4406,27 @@ func (x *ReportRequests) GetNodeId() string {
 		return x.NodeId
 	}
 	return ""
+}
+
+func (x *ReportRequests) GetInFlight() uint64 {
+	if x != nil {
+		return x.InFlight
+	}
+	return 0
+}
+
+func (x *ReportRequests) GetProcess() uint64 {
+	if x != nil {
+		return x.Process
+	}
+	return 0
+}
+
+func (x *ReportRequests) GetUnixMs() int64 {
+	if x != nil {
+		return x.UnixMs
+	}
+	return 0
 }
 
 // RequestBatches has the last ReportRequests of each node for a group, oldest first.
@@ -4803,7 +4848,7 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x06if_seq\x18\x02 \x01(\x04R\x05ifSeq\"1\n" +
 	"\x03Age\x12\x13\n" +
 	"\x05if_ms\x18\x01 \x01(\x04R\x04ifMs\x12\x15\n" +
-	"\x06add_ms\x18\x02 \x01(\x04R\x05addMs\"\xf1\x02\n" +
+	"\x06add_ms\x18\x02 \x01(\x04R\x05addMs\"\xbe\x03\n" +
 	"\x05Grant\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\x15\n" +
@@ -4820,7 +4865,9 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\tdetect_ms\x18\n" +
 	" \x01(\x04R\bdetectMs\x12\x19\n" +
 	"\bgrant_ms\x18\v \x01(\x04R\agrantMs\x12#\n" +
-	"\rcluster_fault\x18\f \x01(\bR\fclusterFault\"\xb2\x01\n" +
+	"\rcluster_fault\x18\f \x01(\bR\fclusterFault\x12\"\n" +
+	"\rleader_age_ms\x18\r \x01(\x04R\vleaderAgeMs\x12'\n" +
+	"\x0fholder_survived\x18\x0e \x01(\bR\x0eholderSurvived\"\xb2\x01\n" +
 	"\n" +
 	"RenewBatch\x12\x16\n" +
 	"\x06holder\x18\x01 \x01(\tR\x06holder\x121\n" +
@@ -5062,12 +5109,15 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\aversion\x18\t \x01(\tR\aversion\x12#\n" +
 	"\rfeature_level\x18\n" +
 	" \x01(\rR\ffeatureLevel\x123\n" +
-	"\asummary\x18\v \x01(\v2\x19.hastate.v1.BackupSummaryR\asummary\"\x88\x01\n" +
+	"\asummary\x18\v \x01(\v2\x19.hastate.v1.BackupSummaryR\asummary\"\xd8\x01\n" +
 	"\x0eReportRequests\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05batch\x18\x02 \x01(\x04R\x05batch\x121\n" +
 	"\x06counts\x18\x03 \x01(\v2\x19.hastate.v1.RequestCountsR\x06counts\x12\x17\n" +
-	"\anode_id\x18\x04 \x01(\tR\x06nodeId\"@\n" +
+	"\anode_id\x18\x04 \x01(\tR\x06nodeId\x12\x1b\n" +
+	"\tin_flight\x18\x05 \x01(\x04R\binFlight\x12\x18\n" +
+	"\aprocess\x18\x06 \x01(\x04R\aprocess\x12\x17\n" +
+	"\aunix_ms\x18\a \x01(\x03R\x06unixMs\"@\n" +
 	"\x0eRequestBatches\x12.\n" +
 	"\x04last\x18\x01 \x03(\v2\x1a.hastate.v1.ReportRequestsR\x04last\"\x81\x01\n" +
 	"\rReportService\x12\x14\n" +
