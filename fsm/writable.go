@@ -41,6 +41,9 @@ func openToRead(path string) (_ readOnly, err error) {
 	if err := boltfile.Lock(file, lockTimeout); err != nil {
 		return readOnly{}, errors.Join(openError(path, err), db.Close())
 	}
+	if err := boltfile.Resync(path); err != nil {
+		return readOnly{}, errors.Join(fmt.Errorf("sync state file %s: %w", path, err), db.Close())
+	}
 	if err := settleFile(path, db); err != nil {
 		return readOnly{}, err
 	}

@@ -82,7 +82,7 @@ func (d *Dir) open() (err error) {
 	if d.Identity, err = openIdentity(d.cfg.Path, d.cfg.NodeID); err != nil {
 		return err
 	}
-	for _, left := range []string{UploadFile, RecoveryFile} {
+	for _, left := range []string{UploadFile, RecoveryFile, probeFile} {
 		if err := os.Remove(d.File(left)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("remove temporary files of a restore or backup: %w", err)
 		}

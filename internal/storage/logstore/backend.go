@@ -52,6 +52,8 @@ type backend interface {
 	get(key []byte) ([]byte, error)
 	// chunk is how many indexes one remove may take without making appends wait.
 	chunk() uint64
+	// recheck verifies all files again. No write runs meanwhile.
+	recheck() error
 	close() error
 }
 

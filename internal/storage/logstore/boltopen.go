@@ -65,6 +65,11 @@ func (o *boltFileOpener) check(f *os.File) error {
 	if err := lock(f); err != nil {
 		return err
 	}
+	return o.verify(f)
+}
+
+// verify checks the file's structure, and makes what it shows durable.
+func (o *boltFileOpener) verify(f *os.File) error {
 	info, err := f.Stat()
 	if err != nil {
 		return fmt.Errorf("open log file: %w", err)
@@ -81,7 +86,7 @@ func (o *boltFileOpener) check(f *os.File) error {
 	if len(o.buckets) != 2 {
 		return damaged(o.path, fmt.Errorf("the file has only the buckets %q", o.buckets))
 	}
-	return nil
+	return boltfile.Resync(f.Name())
 }
 
 // visit collects the indexes of the log entries. Names are looked at too, for they
@@ -134,7 +139,7 @@ func damaged(path string, err error) error {
 	if diskerr.FromHost(err) {
 		return fmt.Errorf("cannot use the log %s: %w", path, err)
 	}
-	return fmt.Errorf("%w: the log file %s is corrupt: %w; %s; if a quorum of the nodes is lost, restore a backup in a new cluster", hastate.ErrPrecondition, path, err, hastate.AdviceLost)
+	return fmt.Errorf("%w: the log file %s is %w: %w; %s; if a quorum of the nodes is lost, restore a backup in a new cluster", hastate.ErrPrecondition, path, ErrCorrupt, err, hastate.AdviceLost)
 }
 
 // create makes a new, empty file under a temporary name and links it into place:

@@ -76,6 +76,8 @@ type Log struct {
 	logger *slog.Logger
 	lock   *os.File
 	retry  *diskerr.Retrier
+	// trial is set if the log is only read, for Recheck.
+	trial bool
 
 	// writing is held for the whole of an append.
 	writing sync.Mutex

@@ -111,7 +111,10 @@ func (l *Log) settle(s *segment) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	if err := s.settle(l.scratch, held); err != nil {
+	if !l.trial {
+		err = s.settle(l.scratch, held)
+	}
+	if err != nil {
 		return false, fmt.Errorf("settle %s: %w", fileName(s.number), err)
 	}
 	if held.appends == 0 {
