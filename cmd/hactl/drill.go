@@ -30,9 +30,10 @@ var drillFaults = map[string]pb.DrillFault{
 }
 
 type drillOptions struct {
-	fault, probe string
-	maxGap       time.Duration
-	yes          bool
+	fault, probe   string
+	keyFile, model string
+	maxGap         time.Duration
+	yes            bool
 }
 
 func (a *app) drillCmd() *cobra.Command {
@@ -50,13 +51,20 @@ is as redundant as before. This causes a short outage and needs the admin role.
 
 A drill is refused if no standby is eligible, the quorum cannot take the fault, or
 another drill is running. Once started, it continues and ends without hactl.
-The default --timeout is 25m.`,
-		Example: "  hactl drill chat --fault kill-server --probe http://127.0.0.1:8080/v1/models --max-gap 2s",
-		Args:    cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
+The default --timeout is 25m.
+
+A --probe URL that ends in /completions gets streamed completions, and the drill fails
+unless all of them survive. Any other URL gets GET requests. The probe trusts the
+system's CAs and hactl's.`,
+		Example: `  hactl drill --fault kill-server --probe https://gate:8443/v1/chat/completions --probe-key-file client-key
+  hactl drill chat --fault switchover --probe http://127.0.0.1:8080/v1/models --max-gap 2s`,
+		Args: cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
 		RunE: a.onGroup(changes, func(cmd *cobra.Command, group string) error { return a.drill(cmd, group, o) }),
 	}
 	cmd.Flags().StringVar(&o.fault, "fault", "", "`fault` to inject: switchover, kill-server or isolate-node")
-	cmd.Flags().StringVar(&o.probe, "probe", "", "`URL` to GET throughout the drill, to measure the gap that a client sees")
+	cmd.Flags().StringVar(&o.probe, "probe", "", "`URL` to request throughout the drill, to measure the gap that a client sees")
+	cmd.Flags().StringVar(&o.keyFile, "probe-key-file", "", "`file` with the API key that the probe sends")
+	cmd.Flags().StringVar(&o.model, "probe-model", "", "`model` of the probe's completions (default: the first that the server lists)")
 	cmd.Flags().DurationVar(&o.maxGap, "max-gap", 0, "fail if the gap is longer: the probe's, or else the downtime in the history (default: no limit)")
 	cmd.Flags().BoolVar(&o.yes, "yes", false, "do not prompt for confirmation")
 	_ = cmd.RegisterFlagCompletionFunc("fault", cobra.FixedCompletions([]string{"switchover", "kill-server", "isolate-node"}, cobra.ShellCompDirectiveNoFileComp))
@@ -73,7 +81,16 @@ func (a *app) drill(cmd *cobra.Command, group string, o drillOptions) error {
 		return usagef("--max-gap %v is negative", o.maxGap)
 	case cmd.Flags().Changed("probe") && (err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https"):
 		return usagef("--probe must be an http or https URL, such as http://127.0.0.1:8080/v1/models")
+	case o.keyFile != "" && o.probe == "":
+		return usagef("--probe-key-file needs --probe")
+	case o.model != "" && streamBase(o.probe) == "":
+		return usagef("--probe-model needs a --probe URL that ends in /completions")
 	}
+	prober, err := a.newProber(o)
+	if err != nil {
+		return err
+	}
+	defer prober.client.CloseIdleConnections()
 	start := unary(pb.NewDrillServiceClient, pb.DrillServiceClient.StartDrill, req)
 	plan, err := call(a, cmd, client.Repeatable, client.DefaultTimeout, start)
 	if err != nil {
@@ -87,10 +104,9 @@ func (a *app) drill(cmd *cobra.Command, group string, o drillOptions) error {
 	defer cancel()
 	var stopProbe func() probeResult
 	if o.probe != "" {
-		if err := probeOnce(ctx, o.probe); err != nil {
-			return adviceError{fmt.Errorf("the probe fails before the drill: %w", err), "nothing was done: give --probe a URL that responds to GET with 2xx"}
+		if stopProbe, err = prober.start(ctx, plan.GetDrill().GetNodeId()); err != nil {
+			return adviceError{fmt.Errorf("the probe fails before the drill: %w", err), "nothing was done: give --probe a gate's /v1/chat/completions or a URL that responds to GET with 2xx, and --probe-key-file if it needs a key"}
 		}
-		stopProbe = startProbe(ctx, func(ctx context.Context) error { return probeOnce(ctx, o.probe) })
 	}
 	req.DryRun, req.IfEpoch = false, plan.GetDrill().GetEpoch()
 	started, err := call(a, cmd, client.Once, client.DefaultTimeout, start)
@@ -136,6 +152,8 @@ func judgeDrill(result *pb.GetDrillResponse, probe *probeResult, maxGap time.Dur
 	}
 	switch failure = result.GetDrill().GetFailure(); {
 	case failure != "":
+	case probe != nil && probe.Stream != nil && !probe.Stream.Survived:
+		failure = "a stream did not survive: " + probe.Stream.Error
 	case probe != nil && probe.err != nil:
 		failure = fmt.Sprintf("the probe still fails after the drill: %v", probe.err)
 	case maxGap > 0 && gap > maxGap:
@@ -162,6 +180,9 @@ func (a *app) reportDrill(o drillOptions, result *pb.GetDrillResponse, probe *pr
 				t.line("gap:      %v (%d of %d probe requests failed)", gap, probe.Failed, probe.Requests)
 			} else if tr != nil {
 				t.line("gap:      %v (from the history; --probe measures what a client sees)", gap)
+			}
+			if probe != nil && probe.Stream != nil {
+				t.line("stream:   %s", map[bool]string{true: "survived", false: "did not survive"}[probe.Stream.Survived])
 			}
 			t.line("passed:   %s", yesNo(failure == ""))
 		})
