@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -229,6 +230,7 @@ func loadOptions(file string, getenv func(string) (string, bool), given *pflag.F
 		if err := readFile(file, &o); err != nil {
 			return o, err
 		}
+		o.findFilesIn(filepath.Dir(file))
 	}
 	if len(o.Instances) > 1 {
 		return o, mergeFlags(&o, &instanceOptions{}, getenv, given, true)

@@ -5,6 +5,7 @@
 package pki
 
 import (
+	"cmp"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -47,6 +48,8 @@ type Request struct {
 	ValidFor time.Duration
 	// Replace allows overwriting the files of Name.
 	Replace bool
+	// OutDir receives the files instead of the CA's directory.
+	OutDir string
 }
 
 // Init creates a CA in dir. It never overwrites one.
@@ -77,6 +80,7 @@ func Issue(dir string, r Request) (Info, error) {
 	if err != nil {
 		return Info{}, err
 	}
+	dir = cmp.Or(r.OutDir, dir)
 	if !r.Replace {
 		if err := checkAbsent(dir, r.Name); err != nil {
 			return Info{}, err

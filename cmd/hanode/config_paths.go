@@ -1,0 +1,30 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build linux
+
+package main
+
+import (
+	"os"
+	"path/filepath"
+)
+
+// findFilesIn resolves relative paths of certificates and keys against dir, the config file's directory,
+// so that a host's directory works wherever it is. A file in the working directory takes precedence.
+func (o *options) findFilesIn(dir string) {
+	paths := []*string{
+		&o.TLS.Cert, &o.TLS.Key, &o.TLS.CA, &o.Gate.TLS.Cert, &o.Gate.TLS.Key, &o.Gate.APIKeysFile, &o.Gate.FallbackKeyFile,
+		&o.S3.CAFile, &o.S3.CredentialsFile, &o.Restore.IdentityFile,
+	}
+	for i := range o.Instances {
+		paths = append(paths, &o.Instances[i].CA, &o.Instances[i].KeyFile)
+	}
+	for i := range o.Gate.Routes {
+		paths = append(paths, &o.Gate.Routes[i].FallbackKeyFile)
+	}
+	for _, path := range paths {
+		if _, err := os.Stat(*path); err != nil && !filepath.IsAbs(*path) && isFile(filepath.Join(dir, *path)) {
+			*path = filepath.Join(dir, *path)
+		}
+	}
+}

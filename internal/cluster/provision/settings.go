@@ -1,0 +1,144 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package provision
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"net/url"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/base/input"
+)
+
+// Settings are what the first run records, so that later hosts get the same configuration.
+type Settings struct {
+	Preset        string   `yaml:"preset"`
+	Command       []string `yaml:"command,omitempty"`
+	Target        string   `yaml:"target,omitempty"`
+	Model         string   `yaml:"model,omitempty"`
+	SinglePrimary bool     `yaml:"single_primary,omitempty"`
+	VIP           string   `yaml:"vip,omitempty"`
+	BackupTo      string   `yaml:"backup_to,omitempty"`
+	S3Endpoint    string   `yaml:"s3_endpoint,omitempty"`
+	// Founders are the addresses of the hosts that bootstrap the cluster.
+	Founders []string `yaml:"founders"`
+	// Recipient is the public key of the backup identity.
+	Recipient string `yaml:"backup_recipient,omitempty"`
+}
+
+const chatPath = "/v1/chat/completions"
+
+// servers has what the configuration depends on, for each inference preset.
+var servers = map[string]struct {
+	probePath string
+	// metricsFlag enables the counters for hang detection, and loopbackFlag closes a port that is public by default.
+	metricsFlag, loopbackFlag string
+	blindCanary               bool
+}{
+	"vllm":       {probePath: chatPath, loopbackFlag: "--host"},
+	"sglang":     {probePath: chatPath, metricsFlag: "--enable-metrics"},
+	"llamacpp":   {probePath: chatPath, metricsFlag: "--metrics"},
+	"tgi":        {probePath: chatPath, loopbackFlag: "--hostname"},
+	"ollama":     {probePath: chatPath, blindCanary: true},
+	"openai":     {probePath: chatPath, blindCanary: true},
+	"triton":     {probePath: "/v2/health/ready", loopbackFlag: "--http-address"},
+	"mlserver":   {probePath: "/v2/health/ready"},
+	"oip":        {probePath: "/v2/health/ready", blindCanary: true},
+	"torchserve": {probePath: "/ping"},
+	"rayserve":   {probePath: "/-/healthz"},
+}
+
+var portArgument = regexp.MustCompile(`(?:--port[= ]|--http-port[= ]|OLLAMA_HOST=\S*:)(\d+)`)
+
+// serverURL is Target, or else the loopback port that the command or the preset names.
+func (s Settings) serverURL() string {
+	if s.Target != "" {
+		return input.Target(s.Preset, s.Target)
+	}
+	if m := portArgument.FindStringSubmatch(strings.Join(s.Command, " ")); m != nil {
+		return "http://127.0.0.1:" + m[1]
+	}
+	if p, err := preset.Find(s.Preset); err == nil && p.Port != 0 {
+		return "http://127.0.0.1:" + strconv.Itoa(p.Port)
+	}
+	return ""
+}
+
+func (s Settings) validate() error {
+	if _, ok := servers[s.Preset]; !ok {
+		return fmt.Errorf("--preset is %q: use one of %s", s.Preset, strings.Join(slices.Sorted(maps.Keys(servers)), ", "))
+	}
+	u, err := url.Parse(s.serverURL())
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || !input.Loopback(u.Hostname()) {
+		return errors.New("--target must be the model server's URL on loopback, such as http://127.0.0.1:8000")
+	}
+	if port, err := strconv.ParseUint(u.Port(), 10, 16); err != nil || port == 0 || slices.Contains([]string{grpcPort, httpPort, gatePort}, u.Port()) {
+		return fmt.Errorf("the model server's port is %q: use 1 to 65535, except hanode's %s, %s and %s", u.Port(), grpcPort, httpPort, gatePort)
+	}
+	if s.VIP != "" && !s.vip().IsGlobalUnicast() {
+		return fmt.Errorf("--vip is %q: use a free IP address in the hosts' subnet, such as 10.0.0.100", s.VIP)
+	}
+	return nil
+}
+
+// vip is the virtual address without its prefix length. It is invalid if there is none.
+func (s Settings) vip() netip.Addr {
+	if prefix, err := netip.ParsePrefix(s.VIP); err == nil {
+		return prefix.Addr()
+	}
+	addr, _ := netip.ParseAddr(s.VIP)
+	return addr.WithZone("")
+}
+
+// merge applies the settings of a later run. Only the server's command and URL may differ, and only for new hosts.
+func (s Settings) merge(given Settings, newHosts bool) (Settings, error) {
+	differs := func(now, before string) bool { return now != "" && now != before }
+	for what, changed := range map[string]bool{
+		"--preset": differs(given.Preset, s.Preset), "--model": differs(given.Model, s.Model), "--vip": differs(given.VIP, s.VIP),
+		"--backup-to": differs(given.BackupTo, s.BackupTo), "--s3-endpoint": differs(given.S3Endpoint, s.S3Endpoint),
+		"--single-primary":     given.SinglePrimary && !s.SinglePrimary,
+		"--target":             !newHosts && differs(given.Target, s.Target),
+		"the server's command": !newHosts && len(given.Command) > 0 && !slices.Equal(given.Command, s.Command),
+	} {
+		if changed {
+			return s, fmt.Errorf("%s differs from the first run, and init overwrites nothing: edit %s and each host's %s, or use another --dir", what, settingsFile, ConfigFile)
+		}
+	}
+	if len(given.Command) > 0 {
+		s.Command = given.Command
+	}
+	s.Target = cmp.Or(given.Target, s.Target)
+	return s, nil
+}
+
+// warnings lists what keeps the model server from working as the configuration assumes.
+func (s Settings) warnings() (list []string) {
+	server, line := servers[s.Preset], strings.Join(s.Command, " ")
+	if s.Preset == "ollama" && s.Model == "" {
+		list = append(list, "without --model, no model is kept loaded, so a failover may have to wait for one")
+	}
+	if s.Preset == "rayserve" {
+		list = append(list, "the gate passes only standard inference paths: add your applications' routes to gate.allow_paths")
+	}
+	if line == "" {
+		return append(list, "no server command was given: run the model server yourself on each of --hosts, at "+s.serverURL())
+	}
+	if !strings.Contains(line, server.metricsFlag) {
+		list = append(list, "hang detection needs "+server.metricsFlag+" in the server's command")
+	}
+	if !strings.Contains(line, server.loopbackFlag) || strings.Contains(line, "0.0.0.0") {
+		list = append(list, "the server listens on all interfaces, so clients can bypass the gate and its keys: use "+cmp.Or(server.loopbackFlag, "the address")+" 127.0.0.1 in its command")
+	}
+	if strings.Contains(line, "--api-key") {
+		list = append(list, "the gate checks the clients' keys and does not pass them on: remove the server's own key, or set the instance's api_key_file")
+	}
+	return list
+}
