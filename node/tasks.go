@@ -9,7 +9,7 @@ import (
 	"github.com/hastate/hastate/internal/cluster/reach"
 )
 
-// addTasks lists all long-lived goroutines. A task is critical if the node cannot serve, stay safe
+// addTasks adds the main long-lived goroutines. A task is critical if the node cannot serve, stay safe
 // or fail over on time without it. See package tasks for what an optional task can rely on.
 func (n *Node) addTasks() error {
 	add := n.tasks.Add
