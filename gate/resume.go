@@ -206,6 +206,9 @@ func (s *resumable) switchServer(lost error) error {
 	}
 	var whole bool
 	if s.ready, whole = s.stream.End(errors.Is(lost, io.EOF)); whole {
+		if s.stream.Uncounted() {
+			s.ready = append(s.ready, s.stream.Close(s.countInput(lost))...)
+		}
 		return io.EOF
 	}
 	if o := s.stream.Obstacle(); o != nil && o.Cause != dialect.CauseServer { // the next server may do better
@@ -215,8 +218,22 @@ func (s *resumable) switchServer(lost error) error {
 		}
 		return &failure{reason: x.refused}
 	}
+	if err := s.reconnect(lost); err != nil {
+		return s.failed(err)
+	}
+	if x.by.fallback != "" && x.Dialect.Framing == dialect.SSE {
+		s.ready = append(s.ready, ": "+headerFallback+": "+x.by.fallback+"\n\n"...) // the headers were sent long ago
+	}
+	s.setActive(true)
+	g.metrics.resumes.WithLabelValues(x.label(), resumeDone).Inc()
+	return nil
+}
+
+// reconnect replaces body with the next server's response to the request that prepare builds.
+func (s *resumable) reconnect(lost error) error {
+	g, x := s.g, s.x
 	if !errors.Is(lost, errMoved) && !s.countLoss() {
-		return s.failed(errors.New("too many model servers failed while serving this request: " + lost.Error()))
+		return errors.New("too many model servers failed while serving this request: " + lost.Error())
 	}
 	_ = s.body.Close() // it has failed
 	from, cut := x.by, x.wasCut()
@@ -224,21 +241,30 @@ func (s *resumable) switchServer(lost error) error {
 	s.probe, x.until, x.pause = nil, time.Time{}, x.dying/2
 	x.retries++
 	if err := g.hold(s.out.Context(), x, x.at, &failure{reason: lost.Error()}); err != nil {
-		return s.failed(err)
+		return err
 	}
 	res, err := g.reach(x, s.out) //nolint:bodyclose // see Close
 	if err != nil {
-		return s.failed(err)
+		return err
 	}
-	if !cut {
+	if s.body = res.Body; !cut {
 		from.judge(x.sample, true)
 	}
-	if s.body = res.Body; x.by.fallback != "" && x.Dialect.Framing == dialect.SSE {
-		s.ready = append(s.ready, ": "+headerFallback+": "+x.by.fallback+"\n\n"...) // the headers were sent long ago
-	}
-	s.setActive(true)
-	g.metrics.resumes.WithLabelValues(x.label(), resumeDone).Inc()
 	return nil
+}
+
+// countInput returns the next server's response to the CountRequest, or nil. The client has all of
+// the output, so a failure costs it only the count.
+func (s *resumable) countInput(lost error) []byte {
+	var response []byte
+	err := s.reconnect(lost)
+	if err == nil {
+		response, err = io.ReadAll(io.LimitReader(s.body, s.g.cfg.Limits.KeptBody))
+	}
+	if err != nil {
+		s.g.log.Debug("cannot count the input tokens of a completed stream", "group", s.x.Group, "error", err)
+	}
+	return response
 }
 
 // countLoss reports whether another server may get the request, which may be what crashes them.
@@ -253,6 +279,10 @@ func (s *resumable) countLoss() bool {
 
 // prepare gives req the body with which the server at t resumes the stream.
 func (s *resumable) prepare(t target, req *http.Request) *failure {
+	if s.stream.Uncounted() {
+		replaceBody(req, s.request.CountRequest())
+		return nil
+	}
 	refuse := func(reason string) *failure {
 		s.x.refused = reason
 		return &failure{status: http.StatusBadGateway, final: true, reason: reason}
@@ -274,10 +304,14 @@ func (s *resumable) prepare(t target, req *http.Request) *failure {
 	} else if err != nil {
 		return failureIf(true, err.Error())
 	}
+	replaceBody(req, body)
+	return nil
+}
+
+func replaceBody(req *http.Request, body []byte) {
 	req.ContentLength, req.TransferEncoding, req.Trailer = int64(len(body)), nil, nil
 	req.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(body)), nil }
 	req.Body, _ = req.GetBody() // it never fails
-	return nil
 }
 
 // failed ends a stream for which resumption was tried.

@@ -62,6 +62,13 @@ func Scripted() []byte {
 	s.keyword("#call", call)
 	s.keyword("#explain", s.passage("intro", call))
 	s.keyword("#result", text)
+	// llama.cpp trims the space before a first word, so a continuation may get it back without.
+	s.outputs = len(s.tokens)
+	for token, word := range s.tokens {
+		if strings.HasSuffix(word, "1") && !strings.HasSuffix(word, "11") {
+			s.addTokens(s.stateOf[token], kindLiteral, strings.TrimSpace(word))
+		}
+	}
 
 	d := dimensions{embedding: scriptWidth, heads: scriptWidth / scriptHead, forward: scriptWidth, blocks: 1}
 	return encode(append(llamaHeader("scripted", d, s.tokens, s.kinds),
@@ -86,6 +93,7 @@ type script struct {
 	tokens   []string
 	kinds    []int32
 	stateOf  []int // by token
+	outputs  int   // the tokens from this one on are never generated
 	states   int
 	edges    []edge
 	keywords []int // their states, in ascending priority
@@ -141,7 +149,7 @@ func (s *script) tensors() []tensor {
 	for token, state := range s.stateOf {
 		in[token][bias], in[token][state] = 1, 1
 		for _, e := range s.edges {
-			if e.to == state {
+			if e.to == state && token < s.outputs {
 				out[token][e.from] = e.logit
 			}
 		}

@@ -15,7 +15,7 @@ import (
 var Chat = &Dialect{
 	suffix: "/chat/completions", Input: []string{"messages"}, Limit: "max_tokens", fields: commonFields,
 	ErrorEvent: openAIErrorEvent,
-	NewWriter:  func() Writer { return newOpenAIWriter(`"delta":{}`) },
+	NewWriter:  func(r *Request) Writer { return newOpenAIWriter(r, `"delta":{}`) },
 	decode:     decodeChat,
 	inspect: func(r *Request) {
 		r.checkConversation(r.values["messages"])

@@ -82,11 +82,11 @@ func openAIErrorEvent(text string, _ []byte) []byte {
 }
 
 // newOpenAIWriter takes the output field of a choice without output.
-func newOpenAIWriter(empty string) Writer {
+func newOpenAIWriter(r *Request, empty string) Writer {
 	return &chunkWriter{
 		usage: usagePaths{"usage.prompt_tokens", "usage.completion_tokens", "usage.prompt_tokens_details.cached_tokens"},
-		end:   dataEvent("[DONE]"),
-		atLimit: func(first string, _ int) string {
+		end:   dataEvent("[DONE]"), owesUsage: r.wantsUsage,
+		atLimit: func(first string, _ Prefix) string {
 			return dataEvent(replace(replace(first, "usage", "null"), "choices", `[{"index":0,`+empty+`,"finish_reason":"length"}]`))
 		},
 	}
@@ -96,17 +96,24 @@ func newOpenAIWriter(empty string) Writer {
 type chunkWriter struct {
 	usage usagePaths
 	// atLimit turns the first chunk into the event that reports the token limit. end follows it.
-	atLimit func(first string, tokens int) string
+	atLimit func(first string, p Prefix) string
 	end     string
+	// limitHasInput is set if atLimit uses Prefix.InputTokens.
+	limitHasInput bool
+	// owesUsage is set until the client has the usage chunk that it asked for.
+	owesUsage bool
 
 	first    string
 	switched bool
 	tokens   int
 }
 
-func (w *chunkWriter) Write(_ *Event, data string) (before, after string) {
+func (w *chunkWriter) Write(e *Event, data string) (before, after string) {
 	if w.first == "" {
 		w.first = data
+	}
+	if w.owesUsage && !e.Open && gjson.Get(data, w.usage.input).Int() > 0 {
+		w.owesUsage = false
 	}
 	if !w.switched {
 		return "", data
@@ -122,9 +129,17 @@ func (w *chunkWriter) Write(_ *Event, data string) (before, after string) {
 
 func (w *chunkWriter) Switch(p Prefix) { w.switched, w.tokens = true, p.Tokens }
 
-func (w *chunkWriter) Close(p Prefix, finished bool) string {
-	if finished {
-		return w.end
+func (w *chunkWriter) NeedsInputTokens(finished bool) bool {
+	return w.owesUsage || w.limitHasInput && !finished
+}
+
+func (w *chunkWriter) Close(p Prefix, finished bool) (events string) {
+	if !finished {
+		events = w.atLimit(w.first, p)
 	}
-	return w.atLimit(w.first, p.Tokens) + w.end
+	if w.owesUsage {
+		usage := object{"prompt_tokens": p.InputTokens, "completion_tokens": p.Tokens, "total_tokens": p.InputTokens + p.Tokens}
+		events += dataEvent(set(replace(w.first, "choices", "[]"), "usage", encode(usage)))
+	}
+	return events + w.end
 }

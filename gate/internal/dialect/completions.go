@@ -12,7 +12,7 @@ import (
 var Completions = &Dialect{
 	suffix: "/completions", Input: []string{"prompt"}, Limit: "max_tokens", fields: commonFields,
 	ErrorEvent: openAIErrorEvent,
-	NewWriter:  func() Writer { return newOpenAIWriter(`"text":""`) },
+	NewWriter:  func(r *Request) Writer { return newOpenAIWriter(r, `"text":""`) },
 	decode: func(data gjson.Result, e *Event) {
 		e.add(Text, "choices.0.text", decodeChunk(data, "text", e))
 		if e.FromOllama {

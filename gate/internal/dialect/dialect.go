@@ -31,7 +31,7 @@ type Dialect struct {
 	// ErrorEvent encodes an error so that the API's SDKs raise it. last is the previous event's data.
 	ErrorEvent func(text string, last []byte) []byte
 	// NewWriter returns the Writer for one response.
-	NewWriter func() Writer
+	NewWriter func(r *Request) Writer
 
 	// suffix ends the endpoint's path.
 	suffix string
@@ -122,6 +122,12 @@ func (e Endpoint) Stateful(body []byte) bool {
 		return !e.ModelSpecific && bytes.Contains(body, []byte("sequence_id")) // a Triton sequence, in JSON or protobuf
 	}
 	return e.Dialect.stateful != nil && (!gjson.ValidBytes(body) || e.Dialect.stateful(gjson.ParseBytes(body)))
+}
+
+// Streams reports whether a body asks for a stream. That is the default only in Ollama's own API.
+func (e Endpoint) Streams(body []byte) bool {
+	stream := gjson.GetBytes(body, "stream")
+	return e.Generates && (stream.Bool() || stream.Type == gjson.Null && e.Dialect.Framing == NDJSON)
 }
 
 // WithErrorCode sets the code of an ErrorBody, if its API has one and code is not empty.

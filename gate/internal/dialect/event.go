@@ -170,6 +170,8 @@ type Prefix struct {
 	Reasoning, Text string
 	// Tokens estimates how many tokens of it the next server gets as input.
 	Tokens int
+	// InputTokens is the length of the client's input for Close, or 0 if it is unknown.
+	InputTokens int
 }
 
 // Writer follows the events that a client receives, and makes those of later servers fit them.
@@ -179,6 +181,8 @@ type Writer interface {
 	Write(e *Event, data string) (before, after string)
 	// Switch announces another server's events. The client's last event was a delta.
 	Switch(p Prefix)
+	// NeedsInputTokens reports whether Close would use Prefix.InputTokens.
+	NeedsInputTokens(finished bool) bool
 	// Close returns the missing closing events. Unless the output has finished, they report the
 	// token limit.
 	Close(p Prefix, finished bool) string

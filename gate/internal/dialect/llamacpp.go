@@ -17,10 +17,10 @@ var LlamaCpp = &Dialect{
 	ErrorEvent: func(text string, _ []byte) []byte {
 		return []byte(dataEvent(encode(object{"error": text, "code": http.StatusBadGateway})))
 	},
-	NewWriter: func() Writer {
-		return &chunkWriter{usage: usagePaths{input: "tokens_evaluated", output: "tokens_predicted"}, atLimit: func(first string, tokens int) string {
+	NewWriter: func(*Request) Writer {
+		return &chunkWriter{usage: usagePaths{input: "tokens_evaluated", output: "tokens_predicted"}, atLimit: func(first string, p Prefix) string {
 			last := replace(replace(first, "content", `""`), "tokens", "[]")
-			return dataEvent(set(set(set(last, "stop", "true"), "stop_type", `"limit"`), "tokens_predicted", strconv.Itoa(tokens)))
+			return dataEvent(set(set(set(last, "stop", "true"), "stop_type", `"limit"`), "tokens_predicted", strconv.Itoa(p.Tokens)))
 		}}
 	},
 	decode: func(data gjson.Result, e *Event) {

@@ -24,7 +24,7 @@ var Messages = &Dialect{
 		detail["type"] = "api_error"
 		return []byte(typedEvent("error", object{"error": detail}))
 	},
-	NewWriter: func() Writer { return new(messagesWriter) },
+	NewWriter: func(*Request) Writer { return new(messagesWriter) },
 	keepAlive: func(*Request) string { return typedEvent("ping", object{}) },
 	decode:    decodeMessages,
 	inspect: func(r *Request) {
@@ -178,11 +178,18 @@ func (w *messagesWriter) stopUnclaimed() string {
 	return events.String()
 }
 
+// NeedsInputTokens allows for Ollama, whose message_start has only an estimate.
+func (w *messagesWriter) NeedsInputTokens(finished bool) bool { return !finished }
+
 func (w *messagesWriter) Close(p Prefix, finished bool) string {
 	w.Switch(p)
 	events := w.stopUnclaimed()
 	if !finished {
-		events += typedEvent("message_delta", object{"delta": object{"stop_reason": "max_tokens", "stop_sequence": nil}, "usage": object{"output_tokens": p.Tokens}})
+		usage := object{"output_tokens": p.Tokens}
+		if p.InputTokens > 0 {
+			usage["input_tokens"] = p.InputTokens
+		}
+		events += typedEvent("message_delta", object{"delta": object{"stop_reason": "max_tokens", "stop_sequence": nil}, "usage": usage})
 	}
 	return events + typedEvent("message_stop", object{})
 }

@@ -3,7 +3,7 @@
 package dialect
 
 import (
-	"strconv"
+	"fmt"
 	"strings"
 	"time"
 
@@ -20,7 +20,7 @@ var ollamaFields = fieldRules{}.
 var OllamaChat = &Dialect{
 	suffix: "/api/chat", Framing: NDJSON, Input: []string{"messages"}, Options: "options", Limit: "num_predict", fields: ollamaFields,
 	ErrorEvent: ollamaErrorEvent,
-	NewWriter:  func() Writer { return newOllamaWriter(emptyOllamaMessage) },
+	NewWriter:  func(*Request) Writer { return newOllamaWriter(emptyOllamaMessage) },
 	keepAlive:  func(r *Request) string { return ollamaChunk(string(r.Body), emptyOllamaMessage+`,"done":false`) },
 	decode: func(data gjson.Result, e *Event) {
 		message := data.Get("message")
@@ -45,7 +45,7 @@ var OllamaChat = &Dialect{
 var OllamaGenerate = &Dialect{
 	suffix: "/api/generate", Framing: NDJSON, Input: []string{"context", "prompt"}, Options: "options", Limit: "num_predict", fields: ollamaFields,
 	ErrorEvent: ollamaErrorEvent,
-	NewWriter:  func() Writer { return newOllamaWriter(`"response":""`) },
+	NewWriter:  func(*Request) Writer { return newOllamaWriter(`"response":""`) },
 	keepAlive:  func(r *Request) string { return ollamaChunk(string(r.Body), `"response":"","done":false`) },
 	decode: func(data gjson.Result, e *Event) {
 		e.add(Reasoning, "thinking", data.Get("thinking"))
@@ -125,7 +125,7 @@ func ollamaChunk(from, members string) string {
 }
 
 func newOllamaWriter(empty string) Writer {
-	return &chunkWriter{usage: usagePaths{input: "prompt_eval_count", output: "eval_count"}, atLimit: func(first string, tokens int) string {
-		return ollamaChunk(first, empty+`,"done":true,"done_reason":"length","eval_count":`+strconv.Itoa(tokens))
+	return &chunkWriter{usage: usagePaths{input: "prompt_eval_count", output: "eval_count"}, limitHasInput: true, atLimit: func(first string, p Prefix) string {
+		return ollamaChunk(first, empty+fmt.Sprintf(`,"done":true,"done_reason":"length","prompt_eval_count":%d,"eval_count":%d`, p.InputTokens, p.Tokens))
 	}}
 }

@@ -29,6 +29,8 @@ type Request struct {
 	// limit is the lowest limit on generated tokens, or 0.
 	limit int
 	stops []string
+	// wantsUsage is set if the client asked for a usage chunk.
+	wantsUsage bool
 	// values are the top-level fields. They are kept only during Parse.
 	values map[string]gjson.Result
 }
@@ -51,6 +53,7 @@ func (d *Dialect) Parse(body []byte) *Request {
 		sampling = r.values[d.Options].Map()
 	}
 	r.readSampling(sampling)
+	r.wantsUsage = r.values["stream_options"].Get("include_usage").Bool()
 	r.Tools, r.ProbeFields = r.values["tools"].Get("0").Exists(), "{}"
 	for _, name := range []string{"model", "chat_template_kwargs", "reasoning_effort", "think", "keep_alive"} {
 		if value := r.values[name]; value.Exists() {

@@ -24,7 +24,7 @@ var Responses = &Dialect{
 			"sequence_number": gjson.GetBytes(last, "sequence_number").Int() + 1,
 		}))
 	},
-	NewWriter: func() Writer { return new(responsesWriter) },
+	NewWriter: func(*Request) Writer { return new(responsesWriter) },
 	decode:    decodeResponses,
 	stateful:  usesServerState,
 	inspect: func(r *Request) {

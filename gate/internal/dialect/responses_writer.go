@@ -211,6 +211,8 @@ func (w *responsesWriter) final(data string) string {
 	return responsesUsage.correct(replace(data, "response.output", output), w.tokens)
 }
 
+func (w *responsesWriter) NeedsInputTokens(bool) bool { return true }
+
 func (w *responsesWriter) Close(p Prefix, finished bool) string {
 	w.Switch(p)
 	events, status := w.finishInherited(true), "completed"
@@ -218,9 +220,8 @@ func (w *responsesWriter) Close(p Prefix, finished bool) string {
 	if !finished {
 		status, response = "incomplete", set(response, "incomplete_details", `{"reason":"max_output_tokens"}`)
 	}
-	// SDKs require the usage. The input's length was lost with the server.
 	response = set(set(response, "status", encode(status)), "usage", encode(object{
-		"input_tokens": 0, "output_tokens": p.Tokens, "total_tokens": p.Tokens,
+		"input_tokens": p.InputTokens, "output_tokens": p.Tokens, "total_tokens": p.InputTokens + p.Tokens,
 		"input_tokens_details": object{"cached_tokens": 0}, "output_tokens_details": object{"reasoning_tokens": 0},
 	}))
 	return events + w.event("response."+status, object{"response": json.RawMessage(response)})

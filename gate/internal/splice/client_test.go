@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -19,7 +18,7 @@ import (
 type client struct {
 	reasoning, text, arguments string
 	calls, starts, finishes    int
-	outputTokens               int64
+	inputTokens, outputTokens  int64
 	problems                   []string
 
 	id       string
@@ -42,6 +41,7 @@ func assemble(stream string) *client {
 			c.id = cmp.Or(c.id, id)
 			c.require(c.id == id, "the ID changed")
 		}
+		c.usage(e)
 		switch kind := e.Get("type").Str; {
 		case strings.HasPrefix(kind, "response."):
 			c.responses(kind, e)
@@ -59,6 +59,14 @@ func (c *client) require(ok bool, problem string) {
 	if !ok {
 		c.problems = append(c.problems, problem)
 	}
+}
+
+func (c *client) usage(e gjson.Result) {
+	u := gjson.Parse(e.Get("usage").Raw + e.Get("message.usage").Raw + e.Get("response.usage").Raw)
+	input := u.Get("prompt_tokens").Int() + u.Get("input_tokens").Int() + u.Get("cache_read_input_tokens").Int()
+	output := u.Get("completion_tokens").Int() + u.Get("output_tokens").Int()
+	c.require(!u.Get("total_tokens").Exists() || u.Get("total_tokens").Int() == input+output, "the total is not the sum")
+	c.inputTokens = cmp.Or(input, e.Get("prompt_eval_count").Int(), e.Get("tokens_evaluated").Int(), c.inputTokens)
 }
 
 func (c *client) chunk(e gjson.Result) {
@@ -136,13 +144,7 @@ func (c *client) responses(kind string, e gjson.Result) {
 	}
 }
 
-var (
-	scriptedWord = regexp.MustCompile(`[a-z]\d\d`)
-	// Each word has two spellings, from which the sampler chooses.
-	spellings = strings.NewReplacer("b", "a", "d", "c", "k", "j", "q", "p", "s", "r")
-)
-
-// summary is equal for all complete responses to a request.
+// summary is equal for all complete responses to a request. The sampler picks the case of each word.
 func (c *client) summary() string {
-	return scriptedWord.ReplaceAllStringFunc(fmt.Sprintf("%q %q %q, %d calls, %v", c.reasoning, c.text, c.arguments, c.calls, c.problems), spellings.Replace)
+	return strings.ToLower(fmt.Sprintf("%q %q %q, %d calls, %v", c.reasoning, c.text, c.arguments, c.calls, c.problems))
 }

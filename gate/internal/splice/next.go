@@ -75,6 +75,24 @@ func (s *Stream) Movable() bool {
 	return !s.Finished() && (!s.delivered.any || s.continuesExactly(&s.delivered) && s.cutObstacle() == nil && !s.server.received.tool)
 }
 
+// MovableSoon is Movable, except that it ignores what the next token usually changes, such as
+// trailing white space.
+func (s *Stream) MovableSoon() bool {
+	return !s.Finished() && (!s.delivered.any || s.continuationObstacle(&s.delivered) == nil && !s.server.received.tool)
+}
+
+// AtRisk reports whether output that may yet come would make the stream unmovable.
+func (s *Stream) AtRisk() bool {
+	if s.request.Tools || s.policy.Hold {
+		return s.request.Tools
+	}
+	later := s.delivered
+	later.reasoning = later.reasoning || !later.text
+	thinking := later
+	later.text = true
+	return s.continuationObstacle(&thinking) != nil || s.continuationObstacle(&later) != nil
+}
+
 // cutObstacle returns why the output cannot be continued at this particular place, or nil.
 func (s *Stream) cutObstacle() *dialect.Obstacle {
 	switch {

@@ -33,6 +33,7 @@ const (
 	// maxEvent bounds an incomplete event, and maxKept the recorded output and held events together.
 	maxEvent, maxKept = 4 << 20, 16 << 20
 	maxTracks         = 1024
+	bytesPerToken     = 4
 	// maxHold is below the five minutes after which some agents give up on a stream without output.
 	maxHold = 4 * time.Minute
 )
@@ -70,6 +71,8 @@ type Stream struct {
 	owesTool bool
 	// released is set once no text is recorded or held, and raw once nothing is decoded.
 	released, raw bool
+	// uncounted is set if the closing events wait for the length of the input.
+	uncounted bool
 
 	server server
 	out    []byte
@@ -154,7 +157,7 @@ func trimSpace(text string) string { return strings.TrimRightFunc(text, unicode.
 
 // New returns the stream for a request.
 func New(request *dialect.Request, policy Policy) *Stream {
-	s := &Stream{request: request, policy: policy, writer: request.NewWriter(), tracks: map[string]*track{dialect.Text: {}, dialect.Reasoning: {}}}
+	s := &Stream{request: request, policy: policy, writer: request.NewWriter(request), tracks: map[string]*track{dialect.Text: {}, dialect.Reasoning: {}}}
 	s.SetSupport(prefill.Support{})
 	return s
 }
@@ -294,6 +297,9 @@ func (s *Stream) record(e *event) {
 		return
 	}
 	for _, d := range e.Deltas {
+		if e.Tool && e.FromOllama { // it sends a whole call in one event
+			s.tokens += len(d.Text) / bytesPerToken
+		}
 		t := s.tracks[d.Track]
 		if t == nil {
 			t = new(track)
@@ -335,7 +341,8 @@ func (s *Stream) Whole() bool {
 }
 
 // End handles the end of a server's stream, which is clean if HTTP marked it as complete. It
-// returns the remaining events for the client, and whether they complete the response.
+// returns the remaining events for the client, and whether they complete the output. If they do
+// and Uncounted is true, the events of Close must follow.
 func (s *Stream) End(clean bool) ([]byte, bool) {
 	s.out = s.out[:0]
 	if rest := s.server.partial; clean && len(rest) > 0 {
@@ -353,7 +360,9 @@ func (s *Stream) End(clean bool) ([]byte, bool) {
 	case s.raw:
 		return nil, clean
 	case s.finished, s.atLimit():
-		s.out = append(s.out, s.writer.Close(s.prefix(), s.finished)...)
+		if s.uncounted = s.writer.NeedsInputTokens(s.finished); !s.uncounted {
+			s.out = append(s.out, s.Close(nil)...)
+		}
 	case clean && s.Whole():
 		err := s.flush()
 		return append(s.out, s.server.partial...), err == nil
@@ -361,6 +370,16 @@ func (s *Stream) End(clean bool) ([]byte, bool) {
 		return s.out, false
 	}
 	return s.out, true
+}
+
+// Uncounted reports whether End left the stream open, because its usage needs the length of the input.
+func (s *Stream) Uncounted() bool { return s.uncounted }
+
+// Close returns the closing events. counted is the response to the request's CountRequest, or nil.
+func (s *Stream) Close(counted []byte) string {
+	p := s.prefix()
+	p.InputTokens = s.request.InputTokens(counted)
+	return s.writer.Close(p, s.finished)
 }
 
 // atLimit reports whether the client has all the tokens it asked for. A replay is preferred to

@@ -30,19 +30,19 @@ type scenario struct {
 
 func scenarios(server string) (all []scenario) {
 	const (
-		schema   = `{"type":"object","properties":{"text":{"type":"string"}},"required":["text"]}`
-		function = `"name":"save","parameters":` + schema
+		schema   = `{"type":"object","properties":{"words":{"type":"string"}},"required":["words"]}`
+		function = `"name":"record","parameters":` + schema
 		messages = `"messages":[{"role":"user","content":"PROMPT"}]`
 		chatTool = `{"type":"function","function":{` + function + `}}`
 	)
 	unverified := map[string]string{"ollama": dialect.CauseServer}[server]
 	for _, api := range []struct{ only, path, input, limit, tool string }{
 		{"", "/v1/chat/completions", messages + `,"stream_options":{"include_usage":true}`, `"max_tokens":N`, chatTool},
-		{"", "/v1/messages", messages, `"max_tokens":N`, `{"name":"save","input_schema":` + schema + `}`},
+		{"", "/v1/messages", messages, `"max_tokens":N`, `{"name":"record","input_schema":` + schema + `}`},
 		{"", "/v1/responses", `"input":"PROMPT"`, `"max_output_tokens":N`, `{"type":"function",` + function + `}`},
 		{"ollama", "/api/chat", messages, `"options":{"num_predict":N}`, chatTool},
 		{"ollama", "/api/generate", `"prompt":"PROMPT"`, `"options":{"num_predict":N}`, ""},
-		{"llamacpp", "/v1/completions", `"prompt":"PROMPT"`, `"max_tokens":N`, ""},
+		{"llamacpp", "/v1/completions", `"prompt":"PROMPT","stream_options":{"include_usage":true}`, `"max_tokens":N`, ""},
 		{"llamacpp", "/completion", `"prompt":"PROMPT"`, `"n_predict":N`, ""},
 	} {
 		add := func(prompt, limit, more, mayFail string) {
@@ -54,11 +54,11 @@ func scenarios(server string) (all []scenario) {
 		add("text", "99", "", "")
 		add("limited", "5", "", "")
 		if api.tool != "" {
-			add("@think", "99", "", unverified)
-			add("@both", "99", `,"tools":[`+api.tool+`]`, dialect.CauseTool)
+			add("#reason.", "99", "", unverified)
+			add("#explain.", "99", `,"tools":[`+api.tool+`]`, dialect.CauseTool)
 		}
 		if api.path == "/v1/chat/completions" {
-			add("@json", "99", `,"response_format":{"type":"json_object"}`, unverified)
+			add("#json.", "99", `,"response_format":{"type":"json_object"}`, unverified)
 			add("unknown field", "99", `,"future_option":1`, dialect.CauseRequest)
 		}
 	}
@@ -97,7 +97,7 @@ func cutAnywhere(t *testing.T, post prefill.Post, c scenario, policy Policy) {
 	support := must(prefill.Probe(post, cmp.Or(request.ProbeFields, "{}")))
 	_, original, _ := post(c.path, request.Body)
 	want := assemble(string(original))
-	if len(want.problems) > 0 || !strings.Contains(want.text, "05") {
+	if len(want.problems) > 0 || !strings.Contains(want.text, "5") {
 		t.Fatalf("the recording is %s", want.summary())
 	}
 	checked := map[string]bool{}
@@ -112,9 +112,6 @@ func cutAnywhere(t *testing.T, post prefill.Post, c scenario, policy Policy) {
 			t.Fatalf("cut at %d: the first server's stream became %s, %v", cut, got, err)
 		}
 		if !whole {
-			if len(s.prefix().Text) == len("a01") {
-				continue // the server trimmed the first word's space, without which the scripted model does not know it
-			}
 			next, err := s.Next(post)
 			if o, ok := errors.AsType[*dialect.Obstacle](err); ok && !policy.Hold && o.Cause == c.mayFail {
 				continue
@@ -127,13 +124,27 @@ func cutAnywhere(t *testing.T, post prefill.Post, c scenario, policy Policy) {
 				t.Fatalf("cut at %d: %v after\n%s", cut, err, got)
 			}
 		}
+		if s.Uncounted() {
+			_, counted, _ := post(c.path, request.CountRequest())
+			if n := assemble(string(counted)).outputTokens; n != 1 {
+				t.Fatalf("counting the input generated %d tokens", n)
+			}
+			got = append(got, s.Close(counted)...)
+		}
 		if checked[string(got)] {
 			continue
 		}
 		checked[string(got)] = true
-		// Tags and the end of the text are tokens without a delta. The usage event may be lost.
+		// Tags and the end of the text are tokens without a delta.
 		result := assemble(string(got))
-		if missing := want.outputTokens - result.outputTokens; result.summary() != want.summary() || result.outputTokens != 0 && (missing < 0 || missing > 3) {
+		if extra := result.inputTokens - want.inputTokens; extra < 0 || extra > 3 || extra > 0 && !s.continued {
+			t.Fatalf("cut at %d: %d input tokens, want %d\n%s", cut, result.inputTokens, want.inputTokens, got)
+		}
+		surplus := int64(0)
+		if s.Uncounted() && s.delivered.tool && s.delivered.ollama {
+			surplus = want.outputTokens / 5 // the call's tokens are estimated from its length
+		}
+		if missing := want.outputTokens - result.outputTokens; result.summary() != want.summary() || missing < -surplus || missing > 3 {
 			t.Fatalf("cut at %d: %d tokens are missing in\n%s, want\n%s\n%s", cut, missing, result.summary(), want.summary(), got)
 		}
 	}
@@ -210,6 +221,9 @@ func FuzzStream(f *testing.F) {
 		s.SetSupport(prefill.Support{Server: prefill.LlamaCpp, Text: true, Reasoning: true, TextAfterReasoning: true})
 		for _, stream := range [][]byte{first, second, second} {
 			if _, whole, err := relay(s, random, stream, hold); whole || err != nil {
+				if s.Uncounted() {
+					s.Close(second)
+				}
 				return
 			}
 			next, err := s.Next(nil)
