@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
@@ -21,15 +22,17 @@ import (
 const (
 	// headerOrigin names the client's gate in a request that may become a resumable stream.
 	headerOrigin = "X-Ha-Origin"
-	// headerDrain holds drainCount or drainMove in a request, and the number of movable streams in
-	// the response.
-	headerDrain           = "X-Ha-Drain"
-	drainCount, drainMove = "count", "move"
+	// headerDrain holds an action in a request, and the number of movable streams in the response.
+	headerDrain = "X-Ha-Drain"
+	// The actions: move no streams, all, or those that may not stay movable.
+	drainCount, drainMove, drainMoveAtRisk = "count", "move", "move-at-risk"
 	// headerDetach marks a request that may finish on a former primary.
 	headerDetach = "X-Ha-Detach"
 
 	// moveGrace lets short responses finish before a drain moves the others.
 	moveGrace, movePoll = 500 * time.Millisecond, 100 * time.Millisecond
+	// lastMove is how long before the drain timeout streams move in any case.
+	lastMove = time.Second
 )
 
 var errMoved = errors.New("the primary is draining")
@@ -46,25 +49,41 @@ func (g *Gate) startMoving(ctx context.Context, b *beside) (stop func()) {
 	return func() { cancel(); mover.Wait() }
 }
 
-// moveAll moves the running requests if all of them can move. Otherwise the drain goes on, and
-// moved streams would only wait for its end.
+// moveAll moves the streams that gain from it. A moved stream waits for the end of the drain, so
+// while an unmovable request prolongs that, streams run on for as long as they safely can.
 func (g *Gate) moveAll(ctx context.Context, b *beside) {
 	running := map[string]int{}
 	for _, x := range b.exchanges() {
-		if !x.peer {
-			running[g.cfg.Node]++
-		} else if !x.wasCut() {
+		switch {
+		case x.wasCut():
+		case x.peer:
 			running[x.origin]++
+		default:
+			running[g.cfg.Node]++
 		}
 	}
+	deadline, limited := ctx.Deadline()
+	switch left := time.Until(deadline); {
+	case limited && left <= lastMove, g.askAllToMove(ctx, running, b, drainCount):
+		g.askAllToMove(ctx, running, b, drainMove)
+	case limited && left <= g.cfg.Limits.HoldTime/2: // the other half is for the promotion
+		g.askAllToMove(ctx, running, b, drainMoveAtRisk)
+	}
+}
+
+// askAllToMove takes the number of requests by their origin, and reports whether all are movable.
+func (g *Gate) askAllToMove(ctx context.Context, running map[string]int, b *beside, action string) bool {
+	var asking sync.WaitGroup
+	var unmovable atomic.Bool
 	for origin, n := range running {
-		if origin == "" || g.askToMove(ctx, origin, b, drainCount) < n {
-			return
-		}
+		asking.Go(func() {
+			if origin == "" || g.askToMove(ctx, origin, b, action) < n {
+				unmovable.Store(true)
+			}
+		})
 	}
-	for origin := range running {
-		g.askToMove(ctx, origin, b, drainMove)
-	}
+	asking.Wait()
+	return !unmovable.Load()
 }
 
 func (b *beside) exchanges() []*exchange {
@@ -111,8 +130,8 @@ func (g *Gate) serveDrain(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-// moveStreams counts the streams that any ready standby could take over. With drainMove it also
-// cancels their attempts.
+// moveStreams counts the streams that any ready standby could take over. It cancels the attempts of
+// those that the action selects.
 func (g *Gate) moveStreams(group string, running []*exchange, action string) (n int) {
 	var models []string
 	for _, node := range g.cfg.Cluster.Standbys(group) {
@@ -123,11 +142,33 @@ func (g *Gate) moveStreams(group string, running []*exchange, action string) (n 
 		x.mu.Lock()
 		s := x.stream
 		x.mu.Unlock()
-		if s != nil && !x.mayDetach && len(models) == 1 && s.move(models[0], action) {
+		if x.mayDetach {
+			continue
+		}
+		if s == nil && len(models) > 0 && x.moveQueued(action) || s != nil && len(models) == 1 && s.move(models[0], action) {
 			n++
 		}
 	}
 	return n
+}
+
+// moveQueued is move for a stream without response headers, such as one in the server's queue. A
+// request for a whole response stays, because it may be nearly done.
+func (x *exchange) moveQueued(action string) bool {
+	if !x.resends {
+		return false
+	}
+	if body, ok := x.body.whole(x.length); !ok || !x.Streams(body) {
+		return false
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	queued := !x.answered.Load() && x.cut == nil && x.try != nil
+	if queued && action != drainCount {
+		x.cut = errMoved
+		x.try(errMoved)
+	}
+	return queued
 }
 
 func (s *resumable) move(model, action string) bool {
@@ -137,8 +178,8 @@ func (s *resumable) move(model, action string) bool {
 		return false
 	}
 	s.pollProbe()
-	movable := s.model == model && s.stream.Movable()
-	if movable && action == drainMove {
+	movable := s.model == model && s.stream.MovableSoon()
+	if movable && s.stream.Movable() && (action == drainMove || action == drainMoveAtRisk && s.stream.AtRisk()) {
 		s.active = false
 		s.x.cancel(errMoved)
 	}

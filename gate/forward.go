@@ -39,6 +39,7 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 	}
 	for started := false; ; {
 		t, f := g.choose(x)
+		moved := false
 		if f == nil {
 			var res *http.Response
 			if res, f = g.try(x, t, out); f == nil {
@@ -46,8 +47,9 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 			} else if g.overflows(x, t, f) {
 				continue
 			}
+			moved = errors.Is(x.why(), errMoved) // no server has failed
 		}
-		last := x.peer || f.final || f.started && t.fallback != fallbackURL && !x.again() // of a request by another gate that one decides
+		last := x.peer || f.final || f.started && !moved && t.fallback != fallbackURL && !x.again() // of a request by another gate that one decides
 		started = started || f.started
 		f.started = started // the client must also hear of an earlier attempt
 		switch {
