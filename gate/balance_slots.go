@@ -139,10 +139,16 @@ func (g *Gate) Withdraw(ctx context.Context, group string) (restore func()) {
 	return func() { add(-1) }
 }
 
-// cutIfFailed ends the balanced requests at a hung server. No lease would.
+// cutIfFailed ends the requests at a hung server that no lease would end.
 func (b *beside) cutIfFailed() {
-	if len(b.slots.exchanges()) > 0 && b.status().Failed {
-		b.slots.cut(errServerFailed)
+	if !b.status().Failed {
+		return
+	}
+	b.slots.cut(errServerFailed)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, x := range b.asStandby {
+		x.cancel(errServerFailed)
 	}
 }
 

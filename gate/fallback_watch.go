@@ -24,14 +24,15 @@ var errUnresponsive = errors.New("the server's host stopped responding")
 func (g *Gate) watchFallbacks(ctx context.Context) {
 	var wait sync.WaitGroup
 	defer wait.Wait()
-	groups := map[string]bool{}
+	groups, standbys := map[string]bool{}, false
 	for _, r := range g.cfg.allRoutes() {
+		standbys = standbys || r.Standbys
 		if r.Fallback != nil && !groups[r.Group] {
 			groups[r.Group] = true
 			wait.Go(func() { every(ctx, overduePoll, func() { g.leaveOverduePrimary(ctx, r.Group) }) })
 		}
 	}
-	if len(groups)+len(g.pools) > 0 {
+	if standbys || len(groups)+len(g.pools) > 0 {
 		every(ctx, followed, func() { g.leaveHungStandbys(ctx) })
 	}
 }
@@ -62,7 +63,7 @@ func (g *Gate) leaveOverduePrimary(ctx context.Context, group string) {
 	}
 	usable := map[query]bool{}
 	for x, r := range g.waitingAtPeers(0) {
-		if x.Group != group || x.Fallback == nil || r.node != p.Node || r.epoch == 0 || !r.retryable || !x.body.again() {
+		if x.Group != group || x.Fallback == nil || x.fallback == nil || r.node != p.Node || r.epoch == 0 || !r.retryable || !x.body.again() {
 			continue
 		}
 		q := query{x.Fallback, r.url && !x.answered.Load()}
@@ -75,11 +76,11 @@ func (g *Gate) leaveOverduePrimary(ctx context.Context, group string) {
 	}
 }
 
-// leaveHungStandbys cancels the fallback attempts at standbys that do not respond. No lease would end them.
+// leaveHungStandbys cancels the attempts at standbys that do not respond. No lease would end them.
 func (g *Gate) leaveHungStandbys(ctx context.Context) {
 	alive := map[string]bool{}
 	for x, r := range g.waitingAtPeers(followed) {
-		if r.fallback == "" && !r.balanced && (!x.mayDetach || r.replaced.IsZero()) {
+		if r.epoch != 0 && !r.balanced && (!x.mayDetach || r.replaced.IsZero()) {
 			continue
 		}
 		if _, known := alive[r.node]; !known {
@@ -91,13 +92,13 @@ func (g *Gate) leaveHungStandbys(ctx context.Context) {
 	}
 }
 
-// waitingAtPeers returns the requests that may fall back and have waited for another gate for at least d.
+// waitingAtPeers returns the requests that may run without a lease and have waited for another gate for at least d.
 func (g *Gate) waitingAtPeers(d time.Duration) map[*exchange]remote {
 	waiting, now := map[*exchange]remote{}, time.Now()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for x, r := range g.remote {
-		if since := x.since.Load(); x.fallback != nil && since != 0 && now.Sub(time.Unix(0, since)) >= d {
+		if since := x.since.Load(); (x.fallback != nil || x.Standbys) && since != 0 && now.Sub(time.Unix(0, since)) >= d {
 			waiting[x] = r
 		}
 	}

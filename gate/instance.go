@@ -30,6 +30,8 @@ type beside struct {
 	mu sync.Mutex
 	// running is true for a request that forgetCut has seen cut.
 	running map[*exchange]bool
+	// asStandby are the requests of standbys routes and fallbacks.
+	asStandby []*exchange
 	// idle is closed when running has become empty; nil if nobody waits for that.
 	idle chan struct{}
 }

@@ -5,6 +5,7 @@ package gate
 import (
 	"cmp"
 	"net/http"
+	"slices"
 	"time"
 )
 
@@ -41,10 +42,28 @@ func (t target) enter(x *exchange, method string) *failure {
 			return failureIf(true, "the primary's lease has just expired")
 		}
 		x.leave = t.beside.leave
-	case method == http.MethodPost:
-		x.leave = t.beside.yieldWarming()
+	default:
+		x.leave = t.beside.enterAsStandby(x, method)
 	}
 	return nil
+}
+
+// enterAsStandby registers a request that runs without a lease or a slot, and suspends warming for
+// it. It returns the exchange's leave.
+func (b *beside) enterAsStandby(x *exchange, method string) func(*exchange) {
+	resumeWarming := func(*exchange) {}
+	if method == http.MethodPost {
+		resumeWarming = b.yieldWarming()
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.asStandby = append(b.asStandby, x)
+	return func(x *exchange) {
+		resumeWarming(x)
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.asStandby = slices.DeleteFunc(b.asStandby, func(other *exchange) bool { return other == x })
+	}
 }
 
 // choose returns the first usable target of those that the route and the request allow, or why there is none:
