@@ -46,6 +46,9 @@ func (h holders) Drains() *pb.DrainsResponse {
 	if h.n.gate != nil {
 		all.Warnings = append(all.Warnings, h.n.gate.Warnings()...)
 	}
+	for _, support := range h.n.resumeSupport.Range {
+		all.ResumeSupport = append(all.ResumeSupport, support.(*pb.ResumeSupport))
+	}
 	for _, held := range h.n.holders {
 		if d := held.Draining(); d != nil {
 			all.Drains = append(all.Drains, d)

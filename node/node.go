@@ -91,7 +91,11 @@ type Node struct {
 	gates  gates
 	routes *routecheck.Checker
 
-	traffic    traffic.Meter
+	traffic traffic.Meter
+
+	// resumeSupport holds a *pb.ResumeSupport by group.
+	resumeSupport sync.Map
+
 	impairment *impairment.Monitor
 
 	listener, httpListener net.Listener

@@ -5,6 +5,7 @@ package node
 import (
 	"context"
 
+	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/tasks"
 	"github.com/hastate/hastate/internal/cluster/reach"
 )
@@ -25,6 +26,11 @@ func (n *Node) addTasks() error {
 		add(tasks.NodeOptional, "check the gate's groups", func(ctx context.Context) error { return n.missGroups(ctx, missEvery) })
 		add(tasks.NodeOptional, "check the gate's routes", n.routes.Run)
 		add(tasks.NodeOptional, "locate primaries", n.locator.Run)
+		for _, in := range n.cfg.Instances {
+			if in.Attach.Server == nil && instance.IsInferencePreset(in.Attach.Kind) {
+				add(tasks.NodeOptional, "check resume support of group "+in.Group, func(ctx context.Context) error { return n.watchResumeSupport(ctx, in) })
+			}
+		}
 	}
 	add(tasks.NodeCritical, "notifications", n.consensus.WatchLeadership)
 	add(tasks.NodeCritical, "leadership", func(ctx context.Context) error { return n.consensus.Lead(ctx, n.lead) })

@@ -12,8 +12,33 @@ import (
 
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
+
+func TestStatus_ShowsResumeSupportWithoutTraffic(t *testing.T) {
+	t.Parallel()
+	for kind, verified := range map[string]bool{"vllm": true, "sglang": false} {
+		synctest.Test(t, func(t *testing.T) {
+			s := &engines{tb: t, dialect: kind, all: map[string]*fake.Engine{}}
+			c := New(t, Options{Configure: func(c *node.Config) {
+				s.configure(c)
+				c.Instances[0].Open, c.Instances[0].Attach = nil, instance.Config{Kind: kind, Target: s.all[c.NodeID].URL(), Fence: instance.FenceGate}
+			}})
+			c.WaitReady()
+			waitStatus(t, c.WaitLeader(), true, func(st *pb.StatusResponse) bool {
+				var nodes []string
+				for _, s := range st.GetResumeSupport() {
+					if s.GetVerified() == verified && s.GetModel() == fake.DefaultModel && strings.Contains(s.GetDetail(), "continu") {
+						nodes = append(nodes, s.GetNodeId())
+					}
+				}
+				return strings.Join(nodes, " ") == "n1 n2 n3"
+			})
+		})
+	}
+}
 
 func TestStatus_WarnsOfUnverifiedServer(t *testing.T) {
 	t.Parallel()

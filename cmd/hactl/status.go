@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"time"
@@ -90,6 +91,7 @@ func statusTable(t table, resp *pb.StatusResponse) {
 	t.line("")
 	instancesTable(t, resp.GetInstances())
 	redundancyLines(t, resp)
+	resumeLines(t, resp.GetResumeSupport())
 	replicaLines(t, resp.GetReplicas())
 	featureLines(t, resp)
 	for _, warning := range resp.GetWarnings() {
@@ -118,6 +120,19 @@ func redundancyLines(t table, resp *pb.StatusResponse) {
 			names = " (" + strings.Join(nodes, ", ") + ")"
 		}
 		t.line("standbys of %s: %d of %d eligible%s", s.GetGroup(), s.GetEligible(), len(s.GetEligibleNodes())+len(s.GetIneligible()), names)
+	}
+}
+
+// resumeLines shows what each server can continue. Neighbors with the same result share a line.
+func resumeLines(t table, servers []*pb.ResumeSupport) {
+	var nodes []string
+	result := func(s *pb.ResumeSupport) [3]string { return [...]string{s.GetGroup(), s.GetModel(), s.GetDetail()} }
+	for i, s := range servers {
+		nodes = append(nodes, s.GetNodeId())
+		if i+1 == len(servers) || result(servers[i+1]) != result(s) {
+			t.line("resume in %s on %s (model %s): %s", s.GetGroup(), strings.Join(nodes, ", "), cmp.Or(s.GetModel(), "unknown"), s.GetDetail())
+			nodes = nil
+		}
 	}
 }
 

@@ -10,11 +10,45 @@ import (
 	"net/http"
 
 	"github.com/hastate/hastate/internal/base/prefill"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // continuation reports whether a gate could have a ready server continue another's chat response.
 // It returns nothing for servers without a chat API.
 func continuation(ctx context.Context, s Server, look Look) []Finding {
+	switch support, err := checkResume(ctx, s, look); {
+	case err != nil:
+		return []Finding{{"resume", FindingMissing, err.Error()}}
+	case support == nil:
+		return nil
+	case support.GetVerified():
+		return []Finding{{"resume", FindingOK, support.GetDetail()}}
+	default:
+		return []Finding{{"resume", FindingMissing, support.GetDetail()}}
+	}
+}
+
+// CheckResume has a ready server render sample conversations, to find out which chat responses it
+// can continue. model selects among Ollama's loaded models, and may be nil. The result has no group
+// or node, and is nil for a server without a chat API.
+func CheckResume(ctx context.Context, kind string, cfg Config, model *pb.ModelRef) (*pb.ResumeSupport, error) {
+	s, err := Open(kind, cfg)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = s.Close() }()
+	if o, ok := s.(*ollama); ok && model.GetName() != "" {
+		name := nameOf(model)
+		o.told.Store(&name)
+	}
+	look := s.Look(ctx)
+	if look.State != pb.InstanceState_INSTANCE_STATE_READY { // Ollama would load the model
+		return nil, fmt.Errorf("the server is not ready: %s", look.Reason)
+	}
+	return checkResume(ctx, s, look)
+}
+
+func checkResume(ctx context.Context, s Server, look Look) (*pb.ResumeSupport, error) {
 	var c *client
 	fields := map[string]any{"add_generation_prompt": false, "continue_final_message": true}
 	switch s := s.(type) {
@@ -33,19 +67,17 @@ func continuation(ctx context.Context, s Server, look Look) []Finding {
 		m, _ := find(models, s.model())
 		c, fields["model"], fields["options"] = s.client, cmp.Or(m.Name, s.model()), s.asRequested(ctx, m).options(map[string]any{})
 	default:
-		return nil
+		return nil, nil
 	}
 	if fields["model"] == nil && len(look.Models) > 0 {
 		fields["model"] = cmp.Or(c.cfg.Model, look.Models[0].GetName())
 	}
-	f := Finding{What: "resume", Result: FindingMissing}
 	support, err := c.probePrefill(ctx, fields)
-	if f.Text = support.String(); err != nil {
-		f.Text = err.Error()
-	} else if support.Text {
-		f.Result = FindingOK
+	if err != nil {
+		return nil, err
 	}
-	return []Finding{f}
+	model, _ := fields["model"].(string)
+	return &pb.ResumeSupport{Model: model, Verified: support.Text, Detail: support.String()}, nil
 }
 
 func (c *client) probePrefill(ctx context.Context, fields map[string]any) (prefill.Support, error) {

@@ -87,6 +87,7 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 	s.addReplicas(res, there)
 	addBackupSettings(res, there.backups)
 	res.Warnings = append(res.Warnings, there.warnings...)
+	res.ResumeSupport = there.resume
 	return res, nil
 }
 

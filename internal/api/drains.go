@@ -49,9 +49,13 @@ func (s *Services) drains(ctx context.Context, members []*pb.Member, req *pb.Dra
 		all.Drains = append(all.Drains, resp.GetDrains()...)
 		all.Cancelled = append(all.Cancelled, resp.GetCancelled()...)
 		all.Warnings = append(all.Warnings, resp.GetWarnings()...)
+		all.ResumeSupport = append(all.ResumeSupport, resp.GetResumeSupport()...)
 		all.Problems = append(all.Problems, resp.GetProblems()...)
 	}
 	slices.SortFunc(all.GetDrains(), func(a, b *pb.Drain) int { return cmp.Compare(a.GetGroup(), b.GetGroup()) })
+	slices.SortFunc(all.GetResumeSupport(), func(a, b *pb.ResumeSupport) int {
+		return cmp.Or(cmp.Compare(a.GetGroup(), b.GetGroup()), cmp.Compare(a.GetNodeId(), b.GetNodeId()))
+	})
 	return all, byNode, silent
 }
 

@@ -68,6 +68,7 @@ type surroundings struct {
 	// backups says which of the nodes that responded have backup settings.
 	backups  map[string]bool
 	warnings []string
+	resume   []*pb.ResumeSupport
 	// responses are those of the other nodes, by node ID.
 	responses map[string]*pb.DrainsResponse
 	cuts      cutLinks
@@ -98,7 +99,7 @@ func (s *Services) around(ctx context.Context, checkRoutes bool) surroundings {
 		for id, resp := range byNode {
 			there.candidates[id] = resp.GetCandidates()
 		}
-		there.backups, there.warnings = all.GetBackupsConfigured(), all.GetWarnings()
+		there.backups, there.warnings, there.resume = all.GetBackupsConfigured(), all.GetWarnings(), all.GetResumeSupport()
 		there.drains, there.problems, there.silent = all.GetDrains(), all.GetProblems(), silent
 	})
 	if checkRoutes {
