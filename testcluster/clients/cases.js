@@ -51,7 +51,20 @@ const brokenOnOllama = (c) => c.api.includes("Responses") && c.stream && (c.prom
 // Ollama wraps the prompt of a completion in its template, and /api/generate has no field for earlier reasoning.
 const noPrefillOnOllama = (c) => c.stream && (c.send === sdks.openaiCompletions || (c.send === sdks.ollamaGenerate && c.reason));
 
+// Requests that only some APIs have.
+function* specialCases(server) {
+  const want = { reasoning: "", text: "", calls: [] };
+  const embedders = { "OpenAI embeddings": sdks.openaiEmbeddings, ...(server === "ollama" && { "Ollama embed": sdks.ollamaEmbed }) };
+  for (const [api, send] of Object.entries(embedders)) {
+    for (const cut of ["before-headers", "half-body"]) yield { api, send, shape: cut, cut, inputs: ["#reason", "#json"], want };
+  }
+  for (const api of ["OpenAI chat", "OpenAI Responses"]) {
+    yield { api, ...apis[api], ...text, shape: "before the usage", cut: "before-usage", stream: true, want: { ...want, ...text.want } };
+  }
+}
+
 export function* cases(server) {
+  yield* specialCases(server);
   for (const [api, client] of Object.entries(apis)) {
     for (const [shape, request] of Object.entries(shapes)) {
       if ((client.only ?? server) !== server || client.lacks?.some((feature) => request[feature])) continue;

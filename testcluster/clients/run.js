@@ -20,7 +20,14 @@ function check(c, result, streamed) {
     const words = JSON.stringify(c.want).match(/\d+/g).length;
     const markup = 5; // at most four tokens around a tool call, and the end token
     assert(result.tokens >= words && result.tokens <= words + markup, `usage reports ${result.tokens} tokens for ${words} words`);
+    assert(result.inputTokens > c.prompt.length, `usage reports ${result.inputTokens} input tokens`);
   }
+}
+
+function checkVectors(c, result, undisturbed) {
+  const rounded = ({ vectors }) => vectors.map((vector) => Array.from(vector, (value) => Math.round(value * 100)).join());
+  assert.equal(new Set(rounded(result)).size, c.inputs.length, "each input needs its own vector");
+  assert.deepEqual(rounded(result), rounded(undisturbed));
 }
 
 async function run(c, mode, url) {
@@ -39,6 +46,7 @@ async function run(c, mode, url) {
       }
     });
     check(c, result, streamed);
+    if (c.inputs) checkVectors(c, result, await c.send({ ...c, url }));
     report("whole");
   } catch (error) {
     // A TypeError or SyntaxError without a cause is a crash on a malformed response, not a reported failure.

@@ -2,7 +2,7 @@
 // One function per SDK and API, used as the SDK's documentation shows, with retries and tracing off.
 //
 // Each takes a request {url, headers, prompt, stream, reason, tools, json} and a callback for deltas,
-// and returns the final {reasoning, text, calls} as the SDK assembled it.
+// and returns the final {reasoning, text, calls} as the SDK assembled it. Embeddings take {inputs} and return {vectors}.
 import assert from "node:assert/strict";
 import { createOpenAICompatible } from "@ai-sdk/openai-compatible";
 import Anthropic from "@anthropic-ai/sdk";
@@ -58,7 +58,7 @@ export async function openaiChat(r, delta) {
   const { message, finish_reason: finish } = completion.choices[0];
   assert.equal(finish, r.tools ? "tool_calls" : "stop");
   const calls = message.tool_calls?.map((call) => JSON.parse(call.function.arguments));
-  return { reasoning, text: message.content, calls, tokens: completion.usage.completion_tokens };
+  return { reasoning, text: message.content, calls, tokens: completion.usage.completion_tokens, inputTokens: completion.usage.prompt_tokens };
 }
 
 export async function openaiCompletions(r, delta) {
@@ -103,6 +103,7 @@ export async function openaiResponses(r, delta) {
     text: join(ofType(response.output, "message").flatMap((item) => item.content), "text"),
     calls: ofType(response.output, "function_call").map((call) => JSON.parse(call.arguments)),
     tokens: response.usage.output_tokens,
+    inputTokens: response.usage.input_tokens,
   };
 }
 
@@ -124,6 +125,7 @@ export async function anthropicMessages(r, delta) {
     text: join(message.content, "text"),
     calls: ofType(message.content, "tool_use").map((call) => call.input),
     tokens: message.usage.output_tokens,
+    inputTokens: message.usage.input_tokens + (message.usage.cache_read_input_tokens ?? 0),
   };
 }
 
@@ -140,11 +142,21 @@ async function ollama(method, body, r, delta) {
   }
   assert.equal(last.done_reason, "stop");
   const calls = parts.flatMap((part) => part.tool_calls ?? []).map((call) => call.function.arguments);
-  return { reasoning: join(parts, "thinking"), text: join(parts, "content"), calls, tokens: last.eval_count };
+  return { reasoning: join(parts, "thinking"), text: join(parts, "content"), calls, tokens: last.eval_count, inputTokens: last.prompt_eval_count };
 }
 
 export const ollamaChat = (r, delta) => ollama("chat", { messages: messages(r), tools: r.tools && chatTools }, r, delta);
 export const ollamaGenerate = (r, delta) => ollama("generate", { prompt: r.prompt }, r, delta);
+
+export async function openaiEmbeddings(r) {
+  const response = await openai(r).embeddings.create({ model, input: r.inputs });
+  return { vectors: response.data.map((item) => item.embedding) };
+}
+
+export async function ollamaEmbed(r) {
+  const response = await new Ollama({ host: r.url, headers: r.headers }).embed({ model, input: r.inputs });
+  return { vectors: response.embeddings };
+}
 
 export async function vercel(r, delta) {
   const provider = createOpenAICompatible({ name: "gate", baseURL: `${r.url}/v1`, apiKey, headers: r.headers, supportsStructuredOutputs: true });

@@ -10,6 +10,7 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -25,6 +26,9 @@ type stallingRelay struct {
 	armed    atomic.Bool
 	stalled  sync.Map // of X-Test-Case headers
 }
+
+// outputEnd matches the last event before the usage in chat completions and Responses.
+var outputEnd = regexp.MustCompile(`"finish_reason":"stop"|response\.output_item\.done`)
 
 func newStallingRelay(t *testing.T, upstream string) *stallingRelay {
 	r := &stallingRelay{upstream: upstream}
@@ -62,6 +66,12 @@ func (r *stallingRelay) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	w.WriteHeader(resp.StatusCode)
 	w.(http.Flusher).Flush()
 	stallIf(streamed && cut == "after-headers")
+	if cut == "half-body" {
+		_, _ = w.Write(body[:len(body)/2])
+		w.(http.Flusher).Flush()
+		stallIf(true)
+		body = body[len(body)/2:]
+	}
 	separator := "\n"
 	if strings.HasPrefix(resp.Header.Get("Content-Type"), "text/event-stream") {
 		separator = "\n\n"
@@ -70,5 +80,6 @@ func (r *stallingRelay) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 		_, _ = w.Write(event) // it fails if the gate has left
 		w.(http.Flusher).Flush()
 		stallIf(streamed && bytes.Contains(bytes.ToLower(event), []byte(" "+cut)))
+		stallIf(streamed && cut == "before-usage" && outputEnd.Match(event))
 	}
 }

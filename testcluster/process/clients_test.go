@@ -98,7 +98,8 @@ func startScripted(t *testing.T, server string) *scriptedCluster {
 			return slices.Concat(args, environment(dir), []string{"OLLAMA_HOST=" + api, *ollamaPath, "serve"})
 		}
 		_, port, _ := net.SplitHostPort(api)
-		return append(args, "HOME="+dir, *llamaServerPath, "--model", weights, "--alias", model, "--port", port, "--metrics", "--offline", "--threads", "1")
+		return append(args, "HOME="+dir, *llamaServerPath, "--model", weights, "--alias", model, "--port", port, "--metrics", "--offline", "--threads", "1",
+			"--embeddings", "--pooling", "last")
 	}})
 	if server == "ollama" {
 		ha := hactl{t, []string{"--endpoints", strings.Join(c.endpoints(), ",")}}
