@@ -3,18 +3,22 @@
 package node
 
 import (
+	"context"
 	"fmt"
 	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
+	"google.golang.org/grpc"
 
+	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/backup"
 	"github.com/hastate/hastate/internal/backup/autobackup"
 	"github.com/hastate/hastate/internal/backup/backupstore"
 	"github.com/hastate/hastate/internal/base/tasks"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/transport"
 )
 
 // BackupConfig schedules backups. The leader takes them, so give every voter the same one.
@@ -65,15 +69,42 @@ func (n *Node) openBackups(archives *backup.Archives, erased func(index uint64) 
 		return err
 	}
 	n.backups = autobackup.New(plan, autobackup.NodeSource{Dir: n.dir, Read: n.reads.Read, Erased: erased, Archive: archives.Save, Generation: n.generation.Current}, n.log)
+	n.backups.Members = backupMembers{n}
+	archives.Restoring = func(ctx context.Context, clusterID string) { n.backups.Probe(ctx, clusterID) }
 	archives.Restored = n.backups.Trigger
 	pb.RegisterBackupPeerServiceServer(n.grpcServer, n.storeServer())
 	server := autobackup.Server{
-		Scheduler: n.backups, IsLeader: func() bool { return n.raft.State() == raft.Leader }, NotLeader: n.notLeader,
+		Scheduler: n.backups, IsLeader: func() bool { return n.raft.State() == raft.Leader }, NotLeader: n.notLeader, Forwarded: rpc.Forwarded,
 	}
 	pb.RegisterBackupServiceServer(n.grpcServer, server)
 	pb.RegisterBackupDeletionServiceServer(n.grpcServer, server)
 	if plan != nil {
 		n.tasks.Add(tasks.LeaderOptional, "take backups", n.backups.Run)
+		n.tasks.Add(tasks.NodeOptional, "answer restore probes", func(ctx context.Context) error {
+			return n.backups.AnswerProbes(ctx, func() bool { _, id := n.raft.LeaderWithID(); return id != "" })
+		})
 	}
 	return nil
+}
+
+// backupMembers implements autobackup.Members.
+type backupMembers struct{ n *Node }
+
+func (m backupMembers) Others() (ids []string) {
+	for _, s := range m.n.raft.GetConfiguration().Configuration().Servers {
+		if string(s.ID) != m.n.cfg.NodeID {
+			ids = append(ids, string(s.ID))
+		}
+	}
+	return ids
+}
+
+// Forward uses a connection of its own, so that a download does not delay Raft.
+func (m backupMembers) Forward(ctx context.Context, id string, call func(context.Context, grpc.ClientConnInterface) error) error {
+	conn, err := m.n.discovery.DialMember(raft.ServerID(id))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close() }()
+	return call(transport.Outgoing(rpc.MarkForwarded(ctx), m.n.machine.ClusterID(), raft.ServerID(m.n.cfg.NodeID), raft.ServerID(id)), conn)
 }

@@ -64,6 +64,7 @@ func (n *Node) restoreFunc() discovery.RestoreFunc {
 	return (&restore.Restorer{
 		Store: n.cfg.restoreStore(), BackupTo: n.cfg.Backup.To, ClusterID: n.cfg.Restore.Cluster, Ignore: n.cfg.Restore.Ignore, IfExists: n.cfg.Restore.IfExists,
 		NodeID: n.cfg.NodeID, Version: n.cfg.Version, MutualTLS: n.cfg.nodeCertificate() != nil, Dir: n.dir, Logger: n.log,
+		Running: func(ctx context.Context, clusterID string) bool { return n.backups.Probe(ctx, clusterID) }, // opened later
 		Deliver: func(ctx context.Context, request any, body io.Reader) (any, error) {
 			return n.transport.Deliver(ctx, request, body) // the transport is opened later
 		},

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/backup/backupstore"
@@ -46,7 +47,7 @@ Use 'hactl backup verify' to check that a backup is still good.`,
 	verify, restore, remove := b.verifyCmd(), b.restoreCmd(), b.deleteCmd()
 	for _, cmd := range []*cobra.Command{list, verify, restore, remove} {
 		f := cmd.Flags()
-		f.StringVar(&b.from.Location, "from", "", "use a directory, file or s3://BUCKET/PREFIX directly (default: the leader's --backup-to, through the leader)")
+		f.StringVar(&b.from.Location, "from", "", "use a directory, file or s3://BUCKET/PREFIX directly (default: every member's --backup-to, through the leader)")
 		f.StringVar(&b.cluster, "cluster", "", "only the backups of the cluster with this `ID`")
 		f.StringVar(&b.from.Endpoint, "s3-endpoint", "", "`URL` of the S3 server (default: $AWS_ENDPOINT_URL_S3, $AWS_ENDPOINT_URL, or Amazon S3)")
 		f.StringVar(&b.from.Region, "s3-region", "", "region of the S3 bucket (default: $AWS_REGION, $AWS_DEFAULT_REGION, or what the server reports)")
@@ -57,6 +58,7 @@ Use 'hactl backup verify' to check that a backup is still good.`,
 			f.StringVar(&b.from.IdentityFile, "backup-identity-file", "", "`file` with the age private key; it is not sent to the cluster")
 		}
 	}
+	restore.Flag("cluster").Usage = "the cluster with this `ID`, or the one that was last restored from it"
 	return noun("backup", "Take, list, verify, restore and delete scheduled backups", now, list, verify, restore, remove)
 }
 
@@ -105,7 +107,7 @@ func (a *app) takeBackup(cmd *cobra.Command) error {
 // storeUser works on a store. own is the ID of the cluster through which it is read, or empty with --from.
 type storeUser func(ctx context.Context, store *backupstore.Store, own string) error
 
-// withStore runs use on --from, or on the leader's store.
+// withStore runs use on --from, or on the members' stores.
 func (b *backupNoun) withStore(cmd *cobra.Command, timeout time.Duration, use storeUser) error {
 	if !backupstore.IsS3(b.from.Location) && cmp.Or(b.from.Endpoint, b.from.Region, b.from.CAFile, b.from.Addressing, b.from.CredentialsFile) != "" {
 		return usagef("the --s3 flags need --from s3://BUCKET/PREFIX")
@@ -123,9 +125,13 @@ func (b *backupNoun) withStore(cmd *cobra.Command, timeout time.Duration, use st
 	// An error of use is kept from the client, which would retry or reinterpret it.
 	useErr, err := call(b.app, cmd, client.Once, timeout, func(ctx context.Context, cc grpc.ClientConnInterface) (useErr, err error) {
 		service := pb.NewBackupServiceClient(cc)
-		listing, err := service.ListBackups(ctx, &pb.ListBackupsRequest{})
+		var trailer metadata.MD
+		listing, err := service.ListBackups(ctx, &pb.ListBackupsRequest{}, grpc.Trailer(&trailer))
 		if err != nil {
 			return nil, err
+		}
+		for _, member := range trailer.Get(backupstore.UnlistedKey) {
+			b.notef("warning: cannot list the store of %s: unless it is shared, it may have more or newer backups", member)
 		}
 		store, useErr := backupstore.OpenRemote(listing.GetLocation(), listing.GetBackups(), func(ctx context.Context, name string) (func() ([]byte, error), error) {
 			return backupstore.Chunks(service.ReadBackup(ctx, &pb.ReadBackupRequest{Name: name}))

@@ -135,9 +135,11 @@ func (b *backupNoun) restore(cmd *cobra.Command, args []string, yes bool) error 
 // download writes the first candidate that is not corrupt to f.
 func (b *backupNoun) download(ctx context.Context, store *backupstore.Store, args []string, f *os.File) (name string, err error) {
 	// The running cluster is no default: it may be a new, empty one that has already backed itself up.
-	list, err := b.candidates(ctx, store, "", args)
-	if err == nil && len(args) == 0 {
-		b.warnOfNewerBackups(ctx, store)
+	var list []backupstore.Backup
+	if b.cluster != "" && len(args) == 0 {
+		list, err = b.lineCandidates(ctx, store)
+	} else {
+		list, err = b.candidates(ctx, store, "", args)
 	}
 	for i, backup := range list {
 		if i > 0 {
@@ -150,16 +152,22 @@ func (b *backupNoun) download(ctx context.Context, store *backupstore.Store, arg
 	return "", err
 }
 
-// warnOfNewerBackups says where there may be newer state than the backup that was chosen.
-func (b *backupNoun) warnOfNewerBackups(ctx context.Context, store *backupstore.Store) {
-	if b.from.Location == "" && !backupstore.IsS3(store.String()) {
-		b.notef("warning: only the leader's directory was searched; unless it is shared, another node may have a newer backup")
+// lineCandidates returns the backups of the last cluster in the line of --cluster, newest first.
+func (b *backupNoun) lineCandidates(ctx context.Context, store *backupstore.Store) ([]backupstore.Backup, error) {
+	all, err := store.List(ctx, "")
+	if errors.Is(err, backupstore.ErrManifest) { // it may be another owner's
+		b.notef("warning: cannot look for clusters that were restored from %s: %v", b.cluster, err)
+	} else if err != nil {
+		return nil, err
 	}
-	if b.cluster == "" {
-		return
+	heads := lineage.Group(all).HeadsOf(b.cluster)
+	switch {
+	case len(heads) == 0:
+		return b.candidates(ctx, store, "", nil)
+	case len(heads) > 1:
+		return nil, usagef("several clusters continue %s: give the name of a backup from 'hactl backup list --cluster ID': %s", b.cluster, heads)
+	case heads[0].ID != b.cluster:
+		b.notef("cluster %s continues as %s: to restore an earlier state, give the name of a backup", b.cluster, heads)
 	}
-	all, _ := store.List(ctx, "") // the manifests of other clusters may be unreadable
-	if successors := lineage.Group(all).HeadsOf(b.cluster).Filter(func(c *lineage.Cluster) bool { return c.ID != b.cluster }); len(successors) > 0 {
-		b.notef("warning: --cluster leaves out the clusters that were restored from it: %s", successors)
-	}
+	return heads[0].Backups, nil
 }

@@ -42,6 +42,8 @@ type Archives struct {
 	Config
 	// Restored, if set, is called after each restore.
 	Restored func()
+	// Restoring, if set, is called before each restore with the cluster that the archive is from.
+	Restoring func(ctx context.Context, clusterID string)
 	// restoring is held while an archive is stored aside and restored, or the state is copied: all use the same files.
 	restoring sync.Mutex
 }
@@ -118,6 +120,9 @@ func (a *Archives) Restore(ctx context.Context, r io.Reader) (records uint64, er
 	}
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return 0, fmt.Errorf("read the archive: %w", err)
+	}
+	if a.Restoring != nil {
+		a.Restoring(ctx, info.Header.GetClusterId())
 	}
 	if err := ctx.Err(); err != nil { // nobody waits for it any more
 		return 0, fmt.Errorf("restore: nothing was changed: %w", err)

@@ -6,9 +6,12 @@ package process
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/hastate/hastate/internal/security/auth"
 )
 
 // rebuild loses all data directories, and starts the nodes with more arguments.
@@ -60,39 +63,60 @@ func TestRestoreFrom_FollowsTheLine(t *testing.T) {
 	d.rebuild("--restore-if-exists")
 	holds("new")
 	h.awaitOutput("Startup/Restore", "audit", "-o", "json")
-	saveOn("n2", "second")
+	second := saveOn("n2", "second")
 
 	d.rebuild()
 	empty := saveOn("n2", "empty start")
 	h.awaitOutput("a restore would wait for a choice", "status")
-	d.rebuild("--restore-if-exists")
+	d.rebuild("--restore-if-exists", "--restore-cluster", first)
 	d.waiting("sessions: 1, restored from")
-	d.rebuild("--restore-if-exists", "--restore-cluster", first)
+	d.rebuild("--restore-if-exists", "--restore-cluster", second)
 	holds("second")
+	h.awaitOutput(empty, "audit", "-o", "json")
 	saveOn("n2", "third")
-	d.rebuild("--restore-if-exists", "--restore-cluster", first)
+	d.rebuild("--restore-if-exists", "--restore-cluster", second)
 	holds("third")
 
-	saveOn("n1", "third")
-	if r := h.run("backup", "restore", "--cluster", first); !strings.Contains(r.stderr, "leaves out") || !strings.Contains(r.stderr, "only the leader's directory") {
-		t.Errorf("want warnings about newer backups: %v", r)
-	}
 	saveOn("n2", "fourth")
 	h.fails(2, []string{"--yes"}, "backup", "delete", "--cluster", empty)
 	h.says([]string{"deleted"}, "backup", "delete", "--cluster", empty, "--yes")
-	for _, id := range []string{"n1", "n3"} { // either may have led
-		h.run("backup", "delete", "--cluster", empty, "--yes", "--from", filepath.Join(dir, id))
-	}
 	// A restore into an empty cluster that is already running continues the line too.
-	last, _ := h.json("backup", "now")["name"].(string)
 	d.rebuild()
 	saveOn("n1", "empty start")
 	h.ok("session", "purge", "--label", "user=42")
 	h.awaitOutput("user=42", "audit", "-o", "json")
-	if r := h.run("backup", "restore", "--from", filepath.Join(dir, "n2", last), "--yes"); r.code != 0 || !strings.Contains(r.stderr, "user=42") {
+	if r := h.run("backup", "restore", "--cluster", first, "--yes"); r.code != 0 || !strings.Contains(r.stderr, "user=42") {
 		t.Fatalf("want a restore that names the purge: %v", r)
 	}
+	holds("fourth") // from the directory of n2
 	saveOn("n1", "fifth")
 	d.rebuild("--restore-if-exists")
 	holds("fifth")
+}
+
+func TestBackup_SeesTheStoresOfFollowers(t *testing.T) {
+	t.Parallel()
+	dir, ca := t.TempDir(), newRoleAuthority(t)
+	ca.issueRole("admin", auth.Admin)
+	c := newCluster(t, options{dial: ca.dialAs("admin"), nodeArgs: func(id string) []string {
+		ca.issueRole(id, auth.Node)
+		return append(ca.flagsOf(id), "--backup-to", filepath.Join(dir, id))
+	}})
+	h := hactl{t, append(ca.flagsOf("admin"), "--endpoints", strings.Join(c.endpoints(), ","))}
+	follower := c.but(c.leader())[0]
+	const foreign = "cb9bfba6fcee4a2b"
+	if err := os.CopyFS(filepath.Join(dir, follower.id), os.DirFS("../../internal/backup/restore/testdata/level3")); err != nil {
+		t.Fatal(err)
+	}
+	h.ok("backup", "now")
+	h.awaitOutput(foreign, "status")
+	h.awaitOutput(": ok", "backup", "verify", "--cluster", foreign)
+	h.says([]string{"deleted"}, "backup", "delete", "--cluster", foreign, "--yes")
+	if out := h.ok("backup", "list"); strings.Contains(out, foreign) {
+		t.Errorf("after the deletion: %s", out)
+	}
+	kill(t, follower.node)
+	if r := h.run("backup", "list"); r.code != 0 || !strings.Contains(r.stderr, "cannot list the store of node "+follower.id) {
+		t.Errorf("want a warning: %v", r)
+	}
 }

@@ -5,12 +5,14 @@ package autobackup
 import (
 	"context"
 	"time"
+
+	"github.com/hastate/hastate/internal/backup/lineage"
 )
 
-// newcomerEvery bounds how long a rehearsal that writes to the same store looks like this cluster's successor.
+// newcomerEvery bounds how long another cluster's backups go unnoticed.
 const newcomerEvery = 15 * time.Second
 
-// hasNewcomer reports whether another cluster has begun to write to the store since the last survey.
+// hasNewcomer reports whether another cluster has begun to write to a member's store since the last survey.
 func (s *Scheduler) hasNewcomer(ctx context.Context) bool {
 	st := s.current()
 	if st.failure != nil { // the backoff applies
@@ -19,6 +21,9 @@ func (s *Scheduler) hasNewcomer(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, newcomerEvery/3)
 	defer cancel()
 	ids, _ := s.plan.store.Clusters(ctx) // the next survey reports a failure
+	for _, c := range lineage.Group(s.listMembers(ctx).backups) {
+		ids[c.ID] = true
+	}
 	for id := range ids {
 		if id != s.source.ClusterID() && st.surveyed.Find(id) == nil {
 			return true

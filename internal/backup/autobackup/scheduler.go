@@ -34,6 +34,9 @@ const (
 
 // Scheduler takes the backups of one node.
 type Scheduler struct {
+	// Members, if set before Run, adds the stores of the other members to status and to the Server.
+	Members Members
+
 	plan   *Plan // nil: backups are off
 	source Source
 	log    *slog.Logger
@@ -165,8 +168,9 @@ func (s *Scheduler) survey(ctx context.Context, clusterID string) (b backupstore
 	if i := slices.IndexFunc(list, func(b backupstore.Backup) bool { return b.ClusterID == clusterID && b.Status == backupstore.Good }); i >= 0 {
 		b = list[i]
 	}
-	clusters := lineage.Group(list)
-	s.update(func(st *status) { st.last, st.surveyed = b, clusters })
+	members := s.listMembers(ctx)
+	clusters := lineage.Group(members.with(list))
+	s.update(func(st *status) { st.last, st.surveyed, st.members = b, clusters, members })
 	heads := clusters.Heads()
 	if heads.Find(clusterID) == nil {
 		return b, true, nil
@@ -217,7 +221,7 @@ func (s *Scheduler) prune(ctx context.Context, checked backupstore.Backup) {
 	s.progress("remove old backups", 0, 0)
 	list, failure := s.list(ctx, checked.ClusterID)
 	if failure == nil {
-		s.noteRivals(lineage.Group(list).Heads(), checked.ClusterID)
+		s.noteRivals(lineage.Group(s.current().members.with(list)).Heads(), checked.ClusterID)
 	}
 	list = slices.DeleteFunc(list, func(b backupstore.Backup) bool { return b.ClusterID != checked.ClusterID })
 	for _, b := range s.plan.expired(list, checked.Name, time.Now()) {

@@ -3,11 +3,19 @@
 package autobackup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"io/fs"
 	"slices"
 	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	grpcstatus "google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/backup/backupstore"
@@ -25,9 +33,11 @@ type Server struct {
 	IsLeader  func() bool
 	// NotLeader returns the error that redirects a call.
 	NotLeader func() error
+	// Forwarded reports whether the leader has sent a call, which then applies only to this node's store.
+	Forwarded func(context.Context) bool
 }
 
-// leading returns the current term. Followers redirect even reads, because each node may have a directory of its own.
+// leading returns the current term. Followers redirect even reads.
 func (s Server) leading() (context.Context, error) {
 	st := s.Scheduler.current()
 	switch {
@@ -81,55 +91,103 @@ func (s Server) TakeBackup(_ *pb.TakeBackupRequest, stream pb.BackupService_Take
 	}
 }
 
-// ListBackups lists the store.
-func (s Server) ListBackups(ctx context.Context, _ *pb.ListBackupsRequest) (*pb.ListBackupsResponse, error) {
+// members returns the other stores that a call applies to, or an error if this node must not answer it.
+func (s Server) members(ctx context.Context) (memberStores, error) {
+	if s.Forwarded(ctx) && s.Scheduler.plan != nil {
+		return memberStores{}, nil
+	}
 	if _, err := s.leading(); err != nil {
-		return nil, err
+		return memberStores{}, err
 	}
-	store := s.Scheduler.plan.store
-	list, err := store.List(ctx, "")
-	if err != nil {
-		return nil, storeError(err)
-	}
-	resp := &pb.ListBackupsResponse{Location: store.String(), ClusterId: s.Scheduler.source.ClusterID()}
-	for _, b := range list {
-		resp.Backups = append(resp.Backups, b.Proto())
-	}
-	return resp, nil
+	return s.Scheduler.listMembers(ctx), nil
 }
 
-// ReadBackup sends one stored backup.
+// ListBackups lists the stores of all members.
+func (s Server) ListBackups(ctx context.Context, _ *pb.ListBackupsRequest) (*pb.ListBackupsResponse, error) {
+	plan, forwarded := s.Scheduler.plan, s.Forwarded(ctx)
+	if forwarded && (plan == nil || backupstore.IsS3(plan.To) && slices.Contains(metadata.ValueFromIncomingContext(ctx, listedKey), plan.To)) {
+		return &pb.ListBackupsResponse{}, nil
+	}
+	members, err := s.members(ctx)
+	if err != nil {
+		return nil, err
+	}
+	list, err := plan.store.List(ctx, "")
+	if neverLed := forwarded && errors.Is(err, fs.ErrNotExist); err != nil && !neverLed {
+		return nil, storeError(err)
+	}
+	resp := &pb.ListBackupsResponse{Location: plan.store.String(), ClusterId: s.Scheduler.source.ClusterID()}
+	for _, b := range members.with(list) {
+		resp.Backups = append(resp.Backups, b.Proto())
+	}
+	return resp, grpc.SetTrailer(ctx, metadata.MD{backupstore.UnlistedKey: members.failures})
+}
+
+// ReadBackup sends one stored backup, from whichever member has it.
 func (s Server) ReadBackup(req *pb.ReadBackupRequest, stream pb.BackupService_ReadBackupServer) error {
-	if _, err := s.leading(); err != nil {
+	ctx := stream.Context()
+	members, err := s.members(ctx)
+	if err != nil {
 		return err
 	}
-	body, err := s.Scheduler.plan.store.Get(stream.Context(), req.GetName())
-	if err != nil {
-		return storeError(err)
+	body, err := s.Scheduler.plan.store.Get(ctx, req.GetName())
+	switch holders := members.holders[req.GetName()]; {
+	case err == nil:
+		err = backupstore.SendChunks(body, func(chunk []byte) error { return stream.Send(&pb.ReadBackupResponse{Chunk: chunk}) })
+	case len(holders) > 0:
+		err = s.relay(holders[0], req, stream)
+	case errors.Is(err, hastate.ErrNotFound) && len(members.failures) > 0: // after ErrNotFound, a restore would take an older backup
+		err = fmt.Errorf("the backup may be on %s", members.failures[0])
 	}
-	if err := backupstore.SendChunks(body, func(chunk []byte) error { return stream.Send(&pb.ReadBackupResponse{Chunk: chunk}) }); err != nil {
+	if err != nil {
 		return storeError(err)
 	}
 	return nil
 }
 
-// DeleteBackup removes one backup. If it was the current one, the scheduler takes another.
+func (s Server) relay(member string, req *pb.ReadBackupRequest, to pb.BackupService_ReadBackupServer) error {
+	return s.Scheduler.Members.Forward(to.Context(), member, func(ctx context.Context, cc grpc.ClientConnInterface) error {
+		from, err := pb.NewBackupServiceClient(cc).ReadBackup(ctx, req)
+		for err == nil {
+			var chunk *pb.ReadBackupResponse
+			if chunk, err = from.Recv(); errors.Is(err, io.EOF) {
+				return nil
+			} else if err == nil {
+				err = to.Send(chunk)
+			}
+		}
+		return fmt.Errorf("node %s: %w", member, err)
+	})
+}
+
+// DeleteBackup removes one backup from every member that has it. If it was the current one, the scheduler takes another.
 func (s Server) DeleteBackup(ctx context.Context, req *pb.DeleteBackupRequest) (*pb.DeleteBackupResponse, error) {
-	if _, err := s.leading(); err != nil {
+	members, err := s.members(ctx)
+	if err != nil {
 		return nil, err
 	}
-	store := s.Scheduler.plan.store
+	store, holders := s.Scheduler.plan.store, members.holders[req.GetName()]
 	list, err := store.List(ctx, "")
 	if err != nil {
 		return nil, storeError(err)
 	}
-	i := slices.IndexFunc(list, func(b backupstore.Backup) bool { return b.Name == req.GetName() })
-	if i < 0 {
+	defer retry.Wake(s.Scheduler.deleted)
+	if i := slices.IndexFunc(list, func(b backupstore.Backup) bool { return b.Name == req.GetName() }); i >= 0 {
+		if err := store.Delete(ctx, list[i]); err != nil {
+			return nil, storeError(err)
+		}
+	} else if len(holders) == 0 {
 		return nil, fmt.Errorf("backup %.200q: %w", req.GetName(), hastate.ErrNotFound)
 	}
-	defer retry.Wake(s.Scheduler.deleted)
-	if err := store.Delete(ctx, list[i]); err != nil {
-		return nil, storeError(err)
+	warning := store.Warning()
+	for _, id := range holders {
+		if err := s.Scheduler.Members.Forward(ctx, id, func(ctx context.Context, cc grpc.ClientConnInterface) error {
+			resp, err := pb.NewBackupDeletionServiceClient(cc).DeleteBackup(ctx, req)
+			warning = cmp.Or(warning, resp.GetWarning())
+			return err
+		}); err != nil && grpcstatus.Code(err) != codes.NotFound { // in a shared directory, it is gone already
+			return nil, storeError(fmt.Errorf("node %s: %w", id, err))
+		}
 	}
-	return &pb.DeleteBackupResponse{Warning: store.Warning()}, nil
+	return &pb.DeleteBackupResponse{Warning: warning}, nil
 }

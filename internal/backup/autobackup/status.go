@@ -28,6 +28,7 @@ type status struct {
 	rivals string
 	// surveyed are the clusters that had a finished backup at the last survey.
 	surveyed lineage.Clusters
+	members  memberStores
 
 	// started is zero between attempts. moved is when the attempt last made progress.
 	started, moved time.Time
@@ -89,7 +90,7 @@ func (s *Scheduler) Warnings() (lines []string) {
 		return nil
 	}
 	if st.rivals != "" {
-		lines = append(lines, fmt.Sprintf("%s also has backups that this cluster does not continue, so a restore would wait for a choice: cluster %s: "+
+		lines = append(lines, fmt.Sprintf("%s or another member's store also has backups that this cluster does not continue, so a restore would wait for a choice: cluster %s: "+
 			"if that is lost data, run 'hactl backup restore --cluster ID'; otherwise give each cluster its own location, or run 'hactl backup delete --cluster ID'", s.plan.store, st.rivals))
 	}
 	if w := s.plan.store.Warning(); w != "" {

@@ -4,7 +4,9 @@ package autobackup
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -61,6 +63,31 @@ func TestRehearsalInTheSameStore_IsOutdatedAndReported(t *testing.T) {
 		w.has(0, 0)
 		if got := s.Warnings(); len(got) != 1 || !strings.Contains(got[0], `"copy" (as of 2000-01-01T00:01:00Z, sessions: 7`) {
 			t.Errorf("warnings: %q", got)
+		}
+	})
+}
+
+func TestProbe_OnlyARunningClusterAnswers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, Settings{})
+		original, depose := w.lead()
+		var hasLeader atomic.Bool
+		go func() { _ = original.AnswerProbes(t.Context(), hasLeader.Load) }()
+		rehearsal := newWorld(t, w.settings)
+		rehearsal.cluster = "copy"
+		s, _ := rehearsal.lead()
+		if !s.Probe(t.Context(), "own") || s.Probe(t.Context(), "../other") {
+			t.Error("want an answer for the leader's cluster only")
+		}
+		w.has(0, 0)
+		depose()
+		for _, want := range []bool{true, false} {
+			if hasLeader.Store(want); s.Probe(t.Context(), "own") != want {
+				t.Errorf("a follower that has a leader (%v) answers: %v", want, !want)
+			}
+		}
+		if left := must(filepath.Glob(w.settings.To + "/.*")); left != nil {
+			t.Errorf("left in the store: %v", left)
 		}
 	})
 }

@@ -109,7 +109,7 @@ func (s *Store) List(ctx context.Context, clusterID string) ([]Backup, error) {
 		b.Bytes = size
 		list = append(list, b)
 	}
-	sortNewestFirst(list)
+	SortNewestFirst(list)
 	return list, nil
 }
 
@@ -125,8 +125,8 @@ func (s *Store) Clusters(ctx context.Context) (map[string]bool, error) {
 	return ids, err
 }
 
-// sortNewestFirst orders clusters by time, and the backups of one cluster by log index, because clocks differ between leaders.
-func sortNewestFirst(list []Backup) {
+// SortNewestFirst orders clusters by time, and the backups of one cluster by log index, because clocks differ between leaders.
+func SortNewestFirst(list []Backup) {
 	slices.SortFunc(list, func(a, b Backup) int { return cmp.Compare(b.Name, a.Name) })
 	byCluster := map[string][]Backup{}
 	for _, b := range list {

@@ -26,6 +26,18 @@ func (b Backup) Proto() *pb.Backup {
 	}
 }
 
+// FromProto is the reverse of Proto.
+func FromProto(b *pb.Backup) Backup {
+	return Backup{
+		Name: b.GetName(), Status: Status(b.GetStatus()), ClusterID: b.GetClusterId(), Created: time.UnixMilli(b.GetCreatedUnixMs()),
+		Current: time.UnixMilli(b.GetCurrentUnixMs()), Index: b.GetIndex(), Revision: b.GetRevision(), Encrypted: b.GetEncrypted(),
+		Bytes: b.GetBytes(), SHA256: b.GetSha256(), Summary: b.GetSummary(),
+	}
+}
+
+// UnlistedKey is the trailer of ListBackups that names the members whose stores could not be listed.
+const UnlistedKey = "hastate-unlisted-bin"
+
 // Get opens a backup as it is stored. It refuses the names of other objects.
 func (s *Store) Get(ctx context.Context, name string) (io.ReadCloser, error) {
 	if _, ok := parseName(name); !ok {
@@ -96,11 +108,7 @@ func OpenRemote(location string, listed []*pb.Backup, open Opener, identityFile 
 func (r remote) backups(clusterID string) (list []Backup) {
 	for _, b := range r.listed {
 		if clusterID == "" || b.GetClusterId() == clusterID {
-			list = append(list, Backup{
-				Name: b.GetName(), Status: Status(b.GetStatus()), ClusterID: b.GetClusterId(), Created: time.UnixMilli(b.GetCreatedUnixMs()),
-				Current: time.UnixMilli(b.GetCurrentUnixMs()), Index: b.GetIndex(), Revision: b.GetRevision(), Encrypted: b.GetEncrypted(),
-				Bytes: b.GetBytes(), SHA256: b.GetSha256(), Summary: b.GetSummary(),
-			})
+			list = append(list, FromProto(b))
 		}
 	}
 	return list

@@ -3,8 +3,9 @@
 // Package lineage decides which backups hold the newest state.
 //
 // A restore makes a new cluster, which records the old one as its ancestor. It supersedes the old
-// cluster unless that one wrote again afterward. A cluster that is not superseded is the head of a
-// line. Several heads compete, and only the operator can choose between them.
+// cluster unless that one was still running or wrote again afterward. A cluster that is not
+// superseded is the head of a line.
+// Several heads compete, and only the operator can choose between them.
 package lineage
 
 import (
@@ -79,6 +80,10 @@ func (c *Cluster) AsAncestors() []*pb.Ancestor {
 	return append(slices.Clone(c.Ancestors), &pb.Ancestor{ClusterId: c.ID, Index: newest.Index, CreatedUnixMs: newest.Created.UnixMilli()})
 }
 
+// MarkRunning records that the last ancestor was running at the time of the restore: even the
+// backup that was restored then counts as written afterward.
+func MarkRunning(ancestors []*pb.Ancestor) { ancestors[len(ancestors)-1].CreatedUnixMs = 0 }
+
 // Ancestor returns what c records about another cluster, or nil if it does not descend from it.
 func (c *Cluster) Ancestor(id string) *pb.Ancestor {
 	for _, a := range c.Ancestors {
@@ -118,17 +123,14 @@ func (cs Clusters) Heads() Clusters {
 	})
 }
 
-// HeadsOf returns the heads of the line of one cluster. If that cluster kept running after a
-// restore, as in a rehearsal, the copy does not compete once the original line has outlived it.
+// HeadsOf returns the heads among a cluster and those that descend from it.
 func (cs Clusters) HeadsOf(id string) Clusters {
-	heads := cs.Heads().Filter(func(c *Cluster) bool { return c.ID == id || c.Ancestor(id) != nil })
-	if asked := cs.Find(id); asked != nil {
-		direct := heads.Filter(func(c *Cluster) bool { return c == asked || c.supersedes(asked) })
-		if len(direct) == 1 && direct[0] == heads[len(heads)-1] {
-			return direct
-		}
-	}
-	return heads
+	return cs.Heads().Filter(func(c *Cluster) bool { return c.ID == id || c.Ancestor(id) != nil })
+}
+
+// ActiveSince returns c and the clusters that have been active since its oldest backup.
+func (cs Clusters) ActiveSince(c *Cluster) Clusters {
+	return cs.Filter(func(other *Cluster) bool { return !other.lastAlive.Before(c.Backups[len(c.Backups)-1].Created) })
 }
 
 // maxListed bounds the clusters in a message.

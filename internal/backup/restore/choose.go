@@ -3,6 +3,7 @@
 package restore
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -75,6 +76,10 @@ func (r *Restorer) choose(c catalog) ([]candidate, error) {
 		if heads = all.HeadsOf(r.ClusterID); len(heads) == 0 {
 			return nil, fmt.Errorf("there is no backup of cluster %q or its successors: check --restore-cluster against 'hactl backup list'", r.ClusterID)
 		}
+		// The setting may be left over from an earlier restore, so it does not decide against later clusters.
+		if len(heads) == 1 && heads[0].ID != r.ClusterID {
+			heads = all.Heads().ActiveSince(heads[0])
+		}
 	case len(requested) == 0 && !r.IfExists:
 		return nil, nil
 	}
@@ -83,10 +88,16 @@ func (r *Restorer) choose(c catalog) ([]candidate, error) {
 		return c.locate(heads[0].Backups), nil
 	case len(all) == 0:
 		return nil, nil
-	case r.ClusterID != "":
-		return nil, fmt.Errorf("%w in the line of %q: rule out all but one with --restore-ignore: %s", errCompeting, r.ClusterID, heads)
 	}
-	return nil, fmt.Errorf("%w: choose one with --restore-cluster: %s", errCompeting, heads)
+	return nil, fmt.Errorf("%w: choose one with --restore-cluster, and rule out any that were restored from it with --restore-ignore: %s", errCompeting, heads)
+}
+
+// passedOver names the competing lines that a restore of b leaves out.
+func (r *Restorer) passedOver(c catalog, b backupstore.Backup) []string {
+	if others := r.clusters(c.backups()).Heads().Filter(func(c *lineage.Cluster) bool { return c.ID != b.ClusterID }); len(others) > 0 {
+		return []string{"the data of the competing cluster " + others.String()}
+	}
+	return nil
 }
 
 func (c catalog) chooseNamed() ([]candidate, error) {
@@ -103,7 +114,7 @@ func (c catalog) chooseNamed() ([]candidate, error) {
 }
 
 // ancestry returns the ancestors of a cluster that begins from b, and the newest backups of b's line.
-func (r *Restorer) ancestry(c catalog, b backupstore.Backup) (ancestors []*pb.Ancestor, newest []backupstore.Backup, err error) {
+func (r *Restorer) ancestry(ctx context.Context, c catalog, b backupstore.Backup) (ancestors []*pb.Ancestor, newest []backupstore.Backup, err error) {
 	b.Status = backupstore.Good // it has been verified
 	all := r.clusters(append(c.backups(), b))
 	parent := all.Find(b.ClusterID)
@@ -111,6 +122,10 @@ func (r *Restorer) ancestry(c catalog, b backupstore.Backup) (ancestors []*pb.An
 		return nil, nil, fmt.Errorf("%s is a backup of cluster %q, which --restore-ignore rules out", b.Name, b.ClusterID)
 	}
 	ancestors, newest = parent.AsAncestors(), []backupstore.Backup{parent.Backups[0]}
+	if r.running == b.ClusterID || r.Running != nil && r.Running(ctx, b.ClusterID) {
+		r.running = b.ClusterID
+		lineage.MarkRunning(ancestors)
+	}
 	if !c.named() {
 		return ancestors, newest, nil
 	}

@@ -3,6 +3,7 @@
 package restore
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -25,6 +26,8 @@ type simCluster struct {
 	settings *pb.ClusterSettings
 	// The rest is the truth, which the code under test does not see.
 	parent         *simCluster
+	inherited      int // how much of data came from the parent
+	lastBackup     int64
 	rehearsal      bool
 	data, backedUp []int
 	newest         string
@@ -55,6 +58,7 @@ func (s *simulation) start() *simCluster {
 
 func (s *simulation) backUp(c *simCluster) {
 	s.now++
+	c.lastBackup = s.now
 	c.newest, c.backedUp = fmt.Sprint(s.now), slices.Clone(c.data)
 	store := &s.stores[s.rng.IntN(len(s.stores))]
 	if s.rng.IntN(2) == 0 { // retention
@@ -66,24 +70,43 @@ func (s *simulation) backUp(c *simCluster) {
 	})
 }
 
-// answer sets the flags as an operator would who wants any line but a rehearsal's.
-func (s *simulation) answer() {
-	var wanted []string
+func (s *simulation) ignored(c *simCluster) bool {
+	return slices.Contains(strings.Split(s.flags.Ignore, ","), c.id)
+}
+
+// pick returns any cluster that an operator may want, or nil.
+func (s *simulation) pick() *simCluster {
+	wanted := slices.DeleteFunc(slices.Clone(s.clusters), func(c *simCluster) bool { return c.rehearsal || c.newest == "" || s.ignored(c) })
+	if len(wanted) == 0 {
+		return nil
+	}
+	return wanted[s.rng.IntN(len(wanted))]
+}
+
+// answer sets the flags for one cluster, as the error message says.
+func (s *simulation) answer(wanted *simCluster) {
+	s.flags.ClusterID = wanted.id
 	for _, c := range s.clusters {
-		if c.rehearsal {
+		if c != wanted && c.descendsFrom(wanted.id) {
 			s.flags.Ignore += "," + c.id
-		} else if c.newest != "" {
-			wanted = append(wanted, c.id)
 		}
 	}
-	s.flags.ClusterID = wanted[s.rng.IntN(len(wanted))]
+}
+
+// checkPassedOver fails if a cluster with a later backup than b is left out without a fresh choice and a note.
+func (s *simulation) checkPassedOver(b backupstore.Backup) {
+	for _, c := range s.clusters {
+		if !s.ignored(c) && c.lastBackup > b.Created.Unix() && (s.flags.ClusterID != b.ClusterID || s.flags.passedOver(s.stores, b) == nil) {
+			s.t.Fatalf("asked for the line of %q, got %s, but %s has backed up later", s.flags.ClusterID, b.ClusterID, c.id)
+		}
+	}
 }
 
 func (s *simulation) restore() *simCluster {
 	found, err := s.flags.choose(s.stores)
 	if errors.Is(err, errCompeting) && s.forked {
 		s.asked++
-		s.answer()
+		s.answer(s.pick())
 		found, err = s.flags.choose(s.stores)
 	}
 	must(s.t, err)
@@ -94,14 +117,16 @@ func (s *simulation) restore() *simCluster {
 		if b.Name != next.parent.newest || next.parent.rehearsal || !next.parent.descendsFrom(s.flags.ClusterID) {
 			s.t.Fatalf("asked for the line of %q, got backup %s of %+v", s.flags.ClusterID, b.Name, next.parent)
 		}
-		ancestors, _, err := s.flags.ancestry(s.stores, b)
+		ancestors, _, err := s.flags.ancestry(s.t.Context(), s.stores, b)
 		must(s.t, err)
 		next.settings, next.index = state.WithAncestors(next.settings, ancestors...), highestIndex(s.stores.backups())+snapshot.Leap
 		next.data = slices.Clone(next.parent.backedUp)
+		next.inherited = len(next.data)
+		s.checkPassedOver(b)
 		s.restored++
 	}
 	for _, c := range s.clusters {
-		if !c.rehearsal && c.descendsFrom(s.flags.ClusterID) && slices.ContainsFunc(c.backedUp, func(w int) bool { return !slices.Contains(next.data, w) }) {
+		if !c.rehearsal && !s.ignored(c) && c.descendsFrom(s.flags.ClusterID) && slices.ContainsFunc(c.backedUp, func(w int) bool { return !slices.Contains(next.data, w) }) {
 			s.t.Fatalf("the restore has %v, but %s has backed up %v", next.data, c.id, c.backedUp)
 		}
 	}
@@ -111,7 +136,7 @@ func (s *simulation) restore() *simCluster {
 func (s *simulation) run() {
 	c := s.restore()
 	for step := range 60 {
-		switch n := s.rng.IntN(20); {
+		switch n := s.rng.IntN(21); {
 		case n < 7:
 			c.data, c.index = append(c.data, step), c.index+1
 		case n < 13:
@@ -121,21 +146,22 @@ func (s *simulation) run() {
 		case n == 17: // total loss and an empty start
 			c, s.forked = s.start(), true
 		case n == 18: // a recovery, which may lose the last write
-			if last := len(c.data) - 1; last >= 0 && (c.parent == nil || last >= len(c.parent.backedUp)) {
+			if last := len(c.data) - 1; last >= c.inherited {
 				c.data = c.data[:last]
 			}
 			c.index += snapshot.Leap / 10
-		case c.newest != "": // a rehearsal that writes to the same store, which the original notices
+		case n == 19: // the nodes of a lost cluster come back for a while
+			if old := s.pick(); old != nil {
+				old.data, old.index, s.forked = append(old.data, step), old.index+1, true
+				s.backUp(old)
+			}
+		case c.newest != "": // a rehearsal that writes to the same store; the original may never write again
 			flags := s.flags
-			s.answer()
-			s.flags.ClusterID = c.id
+			s.answer(c)
+			s.flags.Running = func(_ context.Context, id string) bool { return id == c.id }
 			other := s.restore()
 			s.flags, s.forked, other.rehearsal = flags, true, true
 			s.backUp(other)
-			s.backUp(c)
-			if s.rng.IntN(2) == 0 {
-				s.backUp(other)
-			}
 		}
 	}
 }
@@ -157,21 +183,21 @@ func TestAncestry_NameLeftOverFromTheLastRestore(t *testing.T) {
 	mistake.Summary = &pb.BackupSummary{PurgeIndex: 7, Revoked: []string{"early", "late"}}
 	c := catalog{{requested: true, single: true, backups: []backupstore.Backup{older}}, {backups: []backupstore.Backup{older, mistake}}}
 	var r Restorer
-	ancestors, newest, err := r.ancestry(c, older)
+	ancestors, newest, err := r.ancestry(t.Context(), c, older)
 	must(t, err)
 	notes := strings.Join(undone(older, &pb.ClusterSettings{Revoked: []*pb.RevokedCertificate{{Id: "early"}}}, newest), "\n")
 	if !strings.Contains(notes, "purges") || !strings.Contains(notes, "certificate late") || strings.Contains(notes, "early") {
 		t.Errorf("undone: %s", notes)
 	}
 	c[1].backups = append(c[1].backups, backupstore.Backup{Name: "next", ClusterID: "b", Index: 2 * snapshot.Leap, Summary: &pb.BackupSummary{Ancestors: ancestors}})
-	if _, _, err := r.ancestry(c, older); !errors.Is(err, errCompeting) {
+	if _, _, err := r.ancestry(t.Context(), c, older); !errors.Is(err, errCompeting) {
 		t.Errorf("the same name again: %v", err)
 	}
 	if found, err := r.choose(catalog{{requested: true, backups: c[1].backups}}); err != nil || found[0].Name != "next" {
 		t.Errorf("the whole store: %v, %v", found, err)
 	}
 	r.Ignore = "x, b"
-	_, _, err = r.ancestry(c, older)
+	_, _, err = r.ancestry(t.Context(), c, older)
 	must(t, err)
 }
 
@@ -184,7 +210,7 @@ func TestWithoutRecordedAncestry_Asks(t *testing.T) {
 		t.Errorf("an empty start that restored its own backup: %v", err)
 	}
 	named := catalog{{requested: true, single: true, backups: []backupstore.Backup{original}}, {backups: []backupstore.Backup{restored}}}
-	if _, _, err := r.ancestry(named, original); !errors.Is(err, errCompeting) {
+	if _, _, err := r.ancestry(t.Context(), named, original); !errors.Is(err, errCompeting) {
 		t.Errorf("a name left over from the last restore: %v", err)
 	}
 }

@@ -46,10 +46,14 @@ type Restorer struct {
 	// MutualTLS is whether this node can enforce roles and revocations.
 	MutualTLS bool
 	Dir       *datadir.Dir
+	// Running, if set, reports whether a cluster is still running and backs up to BackupTo.
+	Running func(ctx context.Context, clusterID string) bool
 	// Deliver hands a request to this node's own Raft.
 	Deliver func(ctx context.Context, request any, body io.Reader) (any, error)
 	Logger  *slog.Logger
 
+	// running is the cluster that has answered Running. A retry does not ask again, since each answer costs it a backup.
+	running  string
 	failures int
 	failure  error
 	retryAt  time.Time
@@ -136,11 +140,11 @@ func (r *Restorer) prepare(ctx context.Context, c catalog, b *candidate, seed fs
 		return nil, fmt.Errorf("%s: %w: it was not saved from a running cluster", b.Name, backupstore.ErrCorrupt)
 	}
 	var newest []backupstore.Backup
-	if seed.Ancestors, newest, err = r.ancestry(c, b.Backup); err != nil {
+	if seed.Ancestors, newest, err = r.ancestry(ctx, c, b.Backup); err != nil {
 		return nil, err
 	}
 	seed.Audit = func(restored *pb.ClusterSettings) []*pb.AuditEntry {
-		notes := undone(b.Backup, restored, newest)
+		notes := append(undone(b.Backup, restored, newest), r.passedOver(c, b.Backup)...)
 		for _, note := range notes {
 			r.Logger.Warn("the restore undoes later changes", "undone", note)
 		}

@@ -53,7 +53,7 @@ func (d *Discovery) CheckHandshakes(ctx context.Context) error {
 func (d *Discovery) checkHandshake(ctx context.Context, id raft.ServerID) {
 	ctx, cancel := context.WithTimeout(transport.Outgoing(ctx, d.identity.ClusterID(), raft.ServerID(d.cfg.NodeID), id), 2*helloTimeout)
 	defer cancel()
-	conn, err := d.dialNode(string(id), d.AddressOf(id))
+	conn, err := d.DialMember(id)
 	if err != nil {
 		return
 	}

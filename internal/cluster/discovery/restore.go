@@ -87,6 +87,11 @@ func (d *Discovery) beginRestored(ctx context.Context, ids []string, answers map
 	return "", d.identity.Pin(first.GetClusterId())
 }
 
+// DialMember opens a new connection to a member.
+func (d *Discovery) DialMember(id raft.ServerID) (*grpc.ClientConn, error) {
+	return d.dialNode(string(id), d.AddressOf(id))
+}
+
 // dialNode is Dial that verifies a certificate against the node's ID, as the Raft transport does.
 func (d *Discovery) dialNode(id, address string) (*grpc.ClientConn, error) {
 	if d.cfg.Dial == nil {
