@@ -5,6 +5,7 @@ package recovery
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -36,6 +37,7 @@ func (n *Node) backupWarnings(ctx context.Context, p *plan) (warnings []string) 
 		})
 	}
 	asking.Wait()
+	latest, restored := p.GetSurvivors()[0].GetLastUnixMs(), ""
 	highest, newer := p.GetSurvivors()[0].GetLastIndex(), ""
 	for i, id := range ids {
 		if errs[i] != nil && status.Code(errs[i]) != codes.Unimplemented {
@@ -44,11 +46,19 @@ func (n *Node) backupWarnings(ctx context.Context, p *plan) (warnings []string) 
 		for _, store := range listings[i].GetStores() {
 			for _, b := range store.GetBackups() {
 				usable := b.GetStatus() == "good" || b.GetStatus() == "unverified"
+				successor := slices.ContainsFunc(b.GetSummary().GetAncestors(), func(a *pb.Ancestor) bool { return a.GetClusterId() == p.GetClusterId() })
+				if usable && successor && b.GetCreatedUnixMs() > latest {
+					latest, restored = b.GetCreatedUnixMs(), fmt.Sprintf("cluster %s was restored from this one, and its backup %s is newer than the survivors' logs: "+
+						"unless it was a rehearsal, use that cluster or its backups instead of recovering", b.GetClusterId(), b.GetName())
+				}
 				if usable && b.GetClusterId() == p.GetClusterId() && b.GetIndex() > highest {
 					highest, newer = b.GetIndex(), fmt.Sprintf("%s in %s of node %s", b.GetName(), store.GetLocation(), id)
 				}
 			}
 		}
+	}
+	if restored != "" {
+		warnings = append(warnings, restored)
 	}
 	if newer != "" {
 		warnings = append(warnings, fmt.Sprintf("the backup %s is newer than the survivors' logs (it reaches entry %d): to keep its writes, "+

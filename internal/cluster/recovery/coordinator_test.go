@@ -99,6 +99,7 @@ type fakeStore struct {
 func (fakeStore) ListStores(context.Context, *pb.ListStoresRequest) (*pb.ListStoresResponse, error) {
 	return &pb.ListStoresResponse{Stores: []*pb.ListStoresResponse_Store{{Backups: []*pb.Backup{
 		{Name: "foreign", Status: "good", ClusterId: "d", Index: 90},
+		{Name: "continued", Status: "good", ClusterId: "e", CreatedUnixMs: 1, Summary: &pb.BackupSummary{Ancestors: []*pb.Ancestor{{ClusterId: "c"}}}},
 		{Name: "partial", Status: "incomplete", ClusterId: "c", Index: 80},
 		{Name: "late", Status: "good", ClusterId: "c", Index: 11},
 	}}}}, nil
@@ -116,9 +117,9 @@ func soleSurvivor(t *testing.T, index uint64) *Node {
 }
 
 func TestPlan_NamesANewerBackup(t *testing.T) {
-	for index, want := range map[uint64]int{10: 1, 11: 0} {
+	for index, want := range map[uint64]int{10: 2, 11: 1} {
 		resp, err := soleSurvivor(t, index).PlanRecovery(t.Context(), nil)
-		if got := resp.GetPlan().GetWarnings(); err != nil || len(got) != want || want > 0 && !strings.Contains(got[0], "backup late") {
+		if got := resp.GetPlan().GetWarnings(); err != nil || len(got) != want || !strings.Contains(got[0], "backup continued") || want > 1 && !strings.Contains(got[1], "backup late") {
 			t.Errorf("log up to %d: %q, %v", index, got, err)
 		}
 	}

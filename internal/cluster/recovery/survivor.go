@@ -4,6 +4,7 @@ package recovery
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -174,7 +175,7 @@ type answer struct {
 
 // running reports whether a node that gave no answer has still shown that it is running.
 func (a answer) running() bool {
-	return neterr.RejectedHandshake(a.err) != "" || a.connected && status.Code(a.err) == codes.DeadlineExceeded
+	return errors.Is(a.err, errHangsUp) || neterr.RejectedHandshake(a.err) != "" || a.connected && status.Code(a.err) == codes.DeadlineExceeded
 }
 
 func (a answer) id() string { return a.GetNode().GetNodeId() }
@@ -194,6 +195,9 @@ func (n *Node) inspectAll(ctx context.Context, addresses, probe []string) []answ
 		asking.Go(func() {
 			var server peer.Peer
 			resp, err := call(ctx, n, address, pb.SurvivorServiceClient.Inspect, &pb.InspectRequest{Probe: slices.Clone(probe)}, grpc.Peer(&server))
+			if status.Code(err) == codes.Unavailable && neterr.RejectedHandshake(err) == "" && answersTLS(ctx, address) {
+				err = errHangsUp
+			}
 			answers[i] = answer{resp, address, err, server.Addr != nil}
 		})
 	}
