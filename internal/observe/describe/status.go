@@ -61,7 +61,7 @@ func Lag(r *pb.ReplicaLag) string {
 	if !r.GetKnown() {
 		return "unknown"
 	}
-	return fmt.Sprintf("%d entries, %.1f s", r.GetEntries(), float64(r.GetMs())/1000)
+	return fmt.Sprintf("at least %d entries, %.1f s", r.GetEntries(), float64(r.GetMs())/1000)
 }
 
 // InstanceState returns the state of an instance, or its standby mode while it is suspended.
