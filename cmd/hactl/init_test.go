@@ -1,0 +1,116 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+const firstInit = "--dir prod --hosts a.test,b.test --witness w.test --preset llamacpp"
+
+func inEmptyDir(t *testing.T) {
+	t.Helper()
+	t.Setenv("HACTL_CONFIG", filepath.Join(t.TempDir(), "config.yaml"))
+	t.Chdir(t.TempDir())
+}
+
+// runInit returns the output of init, and all files in the working directory afterward.
+func runInit(t *testing.T, wantCode int, args string) (output string, files map[string]string) {
+	t.Helper()
+	code, stdout, stderr := runHere(t, nil, strings.Fields("init "+args)...)
+	files = map[string]string{}
+	err := filepath.WalkDir(".", func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() {
+			return err
+		}
+		data, err := os.ReadFile(path)
+		files[filepath.ToSlash(path)] = string(data)
+		return err
+	})
+	if code != wantCode || err != nil {
+		t.Fatalf("init %s: exit code %d, %v: %s", args, code, err, stderr)
+	}
+	return stderr + stdout, files
+}
+
+func TestInit_Settings(t *testing.T) {
+	inEmptyDir(t)
+	if err := os.WriteFile("aws", []byte("[default]\naws_access_key_id=test\naws_secret_access_key=test\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	out, files := runInit(t, exitOK, firstInit+" --backup-to s3://bucket/x --s3-endpoint http://127.0.0.1:1 --s3-credentials-file aws -- A=1 llama-server")
+	for _, want := range []string{"protect: true", "api_keys_file:", "resume: always", "balance: spread", "warm: true", "recipients: [age1", "credentials_file:", "[env, A=1, llama-server]"} {
+		if config := files["prod/a.test/hanode.yaml"]; !strings.Contains(config, want) {
+			t.Errorf("no %q in:\n%s", want, config)
+		}
+	}
+	for path, data := range files {
+		if strings.Contains(path, ".test/") && (strings.Contains(data, "AGE-SECRET") || data == files["prod/ca.key"] || data == files["prod/admin.key"]) {
+			t.Errorf("%s has a secret of the operator", path)
+		}
+	}
+	if !strings.Contains(out, "needs --metrics") || !strings.HasSuffix(out, "--probe https://w.test:8443/v1/chat/completions --probe-key-file prod/client-key\n") {
+		t.Errorf("want a warning, and the drill last:\n%s", out)
+	}
+
+	_, files = runInit(t, exitOK, firstInit+" --dir other/prod --single-primary")
+	if config := files["other/prod/a.test/hanode.yaml"]; strings.Contains(config, "balance") || !strings.Contains(config, "resume: always") {
+		t.Errorf("with --single-primary:\n%s", config)
+	}
+	if cfg, err := loadConfig(); err != nil || cfg.Current != "prod" || strings.Contains(cfg.Contexts["prod"].TLSCA, "other") || !cfg.Contexts["prod-2"].usesTLS() {
+		t.Errorf("the second cluster needs its own context: %+v, %v", cfg, err)
+	}
+}
+
+func TestInit_Again(t *testing.T) {
+	inEmptyDir(t)
+	_, first := runInit(t, exitOK, firstInit+" --backup-to /mnt/b -- llama-server")
+	for args, code := range map[string]int{
+		"": exitOK, "-- llama-server": exitOK, "-- other": exitUsage, "--single-primary": exitUsage, "--hosts c.test --preset vllm": exitUsage, "--replace x.test": exitUsage,
+	} {
+		if _, files := runInit(t, code, firstInit+" "+args); !maps.Equal(files, first) {
+			t.Errorf("%q changed files", args)
+		}
+	}
+	runInit(t, exitOK, "--dir prod --hosts c.test")
+	out, files := runInit(t, exitOK, "--dir prod --hosts b.test --replace b.test")
+	for path, data := range first {
+		if files[strings.Replace(path, "/b.test/", "/replaced/b.test.1/", 1)] != data {
+			t.Errorf("%s was overwritten", path)
+		}
+	}
+	for _, dir := range []string{"prod/b.test/", "prod/c.test/"} {
+		if config := files[dir+"hanode.yaml"]; strings.Contains(config, "bootstrap_expect") || !strings.Contains(config, "llama-server") ||
+			!strings.Contains(config, "age1") || !strings.Contains(files[dir+"client-keys"], first["prod/client-key"]) {
+			t.Errorf("%s must join, with the settings and key of the first run:\n%s", dir, config)
+		}
+	}
+	if !strings.Contains(out, "member remove b.test") || strings.Contains(out, "install a.test") {
+		t.Errorf("steps of a replacement:\n%s", out)
+	}
+	runInit(t, exitOK, "--dir prod --replace a.test")
+	if cfg, _ := loadConfig(); !slices.Equal(cfg.Contexts["prod"].Endpoints, []string{"b.test:7001", "c.test:7001", "w.test:7001"}) {
+		t.Errorf("contexts: %+v", cfg)
+	}
+}
+
+func TestInit_Refused(t *testing.T) {
+	inEmptyDir(t)
+	for args, want := range map[string]string{
+		"--hosts ../x": "DNS name", "--hosts c.test:7001": "port", "--hosts 10.0.0.256": "IP address", "--hosts 0.0.0.0": "IP address",
+		"--hosts W.test": "twice", "--hosts ca": "reserved", "--hosts c,d,e,f,g,h,i": "limit of 9", "c.test": "commas",
+		"--preset tcp": "use one of", "--preset openai": "--target", "-- server --port 8443": "port",
+		"--vip llm.test": "--vip", "--hosts 192.0.2.1 --vip 192.0.2.1": "own address",
+		"--backup-to backups": "absolute", "--s3-endpoint http://127.0.0.1:1": "need --backup-to",
+	} {
+		if out, files := runInit(t, exitUsage, firstInit+" "+args); !strings.Contains(out, want) || len(files) > 0 {
+			t.Errorf("%s: %d files, want none and %q: %s", args, len(files), want, out)
+		}
+	}
+}
