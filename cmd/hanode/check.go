@@ -27,15 +27,20 @@ use, including certificates, key files, hooks and the model server's command.
 It opens no port, does not read the data directory, and changes nothing on disk.
 
 Exit code 0 means valid (warnings go to standard error), 2 means invalid.`,
-		Example: "  hanode config check -c /etc/hanode.yaml",
+		Example: "  hanode config check -c /etc/hanode/hanode.yaml --print",
 	}
-	return withOptions(cmd, func(cmd *cobra.Command, o options) error {
+	show := cmd.Flags().Bool("print", false, "print the effective values as YAML, without secrets: commands' arguments and URLs' credentials and queries are hidden")
+	withOptions(cmd, func(cmd *cobra.Command, o options) error {
 		if err := checkOptions(cmd.Context(), o, cmd.ErrOrStderr()); err != nil {
 			return usageError{err}
+		}
+		if *show {
+			return printOptions(cmd.OutOrStdout(), o)
 		}
 		fmt.Fprintln(cmd.OutOrStdout(), "configuration is valid")
 		return nil
 	})
+	return groupFlags(cmd, flagGroup{"Flags, besides those of 'hanode run'", "config print"})
 }
 
 // checkOptions runs the validation of runNode without its side effects.

@@ -129,7 +129,8 @@ func newRoot() *cobra.Command {
 	root.SetVersionTemplate("hanode {{.Version}}\n")
 	root.Flags().Bool("version", false, "print the version")
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageError{err} })
-	root.AddCommand(newRunCommand(), newDemoCommand(), newTextserverCommand(), newConfigCommand(), newMigrateLogCommand(), newCopyCommand(), newVersionCommand())
+	root.AddCommand(groupFlags(newRunCommand(), runFlagGroups...), newInstallCommand())
+	root.AddCommand(newDemoCommand(), newTextserverCommand(), newConfigCommand(), newMigrateLogCommand(), newCopyCommand(), newVersionCommand())
 	return root
 }
 

@@ -56,7 +56,9 @@ func Commands(cmd *cobra.Command) string {
 	if cmd.Example != "" {
 		fmt.Fprintf(&b, "\nExamples:\n%s\n", strings.TrimRight(cmd.Example, "\n"))
 	}
-	if flags := cmd.LocalFlags().FlagUsagesWrapped(120); flags != "" {
+	if grouped, ok := cmd.Annotations["flags"]; ok {
+		b.WriteString(grouped)
+	} else if flags := cmd.LocalFlags().FlagUsagesWrapped(120); flags != "" {
 		fmt.Fprintf(&b, "\nFlags:\n%s", flags)
 	}
 	b.WriteString("```\n\n")

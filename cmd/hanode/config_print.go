@@ -1,0 +1,106 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build linux
+
+package main
+
+import (
+	"cmp"
+	"io"
+	"net"
+	"regexp"
+	"slices"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/instance/verdict"
+	"github.com/hastate/hastate/internal/backup/autobackup"
+)
+
+const redacted = "REDACTED"
+
+// printOptions writes valid options as YAML, with derived defaults and without secrets. It changes the instances of o.
+func printOptions(w io.Writer, o options) error {
+	cfg, err := nodeConfig(o, io.Discard)
+	if err != nil {
+		return err
+	}
+	// No rule tells which arguments of a command are secret.
+	hideArguments := func(argv []string) []string {
+		if len(argv) < 2 {
+			return argv
+		}
+		return []string{argv[0], redacted}
+	}
+	o.Child.Command = hideArguments(o.Child.Command)
+	for i, resolved := range cfg.Instances {
+		in := &o.Instances[i]
+		in.Address, in.Fence = resolved.Address, string(cfg.FenceOf(resolved))
+		in.Promote, in.Demote = hideArguments(in.Promote), hideArguments(in.Demote)
+		if in.Kind == "exec" {
+			in.Target = redacted
+		}
+		in.deriveDefaults()
+	}
+	o.deriveDefaults()
+	var root yaml.Node
+	if err := root.Encode(o); err != nil {
+		return err
+	}
+	redactURLs(&root)
+	root.HeadComment = "The configuration is valid. `hanode config` explains the keys, and what 0 or an empty value means."
+	encoder := yaml.NewEncoder(w)
+	encoder.SetIndent(2)
+	return cmp.Or(encoder.Encode(&root), encoder.Close())
+}
+
+func (o *options) deriveDefaults() {
+	o.Advertise = cmp.Or(o.Advertise, o.Listen)
+	if host, port, err := net.SplitHostPort(o.Gate.Listen); err == nil {
+		if host == "" || net.ParseIP(host).IsUnspecified() {
+			host, _, _ = net.SplitHostPort(o.Advertise)
+		}
+		o.Gate.Advertise = cmp.Or(o.Gate.Advertise, net.JoinHostPort(host, port))
+		if len(o.Instances) == 1 {
+			o.Gate.Group = cmp.Or(o.Gate.Group, o.Instances[0].Group)
+			if instance.IsInferencePreset(o.Instances[0].Kind) && len(o.Gate.Routes) == 0 {
+				o.Gate.Resume = cmp.Or(o.Gate.Resume, string(resume.Auto))
+			}
+		}
+		o.Gate.Group = cmp.Or(o.Gate.Group, hastate.DefaultGroup)
+	}
+	if b := &o.Backup; b.To != "" {
+		b.Every, b.Timeout = cmp.Or(b.Every, autobackup.DefaultEvery), cmp.Or(b.Timeout, autobackup.DefaultTimeout)
+		if b.MaxAge == 0 {
+			b.Keep = cmp.Or(b.Keep, autobackup.DefaultKeep)
+		}
+	}
+}
+
+func (in *instanceOptions) deriveDefaults() {
+	in.Group, in.Standby = cmp.Or(in.Group, hastate.DefaultGroup), cmp.Or(in.Standby, string(instance.StandbyHot))
+	in.Interval, in.FailAfter = cmp.Or(in.Interval, instance.DefaultInterval), cmp.Or(in.FailAfter, instance.DefaultFailAfter)
+	if slices.Contains([]string{instance.KindGRPC, instance.KindHTTP, instance.KindTCP}, in.Kind) {
+		in.Timeout = cmp.Or(in.Timeout, instance.DefaultTimeout)
+		return
+	}
+	l := verdict.Limits{
+		Decode: in.Stall.Decode, Prefill: in.Stall.Prefill, Idle: in.Stall.Idle,
+		Canaries: in.Canary.Failures, CanaryEvery: in.Canary.Interval, Blind: in.Canary.Blind,
+	}.WithDefaults()
+	in.Timeout = cmp.Or(in.Timeout, instance.DefaultPresetTimeout)
+	in.Stall, in.Canary = stallOptions{l.Decode, l.Prefill, l.Idle}, canaryOptions{l.CanaryEvery, l.Canaries, l.Blind}
+}
+
+var urlUser, urlQuery = regexp.MustCompile(`://[^/?]*@`), regexp.MustCompile(`(://[^?]*\?).*`)
+
+// redactURLs hides the credentials and query of every URL below n.
+func redactURLs(n *yaml.Node) {
+	n.Value = urlQuery.ReplaceAllString(urlUser.ReplaceAllString(n.Value, "://"+redacted+"@"), "${1}"+redacted)
+	for _, child := range n.Content {
+		redactURLs(child)
+	}
+}

@@ -1,0 +1,80 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build linux
+
+package main
+
+import (
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/cluster/provision"
+)
+
+func provisioned(t *testing.T, s provision.Settings, hosts ...string) *provision.Plan {
+	t.Helper()
+	plan, err := provision.NewPlan(provision.Request{Settings: s, Dir: t.TempDir(), Hosts: hosts, Witnesses: []string{"127.0.0.3"}})
+	if err == nil {
+		err = plan.Write()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return plan
+}
+
+func TestInitConfig_IsValid(t *testing.T) {
+	command := []string{"true", "--port=9000", "null", "010", "no", "", "--", "a, b", `{"k": "#\n"}`, "two\nlines", "é\t*x", "2026-01-01"}
+	for i, name := range slices.DeleteFunc(preset.Names(), func(name string) bool { return !instance.IsInferencePreset(name) }) {
+		s := provision.Settings{Preset: name, Command: command, BackupTo: t.TempDir(), VIP: []string{"", "192.0.2.100/24"}[i%2]}
+		plan := provisioned(t, s, "GPU1.test", "[::1]")
+		for _, h := range plan.Hosts {
+			file, o := plan.Path(h.ID, provision.ConfigFile), options{}
+			if code, _, stderr := hanode("config", "check", "-c", file); code != exitOK || stderr != "" {
+				t.Errorf("%s on %s: %s", name, h.ID, stderr)
+			}
+			if err := readFile(file, &o); err != nil || !h.Witness && (!slices.Equal(o.Child.Command, command) || o.Instances[0].Target != "http://127.0.0.1:9000") {
+				t.Errorf("%s on %s: %q, %+v, %v", name, h.ID, o.Child.Command, o.Instances, err)
+			}
+		}
+	}
+}
+
+func TestInstall_Refused(t *testing.T) {
+	dir := func(command ...string) string {
+		return provisioned(t, provision.Settings{Preset: "vllm", Command: command}, "127.0.0.2").Path("127.0.0.2")
+	}
+	for want, dir := range map[string]string{
+		"has the CA key":       filepath.Dir(dir()),
+		"hanode.yaml: no such": t.TempDir(),
+		"no-such-server":       dir("no-such-server"),
+		"hides /home/me/model": dir("true", "--model=/home/me/model"),
+	} {
+		if _, err := planInstall(t.Context(), dir, io.Discard); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}
+
+func TestInstall_Conflicts(t *testing.T) {
+	packaged, err := os.ReadFile("../../deploy/packages/hanode.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	path := filepath.Join(t.TempDir(), provision.ConfigFile)
+	in := installation{files: map[string][]byte{path: []byte("node_id: a")}}
+	for old, conflict := range map[string]bool{string(packaged): false, "node_id: a": false, "node_id: b": true, "join: [a:1]": true, "[": true} {
+		if err := os.WriteFile(path, []byte(old), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if err := in.checkConflicts(); (err != nil) != conflict {
+			t.Errorf("over %q: %v", old, err)
+		}
+	}
+}
