@@ -141,6 +141,7 @@ func runNode(ctx context.Context, o options, stdout, stderr io.Writer) error {
 	if err := priority.Raise(o.Nice); err != nil {
 		cfg.Logger.Info("cannot raise CPU priority; this node may lose a lease when all cores are busy: grant CAP_SYS_NICE, or start it with a lower nice value", "error", err)
 	}
+	defer priority.ThrottleSysmon()()
 	traces, err := openTraces(ctx, &cfg)
 	if err != nil {
 		return usageError{err}
