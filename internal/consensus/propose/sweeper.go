@@ -7,14 +7,13 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/timeralign"
 )
 
-// sweepEvery is how exactly deadlines are kept that nothing else keeps.
-const sweepEvery = 25 * time.Millisecond
-
-// keepSweeping calls sweep at intervals until ctx ends.
+// keepSweeping calls sweep until ctx ends, at the instants when an idle node wakes anyway.
+// A deadline that nothing else enforces is therefore up to timeralign.Step late.
 func keepSweeping(ctx context.Context, sweep func(now time.Time)) {
-	for retry.Sleep(ctx, sweepEvery) == nil {
+	for retry.Sleep(ctx, timeralign.After(0, timeralign.Step)) == nil {
 		sweep(time.Now())
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -39,7 +40,7 @@ func (e evLooked) apply(m *machine, now clock.Instant) {
 func (l *loop) follow(ctx context.Context) {
 	for {
 		changed := l.cfg.State.ChangedIn(l.cfg.Group)
-		if !l.tell(ctx, l.look()) || retry.SleepOrWake(ctx, checkEvery, changed) != nil {
+		if !l.tell(ctx, l.look()) || retry.SleepOrWake(ctx, timeralign.In(checkEvery), changed) != nil {
 			return
 		}
 	}
