@@ -8,6 +8,7 @@
 // `make bench-gate`. With plot it draws what -details has kept of the first two.
 // With first-token and fallback it compares a route with and without warming or a fallback.
 // With balance it compares a balanced route with the primary alone and with HAProxy.
+// With survival it counts the requests that stock SDKs lose during faults.
 package main
 
 import (
@@ -30,6 +31,7 @@ import (
 	"github.com/hastate/hastate/bench/front"
 	"github.com/hastate/hastate/bench/limit"
 	"github.com/hastate/hastate/bench/report"
+	"github.com/hastate/hastate/bench/survival"
 	"github.com/hastate/hastate/bench/system"
 	"github.com/hastate/hastate/testcluster/chaos/model"
 )
@@ -38,7 +40,7 @@ import (
 const exitUsage = 2
 
 // verbs are those for people.
-const verbs = failoverVerb + ", " + saturateVerb + ", " + gateVerb + ", " + firstTokenVerb + ", " + fallbackVerb + ", " + balanceVerb + " and " + plotVerb
+const verbs = failoverVerb + ", " + saturateVerb + ", " + gateVerb + ", " + firstTokenVerb + ", " + fallbackVerb + ", " + balanceVerb + ", " + survivalVerb + " and " + plotVerb
 
 // legend stands between the table and the line of JSON.
 const legend = `server us: processor time of all nodes together for one operation.
@@ -75,6 +77,13 @@ func main() {
 		code = runFallback(ctx, rest, os.Stdout, os.Stderr)
 	case balanceVerb:
 		code = runBalance(ctx, rest, os.Stdout, os.Stderr)
+	case survivalVerb:
+		code = runSurvival(ctx, rest, os.Stdout, os.Stderr)
+	case survival.ServerVerb:
+		if err := survival.Serve(ctx, rest); err != nil {
+			fmt.Fprintf(os.Stderr, "bench %s: %v\n", verb, err)
+			code = 1
+		}
 	case plotVerb:
 		code = runPlot(rest, os.Stdout, os.Stderr)
 	case modelVerb:

@@ -2,8 +2,8 @@
 # The Makefile's targets for the tests with real SDKs.
 
 CLIENTS := testcluster/clients
-.PHONY: test-clients lint-clients nodejs
-test-clients lint-clients: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
+.PHONY: test-clients lint-clients bench-survival nodejs
+test-clients lint-clients bench-survival: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
 
 # The SDKs need Node.js 22.
 nodejs:
@@ -21,6 +21,11 @@ test-clients: lint-clients ## real SDKs through a gate while a real llama-server
 		llama=$${llama:-$$(scripts/model-server.sh llama-server)} && ollama=$${ollama:-$$(scripts/model-server.sh ollama)} && \
 		go test -count=1 -tags process -timeout 15m -run '^TestClients$$/($(RUN))' -v ./testcluster/process \
 		-args -nodejs "$$(command -v node)" -llama-server "$$llama" -ollama "$$ollama"
+
+bench-survival: $(CLIENTS)/node_modules/.package-lock.json ## requests that SDKs lose in five faults: a lone server, HAProxy and hastate; ARGS="-rounds 1 -faults host-hung"
+	@go build -tags chaos -o bin/survival/ ./cmd/hanode ./cmd/hactl && go build -C bench -o ../bin/bench .
+	@llama='$(LLAMA_SERVER)'; llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \
+		bin/bench survival -hanode bin/survival/hanode -hactl bin/survival/hactl -llama-server "$$llama" -chart bin/survival.svg $(ARGS)
 
 .PHONY: test-agents bench-conversations
 AGENTS_PYTHON ?= $(TOOLS)/python-agents/bin/python

@@ -4,25 +4,7 @@
 // URL of a server.
 import assert from "node:assert/strict";
 import { cases } from "./cases.js";
-
-const normalize = (text) => (text ?? "").trim().toLowerCase();
-
-function check(c, result, streamed) {
-  const got = { reasoning: normalize(result.reasoning), text: normalize(result.text), calls: (result.calls ?? []).map((call) => normalize(call.words)) };
-  // A server may trim the space at the start of an agent's second turn.
-  if (c.runsTools) got.text = got.text.replace("intro12text1", "intro12 text1");
-  assert.equal(JSON.stringify(got), JSON.stringify(c.want), `got ${JSON.stringify(got)}`);
-  for (const field of c.stream ? ["reasoning", "text"] : []) {
-    // Letter case is random, so this also catches a final event that comes from another generation.
-    assert.equal(streamed[field].trim(), (result[field] ?? "").trim(), `streamed "${streamed[field]}", but the result has "${result[field]}"`);
-  }
-  if ("tokens" in result) {
-    const words = JSON.stringify(c.want).match(/\d+/g).length;
-    const markup = 5; // at most four tokens around a tool call, and the end token
-    assert(result.tokens >= words && result.tokens <= words + markup, `usage reports ${result.tokens} tokens for ${words} words`);
-    assert(result.inputTokens > c.prompt.length, `usage reports ${result.inputTokens} input tokens`);
-  }
-}
+import { check, normalize } from "./check.js";
 
 function checkVectors(c, result, undisturbed) {
   const rounded = ({ vectors }) => vectors.map((vector) => Array.from(vector, (value) => Math.round(value * 100)).join());

@@ -3,6 +3,7 @@
 //
 // Each takes a request {url, headers, prompt, stream, reason, tools, json} and a callback for deltas,
 // and returns the final {reasoning, text, calls} as the SDK assembled it. Embeddings take {inputs} and return {vectors}.
+// openaiChat and anthropicMessages also take {options} for the client, and {onArguments} for the deltas of tool calls.
 import assert from "node:assert/strict";
 import { createOpenAICompatible } from "@ai-sdk/openai-compatible";
 import Anthropic from "@anthropic-ai/sdk";
@@ -24,7 +25,7 @@ const record = { name: "record", description: "Records words." };
 const chatTools = [{ type: "function", function: { ...record, parameters: schema } }];
 
 const messages = (r) => [{ role: "user", content: r.prompt }];
-const openai = (r) => new OpenAI({ baseURL: `${r.url}/v1`, apiKey, maxRetries: 0, defaultHeaders: r.headers });
+const openai = (r) => new OpenAI({ baseURL: `${r.url}/v1`, apiKey, maxRetries: 0, defaultHeaders: r.headers, ...r.options });
 const ofType = (items, type) => items.filter((item) => item.type === type);
 const join = (parts, field) => parts.map((part) => part[field] ?? "").join("");
 
@@ -48,6 +49,7 @@ export async function openaiChat(r, delta) {
       reasoning += reasoningOf(part);
       delta("reasoning", reasoningOf(part));
       delta("text", part?.content);
+      if (part?.tool_calls) r.onArguments?.();
     }
     completion = await stream.finalChatCompletion();
     assert.equal(ids.size, 1, "the completion ID changed");
@@ -108,7 +110,7 @@ export async function openaiResponses(r, delta) {
 }
 
 export async function anthropicMessages(r, delta) {
-  const api = new Anthropic({ baseURL: r.url, apiKey, authToken: null, maxRetries: 0, defaultHeaders: r.headers }).messages;
+  const api = new Anthropic({ baseURL: r.url, apiKey, authToken: null, maxRetries: 0, defaultHeaders: r.headers, ...r.options }).messages;
   const body = {
     model,
     max_tokens: 2048,
@@ -117,7 +119,12 @@ export async function anthropicMessages(r, delta) {
     tools: r.tools && [{ ...record, input_schema: schema }],
   };
   const message = await (r.stream
-    ? api.stream(body).on("text", (text) => delta("text", text)).on("thinking", (text) => delta("reasoning", text)).finalMessage()
+    ? api
+        .stream(body)
+        .on("text", (text) => delta("text", text))
+        .on("thinking", (text) => delta("reasoning", text))
+        .on("inputJson", () => r.onArguments?.())
+        .finalMessage()
     : api.create(body));
   assert.equal(message.stop_reason, r.tools ? "tool_use" : "end_turn");
   return {
