@@ -133,11 +133,13 @@ func (n *Node) openProbes() error {
 	cfg := probe.Config{
 		NodeID: n.cfg.NodeID, Dir: n.dir, Raft: n.consensus, Holders: n.holders, PProf: n.cfg.PProf,
 		Ready: n.Ready, Leader: n.Leader, Ineligible: n.ineligible, Certificates: n.cfg.certificates(),
+		HealthyPeer: n.healthyPeer, Servers: map[string]instance.Config{},
 	}
 	if n.gate != nil {
 		cfg.Collectors, cfg.Gate = n.gate.Collectors(), n.gate.Check
 	}
 	for _, in := range n.cfg.Instances {
+		cfg.Servers[in.Group] = in.Attach
 		if in.Metrics != nil {
 			cfg.Collectors = append(cfg.Collectors, in.Metrics)
 		}

@@ -7,10 +7,8 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"maps"
 	"net/http"
 	"net/http/pprof"
-	"slices"
 	"strings"
 	"time"
 
@@ -19,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/consensus/raftnode"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/security/tlscert"
@@ -40,6 +39,10 @@ type Config struct {
 	// Ineligible is why the local instance of a group could not take over now, or empty if it could.
 	Ineligible   func(ctx context.Context, group string, h *holder.Holder) string
 	Certificates []*tlscert.Certificate
+	// HealthyPeer reports whether another member is ready, and its model servers work.
+	HealthyPeer func(ctx context.Context) bool
+	// Servers are the local model servers by group.
+	Servers map[string]instance.Config
 	// Collectors are further metrics.
 	Collectors []prometheus.Collector
 	PProf      bool
@@ -90,6 +93,7 @@ func (s *Server) handler() http.Handler {
 	mux.HandleFunc("GET /primary", func(w http.ResponseWriter, r *http.Request) { s.probeRole(w, r, true) })
 	mux.HandleFunc("GET /standby", func(w http.ResponseWriter, r *http.Request) { s.probeRole(w, r, false) })
 	mux.Handle("GET /metrics", promhttp.HandlerFor(s.Registry, promhttp.HandlerOpts{MaxRequestsInFlight: MaxConnections}))
+	mux.HandleFunc("GET /metrics/server", s.serverMetrics)
 	if s.cfg.PProf {
 		mux.HandleFunc("GET /debug/pprof/", pprof.Index)
 		mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
@@ -122,39 +126,6 @@ func (s *Server) probeGate(w http.ResponseWriter, r *http.Request) {
 		p.OK, p.Reason = true, "the gate can serve"
 	}
 	writeProbe(w, p)
-}
-
-// probeReady answers whether this node can serve the API. With instances=true, its model servers
-// must also have loaded, which is what a rolling restart has to wait for. With gate=true, a gate that
-// can serve is enough.
-func (s *Server) probeReady(w http.ResponseWriter, r *http.Request) {
-	p := s.newProbe()
-	p.OK, p.Reason = s.cfg.Ready()
-	if !p.OK && r.URL.Query().Get("gate") == "true" && s.cfg.Gate != nil && s.cfg.Gate(r.Context(), r.URL.Query().Get("group")) == nil {
-		p.OK, p.Reason = true, "only the gate can serve: "+p.Reason
-	}
-	if p.OK && r.URL.Query().Get("instances") == "true" {
-		for _, group := range slices.Sorted(maps.Keys(s.cfg.Holders)) {
-			if why := whyNotLoaded(s.cfg.Holders[group]); why != "" {
-				p.OK, p.Reason, p.Group = false, why, group
-				break
-			}
-		}
-	}
-	writeProbe(w, p)
-}
-
-// whyNotLoaded is empty if a model server is ready, or is a sleeping or cold standby.
-func whyNotLoaded(h *holder.Holder) string {
-	st := h.Status()
-	switch state := st.Status.State; {
-	case !st.Known:
-		return "the model server has not responded yet"
-	case state == pb.InstanceState_INSTANCE_STATE_READY, state == pb.InstanceState_INSTANCE_STATE_WARM && h.StandbyMode().Suspends():
-		return ""
-	default:
-		return "the model server is " + stateWord(state) + ": " + st.Status.Reason
-	}
 }
 
 // probeRole answers for the instance beside this node: /primary is 200 only

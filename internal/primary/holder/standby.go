@@ -42,12 +42,16 @@ type standby struct {
 	suspending bool
 	// wake is the wake-up that is requested or in progress, or nil.
 	wake *wake
+	// nextTrial is when TryServer may act again.
+	nextTrial clock.Instant
 }
 
 // wake is one attempt to resume the instance. Nominations share it.
 type wake struct {
 	// digest is the model that the instance had while it was suspended.
 	digest string
+	// trial marks a start that no nomination waits for: see TryServer.
+	trial bool
 	// err is set before done is closed.
 	done chan struct{}
 	err  error
@@ -211,13 +215,13 @@ func (l *loop) resume(ctx context.Context) error {
 	if isReady(l.Status()) {
 		return nil
 	}
-	l.log.Info("waking the standby for a nomination", "mode", l.cfg.Standby)
+	l.log.Info("waking the standby", "mode", l.cfg.Standby)
 	// A start can be abandoned. A wake-up cannot: the state of the engine would be unknown.
 	err := l.load(limited, l.wanted(l.Status()), func(s Snapshot) bool {
 		g, _ := l.cfg.State.Group(l.cfg.Group)
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		return free(s) && (l.cfg.Standby == instance.StandbySleep || l.reserved(g))
+		return free(s) && (l.cfg.Standby == instance.StandbySleep || l.reserved(g) || l.standby.wake.trial)
 	})
 	if err == nil {
 		settle, cancel := context.WithTimeout(ctx, settleTime)
