@@ -137,7 +137,7 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown, 5 permissio
 		a.statusCmd(), a.primaryCmd(), a.watchCmd(), a.switchoverCmd(), a.failoverCmd(), a.drillCmd(),
 		a.groupCmd(), a.historyCmd(), a.availabilityCmd(), a.memberCmd(), a.clusterCmd(), a.leaderCmd(), a.sessionCmd(),
 		a.modelCmd(), a.rolloutCmd(), a.presetCmd(), a.snapshotCmd(), a.backupCmd(), a.contextCmd(), a.versionCmd(),
-		a.recoverCmd(), a.certCmd(), a.authCmd(), a.auditCmd(), a.dashboardCmd(), a.initCmd(),
+		a.recoverCmd(), a.certCmd(), a.authCmd(), a.auditCmd(), a.dashboardCmd(), a.chartCmd(), a.initCmd(),
 	)
 	a.addVersionFlag(root)
 	acceptInputForms(root)
