@@ -91,19 +91,26 @@ func (c *Conversation) Last(ctx context.Context, n int) (items [][]byte, err err
 		return nil, fmt.Errorf("%w: the number of items is negative", hastate.ErrInvalid)
 	}
 	err = c.attempt(ctx, func(ctx context.Context, h head) (err error) {
-		if items, _, err = c.read(ctx, h, min(n, h.Items)); err != nil || len(items) == 0 {
-			return err
-		}
-		after, err := c.head(ctx)
-		if err == nil && (after.Generation != h.Generation || after.Pops != h.Pops) {
-			return errChanged
-		}
+		items, err = c.last(ctx, h, min(n, h.Items))
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
 	return items, nil
+}
+
+// last reads n items, and checks that no writer has replaced them meanwhile.
+func (c *Conversation) last(ctx context.Context, h head, n int) ([][]byte, error) {
+	items, _, err := c.read(ctx, h, n)
+	if err != nil || n == 0 {
+		return nil, err
+	}
+	after, err := c.head(ctx)
+	if err == nil && (after.Generation != h.Generation || after.Pops != h.Pops) {
+		return nil, errChanged
+	}
+	return items, err
 }
 
 // read returns the last n items, and the bytes that precede them in their first chunk.

@@ -3,6 +3,7 @@
 package client
 
 import (
+	"encoding/binary"
 	"encoding/json"
 	"fmt"
 	"time"
@@ -17,6 +18,8 @@ const (
 	headPrefix    = "conv/"
 	chunkBytes    = 64 << 10
 	lengthBytes   = 4 // follows each item, so that items can be read from the end
+	// A marker with this prefix and value names a generation whose chunks are to be deleted.
+	clearPrefix, clearValue = "conv-clear/", "hastate: cleared conversation"
 	// One log entry carries at most batchBytes of new chunks, or renews renewChunks.
 	batchBytes, renewChunks = 4 * chunkBytes, 32
 	// stagedTTL removes the chunks of an append that never commits.
@@ -66,6 +69,21 @@ func (h head) chunkTTL() time.Duration {
 		return 0
 	}
 	return h.ttl + h.grace()
+}
+
+func storedSize(items [][]byte) (size int) {
+	for _, item := range items {
+		size += len(item) + lengthBytes
+	}
+	return size
+}
+
+func encodeItems(items [][]byte) []byte {
+	data := make([]byte, 0, storedSize(items))
+	for _, item := range items {
+		data = binary.BigEndian.AppendUint32(append(data, item...), uint32(len(item)))
+	}
+	return data
 }
 
 func ttlMillis(ttl time.Duration) uint64 {

@@ -5,8 +5,6 @@ package client
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -41,21 +39,12 @@ func checkSize(name string, size, limit int) error {
 }
 
 func (c *Conversation) append(ctx context.Context, at *int, items [][]byte) (length int, err error) {
-	size := 0
-	for _, item := range items {
-		size += len(item) + lengthBytes
-	}
+	size := storedSize(items)
 	if err := checkSize("conversation.append_bytes", size, MaxAppendBytes); err != nil {
 		return 0, err
 	}
-	data := make([]byte, 0, size)
-	for _, item := range items {
-		data = binary.BigEndian.AppendUint32(append(data, item...), uint32(len(item)))
-	}
+	data := encodeItems(items)
 	err = c.attempt(ctx, func(ctx context.Context, h head) error {
-		if h.Items == 0 && h.Bytes > 0 { // an interrupted Clear
-			return cmp.Or(c.remove(ctx, h), errChanged)
-		}
 		if err := cmp.Or(h.checkLength(at), checkSize("conversation.bytes", h.Bytes+size, MaxConversationBytes)); err != nil || h.Bytes+size == 0 {
 			return err
 		}
@@ -167,15 +156,14 @@ func (c *Conversation) remove(ctx context.Context, h head) (err error) {
 		_, err = c.commit(ctx, append(c.deleteChunks(h, 0), c.delete(headPrefix+c.id, h.revision))...)
 		return err
 	}
-	// One batch cannot delete it. The head reads as empty from here on, and still names the chunks.
-	h.Items = 0
-	if h.revision, err = c.commit(ctx, c.putHead(h)); err != nil {
+	// One batch cannot delete it. The marker has the leader delete whatever this client does not.
+	marker := clearPrefix + h.Generation
+	if _, err = c.commit(ctx, c.delete(headPrefix+c.id, h.revision), c.put(head{}, marker, []byte(clearValue), 0)); err != nil {
 		return err
 	}
-	for ops := range slices.Chunk(append(c.deleteChunks(h, 0), c.delete(headPrefix+c.id, h.revision)), hastate.MaxBatchOps) {
-		// After a conflict another writer has taken over, and a retry would delete its new items.
-		if _, err := c.s.Batch(ctx, ops...); err != nil && !errors.Is(err, hastate.ErrConflict) {
-			return &hastate.OutcomeUnknownError{Reason: "the conversation is empty, but its data is not all deleted: " + err.Error()}
+	for ops := range slices.Chunk(append(c.deleteChunks(h, 0), c.delete(marker, 0)), hastate.MaxBatchOps) {
+		if _, err := c.s.Batch(ctx, ops...); err != nil {
+			break
 		}
 	}
 	return nil

@@ -200,3 +200,49 @@ func TestConversation_ConcurrentAppendsSurviveTheLeader(t *testing.T) {
 		wantItems(t, chat, want...)
 	})
 }
+
+func TestConversation_InterruptedClear(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{Nodes: 1, NoInstances: true, Profile: election.Wan})
+		disk, s := c.WaitLeader().Log, c.Client().Sessions("chat")
+		ok, ctx, chat := succeeds(t), t.Context(), s.Conversation("c", client.ConversationOptions{})
+		for _, id := range []string{"conv-clear/unrelated", "conv-data/unrelated/0000"} {
+			ok(s.Put(ctx, &pb.PutRequest{Session: &pb.Session{Id: id}}))
+		}
+		for range 2 {
+			ok(chat.Append(ctx, make([]byte, 9<<20)))
+		}
+		disk.Slow(100 * time.Millisecond)
+		short, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
+		defer cancel()
+		if err := chat.Clear(short); err == nil {
+			t.Fatal("the clear was not interrupted")
+		}
+		disk.Heal()
+		wait.Elapse(time.Minute)
+		if left := storedSessions(t, s); len(left) != 2 {
+			t.Errorf("%d sessions are left, want the 2 unrelated ones", len(left))
+		}
+	})
+}
+
+func TestConversation_ReplaceTail(t *testing.T) {
+	withSessions(t, func(t *testing.T, s *client.Sessions) { //nolint:thelper // the body of the test
+		ok, ctx, chat := succeeds(t), t.Context(), s.Conversation("c", client.ConversationOptions{})
+		a, b := bytes.Repeat([]byte("a"), 100_000), bytes.Repeat([]byte("b"), 300_000)
+		ok(chat.Append(ctx, a))
+		ok(nil, chat.ReplaceTail(ctx, func(items [][]byte) (int, [][]byte) {
+			if len(items) == 1 { // another writer is faster
+				ok(chat.Append(ctx, b, b))
+			}
+			return len(items) - 1, [][]byte{a}
+		}))
+		for keep, want := range map[int]error{-1: hastate.ErrInvalid, 4: hastate.ErrInvalid, 1: hastate.ErrLimit} {
+			if err := chat.ReplaceTail(ctx, func([][]byte) (int, [][]byte) { return keep, [][]byte{b} }); !errors.Is(err, want) {
+				t.Errorf("keep %d: got %v, want %v", keep, err, want)
+			}
+		}
+		wantItems(t, chat, a, b, a)
+	})
+}

@@ -244,3 +244,37 @@ func TestStoredResponses_NoQuorum(t *testing.T) {
 		}
 	})
 }
+
+func TestStoredResponses_DeleteRemovesData(t *testing.T) {
+	withResponseStore(t, func(t *testing.T, s *responseStore) { //nolint:thelper // the body of the test
+		sessions, ids := s.Client().Sessions("gate-responses"), []string{""}
+		wantStored := func(want string) {
+			t.Helper()
+			got := regexp.MustCompile(`\b(TEXT\d|SLOW)\b`).FindAllString(fmt.Sprint(storedSessions(t, sessions)), -1)
+			if slices.Sort(got); strings.Join(slices.Compact(got), " ") != want {
+				t.Fatalf("stored: %v, want %s", got, want)
+			}
+		}
+		for i := range 5 {
+			ids = append(ids, s.create(ids[i], fmt.Sprintf(`"input":"text%d"`, i+1), 200, ""))
+		}
+		for _, i := range []int{4, 1, 5} {
+			wantStored("TEXT1 TEXT2 TEXT3 TEXT4 TEXT5")
+			s.call("DELETE", "/v1/responses/"+ids[i], "", 200, "")
+		}
+		wantStored("TEXT1 TEXT2 TEXT3")
+		s.call("DELETE", "/v1/responses/"+ids[1], "", 404, "")
+
+		other := *s
+		time.AfterFunc(time.Second/2, func() { other.call("DELETE", "/v1/responses/"+ids[3], "", 200, "") })
+		s.create(ids[3], `"input":"slow"`, 404, "not found")
+		wantStored("TEXT1 TEXT2")
+
+		sibling, third := make(chan string, 1), *s
+		time.AfterFunc(time.Second/2, func() { sibling <- third.create(ids[2], `"input":"text6"`, 200, "") })
+		slow := s.create(ids[2], `"input":"slow"`, 200, "")
+		s.call("DELETE", "/v1/responses/"+<-sibling, "", 200, "")
+		wantStored("SLOW TEXT1 TEXT2")
+		s.create(slow, `"input":"x"`, 200, `"text1 TEXT1 text2 TEXT2 slow SLOW x"`)
+	})
+}

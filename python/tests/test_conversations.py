@@ -94,12 +94,11 @@ def test_interrupted_writes(sessions, monkeypatch):
         chat.append(bytes(8 << 20))
     assert all(s.ttl != 600 for s in sessions.list(keys_only=True))
     interrupt(monkeypatch, sessions, after=1)
-    with pytest.raises(hastate.OutcomeUnknown):
-        chat.clear()
+    chat.clear()
     monkeypatch.undo()
     assert chat.items() == []
+    wait_for(lambda: not list(sessions.list(keys_only=True)))
     assert chat.append(b"new") == 1
-    assert len(list(sessions.list())) == 2
 
 
 def test_old_chunks_are_renewed(sessions, monkeypatch):

@@ -12,7 +12,6 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -112,23 +111,41 @@ func (s *Store) conversation(o Owner, thread, user string) *client.Conversation 
 	return s.sessions.Conversation(o.prefix()+digest(thread, o.Credential), client.ConversationOptions{TTL: s.ttl, Labels: labels})
 }
 
-// load reads the thread of a response, and fails unless that response is live.
-func (s *Store) load(ctx context.Context, o Owner, id string) (*thread, error) {
+// withThread calls use with the thread of a response, once it may be read into memory.
+func (s *Store) withThread(ctx context.Context, id string, use func(name string) error) error {
 	tokens, ok := strings.CutPrefix(id, IDPrefix)
 	if !ok || len(tokens) != 2*tokenLength {
-		return nil, notFound(id)
+		return notFound(id)
 	}
 	select {
 	case s.loads <- struct{}{}:
 		defer func() { <-s.loads }()
+		return use(tokens[:tokenLength])
 	case <-ctx.Done():
-		return nil, ctx.Err()
+		return ctx.Err()
 	}
-	t := &thread{name: tokens[:tokenLength], live: map[string]int{}}
-	items, err := s.conversation(o, t.name, "").Items(ctx)
+}
+
+// load reads the thread of a response, and fails unless that response is live.
+func (s *Store) load(ctx context.Context, o Owner, id string) (t *thread, err error) {
+	err = s.withThread(ctx, id, func(name string) error {
+		items, err := s.conversation(o, name, "").Items(ctx)
+		if err == nil {
+			t, err = parseThread(name, items)
+		}
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
+	if _, ok := t.live[id]; !ok {
+		return nil, notFound(id)
+	}
+	return t, nil
+}
+
+func parseThread(name string, items [][]byte) (*thread, error) {
+	t := &thread{name: name, live: map[string]int{}}
 	for i, item := range items {
 		var r record
 		if json.Unmarshal(item, &r) != nil || r.Version != recordVersion {
@@ -137,9 +154,6 @@ func (s *Store) load(ctx context.Context, o Owner, id string) (*thread, error) {
 		if t.records, t.bytes, t.live[r.ID] = append(t.records, r), t.bytes+len(item), i; r.Response == nil {
 			delete(t.live, r.ID)
 		}
-	}
-	if _, ok := t.live[id]; !ok {
-		return nil, notFound(id)
 	}
 	return t, nil
 }
@@ -167,23 +181,4 @@ func (s *Store) Get(ctx context.Context, o Owner, id string) ([]byte, error) {
 		return nil, err
 	}
 	return t.records[t.live[id]].Response, nil
-}
-
-// Delete hides a response, and returns the API's confirmation. Later responses need it as their
-// history, so its data goes with the last response of its thread.
-func (s *Store) Delete(ctx context.Context, o Owner, id string) ([]byte, error) {
-	for {
-		t, err := s.load(ctx, o, id)
-		if err != nil {
-			return nil, err
-		}
-		if c := s.conversation(o, t.name, ""); len(t.live) == 1 {
-			err = c.ClearAt(ctx, len(t.records))
-		} else {
-			_, err = c.AppendAt(ctx, len(t.records), encode(record{Version: recordVersion, ID: id}))
-		}
-		if !errors.Is(err, hastate.ErrConflict) {
-			return encode(map[string]any{"id": id, "object": "response", "deleted": true}), err
-		}
-	}
 }

@@ -169,15 +169,14 @@ func (t *Turn) Finish(ctx context.Context, response []byte) ([]byte, error) {
 	}
 	t.record.Response = response
 	item, conversation := encode(t.record), t.store.conversation(t.owner, t.thread, t.record.User)
-	length, err := conversation.Append(ctx, item)
-	if err != nil {
+	if _, err := conversation.Append(ctx, item); err != nil {
 		return nil, err
 	}
 	size := int64(len(item))
 	if t.record.Parent == "" {
 		size += threadCharge
-	} else if length == 1 { // the thread was purged or has expired meanwhile
-		return nil, cmp.Or(conversation.Clear(ctx), notFound(t.record.Parent))
+	} else if err := t.checkHistory(ctx, conversation); err != nil {
+		return nil, err
 	}
 	t.store.account(t.owner).bytes.Add(size)
 	return response, nil

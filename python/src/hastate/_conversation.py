@@ -7,11 +7,12 @@ import json
 import secrets
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from ._arguments import ID, Duration, deadline_in, required, to_id, ttl_ms
-from ._errors import Conflict, Error, InvalidArgument, LimitExceeded, NotFound, OutcomeUnknown
+from ._errors import Conflict, Error, InvalidArgument, LimitExceeded, NotFound
 from ._sessions import SessionOperations
 from ._steps import Backoff, Signal, Steps, Wait, awaitable, blocking
 from .v1 import session_pb2 as pb
@@ -156,9 +157,6 @@ class _Attempt:
 
     def append(self, data: bytes, count: int, at: int | None) -> Steps[int]:
         head = self.head
-        if head.bytes and not head.items:  # an interrupted clear
-            yield from self.clear()
-            raise _Mismatch
         if at not in (None, head.items):
             raise Conflict(f"the conversation has {head.items} items, not {at}", head.revision, head.items)
         _check_size("conversation.bytes", size := head.bytes + len(data), MAX_BYTES)
@@ -205,24 +203,19 @@ class _Attempt:
         return item
 
     def clear(self) -> Steps[None]:
-        def delete_head() -> pb.SessionOp:
-            return pb.SessionOp(delete=pb.DeleteRequest(id=self.head_id, if_revision=self.head.revision))
-
         if not self.head.revision:
             return
+        delete_head = pb.SessionOp(delete=pb.DeleteRequest(id=self.head_id, if_revision=self.head.revision))
         if len(ops := self.deletes(0)) < MAX_BATCH_OPS:
-            yield from self.write([delete_head(), *ops])
+            yield from self.write([delete_head, *ops])
             return
-        # One batch cannot delete it. The head reads as empty from here on, and still names the chunks.
-        yield from self.commit(replace(self.head, items=0), [])
-        ops.append(delete_head())
-        try:
+        # One batch cannot delete it. The marker has the leader delete whatever this client does not.
+        marker = pb.Session(id=f"conv-clear/{self.head.generation}", value=b"hastate: cleared conversation")
+        yield from self.write([delete_head, pb.SessionOp(put=pb.PutRequest(session=marker))])
+        ops.append(pb.SessionOp(delete=pb.DeleteRequest(id=marker.id)))
+        with suppress(Error, _Mismatch):
             for start in range(0, len(ops), MAX_BATCH_OPS):
                 yield from self.write(ops[start : start + MAX_BATCH_OPS])
-        except _Mismatch:
-            pass  # another writer has taken over, and a retry would delete its new items
-        except Error as error:
-            raise OutcomeUnknown(f"the conversation is empty, but its data is not all deleted: {error}") from error
 
 
 class _ConversationOperations:

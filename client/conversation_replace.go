@@ -1,0 +1,54 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package client
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/hastate/hastate"
+)
+
+// MaxTailBytes limits the items that ReplaceTail adds.
+const MaxTailBytes = batchBytes
+
+// ReplaceTail passes all items to edit, keeps the first keep of them, and adds tail. If nothing is
+// left, it deletes the conversation; otherwise it removes at most MaxAppendBytes. edit must not
+// modify the items, and is called again if another writer was faster.
+func (c *Conversation) ReplaceTail(ctx context.Context, edit func(items [][]byte) (keep int, tail [][]byte)) error {
+	return c.attempt(ctx, func(ctx context.Context, h head) error {
+		items, err := c.last(ctx, h, h.Items)
+		if err != nil {
+			return err
+		}
+		keep, tail := edit(items)
+		switch {
+		case keep < 0 || keep > len(items):
+			return fmt.Errorf("%w: cannot keep %d of %d items", hastate.ErrInvalid, keep, len(items))
+		case keep == len(items) && len(tail) == 0:
+			return nil
+		case keep == 0 && len(tail) == 0:
+			return c.remove(ctx, h)
+		}
+		removed, added := storedSize(items[keep:]), storedSize(tail)
+		if err := cmp.Or(checkSize("conversation.removed_bytes", removed, MaxAppendBytes), checkSize("conversation.tail_bytes", added, MaxTailBytes),
+			checkSize("conversation.bytes", h.Bytes-removed+added, MaxConversationBytes)); err != nil {
+			return err
+		}
+		if err := c.renew(ctx, &h); err != nil {
+			return err
+		}
+		data, next := encodeItems(slices.Concat(items[:keep], tail)), storedSize(items[:keep])/chunkBytes
+		after := h
+		after.Items, after.Bytes, after.Pops = keep+len(tail), len(data), h.Pops+1
+		ops := slices.Insert(c.deleteChunks(h, after.chunks()), 0, c.putHead(after))
+		for chunk := range slices.Chunk(data[next*chunkBytes:], chunkBytes) {
+			ops = append(ops, c.put(h, h.chunkID(next), chunk, h.chunkTTL()))
+			next++
+		}
+		_, err = c.commit(ctx, ops...)
+		return err
+	})
+}
