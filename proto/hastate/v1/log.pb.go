@@ -3710,8 +3710,10 @@ type AvailabilityCursor struct {
 	// The group's epoch.
 	Epoch uint64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// The numbers of the newest recent span and of the newest older span.
-	Recent        uint64 `protobuf:"varint,6,opt,name=recent,proto3" json:"recent,omitempty"`
-	Older         uint64 `protobuf:"varint,7,opt,name=older,proto3" json:"older,omitempty"`
+	Recent uint64 `protobuf:"varint,6,opt,name=recent,proto3" json:"recent,omitempty"`
+	Older  uint64 `protobuf:"varint,7,opt,name=older,proto3" json:"older,omitempty"`
+	// How much of the serving epoch's pauses is recorded.
+	PausedMs      uint64 `protobuf:"varint,8,opt,name=paused_ms,json=pausedMs,proto3" json:"paused_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3791,6 +3793,13 @@ func (x *AvailabilityCursor) GetRecent() uint64 {
 func (x *AvailabilityCursor) GetOlder() uint64 {
 	if x != nil {
 		return x.Older
+	}
+	return 0
+}
+
+func (x *AvailabilityCursor) GetPausedMs() uint64 {
+	if x != nil {
+		return x.PausedMs
 	}
 	return 0
 }
@@ -4665,6 +4674,9 @@ type RenewBatch_Item struct {
 	Epoch uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// Failsafe renewals have kept the lease valid since its last renewal in the log.
 	AfterFailsafe bool `protobuf:"varint,3,opt,name=after_failsafe,json=afterFailsafe,proto3" json:"after_failsafe,omitempty"`
+	// The total length of this epoch's pauses, and how long ago the last one ended.
+	PausedMs      uint64 `protobuf:"varint,4,opt,name=paused_ms,json=pausedMs,proto3" json:"paused_ms,omitempty"`
+	ResumedAgoMs  uint64 `protobuf:"varint,5,opt,name=resumed_ago_ms,json=resumedAgoMs,proto3" json:"resumed_ago_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4718,6 +4730,20 @@ func (x *RenewBatch_Item) GetAfterFailsafe() bool {
 		return x.AfterFailsafe
 	}
 	return false
+}
+
+func (x *RenewBatch_Item) GetPausedMs() uint64 {
+	if x != nil {
+		return x.PausedMs
+	}
+	return 0
+}
+
+func (x *RenewBatch_Item) GetResumedAgoMs() uint64 {
+	if x != nil {
+		return x.ResumedAgoMs
+	}
+	return 0
 }
 
 type ClientRecord_Answered struct {
@@ -4867,15 +4893,17 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\bgrant_ms\x18\v \x01(\x04R\agrantMs\x12#\n" +
 	"\rcluster_fault\x18\f \x01(\bR\fclusterFault\x12\"\n" +
 	"\rleader_age_ms\x18\r \x01(\x04R\vleaderAgeMs\x12'\n" +
-	"\x0fholder_survived\x18\x0e \x01(\bR\x0eholderSurvived\"\xb2\x01\n" +
+	"\x0fholder_survived\x18\x0e \x01(\bR\x0eholderSurvived\"\xf6\x01\n" +
 	"\n" +
 	"RenewBatch\x12\x16\n" +
 	"\x06holder\x18\x01 \x01(\tR\x06holder\x121\n" +
-	"\x05items\x18\x02 \x03(\v2\x1b.hastate.v1.RenewBatch.ItemR\x05items\x1aY\n" +
+	"\x05items\x18\x02 \x03(\v2\x1b.hastate.v1.RenewBatch.ItemR\x05items\x1a\x9c\x01\n" +
 	"\x04Item\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12%\n" +
-	"\x0eafter_failsafe\x18\x03 \x01(\bR\rafterFailsafe\"\xa9\x01\n" +
+	"\x0eafter_failsafe\x18\x03 \x01(\bR\rafterFailsafe\x12\x1b\n" +
+	"\tpaused_ms\x18\x04 \x01(\x04R\bpausedMs\x12$\n" +
+	"\x0eresumed_ago_ms\x18\x05 \x01(\x04R\fresumedAgoMs\"\xa9\x01\n" +
 	"\aRelease\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\x14\n" +
@@ -5045,7 +5073,7 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x04kind\"H\n" +
 	"\fReportExpiry\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\"\n" +
-	"\rif_last_renew\x18\x02 \x01(\x04R\vifLastRenew\"\xf5\x01\n" +
+	"\rif_last_renew\x18\x02 \x01(\x04R\vifLastRenew\"\x92\x02\n" +
 	"\x12AvailabilityCursor\x12\"\n" +
 	"\rsince_unix_ms\x18\x01 \x01(\x03R\vsinceUnixMs\x12 \n" +
 	"\fseen_unix_ms\x18\x02 \x01(\x03R\n" +
@@ -5054,7 +5082,8 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x0fresumed_unix_ms\x18\x04 \x01(\x03R\rresumedUnixMs\x12\x14\n" +
 	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\x12\x16\n" +
 	"\x06recent\x18\x06 \x01(\x04R\x06recent\x12\x14\n" +
-	"\x05older\x18\a \x01(\x04R\x05older\"\xaf\x01\n" +
+	"\x05older\x18\a \x01(\x04R\x05older\x12\x1b\n" +
+	"\tpaused_ms\x18\b \x01(\x04R\bpausedMs\"\xaf\x01\n" +
 	"\x10AvailabilitySpan\x12\"\n" +
 	"\rstart_unix_ms\x18\x01 \x01(\x03R\vstartUnixMs\x12\x1e\n" +
 	"\vend_unix_ms\x18\x02 \x01(\x03R\tendUnixMs\x12\x13\n" +
