@@ -50,7 +50,7 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 		AppliedIndex: applied,
 		Members:      there.members,
 		Groups:       s.cfg.State.Groups(),
-		Instances:    s.instances("", there.cuts.running(there.members)),
+		Instances:    s.instances("", there.running()),
 		Version:      s.cfg.Version,
 		UptimeMs:     uint64(time.Since(s.started).Milliseconds()),
 		Profile:      s.cfg.Profile.Name,

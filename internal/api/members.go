@@ -119,5 +119,5 @@ func (s *Services) aroundAt(ctx context.Context, level pb.ReadLevel) ([]*pb.Memb
 		return s.cfg.Membership.Members(), s.cfg.Holders.Drains().GetDrains()
 	}
 	there := s.around(ctx, false)
-	return there.cuts.running(there.members), there.drains
+	return there.running(), there.drains
 }

@@ -109,11 +109,17 @@ func (s *Services) instances(group string, members []*pb.Member) []*pb.Instance 
 	recorded := s.cfg.State.Instances(group)
 	out := make([]*pb.Instance, 0, len(recorded))
 	for _, inst := range recorded {
-		if silent[inst.GetNodeId()] {
+		if silent[inst.GetNodeId()] && !s.renewsLease(inst) {
 			inst = proto.CloneOf(inst)
 			inst.State, inst.Reason = pb.InstanceState_INSTANCE_STATE_DOWN, silentReason
 		}
 		out = append(out, inst)
 	}
 	return out
+}
+
+// renewsLease reports whether an instance is a primary with a valid lease, which it can keep without its disk.
+func (s *Services) renewsLease(inst *pb.Instance) bool {
+	g, _ := s.cfg.State.Group(inst.GetGroup())
+	return g.GetHolder() == inst.GetNodeId() && freshFor(g, s.sinceRenewal(g)) > 0
 }

@@ -58,11 +58,12 @@ func (cuts cutLinks) involve(node string) bool {
 	return slices.ContainsFunc(cuts, func(l [2]string) bool { return l[0] == node || l[1] == node })
 }
 
-// running marks the members behind a cut link as reachable, so that their instances are not called down.
-func (cuts cutLinks) running(members []*pb.Member) []*pb.Member {
-	members = slices.Clone(members)
+// running marks the members as reachable that are behind a cut link, or that respond outside of
+// Raft, as with a stalled disk. Their instances are then not called down.
+func (there surroundings) running() []*pb.Member {
+	members := slices.Clone(there.members)
 	for i, m := range members {
-		if cuts.involve(m.GetNodeId()) {
+		if there.cuts.involve(m.GetNodeId()) || there.responses[m.GetNodeId()] != nil {
 			members[i] = proto.CloneOf(m)
 			members[i].Reachable = true
 		}
