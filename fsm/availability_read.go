@@ -60,6 +60,31 @@ func (m *Machine) Requests(group string) (periods []*pb.RequestPeriod) {
 	return periods
 }
 
+// AvailabilityCursor is Availability without the spans.
+func (m *Machine) AvailabilityCursor(group string) *pb.AvailabilityCursor {
+	return m.clusterRecord(state.CursorPrefix + group).GetAvailabilityCursor()
+}
+
+// RequestReports returns each gate's last report for a group. The caller must not modify them.
+func (m *Machine) RequestReports(group string) []*pb.ReportRequests {
+	return m.clusterRecord(state.RequestBatchesKey(group)).GetRequestBatches().GetLast()
+}
+
+func (m *Machine) clusterRecord(want string) (stored *pb.ClusterRecord) {
+	m.haltOn(m.read(func(v *view) (err error) {
+		v.ascend(state.TableCluster, want, func(key string, load func() (proto.Message, error)) bool {
+			if key == want {
+				var rec proto.Message
+				rec, err = load()
+				stored, _ = rec.(*pb.ClusterRecord)
+			}
+			return false
+		})
+		return err
+	}))
+	return stored
+}
+
 // onlyCursorsChanged reports whether the cluster table has no unflushed change other than those
 // that renewals make. mu is held.
 func (m *Machine) onlyCursorsChanged() bool {

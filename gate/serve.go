@@ -67,6 +67,10 @@ func (g *Gate) screen(x *exchange, r *http.Request, w *reply) *failure {
 // relay forwards a request and copies its response. It panics with http.ErrAbortHandler if the
 // response is cut.
 func (g *Gate) relay(x *exchange, r *http.Request, w *reply) {
+	if g.countsTraffic(x) {
+		g.cfg.Traffic.Begin(x.Group)
+		defer g.cfg.Traffic.End(x.Group)
+	}
 	x.sample = g.newSample(x, r)
 	if r.ContentLength != 0 && r.Body != nil {
 		r.Body = newUpload(r, w.control, x, g.cfg.Limits.Slow)

@@ -15,9 +15,14 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
+// countsTraffic reports whether a request belongs in this gate's request counts.
+func (g *Gate) countsTraffic(x *exchange) bool {
+	return g.cfg.Traffic != nil && !x.peer && !x.HealthCheck
+}
+
 // countTraffic records a client request by what the client got.
 func (g *Gate) countTraffic(x *exchange, code int, firstByte time.Time, broken bool) {
-	if g.cfg.Traffic == nil || x.peer || x.slow.Load() || x.HealthCheck {
+	if !g.countsTraffic(x) || x.slow.Load() {
 		return
 	}
 	var outcome pb.RequestCounts

@@ -5,6 +5,8 @@ package node
 import (
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/hastate/hastate/internal/base/tasks"
 	"github.com/hastate/hastate/internal/observe/availability"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -12,11 +14,15 @@ import (
 
 // openAvailability adds the service and the task behind "hactl availability".
 func (n *Node) openAvailability() {
-	pb.RegisterAvailabilityServiceServer(n.grpcServer, availability.Server{State: n.machine, Read: n.reads.Read, Now: time.Now})
+	responds := func(id string) bool { return id == n.cfg.NodeID || n.members.Answers(raft.ServerID(id)) }
+	pb.RegisterAvailabilityServiceServer(n.grpcServer, availability.Server{State: n.machine, Read: n.reads.Read, Now: time.Now, Responds: responds})
 	n.tasks.Add(tasks.LeaderOptional, "record expired leases", availability.ExpiryReporter{State: n.machine, Expired: n.services.RunOut, Propose: n.proposer.Propose}.Run)
 	if n.gate != nil {
-		requests := &availability.RequestReporter{NodeID: n.cfg.NodeID, State: n.machine, Take: n.traffic.Take, Propose: n.proposer.Propose}
+		requests := &availability.RequestReporter{
+			NodeID: n.cfg.NodeID, State: n.machine, Take: n.traffic.Take, InFlight: n.traffic.InFlight, Propose: n.proposer.Propose, Wake: make(chan chan struct{}),
+		}
 		n.tasks.Add(tasks.NodeOptional, "record request counts", requests.Run)
+		n.reportLastRequests = requests.Finish
 	}
 }
 

@@ -64,6 +64,7 @@ func (n *Node) leave(cause error) {
 		if err := n.gate.Shutdown(ctx); err != nil {
 			n.log.Warn("aborting in-flight requests through this node's gate", "error", err)
 		}
+		n.reportLastRequests()
 	}
 	if ctx.Err() == nil {
 		n.log.Info("handover finished")

@@ -97,6 +97,8 @@ type Node struct {
 	resumeSupport sync.Map
 
 	impairment *impairment.Monitor
+	// reportLastRequests is nil without a gate.
+	reportLastRequests func()
 
 	listener, httpListener net.Listener
 	gateListener           net.Listener

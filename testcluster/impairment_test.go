@@ -33,6 +33,7 @@ func newFailingServers(t *testing.T) *failingServers {
 	f := &failingServers{t: t, client: httpClient(t), statuses: map[int]uint64{}}
 	f.Cluster = New(t, Options{Configure: func(cfg *node.Config) {
 		id := cfg.NodeID
+		cfg.HTTPListen = newAddress(t)
 		cfg.Gate.Listen, cfg.Gate.TrustedProxies = newAddress(t), []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 		cfg.Instances[0].Address = httpServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if _, broken := f.broken.Load(id); broken || r.URL.Path == "/bad" {

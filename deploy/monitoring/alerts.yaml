@@ -80,6 +80,16 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} in {{ $labels.hastate_cluster }} has no primary."
           runbook_url: https://github.com/hastate/hastate/blob/main/docs/monitoring.md#groups
+      - alert: HastatePrimaryFailing
+        expr: |
+          max by (hastate_cluster, group) (
+            irate(hastate_group_downtime_seconds_total[3m]) - irate(hastate_group_no_primary_seconds_total[3m])
+          ) > 0.5
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The primary of group {{ $labels.group }} in {{ $labels.hastate_cluster }} does not serve clients."
+          runbook_url: https://github.com/hastate/hastate/blob/main/docs/monitoring.md#groups
       - alert: HastateNoStandby
         expr: max by (hastate_cluster, group) (max_over_time(hastate_group_eligible_standbys[1m])) == 0
         for: 5m

@@ -69,6 +69,20 @@ tests:
         eval_time: 5m
         exp_samples:
           - {labels: '{alertname="HastateNoPrimary", hastate_cluster="a", group="g"}', value: 1}
+  - name: a primary keeps its lease but fails requests; b2 is only isolated
+    interval: 30s
+    input_series:
+      - {series: 'hastate_group_downtime_seconds_total{hastate_cluster="a", instance="a1", group="g"}', values: 0+30x10}
+      - {series: 'hastate_group_no_primary_seconds_total{hastate_cluster="a", instance="a1", group="g"}', values: 0x10}
+      - {series: 'hastate_group_downtime_seconds_total{hastate_cluster="b", instance="b1", group="g"}', values: 0x10}
+      - {series: 'hastate_group_no_primary_seconds_total{hastate_cluster="b", instance="b1", group="g"}', values: 0x10}
+      - {series: 'hastate_group_downtime_seconds_total{hastate_cluster="b", instance="b2", group="g"}', values: 0+30x10}
+      - {series: 'hastate_group_no_primary_seconds_total{hastate_cluster="b", instance="b2", group="g"}', values: 0+30x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="HastatePrimaryFailing", hastate_cluster="a", group="g"}', value: 1}
   - name: n3 is isolated
     interval: 30s
     input_series:

@@ -59,6 +59,7 @@ func (s *State) trackRenewal(e Env, g *pb.Group) {
 	switch resumed := e.Wall - r.ResumedUnixMs; {
 	case r.SinceUnixMs == 0:
 		r.begin(e.Wall, 0)
+		r.PausedMs = 0
 	case (r.Cause == 0 || keepsLease(r.Cause)) && e.Wall >= r.SeenUnixMs-ttl && e.Wall <= r.SeenUnixMs+ttl:
 		r.SeenUnixMs, r.ResumedUnixMs = max(r.SeenUnixMs, e.Wall), 0
 	// A holder never resumes an expired lease. So this renewal was delayed and the holder is about
@@ -104,6 +105,8 @@ type loss struct {
 	expired bool
 	// epoch is that of the group after the command.
 	epoch uint64
+	// grant is the command if it is a Grant.
+	grant *pb.Grant
 }
 
 // trackLoss begins an outage of g, which is the group before the command, unless one is open.
@@ -125,8 +128,24 @@ func (s *State) trackLoss(e Env, g *pb.Group, l loss) {
 		r.end(max(e.Wall, r.SeenUnixMs))
 		r.begin(e.Wall, l.cause)
 	}
+	if r.Cause == causeNodeLost && brieflyLeaderless(e, g, l.grant, r.SinceUnixMs) {
+		r.Cause = causeNoQuorum
+	}
 	r.SeenUnixMs = max(r.SeenUnixMs, e.Wall)
 	r.store(l.epoch)
+}
+
+// brieflyLeaderless reports whether a grant shows that the outage since start came from a quorum
+// loss too short for outageStart to recognize. c may be nil.
+func brieflyLeaderless(e Env, g *pb.Group, c *pb.Grant, start int64) bool {
+	ttl, leaderless := int64(g.GetTtlMs()), e.Wall-measured(c.GetLeaderAgeMs())-start
+	switch {
+	case c.GetLeaderAgeMs() == 0 || leaderless > 4*ttl+ExpiryCheckMillis: // an earlier leader recorded the outage
+		return false
+	case c.GetHolderSurvived():
+		return leaderless > ttl/2
+	}
+	return leaderless > 2*ttl // longer than the election that follows the loss of a leader's host
 }
 
 // outageStart returns when and why the uptime in c ended.

@@ -11,3 +11,27 @@ func (s *State) trackFailsafe(e Env, g *pb.Group) {
 		r.store(g.GetEpoch())
 	}
 }
+
+// trackPause records, as one outage, the pauses that began and ended while nothing could commit.
+func (s *State) trackPause(e Env, g *pb.Group, renewal *pb.RenewBatch_Item) {
+	if renewal.GetPausedMs() == 0 {
+		return
+	}
+	r := s.recorder(g)
+	if r == nil || r.SinceUnixMs == 0 || renewal.GetPausedMs() <= r.PausedMs {
+		return
+	}
+	if !keepsLease(r.Cause) { // an outage that a reported expiry has opened is the same one
+		length := measured(renewal.GetPausedMs() - r.PausedMs)
+		start := max(e.Wall-measured(renewal.GetResumedAgoMs())-length, r.SinceUnixMs)
+		end := max(start, min(start+length, e.Wall))
+		r.Cause = 0
+		r.end(start)
+		r.begin(start, causeNoQuorum)
+		r.end(end)
+		r.begin(end, 0)
+		r.SeenUnixMs = max(end, e.Wall)
+	}
+	r.PausedMs = renewal.GetPausedMs()
+	r.store(g.GetEpoch())
+}

@@ -20,7 +20,8 @@ const maxReporters = 64
 // RequestPeriods returns the name under which NumberKey orders the records of all rings of a group.
 func RequestPeriods(group string) string { return PairKey("requests", group) }
 
-func requestBatchesKey(group string) string { return PairKey("request-batches", group) }
+// RequestBatchesKey is the key of each node's last report for a group.
+func RequestBatchesKey(group string) string { return PairKey("request-batches", group) }
 
 // key is unique among the rings, because their steps differ by more than their slots.
 func (r RequestRing) key(group string, slot int64) string {
@@ -41,33 +42,53 @@ func (s *State) reportRequests(e Env, c *pb.ReportRequests) *pb.Result {
 	if _, bad := s.checkedGroup(group, checkNode(c.GetNodeId())); bad != nil {
 		return bad
 	}
-	last := slices.Clone(s.clusterRecord(requestBatchesKey(group)).GetRequestBatches().GetLast())
+	last := slices.Clone(s.clusterRecord(RequestBatchesKey(group)).GetRequestBatches().GetLast())
 	if i := slices.IndexFunc(last, func(b *pb.ReportRequests) bool { return b.GetNodeId() == c.GetNodeId() }); i >= 0 {
 		if last[i].GetBatch() == c.GetBatch() {
 			return ok()
 		}
+		if last[i].GetProcess() != c.GetProcess() {
+			s.failInFlight(group, last[i], wall)
+		}
 		last = slices.Delete(last, i, i+1)
+	} else if len(last) >= maxReporters {
+		s.failInFlight(group, last[0], wall)
 	}
-	last = append(last, &pb.ReportRequests{NodeId: c.GetNodeId(), Batch: c.GetBatch()})
+	last = append(last, &pb.ReportRequests{NodeId: c.GetNodeId(), Batch: c.GetBatch(), InFlight: c.GetInFlight(), Process: c.GetProcess(), UnixMs: wall})
 	batches := &pb.RequestBatches{Last: last[max(0, len(last)-maxReporters):]}
-	s.put(TableCluster, requestBatchesKey(group), &pb.ClusterRecord{Kind: &pb.ClusterRecord_RequestBatches{RequestBatches: batches}})
+	s.put(TableCluster, RequestBatchesKey(group), &pb.ClusterRecord{Kind: &pb.ClusterRecord_RequestBatches{RequestBatches: batches}})
+	s.countRequests(group, c.GetCounts(), wall, wall)
+	return ok()
+}
+
+// failInFlight counts the requests in the last report of a process that has ended.
+func (s *State) failInFlight(group string, last *pb.ReportRequests, now int64) {
+	if last.GetInFlight() > 0 {
+		s.countRequests(group, &pb.RequestCounts{Failed: last.GetInFlight()}, last.GetUnixMs(), now)
+	}
+}
+
+// countRequests adds counts to each ring that still covers the time wall.
+func (s *State) countRequests(group string, counts *pb.RequestCounts, wall, now int64) {
 	for _, ring := range RequestRings {
+		if now/ring.StepMillis-wall/ring.StepMillis >= ring.Slots {
+			continue
+		}
 		key, start := ring.key(group, wall/ring.StepMillis%ring.Slots), wall-wall%ring.StepMillis
 		period := &pb.RequestPeriod{StartUnixMs: start, EndUnixMs: start + ring.StepMillis, Counts: &pb.RequestCounts{}}
 		if old := s.clusterRecord(key).GetRequestPeriod(); old.GetStartUnixMs() == start {
 			AddRequests(period.Counts, old.GetCounts())
 		}
-		AddRequests(period.Counts, c.GetCounts())
+		AddRequests(period.Counts, counts)
 		s.put(TableCluster, key, &pb.ClusterRecord{Kind: &pb.ClusterRecord_RequestPeriod{RequestPeriod: period}})
 	}
-	return ok()
 }
 
 func (s *State) deleteRequests(group string) {
-	if s.clusterRecord(requestBatchesKey(group)) == nil {
+	if s.clusterRecord(RequestBatchesKey(group)) == nil {
 		return
 	}
-	s.del(TableCluster, requestBatchesKey(group))
+	s.del(TableCluster, RequestBatchesKey(group))
 	for _, ring := range RequestRings {
 		for slot := range ring.Slots {
 			s.del(TableCluster, ring.key(group, slot))

@@ -104,7 +104,7 @@ func (s *State) grant(e Env, c *pb.Grant) *pb.Result {
 	if g.GetPhase() == vacant && t.GetDetectedBy() == "" {
 		t.DetectedBy = g.GetLastHolder()
 	}
-	s.trackLoss(e, g, loss{cause: causeNodeLost, agoMs: c.GetDetectMs() + c.GetGrantMs(), expired: true, epoch: e.Index})
+	s.trackLoss(e, g, loss{cause: causeNodeLost, agoMs: c.GetDetectMs() + c.GetGrantMs(), expired: true, epoch: e.Index, grant: c})
 	return s.startEpoch(e, g, t, c.GetHolder(), c.GetTtlMs(), c.GetNomination(), c.GetClusterFault())
 }
 
@@ -192,6 +192,7 @@ func (s *State) renew(e Env, c *pb.RenewBatch) *pb.Result {
 		n := clone(g)
 		n.LastRenew = e.Index
 		s.put(TableGroups, n.GetName(), n)
+		s.trackPause(e, g, it)
 		if it.GetAfterFailsafe() {
 			s.trackFailsafe(e, g)
 		}

@@ -3,48 +3,93 @@
 package availability
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/hastate/hastate/fsm"
-	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/timeralign"
 	"github.com/hastate/hastate/internal/state"
 	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// reportInterval is how much of a gate's counts is lost when its node exits.
-const reportInterval = 2 * time.Second
+const (
+	// reportInterval is how much of a gate's counts is lost when its node crashes.
+	reportInterval = 2 * time.Second
+	finishTimeout  = 500 * time.Millisecond
+)
 
 // RequestReporter writes a gate's request counts to the log. They wait in memory while there is no quorum.
 type RequestReporter struct {
 	NodeID string
 	State  *fsm.Machine
 	// Take returns the counts since its last call, by group.
-	Take    func() map[string]*pb.RequestCounts
-	Propose func(context.Context, *pb.Command) (*pb.Result, error)
+	Take func() map[string]*pb.RequestCounts
+	// InFlight returns the number of running requests, by group.
+	InFlight func() map[string]uint64
+	Propose  func(context.Context, *pb.Command) (*pb.Result, error)
+	// Wake connects Finish to Run, which closes each channel that it receives after a report.
+	Wake chan chan struct{}
 
+	process uint64
 	// pending are sent unchanged until they commit, so that the state machine recognizes a retry.
 	pending []*pb.ReportRequests
 }
 
 // Run reports until ctx ends.
 func (r *RequestReporter) Run(ctx context.Context) error {
-	for retry.Sleep(ctx, timeralign.In(reportInterval)) == nil {
-		r.flush(ctx)
+	r.process = cmp.Or(r.process, rand.Uint64()) //nolint:gosec // not a secret
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(timeralign.In(reportInterval)):
+			r.flush(ctx)
+		case done := <-r.Wake:
+			if len(r.pending) > 0 {
+				r.flush(ctx)
+			}
+			r.flush(ctx)
+			close(done)
+		}
 	}
-	return nil
+}
+
+// Finish has Run report once more, so that the requests that a stopping gate has drained do not count as failed.
+func (r *RequestReporter) Finish() {
+	done, timeout := make(chan struct{}), time.After(finishTimeout)
+	select {
+	case r.Wake <- done:
+		select {
+		case <-done:
+		case <-timeout:
+		}
+	case <-timeout:
+	}
+}
+
+// collect prepares a report for each group that has requests, or had some in flight at this node's last report.
+func (r *RequestReporter) collect() {
+	counts, inFlight := r.Take(), r.InFlight()
+	if r.State.FeatureLevel() < feature.Level3 {
+		return
+	}
+	unsettled := func(last *pb.ReportRequests) bool { return last.GetNodeId() == r.NodeID && last.GetInFlight() > 0 }
+	for _, g := range r.State.Groups() {
+		if name := g.GetName(); counts[name] != nil || inFlight[name] > 0 || slices.ContainsFunc(r.State.RequestReports(name), unsettled) {
+			r.pending = append(r.pending, &pb.ReportRequests{
+				Group: name, NodeId: r.NodeID, Counts: counts[name], InFlight: inFlight[name], Process: r.process, Batch: rand.Uint64(), //nolint:gosec // not a secret
+			})
+		}
+	}
 }
 
 func (r *RequestReporter) flush(ctx context.Context) {
 	if len(r.pending) == 0 {
-		for group, counts := range r.Take() {
-			if _, exists := r.State.Group(group); exists && r.State.FeatureLevel() >= feature.Level3 {
-				r.pending = append(r.pending, &pb.ReportRequests{Group: group, NodeId: r.NodeID, Batch: rand.Uint64(), Counts: counts}) //nolint:gosec // not a secret
-			}
-		}
+		r.collect()
 	}
 	ctx, cancel := context.WithTimeout(ctx, proposeTimeout)
 	defer cancel()
@@ -72,4 +117,16 @@ func sumRequests(periods []*pb.RequestPeriod, since, until, now int64) *pb.Reque
 	}
 	sum.EndUnixMs = min(sum.EndUnixMs, now)
 	return sum
+}
+
+// addLostGates counts as failed what was in flight at the gates that have stopped reporting and
+// responding. The state machine does so only after a restart, because the gate may just be isolated.
+func (s Server) addLostGates(sum *pb.RequestPeriod, group string, now int64) {
+	for _, last := range s.State.RequestReports(group) {
+		at := last.GetUnixMs()
+		overdue := last.GetInFlight() > 0 && now-at > 2*reportInterval.Milliseconds()
+		if overdue && at >= sum.GetStartUnixMs() && at < sum.GetEndUnixMs() && !s.Responds(last.GetNodeId()) {
+			sum.Counts.Failed += last.GetInFlight()
+		}
+	}
 }

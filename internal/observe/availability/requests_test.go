@@ -15,7 +15,7 @@ import (
 // count reports failed requests. The response to the first proposal is lost.
 func (l *timeline) count(failed uint64) {
 	outcome := hastate.ErrOutcomeUnknown
-	r := RequestReporter{NodeID: "n1", State: l.m}
+	r := RequestReporter{NodeID: "n1", State: l.m, InFlight: func() map[string]uint64 { return nil }}
 	r.Take = func() map[string]*pb.RequestCounts {
 		return map[string]*pb.RequestCounts{"g": {Failed: failed}, "made-up": {Failed: 1}}
 	}

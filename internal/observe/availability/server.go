@@ -25,6 +25,8 @@ type Server struct {
 	Read func(context.Context) error
 	// Now reads the wall clock.
 	Now func() time.Time
+	// Responds reports whether a node is known to be running.
+	Responds func(node string) bool
 }
 
 // GetAvailability reports on one group.
@@ -57,6 +59,7 @@ func (s Server) GetAvailability(ctx context.Context, req *pb.GetAvailabilityRequ
 	var requests *pb.RequestPeriod
 	if s.State.FeatureLevel() >= feature.Level3 {
 		requests = sumRequests(s.State.Requests(name), since, until, now)
+		s.addLostGates(requests, name, now)
 	}
 	spans, cursor := s.State.Availability(name)
 	end := cursor.GetSeenUnixMs()

@@ -31,6 +31,8 @@ const (
 type State interface {
 	Groups() []*pb.Group
 	History(group string, limit int) []*pb.Transition
+	Availability(group string) ([]*pb.AvailabilitySpan, *pb.AvailabilityCursor)
+	AvailabilityCursor(group string) *pb.AvailabilityCursor
 }
 
 // Outages measures the time without a primary, and failovers. It polls, so that applying the log
@@ -41,6 +43,7 @@ type Outages struct {
 	expired func(*pb.Group) bool
 	current func() bool
 
+	noPrimary *prometheus.CounterVec
 	downtime  *prometheus.CounterVec
 	failovers *prometheus.HistogramVec
 	// groups belongs to Run.
@@ -55,6 +58,7 @@ type groupOutages struct {
 	// seen is the newest transition that is accounted for. It is valid once tracking is true.
 	seen     uint64
 	tracking bool
+	downtime downtime
 }
 
 // NewOutages returns metrics that advance while Run runs. expired reports whether a group's lease
@@ -63,6 +67,11 @@ func NewOutages(groups State, expired func(*pb.Group) bool, current func() bool)
 	return &Outages{
 		state: groups, expired: expired, current: current, groups: map[string]*groupOutages{},
 		downtime: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "hastate_group_downtime_seconds_total",
+			Help: "Downtime as in hactl availability: the group had no primary, or one that was unreachable or failed nearly all requests. " +
+				"It also grows while this node is isolated.",
+		}, []string{"group"}),
+		noPrimary: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "hastate_group_no_primary_seconds_total",
 			Help: "Time for which the group had no serving primary, as this node saw it. It also grows while quorum is lost or this node is isolated.",
 		}, []string{"group"}),
@@ -77,7 +86,7 @@ func NewOutages(groups State, expired func(*pb.Group) bool, current func() bool)
 
 // Collectors returns the metrics, to be registered once.
 func (o *Outages) Collectors() []prometheus.Collector {
-	return []prometheus.Collector{o.downtime, o.failovers}
+	return []prometheus.Collector{o.noPrimary, o.downtime, o.failovers}
 }
 
 // Run samples the groups until ctx ends.
@@ -100,6 +109,7 @@ func (o *Outages) sample(now time.Time) {
 	for name := range o.groups {
 		if !slices.ContainsFunc(groups, func(g *pb.Group) bool { return g.GetName() == name }) {
 			delete(o.groups, name)
+			o.noPrimary.DeleteLabelValues(name)
 			o.downtime.DeleteLabelValues(name)
 			o.failovers.DeletePartialMatch(prometheus.Labels{"group": name})
 		}
@@ -113,12 +123,14 @@ func (o *Outages) sampleGroup(g *pb.Group, now time.Time, current bool) {
 		s = &groupOutages{}
 		o.groups[name] = s
 		// increase() would miss the first failover if the series appeared only then.
-		o.downtime.WithLabelValues(name)
+		o.noPrimary.WithLabelValues(name)
 		for _, cause := range []string{causeLeaseExpired, causeInstanceFailed, causeSwitchover, causeForced, causeRegrant, causeDrill} {
 			o.failovers.WithLabelValues(name, cause)
 		}
 	}
 	serving := g.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING
+	noPrimary := g.GetEpoch() != 0 && (!serving || o.expired(g))
+	o.downtime.WithLabelValues(name).Add(s.downtime.sample(o.state, name, now, noPrimary, s.tracking))
 	if !s.tracking { // A restarted node replays transitions that it must not count again.
 		s.seen, s.tracking = g.GetTransitions(), current
 		if g.GetPhase() == pb.GroupPhase_GROUP_PHASE_GRANTED {
@@ -128,16 +140,16 @@ func (o *Outages) sampleGroup(g *pb.Group, now time.Time, current bool) {
 	if g.GetEpoch() == 0 { // Waiting for the first primary is not an outage.
 		return
 	}
-	if !serving || o.expired(g) {
+	if noPrimary {
 		if !s.downAt.IsZero() {
 			s.counted += now.Sub(s.downAt)
-			o.downtime.WithLabelValues(name).Add(now.Sub(s.downAt).Seconds())
+			o.noPrimary.WithLabelValues(name).Add(now.Sub(s.downAt).Seconds())
 		}
 		s.downAt = now
 		return
 	}
 	if g.GetTransitions() > s.seen {
-		o.downtime.WithLabelValues(name).Add(max(0, o.observe(g, s.seen)-s.counted.Seconds()))
+		o.noPrimary.WithLabelValues(name).Add(max(0, o.observe(g, s.seen)-s.counted.Seconds()))
 	}
 	s.seen, s.downAt, s.counted = g.GetTransitions(), time.Time{}, 0
 }

@@ -34,6 +34,12 @@ func (f *fakeGroup) Groups() []*pb.Group {
 
 func (f *fakeGroup) History(string, int) []*pb.Transition { return f.history }
 
+func (f *fakeGroup) AvailabilityCursor(string) *pb.AvailabilityCursor { return nil }
+
+func (f *fakeGroup) Availability(string) ([]*pb.AvailabilitySpan, *pb.AvailabilityCursor) {
+	return nil, nil
+}
+
 func (f *fakeGroup) run(samples int) {
 	for range samples {
 		f.now = f.now.Add(time.Second)

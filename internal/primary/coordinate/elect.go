@@ -63,6 +63,8 @@ type choice struct {
 	ailing clock.Instant
 	// automatic is set if no order is being carried out. clusterFault is that of the Grant.
 	automatic, clusterFault bool
+	// holderSurvived is that of the Grant.
+	holderSurvived bool
 }
 
 // after is the choice when who was asked for, or came first, has had its turn: that somebody serves counts for more than who.
@@ -226,7 +228,9 @@ func (c *Coordinator) grant(ctx context.Context, g *pb.Group, ch choice, d elect
 		Group: g.GetName(), Holder: to, TtlMs: c.ttlMS(g), IfEpoch: g.GetEpoch(), IfLastRenew: g.GetLastRenew(),
 		Nomination: number, Kind: kind, Reason: input.RecordText(reason), DetectedBy: by,
 		DetectMs: clock.Millis(detect), GrantMs: clock.Millis(now.Sub(since)),
-		ClusterFault: ch.clusterFault && c.cfg.FeatureLevel != nil && c.cfg.FeatureLevel() >= feature.Level3,
+	}
+	if c.cfg.FeatureLevel != nil && c.cfg.FeatureLevel() >= feature.Level3 {
+		cmd.ClusterFault, cmd.HolderSurvived, cmd.LeaderAgeMs = ch.clusterFault, ch.holderSurvived, max(1, clock.Millis(now.Sub(c.born)))
 	}
 	epoch, err := c.propose(ctx, g, number, &pb.Command{Op: &pb.Command_Grant{Grant: cmd}})
 	if err != nil {

@@ -50,6 +50,7 @@ func (c *Coordinator) afterLapse(g *pb.Group, candidates []election.Candidate, c
 	healthy := i >= 0 && candidates[i].State == pb.InstanceState_INSTANCE_STATE_READY &&
 		(candidates[i].AilingSince == 0 || cause.Of(candidates[i].Reason) == cause.NotRenewed)
 	ch.clusterFault = released || outage || healthy
+	ch.holderSurvived = released || healthy && candidates[i].RunsSince <= c.cfg.StoredAt(g.GetLastRenew())
 	switch {
 	case i < 0:
 		return ch, outage && c.cfg.Clock.Now().Sub(c.born) < c.cfg.Profile.Lease

@@ -129,6 +129,8 @@ type (
 		q             clock.Instant
 		timeout       time.Duration
 		afterFailsafe bool
+		// paused and resumedAgo are those of RenewBatch.Item.
+		paused, resumedAgo time.Duration
 	}
 	// actPromote calls Promote if lease is valid at that moment.
 	actPromote struct {

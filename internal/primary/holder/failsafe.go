@@ -18,6 +18,17 @@ type failsafe struct {
 	active bool
 	// err is why the last attempt failed.
 	err error
+	// paused is the total length of the pauses that failsafe renewals have ended, the last at resumed.
+	paused  time.Duration
+	resumed clock.Instant
+}
+
+// report adds the failsafe renewals to a renewal in the log, for the availability record.
+func (f failsafe) report(a actRenew) actRenew {
+	if a.afterFailsafe = f.active; f.paused > 0 {
+		a.paused, a.resumedAgo = f.paused, a.q.Sub(f.resumed)
+	}
+	return a
 }
 
 // actFailsafe asks the voters for promises. They count from q if they arrive before deadline.
@@ -72,6 +83,7 @@ func (e evFailsafe) apply(m *machine, now clock.Instant) {
 	}
 	m.lease, f.active = m.lease.Renewed(e.epoch, e.q), true
 	if m.phase == phasePaused {
+		f.paused, f.resumed = f.paused+now.Sub(m.fence.since), now
 		m.revive()
 	}
 	if h.counted() {

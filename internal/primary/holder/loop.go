@@ -337,7 +337,9 @@ func outcomeOf(res *pb.Result, err error) outcome {
 
 func (l *loop) renew(a actRenew) {
 	cmd := &pb.Command{Op: &pb.Command_Renew{Renew: &pb.RenewBatch{
-		Holder: l.cfg.NodeID, Items: []*pb.RenewBatch_Item{{Group: l.cfg.Group, Epoch: a.epoch, AfterFailsafe: a.afterFailsafe}},
+		Holder: l.cfg.NodeID, Items: []*pb.RenewBatch_Item{{
+			Group: l.cfg.Group, Epoch: a.epoch, AfterFailsafe: a.afterFailsafe, PausedMs: clock.Millis(a.paused), ResumedAgoMs: clock.Millis(a.resumedAgo),
+		}},
 	}}}
 	l.call(a.timeout, func(ctx context.Context) event {
 		res, err := l.cfg.Proposer.Propose(ctx, cmd)

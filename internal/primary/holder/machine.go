@@ -287,7 +287,7 @@ func (m *machine) tickHeld(now clock.Instant) {
 		// It counts, from q, for as long as the lease lasts without it. One that is sent shortly before that end is given
 		// more time: those before it may extend the lease meanwhile.
 		timeout := max(m.lease.FenceAt(h.margin).Sub(now), h.call)
-		m.do(actRenew{epoch: m.lease.Epoch(), q: now, timeout: timeout, afterFailsafe: h.failsafe.active})
+		m.do(h.failsafe.report(actRenew{epoch: m.lease.Epoch(), q: now, timeout: timeout}))
 	}
 	m.tickFailsafe(now)
 	if m.tickSpared(now); !m.held() {

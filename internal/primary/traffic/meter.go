@@ -5,6 +5,7 @@
 package traffic
 
 import (
+	"maps"
 	"sync"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 type Meter struct {
 	mu         sync.Mutex
 	unreported map[string]*pb.RequestCounts
+	inFlight   map[string]uint64
 	recent     [60]second
 	servers    map[string]*Server
 }
@@ -53,6 +55,32 @@ func (m *Meter) Count(group string, outcome *pb.RequestCounts, firstToken time.D
 		m.unreported[group] = &pb.RequestCounts{}
 	}
 	add(m.unreported[group], outcome)
+}
+
+// Begin counts a client request as in flight until End.
+func (m *Meter) Begin(group string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.inFlight == nil {
+		m.inFlight = map[string]uint64{}
+	}
+	m.inFlight[group]++
+}
+
+// End must follow each Begin.
+func (m *Meter) End(group string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.inFlight[group]--; m.inFlight[group] == 0 {
+		delete(m.inFlight, group)
+	}
+}
+
+// InFlight returns the number of running requests, by group.
+func (m *Meter) InFlight() map[string]uint64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return maps.Clone(m.inFlight)
 }
 
 // Take returns the counts since its last call, by group.
