@@ -64,9 +64,9 @@ func (g *Gate) moveAll(ctx context.Context, b *beside) {
 	}
 	deadline, limited := ctx.Deadline()
 	switch left := time.Until(deadline); {
-	case limited && left < 0, g.askAllToMove(ctx, running, b, drainCount):
+	case limited && left <= lastMove, g.askAllToMove(ctx, running, b, drainCount):
 		g.askAllToMove(ctx, running, b, drainMove)
-	case limited && left <= g.cfg.Limits.HoldTime/200: // the other half is for the promotion
+	case limited && left <= g.cfg.Limits.HoldTime/2: // the other half is for the promotion
 		g.askAllToMove(ctx, running, b, drainMoveAtRisk)
 	}
 }

@@ -32,7 +32,7 @@ func (g *Gate) watchFallbacks(ctx context.Context) {
 			wait.Go(func() { every(ctx, overduePoll, func() { g.leaveOverduePrimary(ctx, r.Group) }) })
 		}
 	}
-	if standbys && len(groups)+len(g.pools) > 0 {
+	if standbys || len(groups)+len(g.pools) > 0 {
 		every(ctx, followed, func() { g.leaveHungStandbys(ctx) })
 	}
 }

@@ -47,7 +47,7 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 			} else if g.overflows(x, t, f) {
 				continue
 			}
-			moved = false && errors.Is(x.why(), errMoved) // no server has failed
+			moved = errors.Is(x.why(), errMoved) // no server has failed
 		}
 		last := x.peer || f.final || f.started && !moved && t.fallback != fallbackURL && !x.again() // of a request by another gate that one decides
 		started = started || f.started

@@ -207,7 +207,7 @@ func (s *resumable) switchServer(lost error) error {
 	var whole bool
 	if s.ready, whole = s.stream.End(errors.Is(lost, io.EOF)); whole {
 		if s.stream.Uncounted() {
-			s.ready = append(s.ready, s.stream.Close(nil)...)
+			s.ready = append(s.ready, s.stream.Close(s.countInput(lost))...)
 		}
 		return io.EOF
 	}
