@@ -26,6 +26,8 @@ type InstanceStatus struct {
 	Model string
 	// Failed is set if it is down or hung.
 	Failed bool
+	// Isolated is set while a drill cuts its node off. Gates then move their balanced requests away.
+	Isolated bool
 	// Running and Queued are the requests that the server itself reports.
 	Running, Queued int
 }
@@ -78,7 +80,7 @@ func (b *beside) report() balance.Report {
 	if b == nil {
 		return balance.Report{}
 	}
-	r := balance.Report{Accepting: b.Ready(), Draining: b.demoting(), Running: b.count(), Capacity: b.capacity(), Weight: cmp.Or(b.Weight, 1)}
+	r := balance.Report{Accepting: b.Ready(), Draining: b.demoting() || b.status().Isolated, Running: b.count(), Capacity: b.capacity(), Weight: cmp.Or(b.Weight, 1)}
 	r.StoresNothing = b.storesNothing.Load()
 	s := &b.slots
 	s.mu.Lock()

@@ -46,7 +46,7 @@ func (s groupsSeen) members(group string) []string {
 func (n *Node) instanceStatus(group string) gate.InstanceStatus {
 	s := n.holders[group].Status().Status
 	return gate.InstanceStatus{
-		Model: modelID(s.Model), Running: int(s.InFlight), Queued: int(s.Queued),
+		Model: modelID(s.Model), Running: int(s.InFlight), Queued: int(s.Queued), Isolated: n.drills.isolation.Active(),
 		Failed: s.State == pb.InstanceState_INSTANCE_STATE_DOWN || s.State == pb.InstanceState_INSTANCE_STATE_FAILED,
 	}
 }
