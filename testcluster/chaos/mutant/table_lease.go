@@ -84,12 +84,12 @@ var holderMutants = []Mutant{
 		What: "The holder counts a renewal, and tells its instance of it, when it sends it, not when it has committed: cut off from the log it never lets go.",
 		Changes: []Change{{
 			File: "internal/primary/holder/machine.go",
-			Old:  `		m.do(actRenew{epoch: m.lease.Epoch(), q: now, timeout: timeout, afterFailsafe: h.failsafe.active})`,
+			Old:  `		m.do(h.failsafe.report(actRenew{epoch: m.lease.Epoch(), q: now, timeout: timeout}))`,
 			New: `		m.lease = m.lease.Renewed(m.lease.Epoch(), now)
 		if h.counted() {
 			h.touchAt = min(h.touchAt, now)
 		}
-		m.do(actRenew{epoch: m.lease.Epoch(), q: now, timeout: timeout, afterFailsafe: h.failsafe.active})`,
+		m.do(h.failsafe.report(actRenew{epoch: m.lease.Epoch(), q: now, timeout: timeout}))`,
 		}},
 		Guarantee: "G1", Check: OnePrimary, Faults: "cut-primary", Limit: 2 * time.Minute,
 		How:      "cut-primary for longer than the lease: the old holder's lease goes on while another is granted.",
