@@ -41,6 +41,7 @@ func (h *Holder) TryServer() {
 
 // WhyNotWorking is empty if the model server can serve, now or once it is woken or has loaded its model.
 func (h *Holder) WhyNotWorking() string {
+	now := h.cfg.Clock.Now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch s, state := h.snap, h.snap.Status.State; {
@@ -48,6 +49,9 @@ func (h *Holder) WhyNotWorking() string {
 		return "the model server has not responded yet"
 	case state == pb.InstanceState_INSTANCE_STATE_READY && s.Phase == phaseServing.String():
 		return ""
+	case state == pb.InstanceState_INSTANCE_STATE_READY && now >= s.UnwillingUntil:
+		// A failed promotion counts only during its backoff: the model may have been downloading then.
+		return cmp.Or(s.Unfenced, s.Lacks)
 	case state == pb.InstanceState_INSTANCE_STATE_READY, state == pb.InstanceState_INSTANCE_STATE_LIVE, h.standby.suspending, h.standby.wake != nil,
 		state == pb.InstanceState_INSTANCE_STATE_WARM && h.cfg.Standby.Suspends():
 		return cmp.Or(s.PromoteError, s.Unfenced, s.Lacks)

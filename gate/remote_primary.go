@@ -1,0 +1,14 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import "context"
+
+// ReachesRemotePrimary reports whether the primary of the default group is on another node, and that
+// node's gate responds.
+func (g *Gate) ReachesRemotePrimary(ctx context.Context) bool {
+	x := &exchange{}
+	x.Group = g.cfg.Group
+	t, f := g.chooseRegular(x)
+	return f == nil && t.beside == nil && (g.knocks.answered(t.node) || g.knocks.ask(ctx, t.node, g.probePeer) == nil)
+}
