@@ -1,10 +1,10 @@
 # vLLM and the hanode that keeps it available, in one container on each of three hosts.
 #
 # hanode starts the server, watches it, and restarts it if it fails: from another container it could not. Put the
-# static hanode (see docs/install.md) beside this file, the certificates into ./tls, the models into ./models, and
-# what differs from host to host into .env (see ../node.env.sample), then: docker compose up -d
+# static hanode (see docs/install.md) beside this file, certificates and api-keys into ./tls, the models into ./models, and
+# the settings of the host into .env (see ../node.env.sample), then: docker compose up -d
 #
-# Clients ask port 8080 of any host: the gate there brings them to the primary. The server itself listens on this host only.
+# Clients ask port 8080 of any host: the gate there forwards to a ready server. The server itself listens on this host only.
 # A primary that loses its lease is fenced at the gate, so its server keeps running as a hot standby.
 # To free the GPU of a standby, add --instance-standby cold, or --instance-standby sleep with vLLM's --enable-sleep-mode
 # and VLLM_SERVER_DEV_MODE=1. A failover then waits for the server to start or wake.
@@ -21,7 +21,7 @@ services:
     init: true
     restart: always
     # hanode hands over first, and then ends the server.
-    stop_grace_period: 90s
+    stop_grace_period: 120s
     env_file: .env
     # So that a host whose cores are all busy does not lose its lease.
     cap_add: [SYS_NICE]

@@ -139,7 +139,11 @@ func composeCommand(t *testing.T, file string) (flags, command []string) {
 func TestExamples_AreWhole(t *testing.T) {
 	ca := newAuthority(t)
 	cert, key := ca.issue("n1")
-	env := strings.NewReplacer("10.0.0.1:7001\n", "127.0.0.1:7001\n", "/etc/hanode/gate.pem", cert, "/etc/hanode/gate.key", key,
+	keys := filepath.Join(t.TempDir(), "api-keys")
+	if err := os.WriteFile(keys, []byte("app: key-of-the-test-client\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	env := strings.NewReplacer("/etc/hanode/api-keys", keys, "10.0.0.1:7001\n", "127.0.0.1:7001\n", "/etc/hanode/gate.pem", cert, "/etc/hanode/gate.key", key,
 		"/etc/hanode/node.pem", cert, "/etc/hanode/node.key", key, "/etc/hanode/ca.pem", ca.file).Replace(read(t, filepath.Join(examples, "node.env.sample")))
 	variables := regexp.MustCompile(`(?m)^HANODE_.*$`).FindAllString(env, -1)
 	for _, unit := range found(t, "*/*.service") {
