@@ -75,10 +75,11 @@ func (m manifests) list(objectAndPath string) []string {
 }
 
 const (
-	pod    = "StatefulSet/llm spec.template.spec."
-	server = pod + "containers.0."
-	config = "ConfigMap/llm data.hanode/yaml"
-	absent = "<nil>"
+	pod     = "StatefulSet/llm spec.template.spec."
+	server  = pod + "containers.0."
+	config  = "ConfigMap/llm data.hanode/yaml"
+	witness = "StatefulSet/llm-witness spec.template."
+	absent  = "<nil>"
 	// stopSeconds is the longest drain, the handoff, and the margin for killing the model server.
 	stopSeconds = hastate.MaxStopDrainMillis/1000 + 5 + 5
 )
@@ -87,6 +88,7 @@ func TestChart_Lint(t *testing.T) {
 	t.Parallel()
 	run(t, "helm", "lint", "--strict", chart)
 	run(t, "helm", "lint", "--strict", chart, "-f", chart+"/values-vllm.yaml")
+	run(t, "helm", "lint", "--strict", chart, "-f", chart+"/values-ollama.yaml")
 }
 
 // TestChart_Values also has hanode check each configuration, with a certificate for the chart's names.
@@ -100,6 +102,9 @@ func TestChart_Values(t *testing.T) {
 		issue = append(issue, "--host", name)
 	}
 	run(t, dir+"/hactl", issue...)
+	if err := os.WriteFile(dir+"/keys", []byte("test: "+apiKey), 0o600); err != nil {
+		t.Fatal(err)
+	}
 
 	for name, c := range map[string]struct {
 		flags string
@@ -111,15 +116,37 @@ func TestChart_Values(t *testing.T) {
 			pod + "volumes.2.secret.secretName":                      "llm-tls",
 			"PodDisruptionBudget/llm spec.maxUnavailable":            1,
 			"Service/llm-nodes spec.publishNotReadyAddresses":        true,
-			"Job/llm-remove spec.template.spec.containers.0.command": "[/usr/local/bin/hactl member retire llm-3 llm-4 --yes --timeout=255s]",
+			"Job/llm-remove spec.template.spec.containers.0.command": "[/usr/local/bin/hactl member retire llm-3 llm-4 llm-witness-0 --yes --timeout=255s]",
 			"Job/llm-demote kind":                                    absent, "ServiceMonitor/llm kind": absent, "Certificate/llm kind": absent, config + ".backup": absent,
 		}},
 		"vllm": {"-f " + chart + "/values-vllm.yaml", map[string]any{
-			server + "args.0": "vllm", server + "securityContext.runAsNonRoot": false, config + ".instances.0.kind": "vllm",
+			server + "args.0": "vllm", server + "securityContext.runAsNonRoot": true, config + ".instances.0.kind": "vllm",
 			config + ".child.stop_timeout": "35s", pod + "terminationGracePeriodSeconds": 5 + stopSeconds + 35 + 5, pod + "volumes.3.name": "shm",
+			server + "env.4.name": "HOME", server + "env.5.name": "USER", "StatefulSet/llm spec.volumeClaimTemplates.1.metadata.name": "models",
+			config + ".gate.resume": "always", config + ".gate.balance": "spread", config + ".gate.warm": true, config + ".gate.api_keys_file": "/etc/hanode/api-keys/keys",
+		}},
+		"ollama and a witness": {"-f " + chart + "/values-ollama.yaml --set runtimeClassName=nvidia,server.instance.group=chat", map[string]any{
+			"ConfigMap/llm data.bootstrap-expect": 3, pod + "runtimeClassName": "nvidia", "StatefulSet/llm-witness spec.volumeClaimTemplates.1": absent,
+			witness + "spec.runtimeClassName": absent, witness + "spec.tolerations": absent, witness + "spec.containers.0.resources.limits": absent,
+			"Job/llm-prepare spec.template.spec.containers.0.args": "[llm-2 llm-3 llm-4]",
+		}},
+		"assigned user": {"--set server.securityContext.runAsUser=null,podSecurityContext.fsGroup=null,enabled=true", map[string]any{
+			pod + "initContainers.0.securityContext.runAsUser": absent, pod + "securityContext.fsGroup": absent, server + "env.4.name": "HOME",
+			"Deployment/llm-updater spec.template.spec.containers.0.securityContext.runAsUser": absent,
+		}},
+		"root keeps its home": {"--set server.securityContext.runAsUser=0,server.securityContext.runAsNonRoot=false", map[string]any{
+			pod + "initContainers.0.securityContext.runAsUser": 65532, server + "env.4": absent,
+		}},
+		"shared models": {"--set models.existingClaim=weights", map[string]any{
+			pod + "volumes.4.persistentVolumeClaim.claimName": "weights", server + "volumeMounts.5.mountPath": "/models",
+		}},
+		"readiness of 0.2.0": {"--set readinessProbe.httpGet.path=/readyz", map[string]any{server + "readinessProbe.httpGet.path": "/readyz?budget=true"}},
+		"image of 0.2.0":     {"--set image.tag=0.2.0", map[string]any{"Deployment/llm-updater kind": absent, "StatefulSet/llm spec.updateStrategy": absent}},
+		"separate backup credentials": {"--set backup.s3.credentialsSecretName=s3,backup.s3.credentialsForBackupsOnly=true", map[string]any{
+			server + "env.4.name": "HANODE_S3_CREDENTIALS_FILE",
 		}},
 		"five in plaintext": {"--set replicas=5,tls.mode=none,antiAffinity.mode=preferred,podDisruptionBudget.enabled=false", map[string]any{
-			"ConfigMap/llm data.bootstrap-expect": 5, config + ".tls": absent, "Job/llm-remove kind": absent, "PodDisruptionBudget/llm kind": absent,
+			"ConfigMap/llm data.bootstrap-expect": 5, config + ".tls": absent, "PodDisruptionBudget/llm kind": absent,
 			pod + "affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution": absent,
 		}},
 		"cert-manager and HTTPS": {"--set tls.mode=certManager,service.tlsSecretName=web", map[string]any{
@@ -134,10 +161,11 @@ func TestChart_Values(t *testing.T) {
 		"backups kept for 1y": {"--set backup.enabled=true,backup.existingClaim=b,backup.maxAge=1y", map[string]any{config + ".backup.max_age": "1y"}},
 		"backups and monitoring": {
 			"--set backup.enabled=true,backup.s3.url=s3://bucket/prod,backup.s3.endpoint=http://127.0.0.1:1,backup.s3.region=test,backup.s3.credentialsSecretName=s3," +
-				"backup.maxAge=30d,serviceMonitor.enabled=true,config.gate.resume=same,config.gate.limits.kept_bytes=134217728",
+				"backup.maxAge=30d,serviceMonitor.enabled=true,serviceMonitor.server=true,config.gate.resume=same,config.gate.limits.kept_bytes=134217728",
 			map[string]any{
 				config + ".backup.to": "s3://bucket/prod", config + ".gate.resume": "same", config + ".gate.protect": true, pod + "volumes.3.secret.secretName": "s3",
 				"ServiceMonitor/llm spec.endpoints.0.relabelings.0.replacement": "ai/llm",
+				"ServiceMonitor/llm spec.endpoints.1.path":                      "/metrics/server", server + "env.4.name": "AWS_SHARED_CREDENTIALS_FILE",
 			},
 		},
 	} {
@@ -161,7 +189,7 @@ func checkConfig(t *testing.T, m manifests, dir string) {
 	local := strings.NewReplacer("/etc/hanode/config/hanode.yaml", file, "/var/lib/hanode", dir, "/etc/hanode/tls/ca.crt", dir+"/ca.pem",
 		"/etc/hanode/tls/tls.crt", dir+"/llm.pem", "/etc/hanode/tls/tls.key", dir+"/llm.key",
 		"/etc/hanode/gate-tls/tls.crt", dir+"/llm.pem", "/etc/hanode/gate-tls/tls.key", dir+"/llm.key",
-		"$(POD_NAME)", "llm-4", "$(POD_IP)", "127.0.0.1")
+		"/etc/hanode/api-keys", dir, "$(POD_NAME)", "llm-4", "$(POD_IP)", "127.0.0.1")
 	if err := os.WriteFile(file, []byte(local.Replace(fmt.Sprint(m.get(config)))), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -187,7 +215,11 @@ func TestChart_RestartsOnlyForConfiguration(t *testing.T) {
 func TestChart_BadValues(t *testing.T) {
 	t.Parallel()
 	for set, want := range map[string]string{
-		"replicas=4":                           "replicas",
+		"replicas=4":           "replicas",
+		"witness.enabled=true": "2 or 4 with witness.enabled",
+		"replicas=2,witness.enabled=true,updater.enabled=false": "a witness needs the updater",
+		"models.size=1Gi,models.existingClaim=a":                "only one of",
+		"backup.s3.credentialsForBackupsOnly=true":              "needs backup.s3.credentialsSecretName",
 		"replicaCount=5":                       "replicaCount",
 		"tls.mode=off":                         "mode",
 		"tls.certManager.issuerRef.name=a":     "unless tls.mode is certManager",

@@ -76,6 +76,7 @@ image() { # image NAME CONTAINERFILE CONTEXT
   ctr -n k8s.io images import "$1.tar"
 } >>"$logs/images.log" 2>&1
 image hastate "$here/../../deploy/container/Containerfile" "$WORK/image"
+image released released/deploy/container/Containerfile released/image
 for name in pause fakeengine; do
   mkdir $name
   cp "$WORK/bin/$name" $name
@@ -138,7 +139,7 @@ start coredns -conf Corefile
 
 # There is no provisioner, and a released volume is not used again. The volumes are in memory: on a disk
 # shared with other work, a slow fsync stalls all nodes at once and ends the primary's lease.
-for i in $(seq 16); do
+for i in $(seq 32); do
   mkdir -p "/var/lib/volumes/$i"
   cat <<EOF
 ---

@@ -16,7 +16,7 @@ import (
 
 var (
 	inCluster = flag.Bool("cluster", false, "set by run.sh: kubectl and helm reach a cluster that this test may change")
-	only      = flag.String("steps", "", "steps to run after install, comma-separated (default: all)")
+	only      = flag.String("steps", "", "steps to run, comma-separated (default: all); those before from-0.2.0 need install")
 )
 
 func TestKubernetes(t *testing.T) {
@@ -24,7 +24,7 @@ func TestKubernetes(t *testing.T) {
 		t.Skip("needs its own cluster: run make test-kubernetes")
 	}
 	r := &release{}
-	for i, step := range []struct {
+	for _, step := range []struct {
 		name string
 		run  func(*testing.T)
 	}{
@@ -32,18 +32,21 @@ func TestKubernetes(t *testing.T) {
 		{"delete-primary", r.deletePrimary},
 		{"delete-all", r.deleteAll},
 		{"upgrade", r.rollingUpgrade},
+		{"dead-servers", r.deadServers},
 		{"scale", r.scale},
 		{"scale-again", r.scaleAgain},
 		{"rollback", r.rollback},
 		{"lose-volume", r.loseVolume},
+		{"from-0.2.0", r.fromRelease},
+		{"witness", r.witness},
 		{"custom-resources", customResources},
 		{"example-server", exampleServer},
 	} {
-		if i > 0 && *only != "" && !slices.Contains(strings.Split(*only, ","), step.name) {
+		if *only != "" && !slices.Contains(strings.Split(*only, ","), step.name) {
 			continue
 		}
 		if !t.Run(step.name, step.run) {
-			for _, args := range [][]string{{"get", "pods,pvc,jobs", "-o", "wide"}, {"events", "--types", "Warning"}, hactl("status"), hactl("history")} {
+			for _, args := range [][]string{{"get", "pods,pvc,jobs", "-o", "wide"}, {"events", "--types", "Warning"}, updaterLog, hactl("status"), hactl("history")} {
 				out, err := try(t, "", "kubectl", args...)
 				t.Logf("kubectl %v: %v\n%s", args, err, out)
 			}
@@ -57,12 +60,22 @@ const backupClaim = `{"apiVersion": "v1", "kind": "PersistentVolumeClaim", "meta
 
 func (r *release) install(t *testing.T) {
 	t.Helper()
+	*r = release{}
+	r.installChart(t, chart)
+}
+
+// installChart replaces the release and its data.
+func (r *release) installChart(t *testing.T, dir string, args ...string) {
+	t.Helper()
+	run(t, "helm", "uninstall", "llm", "--ignore-not-found")
+	run(t, "kubectl", "delete", "jobs,pods,pvc,secrets", "--all", "--now")
+	run(t, "kubectl", "create", "secret", "generic", "api-keys", "--from-literal", "keys=test: "+apiKey)
 	run(t, "kubectl", "label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
 	if _, err := try(t, backupClaim, "kubectl", "create", "-f", "-"); err != nil {
 		t.Fatal(err)
 	}
 	// Create the Secret with the commands that the chart prints.
-	_, commands, _ := strings.Cut(run(t, "helm", "install", "llm", chart, "-f", "values.yaml"), "If it does not exist yet:")
+	_, commands, _ := strings.Cut(run(t, "helm", append([]string{"install", "llm", dir, "-f", "values.yaml"}, args...)...), "If it does not exist yet:")
 	run(t, "sh", "-ec", `cd "$0"`+commands, t.TempDir())
 	r.url = "http://" + run(t, "kubectl", "get", "service", "llm", "-o", "jsonpath={.spec.clusterIP}:{.spec.ports[0].port}")
 	r.settled(t, 3)
@@ -161,13 +174,24 @@ func (r *release) scaleAgain(t *testing.T) {
 	wantSession(t)
 }
 
-// rollback scales down without the hook that demotes first.
+// rollback scales down, but only while the pods that remain are healthy.
 func (r *release) rollback(t *testing.T) {
 	t.Helper()
+	revision := fmt.Sprint(dig(run(t, "helm", "get", "metadata", "llm", "-o", "yaml"), "revision"))
 	r.underLoad(t, func() {
 		upgrade(t, "--set", "replicas=5")
 		r.settled(t, 5)
-		run(t, "helm", "rollback", "llm")
+		crashServer(t, "llm-1")
+		wantUnready(t, "llm-1")
+		if _, err := try(t, "", "helm", "rollback", "llm", revision); err == nil {
+			t.Fatal("scaled down although a remaining server is dead")
+		}
+		if log := run(t, "kubectl", "logs", "job/llm-prepare"); !strings.Contains(log, "llm-1 would remain") {
+			t.Errorf("the hook said: %s", log)
+		}
+		run(t, "kubectl", "delete", "pod", "llm-1")
+		r.settled(t, 5)
+		run(t, "helm", "rollback", "llm", revision, "--wait")
 		r.settled(t, 3)
 	})
 }
@@ -185,20 +209,26 @@ func customResources(t *testing.T) {
 	}
 }
 
-// loseVolume follows the manual: the empty pod is refused until its member is removed.
+// loseVolume follows the manual: the empty pod is refused until its member is removed. An upgrade
+// meanwhile stops no second voter, and completes afterward.
 func (r *release) loseVolume(t *testing.T) {
 	t.Helper()
 	r.underLoad(t, func() {
-		run(t, "kubectl", "delete", "pvc/data-llm-2", "pod/llm-2")
+		run(t, "kubectl", "delete", "pvc/data-llm-1", "pod/llm-1")
 		eventually(t, func() error {
-			log, err := try(t, "", "kubectl", "logs", "llm-2", "-c", "server")
-			if err == nil && !strings.Contains(log, "hactl member remove llm-2") {
+			log, err := try(t, "", "kubectl", "logs", "llm-1", "-c", "server")
+			if err == nil && !strings.Contains(log, "hactl member remove llm-1") {
 				err = fmt.Errorf("the empty pod was not refused: %s", log)
 			}
 			return err
 		})
-		run(t, "kubectl", hactl("member", "remove", "llm-2", "--yes")...)
-		run(t, "kubectl", "delete", "pod", "llm-2") // skips the restart backoff
+		wantKept(t, []string{"llm-0", "llm-2"}, func() {
+			startUpgrade(t, "--set", "podAnnotations.step=pod-down")
+			wantHalted(t, "llm-1")
+		})
+		run(t, "kubectl", hactl("member", "remove", "llm-1", "--yes")...)
+		run(t, "kubectl", "delete", "pod", "llm-1") // skips the restart backoff
+		awaitUpdate(t)
 		r.settled(t, 3)
 	})
 	wantSession(t)
@@ -208,7 +238,7 @@ func (r *release) loseVolume(t *testing.T) {
 func exampleServer(t *testing.T) {
 	t.Helper()
 	run(t, "helm", "uninstall", "llm", "--wait")
-	run(t, "kubectl", "get", "pvc", "data-llm-0", "data-llm-1", "data-llm-2")
+	run(t, "kubectl", "get", "pvc", "data-llm-0", "data-llm-1")
 	run(t, "helm", "install", "demo", chart, "--wait", "--timeout", "3m", "--set", "tls.mode=none,antiAffinity.mode=preferred,server.resources.requests.cpu=100m",
 		"--set", "image.repository=localhost/hastate,image.tag=test,image.pullPolicy=Never")
 	url := "http://" + run(t, "kubectl", "get", "service", "demo", "-o", "jsonpath={.spec.clusterIP}:{.spec.ports[0].port}")

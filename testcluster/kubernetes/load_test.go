@@ -18,6 +18,7 @@ import (
 
 const (
 	clients    = 4
+	apiKey     = "key-of-the-test-clients"
 	completion = `{"stream":true,"max_tokens":10,"messages":[{"role":"user","content":"Hello"}]}`
 )
 
@@ -29,6 +30,7 @@ func complete(ctx context.Context, client *http.Client, url string) error {
 		return err
 	}
 	req.Header.Set("Content-Type", "application/json")
+	req.Header.Set("Authorization", "Bearer "+apiKey)
 	res, err := client.Do(req)
 	if err != nil {
 		return err

@@ -26,6 +26,8 @@ const (
 type release struct {
 	url     string
 	cluster string
+	// witnesses is 0 or 1.
+	witnesses int
 }
 
 // eventually polls slowly, because each check starts processes.
@@ -66,15 +68,23 @@ func pods(t *testing.T, field string) []string {
 
 func upgrade(t *testing.T, args ...string) {
 	t.Helper()
-	run(t, "helm", append([]string{"upgrade", "llm", chart, "--reuse-values", "--wait", "--timeout", "5m"}, args...)...)
+	startUpgrade(t, append(args, "--wait", "--timeout", "5m")...)
+}
+
+func startUpgrade(t *testing.T, args ...string) {
+	t.Helper()
+	run(t, "helm", append([]string{"upgrade", "llm", chart, "--reuse-values"}, args...)...)
 }
 
 // settled waits until exactly n pods are ready voters of the same cluster as before, and returns the primary.
 func (r *release) settled(t *testing.T, n int) (primary string) {
 	t.Helper()
 	var want []string
-	for i := range n {
+	for i := range n - r.witnesses {
 		want = append(want, fmt.Sprintf("llm-%d", i))
+	}
+	if r.witnesses > 0 {
+		want = append(want, "llm-witness-0")
 	}
 	eventually(t, func() error {
 		if ready := pods(t, `.status.conditions[?(@.type=="Ready")].status`); !slices.Equal(ready, slices.Repeat([]string{"True"}, n)) {
@@ -90,7 +100,7 @@ func (r *release) settled(t *testing.T, n int) (primary string) {
 				voters = append(voters, m.GetNodeId())
 			}
 		}
-		if !slices.Equal(voters, want) || len(status.GetMembers()) != n || len(status.GetInstances()) != n {
+		if !slices.Equal(voters, want) || len(status.GetMembers()) != n || len(status.GetInstances()) != n-r.witnesses {
 			return fmt.Errorf("want the members %v, have %v with the instances %v", want, status.GetMembers(), status.GetInstances())
 		}
 		if id := status.GetHeader().GetClusterId(); r.cluster == "" {

@@ -25,6 +25,13 @@ CGO_ENABLED=0 go build -o "$WORK/bin/" ./cmd/hanode ./cmd/hactl ./examples/fakee
 go test -c -tags kubernetes -o "$WORK/bin/kubernetes.test" ./testcluster/kubernetes
 deploy/container/context.sh "$WORK/bin" "$WORK/image"
 
+# Release 0.2.0, to upgrade from.
+released=$WORK/state/released
+mkdir "$released"
+git archive 493affa9 | tar -x -C "$released"
+CGO_ENABLED=0 go -C "$released" build -buildvcs=false -o bin/ ./cmd/hanode ./cmd/hactl
+"$released/deploy/container/context.sh" "$released/bin" "$released/image"
+
 # The definitions of the chart's custom resources, from the Go modules of their projects.
 module() { go -C / mod download -json "github.com/$1" | sed -n 's/.*"Dir": "\(.*\)".*/\1/p'; }
 mkdir "$WORK/state/crds"
@@ -38,4 +45,4 @@ cleanup() {
 trap cleanup EXIT
 cd testcluster/kubernetes
 unshare --net --mount --pid --fork --mount-proc --kill-child \
-  ./cluster.sh kubernetes.test -test.run '^TestKubernetes$' -test.v -test.timeout 25m -cluster "$@"
+  ./cluster.sh kubernetes.test -test.run '^TestKubernetes$' -test.v -test.timeout 40m -cluster "$@"

@@ -13,7 +13,7 @@ helm)
   version=4.2.0 packages="kubernetes-helm=$version"
   ;;
 cluster)
-  version=1.34.3
+  version=${KUBERNETES_VERSION:-1.34.3}
   packages="kubernetes-server=$version kubernetes-node=$version kubernetes-client=$version etcd=3.4.16 coredns=1.8.4"
   ;;
 *) echo "usage: tools.sh helm|cluster" >&2; exit 2 ;;

@@ -15,8 +15,9 @@ server:
   # Longer than --shutdown-timeout.
   stopTimeoutSeconds: 35
   env:
-    # On the pod's volume, so that a restart does not download the model again.
-    - {name: HF_HOME, value: /var/lib/hanode/huggingface}
+    # So that a restart neither downloads nor compiles the model again.
+    - {name: HF_HOME, value: /models/huggingface}
+    - {name: VLLM_CACHE_ROOT, value: /models/vllm}
     - name: HF_TOKEN
       valueFrom:
         secretKeyRef: {name: huggingface, key: token, optional: true}
@@ -25,16 +26,24 @@ server:
     limits: {nvidia.com/gpu: 1}
   volumeMounts:
     - {name: shm, mountPath: /dev/shm}
-  # The image runs as root. SYS_NICE lets hanode keep its lease while all cores are busy; remove it
-  # in a namespace that enforces the baseline Pod Security Standard.
-  securityContext:
-    runAsNonRoot: false
-    runAsUser: 0
-    capabilities: {drop: [ALL], add: [SYS_NICE]}
 volumes:
   - name: shm
     emptyDir: {medium: Memory, sizeLimit: 8Gi}
 tolerations:
   - {key: nvidia.com/gpu, operator: Exists, effect: NoSchedule}
-persistence:
+models:
   size: 60Gi
+service:
+  apiKeysSecretName: api-keys
+config:
+  gate:
+    resume: always
+    # Remove this to keep one server at a time.
+    balance: spread
+    warm: true
+# Takes effect with serviceMonitor.enabled.
+serviceMonitor:
+  server: true
+# Makes the data of a release that ran as root accessible.
+podSecurityContext:
+  fsGroupChangePolicy: Always

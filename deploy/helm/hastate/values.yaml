@@ -1,8 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
-# See docs/kubernetes.md. values-vllm.yaml is a complete example.
+# See docs/kubernetes.md. values-vllm.yaml and values-ollama.yaml are complete examples.
 
-# Number of pods, 3 or 5. Change it with helm upgrade, which also removes the members that leave.
+# Number of pods with a model server: 3 or 5, or 2 or 4 with a witness. Change it with helm upgrade,
+# which also removes the members that leave.
 replicas: 3
+
+# One more pod that votes and has a gate, but no model server. It has its own placement.
+witness:
+  enabled: false
+  resources:
+    requests: {cpu: 500m, memory: 256Mi}
+  nodeAffinity: {}
+  nodeSelector: {}
+  tolerations: []
+
+# A small Deployment that replaces outdated pods only when the cluster can spare them. It needs a Role.
+updater:
+  # auto: unless image is still that of 0.2.0. false: Kubernetes replaces pods, even while one is down.
+  enabled: auto
 
 # Prefix of all names. Empty: the release name.
 fullnameOverride: ""
@@ -36,6 +51,9 @@ server:
   resources:
     requests: {cpu: 500m, memory: 256Mi}
   volumeMounts: []
+  # A writable, temporary HOME for a user other than root, unless env sets one. Empty: the image's.
+  home: /home/hastate
+  # Where the platform assigns IDs, set runAsUser and podSecurityContext.fsGroup to null.
   securityContext:
     runAsNonRoot: true
     runAsUser: 65532
@@ -70,6 +88,8 @@ service:
   annotations: {}
   # Secret with the tls.crt and tls.key that the gates present. Empty: plain HTTP.
   tlsSecretName: ""
+  # Secret whose entry "keys" has the clients' API keys, one "NAME: KEY" per line. Empty: the gates need none.
+  apiKeysSecretName: ""
 
 # Time that a terminating pod keeps serving, so that Services and load balancers can drop it first.
 shutdownDelaySeconds: 5
@@ -81,9 +101,10 @@ livenessProbe:
   periodSeconds: 10
   timeoutSeconds: 5
   failureThreshold: 3
-# A pod stays in the Service without a Raft leader for as long as its gate can serve.
+# The disruption budget counts ready pods, so a pod without a working model server is not ready.
+# If no pod is healthy, the gates stay in the Service.
 readinessProbe:
-  httpGet: {path: "/readyz?gate=true", port: http}
+  httpGet: {path: "/readyz?budget=true", port: http}
   periodSeconds: 2
   timeoutSeconds: 2
   failureThreshold: 5
@@ -93,6 +114,13 @@ persistence:
   size: 10Gi
   # Empty: the default class.
   storageClass: ""
+
+# A volume at /models, so that downloads neither slow down nor fill the Raft log's. Set one of size,
+# for a volume per pod, and existingClaim, for one that all share.
+models:
+  size: ""
+  storageClass: ""
+  existingClaim: ""
 
 # required: one pod per topology domain. preferred: pods may share one, and then fail together.
 antiAffinity:
@@ -137,9 +165,14 @@ backup:
     region: ""
     # Secret with an AWS shared credentials file under the key "credentials".
     credentialsSecretName: ""
+    # false: the file is AWS_SHARED_CREDENTIALS_FILE, for the model server too. true: backups use its
+    # default profile, and the AWS_* credentials are left to the model server.
+    credentialsForBackupsOnly: false
 
 # Needs the Prometheus Operator.
 serviceMonitor:
   enabled: false
+  # Also scrape each model server's own metrics, as the job NAME-server.
+  server: false
   interval: 15s
   labels: {}

@@ -13,6 +13,13 @@
 {{- mustMergeOverwrite $extra (include "hastate.ownConfig" . | fromYaml) | toYaml -}}
 {{- end -}}
 
+{{- /* The witness has no model server, and its gate serves the same group. */ -}}
+{{- define "hastate.witnessConfig" -}}
+{{- $config := omit (include "hastate.config" . | fromYaml) "child" "instances" -}}
+{{- with (.Values.server.instance).group }}{{ $_ := merge $config.gate (dict "group" .) }}{{ end -}}
+{{- toYaml $config -}}
+{{- end -}}
+
 {{- define "hastate.ownConfig" -}}
 # A subdirectory, because the volume may also hold lost+found and a model cache.
 data_dir: /var/lib/hanode/data
@@ -25,6 +32,9 @@ tls: {cert: /etc/hanode/tls/tls.crt, key: /etc/hanode/tls/tls.key, ca: /etc/hano
 {{- end }}
 gate:
   listen: ":8080"
+  {{- if .Values.service.apiKeysSecretName }}
+  api_keys_file: /etc/hanode/api-keys/keys
+  {{- end }}
   {{- if .Values.service.tlsSecretName }}
   tls: {cert: /etc/hanode/gate-tls/tls.crt, key: /etc/hanode/gate-tls/tls.key}
   {{- end }}

@@ -44,15 +44,87 @@ resources:
   limits: {memory: 256Mi}
 securityContext:
   runAsNonRoot: true
-  runAsUser: 65532
+  {{- /* The server's user unless that is root, and none if the platform assigns one. */}}
+  {{- $user := get (merge (dict) (.Values.server.securityContext | default dict) (.Values.podSecurityContext | default dict)) "runAsUser" }}
+  {{- if not (has (kindOf $user) (list "string" "invalid")) }}
+  runAsUser: {{ int64 $user | default 65532 }}
+  {{- end }}
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 {{- end -}}
 
-{{- /* The pods that every size has. Using only these keeps the pod template the same at every size. */ -}}
-{{- define "hastate.endpoints" -}}
-{{- range $i := until 3 -}}
-{{ if $i }},{{ end }}{{ include "hastate.name" $ }}-{{ $i }}.{{ include "hastate.domain" $ }}:7001
+{{- /* With --reuse-values, the values that 0.2.0 lacks have no defaults: read them as (.Values.a).b. */ -}}
+{{- define "hastate.members" -}}
+{{- $name := include "hastate.name" . -}}
+{{- range $i := until (int .Values.replicas) }}{{ if $i }} {{ end }}{{ $name }}-{{ $i }}{{ end -}}
+{{- if (.Values.witness).enabled }} {{ $name }}-witness-0{{ end -}}
 {{- end -}}
+
+{{- /* The node IDs of all sizes. */ -}}
+{{- define "hastate.allMembers" -}}
+{{- range until 5 }}{{ include "hastate.name" $ }}-{{ . }} {{ end }}{{ include "hastate.name" . }}-witness-0
+{{- end -}}
+
+{{- /* The node IDs that this size does not have, as items of a YAML list. */ -}}
+{{- define "hastate.nonMembers" -}}
+{{- $ids := include "hastate.allMembers" . | splitList " " -}}
+{{- range include "hastate.members" . | splitList " " }}{{ $ids = without $ids . }}{{ end -}}
+{{- toYaml $ids -}}
+{{- end -}}
+
+{{- define "hastate.endpoints" -}}
+{{- range $i, $id := include "hastate.members" . | splitList " " -}}
+{{ if $i }},{{ end }}{{ $id }}.{{ include "hastate.domain" $ }}:7001
+{{- end -}}
+{{- end -}}
+
+{{- define "hastate.checksum" -}}
+{{ list .Values .Chart.Version | toJson | sha256sum }}
+{{- end -}}
+
+{{- /* Not empty if the values pin the hastate image of 0.2.0: by its tag, or because that chart ran it. */ -}}
+{{- define "hastate.oldImage" -}}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "hastate.name" .) -}}
+{{- $old := dig "metadata" "annotations" "hastate/old-image" "" $live -}}
+{{- if eq (dig "metadata" "labels" "app.kubernetes.io/version" "" $live) "0.2.0" -}}
+{{- $old = (first $live.spec.template.spec.initContainers).image -}}
+{{- end -}}
+{{- if and (ne (toString (.Values.updater).enabled) "true") (or (eq $old (include "hastate.image" .)) (regexMatch "^v?0[.]2[.]0($|[@-])" (toString .Values.image.tag))) -}}
+true
+{{- end -}}
+{{- end -}}
+
+{{- /* Not empty if the updater replaces pods instead of the StatefulSet controller. */ -}}
+{{- define "hastate.hasUpdater" -}}
+{{- if not (or (eq (toString (.Values.updater).enabled) "false") (include "hastate.oldImage" .)) }}true{{ end -}}
+{{- end -}}
+
+{{- /*
+The spec of a pod that runs hactl. It ends inside the container, so that the caller can add to that.
+The volumes are optional because a hook may run before they exist.
+*/ -}}
+{{- define "hastate.hactlPod" -}}
+{{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" }}
+{{- if $value }}
+{{ $key }}: {{ toJson $value }}
+{{- end }}
+{{- end }}
+securityContext: {{ toJson .Values.podSecurityContext }}
+volumes:
+  - {name: config, configMap: {name: {{ include "hastate.name" . }}, optional: true}}
+  {{- if ne .Values.tls.mode "none" }}
+  - {name: tls, secret: {secretName: {{ include "hastate.tlsSecret" . | quote }}, optional: true}}
+  {{- end }}
+containers:
+  - name: hactl
+    {{- include "hastate.toolContainer" . | nindent 4 }}
+    env:
+      - {name: HACTL_CONFIG, value: /etc/hanode/config/hactl.yaml}
+    terminationMessagePolicy: FallbackToLogsOnError
+    volumeMounts:
+      - {name: config, mountPath: /etc/hanode/config, readOnly: true}
+      {{- if ne .Values.tls.mode "none" }}
+      - {name: tls, mountPath: /etc/hanode/tls, readOnly: true}
+      {{- end }}
 {{- end -}}

@@ -53,8 +53,8 @@ spec:
   uris: ["hastate://role/node"]
   # The node IDs of the largest size, so that scaling needs no new certificate.
   dnsNames:
-    {{- range until 5 }}
-    - {{ $name }}-{{ . }}
+    {{- range include "hastate.allMembers" . | splitList " " }}
+    - {{ . }}
     {{- end }}
     - {{ include "hastate.domain" . | quote }}
     - {{ printf "*.%s" (include "hastate.domain" .) | quote }}

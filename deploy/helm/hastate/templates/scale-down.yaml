@@ -1,20 +1,16 @@
 {{- /* SPDX-License-Identifier: Apache-2.0 */ -}}
 {{- /*
-Only these hooks remove members, and only those whose ordinal is beyond .Values.replicas.
+Only these hooks remove members, and only those that the values no longer have.
 
-Before a scale-down, the leaving pods lose their vote, so the rest still tolerates a failure or a
-rolling update. That hook exists only if the live StatefulSet is larger, so that a cluster without a
-quorum can still be upgraded. Afterward, they are removed once they have stopped. That hook is always
-there: it also completes a rollback, an interrupted upgrade, or one by a tool that cannot use lookup.
+Before a scale-down, the leaving pods lose their vote, so the rest still tolerates a failure or an
+update. The updater's hook does that, or else one here. Afterward, they are removed once they have
+stopped. That hook also completes a rollback or an interrupted upgrade.
 */ -}}
 {{- $name := include "hastate.name" . }}
-{{- $replicas := int .Values.replicas }}
-{{- $hooks := dict }}
-{{- if lt $replicas 5 }}
-{{- $_ := set $hooks "remove" "post-upgrade,post-rollback" }}
-{{- if gt (lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int) $replicas }}
+{{- $hooks := dict "remove" "post-upgrade,post-rollback" }}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int }}
+{{- if and (not (include "hastate.hasUpdater" .)) (gt $live (int .Values.replicas)) }}
 {{- $_ := set $hooks "demote" "pre-upgrade" }}
-{{- end }}
 {{- end }}
 {{- range $step, $events := $hooks }}
 ---
@@ -38,38 +34,15 @@ spec:
       restartPolicy: Never
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: false
-      {{- range $key, $value := pick $.Values "imagePullSecrets" "nodeSelector" "tolerations" }}
-      {{- if $value }}
-      {{ $key }}: {{ toJson $value }}
-      {{- end }}
-      {{- end }}
-      securityContext: {{ toJson $.Values.podSecurityContext }}
-      containers:
-        - name: hactl
-          {{- include "hastate.toolContainer" $ | nindent 10 }}
+      {{- include "hastate.hactlPod" $ | trim | nindent 6 }}
           command:
             - /usr/local/bin/hactl
             - member
             - retire
-            {{- range untilStep $replicas 5 1 }}
-            - {{ $name }}-{{ . }}
-            {{- end }}
+            {{- include "hastate.nonMembers" $ | nindent 12 }}
             - --yes
             - --timeout={{ add $.Values.shutdownDelaySeconds $.Values.server.stopTimeoutSeconds 240 }}s
             {{- if eq $step "demote" }}
             - --demote-only
             {{- end }}
-          env:
-            - {name: HACTL_CONFIG, value: /etc/hanode/config/hactl.yaml}
-          terminationMessagePolicy: FallbackToLogsOnError
-          volumeMounts:
-            - {name: config, mountPath: /etc/hanode/config, readOnly: true}
-            {{- if ne $.Values.tls.mode "none" }}
-            - {name: tls, mountPath: /etc/hanode/tls, readOnly: true}
-            {{- end }}
-      volumes:
-        - {name: config, configMap: {name: {{ $name }}}}
-        {{- if ne $.Values.tls.mode "none" }}
-        - {name: tls, secret: {secretName: {{ include "hastate.tlsSecret" $ | quote }}}}
-        {{- end }}
 {{- end }}

@@ -16,4 +16,13 @@ spec:
       relabelings:
         # The alert rules and the Grafana dashboard group by this label.
         - {action: replace, targetLabel: hastate_cluster, replacement: "{{ .Release.Namespace }}/{{ .Release.Name }}"}
+    {{- if .Values.serviceMonitor.server }}
+    - port: http
+      path: /metrics/server
+      interval: {{ .Values.serviceMonitor.interval }}
+      relabelings:
+        - {action: drop, sourceLabels: [__meta_kubernetes_pod_label_hastate_witness], regex: "true"}
+        # A job of its own, because both have series such as up and process_cpu_seconds_total.
+        - {action: replace, targetLabel: job, replacement: {{ include "hastate.name" . }}-server}
+    {{- end }}
 {{- end }}

@@ -1,0 +1,53 @@
+{{- /* SPDX-License-Identifier: Apache-2.0 */ -}}
+{{- /* Refuses values and changes that the schema cannot. */ -}}
+{{- $name := include "hastate.name" . }}
+{{- $server := .Values.server }}
+{{- if ne (empty $server.image) (empty $server.command) }}
+{{- fail "set server.image and server.command together: hanode starts the server, so the image's entrypoint is not used" }}
+{{- end }}
+{{- if and (or $server.image $server.instance) (not (and $server.image $server.instance $server.instance.kind)) }}
+{{- fail "set server.image, server.instance.kind and server.instance.target together" }}
+{{- end }}
+{{- range $key, $_ := include "hastate.selector" . | fromYaml }}
+{{- if hasKey ($.Values.podLabels | default dict) $key }}
+{{- fail (printf "podLabels must not set %s, which selects the pods" $key) }}
+{{- end }}
+{{- end }}
+{{- if not (has (include "hastate.members" . | splitList " " | len) (list 3 5)) }}
+{{- fail "replicas must be 3 or 5, or 2 or 4 with witness.enabled" }}
+{{- end }}
+{{- if (.Values.witness).enabled }}
+{{- if gt (len $name) 44 }}
+{{- fail "with a witness, the name may have at most 44 characters: set fullnameOverride" }}
+{{- end }}
+{{- if not (include "hastate.hasUpdater" .) }}
+{{- fail "a witness needs the updater, and so an image of version 0.3.0 or later: Kubernetes would restart it together with a server" }}
+{{- end }}
+{{- end }}
+{{- if and (.Values.models).size (.Values.models).existingClaim }}
+{{- fail "set only one of models.size and models.existingClaim" }}
+{{- end }}
+{{- if and .Values.backup.s3.credentialsForBackupsOnly (or (not .Values.backup.s3.credentialsSecretName) (include "hastate.oldImage" .)) }}
+{{- fail "backup.s3.credentialsForBackupsOnly needs backup.s3.credentialsSecretName, and an image of version 0.3.0 or later" }}
+{{- end }}
+
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+{{- $labels := .spec.selector.matchLabels | default dict }}
+{{- if and (eq .metadata.name $name) (include "hastate.oldImage" $) (ne (toString ($.Values.updater).enabled) "false") }}
+{{- /* The controller starts with the last pod, so only that one may be down. */}}
+{{- range until (sub .spec.replicas 1 | int) }}
+{{- $pod := printf "%s-%d" $name . }}
+{{- $ready := false }}
+{{- range lookup "v1" "Pod" $.Release.Namespace $pod | dig "status" "conditions" list }}
+{{- $ready = or $ready (and (eq .type "Ready") (eq .status "True")) }}
+{{- end }}
+{{- if not $ready }}
+{{- fail (printf "%s is not ready, and with the image of 0.2.0 an upgrade would stop a second pod: set a newer image.tag, or updater.enabled=false to go ahead" $pod) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- /* A parent chart may have several clusters in one release. */}}
+{{- if and $.Chart.IsRoot (deepEqual $labels (include "hastate.selector" $ | fromYaml)) (ne .metadata.name $name) }}
+{{- fail (printf "fullnameOverride cannot change: that would replace the cluster %s with an empty one" .metadata.name) }}
+{{- end }}
+{{- end }}
