@@ -22,6 +22,7 @@ import (
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/cluster/member"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/storage/datadir"
@@ -83,6 +84,8 @@ type Config struct {
 	Version string
 	// Logger must not wait for a reader: the end of a lease would.
 	Logger *slog.Logger
+	// Bind opens the listener named "grpc", "http", "api" or "gate". The default is a new TCP socket.
+	Bind func(name, address string) (net.Listener, error)
 
 	// Clock is for tests only; nil: CLOCK_BOOTTIME.
 	Clock clock.Clock
@@ -187,6 +190,9 @@ const MaxInstances = 1024
 func (c Config) withDefaults() Config {
 	if c.Clock == nil {
 		c.Clock = clock.Boot{}
+	}
+	if c.Bind == nil {
+		c.Bind = func(_, address string) (net.Listener, error) { return sockets.Listen(address) }
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)

@@ -46,11 +46,15 @@ func (n *Node) leave(cause error) {
 	if errors.Is(cause, ErrServerEnded) {
 		reason += ": " + ErrServerEnded.Error()
 	}
+	drain, reloading := n.stopDrain, errors.Is(cause, ErrReload)
+	if reloading {
+		drain = n.reloadDrain
+	}
 	var balanced sync.WaitGroup
 	for group := range n.holders {
-		balanced.Go(func() { requests{gate: n.gate, group: group}.Withdraw(ctx, n.stopDrain(group)) })
+		balanced.Go(func() { requests{gate: n.gate, group: group}.Withdraw(ctx, drain(group)) })
 	}
-	n.handOff(ctx, n.stopDrain, reason)
+	n.handOff(ctx, drain, reason)
 	balanced.Wait()
 	if n.raft.State() == raft.Leader {
 		// What is left of the time belongs to the requests through the gate.
@@ -60,7 +64,10 @@ func (n *Node) leave(cause error) {
 		}
 		end()
 	}
-	if n.gate != nil {
+	if n.gate != nil && reloading {
+		n.detachGate(ctx)
+		n.reportLastRequests()
+	} else if n.gate != nil {
 		if err := n.gate.Shutdown(ctx); err != nil {
 			n.log.Warn("aborting in-flight requests through this node's gate", "error", err)
 		}

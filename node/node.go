@@ -25,7 +25,6 @@ import (
 	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/backup/autobackup"
 	"github.com/hastate/hastate/internal/base/clock"
-	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/base/tasks"
 	"github.com/hastate/hastate/internal/cluster/discovery"
 	"github.com/hastate/hastate/internal/cluster/member"
@@ -100,6 +99,10 @@ type Node struct {
 	// reportLastRequests is nil without a gate.
 	reportLastRequests func()
 
+	gateReloader *gate.Reloader
+	stopGate     func() error
+	reloadWanted chan struct{}
+
 	listener, httpListener net.Listener
 	gateListener           net.Listener
 	apiListener            net.Listener
@@ -129,6 +132,7 @@ func Open(cfg Config) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{cfg: cfg, log: cfg.Logger, holders: map[string]*holder.Holder{}, halt: make(chan error, 1), tasks: tasks.New(cfg.Logger)}
+	n.reloadWanted = make(chan struct{}, 1)
 	for _, step := range []func() error{n.openData, n.openGeneration, n.bind, n.openRaft, n.openFailsafe, n.openServices, n.openProbes, n.addTasks} {
 		if err := step(); err != nil {
 			return nil, errors.Join(n.withRemedy(err), n.Close())
@@ -158,7 +162,7 @@ func (n *Node) fail(err error) {
 // bind takes the ports, so that a port in use is an error of Open.
 func (n *Node) bind() error {
 	var err error
-	if n.listener, err = sockets.Listen(n.cfg.Listen); err != nil {
+	if n.listener, err = n.cfg.Bind("grpc", n.cfg.Listen); err != nil {
 		return fmt.Errorf("bind the gRPC port: %w: choose another listen address, or stop the process that uses the port", err)
 	}
 	n.advertise = n.cfg.Advertise
@@ -166,17 +170,17 @@ func (n *Node) bind() error {
 		n.advertise = n.listener.Addr().String()
 	}
 	if n.cfg.HTTPListen != "" {
-		if n.httpListener, err = sockets.Listen(n.cfg.HTTPListen); err != nil {
+		if n.httpListener, err = n.cfg.Bind("http", n.cfg.HTTPListen); err != nil {
 			return fmt.Errorf("bind the HTTP port: %w: choose another http listen address, or stop the process that uses the port", err)
 		}
 	}
 	if n.cfg.APIListen != "" {
-		if n.apiListener, err = sockets.Listen(n.cfg.APIListen); err != nil {
+		if n.apiListener, err = n.cfg.Bind("api", n.cfg.APIListen); err != nil {
 			return fmt.Errorf("bind the API port: %w: choose another api listen address, or stop the process that uses the port", err)
 		}
 	}
 	if n.cfg.Gate.Listen != "" {
-		if n.gateListener, err = sockets.Listen(n.cfg.Gate.Listen); err != nil {
+		if n.gateListener, err = n.cfg.Bind("gate", n.cfg.Gate.Listen); err != nil {
 			return fmt.Errorf("bind the port of the gate: %w: choose another gate listen address, or stop the process that uses the port", err)
 		}
 	}

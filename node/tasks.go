@@ -5,6 +5,7 @@ package node
 import (
 	"context"
 
+	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/tasks"
 	"github.com/hastate/hastate/internal/cluster/reach"
@@ -22,7 +23,8 @@ func (n *Node) addTasks() error {
 		add(tasks.NodeOptional, "serve the HTTP API", n.serveAPI)
 	}
 	if n.gate != nil {
-		add(tasks.NodeCritical, "serve the gate", func(ctx context.Context) error { return n.gate.Run(ctx, n.gateListener) })
+		n.gateReloader = gate.NewReloader(n.gate)
+		add(tasks.NodeCritical, "serve the gate", n.serveGate)
 		add(tasks.NodeOptional, "check the gate's groups", func(ctx context.Context) error { return n.missGroups(ctx, missEvery) })
 		add(tasks.NodeOptional, "check the gate's routes", n.routes.Run)
 		add(tasks.NodeOptional, "locate primaries", n.locator.Run)

@@ -76,6 +76,8 @@ type server struct {
 	// output passes on what it prints, to file if that is set.
 	output *asyncwriter.Writer
 	file   io.Closer
+	// gateFenced is set if it can keep running through a reload.
+	gateFenced bool
 }
 
 // newServer prepares the model server that the options name, and tells the node's configuration
@@ -129,7 +131,7 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 	}
 	in.Open, in.Kill, in.Metrics = s.Attach, s.Kill, s.Metrics(s.group)
 	// The gate of a node that hangs forwards nothing, so the keeper need not kill a server that it fences.
-	if cfg.FenceOf(*in) != instance.FenceGate {
+	if s.gateFenced = cfg.FenceOf(*in) == instance.FenceGate; !s.gateFenced {
 		in.OnLease = s.tellKeeper
 	}
 	return s, nil
@@ -154,7 +156,7 @@ func (s *server) close() error {
 // serve runs the node, and the model server for as long: it is ended when the node has handed
 // over. If the server ends for good by itself the node hands over and ends, too; the error is then a
 // *child.EndedError.
-func serve(ctx context.Context, n *node.Node, s *server) error {
+func serve(ctx context.Context, n *node.Node, s *server, r *reloader) error {
 	if s == nil {
 		return n.Run(ctx)
 	}
@@ -165,7 +167,7 @@ func serve(ctx context.Context, n *node.Node, s *server) error {
 	defer cancel(nil)
 	life, end := context.WithCancel(context.WithoutCancel(ctx))
 	defer end()
-	if want := n.Wanted(s.group); want != nil {
+	if want := n.Wanted(s.group); want != nil && r.previous.Server == nil {
 		if err := s.Use(ctx, want); err != nil {
 			s.log.Warn("cannot start the model server with its group's desired model", "error", err)
 		}
@@ -188,6 +190,9 @@ func serve(ctx context.Context, n *node.Node, s *server) error {
 		}
 	})
 	err := n.Run(ctx)
+	if err == nil && s.gateFenced && errors.Is(context.Cause(ctx), node.ErrReload) {
+		err = r.release(s)
+	}
 	cancel(nil)
 	end()
 	tasks.Wait()

@@ -72,16 +72,28 @@ func run(args []string, stdout, stderr io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), signals...)
 	defer stop()
 	context.AfterFunc(ctx, stop) // the next signal has its default effect
+	r, args, err := newReloader(args)
+	if err != nil {
+		complain(stderr, err)
+		return exitUsage
+	}
 	root := newRoot()
 	root.SetArgs(args)
 	root.SetOut(stdout)
 	root.SetErr(stderr)
-	err := root.ExecuteContext(ctx)
+	if err = root.ExecuteContext(context.WithValue(ctx, reloaderKey{}, r)); err != nil {
+		r.Report(hastate.Reason(err))
+	}
+	var exited exitError
 	var usage usageError
 	var ended *child.EndedError
 	switch {
 	case err == nil:
 		return exitOK
+	case errors.As(err, &exited):
+		return int(exited)
+	case r.previous.CheckOnly: // the previous process logs the error
+		return exitUsage
 	case errors.As(err, &usage):
 		complain(stderr, err)
 		fmt.Fprintln(stderr, "See 'hanode --help' and 'hanode run --help'.")
@@ -130,7 +142,7 @@ func newRoot() *cobra.Command {
 	root.Flags().Bool("version", false, "print the version")
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageError{err} })
 	root.AddCommand(groupFlags(newRunCommand(), runFlagGroups...), newInstallCommand())
-	root.AddCommand(newDemoCommand(), newTextserverCommand(), newConfigCommand(), newMigrateLogCommand(), newCopyCommand(), newVersionCommand())
+	root.AddCommand(newReloadCommand(), newDemoCommand(), newTextserverCommand(), newConfigCommand(), newMigrateLogCommand(), newCopyCommand(), newVersionCommand())
 	return root
 }
 

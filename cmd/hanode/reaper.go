@@ -5,11 +5,15 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"os/signal"
 	"syscall"
+	"time"
+
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // forwarded are the signals that the program handles or that an operator sends to stop it.
@@ -26,15 +30,7 @@ func superviseAsInit(argv []string) (code int, err error) {
 	if err != nil {
 		return 1, fmt.Errorf("run as PID 1: find the executable (is /proc mounted?): %w", err)
 	}
-	signals, exits := make(chan os.Signal, len(forwarded)), make(chan os.Signal, 1)
-	for _, s := range forwarded {
-		if !signal.Ignored(s) { // the child inherits what nohup has set
-			signal.Notify(signals, s)
-		}
-	}
-	defer signal.Stop(signals)
-	signal.Notify(exits, syscall.SIGCHLD)
-	defer signal.Stop(exits)
+	parent := newSupervisor()
 	pid, err := syscall.ForkExec(self, argv, &syscall.ProcAttr{
 		Env: os.Environ(), Files: []uintptr{0, 1, 2},
 		// In our process group the child would get a Ctrl-C twice, and skip its graceful shutdown.
@@ -43,27 +39,70 @@ func superviseAsInit(argv []string) (code int, err error) {
 	if err != nil {
 		return 1, fmt.Errorf("run as PID 1: start %s: %w", self, err)
 	}
+	return parent.wait(func() int { return pid })
+}
+
+// supervisor stands in for a child process: as PID 1, or after a reload.
+type supervisor struct{ signals, exits chan os.Signal }
+
+func newSupervisor() *supervisor {
+	p := &supervisor{signals: make(chan os.Signal, len(forwarded)), exits: make(chan os.Signal, 1)}
+	for _, s := range forwarded {
+		if !signal.Ignored(s) { // the child inherits what nohup has set
+			signal.Notify(p.signals, s)
+		}
+	}
+	signal.Notify(p.exits, syscall.SIGCHLD)
+	return p
+}
+
+// wait forwards signals to the current child until it exits.
+func (p *supervisor) wait(current func() int) (code int, err error) {
+	defer signal.Stop(p.signals)
+	defer signal.Stop(p.exits)
 	for {
+		if code, exited, err := reap(current); exited {
+			return code, err
+		}
 		select {
-		case s := <-signals:
-			_ = syscall.Kill(pid, s.(syscall.Signal)) // the PID is valid until reap returns it
-		case <-exits:
-			if code, exited, err := reap(pid); exited {
-				return code, err
-			}
+		case s := <-p.signals:
+			_ = syscall.Kill(current(), s.(syscall.Signal)) // the PID is valid until reap returns it
+		case <-p.exits:
 		}
 	}
 }
 
-// reap collects all exited children, and reports whether the process pid is among them.
-func reap(pid int) (code int, exited bool, err error) {
+// stopDrain is how long a stop waits for requests that began before a reload.
+const stopDrain = 10 * time.Second
+
+// exitError is the exit code of a child that has reported its own failure.
+type exitError int
+
+func (e exitError) Error() string { return fmt.Sprintf("exit code %d", int(e)) }
+
+// superviseReloaded is wait for a process whose own gate, and whose other children, may still drain.
+func (p *supervisor) superviseReloaded(current func() int, drained func() bool) error {
+	if code, err := p.wait(current); err != nil {
+		return err
+	} else if code != exitOK {
+		return exitError(code)
+	}
+	retry.PollFor(context.Background(), stopDrain, 10*time.Millisecond, func() bool {
+		_, err := syscall.Wait4(-1, nil, syscall.WNOHANG, nil)
+		return errors.Is(err, syscall.ECHILD) && drained()
+	})
+	return nil
+}
+
+// reap collects all exited children, and reports whether the current one is among them.
+func reap(current func() int) (code int, exited bool, err error) {
 	for {
 		var status syscall.WaitStatus
 		reaped, err := syscall.Wait4(-1, &status, syscall.WNOHANG, nil)
-		switch {
+		switch pid := current(); {
 		case errors.Is(err, syscall.EINTR):
 		case err != nil:
-			return 1, true, fmt.Errorf("run as PID 1: wait for process %d: %w", pid, err)
+			return 1, true, fmt.Errorf("wait for process %d: %w", pid, err)
 		case reaped == 0:
 			return 0, false, nil
 		case reaped == pid && status.Signaled():

@@ -75,6 +75,9 @@ func withOptions(cmd *cobra.Command, run func(*cobra.Command, options) error) *c
 	bound, in := defaultOptions(), instanceOptions{}
 	cmd.Args = commandArgs
 	cmd.RunE = func(cmd *cobra.Command, command []string) error {
+		if o := reloaderOf(cmd.Context()).previous.Options; o != nil {
+			return run(cmd, *o)
+		}
 		for _, line := range unknownVariables(os.Environ(), cmd.Flags()) {
 			fmt.Fprintln(cmd.ErrOrStderr(), "hanode:", line)
 		}
@@ -131,6 +134,11 @@ func prepare(o options, stderr io.Writer) (node.Config, *server, error) {
 
 // runNode opens a node and serves until ctx ends or the node fails.
 func runNode(ctx context.Context, o options, stdout, stderr io.Writer) error {
+	r := reloaderOf(ctx)
+	defer r.Close()
+	if r.previous.CheckOnly {
+		return r.check(ctx, o)
+	}
 	cfg, server, err := prepare(o, stderr)
 	if err != nil {
 		return usageError{err}
@@ -151,6 +159,7 @@ func runNode(ctx context.Context, o options, stdout, stderr io.Writer) error {
 	if err != nil {
 		return usageError{err}
 	}
+	r.options, r.log, cfg.Bind = o, cfg.Logger, r.bind
 	n, err := node.Open(cfg)
 	if err != nil {
 		return errors.Join(err, faults.Close())
@@ -165,8 +174,16 @@ func runNode(ctx context.Context, o options, stdout, stderr io.Writer) error {
 	if gate := n.GateAddress(); gate != "" {
 		fmt.Fprintf(stdout, "clients of the model servers: %s\n", gate)
 	}
+	if err := r.takeOver(server); err != nil {
+		return errors.Join(err, n.Close(), faults.Close())
+	}
 	notifyReady(cfg.Logger)
-	err = serve(ctx, n, server)
+	running, stopWatching := r.watch(ctx, n)
+	err = serve(running, n, server, r)
+	stopWatching()
+	if err == nil && errors.Is(context.Cause(running), node.ErrReload) {
+		return errors.Join(faults.Close(), r.replace(ctx, n))
+	}
 	var stalled *node.StalledError
 	if errors.As(err, &stalled) {
 		// Close would wait for the call that hangs.

@@ -173,7 +173,7 @@ func gone(seen instance.Status, s State) instance.Status {
 func (a *attached) untouched(s State) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return s.Phase != Unclear && a.promoting == 0 && (a.promoted < s.Life || s.Suspended && s.Phase == Gone)
+	return s.Phase != Unclear && a.promoting == 0 && (a.promoted < s.Life && !s.adopted || s.Suspended && s.Phase == Gone)
 }
 
 // Promote notes which lives the order may have reached: the server may be started again meanwhile.

@@ -89,6 +89,8 @@ type State struct {
 	Reason string
 	// Next is how Reason ends, if that is about the next start: of no interest later.
 	Next string
+	// adopted is set if a previous process started this life, and may have promoted it.
+	adopted bool
 }
 
 // EndedError is a server that has ended by itself and is not started again.
@@ -187,10 +189,12 @@ func (c *Child) update(change func(*State)) {
 // the stop timeout. When Run returns nothing of it is left. The error is an *EndedError if the server
 // has ended by itself and is not started again, nil otherwise.
 func (c *Child) Run(ctx context.Context) error {
-	if !c.clear(ctx) {
-		return nil
+	if s, _ := c.State(); !s.adopted {
+		if !c.clear(ctx) {
+			return nil
+		}
+		c.update(func(s *State) { s.Phase, s.Reason = Gone, "the model server has not been started yet" })
 	}
-	c.update(func(s *State) { s.Phase, s.Reason = Gone, "the model server has not been started yet" })
 	rules := restarts{limit: c.cfg.Crashes, window: c.cfg.Window}
 	for ctx.Err() == nil {
 		how, ordered, started := c.live(ctx)

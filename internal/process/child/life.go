@@ -4,9 +4,11 @@ package child
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"strconv"
@@ -30,12 +32,20 @@ const (
 
 // life is one keeper with one server, from the start until nothing is left of it.
 type life struct {
-	keeper *exec.Cmd
+	keeper  *os.Process
+	command []string
 	// orders go to the keeper; closed, it is one to end everything.
 	orders  *os.File
 	reports *os.File
 	// gone is closed when nothing is left.
 	gone chan struct{}
+	// output is what the server prints. released is closed when this process no longer reads the pipes.
+	output   *os.File
+	released chan struct{}
+}
+
+func newLife(keeper *os.Process, command []string, orders, reports, output *os.File) *life {
+	return &life{keeper: keeper, command: command, orders: orders, reports: reports, output: output, gone: make(chan struct{}), released: make(chan struct{})}
 }
 
 // begin starts a keeper, which starts the server. mu must be held.
@@ -55,26 +65,33 @@ func (c *Child) begin() (*life, error) {
 		return nil, fmt.Errorf("create pipe: %w", err)
 	}
 	defer func() { _ = theirReports.Close() }()
+	output, theirOutput, err := os.Pipe()
+	if err != nil {
+		_, _ = orders.Close(), reports.Close()
+		return nil, fmt.Errorf("create pipe: %w", err)
+	}
+	defer func() { _ = theirOutput.Close() }()
 	cmd := exec.Command("/proc/self/exe") //nolint:gosec // it is this program
 	cmd.Args = append([]string{keeperName, c.cfg.Mark, strconv.Itoa(priority.Original()), c.path}, command...)
 	cmd.ExtraFiles = []*os.File{theirOrders, theirReports}
 	// A Ctrl-C at the terminal is for the node.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.WaitDelay = outputPatience
-	if c.cfg.Output != nil {
-		cmd.Stdout, cmd.Stderr = c.cfg.Output, c.cfg.Output // one pipe: the order is kept
-	}
+	cmd.Stdout, cmd.Stderr = theirOutput, theirOutput // one pipe: the order is kept
 	if err := cmd.Start(); err != nil {
-		_, _ = orders.Close(), reports.Close()
+		_, _, _ = orders.Close(), reports.Close(), output.Close()
 		return nil, fmt.Errorf("start the hanode watchdog process for the model server: %w", err)
 	}
-	return &life{keeper: cmd, orders: orders, reports: reports, gone: make(chan struct{})}, nil
+	return newLife(cmd.Process, command, orders, reports, output), nil
 }
 
 // live starts the server and returns when nothing is left of it. started is false if there is
 // to be no start any more.
 func (c *Child) live(ctx context.Context) (how *EndedError, ordered, started bool) {
 	c.mu.Lock()
+	if l, s := c.now, c.state; l != nil { // from Adopt
+		c.mu.Unlock()
+		return c.supervise(ctx, l, s.Phase == Ending)
+	}
 	if !c.awaitResume(ctx) || c.leaving {
 		c.mu.Unlock()
 		<-ctx.Done()
@@ -89,29 +106,55 @@ func (c *Child) live(ctx context.Context) (how *EndedError, ordered, started boo
 	c.now = l
 	c.set(func(s *State) { *s = State{Phase: Running, Life: s.Life + 1, Model: c.model} })
 	c.mu.Unlock()
+	return c.supervise(ctx, l, false)
+}
 
-	var stopping sync.WaitGroup
+// supervise is the rest of live, once the server runs. It stops an outdated one at once.
+func (c *Child) supervise(ctx context.Context, l *life, outdated bool) (how *EndedError, ordered, started bool) {
+	var stopping, printing sync.WaitGroup
+	defer stopping.Wait()
 	over, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	printing.Go(func() { _, _ = io.Copy(cmp.Or(c.cfg.Output, io.Discard), l.output) })
 	stopping.Go(func() {
+		if outdated {
+			c.stop(over, l)
+		}
 		select {
 		case <-over.Done():
 		case <-ctx.Done():
 			c.stop(over, l)
 		}
 	})
-	how = c.follow(l)
-	err = l.keeper.Wait()
+	how, released := c.follow(l)
+	patience := outputPatience
+	if released {
+		patience = 0
+	}
+	_ = l.output.SetReadDeadline(time.Now().Add(patience))
+	printing.Wait()
 	if out, ok := c.cfg.Output.(*lines); ok && len(out.buf) > 0 {
 		_ = out.flush() // the last words may have no end
 	}
+	if released {
+		cancel()
+		stopping.Wait()
+		close(l.released)
+		return nil, false, false
+	}
 	none := true
-	if l.keeper.ProcessState.ExitCode() != 0 { // 0 says that nothing is left
-		c.log.Warn("the hanode watchdog process failed; killing the remaining model server processes", "error", err)
+	exit, err := l.keeper.Wait()
+	if err != nil { // an adopted keeper is not our child
+		none = c.clear(ctx)
+	} else if !exit.Success() { // 0 says that nothing is left
+		c.log.Warn("the hanode watchdog process failed; killing the remaining model server processes", "error", exit.String())
 		none = c.clear(ctx)
 	}
-	_, _ = l.orders.Close(), l.reports.Close()
+	_, _, _ = l.orders.Close(), l.reports.Close(), l.output.Close()
 	c.mu.Lock()
-	c.spent += l.keeper.ProcessState.UserTime() + l.keeper.ProcessState.SystemTime()
+	if err == nil {
+		c.spent += exit.UserTime() + exit.SystemTime()
+	}
 	if ordered = c.state.Ordered; !ordered && c.state.Phase == Ending {
 		how.Reason = c.state.Reason // why it was ended, if it was
 	}
@@ -121,8 +164,6 @@ func (c *Child) live(ctx context.Context) (how *EndedError, ordered, started boo
 		close(l.gone)
 	}
 	c.mu.Unlock()
-	cancel()
-	stopping.Wait()
 	return how, ordered, true
 }
 
@@ -131,17 +172,18 @@ func (c *Child) stop(ctx context.Context, l *life) {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.StopTimeout+killPatience)
 	defer cancel()
 	if err := c.End(ctx, c.cfg.StopTimeout, "the node is stopping"); err != nil {
-		_ = l.keeper.Process.Kill()
+		_ = l.keeper.Kill()
 		if errors.Is(err, context.DeadlineExceeded) {
 			c.log.Error("the node is stopping although the model server has not exited", "error", err)
 		}
 	}
 }
 
-// follow reads the keeper's reports until it ends.
-func (c *Child) follow(l *life) *EndedError {
-	how := &EndedError{Code: 127, Reason: "the model server's hanode watchdog process was killed"}
-	for lines := bufio.NewScanner(l.reports); lines.Scan(); {
+// follow reads the keeper's reports until it ends, or is released.
+func (c *Child) follow(l *life) (how *EndedError, released bool) {
+	how = &EndedError{Code: 127, Reason: "the model server's hanode watchdog process was killed"}
+	lines := bufio.NewScanner(l.reports)
+	for lines.Scan() {
 		what, detail, _ := strings.Cut(lines.Text(), " ")
 		switch what {
 		case "started":
@@ -167,7 +209,7 @@ func (c *Child) follow(l *life) *EndedError {
 			c.log.Warn("error while supervising the model server", "error", detail)
 		}
 	}
-	return how
+	return how, errors.Is(lines.Err(), os.ErrDeadlineExceeded)
 }
 
 // end ends the server, with SIGTERM first if there is grace, and waits until nothing is left or
@@ -196,7 +238,7 @@ func (l *life) end(ctx context.Context, grace time.Duration) error {
 
 // signal has the keeper pass on a signal; it may have ended.
 func (l *life) signal(s syscall.Signal) {
-	_ = l.keeper.Process.Signal(syscall.SIGCONT) // somebody may have stopped all that belongs to the node
+	_ = l.keeper.Signal(syscall.SIGCONT) // somebody may have stopped all that belongs to the node
 	l.order(newOrder(orderSignal, int64(s)))
 }
 

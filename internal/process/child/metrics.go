@@ -77,7 +77,7 @@ func (c *Child) usage() usage {
 	u, now := usage{cpu: c.spent}, c.now
 	c.mu.Unlock() // who tells of a lease must not wait for /proc
 	if now != nil {
-		keeper := now.keeper.Process.Pid
+		keeper := now.keeper.Pid
 		relatives, _ := family(keeper) // without /proc there are no figures
 		for _, s := range relatives {
 			u.memory += s.ResidentMemory()

@@ -59,9 +59,16 @@ func raiseThreads(nice int) error {
 			}
 		}
 	}
-	normal.Store(int64(offset - now))
-	raised.Store(true)
+	if !raised.Load() {
+		Inherit(offset - now)
+	}
 	return nil
+}
+
+// Inherit sets Original in a process that was started by one with a raised priority.
+func Inherit(original int) {
+	normal.Store(int64(original))
+	raised.Store(true)
 }
 
 // Original is the nice value that this process began with.

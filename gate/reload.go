@@ -1,0 +1,233 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"context"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// successorSuffix turns this node's name into that of the process that replaces it, which a
+	// retiring gate treats as any other peer.
+	successorSuffix = "."
+	// reloadLastCall is lastCall in a reload, where nothing waits for it.
+	reloadLastCall = 10 * time.Second
+)
+
+// RoutingTable is a copy of what a gate knows about the cluster. Processes of different releases
+// exchange it as JSON.
+type RoutingTable struct {
+	Groups map[string]GroupRouting
+	// Peers have their Certificate in hex, because JSON strings cannot hold raw bytes.
+	Peers map[string]Peer
+}
+
+// GroupRouting is the part of a RoutingTable for one group.
+type GroupRouting struct {
+	Primary                       Primary
+	Standbys, Candidates, Members []string
+	Models                        map[string]string
+	Inference                     bool
+}
+
+// Reloader lets a gate outlive its node, to finish its requests while another process takes over.
+type Reloader struct {
+	g        *Gate
+	quiesced atomic.Bool
+	// table is nil until Follow.
+	table atomic.Pointer[RoutingTable]
+}
+
+// NewReloader must be called before Run, for a gate whose Config has all its functions.
+func NewReloader(g *Gate) *Reloader {
+	r, c := &Reloader{g: g}, &g.cfg
+	c.Cluster = switchedCluster{Cluster: c.Cluster, table: &r.table}
+	c.Candidates = switched(r, c.Candidates, func(g GroupRouting) []string { return slices.Clone(g.Candidates) })
+	c.Members = switched(r, c.Members, func(g GroupRouting) []string { return slices.Clone(g.Members) })
+	c.Inference = switched(r, c.Inference, func(g GroupRouting) bool { return g.Inference })
+	model, quorum := c.Model, c.Quorum
+	c.Quorum = func() bool { return r.Retiring() || quorum() }
+	c.Model = func(group, node string) string {
+		if t := r.table.Load(); t != nil {
+			return t.Groups[group].Models[node]
+		}
+		return model(group, node)
+	}
+	for _, b := range g.beside {
+		live := b.Instance
+		b.Ready = func() bool { return !r.Retiring() && live.Ready() }
+		b.Lease = func() (uint64, bool) {
+			epoch, ok := live.Lease()
+			return epoch, ok && !r.quiesced.Load()
+		}
+		b.Holds = func(epoch uint64) bool { return !r.Retiring() && live.Holds(epoch) }
+		b.AwaitLease = func(ctx context.Context, epoch uint64) bool { return !r.Retiring() && live.AwaitLease(ctx, epoch) }
+	}
+	return r
+}
+
+func switched[T any](r *Reloader, live func(group string) T, copied func(GroupRouting) T) func(string) T {
+	return func(group string) T {
+		if t := r.table.Load(); t != nil {
+			return copied(t.Groups[group])
+		}
+		return live(group)
+	}
+}
+
+// switchedCluster prefers the table, if there is one.
+type switchedCluster struct {
+	Cluster
+	table *atomic.Pointer[RoutingTable]
+}
+
+func (c switchedCluster) Primary(group string) Primary {
+	if t := c.table.Load(); t != nil {
+		return t.Groups[group].Primary
+	}
+	return c.Cluster.Primary(group)
+}
+
+func (c switchedCluster) Standbys(group string) []string {
+	if t := c.table.Load(); t != nil {
+		return slices.Clone(t.Groups[group].Standbys)
+	}
+	return c.Cluster.Standbys(group)
+}
+
+func (c switchedCluster) Peer(node string) (Peer, bool) {
+	if t := c.table.Load(); t != nil {
+		p, ok := t.Peers[node]
+		sum, err := hex.DecodeString(p.Certificate)
+		p.Certificate = string(sum)
+		return p, ok && err == nil
+	}
+	return c.Cluster.Peer(node)
+}
+
+func (c switchedCluster) Changed() <-chan struct{} {
+	if c.table.Load() != nil {
+		return nil // Follow wakes held requests
+	}
+	return c.Cluster.Changed()
+}
+
+// Table returns the routes for a retiring gate of this node. peers must include this gate, unless
+// it is the one that retires.
+func (r *Reloader) Table(groups []string, peers map[string]Peer) *RoutingTable {
+	c, t := &r.g.cfg, &RoutingTable{Groups: map[string]GroupRouting{}, Peers: map[string]Peer{}}
+	alias := func(node string) string {
+		if node == c.Node {
+			return node + successorSuffix
+		}
+		return node
+	}
+	aliases := func(nodes []string) (renamed []string) {
+		for _, node := range nodes {
+			renamed = append(renamed, alias(node))
+		}
+		return renamed
+	}
+	for _, group := range groups {
+		p, models := c.Cluster.Primary(group), map[string]string{alias(c.Node): c.Model(group, c.Node)}
+		p.Node, p.Holder = alias(p.Node), alias(p.Holder)
+		for node, peer := range peers {
+			peer.Certificate = hex.EncodeToString([]byte(peer.Certificate))
+			t.Peers[alias(node)], models[alias(node)] = peer, c.Model(group, node)
+		}
+		t.Groups[group] = GroupRouting{
+			Primary: p, Standbys: aliases(c.Cluster.Standbys(group)), Candidates: aliases(c.Candidates(group)), Members: aliases(c.Members(group)),
+			Models: models, Inference: c.Inference(group),
+		}
+	}
+	return t
+}
+
+// Follow makes the gate route by t. It never again uses its node, or sends requests to the local instances.
+func (r *Reloader) Follow(t *RoutingTable) {
+	r.quiesced.Store(true)
+	r.table.Store(t)
+	r.g.PrimaryChanged()
+}
+
+// Retiring reports whether Follow was called.
+func (r *Reloader) Retiring() bool { return r.table.Load() != nil }
+
+// Quiesce keeps new requests from the local instances, and waits for the running ones to finish or
+// move. If a handover would still cut some, it returns the instances to service and fails, unless
+// force is set.
+func (r *Reloader) Quiesce(ctx context.Context, timeout func(group string) time.Duration, force bool) error {
+	var drains sync.WaitGroup
+	var stuck atomic.Int64
+	r.quiesced.Store(true)
+	r.withdraw(1)
+	for group, b := range r.g.beside {
+		drains.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, timeout(group))
+			defer cancel()
+			_, _ = r.g.Drained(ctx, group), b.slots.drained(ctx) // what is left is counted below
+			for _, x := range append(b.exchanges(), b.slots.exchanges()...) {
+				resent := !x.answered.Load() && (x.resends || x.origin != "" || x.balanced != nil)
+				if detaches := x.mayDetach && x.balanced == nil && b.SurvivesDemotion; !resent && !detaches && !x.wasCut() {
+					stuck.Add(1)
+				}
+			}
+		})
+	}
+	drains.Wait()
+	if force || stuck.Load() == 0 {
+		return nil
+	}
+	r.withdraw(-1)
+	r.quiesced.Store(false)
+	r.g.PrimaryChanged()
+	return fmt.Errorf("running requests (%d) did not finish or move to another server within the drain timeout", stuck.Load())
+}
+
+func (r *Reloader) withdraw(n int) {
+	for _, b := range r.g.beside {
+		b.slots.mu.Lock()
+		b.slots.withdrawn += n
+		b.slots.mu.Unlock()
+	}
+}
+
+// Retire is Gate.Shutdown after Follow. Meanwhile it polls routes, which may return nil.
+func (r *Reloader) Retire(ctx context.Context, routes func() *RoutingTable) error {
+	var polls sync.WaitGroup
+	defer polls.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	polls.Go(func() {
+		every(ctx, movePoll, func() {
+			if t := routes(); t != nil {
+				r.Follow(t)
+			}
+		})
+	})
+	polls.Go(func() { every(ctx, moveGrace, func() { r.leaveDrainingPrimaries(ctx) }) })
+	r.g.cfg.lastCall = reloadLastCall
+	return r.g.Shutdown(ctx)
+}
+
+// leaveDrainingPrimaries moves streams off a node that stops or reloads. Its request for that
+// reaches only this gate's successor.
+func (r *Reloader) leaveDrainingPrimaries(ctx context.Context) {
+	for group, routing := range r.table.Load().Groups {
+		t := target{node: routing.Primary.Node, epoch: routing.Primary.Epoch}
+		running := r.g.runningAt(group, t)
+		t.silent = true
+		if running = append(running, r.g.runningAt(group, t)...); len(running) == 0 {
+			continue
+		}
+		if report, _ := r.g.fetchReport(ctx, group, t.node); report.Draining {
+			r.g.moveStreams(group, running, drainMove)
+		}
+	}
+}

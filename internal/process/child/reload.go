@@ -1,0 +1,67 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package child
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// Released is a running server on its way to the next process of its node. Its keeper stays, so
+// later releases must understand this one's orders and reports.
+type Released struct {
+	Keeper int
+	// Command has its placeholders filled in, with the model that the other fields name.
+	Command               []string
+	Name, Version, Digest string
+}
+
+// Release makes Run leave a running server alone, and never start another. The server lives for as
+// long as any process has the returned pipes open. It must have no lease at its keeper. If no server
+// is running, the result is nil.
+func (c *Child) Release() (*Released, []*os.File) {
+	c.Leave()
+	c.mu.Lock()
+	l, s := c.now, c.state
+	c.mu.Unlock()
+	if l == nil || s.Phase != Running {
+		return nil, nil
+	}
+	_ = l.reports.SetReadDeadline(time.Now()) // interrupts follow
+	select {
+	case <-l.gone:
+		return nil, nil
+	case <-time.After(killPatience): // it has exited, and left processes that hang
+		return nil, nil
+	case <-l.released:
+	}
+	return &Released{
+		Keeper: l.keeper.Pid, Command: l.command, Name: s.Model.GetName(), Version: s.Model.GetVersion(), Digest: s.Model.GetDigest(),
+	}, []*os.File{l.orders, l.reports, l.output}
+}
+
+// Adopt takes over what Release returned in the previous process. Call it before Run. The server is
+// restarted if keep is false, or if its command has changed.
+func (c *Child) Adopt(r *Released, pipes []*os.File, keep bool) error {
+	keeper, err := os.FindProcess(r.Keeper)
+	if err != nil {
+		return fmt.Errorf("take over the model server: %w", err)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.model != nil && r.Name != "" {
+		c.model = &pb.ModelRef{Name: r.Name, Version: r.Version, Digest: r.Digest}
+	}
+	c.now = newLife(keeper, r.Command, pipes[0], pipes[1], pipes[2])
+	c.set(func(s *State) { *s = State{Phase: Running, Life: 1, Model: c.model, adopted: true} })
+	if command, _ := fill(c.cfg.Command, c.model); !keep || !slices.Equal(command, r.Command) {
+		const reason = "restarting the model server: its command or fence has changed"
+		c.set(func(s *State) { s.Phase, s.Ordered, s.Reason = Ending, true, reason })
+		c.log.Info(reason)
+	}
+	return nil
+}

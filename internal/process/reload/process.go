@@ -1,0 +1,226 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build linux
+
+// Package reload replaces a running program with a new process, which inherits its listeners and pipes.
+//
+// The first process never exits before the last: it becomes the parent of all later ones, so a
+// service manager keeps watching the same PID. Later processes die when the first one does.
+// Different releases talk to each other here, so file names and JSON fields must stay compatible.
+package reload
+
+import (
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"os"
+	"os/exec"
+	"slices"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/hastate/hastate/internal/base/retry"
+)
+
+const (
+	// Flag is the first argument of a process that another has started. Releases that cannot take over reject it.
+	Flag = "--reloaded"
+	// linkFD is the socket to the previous process. The inherited files follow it.
+	linkFD = 3
+	// parentFile names the socket to the first process.
+	parentFile = "parent"
+)
+
+// Process is this process's part in reloads. It is not safe for concurrent use.
+type Process struct {
+	// Executable is the path by which the first process was started, with its symbolic links.
+	Executable string
+	// inherited are the files of the previous process that are not in use yet. kept go to the next one.
+	inherited, kept map[string]*os.File
+	// previous is nil in the first process, and children in all others.
+	previous, children *os.File
+	current            int
+}
+
+type message struct {
+	Executable string
+	Files      []string
+	State      any
+}
+
+// First returns the Process of a program that was started without Flag.
+func First() *Process {
+	self, _ := os.Executable() // Start reports an empty path
+	if path, err := exec.LookPath(os.Args[0]); err == nil {
+		a, _ := os.Stat(path)
+		if b, _ := os.Stat(self); os.SameFile(a, b) {
+			self = path
+		}
+	}
+	return &Process{Executable: self, kept: map[string]*os.File{}}
+}
+
+// Inherit returns the Process of a program that was started with Flag, and decodes what was passed to Start.
+func Inherit(state any) (*Process, error) {
+	open := func(fd int, name string) *os.File {
+		unix.CloseOnExec(fd)
+		return os.NewFile(uintptr(fd), name)
+	}
+	if _, err := unix.Getpeername(linkFD); err != nil {
+		return nil, fmt.Errorf("%s is for internal use: run 'hanode reload PID'", Flag)
+	}
+	p, m := &Process{previous: open(linkFD, "link"), inherited: map[string]*os.File{}, kept: map[string]*os.File{}}, message{State: state}
+	if err := json.NewDecoder(p.previous).Decode(&m); err != nil {
+		return nil, fmt.Errorf("read the state of the previous process: %w", err)
+	}
+	for i, name := range m.Files {
+		p.inherited[name] = open(linkFD+1+i, name)
+	}
+	parent := p.Take(parentFile)
+	p.Executable, p.kept[parentFile] = m.Executable, parent
+	go func() { // for the life of the process
+		_, _ = io.Copy(io.Discard, parent)
+		_ = unix.Kill(os.Getpid(), unix.SIGKILL)
+	}()
+	return p, nil
+}
+
+// IsFirst reports whether no other process came before this one.
+func (p *Process) IsFirst() bool { return p.previous == nil }
+
+// Take returns an inherited file, or nil.
+func (p *Process) Take(name string) *os.File {
+	defer delete(p.inherited, name)
+	return p.inherited[name]
+}
+
+// Keep duplicates a file or listener for the next process. Unlike File methods, it leaves it non-blocking.
+func (p *Process) Keep(name string, file syscall.Conn) error {
+	raw, err := file.SyscallConn()
+	if err != nil {
+		return err
+	}
+	var fd int
+	if closed := raw.Control(func(old uintptr) { fd, err = unix.FcntlInt(old, unix.F_DUPFD_CLOEXEC, 0) }); closed != nil || err != nil {
+		return fmt.Errorf("duplicate %s: %w", name, errors.Join(closed, err))
+	}
+	p.kept[name] = os.NewFile(uintptr(fd), name)
+	return nil
+}
+
+// Listen returns the inherited listener of that name, or a new one. Its socket stays open until Close.
+func (p *Process) Listen(name, network, address string) (l net.Listener, err error) {
+	if file := p.Take(name); file != nil {
+		p.kept[name] = file
+		return net.FileListener(file)
+	}
+	if l, err = net.Listen(network, address); err != nil {
+		return nil, err
+	}
+	if err := p.Keep(name, l.(syscall.Conn)); err != nil {
+		return nil, errors.Join(err, l.Close())
+	}
+	return l, nil
+}
+
+// Close closes what was kept for the next process.
+func (p *Process) Close() {
+	for name, file := range p.kept {
+		if name != parentFile {
+			_ = file.Close()
+			delete(p.kept, name)
+		}
+	}
+}
+
+// TakeOver makes this process the current one, and closes the inherited files that it does not use.
+func (p *Process) TakeOver() {
+	for name := range p.inherited {
+		_ = p.Take(name).Close()
+	}
+	if !p.IsFirst() {
+		_, _ = p.kept[parentFile].Write(binary.LittleEndian.AppendUint32(nil, uint32(os.Getpid()))) // without a parent, this process dies
+		p.Report("")
+	}
+}
+
+// Report ends the previous process's Start, with an error unless failure is empty. Only the first call counts.
+func (p *Process) Report(failure string) {
+	if !p.IsFirst() {
+		_ = json.NewEncoder(p.previous).Encode(failure)
+		_ = p.previous.Close()
+	}
+}
+
+// Current returns the PID of the last process that took over. Only the first process may call it, after Start.
+func (p *Process) Current() int {
+	for pid := make([]byte, 4); ; p.current = int(binary.LittleEndian.Uint32(pid)) {
+		if n, _ := unix.Read(int(p.children.Fd()), pid); n != len(pid) {
+			return p.current
+		}
+	}
+}
+
+// Start runs path with this program's arguments and the kept files, and waits for its Report.
+// After an error the new process is gone.
+func (p *Process) Start(ctx context.Context, path string, env []string, state any) (next *os.Process, err error) {
+	// In our process group, it would get a Ctrl-C twice.
+	args, sys := os.Args, &syscall.SysProcAttr{Setpgid: true, Cloneflags: unix.CLONE_PARENT}
+	if p.IsFirst() {
+		args, sys.Cloneflags = slices.Insert(slices.Clone(args), 1, Flag), 0
+	}
+	if p.kept[parentFile] == nil {
+		if p.children, p.kept[parentFile], err = socketPair(); err != nil {
+			return nil, err
+		}
+	}
+	link, theirs, err := socketPair()
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = link.Close() }()
+	m, files := message{Executable: p.Executable, Files: slices.Collect(maps.Keys(p.kept)), State: state}, []*os.File{os.Stdin, os.Stdout, os.Stderr, theirs}
+	for _, name := range m.Files {
+		files = append(files, p.kept[name])
+	}
+	next, err = os.StartProcess(path, args, &os.ProcAttr{Env: env, Files: files, Sys: sys})
+	if _ = theirs.Close(); err != nil {
+		return nil, err
+	}
+	defer context.AfterFunc(ctx, func() { _ = link.Close() })()
+	var failure string
+	switch err = errors.Join(json.NewEncoder(link).Encode(m), json.NewDecoder(link).Decode(&failure)); {
+	case err == nil && failure == "":
+		return next, nil
+	case err == nil:
+		err = errors.New(failure)
+	case ctx.Err() != nil:
+		err = fmt.Errorf("wait for %s: %w", path, context.Cause(ctx))
+	default:
+		err = fmt.Errorf("%s has crashed, or is a release that cannot reload: see the log", path)
+	}
+	Kill(next)
+	return nil, err
+}
+
+// Kill ends a process that has not taken over, and waits briefly until it has released its locks.
+func Kill(next *os.Process) {
+	_ = next.Kill()
+	go func() { _, _ = next.Wait() }() // fails at once unless this is the first process
+	retry.PollFor(context.Background(), ioTimeout, time.Millisecond, func() bool { return next.Signal(syscall.Signal(0)) != nil })
+}
+
+func socketPair() (a, b *os.File, err error) {
+	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		return nil, nil, fmt.Errorf("create a socket pair: %w", err)
+	}
+	return os.NewFile(uintptr(fds[0]), "link"), os.NewFile(uintptr(fds[1]), "link"), nil
+}

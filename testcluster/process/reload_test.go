@@ -1,0 +1,233 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build process
+
+package process
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// reloadable is a cluster whose binary and config files can be replaced.
+type reloadable struct {
+	fenced
+	dir string
+}
+
+func startReloadable(t *testing.T, settings string) reloadable {
+	r := reloadable{dir: t.TempDir(), fenced: fenced{&realServers{
+		sign: "HASTATE_SERVER", parts: []string{"-dialect"}, path: "/v1/completions", read: readLlama,
+		gates: map[string]string{}, apis: map[string]string{},
+		body: func(tokens int) object {
+			return object{"model": "fake-1b", "prompt": "Once upon a time", "max_tokens": min(tokens, 4000), "stream": true}
+		},
+	}}}
+	r.install(t, r.newBinary(t))
+	r.servers = &servers{cluster: newCluster(t, options{program: filepath.Join(r.dir, "hanode"), nodeArgs: func(id string) []string {
+		at := addresses(t, 2)
+		r.gates[id], r.apis[id] = at[0], at[1]
+		config := r.write(t, id, fmt.Sprintf("child: {command: [env, %q, %q, -dialect, vllm, -http, %q, -control, %q, -tokens-per-second, '20']}\n%s\n",
+			r.sign+"="+at[1], enginePath, at[1], addresses(t, 1)[0], settings))
+		return []string{"--config", config, "--gate-listen", at[0], "--instance-kind", "vllm", "--instance-target", "http://" + at[1], "--instance-timeout", "5s"}
+	}})}
+	r.waitWhole(t, 0)
+	return r
+}
+
+func contentOf(t *testing.T, path ...string) string {
+	content, err := os.ReadFile(filepath.Join(path...))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(content)
+}
+
+func (r reloadable) write(t *testing.T, name, content string) string {
+	syscall.ForkLock.RLock() // a process that is forked now would keep the file busy
+	defer syscall.ForkLock.RUnlock()
+	path := filepath.Join(r.dir, name)
+	if err := os.WriteFile(path, []byte(content), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func (r reloadable) newBinary(t *testing.T) string {
+	return r.write(t, fmt.Sprint("hanode-", time.Now().UnixNano()), contentOf(t, hanodePath))
+}
+
+func (r reloadable) install(t *testing.T, binary string) {
+	link := filepath.Join(r.dir, "hanode")
+	if err := errors.Join(os.Symlink(binary, link+".new"), os.Rename(link+".new", link)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// reloadNode expects the error want, or none if that is empty.
+func reloadNode(t *testing.T, h *host, want string, flags ...string) {
+	t.Helper()
+	got := runProgram(t, nil, hanodePath, append([]string{"reload", strconv.Itoa(h.node.Pid())}, flags...)...)
+	if (got.code == 0) != (want == "") || !strings.Contains(got.stderr, want) {
+		t.Fatalf("want %q: %v", want, got)
+	}
+}
+
+// reloadedFrom returns the PIDs of the reloaded nodes that run a binary.
+func reloadedFrom(binary string) (pids []int) {
+	dirs, _ := filepath.Glob("/proc/[0-9]*")
+	for _, dir := range dirs {
+		if exe, _ := os.Readlink(dir + "/exe"); exe != binary {
+			continue
+		}
+		if args, _ := os.ReadFile(dir + "/cmdline"); strings.Contains(string(args), "--reloaded") {
+			pid, _ := strconv.Atoi(filepath.Base(dir))
+			pids = append(pids, pid)
+		}
+	}
+	return pids
+}
+
+// load streams through every gate, without retries, until stop is called.
+func (r reloadable) load(t *testing.T, lengths ...int) (stop func()) {
+	var clients sync.WaitGroup
+	var stopped atomic.Bool
+	var completed atomic.Int64
+	stop = sync.OnceFunc(func() { stopped.Store(true); clients.Wait(); t.Logf("%d complete streams", completed.Load()) })
+	t.Cleanup(stop)
+	for _, h := range r.hosts {
+		for _, tokens := range lengths {
+			clients.Go(func() {
+				for ; !stopped.Load(); completed.Add(1) {
+					if s := r.speak(t.Context(), h, tokens, nil); s.err != nil || s.pieces < tokens {
+						t.Errorf("a stream of %d tokens through %s: %d events, %v", tokens, h.id, s.pieces, s.err)
+						return
+					}
+				}
+			})
+		}
+	}
+	return stop
+}
+
+func TestReload_RollingUpgradeUnderLoad(t *testing.T) {
+	t.Parallel()
+	for name, settings := range map[string]string{"defaults": "", "balanced": "gate: {balance: spread, resume: always}"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := startReloadable(t, settings)
+			before, stop := r.pids(t), r.load(t, 2, 300) // the long streams span several reloads
+			var binaries []string
+			for round := range 2 {
+				binaries = append(binaries, r.newBinary(t))
+				r.install(t, binaries[round])
+				for _, h := range r.hosts {
+					began := time.Now()
+					reloadNode(t, h, "")
+					t.Logf("reloaded %s in %v", h.id, time.Since(began).Round(time.Millisecond))
+				}
+			}
+			stop()
+			if after := r.pids(t); after != before {
+				t.Errorf("the model servers were %s and are %s", before, after)
+			}
+			eventually(t, "only the new binary", func() error {
+				if old, current := reloadedFrom(binaries[0]), reloadedFrom(binaries[1]); len(old) > 0 || len(current) != len(r.hosts) {
+					return fmt.Errorf("old %v, new %v", old, current)
+				}
+				return nil
+			})
+			for i, signal := range []syscall.Signal{syscall.SIGHUP, syscall.SIGTERM, syscall.SIGKILL} {
+				h := r.hosts[i]
+				send(t, h.node, signal)
+				if code := ended(t, h.node); code != 0 && signal != syscall.SIGKILL {
+					t.Errorf("exit code %d after %v", code, signal)
+				}
+				eventually(t, "nothing left after "+signal.String(), func() error {
+					if servers, nodes := r.processes(h), reloadedFrom(binaries[1]); len(servers) > 0 || len(nodes) != 2-i {
+						return fmt.Errorf("servers %v, nodes %v", servers, nodes)
+					}
+					return nil
+				})
+			}
+		})
+	}
+}
+
+func TestReload_Refusals(t *testing.T) {
+	t.Parallel()
+	r := startReloadable(t, "gate: {resume: off}")
+	h, _ := r.waitWhole(t, 0)
+	before, config, stop := r.pids(t), contentOf(t, r.dir, h.id), r.load(t, 2)
+	for bad, want := range map[string]string{"no_such_key: 1": "no_such_key", "nice: 99": "nice 99", "api_listen: " + r.apis[h.id]: "address already in use"} {
+		r.write(t, h.id, config+bad)
+		reloadNode(t, h, want)
+	}
+	r.write(t, h.id, config)
+	r.install(t, "/bin/false")
+	reloadNode(t, h, "cannot reload")
+	// This one passes the check, and then crashes.
+	r.install(t, r.write(t, "flaky", fmt.Sprintf("#!/bin/sh\nmkdir %q && exec %q \"$@\"\n", filepath.Join(r.dir, "checked"), hanodePath)))
+	reloadNode(t, h, "has crashed")
+	r.install(t, hanodePath)
+	h, _ = r.waitWhole(t, 0)
+	stop()
+
+	r.drain(t, 200*time.Millisecond)
+	stream := r.background(t, 160)
+	reloadNode(t, h, "did not finish or move")
+	if s := <-stream; s.err != nil {
+		t.Errorf("a refused reload cut a stream: %v", s.err)
+	}
+	stream = r.background(t, 300)
+	reloadNode(t, h, "", "--force")
+	if s := <-stream; s.err == nil {
+		t.Error("the previous process kept serving without a lease")
+	}
+	if after := r.pids(t); after != before {
+		t.Errorf("the model servers were %s and are %s", before, after)
+	}
+}
+
+func TestReload_Supervision(t *testing.T) {
+	r := startReloadable(t, "")
+	h, binary := r.hosts[0], r.newBinary(t)
+	restarts := func(why string, do func(server int)) {
+		server := r.server(t, h)
+		do(server)
+		eventually(t, "a restart after "+why, func() error {
+			if lives(server) || roleStatus(h, "/standby") != http.StatusOK && roleStatus(h, "/primary") != http.StatusOK {
+				return errors.New("no new server is ready")
+			}
+			return nil
+		})
+	}
+	restarts("a crash of an adopted server", func(server int) {
+		reloadNode(t, h, "")
+		hit(t, server, syscall.SIGKILL)
+	})
+	restarts("a change of the command", func(int) {
+		r.write(t, h.id, strings.Replace(contentOf(t, r.dir, h.id), "'20'", "'21'", 1))
+		reloadNode(t, h, "")
+	})
+	restarts("a change of the fence", func(int) {
+		t.Setenv("HANODE_INSTANCE_FENCE", "kill")
+		reloadNode(t, h, "", "--env")
+	})
+	r.install(t, binary)
+	restarts("a reload with the kill fence", func(int) { reloadNode(t, h, "") })
+	hit(t, reloadedFrom(binary)[0], syscall.SIGKILL)
+	if code := ended(t, h.node); code != 128+int(syscall.SIGKILL) {
+		t.Errorf("exit code %d after a crash of the reloaded node", code)
+	}
+}
