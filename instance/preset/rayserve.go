@@ -4,10 +4,12 @@ package preset
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -32,7 +34,8 @@ var rayservePreset = Preset{
 	Progress: "ray_serve_deployment_request_counter, ray_serve_replica_processing_queries and ray_serve_deployment_queued_queries of the given metrics URL",
 	Settings: []Setting{{"--metrics-export-port of 'ray start'", "hang detection: set the metrics URL to that port"}},
 	Traps: []string{
-		"/-/healthz is the proxy's health, not that of the replicas.",
+		"/-/healthz is the proxy's health, so hanode asks Ray's dashboard whether the replicas have started. Without a dashboard, a loading head counts as ready.",
+		"Unless Ray is on loopback with its default ports, set RAY_DASHBOARD_ADDRESS in hanode's environment.",
 		"The metrics lag by up to 10 s.",
 		"Requests are counted on completion: set --instance-stall-prefill above the duration of the longest request.",
 		"There is no canary: a replica that hangs while idle is detected only by the next request.",
@@ -40,7 +43,13 @@ var rayservePreset = Preset{
 	},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
-		return &rayserve{lacks: "Ray Serve", client: c}, err
+		s := &rayserve{lacks: "Ray Serve", client: c}
+		if address := rayDashboard(cfg.Target); err == nil && address != "" {
+			if s.dashboard, err = newClient(Config{Target: address, Timeout: cfg.Timeout}); err != nil {
+				err = fmt.Errorf("%s: %w", rayDashboardVariable, err)
+			}
+		}
+		return s, err
 	},
 }
 
@@ -48,12 +57,26 @@ type rayserve struct {
 	lacks
 	*client
 	record
+	// dashboard may be nil. It is not asked while serving is set, so that its failure causes no failover.
+	dashboard *client
+	serving   atomic.Bool
+}
+
+func (s *rayserve) Close() error {
+	if s.dashboard != nil {
+		_ = s.dashboard.Close() // never fails
+	}
+	return s.client.Close()
 }
 
 func (s *rayserve) Look(ctx context.Context) Look {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
-	return s.settle(s.look(ctx))
+	l := s.look(ctx)
+	if l.Reach != Silent {
+		s.serving.Store(l.State == pb.InstanceState_INSTANCE_STATE_READY)
+	}
+	return s.settle(l)
 }
 
 func (s *rayserve) look(ctx context.Context) Look {
@@ -69,6 +92,9 @@ func (s *rayserve) look(ctx context.Context) Look {
 		return seen(pb.InstanceState_INSTANCE_STATE_LOADING, nil, "%s", a)
 	case !a.ok() || text != "success":
 		return s.strange(ctx, "rayserve", a)
+	}
+	if awaited := s.awaitedReplicas(ctx); awaited != "" {
+		return seen(pb.InstanceState_INSTANCE_STATE_LOADING, nil, "%s", awaited)
 	}
 	routes, err := s.get(ctx, "/-/routes")
 	if err != nil || !routes.ok() && !routes.missing() {

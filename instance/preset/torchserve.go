@@ -27,7 +27,8 @@ import (
 var torchservePreset = Preset{
 	Name: "torchserve", About: "PyTorch's TorchServe (unmaintained)",
 	Versions: "0.12", Source: "sources of pytorch/serve", Port: 8080,
-	Look: "GET /ping: as many workers as there should be",
+	Look:     "GET /ping: as many workers as there should be",
+	Settings: []Setting{{"--disable-token-auth", "health checks and failover: its tokens differ on each host and expire hourly; use the gate's API keys"}},
 	Traps: []string{
 		"/ping counts workers and does not detect a hung one: use preset exec with a script that requests a prediction.",
 		"A worker that hangs on a request is killed by TorchServe itself after default_response_timeout, 120 s.",
@@ -56,9 +57,11 @@ func (s *torchserve) look(ctx context.Context) Look {
 	if err != nil {
 		return lost(err)
 	}
-	var ping struct{ Status string }
+	var ping struct{ Status, Type string }
 	_ = a.read(&ping) // an answer without a status is strange
 	switch {
+	case ping.Type == "InvalidKeyException":
+		return seen(pb.InstanceState_INSTANCE_STATE_DOWN, nil, "%s needs a token that expires: start TorchServe with --disable-token-auth, and use the gate's API keys", a.asked)
 	case ping.Status == "Healthy" && a.ok():
 		return seen(pb.InstanceState_INSTANCE_STATE_READY, nil, "%s %s", a, ping.Status)
 	case ping.Status == "Unhealthy" && a.status == http.StatusInternalServerError && s.served.Load() != nil:
