@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"regexp"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/base/modelfile"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -105,16 +107,26 @@ func modelTable(t table, m *pb.ModelVersion, aliases []string) {
 }
 
 func (a *app) modelRegisterCmd() *cobra.Command {
+	var file string
 	m := &pb.ModelVersion{Ref: &pb.ModelRef{}}
 	cmd := &cobra.Command{
-		Use: "register NAME:VERSION --digest sha256:...", Short: "Register an immutable model version", Args: exactly(1),
+		Use: "register NAME:VERSION (--file PATH | --digest sha256:...)", Short: "Register an immutable model version", Args: exactly(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name, version, ok := strings.Cut(args[0], ":")
 			if !ok || name == "" || version == "" {
 				return usagef("%q is not NAME:VERSION", args[0])
 			}
+			if file != "" {
+				digest, size, err := modelfile.Digest(cmd.Context(), file)
+				if err != nil {
+					return fmt.Errorf("compute the digest: %w", err)
+				} else if m.Ref.Digest != "" && input.Digest(m.Ref.Digest) != digest {
+					return fmt.Errorf("%s has the digest %s, not that of --digest", file, digest)
+				}
+				m.Ref.Digest, m.SizeBytes = digest, cmp.Or(m.SizeBytes, size)
+			}
 			if m.Ref.Digest == "" {
-				return usagef("model register needs --digest: a version is pinned by it")
+				return usagef("model register needs --digest, or --file to compute it")
 			}
 			if m.Ref.Digest = input.Digest(m.Ref.Digest); !isDigest.MatchString(m.Ref.Digest) {
 				return usagef(`--digest %q is not "sha256:" and 64 hex digits`, m.Ref.Digest)
@@ -131,6 +143,7 @@ func (a *app) modelRegisterCmd() *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.StringVar(&m.Ref.Digest, "digest", "", "content digest, `sha256:<hex>`")
+	f.StringVar(&file, "file", "", "compute digest and size from the model file or directory at this `path`")
 	f.StringVar(&m.Uri, "uri", "", "location of the model files")
 	f.StringVar(&m.Engine, "engine", "", "engine that serves it, for example vllm")
 	f.StringVar(&m.ArgsDigest, "args-digest", "", "digest of the engine's arguments")

@@ -41,6 +41,8 @@ type attached struct {
 	start start
 	// lastModel is the model that the server had when it was last READY.
 	lastModel atomic.Pointer[pb.ModelRef]
+	// replaced is the version that ran before the last Load. A rollback to it skips the digest check.
+	replaced atomic.Pointer[pb.ModelRef]
 
 	mu sync.Mutex // guards the promotions
 	// promoting is how many orders are under way, promoted the newest life that one may have reached.

@@ -102,6 +102,13 @@ func (a *attached) Load(ctx context.Context, m *pb.ModelRef) error {
 		}
 		return a.Instance.Load(ctx, m)
 	}
+	replaced := s.Model
+	if same(a.replaced.Load(), m) {
+		replaced = nil
+	} else if err := checkDigest(ctx, a.child.cfg.Command, m); err != nil {
+		return err
+	}
+	a.replaced.Store(replaced)
 	err := a.child.Use(ctx, m)
 	if err == nil {
 		a.child.resume()
