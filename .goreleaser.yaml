@@ -6,6 +6,7 @@ project_name: hastate
 before:
   hooks:
     - deploy/packages/completions.sh
+    - deploy/packages/notices.sh bin/THIRD_PARTY_NOTICES
 
 builds:
   - &build
@@ -35,6 +36,7 @@ archives:
     ids: [hanode, hactl]
     files:
       - LICENSE
+      - {src: bin/THIRD_PARTY_NOTICES, strip_parent: true}
       - README.md
       - {src: bin/completions, dst: completions}
       - {src: deploy/packages/hanode.service, dst: systemd/hanode.service}
@@ -44,7 +46,7 @@ archives:
     ids: [hactl-desktop]
     name_template: "hactl_{{ .Version }}_{{ .Os }}_{{ .Arch }}"
     format_overrides: [{goos: windows, formats: [zip]}]
-    files: [LICENSE]
+    files: [LICENSE, {src: bin/THIRD_PARTY_NOTICES, strip_parent: true}]
 
 nfpms:
   - ids: [hanode, hactl]
@@ -57,6 +59,8 @@ nfpms:
     contents:
       - {src: deploy/packages/hanode.service, dst: /usr/lib/systemd/system/hanode.service}
       - {src: deploy/packages/gpu.conf, dst: /usr/share/hastate/gpu.conf}
+      - {src: deploy/packages/needrestart.conf, dst: /etc/needrestart/conf.d/hanode.conf, type: config|noreplace}
+      - {src: bin/THIRD_PARTY_NOTICES, dst: /usr/share/hastate/THIRD_PARTY_NOTICES}
       - {dst: /usr/share/hastate, type: dir}
       - {dst: /etc/hanode, type: dir, file_info: {group: hanode, mode: 0750}}
       - src: deploy/packages/hanode.yaml

@@ -24,6 +24,7 @@ mkdir -m 0700 "$root/var/lib/hanode"
 install -m 0755 "$bin/hanode" "$bin/hactl" "$out"
 install -m 0644 "$bundle" "$root/etc/ssl/certs/ca-certificates.crt"
 install -m 0644 "$(dirname "$0")/../../LICENSE" "$root/usr/share/doc/hastate"
+"$(dirname "$0")/../packages/notices.sh" "$root/usr/share/doc/hastate/THIRD_PARTY_NOTICES"
 echo 'hanode:x:65532:65532::/tmp:/sbin/nologin' >"$root/etc/passwd"
 echo 'hanode:x:65532:' >"$root/etc/group"
 tar -C "$root" --numeric-owner --owner=0 --group=0 --exclude=var/lib/hanode -cf "$out/rootfs.tar" etc tmp usr var

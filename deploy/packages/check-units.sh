@@ -10,7 +10,7 @@ trap 'rm -rf "$work"' EXIT
 
 check() { # check UNIT [DROP-IN]
   unit=$(mktemp -d -p "$work")/$(basename "$1")
-  sed 's,^ExecStart=/usr/bin/hanode ,ExecStart=/bin/true ,' "$1" >"$unit" # verify needs the binary
+  sed 's,=/usr/bin/hanode ,=/bin/true ,' "$1" >"$unit" # verify needs the binary
   if [ $# = 2 ]; then
     install -D -m 0644 -t "$unit.d" "$2"
   fi

@@ -35,6 +35,8 @@ done
 dpkg --install hastate.deb </dev/null
 runuser -u hanode -- hanode config check -c /etc/hanode/hanode.yaml --node-id n1 --bootstrap-expect 1 --data-dir /tmp/hanode-check
 (cd / && runuser -u hanode -- sh -s /usr/bin "$1") <demo.sh
+grep -q 'github.com/hashicorp/raft@' /usr/share/hastate/THIRD_PARTY_NOTICES
+perl -e 'do "/etc/needrestart/conf.d/hanode.conf"; exit !grep { "hanode.service" =~ $_ } keys %{$nrconf{override_rc}}'
 dpkg --purge hastate </dev/null
 EOF
 else
@@ -45,6 +47,7 @@ fi
 echo "== tarball"
 mkdir tarball
 tar -C tarball -xzf "$repo/dist/hastate_${version}_linux_$arch.tar.gz"
+grep -q 'github.com/hashicorp/raft@' tarball/THIRD_PARTY_NOTICES
 sh demo.sh tarball "v$version"
 
 echo "== go install"

@@ -1,0 +1,41 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build linux
+
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/process/child"
+)
+
+func TestUnits_ReloadAndOutlastTheLongestStop(t *testing.T) {
+	examples, _ := filepath.Glob("../../examples/*/*.service")
+	for _, path := range append(examples, "../../deploy/packages/hanode.service") {
+		unit, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		seconds := func(key string, value time.Duration) time.Duration {
+			if m := regexp.MustCompile(key + `(\d+)`).FindSubmatch(unit); m != nil {
+				value, _ = time.ParseDuration(string(m[1]) + "s")
+			}
+			return value
+		}
+		const handoverAndKill = 10 * time.Second
+		longest := hastate.MaxStopDrainMillis*time.Millisecond + seconds("--child-stop-timeout ", child.DefaultStopTimeout) + handoverAndKill + stopDrain
+		if got := seconds("TimeoutStopSec=", 0); got <= longest {
+			t.Errorf("%s allows %v, but a stop may take %v", path, got, longest)
+		}
+		if !strings.Contains(string(unit), "\nExecReload=/usr/bin/hanode reload --env $MAINPID\n") {
+			t.Errorf("%s cannot reload", path)
+		}
+	}
+}
