@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"time"
@@ -21,7 +22,7 @@ import (
 )
 
 const (
-	// The clients send for leadTime before a fault, and for at least faultWindow from its start.
+	// The clients send for at least leadTime before a fault, and for at least faultWindow from its start.
 	leadTime, faultWindow = 3 * time.Second, 11 * time.Second
 	trialTimeout          = 3 * time.Minute
 	pollInterval          = 50 * time.Millisecond
@@ -90,7 +91,8 @@ func trial(ctx context.Context, o *Options, f Fault, dir string) (_ Results, err
 		return nil, err
 	}
 	output, err := withClients(ctx, o, all, func() error {
-		if err := retry.Sleep(ctx, leadTime); err != nil {
+		// The random part makes each round interrupt other requests of the mix.
+		if err := retry.Sleep(ctx, leadTime+rand.N(leadTime/2)); err != nil {
 			return err
 		}
 		end := time.Now().Add(faultWindow)
