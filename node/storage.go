@@ -25,7 +25,7 @@ func (n *Node) diskTrouble() bool {
 // storageProblems names the trouble with the disk, and the leases that depend on failsafe renewals.
 func (n *Node) storageProblems() (lines []string) {
 	if err := n.storageFailure(); err != nil {
-		lines = append(lines, fmt.Sprintf("its storage has failed, so it does not vote until it is restarted or replaced: %v", err))
+		lines = append(lines, fmt.Sprintf("its storage has failed, so it does not vote until %s: %v", rejoinsWhen(err), err))
 	} else if err := n.dir.Retry.Failure(); err != nil {
 		lines = append(lines, fmt.Sprintf("writes to its data directory fail and are being retried (%v): %s", err, cmp.Or(diskerr.Remedy(err), "check the disk")))
 	} else if d := n.dir.Log.Latency(); d >= n.slowDisk() && !n.consensus.StorageDown() {

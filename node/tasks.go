@@ -50,7 +50,7 @@ func (n *Node) addTasks() error {
 	}
 	add(tasks.NodeCritical, "watchdog", func(ctx context.Context) error { return n.consensus.Watchdog(ctx, transferStuck) })
 	if n.gate != nil {
-		add(tasks.NodeCritical, "outlive a storage failure", n.outliveStorage)
+		add(tasks.NodeOptional, "outlive a storage failure", n.outliveStorage)
 	}
 	add(tasks.NodeCritical, "compaction", n.consensus.Compact)
 	add(tasks.NodeCritical, "addresses", n.discovery.FollowMembers)

@@ -6,20 +6,24 @@ import (
 	"errors"
 	"math"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate/internal/storage/diskerr"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-var errSync = errors.New("the sync failed")
+var errSync = diskerr.Final(syscall.EIO)
 
 // syncFault fails one log write in a way that cannot be retried.
 type syncFault struct{ armed atomic.Bool }
@@ -57,6 +61,9 @@ func TestStorageFailure_KeepsServing(t *testing.T) {
 							t.Error("the node still stores entries")
 						}
 					})
+					if got := wantsReload(m); got != (name == "log") { // an unknown command would halt it again
+						t.Errorf("reload requested: %v", got)
+					}
 					c.wantProbe(m, "/gate", http.StatusOK)
 					c.wantProbe(m, "/readyz", http.StatusServiceUnavailable)
 					other := dial(t, c.Others(m)[0])
@@ -82,12 +89,28 @@ func TestStorageFailure_KeepsServing(t *testing.T) {
 	}
 }
 
-func TestStorageFailure_ExitsWithoutAPrimary(t *testing.T) {
+func wantsReload(m *Member) bool { return len(m.Node().ReloadRequested()) > 0 }
+
+func TestStorageFailure_WaitsForTheDisk(t *testing.T) {
 	withGrayCluster(t, func(t *testing.T, c *grayCluster) { //nolint:thelper // the body of the test
+		obstacle := filepath.Join(c.standby.config.DataDir, "probe")
+		if err := os.Mkdir(obstacle, 0o700); err != nil {
+			t.Fatal(err)
+		}
 		failSync(c.standby)
-		waitProblem(t, c.standby, "storage has failed")
+		waitProblem(t, c.standby, "until its disk works")
 		c.holder.Crash()
-		wait.Elapse(15 * time.Second)
+		wait.Elapse(time.Minute)
+		if c.wantProbe(c.standby, "/livez", http.StatusOK); wantsReload(c.standby) {
+			t.Error("the node asks for a reload while writes fail")
+		}
+		if err := os.Remove(obstacle); err != nil {
+			t.Fatal(err)
+		}
+		if wait.Elapse(6 * time.Second); !wantsReload(c.standby) {
+			t.Error("the node does not ask for a reload")
+		}
+		wait.Elapse(15 * time.Second) // nothing reloads it here
 		if err := c.standby.Reap(); !errors.Is(err, errSync) {
 			t.Fatalf("the node ended with %v", err)
 		}

@@ -73,7 +73,7 @@ func (p *Promises) Collect(ctx context.Context, lease election.Lease, deadline c
 		return refusal("the voters are not known")
 	}
 	overrun := lease.Overrun(deadline)
-	if g, _ := p.cfg.State.Group(lease.Group()); overrun > 0 && index > g.GetLastRenew() {
+	if g, _ := p.cfg.State.Group(lease.Group()); overrun > 0 && index > max(lease.Epoch(), g.GetLastRenew()) {
 		return refusal("the membership may have changed since the lease expired") // a former voter may have proposed a grant
 	}
 	// The TTL of a request is how long it outlives the lease.

@@ -23,6 +23,7 @@ type voter struct {
 	settled   uint64
 	promoted  clock.Instant
 	suspended bool
+	all       map[string]*voter
 	leads     bool
 }
 
@@ -31,7 +32,13 @@ func (v *voter) FeatureLevel() uint32           { return v.level }
 func (v *voter) SettledConfiguration() uint64   { return v.settled }
 func (v *voter) PromotedAt() clock.Instant      { return v.promoted }
 func (v *voter) Configuration() (raft.Configuration, uint64) {
-	return raft.Configuration{Servers: []raft.Server{{ID: "a"}, {ID: "b"}, {ID: "c"}, {ID: "replica", Suffrage: raft.Nonvoter}}}, 1
+	return raft.Configuration{Servers: []raft.Server{{ID: "a"}, {ID: "b"}, {ID: "c"}, {ID: "replica", Suffrage: raft.Nonvoter}}}, v.settled
+}
+
+func (v *voter) reconfigure(index uint64) {
+	for _, each := range v.all {
+		each.settled = index
+	}
 }
 
 var lease = election.NewLease("g", 5, time.Second, 0)
@@ -40,7 +47,7 @@ var lease = election.NewLease("g", 5, time.Second, 0)
 func threeVoters() (holder, other *voter) {
 	all := map[string]*voter{}
 	for _, id := range []string{"a", "b", "c"} {
-		v := &voter{level: feature.Level3, settled: 1, group: &pb.Group{Name: "g", Holder: "a", Epoch: 5, LastRenew: 5, TtlMs: 1000, Phase: pb.GroupPhase_GROUP_PHASE_SERVING}}
+		v := &voter{all: all, level: feature.Level3, settled: 1, group: &pb.Group{Name: "g", Holder: "a", Epoch: 5, LastRenew: 5, TtlMs: 1000, Phase: pb.GroupPhase_GROUP_PHASE_SERVING}}
 		v.Promises = New(Config{
 			State: v, Raft: v, Suspended: func() bool { return v.suspended }, Clock: &v.clock,
 			CanGrant: func() bool { return v.leads },
@@ -94,7 +101,7 @@ func TestCollect_AfterExpiry(t *testing.T) {
 		"a restart":           func(_, v *voter) { v.Promises = New(v.cfg) },
 		"a grant":             func(_, v *voter) { v.Close(v.group) },
 		"a working leader":    func(_, v *voter) { v.leads = true },
-		"a membership change": func(h, _ *voter) { h.group.LastRenew = 0 },
+		"a membership change": func(h, _ *voter) { h.reconfigure(6) },
 	} {
 		holder, other := threeVoters()
 		change(holder, other)

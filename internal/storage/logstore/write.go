@@ -91,7 +91,7 @@ func (s *Store) commit(op string, fn func() error) (err error) {
 
 // fail records the first failure; from now on every write is refused with it.
 func (s *Store) fail(op string, cause error) error {
-	err := fmt.Errorf("log store %s stopped: %s: %w; no more writes are accepted: check the disk, then restart the node", s.path, op, cause)
+	err := fmt.Errorf("log store %s stopped: %s: %w; no more writes are accepted: check the disk", s.path, op, cause)
 	if s.failed.CompareAndSwap(nil, &err) {
 		s.logger.Error("log store stopped", "path", s.path, "op", op, "error", cause)
 	}
