@@ -226,13 +226,19 @@ func (in *installation) apply(ctx context.Context) error {
 	uid, _ := strconv.Atoi(account.Uid) // always decimal on Linux
 	gid, _ := strconv.Atoi(account.Gid)
 	defer syscall.Umask(syscall.Umask(0o022)) // the service must be able to enter new directories
-	// An existing directory may be a shared mount with its own permissions.
-	if _, err := os.Stat(in.backupDir); err != nil && in.backupDir != "" {
-		if err := cmp.Or(os.MkdirAll(in.backupDir, 0o755), os.Chown(in.backupDir, uid, gid)); err != nil {
-			return fmt.Errorf("create the backup directory, which the user hanode must be able to write: %w", err)
+	if in.backupDir != "" {
+		if err := os.MkdirAll(in.backupDir, 0o755); err != nil {
+			return fmt.Errorf("create the backup directory: %w", err)
+		}
+		if entries, err := os.ReadDir(in.backupDir); err == nil && len(entries) == 0 {
+			_ = os.Chown(in.backupDir, uid, gid) // a shared mount may refuse; status reports backups that fail
 		}
 	}
+	verbs := map[string]string{}
 	for path, data := range in.files {
+		if old, _ := os.ReadFile(path); filepath.Dir(path) == dropInDir && !bytes.Equal(old, data) {
+			verbs["hanode"] = "restart" // a reload keeps the old sandbox
+		}
 		group, mode := 0, os.FileMode(0o644)
 		if filepath.Dir(path) == configDir {
 			group, mode = gid, 0o640
@@ -243,7 +249,7 @@ func (in *installation) apply(ctx context.Context) error {
 	}
 	commands := [][]string{{"daemon-reload"}}
 	for _, service := range in.services {
-		commands = append(commands, []string{"enable", service}, []string{"reload-or-restart", service})
+		commands = append(commands, []string{"enable", service}, []string{cmp.Or(verbs[service], "reload-or-restart"), service})
 	}
 	for _, args := range commands {
 		if out, err := exec.CommandContext(ctx, "systemctl", args...).CombinedOutput(); err != nil {

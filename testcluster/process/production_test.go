@@ -112,6 +112,11 @@ func TestProduction(t *testing.T) {
 	measure("without the witness's node, the address served", curl+"models"+withKey, "200")
 	site.ok("ssh " + witness + " systemctl reload-or-restart hanode")
 	measure("the address returned", showAddresses, "10.0.0.100")
+	const blockPeers = " to 10.0.0.0/29 ipproto tcp prohibit"
+	site.ok("ssh " + witness + " ip rule add" + blockPeers)
+	measure("with the witness cut off from the other nodes, the address served", curl+"models"+withKey, "200")
+	site.ok("ssh " + witness + " ip rule delete" + blockPeers)
+	site.await(showAddresses, "10.0.0.100")
 	site.powerOff(witness)
 	measure("without the witness's host, the address served", curl+"models"+withKey, "200")
 }

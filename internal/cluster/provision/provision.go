@@ -85,7 +85,10 @@ func NewPlan(r Request) (*Plan, error) {
 	case err != nil:
 		return nil, err
 	default:
-		if err := input.DecodeYAML(data, &p.Settings); err != nil {
+		if err = input.DecodeYAML(data, &p.Settings); err == nil {
+			err = p.validate()
+		}
+		if err != nil {
 			return nil, fmt.Errorf("%s: %w", p.Path(settingsFile), err)
 		}
 		if p.Settings, err = p.merge(r.Settings, len(p.Added) > 0); err != nil {
