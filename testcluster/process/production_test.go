@@ -103,6 +103,16 @@ func TestProduction(t *testing.T) {
 	site.await("hactl status", "1 of 1 eligible")
 	site.await("hactl status", "3 of 3 reachable")
 
+	const reinstall = "scp -r prod/10.0.0.3 10.0.0.3: && ssh 10.0.0.3 hanode install 10.0.0.3"
+	site.ok("hactl cert issue 10.0.0.3 --role node --host 10.0.0.100 --dir prod && mv prod/10.0.0.3.* prod/10.0.0.3/")
+	if r := site.run(reinstall); !strings.Contains(r.stderr, "10.0.0.3.key exists and differs") {
+		t.Fatalf("a renewed certificate without --force: %v", r)
+	}
+	site.ok(reinstall + " --force")
+	if !strings.Contains(site.ok(showAddresses), "10.0.0.100") {
+		t.Error("a reload moved the address")
+	}
+
 	measure := func(what, script, want string) {
 		began := time.Now()
 		site.await(script, want)
@@ -110,9 +120,9 @@ func TestProduction(t *testing.T) {
 	}
 	site.ok("ssh " + witness + " 'kill -9 $(</run/hanode.pid)'")
 	measure("without the witness's node, the address served", curl+"models"+withKey, "200")
-	site.ok("ssh " + witness + " systemctl reload-or-restart hanode")
+	site.ok("ssh " + witness + " systemctl restart hanode")
 	measure("the address returned", showAddresses, "10.0.0.100")
-	const blockPeers = " to 10.0.0.0/29 ipproto tcp prohibit"
+	const blockPeers = " to 10.0.0.0/29 ipproto 6 prohibit" // TCP, but not VRRP
 	site.ok("ssh " + witness + " ip rule add" + blockPeers)
 	measure("with the witness cut off from the other nodes, the address served", curl+"models"+withKey, "200")
 	site.ok("ssh " + witness + " ip rule delete" + blockPeers)
