@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -80,6 +81,19 @@ func reloadNode(t *testing.T, h *host, want string, flags ...string) {
 	got := runProgram(t, nil, hanodePath, append([]string{"reload", strconv.Itoa(h.node.Pid())}, flags...)...)
 	if (got.code == 0) != (want == "") || !strings.Contains(got.stderr, want) {
 		t.Fatalf("want %q: %v", want, got)
+	}
+}
+
+func reloadAsNobody(t *testing.T, h *host) {
+	binary, err := os.Open(hanodePath) // its directory is private
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer binary.Close()
+	cmd := exec.CommandContext(within(t), "/proc/self/fd/3", "reload", strconv.Itoa(h.node.Pid()))
+	cmd.ExtraFiles, cmd.SysProcAttr = []*os.File{binary}, &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
+	if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "another user") {
+		t.Errorf("a reload by another user: %v: %s", err, out)
 	}
 }
 
@@ -174,6 +188,9 @@ func TestReload_Refusals(t *testing.T) {
 		reloadNode(t, h, want)
 	}
 	r.write(t, h.id, config)
+	if os.Geteuid() == 0 {
+		reloadAsNobody(t, h)
+	}
 	r.install(t, "/bin/false")
 	reloadNode(t, h, "cannot reload")
 	// This one passes the check, and then crashes.
