@@ -16,14 +16,15 @@ async function send(c, number, setup, url) {
   const started = new Date();
   let last = performance.now();
   let pause = 0;
-  let attempts = 0;
+  const attempts = []; // the status or error of each
   const output = () => {
     if (c.stream) pause = Math.max(pause, performance.now() - last);
     last = performance.now();
   };
   const countedFetch = (...args) => {
-    attempts++;
-    return fetch(...args);
+    const response = fetch(...args);
+    response.then((r) => attempts.push(r.status), (error) => attempts.push(String(error.cause ?? error)));
+    return response;
   };
   const request = {
     ...c,
@@ -42,12 +43,12 @@ async function send(c, number, setup, url) {
     });
     const timeout = sleep(timeoutMs).then(() => Promise.reject(new Error("timed out")));
     check(c, await Promise.race([response, timeout]), streamed);
-    outcome = { retried: Number(attempts > 1) };
+    outcome = { retried: Number(attempts.length > 1) };
   } catch (error) {
     outcome = { failed: 1, first_error: `${c.api}, ${c.shape}: ${error.message}`.replace(/\s+/g, " ").slice(0, 400) };
   }
   output();
-  return { setup, started, api: c.api, shape: c.shape, longest_pause_ms: Math.round(pause), ...outcome };
+  return { setup, started, api: c.api, shape: c.shape, attempts, longest_pause_ms: Math.round(pause), ...outcome };
 }
 
 const targets = process.argv.slice(2).map((target) => target.split("="));
