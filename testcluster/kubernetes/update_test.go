@@ -81,6 +81,7 @@ func (r *release) deadServers(t *testing.T) {
 			wantUnready(t, standbys[1])
 		})
 		run(t, "kubectl", "rollout", "restart", "statefulset/llm")
+		run(t, "kubectl", "wait", "--for", "condition=Available=false", "deployment/llm-updater")
 		awaitUpdate(t)
 		r.settled(t, 3)
 	})
