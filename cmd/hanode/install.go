@@ -124,6 +124,9 @@ func planInstall(ctx context.Context, dir string, stderr io.Writer) (*installati
 // sandboxedPath matches a path, also after a flag's =, that the unit's ProtectHome or PrivateTmp hides.
 var sandboxedPath = regexp.MustCompile(`(?:^|=)(/(?:home|root|tmp|var/tmp)/.*)`)
 
+// relativePath matches an argument that is clearly a relative path. A word like org/model may be a name.
+var relativePath = regexp.MustCompile(`^(?:[\w-]+=)?(?:\.\.?|~)/`)
+
 // checkHost refuses another host's directory, and paths that root can use but the service cannot.
 func checkHost(o options) error {
 	if host, _, err := net.SplitHostPort(o.Listen); err == nil && net.ParseIP(host) != nil {
@@ -139,6 +142,11 @@ func checkHost(o options) error {
 	for _, word := range append([]string{backupDirOf(o)}, o.Child.Command...) {
 		if m := sandboxedPath.FindStringSubmatch(word); m != nil {
 			return fmt.Errorf("the service's sandbox hides %s: use a path under /opt or /srv in %s, or open the sandbox with 'systemctl edit hanode'", m[1], provision.ConfigFile)
+		}
+	}
+	for i, word := range o.Child.Command {
+		if relativePath.MatchString(word) || i == 0 && strings.Index(word, "/") > 0 {
+			return fmt.Errorf("the path in %s is relative, but the service runs in /: use an absolute path under /opt or /srv in %s", word, provision.ConfigFile)
 		}
 	}
 	return nil

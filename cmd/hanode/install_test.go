@@ -55,6 +55,9 @@ func TestInstall_Refused(t *testing.T) {
 		"hanode.yaml: no such": t.TempDir(),
 		"no-such-server":       dir("no-such-server"),
 		"hides /home/me/model": dir("true", "--model=/home/me/model"),
+		"./model is relative":  dir("true", "--model=./model"),
+		"~/model is relative":  dir("true", "--model", "~/model"),
+		"bin/vllm is relative": dir("venv/bin/vllm", "serve", "org/model"),
 	} {
 		if _, err := planInstall(t.Context(), dir, io.Discard); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
