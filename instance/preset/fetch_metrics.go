@@ -24,9 +24,9 @@ func FetchMetrics(ctx context.Context, kind string, cfg Config) ([]byte, error) 
 	address := cmp.Or(cfg.Metrics, c.base+"/metrics")
 	switch kind {
 	case "triton":
-		address, err = c.besides(lacks(kind), 8000, 8002, "/metrics")
+		address, err = c.besides(lacks(kind), 8000, 8002)
 	case "mlserver", "torchserve":
-		address, err = c.besides(lacks(kind), 8080, 8082, "/metrics")
+		address, err = c.besides(lacks(kind), 8080, 8082)
 	case "http": // the target is a health URL
 		target, _ := parseURL(cfg.Target)
 		address = target.ResolveReference(&url.URL{Path: "/metrics"}).String()

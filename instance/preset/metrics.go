@@ -249,7 +249,7 @@ func (l lacks) noMetrics(refusal *answer, flag string) error {
 
 // besides is a page on another port of the server's host, for servers that have their metrics there. It is
 // known only for a server on its usual port: of several on one host the page could be another's.
-func (c *client) besides(l lacks, usual, port int, path string) (string, error) {
+func (c *client) besides(l lacks, usual, port int) (string, error) {
 	if c.cfg.Metrics != "" {
 		return c.cfg.Metrics, nil
 	}
@@ -258,6 +258,6 @@ func (c *client) besides(l lacks, usual, port int, path string) (string, error) 
 		return "", l.no("has its metrics on another port, usually %d: set the metrics URL", port)
 	}
 	u.Host = net.JoinHostPort(u.Hostname(), strconv.Itoa(port))
-	u.Path = path
+	u.Path = "/metrics"
 	return u.String(), nil
 }

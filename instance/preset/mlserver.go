@@ -41,7 +41,7 @@ type mlserver struct {
 }
 
 func (s *mlserver) Progress(ctx context.Context) (Progress, error) {
-	page, err := s.client.besides(s.lacks, 8080, 8082, "/metrics")
+	page, err := s.client.besides(s.lacks, 8080, 8082)
 	if err != nil {
 		return Progress{}, err
 	}

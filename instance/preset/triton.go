@@ -54,7 +54,7 @@ type triton struct {
 }
 
 func (s *triton) Progress(ctx context.Context) (Progress, error) {
-	page, err := s.client.besides(s.lacks, 8000, 8002, "/metrics")
+	page, err := s.client.besides(s.lacks, 8000, 8002)
 	if err != nil {
 		return Progress{}, err
 	}

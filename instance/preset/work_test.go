@@ -133,7 +133,7 @@ ray_serve_replica_processing_queries{deployment="a"} 2.0
 		}
 	}
 	s := open(t, "triton", Config{Target: "http://127.0.0.1:8000"}).(*triton)
-	if page, err := s.client.besides(s.lacks, 8000, 8002, "/metrics"); err != nil || page != "http://127.0.0.1:8002/metrics" {
+	if page, err := s.client.besides(s.lacks, 8000, 8002); err != nil || page != "http://127.0.0.1:8002/metrics" {
 		t.Errorf("got %s, %v", page, err)
 	}
 }

@@ -35,7 +35,7 @@ func TestStatusPanel(t *testing.T) {
 	const ready, serving = pb.InstanceState_INSTANCE_STATE_READY, pb.GroupPhase_GROUP_PHASE_SERVING
 	for want, change := range map[string]func(*pb.StatusResponse){
 		"All is well|n2 primary ready n1 eligible standby Switch over|lag at least 3 entries": func(*pb.StatusResponse) {},
-		"Serving, with 1 problem|&lt;b&gt;disk":                                      func(st *pb.StatusResponse) { st.Problems = []string{"<b>disk"} },
+		"Serving, with 1 problem|&lt;b&gt;disk":                                               func(st *pb.StatusResponse) { st.Problems = []string{"<b>disk"} },
 		"Group chat has no serving primary|n1 eligible standby ready n2 former primary": func(st *pb.StatusResponse) {
 			st.Primaries[0].NodeId = ""
 		},
