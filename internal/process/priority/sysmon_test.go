@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 func TestThrottleSysmon(t *testing.T) {
@@ -27,7 +29,7 @@ func TestThrottleSysmon(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		stop := ThrottleSysmon()
-		<-time.After(5 * time.Second)
+		wait.Elapse(5 * time.Second)
 		if got := throttled(); !slices.Equal(got, ids[1:2]) {
 			t.Errorf("threads %v are throttled, want only %s", got, ids[1])
 		}
