@@ -60,7 +60,7 @@ func runUpdater(ctx context.Context, u *podupdate.Updater, checksum string) erro
 // chartCluster implements podupdate.Cluster.
 type chartCluster struct{ app *app }
 
-// with connects anew each time, because pods change their addresses and certificates are renewed.
+// with opens a new connection each time, because pods change their addresses and certificates are renewed.
 func (c chartCluster) with(ctx context.Context, timeout time.Duration, fn func(context.Context, *client.Client) error) error {
 	conn, err := c.app.connect()
 	if err != nil {

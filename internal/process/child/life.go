@@ -238,7 +238,7 @@ func (l *life) end(ctx context.Context, grace time.Duration) error {
 
 // signal has the keeper pass on a signal; it may have ended.
 func (l *life) signal(s syscall.Signal) {
-	_ = l.keeper.Signal(syscall.SIGCONT) // somebody may have stopped all that belongs to the node
+	_ = l.keeper.Signal(syscall.SIGCONT) // all processes of the node may have received SIGSTOP
 	l.order(newOrder(orderSignal, int64(s)))
 }
 
