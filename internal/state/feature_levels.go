@@ -45,6 +45,8 @@ var addedAtLevel = [feature.Highest + 1][]string{
 		"ClusterSettings.ancestors", "Ancestor.cluster_id", "Ancestor.index", "Ancestor.created_unix_ms", "Ancestor.named_index",
 		"ArchiveHeader.summary", "BackupSummary.sessions", "BackupSummary.groups", "BackupSummary.ancestors", "BackupSummary.purge_index", "BackupSummary.revoked",
 		"Grant.cluster_fault", "RenewBatch.Item.after_failsafe", "RenewBatch.Item.paused_ms", "RenewBatch.Item.resumed_ago_ms", "AvailabilityCursor.paused_ms",
+		"Grant.evidence", "Release.evidence", "Handover.evidence", "ReportExpiry.evidence",
+		"LossEvidence.served_ago_ms", "LossEvidence.paused_ms", "LossEvidence.resumed_ago_ms", "LossEvidence.no_quorum_ago_ms",
 		"Command.report_requests", "ReportRequests.group", "ReportRequests.batch", "ReportRequests.counts", "ReportRequests.node_id",
 		"ReportRequests.in_flight", "ReportRequests.process", "ReportRequests.unix_ms", "Grant.leader_age_ms", "Grant.holder_survived",
 		"RequestCounts.served", "RequestCounts.saved", "RequestCounts.failed", "RequestCounts.server_errors",

@@ -2491,7 +2491,10 @@ type HistoryResponse struct {
 	// beside that primary remembers the last 10 for as long as it runs: one that cannot be asked is left out.
 	Cancelled []*Transition `protobuf:"bytes,3,rep,name=cancelled,proto3" json:"cancelled,omitempty"`
 	// The outage that each transition ended, by transition number, as GetAvailability reports it.
-	Outages       map[uint64]*Outage `protobuf:"bytes,4,rep,name=outages,proto3" json:"outages,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Outages map[uint64]*Outage `protobuf:"bytes,4,rep,name=outages,proto3" json:"outages,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The outages that no transition ended, such as a pause or one that is ongoing, newest first.
+	// At most limit, and none from before the oldest of transitions.
+	OtherOutages  []*Outage `protobuf:"bytes,5,rep,name=other_outages,json=otherOutages,proto3" json:"other_outages,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2550,6 +2553,13 @@ func (x *HistoryResponse) GetCancelled() []*Transition {
 func (x *HistoryResponse) GetOutages() map[uint64]*Outage {
 	if x != nil {
 		return x.Outages
+	}
+	return nil
+}
+
+func (x *HistoryResponse) GetOtherOutages() []*Outage {
+	if x != nil {
+		return x.OtherOutages
 	}
 	return nil
 }
@@ -2744,12 +2754,13 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\x0eHistoryRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\x12+\n" +
-	"\x05level\x18\x03 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"\xc6\x02\n" +
+	"\x05level\x18\x03 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"\xff\x02\n" +
 	"\x0fHistoryResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x128\n" +
 	"\vtransitions\x18\x02 \x03(\v2\x16.hastate.v1.TransitionR\vtransitions\x124\n" +
 	"\tcancelled\x18\x03 \x03(\v2\x16.hastate.v1.TransitionR\tcancelled\x12B\n" +
-	"\aoutages\x18\x04 \x03(\v2(.hastate.v1.HistoryResponse.OutagesEntryR\aoutages\x1aN\n" +
+	"\aoutages\x18\x04 \x03(\v2(.hastate.v1.HistoryResponse.OutagesEntryR\aoutages\x127\n" +
+	"\rother_outages\x18\x05 \x03(\v2\x12.hastate.v1.OutageR\fotherOutages\x1aN\n" +
 	"\fOutagesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12(\n" +
 	"\x05value\x18\x02 \x01(\v2\x12.hastate.v1.OutageR\x05value:\x028\x01*s\n" +
@@ -2898,36 +2909,37 @@ var file_hastate_v1_group_proto_depIdxs = []int32{
 	8,  // 47: hastate.v1.HistoryResponse.transitions:type_name -> hastate.v1.Transition
 	8,  // 48: hastate.v1.HistoryResponse.cancelled:type_name -> hastate.v1.Transition
 	34, // 49: hastate.v1.HistoryResponse.outages:type_name -> hastate.v1.HistoryResponse.OutagesEntry
-	41, // 50: hastate.v1.HistoryResponse.OutagesEntry.value:type_name -> hastate.v1.Outage
-	9,  // 51: hastate.v1.GroupService.GetPrimary:input_type -> hastate.v1.GetPrimaryRequest
-	11, // 52: hastate.v1.GroupService.GetGroup:input_type -> hastate.v1.GetGroupRequest
-	13, // 53: hastate.v1.GroupService.ListGroups:input_type -> hastate.v1.ListGroupsRequest
-	15, // 54: hastate.v1.GroupService.Watch:input_type -> hastate.v1.WatchRequest
-	17, // 55: hastate.v1.GroupService.Configure:input_type -> hastate.v1.ConfigureRequest
-	19, // 56: hastate.v1.GroupService.DeleteGroup:input_type -> hastate.v1.DeleteGroupRequest
-	21, // 57: hastate.v1.GroupService.Switchover:input_type -> hastate.v1.SwitchoverRequest
-	23, // 58: hastate.v1.GroupService.CancelSwitchover:input_type -> hastate.v1.CancelSwitchoverRequest
-	26, // 59: hastate.v1.GroupService.Failover:input_type -> hastate.v1.FailoverRequest
-	28, // 60: hastate.v1.GroupService.Pause:input_type -> hastate.v1.PauseRequest
-	30, // 61: hastate.v1.GroupService.Resume:input_type -> hastate.v1.ResumeRequest
-	32, // 62: hastate.v1.GroupService.History:input_type -> hastate.v1.HistoryRequest
-	10, // 63: hastate.v1.GroupService.GetPrimary:output_type -> hastate.v1.GetPrimaryResponse
-	12, // 64: hastate.v1.GroupService.GetGroup:output_type -> hastate.v1.GetGroupResponse
-	14, // 65: hastate.v1.GroupService.ListGroups:output_type -> hastate.v1.ListGroupsResponse
-	16, // 66: hastate.v1.GroupService.Watch:output_type -> hastate.v1.WatchResponse
-	18, // 67: hastate.v1.GroupService.Configure:output_type -> hastate.v1.ConfigureResponse
-	20, // 68: hastate.v1.GroupService.DeleteGroup:output_type -> hastate.v1.DeleteGroupResponse
-	22, // 69: hastate.v1.GroupService.Switchover:output_type -> hastate.v1.SwitchoverResponse
-	24, // 70: hastate.v1.GroupService.CancelSwitchover:output_type -> hastate.v1.CancelSwitchoverResponse
-	27, // 71: hastate.v1.GroupService.Failover:output_type -> hastate.v1.FailoverResponse
-	29, // 72: hastate.v1.GroupService.Pause:output_type -> hastate.v1.PauseResponse
-	31, // 73: hastate.v1.GroupService.Resume:output_type -> hastate.v1.ResumeResponse
-	33, // 74: hastate.v1.GroupService.History:output_type -> hastate.v1.HistoryResponse
-	63, // [63:75] is the sub-list for method output_type
-	51, // [51:63] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	41, // 50: hastate.v1.HistoryResponse.other_outages:type_name -> hastate.v1.Outage
+	41, // 51: hastate.v1.HistoryResponse.OutagesEntry.value:type_name -> hastate.v1.Outage
+	9,  // 52: hastate.v1.GroupService.GetPrimary:input_type -> hastate.v1.GetPrimaryRequest
+	11, // 53: hastate.v1.GroupService.GetGroup:input_type -> hastate.v1.GetGroupRequest
+	13, // 54: hastate.v1.GroupService.ListGroups:input_type -> hastate.v1.ListGroupsRequest
+	15, // 55: hastate.v1.GroupService.Watch:input_type -> hastate.v1.WatchRequest
+	17, // 56: hastate.v1.GroupService.Configure:input_type -> hastate.v1.ConfigureRequest
+	19, // 57: hastate.v1.GroupService.DeleteGroup:input_type -> hastate.v1.DeleteGroupRequest
+	21, // 58: hastate.v1.GroupService.Switchover:input_type -> hastate.v1.SwitchoverRequest
+	23, // 59: hastate.v1.GroupService.CancelSwitchover:input_type -> hastate.v1.CancelSwitchoverRequest
+	26, // 60: hastate.v1.GroupService.Failover:input_type -> hastate.v1.FailoverRequest
+	28, // 61: hastate.v1.GroupService.Pause:input_type -> hastate.v1.PauseRequest
+	30, // 62: hastate.v1.GroupService.Resume:input_type -> hastate.v1.ResumeRequest
+	32, // 63: hastate.v1.GroupService.History:input_type -> hastate.v1.HistoryRequest
+	10, // 64: hastate.v1.GroupService.GetPrimary:output_type -> hastate.v1.GetPrimaryResponse
+	12, // 65: hastate.v1.GroupService.GetGroup:output_type -> hastate.v1.GetGroupResponse
+	14, // 66: hastate.v1.GroupService.ListGroups:output_type -> hastate.v1.ListGroupsResponse
+	16, // 67: hastate.v1.GroupService.Watch:output_type -> hastate.v1.WatchResponse
+	18, // 68: hastate.v1.GroupService.Configure:output_type -> hastate.v1.ConfigureResponse
+	20, // 69: hastate.v1.GroupService.DeleteGroup:output_type -> hastate.v1.DeleteGroupResponse
+	22, // 70: hastate.v1.GroupService.Switchover:output_type -> hastate.v1.SwitchoverResponse
+	24, // 71: hastate.v1.GroupService.CancelSwitchover:output_type -> hastate.v1.CancelSwitchoverResponse
+	27, // 72: hastate.v1.GroupService.Failover:output_type -> hastate.v1.FailoverResponse
+	29, // 73: hastate.v1.GroupService.Pause:output_type -> hastate.v1.PauseResponse
+	31, // 74: hastate.v1.GroupService.Resume:output_type -> hastate.v1.ResumeResponse
+	33, // 75: hastate.v1.GroupService.History:output_type -> hastate.v1.HistoryResponse
+	64, // [64:76] is the sub-list for method output_type
+	52, // [52:64] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_group_proto_init() }

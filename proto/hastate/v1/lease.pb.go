@@ -31,8 +31,11 @@ type PromiseRequest struct {
 	TtlMs uint32 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	// Log index of the committed Raft configuration whose voters the caller asks.
 	ConfigurationIndex uint64 `protobuf:"varint,4,opt,name=configuration_index,json=configurationIndex,proto3" json:"configuration_index,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// The total length of this epoch's pauses, and how long ago the last one ended.
+	PausedMs      uint64 `protobuf:"varint,5,opt,name=paused_ms,json=pausedMs,proto3" json:"paused_ms,omitempty"`
+	ResumedAgoMs  uint64 `protobuf:"varint,6,opt,name=resumed_ago_ms,json=resumedAgoMs,proto3" json:"resumed_ago_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PromiseRequest) Reset() {
@@ -89,6 +92,20 @@ func (x *PromiseRequest) GetTtlMs() uint32 {
 func (x *PromiseRequest) GetConfigurationIndex() uint64 {
 	if x != nil {
 		return x.ConfigurationIndex
+	}
+	return 0
+}
+
+func (x *PromiseRequest) GetPausedMs() uint64 {
+	if x != nil {
+		return x.PausedMs
+	}
+	return 0
+}
+
+func (x *PromiseRequest) GetResumedAgoMs() uint64 {
+	if x != nil {
+		return x.ResumedAgoMs
 	}
 	return 0
 }
@@ -241,12 +258,14 @@ var File_hastate_v1_lease_proto protoreflect.FileDescriptor
 const file_hastate_v1_lease_proto_rawDesc = "" +
 	"\n" +
 	"\x16hastate/v1/lease.proto\x12\n" +
-	"hastate.v1\"\x84\x01\n" +
+	"hastate.v1\"\xc7\x01\n" +
 	"\x0ePromiseRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x15\n" +
 	"\x06ttl_ms\x18\x03 \x01(\rR\x05ttlMs\x12/\n" +
-	"\x13configuration_index\x18\x04 \x01(\x04R\x12configurationIndex\"\x11\n" +
+	"\x13configuration_index\x18\x04 \x01(\x04R\x12configurationIndex\x12\x1b\n" +
+	"\tpaused_ms\x18\x05 \x01(\x04R\bpausedMs\x12$\n" +
+	"\x0eresumed_ago_ms\x18\x06 \x01(\x04R\fresumedAgoMs\"\x11\n" +
 	"\x0fPromiseResponse\"\x15\n" +
 	"\x13DescribeNodeRequest\"\x92\x02\n" +
 	"\x14DescribeNodeResponse\x12Z\n" +

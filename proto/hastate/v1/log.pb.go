@@ -1143,7 +1143,8 @@ type Grant struct {
 	// For how long the proposer has been the leader; 0 if unknown.
 	LeaderAgeMs uint64 `protobuf:"varint,13,opt,name=leader_age_ms,json=leaderAgeMs,proto3" json:"leader_age_ms,omitempty"`
 	// The last holder's node responds, and has not restarted since its last renewal.
-	HolderSurvived bool `protobuf:"varint,14,opt,name=holder_survived,json=holderSurvived,proto3" json:"holder_survived,omitempty"`
+	HolderSurvived bool          `protobuf:"varint,14,opt,name=holder_survived,json=holderSurvived,proto3" json:"holder_survived,omitempty"`
+	Evidence       *LossEvidence `protobuf:"bytes,15,opt,name=evidence,proto3" json:"evidence,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1276,6 +1277,13 @@ func (x *Grant) GetHolderSurvived() bool {
 	return false
 }
 
+func (x *Grant) GetEvidence() *LossEvidence {
+	if x != nil {
+		return x.Evidence
+	}
+	return nil
+}
+
 // RenewBatch renews all leases of one node in one command.
 type RenewBatch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1340,7 +1348,8 @@ type Release struct {
 	// The promotion did not succeed.
 	PromoteFailed bool `protobuf:"varint,5,opt,name=promote_failed,json=promoteFailed,proto3" json:"promote_failed,omitempty"`
 	// How long the holder took from the first sign of trouble to being fenced.
-	DetectMs      uint64 `protobuf:"varint,6,opt,name=detect_ms,json=detectMs,proto3" json:"detect_ms,omitempty"`
+	DetectMs      uint64        `protobuf:"varint,6,opt,name=detect_ms,json=detectMs,proto3" json:"detect_ms,omitempty"`
+	Evidence      *LossEvidence `protobuf:"bytes,7,opt,name=evidence,proto3" json:"evidence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1417,6 +1426,13 @@ func (x *Release) GetDetectMs() uint64 {
 	return 0
 }
 
+func (x *Release) GetEvidence() *LossEvidence {
+	if x != nil {
+		return x.Evidence
+	}
+	return nil
+}
+
 // Handover is a switchover: the holder's own release and the grant to the
 // target in one step.
 type Handover struct {
@@ -1432,7 +1448,8 @@ type Handover struct {
 	Reason     string         `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
 	GrantMs    uint64         `protobuf:"varint,9,opt,name=grant_ms,json=grantMs,proto3" json:"grant_ms,omitempty"`
 	// Empty: an operator.
-	DetectedBy    string `protobuf:"bytes,10,opt,name=detected_by,json=detectedBy,proto3" json:"detected_by,omitempty"`
+	DetectedBy    string        `protobuf:"bytes,10,opt,name=detected_by,json=detectedBy,proto3" json:"detected_by,omitempty"`
+	Evidence      *LossEvidence `protobuf:"bytes,11,opt,name=evidence,proto3" json:"evidence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1535,6 +1552,13 @@ func (x *Handover) GetDetectedBy() string {
 		return x.DetectedBy
 	}
 	return ""
+}
+
+func (x *Handover) GetEvidence() *LossEvidence {
+	if x != nil {
+		return x.Evidence
+	}
+	return nil
 }
 
 // Revoke refuses further renewals of an epoch, so that its lease runs out.
@@ -3647,7 +3671,8 @@ type ReportExpiry struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// The group's last_renew must still be this.
-	IfLastRenew   uint64 `protobuf:"varint,2,opt,name=if_last_renew,json=ifLastRenew,proto3" json:"if_last_renew,omitempty"`
+	IfLastRenew   uint64        `protobuf:"varint,2,opt,name=if_last_renew,json=ifLastRenew,proto3" json:"if_last_renew,omitempty"`
+	Evidence      *LossEvidence `protobuf:"bytes,3,opt,name=evidence,proto3" json:"evidence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3694,6 +3719,13 @@ func (x *ReportExpiry) GetIfLastRenew() uint64 {
 		return x.IfLastRenew
 	}
 	return 0
+}
+
+func (x *ReportExpiry) GetEvidence() *LossEvidence {
+	if x != nil {
+		return x.Evidence
+	}
+	return nil
 }
 
 // AvailabilityCursor is the open end of a group's availability record.
@@ -4554,6 +4586,79 @@ func (x *ReportService) GetAgoMs() uint64 {
 	return 0
 }
 
+// LossEvidence is what the leader knows about the end of a lease that the log does not show.
+// Only the availability record uses it.
+type LossEvidence struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// How long ago the holder last asked for a failsafe renewal while it served; 0 if it never did.
+	ServedAgoMs uint64 `protobuf:"varint,1,opt,name=served_ago_ms,json=servedAgoMs,proto3" json:"served_ago_ms,omitempty"`
+	// As in RenewBatch.Item.
+	PausedMs     uint64 `protobuf:"varint,2,opt,name=paused_ms,json=pausedMs,proto3" json:"paused_ms,omitempty"`
+	ResumedAgoMs uint64 `protobuf:"varint,3,opt,name=resumed_ago_ms,json=resumedAgoMs,proto3" json:"resumed_ago_ms,omitempty"`
+	// How long ago the leader's node last found that there was no quorum; 0 if it never did.
+	NoQuorumAgoMs uint64 `protobuf:"varint,4,opt,name=no_quorum_ago_ms,json=noQuorumAgoMs,proto3" json:"no_quorum_ago_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LossEvidence) Reset() {
+	*x = LossEvidence{}
+	mi := &file_hastate_v1_log_proto_msgTypes[53]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LossEvidence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LossEvidence) ProtoMessage() {}
+
+func (x *LossEvidence) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_log_proto_msgTypes[53]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LossEvidence.ProtoReflect.Descriptor instead.
+func (*LossEvidence) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_log_proto_rawDescGZIP(), []int{53}
+}
+
+func (x *LossEvidence) GetServedAgoMs() uint64 {
+	if x != nil {
+		return x.ServedAgoMs
+	}
+	return 0
+}
+
+func (x *LossEvidence) GetPausedMs() uint64 {
+	if x != nil {
+		return x.PausedMs
+	}
+	return 0
+}
+
+func (x *LossEvidence) GetResumedAgoMs() uint64 {
+	if x != nil {
+		return x.ResumedAgoMs
+	}
+	return 0
+}
+
+func (x *LossEvidence) GetNoQuorumAgoMs() uint64 {
+	if x != nil {
+		return x.NoQuorumAgoMs
+	}
+	return 0
+}
+
 type Expire_SessionItem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
@@ -4566,7 +4671,7 @@ type Expire_SessionItem struct {
 
 func (x *Expire_SessionItem) Reset() {
 	*x = Expire_SessionItem{}
-	mi := &file_hastate_v1_log_proto_msgTypes[53]
+	mi := &file_hastate_v1_log_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4578,7 +4683,7 @@ func (x *Expire_SessionItem) String() string {
 func (*Expire_SessionItem) ProtoMessage() {}
 
 func (x *Expire_SessionItem) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[53]
+	mi := &file_hastate_v1_log_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4626,7 +4731,7 @@ type Expire_ClientItem struct {
 
 func (x *Expire_ClientItem) Reset() {
 	*x = Expire_ClientItem{}
-	mi := &file_hastate_v1_log_proto_msgTypes[54]
+	mi := &file_hastate_v1_log_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4638,7 +4743,7 @@ func (x *Expire_ClientItem) String() string {
 func (*Expire_ClientItem) ProtoMessage() {}
 
 func (x *Expire_ClientItem) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[54]
+	mi := &file_hastate_v1_log_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4683,7 +4788,7 @@ type RenewBatch_Item struct {
 
 func (x *RenewBatch_Item) Reset() {
 	*x = RenewBatch_Item{}
-	mi := &file_hastate_v1_log_proto_msgTypes[55]
+	mi := &file_hastate_v1_log_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4695,7 +4800,7 @@ func (x *RenewBatch_Item) String() string {
 func (*RenewBatch_Item) ProtoMessage() {}
 
 func (x *RenewBatch_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[55]
+	mi := &file_hastate_v1_log_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4756,7 +4861,7 @@ type ClientRecord_Answered struct {
 
 func (x *ClientRecord_Answered) Reset() {
 	*x = ClientRecord_Answered{}
-	mi := &file_hastate_v1_log_proto_msgTypes[56]
+	mi := &file_hastate_v1_log_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4768,7 +4873,7 @@ func (x *ClientRecord_Answered) String() string {
 func (*ClientRecord_Answered) ProtoMessage() {}
 
 func (x *ClientRecord_Answered) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_log_proto_msgTypes[56]
+	mi := &file_hastate_v1_log_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4874,7 +4979,7 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x06if_seq\x18\x02 \x01(\x04R\x05ifSeq\"1\n" +
 	"\x03Age\x12\x13\n" +
 	"\x05if_ms\x18\x01 \x01(\x04R\x04ifMs\x12\x15\n" +
-	"\x06add_ms\x18\x02 \x01(\x04R\x05addMs\"\xbe\x03\n" +
+	"\x06add_ms\x18\x02 \x01(\x04R\x05addMs\"\xf4\x03\n" +
 	"\x05Grant\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\x15\n" +
@@ -4893,7 +4998,8 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\bgrant_ms\x18\v \x01(\x04R\agrantMs\x12#\n" +
 	"\rcluster_fault\x18\f \x01(\bR\fclusterFault\x12\"\n" +
 	"\rleader_age_ms\x18\r \x01(\x04R\vleaderAgeMs\x12'\n" +
-	"\x0fholder_survived\x18\x0e \x01(\bR\x0eholderSurvived\"\xf6\x01\n" +
+	"\x0fholder_survived\x18\x0e \x01(\bR\x0eholderSurvived\x124\n" +
+	"\bevidence\x18\x0f \x01(\v2\x18.hastate.v1.LossEvidenceR\bevidence\"\xf6\x01\n" +
 	"\n" +
 	"RenewBatch\x12\x16\n" +
 	"\x06holder\x18\x01 \x01(\tR\x06holder\x121\n" +
@@ -4903,14 +5009,15 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12%\n" +
 	"\x0eafter_failsafe\x18\x03 \x01(\bR\rafterFailsafe\x12\x1b\n" +
 	"\tpaused_ms\x18\x04 \x01(\x04R\bpausedMs\x12$\n" +
-	"\x0eresumed_ago_ms\x18\x05 \x01(\x04R\fresumedAgoMs\"\xa9\x01\n" +
+	"\x0eresumed_ago_ms\x18\x05 \x01(\x04R\fresumedAgoMs\"\xdf\x01\n" +
 	"\aRelease\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12%\n" +
 	"\x0epromote_failed\x18\x05 \x01(\bR\rpromoteFailed\x12\x1b\n" +
-	"\tdetect_ms\x18\x06 \x01(\x04R\bdetectMs\"\x9a\x02\n" +
+	"\tdetect_ms\x18\x06 \x01(\x04R\bdetectMs\x124\n" +
+	"\bevidence\x18\a \x01(\v2\x18.hastate.v1.LossEvidenceR\bevidence\"\xd0\x02\n" +
 	"\bHandover\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x19\n" +
@@ -4925,7 +5032,8 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\bgrant_ms\x18\t \x01(\x04R\agrantMs\x12\x1f\n" +
 	"\vdetected_by\x18\n" +
 	" \x01(\tR\n" +
-	"detectedBy\"Q\n" +
+	"detectedBy\x124\n" +
+	"\bevidence\x18\v \x01(\v2\x18.hastate.v1.LossEvidenceR\bevidence\"Q\n" +
 	"\x06Revoke\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x19\n" +
 	"\bif_epoch\x18\x02 \x01(\x04R\aifEpoch\x12\x16\n" +
@@ -5070,10 +5178,11 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x0erequest_period\x18\n" +
 	" \x01(\v2\x19.hastate.v1.RequestPeriodH\x00R\rrequestPeriod\x12E\n" +
 	"\x0frequest_batches\x18\v \x01(\v2\x1a.hastate.v1.RequestBatchesH\x00R\x0erequestBatchesB\x06\n" +
-	"\x04kind\"H\n" +
+	"\x04kind\"~\n" +
 	"\fReportExpiry\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\"\n" +
-	"\rif_last_renew\x18\x02 \x01(\x04R\vifLastRenew\"\x92\x02\n" +
+	"\rif_last_renew\x18\x02 \x01(\x04R\vifLastRenew\x124\n" +
+	"\bevidence\x18\x03 \x01(\v2\x18.hastate.v1.LossEvidenceR\bevidence\"\x92\x02\n" +
 	"\x12AvailabilityCursor\x12\"\n" +
 	"\rsince_unix_ms\x18\x01 \x01(\x03R\vsinceUnixMs\x12 \n" +
 	"\fseen_unix_ms\x18\x02 \x01(\x03R\n" +
@@ -5153,7 +5262,12 @@ const file_hastate_v1_log_proto_rawDesc = "" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12-\n" +
 	"\x05cause\x18\x03 \x01(\x0e2\x17.hastate.v1.OutageCauseR\x05cause\x12\x15\n" +
-	"\x06ago_ms\x18\x04 \x01(\x04R\x05agoMs*\xbc\x01\n" +
+	"\x06ago_ms\x18\x04 \x01(\x04R\x05agoMs\"\x9e\x01\n" +
+	"\fLossEvidence\x12\"\n" +
+	"\rserved_ago_ms\x18\x01 \x01(\x04R\vservedAgoMs\x12\x1b\n" +
+	"\tpaused_ms\x18\x02 \x01(\x04R\bpausedMs\x12$\n" +
+	"\x0eresumed_ago_ms\x18\x03 \x01(\x04R\fresumedAgoMs\x12'\n" +
+	"\x10no_quorum_ago_ms\x18\x04 \x01(\x04R\rnoQuorumAgoMs*\xbc\x01\n" +
 	"\vRolloutStep\x12\x1c\n" +
 	"\x18ROLLOUT_STEP_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11ROLLOUT_STEP_TAKE\x10\x01\x12\x15\n" +
@@ -5190,7 +5304,7 @@ func file_hastate_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_hastate_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
+var file_hastate_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
 var file_hastate_v1_log_proto_goTypes = []any{
 	(RolloutStep)(0),              // 0: hastate.v1.RolloutStep
 	(ResultCode)(0),               // 1: hastate.v1.ResultCode
@@ -5247,30 +5361,31 @@ var file_hastate_v1_log_proto_goTypes = []any{
 	(*ReportRequests)(nil),        // 52: hastate.v1.ReportRequests
 	(*RequestBatches)(nil),        // 53: hastate.v1.RequestBatches
 	(*ReportService)(nil),         // 54: hastate.v1.ReportService
-	(*Expire_SessionItem)(nil),    // 55: hastate.v1.Expire.SessionItem
-	(*Expire_ClientItem)(nil),     // 56: hastate.v1.Expire.ClientItem
-	(*RenewBatch_Item)(nil),       // 57: hastate.v1.RenewBatch.Item
-	(*ClientRecord_Answered)(nil), // 58: hastate.v1.ClientRecord.Answered
-	(*RequestId)(nil),             // 59: hastate.v1.RequestId
-	(*Drill)(nil),                 // 60: hastate.v1.Drill
-	(*SessionOp)(nil),             // 61: hastate.v1.SessionOp
-	(TransitionKind)(0),           // 62: hastate.v1.TransitionKind
-	(*ModelRef)(nil),              // 63: hastate.v1.ModelRef
-	(*GroupPolicy)(nil),           // 64: hastate.v1.GroupPolicy
-	(*Instance)(nil),              // 65: hastate.v1.Instance
-	(*ModelVersion)(nil),          // 66: hastate.v1.ModelVersion
-	(*RolloutPlan)(nil),           // 67: hastate.v1.RolloutPlan
-	(RolloutOrder)(0),             // 68: hastate.v1.RolloutOrder
-	(*Member)(nil),                // 69: hastate.v1.Member
-	(*RequestPeriod)(nil),         // 70: hastate.v1.RequestPeriod
-	(OutageCause)(0),              // 71: hastate.v1.OutageCause
-	(*CauseTotal)(nil),            // 72: hastate.v1.CauseTotal
-	(*SessionOpResult)(nil),       // 73: hastate.v1.SessionOpResult
-	(*RequestCounts)(nil),         // 74: hastate.v1.RequestCounts
+	(*LossEvidence)(nil),          // 55: hastate.v1.LossEvidence
+	(*Expire_SessionItem)(nil),    // 56: hastate.v1.Expire.SessionItem
+	(*Expire_ClientItem)(nil),     // 57: hastate.v1.Expire.ClientItem
+	(*RenewBatch_Item)(nil),       // 58: hastate.v1.RenewBatch.Item
+	(*ClientRecord_Answered)(nil), // 59: hastate.v1.ClientRecord.Answered
+	(*RequestId)(nil),             // 60: hastate.v1.RequestId
+	(*Drill)(nil),                 // 61: hastate.v1.Drill
+	(*SessionOp)(nil),             // 62: hastate.v1.SessionOp
+	(TransitionKind)(0),           // 63: hastate.v1.TransitionKind
+	(*ModelRef)(nil),              // 64: hastate.v1.ModelRef
+	(*GroupPolicy)(nil),           // 65: hastate.v1.GroupPolicy
+	(*Instance)(nil),              // 66: hastate.v1.Instance
+	(*ModelVersion)(nil),          // 67: hastate.v1.ModelVersion
+	(*RolloutPlan)(nil),           // 68: hastate.v1.RolloutPlan
+	(RolloutOrder)(0),             // 69: hastate.v1.RolloutOrder
+	(*Member)(nil),                // 70: hastate.v1.Member
+	(*RequestPeriod)(nil),         // 71: hastate.v1.RequestPeriod
+	(OutageCause)(0),              // 72: hastate.v1.OutageCause
+	(*CauseTotal)(nil),            // 73: hastate.v1.CauseTotal
+	(*SessionOpResult)(nil),       // 74: hastate.v1.SessionOpResult
+	(*RequestCounts)(nil),         // 75: hastate.v1.RequestCounts
 }
 var file_hastate_v1_log_proto_depIdxs = []int32{
 	3,  // 0: hastate.v1.Entry.commands:type_name -> hastate.v1.Command
-	59, // 1: hastate.v1.Command.request:type_name -> hastate.v1.RequestId
+	60, // 1: hastate.v1.Command.request:type_name -> hastate.v1.RequestId
 	4,  // 2: hastate.v1.Command.sessions:type_name -> hastate.v1.SessionOps
 	5,  // 3: hastate.v1.Command.open_client:type_name -> hastate.v1.OpenClient
 	6,  // 4: hastate.v1.Command.expire:type_name -> hastate.v1.Expire
@@ -5307,53 +5422,57 @@ var file_hastate_v1_log_proto_depIdxs = []int32{
 	39, // 35: hastate.v1.Command.erase_deleted:type_name -> hastate.v1.EraseDeleted
 	43, // 36: hastate.v1.Command.recover:type_name -> hastate.v1.Recover
 	45, // 37: hastate.v1.Command.report_expiry:type_name -> hastate.v1.ReportExpiry
-	60, // 38: hastate.v1.Command.set_drill:type_name -> hastate.v1.Drill
+	61, // 38: hastate.v1.Command.set_drill:type_name -> hastate.v1.Drill
 	52, // 39: hastate.v1.Command.report_requests:type_name -> hastate.v1.ReportRequests
 	54, // 40: hastate.v1.Command.report_service:type_name -> hastate.v1.ReportService
-	61, // 41: hastate.v1.SessionOps.ops:type_name -> hastate.v1.SessionOp
-	55, // 42: hastate.v1.Expire.sessions:type_name -> hastate.v1.Expire.SessionItem
-	56, // 43: hastate.v1.Expire.clients:type_name -> hastate.v1.Expire.ClientItem
-	62, // 44: hastate.v1.Grant.kind:type_name -> hastate.v1.TransitionKind
-	57, // 45: hastate.v1.RenewBatch.items:type_name -> hastate.v1.RenewBatch.Item
-	62, // 46: hastate.v1.Handover.kind:type_name -> hastate.v1.TransitionKind
-	63, // 47: hastate.v1.Serving.model:type_name -> hastate.v1.ModelRef
-	64, // 48: hastate.v1.ConfigureGroup.policy:type_name -> hastate.v1.GroupPolicy
-	63, // 49: hastate.v1.ConfigureGroup.desired_model:type_name -> hastate.v1.ModelRef
-	65, // 50: hastate.v1.ReportInstance.instance:type_name -> hastate.v1.Instance
-	66, // 51: hastate.v1.RegisterModel.model:type_name -> hastate.v1.ModelVersion
-	63, // 52: hastate.v1.StartRollout.target:type_name -> hastate.v1.ModelRef
-	67, // 53: hastate.v1.StartRollout.plan:type_name -> hastate.v1.RolloutPlan
-	68, // 54: hastate.v1.SteerRollout.order:type_name -> hastate.v1.RolloutOrder
-	0,  // 55: hastate.v1.AdvanceRollout.step:type_name -> hastate.v1.RolloutStep
-	69, // 56: hastate.v1.SetMember.member:type_name -> hastate.v1.Member
-	36, // 57: hastate.v1.RevokeCertificate.certificate:type_name -> hastate.v1.RevokedCertificate
-	38, // 58: hastate.v1.AppendAudit.entries:type_name -> hastate.v1.AuditEntry
-	36, // 59: hastate.v1.ClusterSettings.revoked:type_name -> hastate.v1.RevokedCertificate
-	60, // 60: hastate.v1.ClusterSettings.drill:type_name -> hastate.v1.Drill
-	41, // 61: hastate.v1.ClusterSettings.ancestors:type_name -> hastate.v1.Ancestor
-	41, // 62: hastate.v1.BackupSummary.ancestors:type_name -> hastate.v1.Ancestor
-	40, // 63: hastate.v1.ClusterRecord.settings:type_name -> hastate.v1.ClusterSettings
-	38, // 64: hastate.v1.ClusterRecord.audit:type_name -> hastate.v1.AuditEntry
-	46, // 65: hastate.v1.ClusterRecord.availability_cursor:type_name -> hastate.v1.AvailabilityCursor
-	47, // 66: hastate.v1.ClusterRecord.availability_span:type_name -> hastate.v1.AvailabilitySpan
-	70, // 67: hastate.v1.ClusterRecord.request_period:type_name -> hastate.v1.RequestPeriod
-	53, // 68: hastate.v1.ClusterRecord.request_batches:type_name -> hastate.v1.RequestBatches
-	71, // 69: hastate.v1.AvailabilityCursor.cause:type_name -> hastate.v1.OutageCause
-	72, // 70: hastate.v1.AvailabilitySpan.down:type_name -> hastate.v1.CauseTotal
-	1,  // 71: hastate.v1.Result.code:type_name -> hastate.v1.ResultCode
-	73, // 72: hastate.v1.Result.sessions:type_name -> hastate.v1.SessionOpResult
-	49, // 73: hastate.v1.Result.refused:type_name -> hastate.v1.RenewRefusal
-	58, // 74: hastate.v1.ClientRecord.answered:type_name -> hastate.v1.ClientRecord.Answered
-	42, // 75: hastate.v1.ArchiveHeader.summary:type_name -> hastate.v1.BackupSummary
-	74, // 76: hastate.v1.ReportRequests.counts:type_name -> hastate.v1.RequestCounts
-	52, // 77: hastate.v1.RequestBatches.last:type_name -> hastate.v1.ReportRequests
-	71, // 78: hastate.v1.ReportService.cause:type_name -> hastate.v1.OutageCause
-	48, // 79: hastate.v1.ClientRecord.Answered.result:type_name -> hastate.v1.Result
-	80, // [80:80] is the sub-list for method output_type
-	80, // [80:80] is the sub-list for method input_type
-	80, // [80:80] is the sub-list for extension type_name
-	80, // [80:80] is the sub-list for extension extendee
-	0,  // [0:80] is the sub-list for field type_name
+	62, // 41: hastate.v1.SessionOps.ops:type_name -> hastate.v1.SessionOp
+	56, // 42: hastate.v1.Expire.sessions:type_name -> hastate.v1.Expire.SessionItem
+	57, // 43: hastate.v1.Expire.clients:type_name -> hastate.v1.Expire.ClientItem
+	63, // 44: hastate.v1.Grant.kind:type_name -> hastate.v1.TransitionKind
+	55, // 45: hastate.v1.Grant.evidence:type_name -> hastate.v1.LossEvidence
+	58, // 46: hastate.v1.RenewBatch.items:type_name -> hastate.v1.RenewBatch.Item
+	55, // 47: hastate.v1.Release.evidence:type_name -> hastate.v1.LossEvidence
+	63, // 48: hastate.v1.Handover.kind:type_name -> hastate.v1.TransitionKind
+	55, // 49: hastate.v1.Handover.evidence:type_name -> hastate.v1.LossEvidence
+	64, // 50: hastate.v1.Serving.model:type_name -> hastate.v1.ModelRef
+	65, // 51: hastate.v1.ConfigureGroup.policy:type_name -> hastate.v1.GroupPolicy
+	64, // 52: hastate.v1.ConfigureGroup.desired_model:type_name -> hastate.v1.ModelRef
+	66, // 53: hastate.v1.ReportInstance.instance:type_name -> hastate.v1.Instance
+	67, // 54: hastate.v1.RegisterModel.model:type_name -> hastate.v1.ModelVersion
+	64, // 55: hastate.v1.StartRollout.target:type_name -> hastate.v1.ModelRef
+	68, // 56: hastate.v1.StartRollout.plan:type_name -> hastate.v1.RolloutPlan
+	69, // 57: hastate.v1.SteerRollout.order:type_name -> hastate.v1.RolloutOrder
+	0,  // 58: hastate.v1.AdvanceRollout.step:type_name -> hastate.v1.RolloutStep
+	70, // 59: hastate.v1.SetMember.member:type_name -> hastate.v1.Member
+	36, // 60: hastate.v1.RevokeCertificate.certificate:type_name -> hastate.v1.RevokedCertificate
+	38, // 61: hastate.v1.AppendAudit.entries:type_name -> hastate.v1.AuditEntry
+	36, // 62: hastate.v1.ClusterSettings.revoked:type_name -> hastate.v1.RevokedCertificate
+	61, // 63: hastate.v1.ClusterSettings.drill:type_name -> hastate.v1.Drill
+	41, // 64: hastate.v1.ClusterSettings.ancestors:type_name -> hastate.v1.Ancestor
+	41, // 65: hastate.v1.BackupSummary.ancestors:type_name -> hastate.v1.Ancestor
+	40, // 66: hastate.v1.ClusterRecord.settings:type_name -> hastate.v1.ClusterSettings
+	38, // 67: hastate.v1.ClusterRecord.audit:type_name -> hastate.v1.AuditEntry
+	46, // 68: hastate.v1.ClusterRecord.availability_cursor:type_name -> hastate.v1.AvailabilityCursor
+	47, // 69: hastate.v1.ClusterRecord.availability_span:type_name -> hastate.v1.AvailabilitySpan
+	71, // 70: hastate.v1.ClusterRecord.request_period:type_name -> hastate.v1.RequestPeriod
+	53, // 71: hastate.v1.ClusterRecord.request_batches:type_name -> hastate.v1.RequestBatches
+	55, // 72: hastate.v1.ReportExpiry.evidence:type_name -> hastate.v1.LossEvidence
+	72, // 73: hastate.v1.AvailabilityCursor.cause:type_name -> hastate.v1.OutageCause
+	73, // 74: hastate.v1.AvailabilitySpan.down:type_name -> hastate.v1.CauseTotal
+	1,  // 75: hastate.v1.Result.code:type_name -> hastate.v1.ResultCode
+	74, // 76: hastate.v1.Result.sessions:type_name -> hastate.v1.SessionOpResult
+	49, // 77: hastate.v1.Result.refused:type_name -> hastate.v1.RenewRefusal
+	59, // 78: hastate.v1.ClientRecord.answered:type_name -> hastate.v1.ClientRecord.Answered
+	42, // 79: hastate.v1.ArchiveHeader.summary:type_name -> hastate.v1.BackupSummary
+	75, // 80: hastate.v1.ReportRequests.counts:type_name -> hastate.v1.RequestCounts
+	52, // 81: hastate.v1.RequestBatches.last:type_name -> hastate.v1.ReportRequests
+	72, // 82: hastate.v1.ReportService.cause:type_name -> hastate.v1.OutageCause
+	48, // 83: hastate.v1.ClientRecord.Answered.result:type_name -> hastate.v1.Result
+	84, // [84:84] is the sub-list for method output_type
+	84, // [84:84] is the sub-list for method input_type
+	84, // [84:84] is the sub-list for extension type_name
+	84, // [84:84] is the sub-list for extension extendee
+	0,  // [0:84] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_log_proto_init() }
@@ -5424,7 +5543,7 @@ func file_hastate_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_log_proto_rawDesc), len(file_hastate_v1_log_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   57,
+			NumMessages:   58,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

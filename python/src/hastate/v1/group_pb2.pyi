@@ -442,7 +442,7 @@ class HistoryRequest(_message.Message):
     def __init__(self, group: _Optional[str] = ..., limit: _Optional[int] = ..., level: _Optional[_Union[_common_pb2.ReadLevel, str]] = ...) -> None: ...
 
 class HistoryResponse(_message.Message):
-    __slots__ = ("header", "transitions", "cancelled", "outages")
+    __slots__ = ("header", "transitions", "cancelled", "outages", "other_outages")
     class OutagesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -454,8 +454,10 @@ class HistoryResponse(_message.Message):
     TRANSITIONS_FIELD_NUMBER: _ClassVar[int]
     CANCELLED_FIELD_NUMBER: _ClassVar[int]
     OUTAGES_FIELD_NUMBER: _ClassVar[int]
+    OTHER_OUTAGES_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ReplyHeader
     transitions: _containers.RepeatedCompositeFieldContainer[Transition]
     cancelled: _containers.RepeatedCompositeFieldContainer[Transition]
     outages: _containers.MessageMap[int, _availability_pb2.Outage]
-    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., transitions: _Optional[_Iterable[_Union[Transition, _Mapping]]] = ..., cancelled: _Optional[_Iterable[_Union[Transition, _Mapping]]] = ..., outages: _Optional[_Mapping[int, _availability_pb2.Outage]] = ...) -> None: ...
+    other_outages: _containers.RepeatedCompositeFieldContainer[_availability_pb2.Outage]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., transitions: _Optional[_Iterable[_Union[Transition, _Mapping]]] = ..., cancelled: _Optional[_Iterable[_Union[Transition, _Mapping]]] = ..., outages: _Optional[_Mapping[int, _availability_pb2.Outage]] = ..., other_outages: _Optional[_Iterable[_Union[_availability_pb2.Outage, _Mapping]]] = ...) -> None: ...
