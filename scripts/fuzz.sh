@@ -42,6 +42,8 @@ idle() {
 
 targets=0 total=0 failed=
 for package in $(go list $packages); do
+	# Listing links the test binary, so skip packages without a target.
+	grep -qs '^func Fuzz' "$(go list -find -f '{{.Dir}}' "$package")"/*_test.go || continue
 	names=$(go test -list '^Fuzz' "$package") || { echo "$names"; failed="$failed $package"; continue; }
 	names=$(echo "$names" | grep '^Fuzz' | grep -E "$pattern")
 	# Built before, so that the time of a target is its own.
