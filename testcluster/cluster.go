@@ -21,6 +21,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/storage/logstore"
+	"github.com/hastate/hastate/internal/testutil/memdir"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -94,7 +95,7 @@ func New(tb testing.TB, o Options) *Cluster {
 			o.Profile = election.Lan
 		}
 	}
-	c := &Cluster{tb: tb, options: o, dir: memoryDir(tb), Network: transport.NewNetwork()}
+	c := &Cluster{tb: tb, options: o, dir: memdir.New(tb), Network: transport.NewNetwork()}
 	var join []string
 	for range o.Nodes {
 		join = append(join, newAddress(tb))
@@ -327,22 +328,6 @@ func (c *Cluster) Client() *client.Client {
 		}
 	})
 	return cl
-}
-
-// memoryDir is a folder in memory where there is one: these tests are not about
-// the disk, and a busy disk makes leaders step down.
-func memoryDir(tb testing.TB) string {
-	tb.Helper()
-	dir, err := os.MkdirTemp("/dev/shm", "hastate-test-") //nolint:usetesting // not on the disk
-	if err != nil {
-		return tb.TempDir()
-	}
-	tb.Cleanup(func() {
-		if err := os.RemoveAll(dir); err != nil {
-			tb.Errorf("remove %s: %v", dir, err)
-		}
-	})
-	return dir
 }
 
 // testLogger writes a node's log into the test's when HASTATE_TEST_LOG is set.

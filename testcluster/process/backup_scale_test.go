@@ -34,7 +34,7 @@ func TestBackups_Scale(t *testing.T) {
 	}
 	m := startMinIO(t)
 	recipient, identity := newAgeKey(t)
-	c := newCluster(t, options{models: true, nodeArgs: func(string) []string {
+	c := newCluster(t, options{dirs: onDisk(t), models: true, nodeArgs: func(string) []string {
 		return append(m.flags(), "--backup-to", m.location("scale"), "--backup-every", "0 0 1 1 *", "--backup-recipients", recipient)
 	}})
 	for done := 0; done < *backupSessions; {

@@ -30,7 +30,7 @@ func TestConversationLoad(t *testing.T) {
 		t.Skip("it is a benchmark: use make bench-conversations")
 	}
 	const turns, itemBytes, window = 1000, 2000, 100
-	c := newCluster(t, options{models: true})
+	c := newCluster(t, options{dirs: onDisk(t), models: true})
 	_, epoch := c.serving(0)
 	logMemory := func(when string) {
 		for _, h := range c.hosts {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 
 var shellBlock = regexp.MustCompile("(?ms)^```sh\n(.*?)^```$")
@@ -55,7 +56,7 @@ func TestGettingStarted(t *testing.T) {
 			// The page uses fixed ports, so each section gets a loopback address of its own.
 			pid := os.Getpid()
 			script = strings.ReplaceAll(script, "127.0.0.1", fmt.Sprintf("127.%d.%d.%d", 1+pid/256%254, pid%256, i))
-			out := runScript(t, script, "-eux", "PATH="+path, "TMPDIR="+t.TempDir())
+			out := runScript(t, script, "-eux", "PATH="+path, "TMPDIR="+memdir.New(t))
 			if !strings.Contains(out, `"object":"text_completion"`) {
 				t.Errorf("no completion came back:\n%s", out)
 			}

@@ -24,6 +24,7 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/testutil/memdir"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -197,7 +198,7 @@ func newCluster(t *testing.T, o options) *cluster {
 		if o.nodeArgs != nil {
 			h.nodeArgs = o.nodeArgs(h.id)
 		}
-		if h.dir = t.TempDir(); i < len(o.dirs) {
+		if h.dir = memdir.New(t); i < len(o.dirs) {
 			h.dir = o.dirs[i]
 		}
 		h.conn = dial(t, h.grpc, o.dial...)
@@ -404,4 +405,10 @@ func (c *cluster) serving(above uint64) (*host, uint64) {
 func readAll(r io.Reader) string {
 	text, _ := io.ReadAll(io.LimitReader(r, 4096)) // only for the text
 	return string(text)
+}
+
+// onDisk returns data directories for a measurement, which must include the cost of the disk.
+func onDisk(t *testing.T) []string {
+	t.Helper()
+	return []string{t.TempDir(), t.TempDir(), t.TempDir()}
 }

@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 
 // TestReadme_SecureCluster runs the README's commands for a cluster with mutual TLS.
@@ -24,7 +26,7 @@ func TestReadme_SecureCluster(t *testing.T) {
 	if block == nil {
 		t.Fatal("the README has no commands under \"A secure cluster\"")
 	}
-	pid, dir := os.Getpid(), t.TempDir()
+	pid, dir := os.Getpid(), memdir.New(t)
 	script := strings.ReplaceAll(block[1], "127.0.0.1", fmt.Sprintf("127.%d.%d.100", 1+pid/256%254, pid%256))
 	out := runScript(t, "cd \"$HOME\"\n"+script+`
 until hactl group set llm --drain 5s; do :; done
