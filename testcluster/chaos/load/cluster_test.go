@@ -62,7 +62,8 @@ func TestLoad_RealCluster(t *testing.T) {
 		progress(ctx, t, l)
 		l.NextChapter()
 	}
-	if err := l.Stop(ctx); err != nil {
+	// Wait for the watch of each node too: after the restart, it may still be listing the sessions.
+	if err := l.Stop(ctx, c.Endpoints()...); err != nil {
 		t.Error(err)
 	}
 	seconds := clock.Boot{}.Now().Sub(begun).Seconds()
