@@ -68,6 +68,8 @@ type index struct {
 	names      names
 	// mortals is how many sessions have a time to live.
 	mortals int
+	// clearMarkers is how many session IDs start with ClearMarkerPrefix.
+	clearMarkers int
 	// order has the sessions in the order of their keys, but for some of those in fresh. Only
 	// lists need it: see arrange.
 	order order
@@ -164,6 +166,9 @@ func (x *index) set(n uint32, h head, mortal bool) {
 		e.waiting = true
 		x.fresh = append(x.fresh, n)
 	}
+	if e.revision == 0 && x.isClearMarker(n) {
+		x.clearMarkers++
+	}
 	x.setMortal(e, mortal)
 	e.head = h
 }
@@ -174,6 +179,9 @@ func (x *index) unset(n uint32) {
 	if e.ordered {
 		x.order.remove(x, x.key(n))
 		e.ordered = false
+	}
+	if e.revision != 0 && x.isClearMarker(n) {
+		x.clearMarkers--
 	}
 	x.setMortal(e, false)
 	e.head = head{}

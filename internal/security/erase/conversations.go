@@ -16,7 +16,7 @@ import (
 
 // docs/conversations.md specifies these names.
 const (
-	clearPrefix, clearValue = "conv-clear/", "hastate: cleared conversation"
+	clearPrefix, clearValue = fsm.ClearMarkerPrefix, "hastate: cleared conversation"
 	chunkPrefix             = "conv-data/"
 )
 
@@ -26,6 +26,9 @@ const clearInterval = 10 * time.Second
 // were interrupted, and retries at the next interval.
 func (s Server) FinishClears(ctx context.Context) error {
 	for retry.Sleep(ctx, timeralign.In(clearInterval)) == nil {
+		if !s.Eraser.dir.State.HasClearMarkers() {
+			continue // listing would sort all new session keys under the state's lock
+		}
 		for _, group := range s.Eraser.dir.State.SessionGroups() {
 			if err := s.finishClears(ctx, group); err != nil && ctx.Err() == nil {
 				s.Eraser.log.Warn("cannot delete the data of a cleared conversation; will retry", "group", group, "error", err)
