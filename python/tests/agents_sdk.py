@@ -4,7 +4,6 @@
 import asyncio
 import itertools
 import sys
-import time
 from pathlib import Path
 
 import agents
@@ -19,6 +18,11 @@ CUTS = {5: "before-headers", 15: "text5", 25: "after-headers", 35: "before-heade
 
 
 def api(key):
+    """The caller must close the client.
+
+    If it is garbage collected instead, its finalizer unregisters a closed file descriptor from the event loop.
+    A new connection that has reused the descriptor then times out.
+    """
     return openai.AsyncOpenAI(base_url=f"{GATE}/v1", api_key=key, max_retries=0)
 
 
@@ -26,14 +30,14 @@ def passage(word):
     return [f"{word}{n}" for n in range(1, 13)]
 
 
-def await_relay(name, kill):
+async def await_relay(name, kill):
     """Tells the test that the previous cut is behind this agent, and waits until the relay is armed."""
-    Path(SIGNALS, f"{name}{kill}").touch()
-    while not Path(SIGNALS, str(kill)).exists():
-        time.sleep(0.05)
+    await asyncio.to_thread(Path(SIGNALS, f"{name}{kill}").touch)
+    while not await asyncio.to_thread(Path(SIGNALS, str(kill)).exists):  # noqa: ASYNC110 - another process signals
+        await asyncio.sleep(0.05)
 
 
-async def converse(name, session=None):
+async def converse(name, gate, session=None):
     calls, prompt_sizes, previous = [], [], None
 
     @agents.function_tool
@@ -43,12 +47,12 @@ async def converse(name, session=None):
 
     for turn in range(TURNS):
         if cut := CUTS.get(turn, ""):
-            await asyncio.to_thread(await_relay, name, turn // 10)
+            await await_relay(name, turn // 10)
         agent = agents.Agent(
             name=name,
             instructions=lambda *_, turn=turn: "#result" if len(calls) > turn else "#call",
             tools=[record],
-            model=agents.OpenAIResponsesModel("scripted", api("key-of-alice")),
+            model=agents.OpenAIResponsesModel("scripted", gate),
             model_settings=agents.ModelSettings(
                 store=False if session else None, extra_headers={"X-Test-Case": name, "X-Test-Cut": cut}
             ),
@@ -71,16 +75,7 @@ async def converse(name, session=None):
     return previous, prompt_sizes
 
 
-async def main():
-    agents.set_tracing_disabled(True)
-    async with hastate.AsyncClient(ENDPOINTS) as client:
-        session = hastate.AgentSession(client.sessions(), "chat")
-        assert isinstance(session, agents.Session)
-        (last, by_id), (_, by_session) = await asyncio.gather(converse("by-id"), converse("by-session", session))
-        assert by_id == by_session
-        outputs = [item["output"] for item in await session.get_items() if item.get("type") == "function_call_output"]
-        assert outputs == [f"{turn:02}" for turn in range(TURNS)]
-    owner, other = api("key-of-alice").responses, api("key-of-bob").responses
+async def check_access(owner, other, last):
     for call in other.retrieve(last), other.delete(last), other.create(model="scripted", previous_response_id=last):
         with pytest.raises(openai.NotFoundError):
             await call
@@ -88,6 +83,20 @@ async def main():
     await owner.delete(last)
     with pytest.raises(openai.NotFoundError):
         await owner.retrieve(last)
+
+
+async def main():
+    agents.set_tracing_disabled(True)
+    async with hastate.AsyncClient(ENDPOINTS) as client, api("key-of-alice") as alice, api("key-of-bob") as bob:
+        session = hastate.AgentSession(client.sessions(), "chat")
+        assert isinstance(session, agents.Session)
+        (last, by_id), (_, by_session) = await asyncio.gather(
+            converse("by-id", alice), converse("by-session", alice, session)
+        )
+        assert by_id == by_session
+        outputs = [item["output"] for item in await session.get_items() if item.get("type") == "function_call_output"]
+        assert outputs == [f"{turn:02}" for turn in range(TURNS)]
+        await check_access(alice.responses, bob.responses, last)
 
 
 asyncio.run(main())
