@@ -7,8 +7,10 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/tasks"
 	"github.com/hastate/hastate/internal/observe/availability"
+	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -27,7 +29,21 @@ func (n *Node) openAvailability() {
 }
 
 // outages implements api.Config.Outages.
-func (n *Node) outages(group string, history []*pb.Transition) map[uint64]*pb.Outage {
-	spans, _ := n.machine.Availability(group)
-	return availability.OutagesOf(history, spans)
+func (n *Node) outages(g *pb.Group, history []*pb.Transition, level pb.ReadLevel) (map[uint64]*pb.Outage, []*pb.Outage) {
+	return availability.Server{State: n.machine, Now: time.Now}.History(g, history, level)
+}
+
+// lossEvidence implements propose.BatcherConfig.Evidence.
+func (n *Node) lossEvidence(group string) *pb.LossEvidence {
+	if n.machine.FeatureLevel() < feature.Level3 {
+		return nil
+	}
+	evidence, now, noQuorum := n.promises.Evidence(group), n.cfg.Clock.Now(), n.consensus.NoQuorumAt()
+	if slow := n.batcher.LastSlowCommit(); !slow.IsZero() {
+		noQuorum = max(noQuorum, now.Add(-time.Since(slow)))
+	}
+	if noQuorum != 0 {
+		evidence.NoQuorumAgoMs = max(1, clock.Millis(now.Sub(noQuorum)))
+	}
+	return evidence
 }

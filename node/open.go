@@ -155,6 +155,7 @@ func (n *Node) openProposals() error {
 	var err error
 	n.batcher, err = propose.NewBatcher(propose.BatcherConfig{
 		Raft: entries{n.raft, n.cfg.Faults.Entry}, Check: n.machine.CheckCommand, Wall: n.cfg.Faults.Wall, Leader: n.leaderHint, Logger: n.log,
+		Evidence: n.lossEvidence, SlowCommit: n.cfg.Profile.Lease / 2,
 		// Who does not lead refuses all that waits, whatever its disk does.
 		Congested: func() bool { return n.machine.Behind() && n.raft.State() == raft.Leader },
 	})

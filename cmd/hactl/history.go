@@ -27,6 +27,8 @@ func (a *app) historyCmd() *cobra.Command {
 		Long: `Show each change of the primary, its reason, and the downtime (TOOK). The downtime
 and the cause in brackets are those of 'hactl availability'. -o wide adds the phases
 that running nodes measured: detection, grant, promotion and announcement.
+An outage that is ongoing or ended without a grant has the kind 'outage' and its
+start time. It does not displace a change of the primary from --limit.
 A canceled switchover has no number, and is listed only until its primary's node exits.`,
 		Args: cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -64,22 +66,49 @@ func (a *app) history(cmd *cobra.Command, group string, limit uint32, since int6
 			a.notef("the period may have older entries than these: %s", why)
 		}
 		resp.Transitions, resp.Cancelled = slices.DeleteFunc(all, before), slices.DeleteFunc(resp.GetCancelled(), before)
+		resp.OtherOutages = slices.DeleteFunc(resp.GetOtherOutages(), func(o *pb.Outage) bool {
+			return !o.GetOngoing() && o.GetStartUnixMs()+int64(o.GetDownMs()) < since
+		})
 	}
-	return cmp.Or(a.print(resp, func(t table) { historyTable(t, withCancelled(resp, int(limit)), resp.GetOutages()) }), old)
+	return cmp.Or(a.print(resp, func(t table) { historyTable(t, describe.Events(resp, int(limit))) }), old)
 }
 
-var withCancelled, detail = describe.History, describe.TransitionDetail
+var detail = describe.TransitionDetail
 
-func transitionsTable(t table, transitions []*pb.Transition) { historyTable(t, transitions, nil) }
+func transitionsTable(t table, transitions []*pb.Transition) {
+	events := make([]describe.Event, len(transitions))
+	for i, tr := range transitions {
+		events[i].Transition = tr
+	}
+	historyTable(t, events)
+}
 
-func historyTable(t table, transitions []*pb.Transition, outages map[uint64]*pb.Outage) {
+// outageRow is the row of an outage that no transition ended.
+func outageRow(t table, o *pb.Outage) {
+	outcome, why := "ended", "ended without a new grant"
+	if o.GetOngoing() {
+		outcome, why = "ongoing", "no primary is serving"
+	}
+	cells := []any{"", stamp(o.GetStartUnixMs()), "outage", outcome, "", "", "", millis(o.GetDownMs())}
+	if t.wide {
+		cells = append(cells, "", "", "", "", "")
+	}
+	t.row(append(cells, prose(why+" ["+enum("OUTAGE_CAUSE_", o.GetCause())+"]"))...)
+}
+
+func historyTable(t table, events []describe.Event) {
 	head := []any{"#", "GRANTED", "KIND", "OUTCOME", "FROM", "TO", "EPOCH", "TOOK"}
 	if t.wide {
 		head = append(head, "DETECT", "GRANT", "PROMOTE", "SERVE", "NOTICED BY")
 	}
 	t.head(append(head, prose("REASON"))...)
-	for _, tr := range transitions {
-		why, outage := describe.TransitionReason(tr), outages[tr.GetNumber()]
+	for _, e := range events {
+		tr, outage := e.Transition, e.Outage
+		if tr == nil {
+			outageRow(t, outage)
+			continue
+		}
+		why := describe.TransitionReason(tr)
 		if outage != nil && !outage.GetPlanned() {
 			why += " [" + enum("OUTAGE_CAUSE_", outage.GetCause()) + "]"
 		}
@@ -88,7 +117,7 @@ func historyTable(t table, transitions []*pb.Transition, outages map[uint64]*pb.
 			number = strconv.FormatUint(tr.GetNumber(), 10)
 		}
 		cells := []any{
-			number, stamp(cmp.Or(tr.GetGrantedUnixMs(), tr.GetEndedUnixMs())), enum("TRANSITION_KIND_", tr.GetKind()), enum("TRANSITION_OUTCOME_", tr.GetOutcome()),
+			number, stamp(e.UnixMs()), enum("TRANSITION_KIND_", tr.GetKind()), enum("TRANSITION_OUTCOME_", tr.GetOutcome()),
 			tr.GetFrom(), tr.GetTo(), tr.GetEpoch(), millis(describe.Downtime(tr, outage)),
 		}
 		if t.wide {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hastate/hastate/internal/observe/describe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -21,7 +22,7 @@ func TestHistory_Cancelled(t *testing.T) {
 	}
 	var out bytes.Buffer
 	a := &app{out: &out, format: formatTable}
-	if err := a.printTable(func(t table) { transitionsTable(t, withCancelled(resp, 20)) }); err != nil {
+	if err := a.printTable(func(t table) { transitionsTable(t, describe.History(resp, 20)) }); err != nil {
 		t.Fatal(err)
 	}
 	lines := strings.Split(out.String(), "\n")
@@ -29,7 +30,30 @@ func TestHistory_Cancelled(t *testing.T) {
 	if got := strings.Join(strings.Fields(lines[2]), " "); got != want || !strings.HasPrefix(lines[1], "3 ") || !strings.HasPrefix(lines[3], "2 ") {
 		t.Errorf("%s", out.String())
 	}
-	if got := withCancelled(resp, 3); len(got) != 3 || got[1].GetNumber() != 0 {
+	if got := describe.History(resp, 3); len(got) != 3 || got[1].GetNumber() != 0 {
 		t.Errorf("at most 3: %v", got)
+	}
+}
+
+func TestHistory_OutagesWithoutAGrant(t *testing.T) {
+	resp := &pb.HistoryResponse{
+		Transitions: []*pb.Transition{{Number: 2, Epoch: 20, GrantedUnixMs: 9000}, {Number: 1, Epoch: 10, GrantedUnixMs: 1000}},
+		OtherOutages: []*pb.Outage{
+			{StartUnixMs: 8000, DownMs: 5000, Cause: pb.OutageCause_OUTAGE_CAUSE_NODE_LOST, Ongoing: true},
+			{StartUnixMs: 2000, DownMs: 3000, Cause: pb.OutageCause_OUTAGE_CAUSE_NO_QUORUM},
+		},
+	}
+	var out bytes.Buffer
+	a := &app{out: &out, format: formatTable}
+	if err := a.printTable(func(t table) { historyTable(t, describe.Events(resp, 20)) }); err != nil {
+		t.Fatal(err)
+	}
+	for i, want := range []string{
+		"# ", "- 1970-01-01T00:00:08.000Z outage ongoing - - - 5s no primary is serving [node_lost]", "2 ",
+		"- 1970-01-01T00:00:02.000Z outage ended - - - 3s ended without a new grant [no_quorum]", "1 ",
+	} {
+		if got := strings.Join(strings.Fields(strings.Split(out.String(), "\n")[i]), " "); !strings.HasPrefix(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
 	}
 }

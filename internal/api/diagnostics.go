@@ -29,7 +29,7 @@ func (c *Config) completeDiagnostics() {
 		c.Traffic = func() *pb.GateTraffic { return nil }
 	}
 	if c.Outages == nil {
-		c.Outages = func(string, []*pb.Transition) map[uint64]*pb.Outage { return nil }
+		c.Outages = func(*pb.Group, []*pb.Transition, pb.ReadLevel) (map[uint64]*pb.Outage, []*pb.Outage) { return nil, nil }
 	}
 	if c.Suspended == nil {
 		c.Suspended = func() bool { return false }

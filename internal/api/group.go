@@ -231,5 +231,6 @@ func (x *groupServer) History(ctx context.Context, req *pb.HistoryRequest) (*pb.
 		others = x.s.worthAsking(x.s.cfg.Membership.Members())
 	}
 	history := x.s.cfg.State.History(g.GetName(), limit)
-	return &pb.HistoryResponse{Transitions: history, Outages: x.s.cfg.Outages(g.GetName(), history), Cancelled: x.s.cancelled(ctx, g.GetName(), others)}, nil
+	ended, rest := x.s.cfg.Outages(g, history, req.GetLevel())
+	return &pb.HistoryResponse{Transitions: history, Outages: ended, OtherOutages: rest[:min(len(rest), limit)], Cancelled: x.s.cancelled(ctx, g.GetName(), others)}, nil
 }

@@ -93,6 +93,7 @@ func (s *State) trackServing(e Env, g *pb.Group, promotionMs uint64) {
 		r.end(r.SeenUnixMs + measured(promotionMs))
 	}
 	r.begin(e.Wall, 0)
+	r.PausedMs = 0 // each epoch counts its own
 	r.store(g.GetEpoch())
 }
 
@@ -107,16 +108,25 @@ type loss struct {
 	epoch uint64
 	// grant is the command if it is a Grant.
 	grant *pb.Grant
+	// evidence is that of the command, or nil.
+	evidence *pb.LossEvidence
 }
 
 // trackLoss begins an outage of g, which is the group before the command, unless one is open.
 func (s *State) trackLoss(e Env, g *pb.Group, l loss) {
+	unlogged := s.trackUnlogged(e, g, l.evidence)
 	r := s.recorder(g)
 	switch {
 	case r == nil || r.SinceUnixMs == 0:
 		return
 	case r.Cause == 0:
 		start, cause := s.outageStart(e, g, l, r.AvailabilityCursor)
+		if unlogged && cause == causeNoQuorum { // the holder asked until it stopped serving: no need to estimate
+			start = min(start, r.SeenUnixMs)
+		}
+		if ago := l.evidence.GetNoQuorumAgoMs(); cause == causeNodeLost && ago != 0 && e.Wall-measured(ago) >= start {
+			cause = causeNoQuorum
+		}
 		if e.Wall < r.SeenUnixMs-int64(g.GetTtlMs()) { // the wall clock went back
 			r.end(r.SeenUnixMs)
 			start = e.Wall - measured(l.agoMs)
@@ -184,7 +194,7 @@ func (s *State) reportExpiry(e Env, c *pb.ReportExpiry) *pb.Result {
 	case g.GetPhase() != serving || g.GetLastRenew() != c.GetIfLastRenew():
 		return groupConflict(g, "the lease was renewed or has ended")
 	}
-	s.trackLoss(e, g, loss{cause: causeNodeLost, expired: true, epoch: g.GetEpoch()})
+	s.trackLoss(e, g, loss{cause: causeNodeLost, expired: true, epoch: g.GetEpoch(), evidence: c.GetEvidence()})
 	return ok()
 }
 

@@ -35,3 +35,19 @@ func (s *State) trackPause(e Env, g *pb.Group, renewal *pb.RenewBatch_Item) {
 	r.PausedMs = renewal.GetPausedMs()
 	r.store(g.GetEpoch())
 }
+
+// trackUnlogged records the uptime and the pauses that the holder had no chance to report. It
+// returns false unless the holder has outlived its last renewal in the log.
+func (s *State) trackUnlogged(e Env, g *pb.Group, evidence *pb.LossEvidence) bool {
+	ago := evidence.GetServedAgoMs()
+	if ago == 0 || g.GetPhase() != serving {
+		return false
+	}
+	e.Wall -= measured(ago)
+	if r := s.recorder(g); r == nil || e.Wall <= r.SeenUnixMs+int64(g.GetTtlMs()) {
+		return false
+	}
+	s.trackPause(e, g, &pb.RenewBatch_Item{PausedMs: evidence.GetPausedMs(), ResumedAgoMs: max(evidence.GetResumedAgoMs(), ago) - ago})
+	s.trackFailsafe(e, g)
+	return true
+}

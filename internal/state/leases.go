@@ -104,7 +104,7 @@ func (s *State) grant(e Env, c *pb.Grant) *pb.Result {
 	if g.GetPhase() == vacant && t.GetDetectedBy() == "" {
 		t.DetectedBy = g.GetLastHolder()
 	}
-	s.trackLoss(e, g, loss{cause: causeNodeLost, agoMs: c.GetDetectMs() + c.GetGrantMs(), expired: true, epoch: e.Index, grant: c})
+	s.trackLoss(e, g, loss{cause: causeNodeLost, agoMs: c.GetDetectMs() + c.GetGrantMs(), expired: true, epoch: e.Index, grant: c, evidence: c.GetEvidence()})
 	return s.startEpoch(e, g, t, c.GetHolder(), c.GetTtlMs(), c.GetNomination(), c.GetClusterFault())
 }
 
@@ -130,7 +130,7 @@ func (s *State) handover(e Env, c *pb.Handover) *pb.Result {
 	if t.GetDetectedBy() == "" {
 		t.DetectedBy = "operator"
 	}
-	s.trackLoss(e, g, loss{cause: causeSwitchover, agoMs: c.GetGrantMs(), epoch: e.Index})
+	s.trackLoss(e, g, loss{cause: causeSwitchover, agoMs: c.GetGrantMs(), epoch: e.Index, evidence: c.GetEvidence()})
 	return s.startEpoch(e, g, t, c.GetTo(), c.GetTtlMs(), c.GetNomination(), false)
 }
 
@@ -217,7 +217,7 @@ func (s *State) release(e Env, c *pb.Release) *pb.Result {
 		// same state.
 		detail = "promotion failed: " + c.GetReason()
 	}
-	s.trackLoss(e, g, loss{cause: releaseCause(c.GetReason()), agoMs: c.GetDetectMs(), epoch: g.GetEpoch()})
+	s.trackLoss(e, g, loss{cause: releaseCause(c.GetReason()), agoMs: c.GetDetectMs(), epoch: g.GetEpoch(), evidence: c.GetEvidence()})
 	t := s.endPending(e, g, outcomeFailed, detail)
 	n := clone(g)
 	n.Phase, n.Holder, n.LastHolder = vacant, "", g.GetHolder()

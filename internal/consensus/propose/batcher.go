@@ -51,6 +51,11 @@ type BatcherConfig struct {
 	Check func(*pb.Command) error
 	// Congested tells that the state machine cannot keep up: only what is of leases goes into the log then. nil: it always can.
 	Congested func() bool
+	// Evidence returns what to log with a command that ends a lease of a group, or nil. It is called
+	// just before the entry gets its time. nil: there is never any.
+	Evidence func(group string) *pb.LossEvidence
+	// SlowCommit is how long an entry may take before it counts for LastSlowCommit.
+	SlowCommit time.Duration
 	// Leader tells who leads, for NotLeaderError; nil or "": not known.
 	Leader func() (id, address string)
 	// Wall stamps entries; nil: time.Now. For people, never for decisions.
@@ -105,6 +110,8 @@ type Batcher struct {
 	pace pace
 	// flights are the entries that Raft has and has not answered.
 	flights map[*flight]struct{}
+	// slowCommit is when the last entry that took longer than SlowCommit was answered.
+	slowCommit time.Time
 	// refusedFirst and refusedLast are the ends of the newest run of entries that
 	// Raft refused because leadership is being handed over; zero if the newest
 	// entry was not refused.
@@ -219,6 +226,7 @@ func (b *Batcher) Run(ctx context.Context) error {
 			<-slots
 			continue
 		}
+		b.addEvidence(items)
 		fl := &flight{items: items, begun: time.Now()}
 		b.track(fl)
 		future := b.cfg.Raft.Apply(encodeEntry(b.cfg.Wall().UnixMilli(), items), b.cfg.Enqueue)
@@ -295,6 +303,9 @@ func (b *Batcher) land(fl *flight, waiting int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	delete(b.flights, fl)
+	if time.Since(fl.begun) > b.cfg.SlowCommit {
+		b.slowCommit = time.Now()
+	}
 	b.pace.landed(len(fl.items), waiting, time.Since(fl.begun))
 	retry.Wake(b.landed)
 }

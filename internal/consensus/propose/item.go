@@ -47,6 +47,8 @@ type item struct {
 	urgent bool
 	// lease: its outcome is needed before a lease is over. All that are urgent are of leases, too.
 	lease bool
+	// lossProposed is when a command that ends a lease was proposed; zero for other commands.
+	lossProposed time.Time
 	// size is what the command takes in an Entry.
 	size int
 	// work is workOf the command.
@@ -80,7 +82,11 @@ func newItem(cmd *pb.Command, deadline time.Time, done func(*pb.Result, error)) 
 		return nil, &hastate.LimitError{Limit: "command_bytes", Maximum: hastate.MaxEntryBytes - entryOverhead, Actual: uint64(size)}
 	}
 	urgent := isUrgent(cmd)
-	return &item{cmd: cmd, data: data, urgent: urgent, lease: urgent || cmd.GetRenew() != nil, size: size, work: workOf(cmd), deadline: deadline, done: done}, nil
+	var lossProposed time.Time
+	if _, field := evidenceField(cmd); field != nil {
+		lossProposed = time.Now()
+	}
+	return &item{cmd: cmd, data: data, urgent: urgent, lease: urgent || cmd.GetRenew() != nil, lossProposed: lossProposed, size: size, work: workOf(cmd), deadline: deadline, done: done}, nil
 }
 
 // isUrgent reports whether a command moves primaryship.

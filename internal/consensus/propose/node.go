@@ -119,8 +119,8 @@ func (n *Node) Propose(ctx context.Context, cmd *pb.Command) (*pb.Result, error)
 	defer cancel()
 	var uncertain error
 	backoff := retry.Backoff{First: retryMin, Max: retryMax, Jitter: true}
-	for {
-		res, err := n.ProposeOnce(ctx, cmd)
+	for proposed := time.Now(); ; {
+		res, err := n.ProposeOnce(ctx, delayed(cmd, proposed))
 		switch {
 		case err == nil && (uncertain == nil || !isOwnLimit(res)):
 			return res, nil

@@ -37,6 +37,7 @@ func (n *Node) Kick(ctx context.Context) error {
 			return nil
 		case <-timer.C:
 		}
+		n.checkQuorum()
 		if n.Raft.State() == raft.Leader {
 			// When it steps down raft notes a contact: nothing is due before the timer.
 			timer.Reset(timeralign.In(heartbeat - timeralign.Step/2))

@@ -82,6 +82,7 @@ type Node struct {
 	followerOnly atomic.Bool
 	// storedConfiguration is the highest index at which a configuration was ever in the log.
 	storedConfiguration atomic.Uint64
+	quorumLoss          quorumLoss
 	// started is when Open was called.
 	started clock.Instant
 }

@@ -102,17 +102,3 @@ func outageOf(s *pb.AvailabilitySpan, ongoing bool) *pb.Outage {
 	down := s.GetDown()[0]
 	return &pb.Outage{StartUnixMs: s.GetStartUnixMs(), DownMs: down.GetDownMs(), Cause: down.GetCause(), Planned: state.Planned(down.GetCause()), Ongoing: ongoing}
 }
-
-// OutagesOf returns the outage that each transition ended, by transition number. One log entry
-// ends both, so they have the same end time.
-func OutagesOf(history []*pb.Transition, spans []*pb.AvailabilitySpan) map[uint64]*pb.Outage {
-	outages := map[uint64]*pb.Outage{}
-	for _, t := range history {
-		for _, s := range spans {
-			if !s.GetMerged() && len(s.GetDown()) > 0 && s.GetEndUnixMs() == t.GetEndedUnixMs() {
-				outages[t.GetNumber()] = outageOf(s, false)
-			}
-		}
-	}
-	return outages
-}

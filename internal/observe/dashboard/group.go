@@ -3,7 +3,6 @@
 package dashboard
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -27,6 +26,7 @@ const (
 	errNoGroup notice = "The cluster has no group yet."
 )
 
+// transitionView has no Transition if it shows an outage that none ended.
 type transitionView struct {
 	*pb.Transition
 	At     int64
@@ -50,21 +50,23 @@ func (s *Server) timeline(ctx context.Context, group string) (any, error) {
 	}
 	resp, err := call(ctx, s.nodes.client(), client.Repeatable, pb.NewGroupServiceClient, pb.GroupServiceClient.History,
 		&pb.HistoryRequest{Group: group, Limit: timelineLimit, Level: pb.ReadLevel_READ_LEVEL_LOCAL})
-	return newTimeline(describe.History(resp, timelineLimit), resp.GetOutages()), err
+	return newTimeline(resp), err
 }
 
-func newTimeline(transitions []*pb.Transition, outages map[uint64]*pb.Outage) []transitionView {
-	views := make([]transitionView, len(transitions))
+func newTimeline(resp *pb.HistoryResponse) []transitionView {
+	events := describe.Events(resp, timelineLimit)
+	views := make([]transitionView, len(events))
 	longest := uint64(1)
-	for i, tr := range transitions {
-		v := transitionView{Transition: tr, At: cmp.Or(tr.GetGrantedUnixMs(), tr.GetEndedUnixMs()), Level: warning, Phases: []phaseView{
+	for i, e := range events {
+		tr := e.Transition
+		v := transitionView{Transition: tr, At: e.UnixMs(), Outage: e.Outage, Level: warning, Phases: []phaseView{
 			{Name: "detect", Ms: tr.GetDetectMs()},
 			{Name: "grant", Ms: tr.GetGrantMs()},
 			{Name: "promote", Ms: tr.GetPromoteMs()},
 			{Name: "serve", Ms: tr.GetServeMs()},
 		}}
 		switch {
-		case tr.GetOutcome() == pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED:
+		case tr.GetOutcome() == pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED, e.Outage.GetOngoing() && !e.Outage.GetPlanned():
 			v.Level = bad
 		case cause.OfTransition(tr) == cause.Impaired: // a switchover, but not a planned one
 		case tr.GetKind() == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER, cause.OfTransition(tr) == cause.Drill:
@@ -72,7 +74,6 @@ func newTimeline(transitions []*pb.Transition, outages map[uint64]*pb.Outage) []
 		case tr.GetKind() == pb.TransitionKind_TRANSITION_KIND_INITIAL:
 			v.Level = unknown
 		}
-		v.Outage = outages[tr.GetNumber()]
 		v.Took = describe.Downtime(tr, v.Outage)
 		views[i], longest = v, max(longest, describe.Downtime(tr, nil))
 	}

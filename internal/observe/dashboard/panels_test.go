@@ -61,10 +61,10 @@ func TestStatusPanel(t *testing.T) {
 }
 
 func TestTimelinePanel(t *testing.T) {
-	views := newTimeline([]*pb.Transition{
+	views := newTimeline(&pb.HistoryResponse{Transitions: []*pb.Transition{
 		{Kind: pb.TransitionKind_TRANSITION_KIND_FAILOVER, Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED, DetectMs: 1500, PromoteMs: 500, Reason: "a", Detail: "b"},
 		{GrantMs: 200},
-	}, nil)
+	}})
 	shows(t, "timeline", views, "failover, failed", "2.0 s a; b detect 1.5 s grant 0 ms promote 500 ms")
 	if promote, grant := views[0].Phases[2], views[1].Phases[1]; promote.Start != 75 || promote.Width != 25 || grant.Width != 10 {
 		t.Errorf("the bars are not to one scale: %+v, %+v", promote, grant)

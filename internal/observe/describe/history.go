@@ -19,6 +19,33 @@ func History(resp *pb.HistoryResponse, limit int) []*pb.Transition {
 	return all[:min(len(all), max(limit, len(resp.GetTransitions())))]
 }
 
+// Event is a transition, an outage, or a transition and the outage that it ended.
+type Event struct {
+	Transition *pb.Transition
+	Outage     *pb.Outage
+}
+
+// UnixMs is the time of the grant, of the cancellation, or else of the start of the outage.
+func (e Event) UnixMs() int64 {
+	return cmp.Or(e.Transition.GetGrantedUnixMs(), e.Transition.GetEndedUnixMs(), e.Outage.GetStartUnixMs())
+}
+
+// Events is History with the outages. The limit applies to transitions and to other outages separately.
+func Events(resp *pb.HistoryResponse, limit int) (events []Event) {
+	others := resp.GetOtherOutages()
+	for _, tr := range History(resp, limit) {
+		e := Event{tr, resp.GetOutages()[tr.GetNumber()]}
+		for len(others) > 0 && (others[0].GetOngoing() || others[0].GetStartUnixMs() >= e.UnixMs()) {
+			events, others = append(events, Event{Outage: others[0]}), others[1:]
+		}
+		events = append(events, e)
+	}
+	for _, o := range others {
+		events = append(events, Event{Outage: o})
+	}
+	return events
+}
+
 // TransitionReason says why a transition started, and why it ended as it did.
 func TransitionReason(tr *pb.Transition) string { return join(tr.GetReason(), TransitionDetail(tr)) }
 

@@ -55,16 +55,18 @@ type Promises struct {
 
 	mu     sync.RWMutex
 	groups map[string]election.Promise
+	served map[string]servingRequest
 }
 
 // New must be called with the data directory locked, so that no earlier process still runs.
 func New(cfg Config) *Promises {
-	return &Promises{cfg: cfg, started: cfg.Clock.Now(), groups: map[string]election.Promise{}}
+	return &Promises{cfg: cfg, started: cfg.Clock.Now(), groups: map[string]election.Promise{}, served: map[string]servingRequest{}}
 }
 
 // Collect asks every voter for a promise. If it succeeds before deadline, the lease counts as renewed
 // at any time before the call. The lease may have expired, but must not have been released.
-func (p *Promises) Collect(ctx context.Context, lease election.Lease, deadline clock.Instant) error {
+// The voters keep paused and resumedAgo for Evidence.
+func (p *Promises) Collect(ctx context.Context, lease election.Lease, deadline clock.Instant, paused, resumedAgo time.Duration) error {
 	if err := feature.Require(p.cfg.State.FeatureLevel(), feature.Level3, "a failsafe renewal"); err != nil {
 		return err
 	}
@@ -78,6 +80,7 @@ func (p *Promises) Collect(ctx context.Context, lease election.Lease, deadline c
 	}
 	// The TTL of a request is how long it outlives the lease.
 	req := &pb.PromiseRequest{Group: lease.Group(), Epoch: lease.Epoch(), TtlMs: uint32((overrun + time.Millisecond - 1).Milliseconds()), ConfigurationIndex: index}
+	req.PausedMs, req.ResumedAgoMs = clock.Millis(paused), clock.Millis(resumedAgo)
 	calls, ctx := errgroup.WithContext(ctx)
 	for _, s := range members.Servers {
 		if s.Suffrage != raft.Voter {
@@ -116,6 +119,7 @@ func (p *Promises) Give(req *pb.PromiseRequest) error {
 	}) {
 		return refusal("the node has restarted or proposed a grant since the lease expired")
 	}
+	p.noteServing(req)
 	return nil
 }
 
@@ -159,6 +163,7 @@ func (p *Promises) update(group string, change func(*election.Promise, clock.Ins
 		for name, old := range p.groups {
 			if now.Sub(max(old.GivenAt, old.ClosedAt)) > forgetAfter {
 				delete(p.groups, name)
+				delete(p.served, name)
 			}
 		}
 	}

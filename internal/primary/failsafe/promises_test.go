@@ -70,7 +70,7 @@ func TestCollect_OneRefusalIsEnough(t *testing.T) {
 		"deleted":               func(_, v *voter) { v.group = nil },
 	} {
 		holder, other := threeVoters()
-		if change(holder, other); holder.Collect(t.Context(), lease, lease.ValidUntil()) == nil {
+		if change(holder, other); holder.Collect(t.Context(), lease, lease.ValidUntil(), 0, 0) == nil {
 			t.Errorf("%s: the lease was renewed", name)
 		}
 	}
@@ -78,7 +78,7 @@ func TestCollect_OneRefusalIsEnough(t *testing.T) {
 
 func TestPromise_BindsForOneLease(t *testing.T) {
 	holder, leader := threeVoters()
-	if err := holder.Collect(t.Context(), lease, lease.ValidUntil()); err != nil || leader.WaitFrom("g") != leader.clock.Now() {
+	if err := holder.Collect(t.Context(), lease, lease.ValidUntil(), 0, 0); err != nil || leader.WaitFrom("g") != leader.clock.Now() {
 		t.Fatalf("the wait starts at %v: %v", leader.WaitFrom("g"), err)
 	}
 	if leader.clock.Advance(election.WaiterTTL(time.Second)); leader.Close(leader.group) {
@@ -87,7 +87,7 @@ func TestPromise_BindsForOneLease(t *testing.T) {
 	if leader.clock.Advance(1); !leader.Close(leader.group) {
 		t.Error("the leader may not grant after its promise")
 	}
-	if err := holder.Collect(t.Context(), election.NewLease("g", 6, time.Second, 0), lease.ValidUntil().Add(time.Second)); err != nil {
+	if err := holder.Collect(t.Context(), election.NewLease("g", 6, time.Second, 0), lease.ValidUntil().Add(time.Second), 0, 0); err != nil {
 		t.Errorf("the next epoch gets no promise: %v", err)
 	}
 	if leader.promoted = leader.clock.Now(); leader.WaitFrom("other") != leader.promoted {
@@ -105,11 +105,11 @@ func TestCollect_AfterExpiry(t *testing.T) {
 	} {
 		holder, other := threeVoters()
 		change(holder, other)
-		if err := holder.Collect(t.Context(), lease, lease.ValidUntil()); err != nil {
+		if err := holder.Collect(t.Context(), lease, lease.ValidUntil(), 0, 0); err != nil {
 			t.Errorf("%s: a valid lease is not renewed: %v", name, err)
 		}
 		other.clock.Advance(10200 * time.Millisecond) // 10 s on a slow clock, as a fast one counts them
-		if err := holder.Collect(t.Context(), lease, lease.ValidUntil().Add(10*time.Second)); (err == nil) != (name == "nothing") {
+		if err := holder.Collect(t.Context(), lease, lease.ValidUntil().Add(10*time.Second), 0, 0); (err == nil) != (name == "nothing") {
 			t.Errorf("%s: reviving the lease: %v", name, err)
 		}
 	}

@@ -36,6 +36,8 @@ type actFailsafe struct {
 	lease       election.Lease
 	q, deadline clock.Instant
 	timeout     time.Duration
+	// paused and resumedAgo are as in actRenew.
+	paused, resumedAgo time.Duration
 }
 
 // evFailsafe is the result of actFailsafe.
@@ -61,6 +63,9 @@ func (m *machine) tickFailsafe(now clock.Instant) {
 	a := actFailsafe{lease: m.lease, q: now, deadline: m.lease.ValidUntil(), timeout: m.lease.FenceAt(m.hold.margin).Sub(now)}
 	if m.phase == phasePaused {
 		a.deadline, a.timeout = now.Add(m.hold.call), m.hold.call
+	}
+	if f := m.hold.failsafe; f.paused > 0 {
+		a.paused, a.resumedAgo = f.paused, now.Sub(f.resumed)
 	}
 	m.hold.failsafe.asking = true
 	m.do(a)
@@ -93,6 +98,6 @@ func (e evFailsafe) apply(m *machine, now clock.Instant) {
 
 func (l *loop) askVoters(a actFailsafe) {
 	l.call(a.timeout, func(ctx context.Context) event {
-		return evFailsafe{epoch: a.lease.Epoch(), q: a.q, deadline: a.deadline, err: l.cfg.Failsafe(ctx, a.lease, a.deadline)}
+		return evFailsafe{epoch: a.lease.Epoch(), q: a.q, deadline: a.deadline, err: l.cfg.Failsafe(ctx, a.lease, a.deadline, a.paused, a.resumedAgo)}
 	})
 }

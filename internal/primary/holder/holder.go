@@ -46,7 +46,7 @@ type Config struct {
 	// Requests may be nil: then only the instance knows what it has to finish.
 	Requests Requests
 	// Failsafe collects a promise from every voter when renewals do not commit. It may be nil.
-	Failsafe func(ctx context.Context, lease election.Lease, deadline clock.Instant) error
+	Failsafe func(ctx context.Context, lease election.Lease, deadline clock.Instant, paused, resumedAgo time.Duration) error
 	// DiskTrouble reports that this node's disk is slow or down. It must not block, and may be nil.
 	DiskTrouble func() bool
 	// MaxPause is how long running requests wait for the next grant after a lapse. It must be 0
