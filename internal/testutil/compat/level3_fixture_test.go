@@ -6,10 +6,11 @@ import (
 	"context"
 	"errors"
 	"flag"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -17,7 +18,6 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/state/feature"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
@@ -40,17 +40,33 @@ func TestFixture_Level3(t *testing.T) {
 		"backup":         {node.Config{DataDir: t.TempDir(), Restore: node.RestoreConfig{From: filepath.Join(dir, "store")}}, 1},
 	} {
 		withLeader(t, c.config, func(n *node.Node) {
-			state, served := n.Machine(), uint64(0)
+			state, served, failed := n.Machine(), uint64(0), uint64(0)
 			for _, p := range state.Requests("chat") {
 				served += p.GetCounts().GetServed()
+				failed += p.GetCounts().GetFailed()
 			}
-			g, _ := state.Group("chat")
-			spans, _ := state.Availability("chat")
-			unreachable := slices.ContainsFunc(spans, func(s *pb.AvailabilitySpan) bool {
-				return len(s.GetDown()) > 0 && s.GetDown()[0].GetCause() == pb.OutageCause_OUTAGE_CAUSE_UNREACHABLE
-			})
-			if state.FeatureLevel() < feature.Level3 || served != resolutions*100*c.reports || g.GetFailoversSinceCalm() != 0 || !unreachable {
-				t.Errorf("%s: level %d, %d requests served, group %v, spans %v", name, state.FeatureLevel(), served, g, spans)
+			// The second process fails the 7 requests that the first had in flight.
+			if served != resolutions*100*c.reports || failed != resolutions*(2*c.reports+7*(c.reports-1)) {
+				t.Errorf("%s: %d requests served, %d failed", name, served, failed)
+			}
+			if last := state.RequestReports("chat"); len(last) != 1 || last[0].GetInFlight() != 7 || last[0].GetProcess() != c.reports || last[0].GetUnixMs() == 0 {
+				t.Errorf("%s: last reports %v", name, last)
+			}
+			if g, _ := state.Group("chat"); state.FeatureLevel() < feature.Level3 || g.GetFailoversSinceCalm() != 0 {
+				t.Errorf("%s: level %d, group %v", name, state.FeatureLevel(), g)
+			}
+			spans, cursor := state.Availability("chat")
+			var outages strings.Builder
+			for _, span := range spans {
+				if span.GetUpMs() > 0 {
+					fmt.Fprintf(&outages, "up %d, ", span.GetUpMs())
+				}
+				for _, down := range span.GetDown() {
+					fmt.Fprintf(&outages, "%s %d, ", strings.TrimPrefix(down.GetCause().String(), "OUTAGE_CAUSE_"), down.GetDownMs())
+				}
+			}
+			if strings.Count(outages.String(), level3Outages) != int(c.reports) || cursor.GetPausedMs() != 600 {
+				t.Errorf("%s: outages %s cursor %v", name, &outages, cursor)
 			}
 		})
 	}
@@ -82,12 +98,17 @@ func withLeader(t *testing.T, cfg node.Config, use func(*node.Node)) {
 	use(n)
 }
 
+// level3Outages are the outages and uptimes, in milliseconds, that one applyLevel3 records.
+const level3Outages = "NO_QUORUM 1600, up 2400, NO_QUORUM 700, up 800, NO_QUORUM 1300, up 3800, NODE_LOST 1500, up 4800, SERVER_FAILED 500, " +
+	"up 4900, SWITCHOVER 300, up 3500, NO_QUORUM 600, up 1099, UNREACHABLE 100, up 100, REQUESTS_FAILING 100, "
+
 // applyLevel3 logs each command that feature level 3 has added or extended.
 func applyLevel3(t *testing.T, n *node.Node, batch uint64) {
 	t.Helper()
+	wall := time.Now().Add(-time.Hour).UnixMilli() + int64(batch)*60_000
 	apply := func(cmd *pb.Command) *pb.Result {
-		must(t, retry.Sleep(t.Context(), 10*time.Millisecond)) // so that no span is empty
-		data, err := proto.Marshal(&pb.Entry{Commands: []*pb.Command{cmd}, WallUnixMs: time.Now().UnixMilli()})
+		wall += 100
+		data, err := proto.Marshal(&pb.Entry{Commands: []*pb.Command{cmd}, WallUnixMs: wall})
 		future := n.Raft().Apply(data, time.Minute)
 		must(t, errors.Join(err, future.Error()))
 		res := future.Response().([]*pb.Result)[0]
@@ -96,17 +117,41 @@ func applyLevel3(t *testing.T, n *node.Node, batch uint64) {
 		}
 		return res
 	}
-	g, _ := n.Machine().Group("chat")
-	epoch := apply(&pb.Command{Op: &pb.Command_Grant{Grant: &pb.Grant{
-		Group: "chat", Holder: "n1", TtlMs: 1000, IfEpoch: g.GetEpoch(), IfLastRenew: g.GetLastRenew(), Kind: pb.TransitionKind_TRANSITION_KIND_FAILOVER, ClusterFault: true,
-	}}}).GetEpoch()
-	apply(&pb.Command{Op: &pb.Command_Serving{Serving: &pb.Serving{Group: "chat", Holder: "n1", Epoch: epoch}}})
-	apply(&pb.Command{Op: &pb.Command_Renew{Renew: &pb.RenewBatch{Holder: "n1", Items: []*pb.RenewBatch_Item{{Group: "chat", Epoch: epoch, AfterFailsafe: true}}}}})
+	var epoch uint64
+	serve := func(cmd *pb.Command) {
+		epoch = apply(cmd).GetEpoch()
+		apply(&pb.Command{Op: &pb.Command_Serving{Serving: &pb.Serving{Group: "chat", Holder: "n1", Epoch: epoch}}})
+	}
+	grant := func(c *pb.Grant) {
+		c.Group, c.Holder, c.TtlMs, c.Kind, c.ClusterFault = "chat", "n1", 1000, pb.TransitionKind_TRANSITION_KIND_FAILOVER, true
+		g, _ := n.Machine().Group("chat")
+		c.IfEpoch, c.IfLastRenew = g.GetEpoch(), g.GetLastRenew()
+		serve(&pb.Command{Op: &pb.Command_Grant{Grant: c}})
+	}
+	grant(&pb.Grant{})
+	wall += 1400
+	grant(&pb.Grant{LeaderAgeMs: 100, HolderSurvived: true})
+	wall += 5000
+	grant(&pb.Grant{Evidence: &pb.LossEvidence{ServedAgoMs: 1200, PausedMs: 700, ResumedAgoMs: 2000, NoQuorumAgoMs: 300}})
+	wall += 5000
+	apply(&pb.Command{Op: &pb.Command_ReportExpiry{ReportExpiry: &pb.ReportExpiry{Group: "chat", IfLastRenew: epoch, Evidence: &pb.LossEvidence{ServedAgoMs: 1300}}}})
+	grant(&pb.Grant{})
+	wall += 5000
+	recent := &pb.LossEvidence{ServedAgoMs: 100}
+	apply(&pb.Command{Op: &pb.Command_Release{Release: &pb.Release{Group: "chat", Holder: "n1", Epoch: epoch, Reason: "process exited", DetectMs: 300, Evidence: recent}}})
+	grant(&pb.Grant{})
+	wall += 5000
+	serve(&pb.Command{Op: &pb.Command_Handover{Handover: &pb.Handover{
+		Group: "chat", From: "n1", To: "n1", IfEpoch: epoch, TtlMs: 1000, Kind: pb.TransitionKind_TRANSITION_KIND_SWITCHOVER, GrantMs: 200, Evidence: recent,
+	}}})
+	wall += 5000
+	renewal := &pb.RenewBatch_Item{Group: "chat", Epoch: epoch, AfterFailsafe: true, PausedMs: 600, ResumedAgoMs: 1000}
+	apply(&pb.Command{Op: &pb.Command_Renew{Renew: &pb.RenewBatch{Holder: "n1", Items: []*pb.RenewBatch_Item{renewal}}}})
 	for _, cause := range []pb.OutageCause{pb.OutageCause_OUTAGE_CAUSE_UNREACHABLE, 0, pb.OutageCause_OUTAGE_CAUSE_REQUESTS_FAILING, 0} {
 		apply(&pb.Command{Op: &pb.Command_ReportService{ReportService: &pb.ReportService{Group: "chat", Epoch: epoch, Cause: cause, AgoMs: 1}}})
 	}
 	counts := &pb.RequestCounts{Served: 100, Saved: 3, Failed: 2, ServerErrors: 1}
-	apply(&pb.Command{Op: &pb.Command_ReportRequests{ReportRequests: &pb.ReportRequests{Group: "chat", NodeId: "n1", Batch: batch, Counts: counts}}})
+	apply(&pb.Command{Op: &pb.Command_ReportRequests{ReportRequests: &pb.ReportRequests{Group: "chat", NodeId: "n1", Batch: batch, Counts: counts, InFlight: 7, Process: batch}}})
 }
 
 func writeLevel3Fixture(t *testing.T) {
