@@ -112,7 +112,7 @@ func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
 	fs.StringVar(&o.TLS.Key, "gate-tls-key", o.TLS.Key, "private key of that certificate, PEM, unencrypted")
 	fs.StringVar(&o.Group, "gate-group", o.Group, "group for requests that name none and match no route (default: the group of this node's only instance, otherwise default)")
 	fs.BoolVar(&o.AccessLog, "gate-access-log", o.AccessLog, "log each request through the gate")
-	fs.StringVar(&o.Resume, "gate-resume", o.Resume, "how running inference requests survive a failover: auto (retry or continue), always (also hold back tool calls and other output that cannot be continued), off, same (only replay) or any (trust unverified servers); default: auto for model server presets, otherwise off")
+	fs.StringVar(&o.Resume, "gate-resume", o.Resume, "how running inference requests survive a failover: auto (retry or continue), always (also buffer tool calls and other output that cannot be continued), off, same (only replay) or any (trust unverified servers); default: auto for model server presets, otherwise off")
 	fs.StringVar(&o.Balance, "gate-balance", o.Balance, "serve stateless inference on all ready servers: spread (each conversation stays on one) or spill (fill them by --priority); gives up one server at a time (default route)")
 	fs.BoolVar(&o.StoreResponses, "gate-store-responses", o.StoreResponses, "store the prompts and outputs of /v1/responses in the cluster, so that previous_response_id works on any server and after a failover (default route)")
 	fs.DurationVar(&o.ResponsesTTL, "gate-responses-ttl", o.ResponsesTTL, "how long a chain of stored responses is kept after its last change (default: 30d)")

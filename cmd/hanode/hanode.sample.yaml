@@ -39,8 +39,8 @@ gate:
   group: ""
   # Log each request.
   access_log: false
-  # How running inference requests survive a failover: auto (retry or continue), always (also hold
-  # back output that cannot be continued, such as tool calls), off, same (only replay) or any (trust
+  # How running inference requests survive a failover: auto (retry or continue), always (also buffer
+  # output that cannot be continued, such as tool calls), off, same (only replay) or any (trust
   # unverified servers). Empty: auto for model server presets, otherwise off. A route may set its own.
   resume: ""
   # balance, warm, fallback and client are for the default route: requests that match no route. Routes do

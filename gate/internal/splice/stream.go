@@ -197,7 +197,7 @@ func (s *Stream) Feed(p []byte) ([]byte, error) {
 		err := s.flush()
 		return s.out, err
 	case !s.server.heldSince.IsZero() && time.Since(s.server.heldSince) > maxHold:
-		s.release("output was held back for " + maxHold.String())
+		s.release("output was buffered for " + maxHold.String())
 	}
 	if s.released && !s.server.heldSince.IsZero() {
 		err := s.flush()
