@@ -104,6 +104,10 @@ func fullDisk(t *testing.T, leads bool) {
 		return nil
 	})
 	l.progress(50)
+	// The node must store all that was written meanwhile, which on a fast machine exceeds the small disk.
+	if err := syscall.Mount("tmpfs", filepath.Dir(full.dir), "tmpfs", syscall.MS_REMOUNT, "size=2g"); err != nil {
+		t.Fatal(err)
+	}
 	free()
 	l.progress(20)
 	acked := l.stop()
