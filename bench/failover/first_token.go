@@ -162,6 +162,8 @@ func (c *cluster) converse(ctx context.Context, name, route string, found *Warmi
 		err = switchover(ctx, c)
 	} else {
 		err = c.killServer(primary)
+		// The node takes repeated kills for a crash loop, and would wait minutes to restart the server.
+		defer func() { _ = primary.node.Signal(syscall.SIGUSR1) }() // the next repair notices a lost node
 	}
 	if err != nil {
 		return 0, err
