@@ -92,7 +92,7 @@ func (g *Gate) heldLimit(x *exchange) int64 {
 }
 
 // authorize adds the server's own key to a request.
-func (b *beside) authorize(h http.Header) {
+func (b *localServer) authorize(h http.Header) {
 	if b.Authorization == nil {
 		return
 	}

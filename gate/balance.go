@@ -94,7 +94,7 @@ func (x *exchange) needsSlot() bool { return x.length != 0 && !x.Unrated }
 // balancedAt is the target for a node's server.
 func (g *Gate) balancedAt(group, node string) target {
 	if node == g.cfg.Node {
-		return target{beside: g.beside[group], balanced: true}
+		return target{local: g.local[group], balanced: true}
 	}
 	return target{node: node, balanced: true}
 }
@@ -102,7 +102,7 @@ func (g *Gate) balancedAt(group, node string) target {
 // chooseBalanced returns the best server that has not refused or failed the request, and sets its placement.
 func (g *Gate) chooseBalanced(x *exchange) (target, bool) {
 	if x.peer {
-		return g.balancedAt(x.Group, g.cfg.Node), g.beside[x.Group] != nil
+		return g.balancedAt(x.Group, g.cfg.Node), g.local[x.Group] != nil
 	}
 	s := x.balanced
 	servers := slices.DeleteFunc(g.servers(x.Group), func(server balance.Server) bool {

@@ -61,7 +61,7 @@ func (g *Gate) members(group string) []string {
 
 // servers returns the members of a balanced group that accept requests, in priority order.
 func (g *Gate) servers(group string) (servers []balance.Server) {
-	p, members, own := g.pools[group], g.members(group), g.beside[group].report()
+	p, members, own := g.pools[group], g.members(group), g.local[group].report()
 	p.mu.Lock()
 	p.reports[g.cfg.Node] = own
 	for _, node := range members {
@@ -128,8 +128,8 @@ func (g *Gate) poll(ctx context.Context, group, node string) {
 
 // runningAt returns the requests at a balanced target.
 func (g *Gate) runningAt(group string, t target) (running []*exchange) {
-	if t.beside != nil {
-		return t.beside.slots.exchanges()
+	if t.local != nil {
+		return t.local.slots.exchanges()
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -143,7 +143,7 @@ func (g *Gate) runningAt(group string, t target) (running []*exchange) {
 
 func (g *Gate) fetchReport(ctx context.Context, group, node string) (report balance.Report, err error) {
 	if node == g.cfg.Node {
-		return g.beside[group].report(), nil
+		return g.local[group].report(), nil
 	}
 	peer, _ := g.cfg.Cluster.Peer(node) // the dial fails if it is unknown
 	c := sideChannel{through: g.peers.http1, address: peer.poolName(node), limit: bufferBytes, header: http.Header{
@@ -162,7 +162,7 @@ func (g *Gate) serveReport(w http.ResponseWriter, r *http.Request) bool {
 	if r.Header.Get(headerReport) == "" || !g.fromGate(r) {
 		return false
 	}
-	_ = json.NewEncoder(w).Encode(g.beside[r.Header.Get(headerGroup)].report()) // the other gate asks again
+	_ = json.NewEncoder(w).Encode(g.local[r.Header.Get(headerGroup)].report()) // the other gate asks again
 	return true
 }
 

@@ -19,7 +19,7 @@ const (
 )
 
 // detectStore finds out whether the server ignores "store" in Responses requests. It returns false if it got no response.
-func (b *beside) detectStore(ctx context.Context, c sideChannel) bool {
+func (b *localServer) detectStore(ctx context.Context, c sideChannel) bool {
 	if b.Kind != "vllm" {
 		b.storesNothing.Store(b.Kind == "llamacpp" || b.Kind == "ollama")
 		return true

@@ -32,7 +32,7 @@ type InstanceStatus struct {
 	Running, Queued int
 }
 
-func (b *beside) status() InstanceStatus {
+func (b *localServer) status() InstanceStatus {
 	if b.Status == nil {
 		return InstanceStatus{}
 	}
@@ -73,10 +73,12 @@ func (s *slots) drained(ctx context.Context) error {
 }
 
 // demoting reports whether a demotion that would end the server's requests is in progress.
-func (b *beside) demoting() bool { return !b.SurvivesDemotion && b.Available != nil && !b.Available() }
+func (b *localServer) demoting() bool {
+	return !b.SurvivesDemotion && b.Available != nil && !b.Available()
+}
 
 // report describes the local server. b may be nil.
-func (b *beside) report() balance.Report {
+func (b *localServer) report() balance.Report {
 	if b == nil {
 		return balance.Report{}
 	}
@@ -91,7 +93,7 @@ func (b *beside) report() balance.Report {
 }
 
 // takeSlot admits a balanced request. The caller ends the attempt if it fails.
-func (b *beside) takeSlot(x *exchange) *failure {
+func (b *localServer) takeSlot(x *exchange) *failure {
 	s, leased, capacity, need := &b.slots, b.count(), b.capacity(), 0
 	if x.needsSlot() {
 		need = 1
@@ -126,7 +128,7 @@ func (b *beside) takeSlot(x *exchange) *failure {
 // Withdraw keeps balanced requests from the local instance of a group until restore is called. It
 // waits for the running ones to finish or move, and cuts them when ctx ends.
 func (g *Gate) Withdraw(ctx context.Context, group string) (restore func()) {
-	b := g.beside[group]
+	b := g.local[group]
 	if b == nil {
 		return func() {}
 	}
@@ -142,7 +144,7 @@ func (g *Gate) Withdraw(ctx context.Context, group string) (restore func()) {
 }
 
 // cutIfFailed ends the requests at a hung server that no lease would end.
-func (b *beside) cutIfFailed() {
+func (b *localServer) cutIfFailed() {
 	if !b.status().Failed {
 		return
 	}

@@ -137,7 +137,7 @@ func TestBalance_ResponsesStayOnAPrimaryThatMayStoreThem(t *testing.T) {
 				}
 			}, func(c *Config) { c.Instances[0].Kind, c.Instances[0].Capacity = strings.Fields(name)[0], 2 })
 			g := nodes[0].gate
-			b := g.beside["default"]
+			b := g.local["default"]
 			if b.detectStore(t.Context(), sideChannel{through: g.instances.http1, address: b.Address, header: http.Header{}, limit: bufferBytes}) && b.storesNothing.Load() != storeOff {
 				t.Errorf("storesNothing is not %v", storeOff)
 			}

@@ -34,7 +34,7 @@ func capacityIn(info gjson.Result) int64 {
 
 // capacity is how many requests the server runs at once, or 0 if that is unknown. Only llama.cpp has
 // fixed slots. The others may run out of KV cache below their limit, and are full while they have a queue.
-func (b *beside) capacity() int {
+func (b *localServer) capacity() int {
 	retry.Wake(b.capacityWanted)
 	limit := cmp.Or(b.Capacity, int(b.reportedCapacity.Load()))
 	if b.Capacity > 0 || limit > 0 && b.Kind == "llamacpp" {
@@ -47,7 +47,7 @@ func (b *beside) capacity() int {
 
 // watchCapacity asks the server what balancing needs to know, from the first time that a gate
 // balances over it until ctx ends.
-func (g *Gate) watchCapacity(ctx context.Context, b *beside) {
+func (g *Gate) watchCapacity(ctx context.Context, b *localServer) {
 	select {
 	case <-ctx.Done():
 		return
@@ -73,7 +73,7 @@ func (g *Gate) watchCapacity(ctx context.Context, b *beside) {
 	}
 }
 
-func (b *beside) detectCapacity(ctx context.Context, c sideChannel) {
+func (b *localServer) detectCapacity(ctx context.Context, c sideChannel) {
 	for _, path := range capacityPaths[b.Kind] {
 		if status, body, err := c.do(ctx, dialTimeout, http.MethodGet, path, nil); err == nil && status == http.StatusOK {
 			b.reportedCapacity.Store(capacityIn(gjson.ParseBytes(body)))

@@ -31,7 +31,7 @@ func TestCapacity_ByServerKind(t *testing.T) {
 				in := &cfg.Instances[0]
 				in.Kind, in.Capacity, in.Status = c.kind, c.setting, func() InstanceStatus { return InstanceStatus{Running: 3, Queued: c.queued} }
 			}).gate
-			b := g.beside["default"]
+			b := g.local["default"]
 			until(t, equals("capacity", func() int64 {
 				b.detectCapacity(t.Context(), sideChannel{through: g.instances.http1, address: b.Address, header: http.Header{}, limit: bufferBytes})
 				return int64(b.capacity())

@@ -239,8 +239,8 @@ type Config struct {
 	Traffic *traffic.Meter
 	// connections of clients that are open at most; 0: maxConnections. Only tests have another limit.
 	connections int
-	// lastCall and dying are the constants if they are 0. Only tests have others.
-	lastCall, dying time.Duration
+	// lastCall and cooldown are the constants if they are 0. Only tests have others.
+	lastCall, cooldown time.Duration
 	// probeTimeout replaces the timeouts of fallback probes in tests.
 	probeTimeout time.Duration
 }

@@ -38,7 +38,7 @@ const (
 var errMoved = errors.New("the primary is draining")
 
 // startMoving moves a draining instance's streams, until stop is called.
-func (g *Gate) startMoving(ctx context.Context, b *beside) (stop func()) {
+func (g *Gate) startMoving(ctx context.Context, b *localServer) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var mover sync.WaitGroup
 	mover.Go(func() {
@@ -51,7 +51,7 @@ func (g *Gate) startMoving(ctx context.Context, b *beside) (stop func()) {
 
 // moveAll moves the streams that gain from it. A moved stream waits for the end of the drain, so
 // while an unmovable request prolongs that, streams run on for as long as they safely can.
-func (g *Gate) moveAll(ctx context.Context, b *beside) {
+func (g *Gate) moveAll(ctx context.Context, b *localServer) {
 	running := map[string]int{}
 	for _, x := range b.exchanges() {
 		switch {
@@ -72,7 +72,7 @@ func (g *Gate) moveAll(ctx context.Context, b *beside) {
 }
 
 // askAllToMove takes the number of requests by their origin, and reports whether all are movable.
-func (g *Gate) askAllToMove(ctx context.Context, running map[string]int, b *beside, action string) bool {
+func (g *Gate) askAllToMove(ctx context.Context, running map[string]int, b *localServer, action string) bool {
 	var asking sync.WaitGroup
 	var unmovable atomic.Bool
 	for origin, n := range running {
@@ -86,14 +86,14 @@ func (g *Gate) askAllToMove(ctx context.Context, running map[string]int, b *besi
 	return !unmovable.Load()
 }
 
-func (b *beside) exchanges() []*exchange {
+func (b *localServer) exchanges() []*exchange {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return slices.Collect(maps.Keys(b.running))
 }
 
 // askToMove returns how many of its streams at b a node's gate can move, or 0 if it does not respond.
-func (g *Gate) askToMove(ctx context.Context, node string, b *beside, action string) int {
+func (g *Gate) askToMove(ctx context.Context, node string, b *localServer, action string) int {
 	if node == g.cfg.Node {
 		return g.moveStreams(b.Group, b.exchanges(), action)
 	}
@@ -188,7 +188,7 @@ func (s *resumable) move(model, action string) bool {
 
 // detach lets the requests of routes with a standby fallback outlive the lease. It runs only at the
 // drain timeout, because a stop or a rollout may end the server right after the drain.
-func (b *beside) detach() {
+func (b *localServer) detach() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for x := range b.running {

@@ -48,7 +48,7 @@ func TestDrain_WithUnmovableRequest(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer job.Body.Close()
-			b := old.gate.beside["default"]
+			b := old.gate.local["default"]
 			movable := func() int64 { return int64(old.gate.askToMove(t.Context(), "n2", b, drainCount)) }
 			got, err := interrupted(t, next, chatPath, completion(chatPath, c.fields), func() {
 				until(t, equals("movable streams", movable, 1))
@@ -93,6 +93,6 @@ func TestDrain_MovesQueuedStream(t *testing.T) {
 	})
 	until(t, equals("calls", calls.Load, 1))
 	old.hold(0, false)
-	old.gate.moveAll(t.Context(), old.gate.beside["default"])
+	old.gate.moveAll(t.Context(), old.gate.local["default"])
 	w.serve(next, 9)
 }

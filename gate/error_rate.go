@@ -35,7 +35,7 @@ func (t *tally) begin(since uint64) bool {
 // was seen here, or since it was granted the group if that came later. Whoever asks with a newer entry lets the
 // counting begin anew; for an older one there is no answer.
 func (g *Gate) Tally(group string, since uint64) Tally {
-	b := g.beside[group]
+	b := g.local[group]
 	if b == nil {
 		return Tally{}
 	}
@@ -49,16 +49,16 @@ func (g *Gate) Tally(group string, since uint64) Tally {
 
 // judge counts an attempt that the instance has seen.
 func (t target) judge(s *sample, failed bool) {
-	if t.balanced && t.beside != nil {
-		if epoch, primary := t.beside.Lease(); primary {
+	if t.balanced && t.local != nil {
+		if epoch, primary := t.local.Lease(); primary {
 			t.epoch = epoch
 		}
 	}
-	if t.beside == nil || t.epoch == 0 {
+	if t.local == nil || t.epoch == 0 {
 		return // another gate counts it, or it was asked as a standby
 	}
 	s.record(t.epoch, failed)
-	c := &t.beside.tally
+	c := &t.local.tally
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.begin(t.epoch)
@@ -75,7 +75,7 @@ func (x *exchange) judge(w http.Header, broken bool) {
 	}
 	s, code := x.sample, x.outcome(x.status, w)
 	// Neither a rejected request nor load shedding shows whether the server works.
-	if code/100 == 4 || code == http.StatusServiceUnavailable && x.by.beside != nil && x.by.beside.count()+len(x.by.beside.slots.exchanges()) > 0 {
+	if code/100 == 4 || code == http.StatusServiceUnavailable && x.by.local != nil && x.by.local.count()+len(x.by.local.slots.exchanges()) > 0 {
 		s = nil
 	}
 	x.by.judge(s, broken || x.status >= http.StatusInternalServerError || badStatus(w))

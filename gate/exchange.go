@@ -82,9 +82,9 @@ type retryState struct {
 	// lost counts the servers in a row that failed with the request before any new output.
 	lost int
 	// held is how long the request has waited for a primary, and until is its deadline for that.
-	held         time.Duration
-	until        time.Time
-	pause, dying time.Duration
+	held            time.Duration
+	until           time.Time
+	pause, cooldown time.Duration
 	// fallback is set if a server without the lease may serve the request, and balanced if Route.Balance applies.
 	fallback *fallbackState
 	balanced *balanceState
@@ -206,13 +206,14 @@ const maxLost = 2
 // maxLosses is how many servers may be lost with one stream, however much each has added to it.
 const maxLosses = 3
 
-// dying is how long a host that is lost may take connections yet, and break them. Nothing is sent there again before.
-const dying = 500 * time.Millisecond
+// cooldown is how long a request avoids a server that failed it. A crashing host may still accept
+// connections for that long, and then reset them.
+const cooldown = 500 * time.Millisecond
 
 // again notes that a server was lost with a request, and reports whether another may get it.
 func (x *exchange) again() bool {
 	x.lost++
-	x.pause = x.dying / 2 // hold doubles it
+	x.pause = x.cooldown / 2 // hold doubles it
 	return x.lost < maxLost && x.repeatable()
 }
 

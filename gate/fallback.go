@@ -97,12 +97,12 @@ func (s *fallbackState) avoid(t target) {
 }
 
 // avoids reports whether a target failed a moment ago.
-func (s *fallbackState) avoids(t target) bool { return time.Since(s.failed[t]) < dying }
+func (s *fallbackState) avoids(t target) bool { return time.Since(s.failed[t]) < cooldown }
 
 // fallbackTarget returns the first usable target of a route. Unless the primary is overdue, the URL is not
 // used while the cluster can elect a successor: a switchover must not send prompts elsewhere.
 func (g *Gate) fallbackTarget(r *Route, s fallbackState, overdue bool) (target, bool) {
-	b, standbys := g.beside[r.Group], g.candidates(r.Group)
+	b, standbys := g.local[r.Group], g.candidates(r.Group)
 	quorum := g.cfg.Quorum == nil || g.cfg.Quorum()
 	for _, name := range r.Fallback.Targets {
 		switch name {
@@ -110,14 +110,14 @@ func (g *Gate) fallbackTarget(r *Route, s fallbackState, overdue bool) (target, 
 			for _, node := range standbys {
 				t, usable := target{node: node, fallback: name}, !g.quickKnocks.unresponsive(node)
 				if node == g.cfg.Node {
-					t, usable = target{beside: b, fallback: name}, b.acceptsFallback()
+					t, usable = target{local: b, fallback: name}, b.acceptsFallback()
 				}
 				if usable && !s.avoids(t) {
 					return t, true
 				}
 			}
 		case FallbackLocal:
-			if t := (target{beside: b, fallback: name}); !quorum && b.acceptsFallback() && !s.avoids(t) {
+			if t := (target{local: b, fallback: name}); !quorum && b.acceptsFallback() && !s.avoids(t) {
 				return t, true
 			}
 		default:
@@ -128,7 +128,7 @@ func (g *Gate) fallbackTarget(r *Route, s fallbackState, overdue bool) (target, 
 }
 
 // acceptsFallback reports whether there is an instance that can serve a request without a lease.
-func (b *beside) acceptsFallback() bool {
+func (b *localServer) acceptsFallback() bool {
 	return b != nil && b.Ready() && (b.Available == nil || b.Available())
 }
 

@@ -139,15 +139,15 @@ func (g *Gate) request(x *exchange, t target, out *http.Request) (*http.Request,
 	if t.epoch != 0 {
 		req.Header.Set(headerEpoch, strconv.FormatUint(t.epoch, 10))
 	}
-	if t.beside != nil {
-		req.URL.Host = t.beside.Address
+	if t.local != nil {
+		req.URL.Host = t.local.Address
 		if x.keyName != "" {
-			t.beside.authorize(req.Header)
+			t.local.authorize(req.Header)
 		}
 		// Servers recognize a browser's same-origin request by comparing Origin with Host.
 		_, origin, _ := strings.Cut(req.Header.Get("Origin"), "://")
-		if x.rewriteHost || t.beside.RewriteHost && (origin == "" || origin != req.Host) {
-			req.Host = t.beside.Address
+		if x.rewriteHost || t.local.RewriteHost && (origin == "" || origin != req.Host) {
+			req.Host = t.local.Address
 		}
 		return &req, nil
 	}
@@ -183,14 +183,14 @@ func (g *Gate) request(x *exchange, t target, out *http.Request) (*http.Request,
 // send returns the answer of an instance, not that of a gate that got none.
 func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *failure) {
 	through := g.instances
-	if t.beside == nil {
+	if t.local == nil {
 		through = g.peers
 	}
 	way := through.http1
 	if x.grpc {
 		way = through.http2
 	}
-	if t.beside == nil {
+	if t.local == nil {
 		defer x.since.Store(0)
 		g.follow(x, t)
 		if err := g.knock(req.Context(), x, t); err != nil {
@@ -206,7 +206,7 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 	if err != nil {
 		return nil, failed(err)
 	}
-	if outcome := res.Header.Get(headerOutcome); t.beside == nil && outcome != "" {
+	if outcome := res.Header.Get(headerOutcome); t.local == nil && outcome != "" {
 		_ = res.Body.Close() // there is none
 		if strings.Contains(res.Header.Get(headerReason), unknownGate) && !res.Close {
 			// It may be another node's gate, and release 0.1.0 keeps the connection open.

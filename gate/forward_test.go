@@ -86,7 +86,7 @@ func TestForward_WorkOfOthers(t *testing.T) {
 			v := visit(t, entry)
 			v.send(request("POST", "/", ""))
 			<-begun
-			if entry.gate.beside["default"].quiet() != nil {
+			if entry.gate.local["default"].quiet() != nil {
 				t.Error("a switchover would wait for it")
 			}
 			entry.gate.RoleChanged("default", true)

@@ -33,7 +33,7 @@ type Gate struct {
 	cfg     Config
 	log     *slog.Logger
 	pass    string
-	beside  map[string]*beside
+	local   map[string]*localServer
 	pools   map[string]*pool
 	proxy   *httputil.ReverseProxy
 	server  *http.Server
@@ -90,11 +90,11 @@ func New(cfg Config) (*Gate, error) {
 	}
 	cfg.Limits, cfg.Group = cfg.Limits.withDefaults(), groupOf(cfg)
 	g := &Gate{
-		cfg: cfg, log: cfg.Logger, pass: rand.Text(), beside: map[string]*beside{},
+		cfg: cfg, log: cfg.Logger, pass: rand.Text(), local: map[string]*localServer{},
 		roles: make(chan struct{}), remote: map[*exchange]remote{}, pools: newPools(&cfg.Settings),
 	}
 	for _, in := range cfg.Instances {
-		g.beside[in.Group] = &beside{Instance: in, running: map[*exchange]bool{}, slots: slots{running: map[*exchange]time.Time{}}, capacityWanted: make(chan struct{}, 1)}
+		g.local[in.Group] = &localServer{Instance: in, running: map[*exchange]bool{}, slots: slots{running: map[*exchange]time.Time{}}, capacityWanted: make(chan struct{}, 1)}
 	}
 	g.admission, g.external, g.urlWarning.Interval = newAdmission(&g.cfg.Settings), newURLTransport(), warnEvery
 	g.prefills.byKey = map[prefillKey]*prefillProbe{}
@@ -153,7 +153,7 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 	for group := range g.pools {
 		wait.Go(func() { g.watchPool(ctx, group) })
 	}
-	for _, b := range g.beside {
+	for _, b := range g.local {
 		wait.Go(func() { g.watchCapacity(ctx, b) })
 	}
 	g.server.BaseContext = func(net.Listener) context.Context { return ctx } // connections that were taken over, too
@@ -178,7 +178,7 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 // tick does what is due now and then.
 func (g *Gate) tick(now time.Time, clients *limited) {
 	g.abandon(now)
-	for _, b := range g.beside {
+	for _, b := range g.local {
 		b.forgetCut()
 		b.cutIfFailed()
 	}

@@ -347,7 +347,7 @@ func TestAbandon_HoldsNobodyUp(t *testing.T) {
 	view := slow{asked: make(chan struct{}), disk: make(chan struct{})}
 	x := &exchange{Route: Route{Group: "g"}}
 	x.since.Store(1)
-	g := &Gate{cfg: Config{Cluster: view}, remote: map[*exchange]remote{x: {target: target{epoch: 7}}}, beside: map[string]*beside{"g": {}}, roles: make(chan struct{})}
+	g := &Gate{cfg: Config{Cluster: view}, remote: map[*exchange]remote{x: {target: target{epoch: 7}}}, local: map[string]*localServer{"g": {}}, roles: make(chan struct{})}
 	var asking, told sync.WaitGroup
 	asking.Go(func() { g.abandon(time.Now()) })
 	<-view.asked

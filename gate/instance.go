@@ -11,9 +11,9 @@ import (
 	"github.com/hastate/hastate/gate/internal/warm"
 )
 
-// beside is the instance of a group beside this node, with the requests that it has got
+// localServer is the model server of a group on this node, with the requests that it has got
 // under a lease.
-type beside struct {
+type localServer struct {
 	Instance
 	tally   tally
 	warming warm.Standby
@@ -37,7 +37,7 @@ type beside struct {
 }
 
 // enter takes a request in under an epoch, if the lease is valid.
-func (b *beside) enter(x *exchange, epoch uint64) bool {
+func (b *localServer) enter(x *exchange, epoch uint64) bool {
 	b.mu.Lock()
 	b.running[x] = false // before the lease is checked, so that no request slips in behind a cut
 	b.mu.Unlock()
@@ -48,14 +48,14 @@ func (b *beside) enter(x *exchange, epoch uint64) bool {
 	return false
 }
 
-func (b *beside) leave(x *exchange) {
+func (b *localServer) leave(x *exchange) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.remove(x)
 }
 
 // remove needs mu.
-func (b *beside) remove(x *exchange) {
+func (b *localServer) remove(x *exchange) {
 	delete(b.running, x)
 	if len(b.running) == 0 && b.idle != nil {
 		close(b.idle)
@@ -64,7 +64,7 @@ func (b *beside) remove(x *exchange) {
 }
 
 // cut ends all that runs. It does not wait.
-func (b *beside) cut(why error) int {
+func (b *localServer) cut(why error) int {
 	if !b.SurvivesDemotion {
 		b.slots.cut(why)
 	}
@@ -78,7 +78,7 @@ func (b *beside) cut(why error) int {
 
 // forgetCut stops counting requests that were already cut at the previous call. Their upstream
 // requests are canceled; only a stalled client keeps them, and that must not delay Drained.
-func (b *beside) forgetCut() {
+func (b *localServer) forgetCut() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for x, seen := range b.running {
@@ -89,14 +89,14 @@ func (b *beside) forgetCut() {
 }
 
 // count is how many requests run.
-func (b *beside) count() int {
+func (b *localServer) count() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return len(b.running)
 }
 
 // quiet returns nil if nothing runs, else a channel that is closed when that is so.
-func (b *beside) quiet() <-chan struct{} {
+func (b *localServer) quiet() <-chan struct{} {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.running) == 0 {
@@ -112,7 +112,7 @@ func (b *beside) quiet() <-chan struct{} {
 // and Lease says so already. over: nothing may run under its lease any more.
 // It does not block.
 func (g *Gate) RoleChanged(group string, over bool) {
-	b := g.beside[group]
+	b := g.local[group]
 	if b == nil {
 		return
 	}
@@ -136,7 +136,7 @@ func (g *Gate) PrimaryChanged() {
 // Cut ends what still runs at the instance of a group beside this node when a planned change of the primary waits no
 // longer for it. It does not block.
 func (g *Gate) Cut(group string) {
-	if b := g.beside[group]; b != nil {
+	if b := g.local[group]; b != nil {
 		b.detach()
 		if n := b.cut(errDrained); n > 0 {
 			g.log.Warn("drain timeout exceeded; aborting running requests", "group", group, "requests", n)
@@ -146,7 +146,7 @@ func (g *Gate) Cut(group string) {
 
 // Running is how many requests run at the instance of a group beside this node.
 func (g *Gate) Running(group string) int {
-	if b := g.beside[group]; b != nil {
+	if b := g.local[group]; b != nil {
 		return b.count()
 	}
 	return 0
@@ -155,7 +155,7 @@ func (g *Gate) Running(group string) int {
 // Drained waits until no request runs at the instance of a group beside this node, or ctx ends. It
 // is for the time in which Lease allows no new ones.
 func (g *Gate) Drained(ctx context.Context, group string) error {
-	b := g.beside[group]
+	b := g.local[group]
 	if b == nil {
 		return nil
 	}

@@ -82,7 +82,7 @@ func TestCut_CancelsEveryUpstreamRequest(t *testing.T) {
 func TestCut_StalledClientDoesNotDelayDrain(t *testing.T) {
 	w := newWorld(t)
 	n := w.add("n1", echo)
-	b, stalled, active := n.gate.beside["default"], new(exchange), new(exchange)
+	b, stalled, active := n.gate.local["default"], new(exchange), new(exchange)
 	w.serve(n, 7)
 	b.enter(stalled, 7)
 	n.gate.Cut("default")

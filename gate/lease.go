@@ -9,7 +9,7 @@ import (
 )
 
 // late reports whether the lease is over under which the instance beside this node was asked.
-func (t target) late() bool { return t.beside != nil && t.epoch != 0 && !t.beside.Holds(t.epoch) }
+func (t target) late() bool { return t.local != nil && t.epoch != 0 && !t.local.Holds(t.epoch) }
 
 // fenced reports whether an attempt at the local primary has lost its lease for good. It blocks
 // while the attempt is paused. Nothing is buffered meanwhile: TCP flow control holds the sender.
@@ -17,13 +17,13 @@ func (t target) fenced(ctx context.Context, x *exchange) bool {
 	if !t.late() || x.detached.Load() {
 		return false
 	}
-	return t.beside.AwaitLease == nil || !t.beside.AwaitLease(ctx, t.epoch)
+	return t.local.AwaitLease == nil || !t.local.AwaitLease(ctx, t.epoch)
 }
 
 // Paused is to be called in place of RoleChanged when the lease of a group has lapsed but may
 // return. It cuts only the requests that can move to a fallback. It does not block.
 func (g *Gate) Paused(group string) {
-	b := g.beside[group]
+	b := g.local[group]
 	if b == nil {
 		return
 	}
@@ -63,7 +63,7 @@ func (l *leasedInput) Write(p []byte) (int, error) {
 
 // fenceBody applies the lease to a request body that is not sent at once.
 func (t target) fenceBody(x *exchange, req *http.Request) {
-	if t.beside != nil && req.Body != nil && (x.grpc || req.ContentLength < 0 || req.ContentLength > smallBody) {
+	if t.local != nil && req.Body != nil && (x.grpc || req.ContentLength < 0 || req.ContentLength > smallBody) {
 		req.Body = &leasedInput{ReadCloser: req.Body, fenced: func() bool { return t.fenced(req.Context(), x) }}
 	}
 }
@@ -84,7 +84,7 @@ func (l *leased) Read(p []byte) (int, error) {
 		return 0, errLeaseOver
 	}
 	if l.modelled {
-		l.from.beside.felt(p[:n])
+		l.from.local.noteProgress(p[:n])
 	}
 	return n, err
 }

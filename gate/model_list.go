@@ -98,7 +98,7 @@ func (g *Gate) fetchList(client *exchange, r Route, out *http.Request) groupList
 	x := &exchange{Route: r, requestInfo: client.requestInfo}
 	ctx, cancel := context.WithTimeout(context.WithValue(out.Context(), exchangeKey{}, x), listTimeout)
 	defer cancel()
-	x.all, x.keyName, x.dying = func(error) { cancel() }, client.keyName, client.dying
+	x.all, x.keyName, x.cooldown = func(error) { cancel() }, client.keyName, client.cooldown
 	defer x.end()
 	req := out.Clone(ctx)
 	req.Body, req.ContentLength, req.TransferEncoding = nil, 0, nil

@@ -49,7 +49,7 @@ func (k *knocks) unresponsive(node string) bool {
 		return false
 	}
 	last := state.(*knock).last.Load()
-	return last != nil && last.err != nil && time.Since(last.at) < dying
+	return last != nil && last.err != nil && time.Since(last.at) < cooldown
 }
 
 // ask reports why a gate does not answer, as an error of a connection that was not made: nothing was sent to it.

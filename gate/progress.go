@@ -10,7 +10,7 @@ import (
 // Pulse is what the gate has seen of the work of the instance of a group beside this node. parts grows with each part of an answer that
 // a model has made. busy: a client waits for such an answer, or for more of it, which a server that hangs does not change.
 func (g *Gate) Pulse(group string) (parts uint64, busy bool) {
-	b := g.beside[group]
+	b := g.local[group]
 	if b == nil {
 		return 0, false
 	}
@@ -34,8 +34,8 @@ var lifeless = [][]byte{[]byte(":"), []byte("event: ping"), []byte("event: error
 // ask for that again and again, so that it stays there.
 var loaded = []byte(`"done_reason":"load"`)
 
-// felt notes a part of an answer that a model had to work for.
-func (b *beside) felt(part []byte) {
+// noteProgress counts a part of a response, unless a hung engine could have sent it.
+func (b *localServer) noteProgress(part []byte) {
 	const end = 64
 	if len(part) == 0 || bytes.Contains(part[max(len(part)-end, 0):], loaded) {
 		return

@@ -34,7 +34,7 @@ func (g *Gate) Check(ctx context.Context, group string) error {
 	if f != nil {
 		return f
 	}
-	if t.beside != nil || g.knocks.answered(t.node) {
+	if t.local != nil || g.knocks.answered(t.node) {
 		return nil
 	}
 	if err := g.knocks.ask(ctx, t.node, g.probePeer); err != nil {

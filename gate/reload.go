@@ -59,7 +59,7 @@ func NewReloader(g *Gate) *Reloader {
 		}
 		return model(group, node)
 	}
-	for _, b := range g.beside {
+	for _, b := range g.local {
 		live := b.Instance
 		b.Ready = func() bool { return !r.Retiring() && live.Ready() }
 		b.Lease = func() (uint64, bool) {
@@ -167,7 +167,7 @@ func (r *Reloader) Quiesce(ctx context.Context, timeout func(group string) time.
 	var stuck atomic.Int64
 	r.quiesced.Store(true)
 	r.withdraw(1)
-	for group, b := range r.g.beside {
+	for group, b := range r.g.local {
 		drains.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, timeout(group))
 			defer cancel()
@@ -191,7 +191,7 @@ func (r *Reloader) Quiesce(ctx context.Context, timeout func(group string) time.
 }
 
 func (r *Reloader) withdraw(n int) {
-	for _, b := range r.g.beside {
+	for _, b := range r.g.local {
 		b.slots.mu.Lock()
 		b.slots.withdrawn += n
 		b.slots.mu.Unlock()

@@ -29,7 +29,7 @@ func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Re
 	}
 	epoch := strconv.FormatUint(t.epoch, 10)
 	x.node, x.status, x.by = g.cfg.Node, res.StatusCode, t
-	if t.beside == nil {
+	if t.local == nil {
 		x.node, epoch = t.name(g.cfg.Node), res.Header.Get(headerEpoch)
 	}
 	dropOurs(res.Header)
@@ -42,11 +42,11 @@ func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Re
 	in := io.Reader(res.Body)
 	if t.balanced {
 		g.markBalanced(x, res)
-		if t.beside != nil && x.RunsModel {
-			in = t.beside.slots.measure(x, res, in)
+		if t.local != nil && x.RunsModel {
+			in = t.local.slots.measure(x, res, in)
 		}
 	}
-	if t.beside == nil {
+	if t.local == nil {
 		in = &watched{in, &x.since}
 	} else {
 		in = &leased{in, ctx, x, t, x.RunsModel && res.StatusCode < http.StatusMultipleChoices}

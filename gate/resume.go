@@ -238,7 +238,7 @@ func (s *resumable) reconnect(lost error) error {
 	_ = s.body.Close() // it has failed
 	from, cut := x.by, x.wasCut()
 	x.end()
-	s.probe, x.until, x.pause = nil, time.Time{}, x.dying/2
+	s.probe, x.until, x.pause = nil, time.Time{}, x.cooldown/2
 	x.retries++
 	if err := g.hold(s.out.Context(), x, x.at, &failure{reason: lost.Error()}); err != nil {
 		return err

@@ -271,7 +271,7 @@ func TestResume_Unanswered(t *testing.T) {
 		var calls, last atomic.Int64
 		handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			now := time.Now().UnixNano()
-			if before := last.Swap(now); before != 0 && r.URL.Path == chatPath && now-before < int64(dying/2) {
+			if before := last.Swap(now); before != 0 && r.URL.Path == chatPath && now-before < int64(cooldown/2) {
 				t.Error("it is sent at once to the primary that was lost with it: a host that goes down would break it again")
 			}
 			_, _ = io.Copy(io.Discard, r.Body)

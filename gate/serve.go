@@ -40,7 +40,7 @@ func (g *Gate) open(w http.ResponseWriter, r *http.Request) (*exchange, *http.Re
 	x := newExchange(r, &g.cfg.Settings, r.Header.Get(headerPass) != "")
 	x.spans = beginSpans(g.cfg.Tracer, r, x)
 	ctx, cancel := context.WithCancelCause(context.WithValue(r.Context(), exchangeKey{}, x))
-	x.all, x.dying = cancel, cmp.Or(g.cfg.dying, dying)
+	x.all, x.cooldown = cancel, cmp.Or(g.cfg.cooldown, cooldown)
 	r = r.WithContext(ctx)
 	reply := newReply(w, r, g)
 	if r.ProtoMajor == 1 {

@@ -30,7 +30,7 @@ type sideChannel struct {
 // sideChannel takes the request of an attempt at t.
 func (g *Gate) sideChannel(t target, req *http.Request) sideChannel {
 	c := sideChannel{through: g.peers.http1, address: req.URL.Host, host: req.Host, header: warm.CleanHeader(req.Header), limit: g.cfg.Limits.KeptBody}
-	if t.beside != nil {
+	if t.local != nil {
 		c.through = g.instances.http1
 	}
 	c.header.Del(headerWarm)

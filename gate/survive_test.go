@@ -17,7 +17,9 @@ import (
 	"github.com/hastate/hastate/gate/resume"
 )
 
-func inferenceGroup(c *Config) { c.Inference, c.dying = func(string) bool { return true }, firstPause }
+func inferenceGroup(c *Config) {
+	c.Inference, c.cooldown = func(string) bool { return true }, firstPause
+}
 
 // respond sends the headers and a part of a response.
 func respond(w http.ResponseWriter, r *http.Request, contentType, part string) {
@@ -115,7 +117,7 @@ func TestResume_OtherModelVersion(t *testing.T) {
 	w.standbys = []string{"n2"}
 	w.serve(old, 7)
 	got, err := interrupted(t, next, textPath, completion(textPath, ""), func() {
-		if old.gate.askToMove(t.Context(), "n2", old.gate.beside["default"], drainCount) != 0 {
+		if old.gate.askToMove(t.Context(), "n2", old.gate.local["default"], drainCount) != 0 {
 			t.Error("a drain would move the stream")
 		}
 		w.serve(next, 9)
@@ -135,7 +137,7 @@ func TestDrain_MovesStreams(t *testing.T) {
 		w.serve(old, 7)
 		got, err := interrupted(t, w.nodes[entry], chatPath, completion(chatPath, ""), func() {
 			until(t, equals("movable streams", func() int64 {
-				return int64(old.gate.askToMove(t.Context(), entry, old.gate.beside["default"], drainCount))
+				return int64(old.gate.askToMove(t.Context(), entry, old.gate.local["default"], drainCount))
 			}, 1))
 			old.hold(0, false)
 			if err := old.gate.Drained(t.Context(), "default"); err != nil {

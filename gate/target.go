@@ -11,8 +11,8 @@ import (
 
 // target is where an attempt goes: to the instance beside this node, or to the gate of another.
 type target struct {
-	beside *beside
-	node   string
+	local *localServer
+	node  string
 	// epoch under which it is the primary; 0: it is asked as a standby.
 	epoch uint64
 	// silent is Primary.Silent, and its gate has not answered since.
@@ -34,23 +34,23 @@ func (t target) name(self string) string {
 // enter registers an attempt with the local instance, if that is the target.
 func (t target) enter(x *exchange, method string) *failure {
 	switch {
-	case t.beside == nil:
+	case t.local == nil:
 	case t.balanced:
-		return t.beside.takeSlot(x)
+		return t.local.takeSlot(x)
 	case t.epoch != 0:
-		if !t.beside.enter(x, t.epoch) {
+		if !t.local.enter(x, t.epoch) {
 			return failureIf(true, "the primary's lease has just expired")
 		}
-		x.leave = t.beside.leave
+		x.leave = t.local.leave
 	default:
-		x.leave = t.beside.enterAsStandby(x, method)
+		x.leave = t.local.enterAsStandby(x, method)
 	}
 	return nil
 }
 
 // enterAsStandby registers a request that runs without a lease or a slot, and suspends warming for
 // it. It returns the exchange's leave.
-func (b *beside) enterAsStandby(x *exchange, method string) func(*exchange) {
+func (b *localServer) enterAsStandby(x *exchange, method string) func(*exchange) {
 	resumeWarming := func(*exchange) {}
 	if method == http.MethodPost {
 		resumeWarming = b.yieldWarming()
@@ -104,13 +104,13 @@ func (g *Gate) chooseRegular(x *exchange) (target, *failure) {
 			return t, failureIf(!ok, "the model server of node "+g.cfg.Node+" is not ready")
 		}
 	}
-	b, p := g.beside[x.Group], g.cfg.Cluster.Primary(x.Group)
+	b, p := g.local[x.Group], g.cfg.Cluster.Primary(x.Group)
 	if b != nil {
 		// An epoch that is newer than the lease's is known if it was granted to another: the lease is over, whatever
 		// this node's clock says.
 		epoch, ok := b.Lease()
 		if ok && epoch >= p.Epoch && (!x.peer || x.epoch == epoch) {
-			return target{beside: b, epoch: epoch}, nil
+			return target{local: b, epoch: epoch}, nil
 		}
 	}
 	switch {
@@ -128,11 +128,11 @@ func (g *Gate) chooseRegular(x *exchange) (target, *failure) {
 
 // standby picks the next ready standby.
 func (g *Gate) standby(x *exchange) (target, bool) {
-	b := g.beside[x.Group]
+	b := g.local[x.Group]
 	if x.asFallback {
-		return target{beside: b}, b.acceptsFallback()
+		return target{local: b}, b.acceptsFallback()
 	} else if x.peer {
-		return target{beside: b}, b != nil && b.Ready()
+		return target{local: b}, b != nil && b.Ready()
 	}
 	nodes := g.cfg.Cluster.Standbys(x.Group)
 	if len(nodes) == 0 {
@@ -140,7 +140,7 @@ func (g *Gate) standby(x *exchange) (target, bool) {
 	}
 	node := nodes[g.turn.Add(1)%uint64(len(nodes))]
 	if node == g.cfg.Node {
-		return target{beside: b}, b != nil && b.Ready()
+		return target{local: b}, b != nil && b.Ready()
 	}
 	return target{node: node}, true
 }

@@ -71,7 +71,7 @@ type sample struct {
 // newSample starts to hash a request. It returns nil if the response would say nothing about a
 // local model server: one whose engine has failed still responds to monitoring and tokenizes.
 func (g *Gate) newSample(x *exchange, r *http.Request) *sample {
-	if g.cfg.Traffic == nil || g.beside[x.Group] == nil || x.SkipsEngine {
+	if g.cfg.Traffic == nil || g.local[x.Group] == nil || x.SkipsEngine {
 		return nil
 	}
 	s := &sample{

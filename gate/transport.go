@@ -110,7 +110,7 @@ func (g *Gate) instanceTransports() transports {
 func (g *Gate) dialInstance(protocol string) dialFunc {
 	dialer := &net.Dialer{Timeout: dialTimeout}
 	secure := map[string]*tls.Config{}
-	for _, b := range g.beside {
+	for _, b := range g.local {
 		if b.TLS != nil {
 			c := b.TLS.Clone()
 			c.NextProtos, c.ClientSessionCache = []string{protocol}, tls.NewLRUClientSessionCache(0) // connections are not kept for long

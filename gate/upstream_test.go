@@ -105,7 +105,7 @@ func TestUpstream_CutBeforeTheAnswer(t *testing.T) {
 				answers, visits = []string{okay, answer}, visitAgain
 			}
 			n := newCanned(t, answers...).before(t)
-			b := n.gate.beside["default"]
+			b := n.gate.local["default"]
 			v := visits(t, n)
 			b.Holds = func(uint64) bool {
 				b.cut(errLeaseOver)

@@ -62,7 +62,7 @@ func (g *Gate) offerWarming(x *exchange, t target, res *http.Response) {
 	if t.balanced {
 		second = x.balanced.second
 	}
-	if !x.Warm || t.beside == nil || t.epoch == 0 && second == "" || res.StatusCode != http.StatusOK || !x.Generates {
+	if !x.Warm || t.local == nil || t.epoch == 0 && second == "" || res.StatusCode != http.StatusOK || !x.Generates {
 		return
 	}
 	body, ok := x.body.whole(x.length)
@@ -71,7 +71,7 @@ func (g *Gate) offerWarming(x *exchange, t target, res *http.Response) {
 		return
 	}
 	r := warm.Request{Group: x.Group, Node: second, URL: req.URL, Host: req.Host, Header: req.Header, Body: body}
-	if r.Host == t.beside.Address {
+	if r.Host == t.local.Address {
 		r.Host = "" // the standby's model server has another address
 	}
 	g.warmer.Offer(r)
@@ -138,7 +138,7 @@ func (g *Gate) warmInstance(r *http.Request) error {
 	}
 	group := r.Header.Get(headerGroup)
 	epoch, _ := strconv.ParseUint(r.Header.Get(headerWarming), 10, 64) // 0 is older than any epoch
-	b := g.beside[group]
+	b := g.local[group]
 	balanced := r.Header.Get(headerBalance) != ""
 	if !b.acceptsFallback() || g.granted(b, epoch, balanced) || b.count() > 0 {
 		return warm.ErrRefused
@@ -179,13 +179,13 @@ func (g *Gate) warmInstance(r *http.Request) error {
 // granted reports whether the local instance has a lease, or any node was granted one after epoch.
 // A grant precedes the promotion, whose canary must not wait behind a warming request.
 // On a balanced route the primary is warmed like any server.
-func (g *Gate) granted(b *beside, epoch uint64, balanced bool) bool {
+func (g *Gate) granted(b *localServer, epoch uint64, balanced bool) bool {
 	_, primary := b.Lease()
 	return primary && !balanced || g.cfg.Cluster.Primary(b.Group).Epoch > epoch
 }
 
 // awaitGrant returns when granted is true or ctx ends.
-func (g *Gate) awaitGrant(ctx context.Context, b *beside, epoch uint64, balanced bool) {
+func (g *Gate) awaitGrant(ctx context.Context, b *localServer, epoch uint64, balanced bool) {
 	for ctx.Err() == nil {
 		cluster, roles := g.cfg.Cluster.Changed(), g.rolesChanged()
 		if g.granted(b, epoch, balanced) {
@@ -200,7 +200,7 @@ func (g *Gate) awaitGrant(ctx context.Context, b *beside, epoch uint64, balanced
 }
 
 // yieldWarming suspends warming for a client's request to a standby. It returns an exchange's leave.
-func (b *beside) yieldWarming() func(*exchange) {
+func (b *localServer) yieldWarming() func(*exchange) {
 	release := b.warming.Yield()
 	return func(*exchange) { release() }
 }

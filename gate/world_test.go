@@ -176,7 +176,7 @@ func (n *node) left() string {
 	g.mu.Lock()
 	left := map[string]int64{"requests": g.requests.Load(), "held": g.held.Load(), "kept bytes": g.kept.Load(), "at other gates": int64(len(g.remote))}
 	g.mu.Unlock()
-	for _, b := range g.beside {
+	for _, b := range g.local {
 		b.mu.Lock()
 		left["beside it"] += int64(len(b.running))
 		b.mu.Unlock()
@@ -370,4 +370,4 @@ func connect(t *testing.T, through transports, host string) {
 }
 
 // retryAtOnce shortens the pause before a request is sent to the same server again.
-func retryAtOnce(c *Config) { c.dying = firstPause }
+func retryAtOnce(c *Config) { c.cooldown = firstPause }
