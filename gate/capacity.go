@@ -11,33 +11,18 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/servers"
 )
 
 // capacityInterval is how often a server is asked for its capacity, which a restart may change.
 const capacityInterval = 30 * time.Second
 
-// capacityPaths say where a server reports its capacity, by Instance.Kind. The first path that exists counts.
-var capacityPaths = map[string][]string{"llamacpp": {"/props"}, "sglang": {"/server_info", "/get_server_info"}, "tgi": {"/info"}}
-
-// capacityIn reads the response from one of capacityPaths.
-func capacityIn(info gjson.Result) int64 {
-	limit := info.Get("max_running_requests").Int()
-	if limit == 0 { // SGLang then derives a limit in the thousands, which says nothing about its capacity
-		return cmp.Or(info.Get("total_slots").Int(), info.Get("max_concurrent_requests").Int())
-	}
-	var sum int64 // over the data-parallel workers
-	for _, worker := range info.Get("internal_states.#.effective_max_running_requests_per_dp").Array() {
-		sum += worker.Int()
-	}
-	return cmp.Or(sum, limit)
-}
-
-// capacity is how many requests the server runs at once, or 0 if that is unknown. Only llama.cpp has
-// fixed slots. The others may run out of KV cache below their limit, and are full while they have a queue.
+// capacity is how many requests the server runs at once, or 0 if that is unknown. A server without
+// fixed slots is full while it has a queue.
 func (b *localServer) capacity() int {
 	retry.Wake(b.capacityWanted)
 	limit := cmp.Or(b.Capacity, int(b.reportedCapacity.Load()))
-	if b.Capacity > 0 || limit > 0 && b.Kind == "llamacpp" {
+	if b.Capacity > 0 || limit > 0 && servers.Of(b.Kind).Capacity.Fixed {
 		return limit
 	} else if s := b.status(); s.Queued > 0 && s.Running > 0 {
 		return s.Running
@@ -74,9 +59,10 @@ func (g *Gate) watchCapacity(ctx context.Context, b *localServer) {
 }
 
 func (b *localServer) detectCapacity(ctx context.Context, c sideChannel) {
-	for _, path := range capacityPaths[b.Kind] {
+	capacity := servers.Of(b.Kind).Capacity
+	for _, path := range capacity.Paths {
 		if status, body, err := c.do(ctx, dialTimeout, http.MethodGet, path, nil); err == nil && status == http.StatusOK {
-			b.reportedCapacity.Store(capacityIn(gjson.ParseBytes(body)))
+			b.reportedCapacity.Store(capacity.Read(gjson.ParseBytes(body)))
 			return
 		}
 	}

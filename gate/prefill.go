@@ -13,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/internal/base/prefill"
+	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
 const (

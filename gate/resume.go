@@ -16,7 +16,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/internal/splice"
 	"github.com/hastate/hastate/gate/resume"
-	"github.com/hastate/hastate/internal/base/prefill"
+	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
 // The results of a stream that has lost its server.

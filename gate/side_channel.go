@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/warm"
-	"github.com/hastate/hastate/internal/base/prefill"
+	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
 // renderTimeout allows for Ollama, which loads the model to render a prompt.

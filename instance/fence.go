@@ -5,8 +5,9 @@ package instance
 import (
 	"fmt"
 	"net/url"
-	"slices"
 	"strings"
+
+	"github.com/hastate/hastate/internal/servers"
 )
 
 // Fence is how a former primary is kept from serving.
@@ -26,14 +27,8 @@ const (
 	FenceKill Fence = "kill"
 )
 
-// inferencePresets are the presets of servers that only act on request, so that a server
-// without requests is harmless. The generic kinds may front anything, such as a scheduler.
-var inferencePresets = []string{
-	"vllm", "sglang", "triton", "tgi", "llamacpp", "ollama", "mlserver", "torchserve", "rayserve", "oip", "openai",
-}
-
 // IsInferencePreset reports whether a Config.Kind is the preset of a model server.
-func IsInferencePreset(kind string) bool { return slices.Contains(inferencePresets, kind) }
+func IsInferencePreset(kind string) bool { return !servers.Of(kind).Generic }
 
 // ResolveFence returns the fence in effect. upstream is the address to which the node's gate
 // forwards requests, or empty if the node has no gate. FenceAuto becomes FenceGate for an

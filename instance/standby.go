@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/servers"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -67,8 +68,8 @@ func (c Config) validateStandby() error {
 		if p, err := preset.Find(c.Kind); c.Server == nil && (err != nil || !p.SleepsOnRequest()) {
 			return fmt.Errorf("a server of kind %s cannot be put to sleep (see 'hactl preset list'): use standby mode hot or cold", c.Kind)
 		}
-		if c.Kind == "sglang" && !c.Killable {
-			return fmt.Errorf("SGLang does not report that it is asleep, so a restarted node could not wake it: for standby mode sleep, %s", command)
+		if servers.Of(c.Kind).HidesSleep && !c.Killable {
+			return fmt.Errorf("a server of kind %s does not report that it is asleep, so a restarted node could not wake it: for standby mode sleep, %s", c.Kind, command)
 		}
 	default:
 		return fmt.Errorf("unknown standby mode %q: use %s, %s or %s", string(c.Standby), StandbyHot, StandbySleep, StandbyCold)

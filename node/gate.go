@@ -21,6 +21,7 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/holder"
+	"github.com/hastate/hastate/internal/servers"
 	"github.com/hastate/hastate/internal/storage/datadir"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -81,8 +82,7 @@ func (n *Node) openGate() error {
 			Group: in.Group, Address: in.Address, TLS: secure, Authorization: key.Header,
 			Kind: in.Attach.Kind, Capacity: in.Capacity, Weight: in.Weight, Status: func() gate.InstanceStatus { return n.instanceStatus(in.Group) },
 			SurvivesDemotion: in.Attach.Fence == instance.FenceGate && in.Attach.Kind != instance.KindGRPC && len(in.Attach.Hooks.Demote) == 0,
-			// An Ollama on loopback responds with 403 to a Host header that is not a local name.
-			RewriteHost: in.Attach.Kind == "ollama",
+			RewriteHost:      servers.Of(in.Attach.Kind).LocalHostOnly,
 			// The holder is there before anything is served.
 			Lease:      func() (uint64, bool) { return n.gateLease(in.Group) },
 			Holds:      func(epoch uint64) bool { return n.holders[in.Group].Holds(epoch) },

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/servers"
 )
 
 func (a *app) presetCmd() *cobra.Command {
@@ -128,7 +129,7 @@ Without --preset, the preset is detected.`,
 			ctx, cancel := a.within(cmd, preset.DefaultTimeout)
 			defer cancel()
 			name = input.Keyword(name, preset.Names()...)
-			cfg.Target = input.Target(name, args[0])
+			cfg.Target = servers.Target(name, args[0])
 			out := examined{Preset: name, Target: cfg.Target}
 			if name == "" {
 				found, evidence, err := preset.Recognise(ctx, cfg)

@@ -12,6 +12,7 @@ import (
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/servers"
 )
 
 // normalized returns the options with enum values, addresses and URLs in their canonical form,
@@ -40,7 +41,7 @@ func (o options) normalized() options {
 		in := &o.Instances[i]
 		in.Kind = input.Keyword(in.Kind, append(preset.Names(), instance.KindGRPC)...)
 		in.Fence = input.Keyword(in.Fence)
-		in.Target = input.Target(in.Kind, in.Target)
+		in.Target = servers.Target(in.Kind, in.Target)
 		if o.Gate.Listen != "" { // without a gate the address is free text for clients
 			in.Address = input.Address(in.Address)
 		}

@@ -9,14 +9,15 @@ import (
 	"fmt"
 	"net/http"
 
-	"github.com/hastate/hastate/internal/base/prefill"
+	"github.com/hastate/hastate/internal/servers"
+	"github.com/hastate/hastate/internal/servers/prefill"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // continuation reports whether a gate could have a ready server continue another's chat response.
 // It returns nothing for servers without a chat API.
-func continuation(ctx context.Context, s Server, look Look) []Finding {
-	switch support, err := checkResume(ctx, s, look); {
+func continuation(ctx context.Context, kind string, s Server, look Look) []Finding {
+	switch support, err := checkResume(ctx, kind, s, look); {
 	case err != nil:
 		return []Finding{{"resume", FindingMissing, err.Error()}}
 	case support == nil:
@@ -45,29 +46,25 @@ func CheckResume(ctx context.Context, kind string, cfg Config, model *pb.ModelRe
 	if look.State != pb.InstanceState_INSTANCE_STATE_READY { // Ollama would load the model
 		return nil, fmt.Errorf("the server is not ready: %s", look.Reason)
 	}
-	return checkResume(ctx, s, look)
+	return checkResume(ctx, kind, s, look)
 }
 
-func checkResume(ctx context.Context, s Server, look Look) (*pb.ResumeSupport, error) {
-	var c *client
+// httpServer is a Server that embeds *client.
+type httpServer interface{ httpClient() *client }
+
+func (c *client) httpClient() *client { return c }
+
+func checkResume(ctx context.Context, kind string, s Server, look Look) (*pb.ResumeSupport, error) {
+	h, ok := s.(httpServer)
+	if !ok || !servers.Of(kind).OpenAI {
+		return nil, nil
+	}
+	c := h.httpClient()
 	fields := map[string]any{"add_generation_prompt": false, "continue_final_message": true}
-	switch s := s.(type) {
-	case *vllm:
-		c = s.client
-	case *sglang:
-		c = s.client
-	case *tgi:
-		c = s.client
-	case *llamacpp:
-		c = s.client
-	case *openai:
-		c = s.client
-	case *ollama:
+	if s, ok := s.(*ollama); ok {
 		_, models, _ := s.memory(ctx) // the probe reports a server that does not respond
 		m, _ := find(models, s.model())
-		c, fields["model"], fields["options"] = s.client, cmp.Or(m.Name, s.model()), s.asRequested(ctx, m).options(map[string]any{})
-	default:
-		return nil, nil
+		fields["model"], fields["options"] = cmp.Or(m.Name, s.model()), s.asRequested(ctx, m).options(map[string]any{})
 	}
 	if fields["model"] == nil && len(look.Models) > 0 {
 		fields["model"] = cmp.Or(c.cfg.Model, look.Models[0].GetName())

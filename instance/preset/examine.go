@@ -73,7 +73,7 @@ func Examine(ctx context.Context, name string, cfg Config) ([]Finding, error) {
 		}
 	}
 	if look.State == pb.InstanceState_INSTANCE_STATE_READY {
-		findings = append(findings, continuation(ctx, s, look)...)
+		findings = append(findings, continuation(ctx, name, s, look)...)
 	}
 	return findings, nil
 }

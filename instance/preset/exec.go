@@ -19,7 +19,7 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// execPreset is for any server that a command can look at. The target is the command with its arguments,
+// This preset is for any server that a command can look at. The target is the command with its arguments,
 // divided at spaces; there is no shell.
 //
 // It is run as hooks are: in a process group of its own that is killed at the deadline, with HANODE_ACTION=monitor and
@@ -28,7 +28,7 @@ import (
 // Its traps:
 //   - What it leaves in the background lives on, and there will be more of it with every look.
 //   - A command that takes longer than the time for one look has not answered.
-var execPreset = Preset{
+var _ = register(&Preset{
 	Name: "exec", About: "any server that a command can check",
 	Versions: "resource agent API 1.1", Source: "the Open Cluster Framework",
 	Look: "exit code 0 or 8 of the command is ready, 7 is not running, 9 and others are failed",
@@ -43,7 +43,7 @@ var execPreset = Preset{
 		}
 		return s, nil
 	},
-}
+})
 
 // The exit codes of the framework.
 const (

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/servers"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -45,7 +46,9 @@ type Preset struct {
 	Traps []string `json:"traps,omitempty"`
 
 	sleepsByItself bool
-	open           func(Config) (Server, error)
+	// signs identify the server, beside the owners in its row of the server table.
+	signs []sign
+	open  func(Config) (Server, error)
 }
 
 // SleepsOnRequest reports whether the server can be told to sleep. Others sleep only by themselves.
@@ -59,19 +62,19 @@ type Setting struct {
 	For string `json:"for"`
 }
 
-// presets are all of them, in the order in which people see them.
-func presets() []*Preset {
-	return []*Preset{
-		&vllmPreset, &sglangPreset, &tritonPreset, &tgiPreset, &llamacppPreset, &ollamaPreset, &mlserverPreset,
-		&torchservePreset, &rayservePreset, &oipPreset, &openaiPreset, &grpcHealthPreset, &httpPreset, &tcpPreset, &execPreset,
-	}
+// registered has the presets by name. Each adds itself while the package is initialized.
+var registered = map[string]*Preset{}
+
+func register(p *Preset) *Preset {
+	registered[p.Name] = p
+	return p
 }
 
 // Names are the names of all presets.
 func Names() []string {
 	var names []string
-	for _, p := range presets() {
-		names = append(names, p.Name)
+	for _, kind := range servers.All() {
+		names = append(names, kind.Name)
 	}
 	return names
 }
@@ -79,10 +82,8 @@ func Names() []string {
 // Find finds a preset by its name. The error matches hastate.ErrNotFound and names those that
 // there are.
 func Find(name string) (*Preset, error) {
-	for _, p := range presets() {
-		if p.Name == name {
-			return p, nil
-		}
+	if p, ok := registered[name]; ok {
+		return p, nil
 	}
 	return nil, fmt.Errorf("%w: preset %q: use one of %s", hastate.ErrNotFound, name, strings.Join(Names(), ", "))
 }

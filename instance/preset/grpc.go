@@ -20,14 +20,14 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// grpcHealthPreset is for any gRPC server with the standard health service (grpc.health.v1).
+// This preset is for any gRPC server with the standard health service (grpc.health.v1).
 //
 // Written against grpc/health/v1/health.proto. The configured model is the name of the service that is asked
 // for; empty: the server as a whole. vLLM's is vllm.grpc.engine.VllmEngine, SGLang's
 // sglang.grpc.scheduler.SglangScheduler.
 //
 // Its trap: it says what the server says of itself. Triton's answer is its readiness, with the traps of that.
-var grpcHealthPreset = Preset{
+var _ = register(&Preset{
 	Name: "grpc-health", About: "any gRPC server with the standard health service",
 	Versions: "grpc.health.v1", Source: "the protocol specification",
 	Look:  "Check: SERVING is ready; NOT_SERVING is loading before that, and failed after it. The model is the name of the service, empty for the whole server",
@@ -36,7 +36,7 @@ var grpcHealthPreset = Preset{
 		c, err := newGRPC(cfg)
 		return &grpcHealth{lacks: "the standard health service", grpcClient: c}, err
 	},
-}
+})
 
 type grpcHealth struct {
 	lacks

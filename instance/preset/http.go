@@ -9,10 +9,10 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// httpPreset is for any server that has a health URL, which is the target.
+// This preset is for any server that has a health URL, which is the target.
 //
 // Its trap: what the URL says is all that is known. A health URL that answers while the engine hangs hides that.
-var httpPreset = Preset{
+var _ = register(&Preset{
 	Name: "http", About: "any server with a health URL",
 	Versions: "any", Source: "HTTP",
 	Look:  "GET of the target: 200 is ready, 503 is running and not ready",
@@ -24,7 +24,7 @@ var httpPreset = Preset{
 		}
 		return &plainHTTP{lacks: "a server with only a health URL", client: c}, err
 	},
-}
+})
 
 type plainHTTP struct {
 	lacks

@@ -9,13 +9,14 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strings"
 	"sync/atomic"
 
 	"github.com/hastate/hastate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// llamacppPreset is for llama.cpp's llama-server, with one model or as a router of several.
+// This preset is for llama.cpp's llama-server, with one model or as a router of several.
 //
 // Written against tools/server (README.md, server-context.cpp) of ggml-org/llama.cpp in 2026, and tried with b9222.
 //
@@ -37,7 +38,7 @@ import (
 //     next one may not.
 //   - A router may not notice that the process of a model has died, and lists it as loaded. Requests to it fail.
 //   - Restoring a slot has been reported to do nothing: do not count on it after a failover.
-var llamacppPreset = Preset{
+var _ = register(&Preset{
 	Name: "llamacpp", About: "llama.cpp's llama-server",
 	Versions: "2026 builds", Source: "sources of ggml-org/llama.cpp", Port: 8080,
 	Look:           "GET /health: 503 while loading; GET /models: status of each model of a router; GET /props: is_sleeping",
@@ -55,11 +56,12 @@ var llamacppPreset = Preset{
 		"The server logs a line for every metrics scrape: --log-verbosity 2 suppresses everything below warnings.",
 		"A router is healthy without a model, and loads any requested model: start it with --no-models-autoload.",
 	},
+	signs: []sign{{"/", func(a *answer) bool { return strings.HasPrefix(a.header.Get("Server"), "llama.cpp") }}},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
 		return &llamacpp{lacks: "llama-server", client: c}, err
 	},
-}
+})
 
 type llamacpp struct {
 	lacks

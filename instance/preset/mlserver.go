@@ -4,7 +4,7 @@ package preset
 
 import "context"
 
-// mlserverPreset is for Seldon's MLServer: the Open Inference Protocol with counters of its own.
+// This preset is for Seldon's MLServer: the Open Inference Protocol with counters of its own.
 //
 // Written against the sources of release 1.7 of SeldonIO/MLServer: mlserver/rest, handlers, metrics, settings.py.
 //
@@ -15,7 +15,7 @@ import "context"
 //   - It is ready with no model at all, and a model that it tries to load is not in its list.
 //   - With parallel workers a model that hangs blocks its worker while the server answers.
 //   - No call ends its work. Unloading does not wait for requests over gRPC.
-var mlserverPreset = Preset{
+var _ = register(&Preset{
 	Name: "mlserver", About: "Seldon's MLServer",
 	Versions: "1.7", Source: "sources of SeldonIO/MLServer", Port: 8080,
 	Look:     "GET /v2/health/live and /v2/health/ready; POST /v2/repository/index",
@@ -29,11 +29,12 @@ var mlserverPreset = Preset{
 		"The server reports ready even with no model loaded.",
 		zerosTrap,
 	},
+	signs: []sign{{"/v2", oipServerNamed("mlserver")}},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
 		return &mlserver{oip: newOIP("MLServer", "mlserver", c), client: c}, err
 	},
-}
+})
 
 type mlserver struct {
 	*oip

@@ -24,7 +24,7 @@ import (
 //   - The protocol knows no request that all models understand. The canary sends zeros in the shape that the
 //     model asks for; one that rejects them, as a stateful model does, has no canary.
 //   - The protocol has no counters and no call that ends work.
-var oipPreset = Preset{
+var oipPreset = register(&Preset{
 	Name: "oip", About: "any server of the Open Inference Protocol, over HTTP or gRPC",
 	Versions: "protocol V2", Source: "the protocol specification",
 	Look:   "health/live, health/ready and, if the server has it, the index of its repository",
@@ -34,6 +34,7 @@ var oipPreset = Preset{
 		"Loading and the list of models are an extension that not every server has.",
 		zerosTrap,
 	},
+	signs: []sign{{"/v2", hasFields("name", "version")}},
 	open: func(cfg Config) (Server, error) {
 		if strings.Contains(cfg.Target, "://") {
 			c, err := newClient(cfg)
@@ -42,7 +43,7 @@ var oipPreset = Preset{
 		c, err := newGRPC(cfg)
 		return &oip{lacks: "the server", wire: &oipGRPC{lacks: "the server", grpcClient: c}, model: cfg.Model}, err
 	},
-}
+})
 
 // zerosTrap applies to every preset of this protocol.
 const zerosTrap = "A model that rejects zeros (4xx) runs without canaries. One that answers them with a server error counts as broken: " +

@@ -19,7 +19,7 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// ollamaPreset is for Ollama.
+// This preset is for Ollama.
 //
 // Written against server/routes.go, server/sched.go, llm/server.go and api/types.go of ollama/ollama, releases 0.6.8 to
 // 0.33. What is said of runners and of the list was seen with 0.6.8 and 0.24.0.
@@ -53,7 +53,7 @@ import (
 //     server (ollama#17376).
 //   - From release 0.32.4 on the list gives no answer while a model is being loaded, or while the server
 //     waits up to 10 s for a runner that hangs.
-var ollamaPreset = Preset{
+var _ = register(&Preset{
 	Name: "ollama", About: "Ollama",
 	Versions: "0.6.8 to 0.33", Source: "sources of ollama/ollama", Port: 11434,
 	Look:     "GET /api/ps: ready when the model is in memory, with its digest",
@@ -67,11 +67,12 @@ var ollamaPreset = Preset{
 		"Ollama has no metrics: only a canary, which queues behind other requests, or a response passing through the gate shows that it works.",
 		"The runner can hang while the API still responds: only blind canaries detect that (--instance-canary-blind).",
 	},
+	signs: []sign{{"/", func(a *answer) bool { return a.ok() && strings.Contains(string(a.body), "Ollama is running") }}},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
 		return &ollama{lacks: "Ollama", client: c, patience: loadPatience}, err
 	},
-}
+})
 
 const (
 	// loadPatience is after what time a load that has no answer must be on the list, the first time, besides the time to read the model

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/http"
 
+	"github.com/hastate/hastate/internal/servers"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -19,7 +20,7 @@ import (
 // Its trap: /v1/models is answered by the process that speaks HTTP, not by the engine. A hung engine was kept
 // in rotation for 85 minutes because it was taken for a health check. Here it says who serves,
 // and the canary says whether.
-var openaiPreset = Preset{
+var openaiPreset = register(&Preset{
 	Name: "openai", About: "any server of the OpenAI API",
 	Versions: "API v1", Source: "the API's public reference",
 	Look:   "GET /v1/models lists models: ready",
@@ -28,11 +29,15 @@ var openaiPreset = Preset{
 		"/v1/models is not a health check: it responds while the engine hangs. Only the canary detects a hang.",
 		"A canary waits behind other requests: on a saturated server it is slow.",
 	},
+	signs: []sign{{"/v1/models", func(a *answer) bool {
+		_, err := readCards(a)
+		return err == nil
+	}}},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
 		return &openai{lacks: "a server of the OpenAI API", client: c}, err
 	},
-}
+})
 
 type openai struct {
 	lacks
@@ -112,7 +117,7 @@ func (c *client) cards(ctx context.Context, preset string) ([]card, error) {
 		return nil, err
 	}
 	if len(cards) > 0 {
-		if other := owners[cards[0].OwnedBy]; other != "" && other != preset {
+		if other := servers.ByOwner(cards[0].OwnedBy); other != "" && other != preset {
 			return nil, &wrongPresetError{preset: preset, other: other, evidence: a.asked}
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// rayservePreset is for the HTTP proxy of Ray Serve on one node.
+// This preset is for the HTTP proxy of Ray Serve on one node.
 //
 // Written against the sources of Ray 2 (python/ray/serve/_private/proxy.py) and its documentation on monitoring.
 //
@@ -27,7 +27,7 @@ import (
 //   - Requests are counted when they end: one that takes longer than a prefill may, alone, looks like a hang.
 //   - Applications differ: there is no common canary. One that serves the OpenAI API has more with preset openai.
 //   - Ray restarts and moves replicas itself. Have hastate look after what Ray does not: its head.
-var rayservePreset = Preset{
+var _ = register(&Preset{
 	Name: "rayserve", About: "Ray Serve's proxy",
 	Versions: "2", Source: "sources of ray-project/ray", Port: 8000,
 	Look:     "GET /-/healthz: 503 while it drains; GET /-/routes lists the applications",
@@ -41,6 +41,10 @@ var rayservePreset = Preset{
 		"There is no canary: a replica that hangs while idle is detected only by the next request.",
 		"For applications with the OpenAI API, prefer preset openai, which has a canary.",
 	},
+	signs: []sign{{"/-/healthz", func(a *answer) bool {
+		text := strings.TrimSpace(string(a.body))
+		return text == "success" || strings.Contains(text, "node is being drained")
+	}}},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
 		s := &rayserve{lacks: "Ray Serve", client: c}
@@ -51,7 +55,7 @@ var rayservePreset = Preset{
 		}
 		return s, err
 	},
-}
+})
 
 type rayserve struct {
 	lacks

@@ -30,7 +30,7 @@ func TestRayServe_HeadWithoutReplicas(t *testing.T) {
 		if deployment == "no dashboard" {
 			dashboard.Close()
 		}
-		s, err := rayservePreset.open(Config{Target: proxy.URL})
+		s, err := Open("rayserve", Config{Target: proxy.URL})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -7,102 +7,70 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/servers"
 )
 
-// sign is a question whose answer tells servers apart.
+// sign is a request whose response identifies a kind of server.
 type sign struct {
-	path string
-	// means is the preset that the answer belongs to; empty: it tells nothing.
-	means func(a *answer) string
+	path    string
+	matches func(a *answer) bool
 }
 
-// signs are asked in this order: what is peculiar to one server comes before what several have.
-var signs = []sign{
-	{"/", func(a *answer) string {
-		switch {
-		case strings.HasPrefix(a.header.Get("Server"), "llama.cpp"):
-			return "llamacpp"
-		case a.ok() && strings.Contains(string(a.body), "Ollama is running"):
-			return "ollama"
-		}
-		return ""
-	}},
-	{"/v1/models", func(a *answer) string {
-		cards, err := readCards(a)
-		if err != nil || len(cards) == 0 {
-			return ""
-		}
-		return owners[cards[0].OwnedBy]
-	}},
-	{"/info", func(a *answer) string { return ifHas(a, "tgi", "model_id", "max_concurrent_requests") }},
-	{"/model_info", func(a *answer) string { return ifHas(a, "sglang", "model_path", "is_generation") }},
-	{"/get_model_info", func(a *answer) string { return ifHas(a, "sglang", "model_path", "is_generation") }},
-	{"/v2", func(a *answer) string {
+// hasFields matches a JSON object with these fields.
+func hasFields(fields ...string) func(*answer) bool {
+	return func(a *answer) bool {
+		var object map[string]any
+		return a.ok() && a.read(&object) == nil && !slices.ContainsFunc(fields, func(f string) bool {
+			_, ok := object[f]
+			return !ok
+		})
+	}
+}
+
+// oipServerNamed matches the server metadata of the Open Inference Protocol.
+func oipServerNamed(name string) func(*answer) bool {
+	return func(a *answer) bool {
 		var server struct{ Name string }
-		if ifHas(a, "oip", "name", "version") == "" || a.read(&server) != nil {
-			return ""
-		}
-		if server.Name == "triton" || server.Name == "mlserver" {
-			return server.Name
-		}
-		return "oip"
-	}},
-	{"/ping", func(a *answer) string {
-		var ping struct{ Status string }
-		if a.read(&ping) == nil && strings.HasSuffix(strings.ToLower(ping.Status), "healthy") {
-			return "torchserve"
-		}
-		return ""
-	}},
-	{"/-/healthz", func(a *answer) string {
-		if text := strings.TrimSpace(string(a.body)); text == "success" || strings.Contains(text, "node is being drained") {
-			return "rayserve"
-		}
-		return ""
-	}},
-	{"/v1/models", func(a *answer) string {
-		if _, err := readCards(a); err != nil {
-			return ""
-		}
-		return "openai"
-	}},
+		return hasFields("name", "version")(a) && a.read(&server) == nil && server.Name == name
+	}
 }
 
-// owners are what servers of the OpenAI API give as the owner of a model.
-var owners = map[string]string{"vllm": "vllm", "sglang": "sglang", "llamacpp": "llamacpp", "library": "ollama"}
-
-// ifHas returns name if the answer is an object with these fields.
-func ifHas(a *answer, name string, fields ...string) string {
-	var object map[string]any
-	if !a.ok() || a.read(&object) != nil {
-		return ""
+func signsOf(kind servers.Kind) []sign {
+	signs := registered[kind.Name].signs
+	if len(kind.Owners) == 0 {
+		return signs
 	}
-	for _, f := range fields {
-		if _, ok := object[f]; !ok {
-			return ""
-		}
-	}
-	return name
+	return append(slices.Clip(signs), sign{"/v1/models", func(a *answer) bool {
+		cards, err := readCards(a)
+		return err == nil && len(cards) > 0 && slices.Contains(kind.Owners, cards[0].OwnedBy)
+	}})
 }
 
-// recognise asks what tells servers apart. Without an error and a name it is a server that no preset is for, or, if there is
-// evidence, one that may be any: it asks for a key.
+// recognise returns the first preset with a matching sign. It returns no name and no error if none
+// matches; evidence is then set if the server asked for a key, and so may be of any kind.
 func (c *client) recognise(ctx context.Context) (name, evidence string, err error) {
 	ctx, cancel := c.bound(ctx)
 	defer cancel()
-	for _, s := range signs {
-		a, err := c.get(ctx, s.path)
-		if err != nil {
-			return "", "", err
-		}
-		if name := s.means(a); name != "" {
-			return name, a.asked, nil
-		}
-		if a.locked() && evidence == "" {
-			evidence = a.String()
+	responses := map[string]*answer{}
+	for _, kind := range servers.All() {
+		for _, s := range signsOf(kind) {
+			a := responses[s.path]
+			if a == nil {
+				if a, err = c.get(ctx, s.path); err != nil {
+					return "", "", err
+				}
+				responses[s.path] = a
+			}
+			if s.matches(a) {
+				return kind.Name, a.asked, nil
+			}
+			if a.locked() && evidence == "" {
+				evidence = a.String()
+			}
 		}
 	}
 	return "", evidence, nil

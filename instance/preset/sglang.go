@@ -15,7 +15,7 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// sglangPreset is for SGLang's server ("python -m sglang.launch_server").
+// This preset is for SGLang's server ("python -m sglang.launch_server").
 //
 // Written against the sources of 2026 (releases 0.5) of sgl-project/sglang: srt/entrypoints/http_server.py and
 // v1_loads.py, srt/managers/tokenizer_manager.py, srt/observability.
@@ -38,7 +38,7 @@ import (
 //   - Releasing the memory while requests run brings the scheduler down. They are ended first.
 //   - With --admin-api-key and --api-key it wants one for its work and the other for orders.
 //   - After SIGTERM it waits for its requests without a limit.
-var sglangPreset = Preset{
+var _ = register(&Preset{
 	Name: "sglang", About: "SGLang's server",
 	Versions: "0.5 (2026)", Source: "sources of sgl-project/sglang", Port: 30000,
 	Look:     "GET /ready, or /health every 30 s in releases without it; GET /model_info",
@@ -60,11 +60,15 @@ var sglangPreset = Preset{
 		"With --admin-api-key and --api-key both must be the same: hanode uses one key for all requests.",
 		"After SIGTERM the server waits for its requests with no timeout.",
 	},
+	signs: []sign{
+		{"/model_info", hasFields("model_path", "is_generation")},
+		{"/get_model_info", hasFields("model_path", "is_generation")},
+	},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
 		return &sglang{lacks: "SGLang", client: c}, err
 	},
-}
+})
 
 // healthPatience ends the question for its health before it finds itself ill (SGLANG_HEALTH_CHECK_TIMEOUT, 20 s): a 503 by then says that it
 // starts or stops.

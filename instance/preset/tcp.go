@@ -12,10 +12,10 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// tcpPreset is for any server of which only the port is known.
+// This preset is for any server of which only the port is known.
 //
 // Its trap: the kernel accepts connections for a process that is stopped, or that has no time for them.
-var tcpPreset = Preset{
+var _ = register(&Preset{
 	Name: "tcp", About: "any server with a port",
 	Versions: "any", Source: "TCP",
 	Look:  "a connection to host:port that is accepted",
@@ -23,7 +23,7 @@ var tcpPreset = Preset{
 	open: func(cfg Config) (Server, error) {
 		return &tcp{lacks: "a server with only a TCP check", addr: cfg.Target, timeout: cfg.Timeout}, hostPort(cfg.Target)
 	},
-}
+})
 
 // hostPort checks an address.
 func hostPort(target string) error {

@@ -11,7 +11,7 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// tgiPreset is for Hugging Face's Text Generation Inference.
+// This preset is for Hugging Face's Text Generation Inference.
 //
 // Written against the sources of release 3 (in maintenance mode) of huggingface/text-generation-inference:
 // router/src/server.rs, backends/v3/src.
@@ -25,7 +25,7 @@ import (
 //   - Only the usual backend counts batches: that for TensorRT-LLM shows no work at all.
 //   - The port opens when the model is loaded. Before that connections are refused.
 //   - It has no call that ends its work. SIGTERM waits for it, up to 90 s.
-var tgiPreset = Preset{
+var _ = register(&Preset{
 	Name: "tgi", About: "Hugging Face's Text Generation Inference",
 	Versions: "3", Source: "sources of huggingface/text-generation-inference", Port: 3000,
 	Look:     "GET /health; GET /info",
@@ -40,11 +40,12 @@ var tgiPreset = Preset{
 		"Connections are refused until the model is loaded.",
 		"The server has no API to abort requests.",
 	},
+	signs: []sign{{"/info", hasFields("model_id", "max_concurrent_requests")}},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
 		return &tgi{lacks: "TGI", client: c}, err
 	},
-}
+})
 
 type tgi struct {
 	lacks

@@ -5,11 +5,12 @@ package preset
 import (
 	"context"
 	"net/http"
+	"strings"
 
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// torchservePreset is for PyTorch's TorchServe, which nobody maintains any more.
+// This preset is for PyTorch's TorchServe, which nobody maintains any more.
 //
 // Written against the sources of release 0.12 of pytorch/serve: frontend/server, docs.
 //
@@ -24,7 +25,7 @@ import (
 //   - Models are managed on another port, with a token, and are found by the URL of an archive: this is left
 //     to people.
 //   - A prediction has no common form, so there is no canary. Use preset exec with a script that asks one.
-var torchservePreset = Preset{
+var _ = register(&Preset{
 	Name: "torchserve", About: "PyTorch's TorchServe (unmaintained)",
 	Versions: "0.12", Source: "sources of pytorch/serve", Port: 8080,
 	Look:     "GET /ping: as many workers as there should be",
@@ -34,11 +35,15 @@ var torchservePreset = Preset{
 		"A worker that hangs on a request is killed by TorchServe itself after default_response_timeout, 120 s.",
 		"/ping reports a dead worker only after restarts have failed for 5 minutes: maxRetryTimeoutInSec in the model's configuration.",
 	},
+	signs: []sign{{"/ping", func(a *answer) bool {
+		var ping struct{ Status string }
+		return a.read(&ping) == nil && strings.HasSuffix(strings.ToLower(ping.Status), "healthy")
+	}}},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
 		return &torchserve{lacks: "TorchServe", client: c}, err
 	},
-}
+})
 
 type torchserve struct {
 	lacks

@@ -14,7 +14,7 @@ func TestTorchServe_NamesTheTokenSetting(t *testing.T) {
 		http.Error(w, `{"code": 400, "type": "InvalidKeyException"}`, http.StatusBadRequest)
 	}))
 	defer server.Close()
-	s, err := torchservePreset.open(Config{Target: server.URL})
+	s, err := Open("torchserve", Config{Target: server.URL})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,7 +4,7 @@ package preset
 
 import "context"
 
-// tritonPreset is for NVIDIA's Triton Inference Server: the Open Inference Protocol with counters of its own.
+// This preset is for NVIDIA's Triton Inference Server: the Open Inference Protocol with counters of its own.
 //
 // Written against the sources of 2026 (releases 25 and 26) of triton-inference-server/server (http_server.cc,
 // docs/user_guide/metrics.md) and core (server.cc, model_repository_manager).
@@ -23,7 +23,7 @@ import "context"
 //   - Models that answer in pieces ("decoupled"), as all of the vLLM backend do, refuse infer with 501. Their canary is
 //     one token from the generate extension.
 //   - Connections are refused until the models of the start are loaded.
-var tritonPreset = Preset{
+var _ = register(&Preset{
 	Name: "triton", About: "NVIDIA's Triton Inference Server",
 	Versions: "25 and 26", Source: "sources of triton-inference-server", Port: 8000,
 	Look:     "GET /v2/health/live: 503 while it stops; GET /v2/health/ready; POST /v2/repository/index, every 30 s or when readiness changes",
@@ -42,11 +42,12 @@ var tritonPreset = Preset{
 		"If no model is configured for the instance, all models must load before the server first becomes ready.",
 		zerosTrap,
 	},
+	signs: []sign{{"/v2", oipServerNamed("triton")}},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
 		return &triton{oip: newOIP("Triton", "triton", c), client: c}, err
 	},
-}
+})
 
 type triton struct {
 	*oip

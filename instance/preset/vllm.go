@@ -13,7 +13,7 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// vllmPreset is for vLLM's OpenAI server ("vllm serve").
+// This preset is for vLLM's OpenAI server ("vllm serve").
 //
 // Written against the sources of 2026 (V1 engine, releases after 0.18) of vllm-project/vllm: entrypoints/serve
 // (health, sleep, rlhf), v1/metrics/loggers.py, v1/engine (async_llm.py, output_processor.py), v1/core/kv_cache_manager.py.
@@ -41,7 +41,7 @@ import (
 //   - The port opens when the model is loaded. Before that connections are refused.
 //   - SIGTERM aborts what is running, unless --shutdown-timeout is given.
 //   - --api-key guards /v1 only: without the key canaries fail, and all else seems well.
-var vllmPreset = Preset{
+var _ = register(&Preset{
 	Name: "vllm", About: "vLLM's OpenAI server",
 	Versions: "after 0.18 (V1 engine)", Source: "sources of vllm-project/vllm", Port: 8000,
 	Look:     "GET /health; GET /is_sleeping and /is_paused: warm; GET /v1/models",
@@ -67,7 +67,7 @@ var vllmPreset = Preset{
 		c, err := newClient(cfg)
 		return &vllm{lacks: "vLLM", client: c}, err
 	},
-}
+})
 
 const vllmDevMode = "start it with VLLM_SERVER_DEV_MODE=1 in its environment, and restrict access to its port"
 

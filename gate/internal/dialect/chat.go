@@ -8,7 +8,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"github.com/hastate/hastate/internal/base/prefill"
+	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
 // Chat is the OpenAI chat completions API.

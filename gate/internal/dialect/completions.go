@@ -5,7 +5,7 @@ package dialect
 import (
 	"github.com/tidwall/gjson"
 
-	"github.com/hastate/hastate/internal/base/prefill"
+	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
 // Completions is the OpenAI text completions API.

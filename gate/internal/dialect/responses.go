@@ -9,7 +9,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"github.com/hastate/hastate/internal/base/prefill"
+	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
 // Responses is the OpenAI Responses API.

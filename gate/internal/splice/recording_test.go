@@ -14,7 +14,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/hastate/hastate/internal/base/prefill"
+	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
 // The recordings are of llama-server b9222 and Ollama 0.24.0 with a scripted model named m (see

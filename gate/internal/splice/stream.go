@@ -18,7 +18,7 @@ import (
 	"unicode"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
-	"github.com/hastate/hastate/internal/base/prefill"
+	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
 // The errors of Feed.

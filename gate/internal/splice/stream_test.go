@@ -17,7 +17,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
-	"github.com/hastate/hastate/internal/base/prefill"
+	"github.com/hastate/hastate/internal/servers/prefill"
 	"github.com/hastate/hastate/internal/testutil/exhaustive"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )

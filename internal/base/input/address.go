@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/netip"
 	"net/url"
-	"slices"
 	"strings"
 )
 
@@ -49,24 +48,4 @@ func Prefix(text string) (netip.Prefix, error) {
 		return prefix, fmt.Errorf("%q is not a CIDR range such as 10.0.0.0/8 or an IP address", text)
 	}
 	return prefix.Masked(), nil
-}
-
-// openAIPresets are the presets whose servers have the OpenAI API at /v1. Their users know them
-// by a base URL with that suffix. For other servers /v1 can only be a proxy's path prefix.
-var openAIPresets = []string{"vllm", "sglang", "tgi", "llamacpp", "ollama", "openai"}
-
-// Target normalizes the target of a model server of the given kind; an empty kind is one that is
-// still to be detected. A base URL loses the /v1 that OpenAI clients are configured with.
-func Target(kind, text string) string {
-	if kind == "exec" { // the target is a command
-		return text
-	}
-	text = Address(text)
-	if kind != "" && !slices.Contains(openAIPresets, kind) {
-		return text
-	}
-	if u, err := url.Parse(text); err == nil && u.Host != "" && strings.HasSuffix(strings.TrimRight(u.Path, "/"), "/v1") {
-		return strings.TrimSuffix(strings.TrimRight(text, "/"), "/v1")
-	}
-	return text
 }

@@ -26,6 +26,7 @@ import (
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/pki"
+	"github.com/hastate/hastate/internal/servers"
 )
 
 const grpcPort, httpPort, gatePort = "7001", "7101", "8443"
@@ -129,7 +130,7 @@ func (p *Plan) templateData(h Host) map[string]any {
 		bind = "" // many hosts resolve their own name to a loopback address
 	}
 	data := map[string]any{
-		"Host": h, "Settings": p.Settings, "Join": p.Endpoints(), "Target": p.serverURL(), "BlindCanary": servers[p.Preset].blindCanary,
+		"Host": h, "Settings": p.Settings, "Join": p.Endpoints(), "Target": p.serverURL(), "BlindCanary": servers.Of(p.Preset).Init.BlindCanary,
 		"Listen": net.JoinHostPort(bind, grpcPort), "Advertise": net.JoinHostPort(h.Address, grpcPort),
 		"HTTP": net.JoinHostPort(bind, httpPort), "Gate": net.JoinHostPort(bind, gatePort),
 		"Founder":     slices.Contains(p.Founders, h.Address) && !exists(p.Path(replacedDir, h.ID+".1")),

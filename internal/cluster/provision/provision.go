@@ -25,6 +25,7 @@ import (
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/pki"
+	"github.com/hastate/hastate/internal/servers"
 )
 
 // Files of the operator, and files in a host's directory.
@@ -285,7 +286,7 @@ func (p *Plan) URL() string {
 }
 
 // ProbeURL is what a drill should probe.
-func (p *Plan) ProbeURL() string { return p.URL() + servers[p.Preset].probePath }
+func (p *Plan) ProbeURL() string { return p.URL() + servers.Of(p.Preset).Init.ProbePath }
 
 func exists(path string) bool {
 	_, err := os.Lstat(path)

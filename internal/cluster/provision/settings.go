@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"maps"
 	"net/netip"
 	"net/url"
 	"regexp"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/servers"
 )
 
 // Settings are what the first run records, so that later hosts get the same configuration.
@@ -34,34 +34,12 @@ type Settings struct {
 	Recipient string `yaml:"backup_recipient,omitempty"`
 }
 
-const chatPath = "/v1/chat/completions"
-
-// servers has what the configuration depends on, for each inference preset.
-var servers = map[string]struct {
-	probePath string
-	// metricsFlag enables the counters for hang detection, and loopbackFlag closes a port that is public by default.
-	metricsFlag, loopbackFlag string
-	blindCanary               bool
-}{
-	"vllm":       {probePath: chatPath, loopbackFlag: "--host"},
-	"sglang":     {probePath: chatPath, metricsFlag: "--enable-metrics"},
-	"llamacpp":   {probePath: chatPath, metricsFlag: "--metrics"},
-	"tgi":        {probePath: chatPath, loopbackFlag: "--hostname"},
-	"ollama":     {probePath: chatPath, blindCanary: true},
-	"openai":     {probePath: chatPath, blindCanary: true},
-	"triton":     {probePath: "/v2/health/ready", loopbackFlag: "--http-address"},
-	"mlserver":   {probePath: "/v2/health/ready"},
-	"oip":        {probePath: "/v2/health/ready", blindCanary: true},
-	"torchserve": {probePath: "/ping"},
-	"rayserve":   {probePath: "/-/healthz"},
-}
-
 var portArgument = regexp.MustCompile(`(?:--port[= ]|--http-port[= ]|OLLAMA_HOST=\S*:)(\d+)`)
 
 // serverURL is Target, or else the loopback port that the command or the preset names.
 func (s Settings) serverURL() string {
 	if s.Target != "" {
-		return input.Target(s.Preset, s.Target)
+		return servers.Target(s.Preset, s.Target)
 	}
 	if m := portArgument.FindStringSubmatch(strings.Join(s.Command, " ")); m != nil {
 		return "http://127.0.0.1:" + m[1]
@@ -73,8 +51,8 @@ func (s Settings) serverURL() string {
 }
 
 func (s Settings) validate() error {
-	if _, ok := servers[s.Preset]; !ok {
-		return fmt.Errorf("--preset is %q: use one of %s", s.Preset, strings.Join(slices.Sorted(maps.Keys(servers)), ", "))
+	if servers.Of(s.Preset).Generic {
+		return fmt.Errorf("--preset is %q: use one of %s", s.Preset, strings.Join(servers.InferenceNames(), ", "))
 	}
 	u, err := url.Parse(s.serverURL())
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || !input.Loopback(u.Hostname()) {
@@ -121,21 +99,21 @@ func (s Settings) merge(given Settings, newHosts bool) (Settings, error) {
 
 // warnings lists what keeps the model server from working as the configuration assumes.
 func (s Settings) warnings() (list []string) {
-	server, line := servers[s.Preset], strings.Join(s.Command, " ")
-	if s.Preset == "ollama" && s.Model == "" {
+	server, line := servers.Of(s.Preset).Init, strings.Join(s.Command, " ")
+	if server.NeedsModel && s.Model == "" {
 		list = append(list, "without --model, no model is kept loaded, so a failover may have to wait for one")
 	}
-	if s.Preset == "rayserve" {
+	if server.CustomRoutes {
 		list = append(list, "the gate passes only standard inference paths: add your applications' routes to gate.allow_paths")
 	}
 	if line == "" {
 		return append(list, "no server command was given: run the model server yourself on each of --hosts, at "+s.serverURL())
 	}
-	if !strings.Contains(line, server.metricsFlag) {
-		list = append(list, "hang detection needs "+server.metricsFlag+" in the server's command")
+	if !strings.Contains(line, server.MetricsFlag) {
+		list = append(list, "hang detection needs "+server.MetricsFlag+" in the server's command")
 	}
-	if !strings.Contains(line, server.loopbackFlag) || strings.Contains(line, "0.0.0.0") {
-		list = append(list, "the server listens on all interfaces, so clients can bypass the gate and its keys: use "+cmp.Or(server.loopbackFlag, "the address")+" 127.0.0.1 in its command")
+	if !strings.Contains(line, server.LoopbackFlag) || strings.Contains(line, "0.0.0.0") {
+		list = append(list, "the server listens on all interfaces, so clients can bypass the gate and its keys: use "+cmp.Or(server.LoopbackFlag, "the address")+" 127.0.0.1 in its command")
 	}
 	if strings.Contains(line, "--api-key") {
 		list = append(list, "the gate checks the clients' keys and does not pass them on: remove the server's own key, or set the instance's api_key_file")

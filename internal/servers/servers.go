@@ -1,0 +1,157 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package servers is the table of the kinds of model server: the facts that the gate, the node and
+// 'hactl init' need about each.
+//
+// A new kind is one row here and one file in instance/preset, which has the calls that check and
+// control the server. A test there fails if either is missing. Other packages read a row's fields
+// instead of comparing its name.
+package servers
+
+import (
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/hastate/hastate/internal/base/input"
+)
+
+// Kind is what is known about one kind of server. The zero value of each field assumes the least.
+type Kind struct {
+	// Name is the name of the preset.
+	Name string
+	// Generic is set if the kind may front anything, such as a scheduler. The others are inference
+	// servers, which act only on request and can therefore be fenced at the gate.
+	Generic bool
+	// OpenAI is set if the server has the OpenAI API at /v1.
+	OpenAI bool
+	// Owners are the values of owned_by in GET /v1/models that identify the server.
+	Owners []string
+	// LocalHostOnly is set if the server, on loopback, responds with 403 to a Host header that is
+	// not a local name.
+	LocalHostOnly bool
+	// HidesSleep is set if the server does not report that it is asleep.
+	HidesSleep bool
+
+	Capacity Capacity
+	// StoresNothing is set if the server ignores "store" in Responses requests.
+	StoresNothing bool
+	// StoreVariable turns the server's response store on. The server names it in an error while the store is off.
+	StoreVariable string
+
+	Init Init
+}
+
+// Init is what 'hactl init' needs to configure a server and to check its command.
+type Init struct {
+	// ProbePath is where a drill sends its requests.
+	ProbePath string
+	// MetricsFlag enables the counters for hang detection.
+	MetricsFlag string
+	// LoopbackFlag closes a port that is public by default.
+	LoopbackFlag string
+	// BlindCanary is set if only a canary request can detect a hang.
+	BlindCanary bool
+	// NeedsModel is set if the server keeps no model loaded unless it is told which.
+	NeedsModel bool
+	// CustomRoutes is set if applications choose their own paths.
+	CustomRoutes bool
+}
+
+const (
+	chatPath     = "/v1/chat/completions"
+	oipReadyPath = "/v2/health/ready"
+)
+
+// table is in the order in which kinds are listed and detected: a server comes before the protocol that it speaks.
+var table = []Kind{
+	{
+		Name: "vllm", OpenAI: true, Owners: []string{"vllm", "vllm-frontend-rs"},
+		StoreVariable: "VLLM_ENABLE_RESPONSES_API_STORE",
+		Init:          Init{ProbePath: chatPath, LoopbackFlag: "--host"},
+	},
+	{
+		Name: "sglang", OpenAI: true, Owners: []string{"sglang"}, HidesSleep: true,
+		Capacity: Capacity{Paths: []string{"/server_info", "/get_server_info"}, Read: sglangCapacity},
+		Init:     Init{ProbePath: chatPath, MetricsFlag: "--enable-metrics"},
+	},
+	{
+		Name: "triton",
+		Init: Init{ProbePath: oipReadyPath, LoopbackFlag: "--http-address"},
+	},
+	{
+		Name: "tgi", OpenAI: true,
+		Capacity: Capacity{Paths: []string{"/info"}, Read: field("max_concurrent_requests")},
+		Init:     Init{ProbePath: chatPath, LoopbackFlag: "--hostname"},
+	},
+	{
+		Name: "llamacpp", OpenAI: true, Owners: []string{"llamacpp"}, StoresNothing: true,
+		Capacity: Capacity{Paths: []string{"/props"}, Read: field("total_slots"), Fixed: true},
+		Init:     Init{ProbePath: chatPath, MetricsFlag: "--metrics"},
+	},
+	{
+		Name: "ollama", OpenAI: true, Owners: []string{"library"}, StoresNothing: true, LocalHostOnly: true,
+		Init: Init{ProbePath: chatPath, BlindCanary: true, NeedsModel: true},
+	},
+	{Name: "mlserver", Init: Init{ProbePath: oipReadyPath}},
+	{Name: "torchserve", Init: Init{ProbePath: "/ping"}},
+	{Name: "rayserve", Init: Init{ProbePath: "/-/healthz", CustomRoutes: true}},
+	{Name: "oip", Init: Init{ProbePath: oipReadyPath, BlindCanary: true}},
+	{Name: "openai", OpenAI: true, Init: Init{ProbePath: chatPath, BlindCanary: true}},
+	{Name: "grpc-health", Generic: true},
+	{Name: "http", Generic: true},
+	{Name: "tcp", Generic: true},
+	{Name: "exec", Generic: true},
+}
+
+// All returns every row.
+func All() []Kind { return slices.Clone(table) }
+
+// Of returns the row of a preset. Any other name, such as that of the gRPC adapter, is a generic kind.
+func Of(name string) Kind {
+	for i := range table {
+		if table[i].Name == name {
+			return table[i]
+		}
+	}
+	return Kind{Name: name, Generic: true}
+}
+
+// InferenceNames returns the sorted names of the kinds that are not generic.
+func InferenceNames() []string {
+	var names []string
+	for _, k := range table {
+		if !k.Generic {
+			names = append(names, k.Name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// ByOwner returns the name of the kind that lists its models with this owned_by, or "".
+func ByOwner(owner string) string {
+	for _, k := range table {
+		if slices.Contains(k.Owners, owner) {
+			return k.Name
+		}
+	}
+	return ""
+}
+
+// Target normalizes the target of a model server of the given kind; an empty kind is one that is
+// still to be detected. A base URL loses the /v1 that OpenAI clients are configured with. For
+// servers without that API, /v1 can only be a proxy's path prefix.
+func Target(kind, text string) string {
+	if kind == "exec" { // the target is a command
+		return text
+	}
+	text = input.Address(text)
+	if kind != "" && !Of(kind).OpenAI {
+		return text
+	}
+	if u, err := url.Parse(text); err == nil && u.Host != "" && strings.HasSuffix(strings.TrimRight(u.Path, "/"), "/v1") {
+		return strings.TrimSuffix(strings.TrimRight(text, "/"), "/v1")
+	}
+	return text
+}
