@@ -167,6 +167,8 @@ linters:
           msg: slog, and errors to the caller
         - pattern: ^os\.Exit$
           msg: only main exits
+        - pattern: ^gjson\.Valid(Bytes)?$
+          msg: it recurses without a limit, use jsonscan.Valid
         - pattern: ^context\.TODO$
           msg: every call has its context
     funlen:

@@ -5,7 +5,9 @@ package gate
 import (
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/clientlimit"
@@ -69,19 +71,25 @@ func (a admission) countClients() (n int64) {
 }
 
 // admit applies the route's path rule and client limits. A request from another gate has passed them there.
-func (g *Gate) admit(x *exchange, r *http.Request) *failure {
-	if _, stored := g.storedCall(x, r); x.Protect && !stored && !inference.Allowed(r.Method, x.upstreamPath(r), g.admission.allowed) {
-		return g.rejected(x, "path", &failure{status: http.StatusForbidden, reason: "this gate passes only inference requests (see --gate-protect and --gate-allow-paths)"})
+func (s *screening) admit() *failure {
+	g, x, r := s.Gate, s.x, s.r
+	x.stored = s.storedCall()
+	if reason := g.admission.forbids(x, r.Method); reason != "" {
+		return g.rejected(x, "path", &failure{status: http.StatusForbidden, reason: reason})
 	}
-	if x.Protect && g.admission.denied.Denies(r.Method, x.upstreamPath(r)) {
-		return g.rejected(x, "path", &failure{status: http.StatusForbidden, reason: "this gate denies the path (see --gate-deny-paths)"})
+	if x.stored != nil {
+		x.setServerPath(r.Method, x.CleanPath)
+		x.transport = x.stored
 	}
 	if x.Clients == nil {
 		return nil
 	}
-	if limit := x.Clients.BodyBytes; limit > 0 && r.ContentLength > limit {
+	switch limit := x.Clients.BodyBytes; {
+	case limit > 0 && (x.length > limit || x.body != nil && x.body.read > limit):
 		return g.tooLarge(x)
-	} else if limit > 0 && r.ContentLength < 0 {
+	case limit > 0 && x.length < 0 && x.body != nil:
+		x.body.src = http.MaxBytesReader(nil, io.NopCloser(x.body.src), limit-x.body.read)
+	case limit > 0 && x.length < 0:
 		r.Body = http.MaxBytesReader(nil, r.Body, limit)
 	}
 	var refusal *clientlimit.Refusal
@@ -93,7 +101,28 @@ func (g *Gate) admit(x *exchange, r *http.Request) *failure {
 	if refusal != nil {
 		return g.rejected(x, refusal.Limit, &failure{status: http.StatusTooManyRequests, reason: refusal.Reason, retryAfter: refusal.RetryAfter})
 	}
+	if b := x.body; b != nil { // it was read before its route and its client's share were known
+		b.total = g.keptBytesFor(x)
+		b.once = b.read > smallBody && b.total < g.cfg.Limits.KeptBytes && g.kept.Load() > b.total
+	}
 	return nil
+}
+
+// storeRequests are what a protected route passes to the gate's response store, besides inference.
+var storeRequests, _ = inference.Parse("DELETE:/v1/responses/*", "DELETE:/responses/*", "GET:/responses/**")
+
+// forbids returns why a protected route refuses a request, or "".
+func (a admission) forbids(x *exchange, method string) string {
+	path, stored := x.ServerPath, x.stored != nil
+	bare := strings.TrimPrefix(path, "/v1") // the store has both spellings, and a rule for one denies the other
+	switch {
+	case !x.Protect:
+	case !inference.Allowed(method, path, a.allowed) && (!stored || !inference.Allowed(method, path, storeRequests)):
+		return "this gate passes only inference requests (see --gate-protect and --gate-allow-paths)"
+	case a.denied.Denies(method, path), stored && (a.denied.Denies(method, bare) || a.denied.Denies(method, "/v1"+bare)):
+		return "this gate denies the path (see --gate-deny-paths)"
+	}
+	return ""
 }
 
 // isPreflight reports whether r is a browser's CORS preflight, which precedes the request that the user made.

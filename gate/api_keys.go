@@ -58,7 +58,8 @@ func (g *Gate) reloadKeys(ctx context.Context) {
 
 // authenticate replaces a client's key with its name. Health checks and CORS preflights need no
 // key, because load balancers and browsers send none.
-func (g *Gate) authenticate(x *exchange, r *http.Request) *failure {
+func (s *screening) authenticate() *failure {
+	g, x, r := s.Gate, s.x, s.r
 	if x.peer {
 		x.keyName = r.Header.Get(headerClient)
 	}
@@ -73,7 +74,7 @@ func (g *Gate) authenticate(x *exchange, r *http.Request) *failure {
 	}
 	r.Header.Set(headerClient, x.keyName) // for the client limits
 	empty := r.ContentLength == 0 && r.Method != http.MethodPost && r.Header.Get("Upgrade") == ""
-	if x.keyName != "" || empty && (isPreflight(r) || inference.HealthCheck(r.Method, x.upstreamPath(r))) {
+	if x.keyName != "" || empty && (isPreflight(r) || x.HealthCheck) {
 		return nil
 	}
 	return g.unauthorized(x)

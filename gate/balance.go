@@ -11,8 +11,6 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/tidwall/gjson"
-
 	"github.com/hastate/hastate/gate/internal/balance"
 )
 
@@ -70,13 +68,10 @@ func (x *exchange) acceptBalanced(r *http.Request) {
 	}
 }
 
-// allowBalancing lets a client's request go to any server, if its body binds it to none.
+// allowBalancing lets a client's request go to any server.
 func (g *Gate) allowBalancing(x *exchange) {
-	if x.body != nil && x.checkStateless() != nil {
-		return
-	}
 	body, _ := x.body.whole(x.length)
-	if x.Generates && x.Dialect.Stores && gjson.GetBytes(body, "store").Type != gjson.False && g.mayStore(x.Group) {
+	if x.MayStore && g.mayStore(x.Group) {
 		return // the next turn will look for it on the primary
 	}
 	x.idempotent, x.balanced, x.fallback = true, &balanceState{}, cmp.Or(x.fallback, &fallbackState{})

@@ -11,38 +11,57 @@ import (
 	"sync/atomic"
 )
 
-// smallBody is the size up to which a body is read completely before it is sent.
+// smallBody is the size up to which a body is read completely before it is sent. The gate inspects
+// that much of a body even if its buffer is full.
 const smallBody = 16 << 10
 
 var errNotKept = errors.New("the request body is too large to buffer for a retry")
 
-// body is the body of a request, kept as it is read, so that another attempt can send it from its
-// beginning. Nothing waits for it: the first attempt streams.
+// body buffers a request body as it is read, so that another attempt can send it from the start.
+// The capacity of its buffer counts against Limits.KeptBytes.
 type body struct {
 	src io.Reader
-	// limit is how much may be kept of it, budget what all requests keep together, at most total.
+	// length is the declared length, or at most 0 if it is unknown.
+	length int64
+	// limit is how much may be kept of it. budget is what all requests keep, at most total.
 	limit, total int64
 	budget       *atomic.Int64
 
-	// settled: no other attempt will come. size is what is counted in budget. lost: kept lacks something. ended: src has
-	// given all.
+	// settled is set when no other attempt will come, lost when kept is incomplete for good, and ended
+	// at the end of src.
 	settled, lost, ended atomic.Bool
-	// promised: it is kept whatever others keep. failed: its sender has broken it off.
-	promised, failed atomic.Bool
-	// tooLarge: it failed because it exceeds ClientLimits.BodyBytes.
-	tooLarge atomic.Bool
-	size     atomic.Int64
-	newest   atomic.Pointer[attempt]
+	// failed is set if src returned an error, and tooLarge if that is about ClientLimits.BodyBytes.
+	failed, tooLarge atomic.Bool
+	// refusal is set if the error is the gate's own verdict on the content.
+	refusal atomic.Pointer[failure]
+	// size is this body's part of budget, and buffered is len(kept).
+	size, buffered atomic.Int64
+	newest         atomic.Pointer[attempt]
 
-	// mu guards all below. It is held while src is read: an attempt that was given up may still do that, and what it
-	// gets is for the next.
+	// mu guards the fields below. It is held while src is read: an abandoned attempt may still be
+	// reading, and what it gets is for the next one.
 	mu   sync.Mutex
 	kept []byte
-	// lent: others may read kept longer than this body lives.
+	// floor is the capacity that is granted even if the budget is used up.
+	floor int64
+	// lent is set if others may still read kept after the request, so the buffer cannot be reused.
 	lent bool
-	// read is how much src has given, err how it ended.
+	// once is set if kept is to be freed as soon as one attempt has sent it.
+	once bool
+	// read is how much src has returned, and err how it ended.
 	read int64
 	err  error
+}
+
+// wholeBody returns a body that is already in memory. It counts against the budget even if that is used up.
+func wholeBody(data []byte, budget *atomic.Int64) *body {
+	n := int64(len(data))
+	b := &body{length: n, limit: n, budget: budget, kept: data, lent: true, read: n, err: io.EOF}
+	b.ended.Store(true)
+	b.buffered.Store(n)
+	b.size.Store(int64(cap(data)))
+	budget.Add(int64(cap(data)))
+	return b
 }
 
 // attempt reads a body from its beginning.
@@ -65,7 +84,7 @@ func (b *body) attempt() (io.ReadCloser, error) {
 	return a, nil
 }
 
-// settle gives back what was kept. It does not wait for a read.
+// settle returns the body's part of the budget. It does not wait for a read.
 func (b *body) settle() {
 	if b == nil {
 		return
@@ -75,13 +94,12 @@ func (b *body) settle() {
 	if a := b.newest.Load(); a != nil && b.mu.TryLock() {
 		defer b.mu.Unlock()
 		a.forget()
-	} // else the read that is under way does it
+	} // else the read in progress does it
 }
 
-// forget frees what is kept once the only attempt that is left has sent it.
+// forget frees the buffer once the last attempt has sent it.
 func (a *attempt) forget() {
-	if a.settled.Load() && a.at >= int64(len(a.kept)) {
-		a.lost.Store(true)
+	if (a.settled.Load() || a.once) && a.at >= int64(len(a.kept)) {
 		a.drop()
 	}
 }
@@ -105,22 +123,42 @@ func (a *attempt) Read(p []byte) (int, error) {
 		return 0, a.err
 	}
 	n, err := a.src.Read(p)
-	a.at, a.read, a.err = a.at+int64(n), a.read+int64(n), err
-	a.keep(p[:n])
-	if errors.Is(err, io.EOF) {
-		a.ended.Store(true)
-	} else if err != nil {
-		_, tooLarge := errors.AsType[*http.MaxBytesError](err)
-		a.tooLarge.Store(tooLarge)
-		a.failed.Store(true)
+	if a.at += int64(n); n > 0 && a.again() {
+		if a.makeRoom(n) {
+			a.kept = append(a.kept, p[:n]...)
+		} else {
+			a.drop()
+		}
 	}
+	a.note(n, err)
 	return n, err
 }
 
-// whole is the body if all of it has come and was kept. length is what its sender has said, or -1.
+// Close ends the attempt, not the body.
+func (a *attempt) Close() error {
+	a.closed.Store(true)
+	return nil
+}
+
+// note records the result of a read from src.
+func (b *body) note(n int, err error) {
+	b.read, b.err = b.read+int64(n), err
+	b.buffered.Store(int64(len(b.kept)))
+	if errors.Is(err, io.EOF) {
+		b.ended.Store(true)
+	} else if err != nil {
+		_, tooLarge := errors.AsType[*http.MaxBytesError](err)
+		refusal, _ := errors.AsType[*failure](err)
+		b.tooLarge.Store(tooLarge)
+		b.refusal.Store(refusal)
+		b.failed.Store(true)
+	}
+}
+
+// whole returns the body if all of it has arrived and was kept. length is the declared one, or -1.
 func (b *body) whole(length int64) ([]byte, bool) {
-	// It does not wait for src: that has nothing more to give.
-	if b == nil || b.lost.Load() || !b.ended.Load() && b.size.Load() != length {
+	// It does not wait for src, which has nothing more to return.
+	if b == nil || b.lost.Load() || !b.ended.Load() && b.buffered.Load() != length {
 		return nil, false
 	}
 	b.mu.Lock()
@@ -129,48 +167,66 @@ func (b *body) whole(length int64) ([]byte, bool) {
 	return b.kept, !b.lost.Load()
 }
 
-// broken reports whether the client has not sent all of it, or not in the right form.
+// broken reports whether the body is truncated or malformed.
 func (b *body) broken() bool { return b != nil && b.failed.Load() }
 
 // exceeded reports whether the client has sent more than its limit.
 func (b *body) exceeded() bool { return b != nil && b.tooLarge.Load() }
 
-// ahead reads a body that fits to its end: only then does the server notice that its client leaves.
+// fits reports whether there is room for a whole body of that length.
+func (b *body) fits(length int64) bool {
+	return length <= b.limit && b.budget.Load()-b.size.Load()+length <= b.total
+}
+
+// ahead reads a body that fits to its end: only then does net/http notice that its client leaves.
 func (b *body) ahead(length int64) {
-	if b != nil && length > 0 && length <= b.limit && b.budget.Load()+length <= b.total {
-		if length <= smallBody { // it was not sent to anybody yet, and could not be if it was not kept
-			b.promised.Store(true)
-		}
-		_, _ = io.Copy(io.Discard, &attempt{body: b}) // the next attempt meets the same error
+	if b == nil || length <= 0 || b.ended.Load() || !b.fits(length) {
+		return
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for b.floor = smallBody; b.fill(); {
 	}
 }
 
-// gather reads a body to its end if it can be kept, and returns it; false: not all of it is here.
-func (b *body) gather(length int64) ([]byte, bool) {
+// gather reads a body to its end if it can be kept, and returns it. ok is false if a part is missing.
+func (b *body) gather(length int64) (_ []byte, ok bool) {
 	b.ahead(length)
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	b.lent = true
 	return b.kept, errors.Is(b.err, io.EOF) && b.again()
 }
 
 // readAll reads and keeps as much of the body as there is room for.
 func (b *body) readAll() {
-	for b != nil && !b.ended.Load() && b.readMore() {
+	for b != nil && b.readMore() {
 	}
 }
 
-// readMore reads and keeps the next part of the body. It reports false if no room is left for that.
+// readMore reads and keeps the next part of the body. It returns false at the end, or if no room is left.
 func (b *body) readMore() bool {
 	if !b.mu.TryLock() {
 		return false // an abandoned attempt is still reading
 	}
-	a := &attempt{body: b, at: b.read}
-	b.mu.Unlock()
-	room := min(bufferBytes, b.limit-a.at, b.total-b.budget.Load())
-	if room <= 0 {
+	defer b.mu.Unlock()
+	return b.fill()
+}
+
+// fill is readMore with mu held.
+func (b *body) fill() bool {
+	complete := b.length > 0 && b.read == b.length // HTTP/2 reports the end in a read of its own
+	if b.err != nil || !b.again() || !complete && !b.makeRoom(1) {
 		return false
 	}
-	_, err := a.Read(make([]byte, room)) // the next attempt meets the same error
+	if complete {
+		_, err := b.src.Read(make([]byte, 1))
+		b.note(0, err)
+		return false
+	}
+	n, err := b.src.Read(b.kept[len(b.kept):cap(b.kept)])
+	b.kept = b.kept[:len(b.kept)+n]
+	b.note(n, err) // an attempt meets the same error
 	return err == nil
 }
 
@@ -185,61 +241,74 @@ func (b *body) leave(control *http.ResponseController) {
 	}
 }
 
-func (b *body) keep(p []byte) {
-	if len(p) == 0 || b.lost.Load() {
-		return
+// makeRoom grows the buffer for more bytes, if the limits allow it.
+func (b *body) makeRoom(more int) bool {
+	have, need := int64(cap(b.kept)), int64(len(b.kept)+more)
+	if need <= have || b.settled.Load() {
+		return need <= have
 	}
-	n := int64(len(p))
-	b.size.Add(n)
-	if b.budget.Add(n) > b.total && !b.promised.Load() || b.read > b.limit || b.settled.Load() {
-		b.lost.Store(true)
-		b.drop()
+	// A declared length is trusted in steps, so that headers alone cannot use up the budget.
+	want := max(need, 4*have, 4<<10)
+	if b.length >= need {
+		want = min(b.length, max(need, 8*have, 128<<10))
+	}
+	if !b.lent && want > smallBody && want <= 1<<maxPooled {
+		want = 1 << bits.Len64(uint64(want-1))
+	}
+	want = min(want, b.limit)
+	for {
+		used := b.budget.Load()
+		size := min(want, max(have+b.total-used, b.floor))
+		if size < need || size < min(want, have+have/4) { // small steps would copy the body again and again
+			return false
+		} else if b.budget.CompareAndSwap(used, used+size-have) {
+			want = size
+			break
+		}
+	}
+	if b.size.Add(want - have); b.settled.Load() {
 		b.budget.Add(-b.size.Swap(0))
-		return
 	}
-	b.kept = append(roomFor(b.kept, len(p)), p...)
+	next := append(b.newBuffer(int(want)), b.kept...)
+	b.recycle()
+	b.kept = next
+	return true
 }
 
-// drop frees what is kept. What gather has returned is too small to be used again.
+// drop frees the buffer for good.
 func (b *body) drop() {
-	if !b.lent {
-		spare(b.kept)
-	}
+	b.lost.Store(true)
+	b.recycle()
 	b.kept = nil
+	b.budget.Add(-b.size.Swap(0))
 }
 
-// The smallest and the largest buffers that are used again, as powers of two: 32 KiB, more than smallBody, and 4 MiB.
-const minRoom, maxRoom = 15, 22
+// maxPooled is the size of the largest buffer that is reused, as a power of two: 4 MiB.
+const maxPooled = 22
 
-// rooms are buffers for bodies, by the power of two of their size. To make new ones for each large body, and to clear them, took
-// longer than to send it.
-var rooms [maxRoom + 1]sync.Pool // of *[]byte
+// bodyBuffers are indexed by the power of two of their size. Allocating and clearing a buffer takes
+// longer than sending it.
+var bodyBuffers [maxPooled + 1]sync.Pool // of *[]byte
 
-// roomFor returns kept with room for so many more bytes. It may be in another buffer then.
-func roomFor(kept []byte, more int) []byte {
-	size := bits.Len(uint(len(kept) + more - 1)) //nolint:gosec // more is positive
-	if len(kept)+more <= cap(kept) || size < minRoom || size > maxRoom {
-		return kept
+// poolFor returns the pool for buffers of a size, or nil.
+func (b *body) poolFor(size int) *sync.Pool {
+	if b.lent || size <= smallBody || size > 1<<maxPooled || size&(size-1) != 0 {
+		return nil
 	}
-	next, ok := rooms[size].Get().(*[]byte)
-	if !ok {
-		b := make([]byte, 0, 1<<size)
-		next = &b
-	}
-	all := append((*next)[:0], kept...)
-	spare(kept)
-	return all
+	return &bodyBuffers[bits.Len(uint(size))-1]
 }
 
-// spare lets a buffer be used again.
-func spare(b []byte) {
-	if size := bits.Len(uint(cap(b))) - 1; size >= minRoom && size <= maxRoom && cap(b) == 1<<size {
-		rooms[size].Put(&b)
+func (b *body) newBuffer(size int) []byte {
+	if pool := b.poolFor(size); pool != nil {
+		if buffer, ok := pool.Get().(*[]byte); ok {
+			return *buffer
+		}
 	}
+	return make([]byte, 0, size)
 }
 
-// Close ends the attempt, not the body.
-func (a *attempt) Close() error {
-	a.closed.Store(true)
-	return nil
+func (b *body) recycle() {
+	if pool := b.poolFor(cap(b.kept)); pool != nil {
+		pool.Put(new(b.kept[:0]))
+	}
 }

@@ -235,6 +235,10 @@ type Config struct {
 	// Model identifies the model version of a node's instance. A response continues only on the same
 	// one. It must not block. If it is nil, all instances count as equal.
 	Model func(group, node string) string
+	// ClusterID returns a value that all gates share and their clients do not know, or "" until there is
+	// one. With APIKeys, it signs the IDs of responses that a model server stores. If it is nil, such an
+	// ID is valid only at the gate that returned it.
+	ClusterID func() string
 	// Traffic receives the outcomes of requests. Package node sets it; it may be nil.
 	Traffic *traffic.Meter
 	// connections of clients that are open at most; 0: maxConnections. Only tests have another limit.

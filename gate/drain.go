@@ -155,10 +155,7 @@ func (g *Gate) moveStreams(group string, running []*exchange, action string) (n 
 // moveQueued is move for a stream without response headers, such as one in the server's queue. A
 // request for a whole response stays, because it may be nearly done.
 func (x *exchange) moveQueued(action string) bool {
-	if !x.resends {
-		return false
-	}
-	if body, ok := x.body.whole(x.length); !ok || !x.Streams(body) {
+	if !x.resends || !x.Streams {
 		return false
 	}
 	x.mu.Lock()

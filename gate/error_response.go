@@ -26,6 +26,8 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 	x, reply := exchangeOf(r.Context()), w.(*reply)
 	var f *failure
 	switch {
+	case x.body != nil && x.body.refusal.Load() != nil: // the server got an incomplete request
+		f = x.body.refusal.Load()
 	case errors.As(err, &f):
 	case x.slow.Load():
 		f = &failure{status: http.StatusRequestTimeout, reason: errSlow.Error()}

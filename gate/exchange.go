@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/clientlimit"
-	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/reqinfo"
 )
 
 var (
@@ -44,7 +44,7 @@ type requestInfo struct {
 	grpc  bool
 	// idempotent is set if the request may run twice.
 	idempotent bool
-	dialect.Endpoint
+	reqinfo.Info
 	// length is the declared length of the body, or -1.
 	length int64
 	// mayDetach is set if the request may finish on a former primary. origin is from headerOrigin.
@@ -59,7 +59,7 @@ type requestInfo struct {
 
 // clientState is the client's side of an exchange: its connection, upload and limits.
 type clientState struct {
-	body *body
+	bodyState
 	// expects is set if the client waits for 100 Continue. tell, if not nil, sends that.
 	expects bool
 	tell    func()
@@ -148,7 +148,7 @@ func newExchange(r *http.Request, s *Settings, peer bool) *exchange {
 		x.epoch, _ = strconv.ParseUint(r.Header.Get(headerEpoch), 10, 64)
 		x.Standbys, x.asFallback = x.epoch == 0, r.Header.Get(headerFallback) != ""
 		x.Warm, x.mayDetach = r.Header.Get(headerWarm) != "", r.Header.Get(headerDetach) != ""
-		x.Endpoint, x.origin = dialect.Lookup(r.Method, r.URL.Path), r.Header.Get(headerOrigin)
+		x.Info, x.origin = x.describe(r), r.Header.Get(headerOrigin)
 		x.acceptBalanced(r)
 		return x
 	}
@@ -156,7 +156,7 @@ func newExchange(r *http.Request, s *Settings, peer bool) *exchange {
 		r.Header.Del(headerGroup)
 	}
 	x.Route, x.byModel = s.route(r.Header.Get(headerGroup), r.Host, r.URL.Path)
-	x.Endpoint, x.named = dialect.Lookup(r.Method, x.upstreamPath(r)), r.Header.Get(headerGroup) != ""
+	x.Info, x.named = x.describe(r), r.Header.Get(headerGroup) != ""
 	return x
 }
 

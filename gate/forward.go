@@ -21,8 +21,8 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 	if format, ok := listFormats[out.URL.Path]; ok && x.byModel != nil && out.Method == http.MethodGet {
 		return g.listModels(x, out, format), nil
 	}
-	if out.Body != nil {
-		x.body = &body{src: out.Body, limit: g.cfg.Limits.KeptBody, total: g.keptBytesFor(x), budget: &g.kept}
+	if out.Body != nil && x.body == nil {
+		x.body = &body{src: out.Body, length: x.length, limit: g.cfg.Limits.KeptBody, total: g.keptBytesFor(x), budget: &g.kept}
 	}
 	g.classify(x, out)
 	res, err := g.reach(x, out)

@@ -98,7 +98,8 @@ func New(cfg Config) (*Gate, error) {
 	}
 	g.admission, g.external, g.urlWarning.Interval = newAdmission(&g.cfg.Settings), newURLTransport(), warnEvery
 	g.prefills.byKey = map[prefillKey]*prefillProbe{}
-	if err := g.openResponses(); err != nil {
+	var err error
+	if g.responses, err = openResponses(&g.cfg); err != nil {
 		return nil, err
 	}
 	g.warmer = g.newWarmer()

@@ -275,7 +275,7 @@ func TestBody_SentAgain(t *testing.T) {
 		return string(p[:got])
 	}
 	first, _ := b.attempt()
-	if got := read(first, 4); got != "0123" || budget.Load() != 4 {
+	if got := read(first, 4); got != "0123" || budget.Load() != 8 {
 		t.Fatalf("%q, %d are kept", got, budget.Load())
 	}
 	_ = first.Close()

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/gate/internal/jsonscan"
 )
 
 // listTimeout is how long a list of models waits for a group.
@@ -82,7 +84,7 @@ func (f listFormat) merge(routes []Route, lists map[string]*groupList) []json.Ra
 	for i, r := range routes {
 		list, before := lists[r.Group], len(entries)
 		for _, entry := range gjson.GetBytes(list.body, f.array).Array() {
-			if gjson.Valid(entry.Raw) && routeFor(routes, entry.Get(f.name).Str) == i {
+			if jsonscan.Valid(entry.Raw) && routeFor(routes, entry.Get(f.name).Str) == i {
 				entries = append(entries, json.RawMessage(entry.Raw))
 			}
 		}

@@ -3,22 +3,14 @@
 package gate
 
 import (
-	"bytes"
 	"fmt"
-	"io"
-	"mime"
-	"mime/multipart"
 	"net/http"
 	"slices"
 	"strings"
 
-	"github.com/tidwall/gjson"
-
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/reqinfo"
 )
-
-// maxModelName bounds the name that is read from a form.
-const maxModelName = 1 << 10
 
 // fitsModel reports whether a route's Model matches a name. Ollama's default tag is optional.
 func fitsModel(want, name string) bool {
@@ -34,74 +26,60 @@ func routeFor(routes []Route, model string) int {
 }
 
 // routeByModel selects among the routes that differ by model, if the request names one.
-func (g *Gate) routeByModel(x *exchange, r *http.Request, w *reply) *failure {
+func (s *screening) routeByModel() *failure {
+	x := s.x
 	if len(x.byModel) == 0 || x.grpc {
 		return nil
 	}
-	model, inPath := strings.CutPrefix(x.upstreamPath(r), "/v1/models/")
-	if model == "/v1/realtime" && r.URL.Query().Has("model") {
-		model = r.URL.Query().Get("model")
-	} else if !inPath {
-		if !x.mayNameModel(r) {
-			return nil
-		}
-		var f *failure
-		if model, f = g.readModel(x, r, w); model == "" {
-			return f
-		}
+	model, f := s.findModel()
+	if model == "" {
+		return f
 	}
 	i := routeFor(x.byModel, model)
 	if i < 0 {
-		return g.rejected(x, "model", &failure{status: http.StatusNotFound, reason: fmt.Sprintf("model %.200q not found: see /v1/models", model), code: "model_not_found"})
+		return s.rejected(x, "model", &failure{status: http.StatusNotFound, reason: fmt.Sprintf("model %.200q not found: see /v1/models", model), code: "model_not_found"})
 	}
 	x.Route = x.byModel[i]
-	x.Endpoint = dialect.Lookup(r.Method, x.upstreamPath(r))
+	x.Info = x.describe(s.r)
+	x.ModelName = model
 	return nil
+}
+
+// findModel returns the model that a request names in its path, its query or its body, or "".
+func (s *screening) findModel() (model string, _ *failure) {
+	x, r := s.x, s.r
+	if model, ok := strings.CutPrefix(x.ServerPath, "/v1/models/"); ok {
+		return model, nil
+	}
+	var err error
+	if x.ServerPath == "/v1/realtime" && r.URL.Query().Has("model") {
+		if model, err = reqinfo.OneModel(r.URL.Query()["model"]); err != nil {
+			return "", badRequest(err)
+		}
+		return model, nil
+	} else if !x.mayNameModel(r) {
+		return "", nil
+	}
+	missing := func() bool {
+		model, err = s.fields.Model(r.Header.Get("Content-Type"), x.body.kept)
+		return model == "" && err == nil
+	}
+	switch f := s.readBody(missing); {
+	case f != nil:
+		return "", f
+	case s.unreadable != nil:
+		return "", s.unreadable
+	case missing() && !x.body.ended.Load():
+		return "", s.notBuffered(x.body, "the part of a request before its model")
+	case err != nil:
+		return "", badRequest(err)
+	}
+	return model, nil
 }
 
 // mayNameModel reports whether a request's body may select a route. File uploads and administrative requests do not.
 func (x *exchange) mayNameModel(r *http.Request) bool {
-	path, isJSON := x.upstreamPath(r), strings.HasPrefix(r.Header.Get("Content-Type"), "application/json")
+	path, isJSON := x.ServerPath, strings.HasPrefix(r.Header.Get("Content-Type"), "application/json")
 	other := strings.HasPrefix(path, "/v1/images/") || isJSON && (strings.HasPrefix(path, "/v1/") || path == "/invocations")
 	return r.Method == http.MethodPost && r.ContentLength != 0 && (x.Repeatable || x.Dialect == dialect.Responses || other)
-}
-
-// readModel buffers the body to find its model, and lets the next stage read it from the start.
-func (g *Gate) readModel(x *exchange, r *http.Request, w *reply) (string, *failure) {
-	limits := g.cfg.Limits
-	b := &body{src: newUpload(r, w.control, x, limits.Slow), limit: limits.KeptBody, total: limits.KeptBytes, budget: &g.kept}
-	defer b.settle()
-	x.expects = false // net/http sends 100 Continue at the first read
-	b.readAll()
-	model := modelIn(r.Header.Get("Content-Type"), b.kept)
-	again, err := b.attempt()
-	switch partial := model == "" && !b.ended.Load(); {
-	case x.slow.Load():
-		return "", &failure{status: http.StatusRequestTimeout, reason: errSlow.Error()}
-	case b.broken():
-		return "", &failure{status: http.StatusBadRequest, reason: "the request body is truncated or malformed"}
-	case partial && b.read >= b.limit:
-		return "", &failure{status: http.StatusRequestEntityTooLarge, reason: fmt.Sprintf("the first %d bytes of the request name no model (see kept_body in gate.limits)", b.limit)}
-	case partial || err != nil:
-		return "", failureIf(true, "the gate's buffer for request bodies is full")
-	}
-	r.Body = again
-	return model, nil
-}
-
-// modelIn returns the model of a JSON request or a form, or "". The body may be incomplete.
-func modelIn(contentType string, body []byte) string {
-	kind, params, _ := mime.ParseMediaType(contentType) // servers take JSON under any type
-	if kind != "multipart/form-data" {
-		return gjson.GetBytes(body, "model").Str
-	}
-	for form := multipart.NewReader(bytes.NewReader(body), params["boundary"]); ; {
-		part, err := form.NextRawPart()
-		if err != nil {
-			return ""
-		} else if part.FormName() == "model" {
-			name, _ := io.ReadAll(io.LimitReader(part, maxModelName))
-			return string(name)
-		}
-	}
 }

@@ -11,7 +11,6 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/resume"
 )
 
@@ -26,37 +25,24 @@ func (g *Gate) classify(x *exchange, out *http.Request) {
 	if x.peer || !x.Repeatable || out.Header.Get("Upgrade") != "" {
 		return
 	}
-	if x.Resume == resume.Off && (x.Balance != "" || g.cfg.Inference != nil && g.cfg.Inference(x.Group)) {
-		x.Resume = resume.Auto
-	}
 	enabled := x.Resume != resume.Off && x.Resume != resume.Never
-	if x.Generates && x.Dialect.Stores && (enabled || x.Fallback != nil) {
-		if o := x.checkStateless(); o != nil {
-			if enabled {
-				x.unprotected, x.refused = o, o.Detail
-			}
-			return
+	if x.Pinned && (x.Kept || x.MayStore) {
+		o := usesState
+		if !x.Kept {
+			o = bodyNotKept
 		}
+		if enabled {
+			x.unprotected, x.refused = o, o.Detail
+		}
+		return
 	}
 	x.resends = enabled && out.Method == http.MethodPost
 	if x.Fallback != nil && x.Stateless {
 		x.allowFallback(out)
 	}
-	if x.Balance != "" && x.Stateless {
+	if x.Balance != "" && x.Stateless && !x.Pinned {
 		g.allowBalancing(x)
 	}
-}
-
-// checkStateless reads the whole body, and returns why the request must stay on one server, or nil.
-func (x *exchange) checkStateless() *dialect.Obstacle {
-	for x.body != nil && x.length <= x.body.limit && !x.body.ended.Load() && x.body.readMore() {
-	}
-	if body, ok := x.body.whole(x.length); !ok {
-		return bodyNotKept
-	} else if x.Stateful(body) {
-		return usesState
-	}
-	return nil
 }
 
 // repeatable reports whether a request that reached a server may go to another.
@@ -64,8 +50,8 @@ func (x *exchange) repeatable() bool {
 	if x.idempotent || !x.resends {
 		return x.idempotent
 	}
-	body, ok := x.body.whole(x.length)
-	return !ok || !x.Stateful(body) // a server cannot have run an incomplete request
+	_, whole := x.body.whole(x.length)
+	return !whole || !x.Pinned // a server cannot have run an incomplete request
 }
 
 // beforeSend checks a server that reported a fault, and builds the request that resumes a stream.

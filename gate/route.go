@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/gate/internal/reqinfo"
 )
 
 // groupOf is the group of requests that say nothing of theirs.
@@ -132,13 +133,13 @@ func strip(u *url.URL, prefix string) {
 	u.Path, u.RawPath = cmp.Or(u.Path[len(prefix):], "/"), "/"+raw
 }
 
-// upstreamPath is the decoded path that the instance gets for a client's request.
-func (x *exchange) upstreamPath(r *http.Request) string {
+// describe returns what the request line says about a request on its route.
+func (x *exchange) describe(r *http.Request) reqinfo.Info {
 	u := *r.URL
 	if x.StripPath {
 		strip(&u, x.Path)
 	}
-	return u.Path
+	return reqinfo.New(r.Method, u.Path, r.ContentLength != 0)
 }
 
 // keepPath makes net/http send the path as the client wrote it. It would otherwise decode and

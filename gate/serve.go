@@ -12,12 +12,14 @@ import (
 	"time"
 
 	"golang.org/x/net/http/httpguts"
+
+	"github.com/hastate/hastate/gate/internal/reqinfo"
 )
 
 // ServeHTTP implements http.Handler. A request passes these stages:
 //
 //  1. open selects its route and starts its exchange.
-//  2. screen refuses it if it is malformed, forbidden or over a limit.
+//  2. screen decides what it is, and refuses it if it is malformed, forbidden or over a limit.
 //  3. relay runs the reverse proxy, whose RoundTrip chooses a target, holds, retries and resumes.
 //  4. done releases its resources and records the result.
 func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -27,7 +29,7 @@ func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	client, complete := r.Context(), false
 	x, r, reply := g.open(w, r)
 	defer func() { g.done(x, r, reply, !complete && client.Err() == nil) }()
-	if f := g.screen(x, r, reply); f != nil {
+	if f := (&screening{Gate: g, x: x, r: r, w: reply}).screen(); f != nil {
 		g.fail(reply, r, f)
 	} else {
 		g.relay(x, r, reply)
@@ -41,6 +43,7 @@ func (g *Gate) open(w http.ResponseWriter, r *http.Request) (*exchange, *http.Re
 	x.spans = beginSpans(g.cfg.Tracer, r, x)
 	ctx, cancel := context.WithCancelCause(context.WithValue(r.Context(), exchangeKey{}, x))
 	x.all, x.cooldown = cancel, cmp.Or(g.cfg.cooldown, cooldown)
+	x.copies.budget = &g.kept
 	r = r.WithContext(ctx)
 	reply := newReply(w, r, g)
 	if r.ProtoMajor == 1 {
@@ -50,18 +53,28 @@ func (g *Gate) open(w http.ResponseWriter, r *http.Request) (*exchange, *http.Re
 	return x, r, reply
 }
 
-// screen runs the checks that precede forwarding. Only a route by model makes it read the body.
-func (g *Gate) screen(x *exchange, r *http.Request, w *reply) *failure {
-	if f := g.refuse(r, r.Header.Get(headerPass)); f != nil {
-		return f
+// screening is the state of the checks that precede forwarding.
+type screening struct {
+	*Gate
+	x *exchange
+	r *http.Request
+	w *reply
+	// fields has what was read of the body so far. It is nil until readBody.
+	fields *reqinfo.Fields
+	// unreadable is why the gate cannot tell what the body means, or nil. Such a request is refused if its
+	// route or owner depends on that. Otherwise it goes to the primary as it is, and only once.
+	unreadable *failure
+}
+
+func (s *screening) screen() *failure {
+	for _, check := range [...]func(*screening) *failure{
+		(*screening).refuse, (*screening).authenticate, (*screening).routeByModel, (*screening).admit, (*screening).checkOwner, (*screening).inspect,
+	} {
+		if f := check(s); f != nil {
+			return f
+		}
 	}
-	if f := g.authenticate(x, r); f != nil {
-		return f
-	}
-	if f := g.routeByModel(x, r, w); f != nil {
-		return f
-	}
-	return g.admit(x, r)
+	return nil
 }
 
 // relay forwards a request and copies its response. It panics with http.ErrAbortHandler if the
@@ -73,16 +86,19 @@ func (g *Gate) relay(x *exchange, r *http.Request, w *reply) {
 	}
 	x.sample = g.newSample(x, r)
 	if r.ContentLength != 0 && r.Body != nil {
-		r.Body = newUpload(r, w.control, x, g.cfg.Limits.Slow)
+		if x.body == nil {
+			r.Body = newUpload(r, w.control, x, g.cfg.Limits.Slow)
+		}
 		if r.ProtoMajor == 1 && x.expects {
 			x.tell = func() { w.ResponseWriter.WriteHeader(http.StatusContinue) }
 		}
 	}
-	if id, ok := g.storedCall(x, r); ok {
-		g.relayStored(x, r, w, id)
-		return
+	proxy := g.proxy
+	if x.transport != nil {
+		proxy = new(*proxy)
+		proxy.Transport = x.transport
 	}
-	g.proxy.ServeHTTP(w, r)
+	proxy.ServeHTTP(w, r)
 }
 
 // ownAPI is in the path of each call of hastate's services: an instance would obey them. What is before it may be stripped.
@@ -96,8 +112,9 @@ func (g *Gate) fromGate(r *http.Request) bool {
 	return subtle.ConstantTimeCompare([]byte(r.Header.Get(headerPass)), []byte(g.pass)) == 1
 }
 
-// refuse says why a request is not even looked at.
-func (g *Gate) refuse(r *http.Request, pass string) *failure {
+// refuse rejects what no route accepts.
+func (s *screening) refuse() *failure {
+	g, r, pass := s.Gate, s.r, s.r.Header.Get(headerPass)
 	if up := r.Header.Get("Upgrade"); up != "" && (!strings.EqualFold(up, "websocket") || !r.ProtoAtLeast(1, 1)) {
 		// A server may ignore the wish. One that became h2c would carry requests past this gate.
 		r.Header.Del("Upgrade")
@@ -131,16 +148,20 @@ func (g *Gate) rewrite(p *httputil.ProxyRequest) {
 	dropReserved(p.In.Trailer) // the announced names; upload.Read drops the values
 	p.Out.Trailer = p.In.Trailer
 	p.Out.URL.Opaque, p.Out.URL.RawQuery = "", p.In.URL.RawQuery // the reverse proxy drops what it cannot parse
-	if x.StripPath {
+	if x.pathChanged {
+		p.Out.URL.Path, p.Out.URL.RawPath = x.ServerPath, ""
+	} else if x.StripPath {
 		strip(p.Out.URL, x.Path)
 	}
 	keepPath(p.Out.URL)
+	x.describeBody(p.Out)
 }
 
 // done ends an exchange, however it went. broken: the client waits for the rest of its answer.
 func (g *Gate) done(x *exchange, r *http.Request, w *reply, broken bool) {
 	x.end()
 	x.body.settle()
+	x.copies.release()
 	x.all(nil)
 	defer g.requests.Add(-1)
 	if x.client != nil {

@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -19,6 +18,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/reqinfo"
 	"github.com/hastate/hastate/gate/internal/responses"
 )
 
@@ -45,57 +45,59 @@ func (s *Settings) validateResponses() error {
 	return nil
 }
 
-func (g *Gate) openResponses() error {
-	if !g.cfg.StoresResponses() {
-		return nil
-	} else if g.cfg.Client == nil {
-		return fmt.Errorf("%w: gate: storing responses needs a Client", hastate.ErrInvalid)
+// openResponses returns nil if no route stores responses.
+func openResponses(c *Config) (*responses.Store, error) {
+	if !c.StoresResponses() {
+		return nil, nil
+	} else if c.Client == nil {
+		return nil, fmt.Errorf("%w: gate: storing responses needs a Client", hastate.ErrInvalid)
 	}
-	g.responses = responses.New(g.cfg.Client, cmp.Or(g.cfg.Responses.TTL, 30*24*time.Hour), cmp.Or(g.cfg.Responses.Quota, 1<<30))
-	return nil
+	return responses.New(c.Client, cmp.Or(c.Responses.TTL, 30*24*time.Hour), cmp.Or(c.Responses.Quota, 1<<30)), nil
 }
 
-// storedCall reports whether a client's request is for the response store. id is empty if it creates a response.
-func (g *Gate) storedCall(x *exchange, r *http.Request) (id string, ok bool) {
-	if g.responses == nil || x.peer {
-		return "", false
-	}
-	rest, found := strings.CutPrefix(strings.TrimPrefix(path.Clean(x.upstreamPath(r)), "/v1"), "/responses")
-	if rest == "" {
-		return "", found && x.StoreResponses && r.Method == http.MethodPost
-	}
-	// A request for an ID names no model, so it may not get the route that stored it.
-	ours := x.StoreResponses || strings.HasPrefix(rest[1:], responses.IDPrefix)
-	return rest[1:], found && rest[0] == '/' && ours && (r.Method == http.MethodGet || r.Method == http.MethodDelete)
-}
-
-// storedExchange is the part of an exchange that uses the response store. It wraps the stateless
-// request, which can therefore be resumed, warmed and balanced like any other.
-type storedExchange struct {
+// storedCall is a request that uses the response store. It wraps the stateless request, which can
+// therefore be resumed, warmed and balanced like any other.
+type storedCall struct {
 	*Gate
-	x     *exchange
+	x *exchange
+	// id is empty if the request creates a response.
 	id    string
 	owner responses.Owner
-	// reserved is its share of Limits.KeptBytes.
-	reserved int64
 }
 
-// relayStored is relay for a storedCall.
-func (g *Gate) relayStored(x *exchange, r *http.Request, w *reply, id string) {
-	s := &storedExchange{Gate: g, x: x, id: id, owner: responses.Owner{Key: x.keyName}}
-	defer func() { g.kept.Add(-s.reserved) }()
+// storedCall returns nil unless the request is for the response store.
+func (s *screening) storedCall() *storedCall {
+	x, method := s.x, s.r.Method
+	rest, found := strings.CutPrefix(strings.TrimPrefix(x.CleanPath, "/v1"), "/responses")
+	id, hasID := strings.CutPrefix(rest, "/")
+	creates := rest == "" && method == http.MethodPost && x.StoreResponses
+	// A request for an ID names no model, so it may not get the route that stored it.
+	names := hasID && (method == http.MethodGet || method == http.MethodDelete) && (x.StoreResponses || strings.HasPrefix(id, responses.IDPrefix))
+	if s.responses == nil || x.peer || !found || !creates && !names {
+		return nil
+	}
+	call := &storedCall{Gate: s.Gate, x: x, id: id, owner: responses.Owner{Key: x.keyName}}
 	for _, header := range keyHeaders { // they are gone if the gate has verified the key
-		if words := strings.Fields(r.Header.Get(header)); len(words) > 0 {
-			s.owner.Credential = cmp.Or(s.owner.Credential, words[len(words)-1])
+		if words := strings.Fields(s.r.Header.Get(header)); len(words) > 0 {
+			call.owner.Credential = cmp.Or(call.owner.Credential, words[len(words)-1])
 		}
 	}
-	proxy := *g.proxy
-	proxy.Transport = s
-	proxy.ServeHTTP(w, r)
+	return call
+}
+
+// caller lets the store count its memory against the gate's buffer.
+func (s *storedCall) caller() responses.Caller {
+	return responses.Caller{Owner: s.owner, Reserve: func(n int) error {
+		if s.x.answered.Load() { // the model has run
+			s.x.copies.add(n)
+			return nil
+		}
+		return s.x.copies.reserve(n, s.keptBytesFor(s.x))
+	}}
 }
 
 // RoundTrip implements http.RoundTripper.
-func (s *storedExchange) RoundTrip(out *http.Request) (*http.Response, error) {
+func (s *storedCall) RoundTrip(out *http.Request) (*http.Response, error) {
 	if s.id == "" {
 		return s.create(out)
 	}
@@ -108,20 +110,22 @@ func (s *storedExchange) RoundTrip(out *http.Request) (*http.Response, error) {
 	if out.Method == http.MethodDelete {
 		call = s.responses.Delete
 	}
-	data, err := call(ctx, s.owner, s.id)
-	if err = cmp.Or(err, s.reserve(len(data))); err != nil {
+	data, err := call(ctx, s.caller(), s.id)
+	if err != nil {
 		return nil, storeFailure(err, false)
 	}
+	s.x.copies.release()
+	s.x.copies.add(len(data))
 	header := http.Header{"Content-Type": {"application/json"}, "Cache-Control": {"no-store"}}
 	return withBody(&http.Response{StatusCode: http.StatusOK, Header: header}, data), nil
 }
 
 // withTimeout lets a request wait as long for a quorum as for a primary.
-func (s *storedExchange) withTimeout(out *http.Request) (context.Context, context.CancelFunc) {
+func (s *storedCall) withTimeout(out *http.Request) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(out.Context(), s.cfg.Limits.HoldTime)
 }
 
-func (s *storedExchange) create(out *http.Request) (*http.Response, error) {
+func (s *storedCall) create(out *http.Request) (*http.Response, error) {
 	turn, err := s.expand(out)
 	if err != nil {
 		return nil, err
@@ -131,13 +135,13 @@ func (s *storedExchange) create(out *http.Request) (*http.Response, error) {
 		return res, err
 	}
 	if strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {
-		res.Header.Del("Content-Length")
-		res.Body, res.ContentLength = s.newStream(out, turn, res.Body), -1
-		return res, nil
+		return rewriteEvents(res, s.cfg.Limits.KeptBody, func(data []byte) ([]byte, error) {
+			ctx, cancel := s.withTimeout(out)
+			defer cancel()
+			return turn.Event(ctx, data)
+		}), nil
 	}
-	data, err := s.readAll(res.Body)
-	_ = res.Body.Close() // it was read
-	s.x.end()            // losing the server must not cancel the commit
+	data, err := s.x.readResponse(res, s.cfg.Limits.KeptBody)
 	if err != nil {
 		return nil, err
 	}
@@ -150,49 +154,38 @@ func (s *storedExchange) create(out *http.Request) (*http.Response, error) {
 }
 
 // expand replaces a request's body with one that has its history.
-func (s *storedExchange) expand(out *http.Request) (*responses.Turn, error) {
-	data, err := s.readAll(cmp.Or[io.Reader](out.Body, http.NoBody))
-	if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {
-		return nil, s.tooLarge(s.x)
-	} else if _, refused := errors.AsType[*failure](err); refused || s.x.slow.Load() {
-		return nil, cmp.Or(err, errSlow)
-	} else if err != nil {
-		return nil, &failure{status: http.StatusBadRequest, reason: "the request body is truncated or malformed"}
-	}
-	s.x.uploads, s.x.expects = false, false // the client's body is read
+func (s *storedCall) expand(out *http.Request) (*responses.Turn, error) {
+	x := s.x
+	data, _ := x.body.whole(x.length) // see inspect
 	ctx, cancel := s.withTimeout(out)
 	defer cancel()
-	turn, data, err := s.responses.Begin(ctx, s.owner, data)
-	if err = cmp.Or(err, s.reserve(len(data))); err != nil {
+	turn, data, err := s.responses.Begin(ctx, s.caller(), data)
+	if err != nil {
 		return nil, storeFailure(err, false)
 	}
-	out.Body, out.ContentLength, out.TransferEncoding, out.Trailer = io.NopCloser(bytes.NewReader(data)), int64(len(data)), nil, nil
+	x.replaceBody(wholeBody(data, &s.kept))
+	x.copies.release()
+	x.copies.add(turn.Memory())
+	x.describeBody(out)
 	out.Header.Del("Accept-Encoding")
-	s.x.length = out.ContentLength
+	var fields reqinfo.Fields
+	if err := fields.Scan(data); err != nil {
+		return nil, badRequest(err)
+	}
+	x.SetBody(data, &fields)
 	return turn, nil
 }
 
-func (s *storedExchange) reserve(n int) error {
-	if s.reserved += int64(n); s.kept.Add(int64(n)) > s.keptBytesFor(s.x) {
-		return failureIf(true, "the gate's request buffer is full (gate.limits.kept_bytes)")
+// readResponse reads a response that the gate rewrites, and ends its attempt: losing the server no longer matters.
+func (x *exchange) readResponse(res *http.Response, limit int64) ([]byte, error) {
+	data, err := io.ReadAll(io.LimitReader(res.Body, limit+1))
+	_ = res.Body.Close() // it was read
+	x.end()
+	x.copies.add(2 * len(data)) // with the rewritten one
+	if int64(len(data)) > limit {
+		return nil, &failure{status: http.StatusBadGateway, started: true, reason: fmt.Sprintf("the response exceeds %d bytes (gate.limits.kept_body)", limit)}
 	}
-	return nil
-}
-
-// readAll reads a body within the gate's memory limits.
-func (s *storedExchange) readAll(src io.Reader) ([]byte, error) {
-	var data bytes.Buffer
-	for {
-		n, err := io.CopyN(&data, src, bufferBytes)
-		if limit := s.cfg.Limits.KeptBody; int64(data.Len()) > limit {
-			return nil, &failure{status: http.StatusRequestEntityTooLarge, reason: fmt.Sprintf("the body exceeds %d bytes (gate.limits.kept_body)", limit)}
-		}
-		if err = cmp.Or(s.reserve(int(n)), err); errors.Is(err, io.EOF) {
-			return data.Bytes(), nil
-		} else if err != nil {
-			return nil, err
-		}
-	}
+	return data, err
 }
 
 func withBody(res *http.Response, data []byte) *http.Response {
@@ -226,9 +219,10 @@ type storedStream struct {
 	err   error
 }
 
-func (s *storedExchange) newStream(out *http.Request, turn *responses.Turn, src io.ReadCloser) *storedStream {
-	events := bufio.NewScanner(src)
-	events.Buffer(nil, int(s.cfg.Limits.KeptBody))
+// rewriteEvents passes the data of each event of a response through rewrite. limit is the size of an event.
+func rewriteEvents(res *http.Response, limit int64, rewrite func(data []byte) ([]byte, error)) *http.Response {
+	events := bufio.NewScanner(res.Body)
+	events.Buffer(nil, int(limit))
 	events.Split(func(p []byte, atEOF bool) (int, []byte, error) {
 		if n := dialect.SSE.EventEnd(p); n > 0 {
 			return n, p[:n], nil
@@ -237,11 +231,9 @@ func (s *storedExchange) newStream(out *http.Request, turn *responses.Turn, src 
 		}
 		return 0, nil, nil
 	})
-	return &storedStream{Closer: src, events: events, rewrite: func(data []byte) ([]byte, error) {
-		ctx, cancel := s.withTimeout(out)
-		defer cancel()
-		return turn.Event(ctx, data)
-	}}
+	res.Header.Del("Content-Length")
+	res.Body, res.ContentLength = &storedStream{Closer: res.Body, events: events, rewrite: rewrite}, -1
+	return res
 }
 
 func (s *storedStream) Read(p []byte) (int, error) {

@@ -13,6 +13,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/jsonscan"
 )
 
 const (
@@ -49,7 +50,7 @@ func streamAPIOf(x *exchange, res *http.Response) streamAPI {
 	}
 	for _, call := range gjson.ParseBytes(request).Array() {
 		id := call.Get("id")
-		if call.Get("jsonrpc").Exists() && gjson.Valid(id.Raw) && len(api.ids) < maxBatchErrors {
+		if call.Get("jsonrpc").Exists() && jsonscan.Valid(id.Raw) && len(api.ids) < maxBatchErrors {
 			api.jsonRPC, api.ids = true, append(api.ids, json.RawMessage(id.Raw))
 		}
 	}
@@ -174,7 +175,7 @@ func (s *streamReader) data(event []byte) []byte {
 func (s *streamReader) finish(err error) error {
 	complete, incomplete := s.progress(s.last)
 	if errors.Is(err, io.EOF) {
-		if data := s.data(s.partial); string(data) == "[DONE]" || gjson.ValidBytes(data) {
+		if data := s.data(s.partial); string(data) == "[DONE]" || jsonscan.ValidBytes(data) {
 			_, incomplete = s.progress(data) // the final event lacks only its terminator
 		}
 		if !incomplete || s.x.peer {

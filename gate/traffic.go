@@ -81,9 +81,12 @@ func (g *Gate) newSample(x *exchange, r *http.Request) *sample {
 	s.hash.SetSeed(fingerprintSeed)
 	h := r.Header
 	maphash.WriteComparable(&s.hash, [...]string{
-		r.Method, x.upstreamPath(r), r.URL.RawQuery, h.Get("Content-Type"), h.Get("Content-Encoding"), h.Get("Accept"), h.Get("Authorization"), h.Get("Cookie"),
+		r.Method, x.ServerPath, r.URL.RawQuery, h.Get("Content-Type"), h.Get("Content-Encoding"), h.Get("Accept"), h.Get("Authorization"), h.Get("Cookie"),
 	})
-	if s.readOnly && r.ContentLength != 0 && r.Body != nil {
+	if b := x.body; s.readOnly && b != nil { // screening has read some or all of it
+		_, _ = s.hash.Write(b.kept) // it never fails
+		s.ReadCloser, b.src = io.NopCloser(b.src), s
+	} else if s.readOnly && r.ContentLength != 0 && r.Body != nil {
 		s.ReadCloser, r.Body = r.Body, s
 	}
 	return s

@@ -69,6 +69,8 @@ func (g *Gate) offerWarming(x *exchange, t target, res *http.Response) {
 	if !ok {
 		g.warmer.Unbuffered(x.Group)
 		return
+	} else if x.Pinned {
+		return
 	}
 	r := warm.Request{Group: x.Group, Node: second, URL: req.URL, Host: req.Host, Header: req.Header, Body: body}
 	if r.Host == t.local.Address {

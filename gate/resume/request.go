@@ -12,6 +12,8 @@ import (
 	"strings"
 
 	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/gate/internal/jsonscan"
 )
 
 const chatPath, textPath = "/chat/completions", "/completions"
@@ -37,7 +39,7 @@ type request struct {
 // read looks at a request. The error is why its answer cannot be followed at all.
 func read(mode Mode, path string, body []byte) (request, error) {
 	r := request{body: body, chat: strings.HasSuffix(path, chatPath)}
-	if !gjson.ValidBytes(body) {
+	if !jsonscan.ValidBytes(body) {
 		return r, errors.New("the request is not JSON")
 	}
 	q := gjson.ParseBytes(body)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
+	"github.com/hastate/hastate/gate/internal/jsonscan"
 	"github.com/hastate/hastate/gate/internal/sse"
 )
 
@@ -131,7 +132,7 @@ func (s *Stream) event(e []byte) error {
 			return errors.New("the next primary ended the stream without a known finish_reason")
 		}
 		s.done = true
-	case !gjson.Valid(data):
+	case !jsonscan.Valid(data):
 		if s.later {
 			return ErrDiffers
 		}

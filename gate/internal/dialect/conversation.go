@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/gate/internal/jsonscan"
 )
 
 // rawPromptBytes is how much of a prompt without turns identifies it.
@@ -23,7 +25,7 @@ func (d *Dialect) Conversation(body []byte) [sha256.Size]byte {
 		return sha256.Sum256([]byte(key))
 	}
 	field, hash := d.Input[len(d.Input)-1], sha256.New()
-	input, asked := gjson.GetBytes(body, field), false
+	input, asked := jsonscan.View(body).Get(field), false
 	switch {
 	case field == "prompt":
 		return sha256.Sum256([]byte(firstTurn(input.String())))

@@ -15,6 +15,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/gate/internal/inference"
+	"github.com/hastate/hastate/gate/internal/jsonscan"
 	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
@@ -121,13 +122,7 @@ func (e Endpoint) Stateful(body []byte) bool {
 	if e.Dialect == nil {
 		return !e.ModelSpecific && bytes.Contains(body, []byte("sequence_id")) // a Triton sequence, in JSON or protobuf
 	}
-	return e.Dialect.stateful != nil && (!gjson.ValidBytes(body) || e.Dialect.stateful(gjson.ParseBytes(body)))
-}
-
-// Streams reports whether a body asks for a stream. That is the default only in Ollama's own API.
-func (e Endpoint) Streams(body []byte) bool {
-	stream := gjson.GetBytes(body, "stream")
-	return e.Generates && (stream.Bool() || stream.Type == gjson.Null && e.Dialect.Framing == NDJSON)
+	return e.Dialect.stateful != nil && (!jsonscan.ValidBytes(body) || e.Dialect.stateful(jsonscan.View(body)))
 }
 
 // WithErrorCode sets the code of an ErrorBody, if its API has one and code is not empty.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
+	"github.com/hastate/hastate/gate/internal/jsonscan"
 	"github.com/hastate/hastate/gate/internal/sse"
 )
 
@@ -108,7 +109,7 @@ func (d *Dialect) Decode(data string) Event {
 	switch {
 	case data == "[DONE]":
 		e.Done = true
-	case !strings.HasPrefix(data, "{") || !gjson.Valid(data):
+	case !strings.HasPrefix(data, "{") || !jsonscan.Valid(data):
 		e.Opaque = &Obstacle{CauseOutput, "the stream has events that are not JSON"}
 	default:
 		d.decode(gjson.Parse(data), &e)

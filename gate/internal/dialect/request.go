@@ -9,6 +9,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
+	"github.com/hastate/hastate/gate/internal/jsonscan"
 	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
@@ -38,11 +39,11 @@ type Request struct {
 // Parse inspects a request. The caller must not change body afterward.
 func (d *Dialect) Parse(body []byte) *Request {
 	r := &Request{Dialect: d, Body: body}
-	if !gjson.ValidBytes(body) {
+	if !jsonscan.ValidBytes(body) {
 		r.Unsupported, r.Multiple = &Obstacle{CauseRequest, "the request is not JSON"}, true
 		return r
 	}
-	root := gjson.ParseBytes(body)
+	root := jsonscan.View(body)
 	if !root.IsObject() {
 		r.Unsupported = &Obstacle{CauseRequest, "the request is not a JSON object"}
 		return r

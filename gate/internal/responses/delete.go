@@ -17,12 +17,12 @@ const itemOverhead = 4
 
 // Delete hides a response, removes the records that are no live response's history, and returns
 // the API's confirmation.
-func (s *Store) Delete(ctx context.Context, o Owner, id string) ([]byte, error) {
-	err := s.withThread(ctx, id, func(name string) error {
+func (s *Store) Delete(ctx context.Context, o Caller, id string) ([]byte, error) {
+	err := s.withThread(ctx, o, id, func(name string) error {
 		found := false
 		for more := true; more; {
 			var unreadable error
-			err := s.conversation(o, name, "").ReplaceTail(ctx, func(items [][]byte) (keep int, tail [][]byte) {
+			err := s.conversation(o.Owner, name, "").ReplaceTail(ctx, func(items [][]byte) (keep int, tail [][]byte) {
 				var t *thread
 				if t, unreadable = parseThread(name, items); unreadable != nil {
 					return len(items), nil

@@ -55,7 +55,7 @@ func untag(items []json.RawMessage) (changed bool) {
 }
 
 // resolve replaces each item_reference in a request's input with the stored item.
-func (s *Store) resolve(ctx context.Context, o Owner, r *request) (err error) {
+func (s *Store) resolve(ctx context.Context, o Caller, r *request) (err error) {
 	loaded, size := &thread{}, 0
 	for i, item := range r.input {
 		if gjson.GetBytes(item, "type").Str != "item_reference" {

@@ -33,6 +33,8 @@ const (
 	recordVersion = 1
 	// maxLoads bounds the threads that are read into memory at once.
 	maxLoads = 16
+	// copies is how often a request or a thread is in memory while it is parsed and encoded again.
+	copies = 4
 )
 
 // Error is a refusal with its HTTP status. Other errors mean that the store is unavailable.
@@ -58,12 +60,21 @@ type Owner struct {
 	Key, Credential string
 }
 
+// Caller is an Owner's request.
+type Caller struct {
+	Owner
+	// Reserve is called before the store uses that much more memory. Its error ends the call.
+	Reserve func(bytes int) error
+}
+
 func digest(parts ...string) string {
 	sum := sha256.Sum256([]byte(strings.Join(parts, "\n")))
 	return hex.EncodeToString(sum[:16])
 }
 
 func (o Owner) prefix() string { return digest(o.Key) + "/" }
+
+func (o Owner) conversationID(thread string) string { return o.prefix() + digest(thread, o.Credential) }
 
 func newToken() string { return strings.ToLower(rand.Text()[:tokenLength]) }
 
@@ -108,11 +119,11 @@ func (s *Store) conversation(o Owner, thread, user string) *client.Conversation 
 	if user != "" {
 		labels["user"] = user
 	}
-	return s.sessions.Conversation(o.prefix()+digest(thread, o.Credential), client.ConversationOptions{TTL: s.ttl, Labels: labels})
+	return s.sessions.Conversation(o.conversationID(thread), client.ConversationOptions{TTL: s.ttl, Labels: labels})
 }
 
 // withThread calls use with the thread of a response, once it may be read into memory.
-func (s *Store) withThread(ctx context.Context, id string, use func(name string) error) error {
+func (s *Store) withThread(ctx context.Context, o Caller, id string, use func(name string) error) error {
 	tokens, ok := strings.CutPrefix(id, IDPrefix)
 	if !ok || len(tokens) != 2*tokenLength {
 		return notFound(id)
@@ -120,16 +131,25 @@ func (s *Store) withThread(ctx context.Context, id string, use func(name string)
 	select {
 	case s.loads <- struct{}{}:
 		defer func() { <-s.loads }()
-		return use(tokens[:tokenLength])
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+	name := tokens[:tokenLength]
+	for info, err := range s.sessions.Conversations(ctx, o.conversationID(name)) {
+		if err == nil {
+			err = o.Reserve(copies * info.Bytes)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return use(name)
 }
 
 // load reads the thread of a response, and fails unless that response is live.
-func (s *Store) load(ctx context.Context, o Owner, id string) (t *thread, err error) {
-	err = s.withThread(ctx, id, func(name string) error {
-		items, err := s.conversation(o, name, "").Items(ctx)
+func (s *Store) load(ctx context.Context, o Caller, id string) (t *thread, err error) {
+	err = s.withThread(ctx, o, id, func(name string) error {
+		items, err := s.conversation(o.Owner, name, "").Items(ctx)
 		if err == nil {
 			t, err = parseThread(name, items)
 		}
@@ -175,7 +195,7 @@ func (t *thread) history(id string) ([]json.RawMessage, error) {
 }
 
 // Get returns a response as its client received it.
-func (s *Store) Get(ctx context.Context, o Owner, id string) ([]byte, error) {
+func (s *Store) Get(ctx context.Context, o Caller, id string) ([]byte, error) {
 	t, err := s.load(ctx, o, id)
 	if err != nil {
 		return nil, err

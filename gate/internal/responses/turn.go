@@ -17,10 +17,14 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/gate/internal/jsonscan"
 )
 
 // outputRoom is what a request must leave free of a size limit, for its response and for deletions.
 const outputRoom = 1 << 20
+
+// recordOverhead is about the size of a record without its input and response.
+const recordOverhead = 128
 
 // object keeps the order of keys within its values, on which chat templates depend.
 type object map[string]json.RawMessage
@@ -73,7 +77,7 @@ func parseRequest(body []byte) (*request, error) {
 // Turn is one request that creates a response.
 type Turn struct {
 	store    *Store
-	owner    Owner
+	owner    Caller
 	thread   string
 	previous *string
 	// record has no ID if the response is not to be stored.
@@ -81,7 +85,10 @@ type Turn struct {
 }
 
 // Begin checks a request, and returns a stateless one that contains its history.
-func (s *Store) Begin(ctx context.Context, o Owner, body []byte) (*Turn, []byte, error) {
+func (s *Store) Begin(ctx context.Context, o Caller, body []byte) (*Turn, []byte, error) {
+	if err := o.Reserve(copies * len(body)); err != nil {
+		return nil, nil, err
+	}
 	r, err := parseRequest(body)
 	if err != nil {
 		return nil, nil, err
@@ -97,21 +104,33 @@ func (s *Store) Begin(ctx context.Context, o Owner, body []byte) (*Turn, []byte,
 		}
 	}
 	if r.Store {
-		size := len(encode(t.record))
+		size := t.inputBytes() + recordOverhead
 		if size+outputRoom > min(client.MaxAppendBytes, client.MaxConversationBytes-stored) {
 			return nil, nil, &Error{http.StatusRequestEntityTooLarge, fmt.Sprintf(
 				`too large to store: the limits are %d MiB for an input and %d MiB for a chain of responses: start a new chain, or send "store": false`,
 				(client.MaxAppendBytes-outputRoom)>>20, (client.MaxConversationBytes-outputRoom)>>20)}
 		}
-		if err := s.checkQuota(ctx, o, size); err != nil {
+		if err := s.checkQuota(ctx, o.Owner, size); err != nil {
 			return nil, nil, err
 		}
 		t.record.ID = IDPrefix + t.thread + newToken()
+	} else {
+		t.record.Input = nil
 	}
 	delete(r.fields, "previous_response_id")
 	r.fields["store"] = encode(false)
 	return t, encode(r.fields), nil
 }
+
+func (t *Turn) inputBytes() (n int) {
+	for _, item := range t.record.Input {
+		n += len(item) + len(",")
+	}
+	return n
+}
+
+// Memory is what the turn needs until it is committed: its input, the record, and the write in flight.
+func (t *Turn) Memory() int { return 3 * t.inputBytes() }
 
 // follow adds the history to a request, chooses the turn's thread, and returns the size of that.
 func (t *Turn) follow(ctx context.Context, r *request) (int, error) {
@@ -142,7 +161,7 @@ var errMalformed = &Error{http.StatusBadGateway, "the model server's response is
 // label makes a server's response object describe the client's request.
 func (t *Turn) label(response []byte) ([]byte, error) {
 	var fields object
-	if json.Unmarshal(response, &fields) != nil || fields == nil {
+	if jsonscan.TooDeep(response) || json.Unmarshal(response, &fields) != nil || fields == nil {
 		return nil, errMalformed
 	}
 	if fields["previous_response_id"], fields["store"] = encode(t.previous), encode(t.record.ID != ""); t.record.ID != "" {
@@ -168,7 +187,7 @@ func (t *Turn) Finish(ctx context.Context, response []byte) ([]byte, error) {
 		return nil, errMalformed
 	}
 	t.record.Response = response
-	item, conversation := encode(t.record), t.store.conversation(t.owner, t.thread, t.record.User)
+	item, conversation := encode(t.record), t.store.conversation(t.owner.Owner, t.thread, t.record.User)
 	if _, err := conversation.Append(ctx, item); err != nil {
 		return nil, err
 	}
@@ -178,7 +197,7 @@ func (t *Turn) Finish(ctx context.Context, response []byte) ([]byte, error) {
 	} else if err := t.checkHistory(ctx, conversation); err != nil {
 		return nil, err
 	}
-	t.store.account(t.owner).bytes.Add(size)
+	t.store.account(t.owner.Owner).bytes.Add(size)
 	return response, nil
 }
 
@@ -186,6 +205,9 @@ func (t *Turn) Finish(ctx context.Context, response []byte) ([]byte, error) {
 func (t *Turn) Event(ctx context.Context, data []byte) (_ []byte, err error) {
 	var fields object
 	if bytes.Contains(data, []byte(`"response"`)) {
+		if jsonscan.TooDeep(data) {
+			return nil, errMalformed
+		}
 		_ = json.Unmarshal(data, &fields) // anything but an object passes unchanged
 	}
 	switch kind := gjson.ParseBytes(fields["type"]).Str; {

@@ -10,9 +10,8 @@ import (
 	"hash/maphash"
 	"slices"
 
-	"github.com/tidwall/gjson"
-
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/jsonscan"
 	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
@@ -189,7 +188,7 @@ func (s *Stream) reconcile(e *event) error {
 		}
 	}
 	switch {
-	case s.finished && len(e.Deltas) > 0, e.Opaque != nil && !gjson.Valid(e.data), e.ReplayOnly != nil && s.server.prefilled > 0:
+	case s.finished && len(e.Deltas) > 0, e.Opaque != nil && !jsonscan.Valid(e.data), e.ReplayOnly != nil && s.server.prefilled > 0:
 		return ErrDiffers
 	case e.Done && !e.Finish && !s.Finished():
 		return errors.New("the next primary ended the stream without a known finish_reason")
@@ -214,7 +213,7 @@ func (s *Stream) checkContinuation(e *event) error {
 	case !e.Finish || e.Truncated || s.request.Exhausted(s.tokens):
 	case s.owesTool && !s.server.received.tool:
 		return errors.New("the next primary did not repeat the interrupted tool call")
-	case s.request.JSON && bytes.IndexAny(opening, "{[") == 0 && !gjson.ValidBytes(text):
+	case s.request.JSON && bytes.IndexAny(opening, "{[") == 0 && !jsonscan.ValidBytes(text):
 		return errors.New("the next primary did not continue the JSON value")
 	}
 	return nil

@@ -12,6 +12,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/jsonscan"
 )
 
 // The lists below follow the source of vLLM, SGLang, llama.cpp and Ollama. Every other field is sent
@@ -27,8 +28,6 @@ var (
 		// change when Ollama unloads the standby's model.
 		strings.Fields(`request_id rid store keep_alive`),
 	)
-	// statefulFields refer to state on one server: an SGLang session, or a disaggregated prefill.
-	statefulFields = strings.Fields(`session_params kv_transfer_params ec_transfer_params bootstrap_room`)
 	// samplingFields may differ between the turns of one conversation.
 	samplingFields = strings.Fields(`seed temperature top_p top_k min_p stop metadata`)
 
@@ -53,7 +52,7 @@ type prompt struct {
 func rewrite(r Request) (prompt, bool) {
 	endpoint := dialect.Lookup(http.MethodPost, r.URL.Path)
 	a := endpoint.Dialect
-	if !endpoint.Generates || !gjson.ValidBytes(r.Body) || endpoint.Stateful(r.Body) {
+	if !endpoint.Generates || !jsonscan.ValidBytes(r.Body) {
 		return prompt{}, false
 	}
 	scope := sha256.New()
@@ -63,9 +62,9 @@ func rewrite(r Request) (prompt, bool) {
 	}
 	body := append(make([]byte, 0, len(r.Body)+64), `{"stream":false`...)
 	inputs, options := map[string]string{}, gjson.Result{}
-	for key, value := range gjson.ParseBytes(r.Body).ForEach {
+	for key, value := range jsonscan.View(r.Body).ForEach {
 		switch name := strings.ToLower(key.Str); { // Ollama ignores the case of names
-		case slices.Contains(statefulFields, name) && value.Type != gjson.Null, name == "cache_prompt" && value.Type == gjson.False:
+		case name == "cache_prompt" && value.Type == gjson.False:
 			return prompt{}, false
 		case slices.Contains(removedFields, name):
 		case slices.Contains(a.Input, key.Str):

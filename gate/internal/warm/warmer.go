@@ -102,7 +102,7 @@ func New(cfg Config) *Warmer {
 	return &Warmer{cfg: cfg, metrics: newMetrics(), offered: make(chan *job, min(cfg.Queue, d.Queue))}
 }
 
-// Offer submits a request that the primary has accepted. It neither blocks nor reads the body. The
+// Offer submits a stateless request that the primary has accepted. It neither blocks nor reads the body. The
 // caller must not change the request afterward.
 func (w *Warmer) Offer(r Request) {
 	if int64(len(r.Body)) < w.cfg.MinBytes {

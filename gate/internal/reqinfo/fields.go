@@ -1,0 +1,139 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package reqinfo
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"mime"
+	"mime/multipart"
+	"slices"
+	"strings"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/gate/internal/jsonscan"
+)
+
+// The top-level fields whose values the gate acts on. Those from fieldPrevious on name a stored response.
+const (
+	fieldModel = iota
+	fieldStream
+	fieldStore
+	fieldPrevious
+	fieldConversation
+	fieldRequestID
+	fieldCount
+)
+
+var (
+	fieldNames = [fieldCount]string{"model", "stream", "store", "previous_response_id", "conversation", "request_id"}
+	// pinningFields refer to state on one server: an SGLang session, or a disaggregated prefill.
+	pinningFields = strings.Fields("session_params kv_transfer_params ec_transfer_params bootstrap_room")
+)
+
+// Error is why the gate and a model server could read a body differently.
+type Error struct{ Reason string }
+
+func (e *Error) Error() string { return e.Reason }
+
+func conflict(name string) error {
+	return &Error{fmt.Sprintf("the request has the field %q more than once, with different values", name)}
+}
+
+// ErrLateReference means that a body names a stored response after ForbidReferences.
+var ErrLateReference = errors.New("the request names a stored response, and was not buffered")
+
+type value struct {
+	raw    string
+	offset int
+	// repeated is set if the field occurs again, and exact if it is spelled as in the API.
+	repeated, exact bool
+}
+
+func (v value) parsed() gjson.Result { return gjson.Parse(v.raw) }
+func (v value) set() bool            { return v.raw != "" && v.raw != "null" && v.raw != `""` }
+
+// Fields collects the top-level fields of a JSON body while it arrives. It ignores the case of their
+// names, as Ollama does.
+type Fields struct {
+	scanner           jsonscan.Scanner
+	values            [fieldCount]value
+	pinned, forbidden bool
+}
+
+// Scan processes the next part of the body. Its error is an *Error or ErrLateReference.
+func (f *Fields) Scan(p []byte) error {
+	if f.scanner.OnField == nil {
+		f.scanner.OnField = f.add
+	}
+	err := f.scanner.Scan(p)
+	if errors.Is(err, jsonscan.ErrTooDeep) {
+		return &Error{err.Error()}
+	}
+	return err
+}
+
+func (f *Fields) add(field jsonscan.Field) error {
+	name := jsonscan.View(field.Name).Str
+	is := func(known string) bool { return strings.EqualFold(name, known) }
+	f.pinned = f.pinned || slices.ContainsFunc(pinningFields, is) && string(field.Value) != "null"
+	i := slices.IndexFunc(fieldNames[:], is)
+	if i < 0 {
+		return nil
+	}
+	old := f.values[i]
+	v := value{raw: string(field.Value), offset: field.Offset, repeated: old.raw != "", exact: old.exact || name == fieldNames[i]}
+	if v.repeated && (v.raw != old.raw || len(v.raw) > jsonscan.MaxToken/2) {
+		return conflict(fieldNames[i])
+	} else if f.forbidden && i >= fieldPrevious && v.set() {
+		return ErrLateReference
+	}
+	f.values[i] = v
+	return nil
+}
+
+// Wide reports whether the body may be JSON in UTF-16 or UTF-32, which Python servers read.
+func (f *Fields) Wide() bool { return f.scanner.Wide }
+
+// StoreOff reports whether the body says "store": false.
+func (f *Fields) StoreOff() bool {
+	return f.values[fieldStore].exact && f.values[fieldStore].raw == "false"
+}
+
+// Model returns the model that a JSON body or a form names, or "". body is what f has scanned, and
+// may be incomplete.
+func (f *Fields) Model(contentType string, body []byte) (string, error) {
+	kind, params, _ := mime.ParseMediaType(contentType) // servers take JSON under any type
+	if kind != "multipart/form-data" {
+		return f.values[fieldModel].parsed().Str, nil
+	} else if f.scanner.Object {
+		return "", &Error{"the Content-Type is multipart/form-data, but the body starts as JSON"}
+	}
+	model := ""
+	for form := multipart.NewReader(bytes.NewReader(body), params["boundary"]); ; {
+		part, err := form.NextRawPart()
+		if err != nil {
+			return model, nil //nolint:nilerr // the server judges the rest
+		} else if part.FormName() != "model" {
+			continue
+		}
+		name, err := io.ReadAll(io.LimitReader(part, jsonscan.MaxToken))
+		if err != nil {
+			return model, nil //nolint:nilerr // the name is incomplete
+		} else if model != "" && model != string(name) {
+			return "", conflict("model")
+		}
+		model = string(name)
+	}
+}
+
+// OneModel returns the model that the values of a query parameter agree on.
+func OneModel(values []string) (string, error) {
+	if len(slices.Compact(slices.Clone(values))) > 1 {
+		return "", conflict("model")
+	}
+	return values[0], nil
+}

@@ -1,0 +1,49 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package reqinfo decides what a request is. The gate asks once, before the first attempt, and
+// routing, protection, storing, balancing, warming and reloading all read the result.
+package reqinfo
+
+import (
+	"path"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/gate/internal/dialect"
+)
+
+// Info describes a request. It does not change once the first attempt has started.
+type Info struct {
+	dialect.Endpoint
+	// ServerPath is the percent-decoded path that the model server gets. Allow lists match this one.
+	ServerPath string
+	// CleanPath is ServerPath without dot segments and extra slashes, as a server may read it.
+	CleanPath string
+	// ModelName is the model that the request names, or empty.
+	ModelName string
+	// Kept is set if the whole body was buffered before the first attempt, or there is none.
+	Kept bool
+	// Pinned is set if the request depends on one server's state, or the gate cannot rule that out.
+	Pinned bool
+	// Streams is set if the request asks for a streamed response.
+	Streams bool
+	// MayStore is set if a server may keep the response for later requests.
+	MayStore bool
+}
+
+// New describes a request whose body, if it has one, has not been read.
+func New(method, serverPath string, hasBody bool) Info {
+	e := dialect.Lookup(method, serverPath)
+	return Info{
+		Endpoint: e, ServerPath: serverPath, CleanPath: path.Clean("/" + serverPath),
+		Kept: !hasBody, Pinned: hasBody, MayStore: e.Generates && e.Dialect.Stores,
+	}
+}
+
+// SetBody records what a whole, uncompressed body says. f has scanned it.
+func (i *Info) SetBody(body []byte, f *Fields) {
+	stream := f.values[fieldStream].parsed()
+	i.Kept, i.Pinned = true, f.pinned || f.Wide() && i.Dialect != nil || i.Stateful(body)
+	i.Streams = i.Generates && (stream.Bool() || stream.Type == gjson.Null && i.Dialect.Framing == dialect.NDJSON)
+	i.MayStore = i.Generates && i.Dialect.Stores && !f.StoreOff()
+}

@@ -1,0 +1,119 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"net/http"
+	"strings"
+
+	"github.com/hastate/hastate/gate/internal/reqinfo"
+	"github.com/hastate/hastate/gate/internal/responses"
+)
+
+// checkOwner keeps a key from the responses that a model server stores for other keys. It replaces the
+// signed IDs in a request with the server's, and sets the transport that signs those in the response.
+func (s *screening) checkOwner() *failure {
+	x := s.x
+	id, ok := x.ResponseID(s.r.Method)
+	switch {
+	case !ok || x.peer || x.keyName == "" || x.stored != nil || s.r.Method == http.MethodOptions:
+		return nil
+	case s.r.Header.Get("Upgrade") != "":
+		return &failure{status: http.StatusUpgradeRequired, reason: "with client keys, the Responses API is available only over HTTP, not WebSocket"}
+	}
+	signs := &signingTransport{gate: s.Gate, x: x, stored: true}
+	if id != "" {
+		serverID, f := signs.verify(id)
+		if f != nil {
+			return f
+		}
+		x.setServerPath(s.r.Method, x.WithResponseID(id, serverID))
+	} else if x.length != 0 {
+		previous, f := s.checkPrevious(signs)
+		if signs.stored = !s.fields.StoreOff(); f != nil || !signs.stored && !previous {
+			return f
+		}
+	}
+	x.transport = signs
+	return nil
+}
+
+// checkPrevious verifies the body's previous_response_id, and reports whether it has one.
+func (s *screening) checkPrevious(signs *signingTransport) (bool, *failure) {
+	x := s.x
+	if f := s.readBody(nil); f != nil {
+		return false, f
+	} else if s.unreadable != nil {
+		return false, s.unreadable
+	}
+	id, err := s.fields.Previous()
+	if err != nil {
+		return false, badRequest(err)
+	} else if id == "" {
+		s.fields.ForbidReferences()
+		return false, nil
+	}
+	serverID, f := signs.verify(id)
+	if f != nil {
+		return false, f
+	}
+	data, whole := x.body.whole(x.length)
+	if !whole {
+		return false, s.notBuffered(x.body, "a request that names a stored response")
+	}
+	x.replaceBody(wholeBody(s.fields.WithPrevious(data, serverID), &s.kept))
+	return true, nil
+}
+
+// setServerPath sends a request to another path than its client wrote.
+func (x *exchange) setServerPath(method, path string) {
+	model := x.ModelName
+	x.Info, x.pathChanged = reqinfo.New(method, path, x.length != 0), true
+	x.ModelName = model
+}
+
+// signingTransport signs the IDs in a response of the Responses API.
+type signingTransport struct {
+	gate *Gate
+	x    *exchange
+	// stored is false if the response's own ID must not be signed, because the client may have chosen it.
+	stored bool
+}
+
+func (t *signingTransport) signer() responses.Signer {
+	secret := t.gate.pass
+	if t.gate.cfg.ClusterID != nil {
+		secret = t.gate.cfg.ClusterID()
+	}
+	return responses.Signer{Secret: secret, Key: t.x.keyName}
+}
+
+func (t *signingTransport) verify(id string) (string, *failure) {
+	signer := t.signer()
+	if signer.Secret == "" {
+		return "", failureIf(true, "this node has not joined its cluster yet")
+	}
+	serverID, err := signer.Verify(id)
+	if err != nil {
+		return "", &failure{status: http.StatusNotFound, reason: err.Error()}
+	}
+	return serverID, nil
+}
+
+// RoundTrip implements http.RoundTripper.
+func (t *signingTransport) RoundTrip(out *http.Request) (*http.Response, error) {
+	out.Header.Del("Accept-Encoding")
+	res, err := t.gate.RoundTrip(out)
+	if err != nil || res.StatusCode != http.StatusOK || out.Method == http.MethodHead {
+		return res, err
+	}
+	signer, limit := t.signer(), t.gate.cfg.Limits.KeptBody
+	if strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {
+		return rewriteEvents(res, limit, func(data []byte) ([]byte, error) { return signer.Event(data, t.stored), nil }), nil
+	}
+	data, err := t.x.readResponse(res, limit)
+	if err != nil {
+		return nil, err
+	}
+	return withBody(res, signer.Response(data, t.stored)), nil
+}
