@@ -202,7 +202,7 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 		return nil, f
 	}
 	t.fenceBody(x, req)
-	res, err := way.RoundTrip(req)
+	res, err := t.roundTrip(g, way, req)
 	if err != nil {
 		return nil, failed(err)
 	}

@@ -20,6 +20,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/gate/internal/aborts"
 	"github.com/hastate/hastate/gate/internal/responses"
 	"github.com/hastate/hastate/gate/internal/warm"
 	"github.com/hastate/hastate/internal/base/retry"
@@ -95,6 +96,7 @@ func New(cfg Config) (*Gate, error) {
 	}
 	for _, in := range cfg.Instances {
 		g.local[in.Group] = &localServer{Instance: in, running: map[*exchange]bool{}, slots: slots{running: map[*exchange]time.Time{}}, capacityWanted: make(chan struct{}, 1)}
+		g.local[in.Group].aborts = aborts.New(in.Kind, in.Ready)
 	}
 	g.admission, g.external, g.urlWarning.Interval = newAdmission(&g.cfg.Settings), newURLTransport(), warnEvery
 	g.prefills.byKey = map[prefillKey]*prefillProbe{}

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/hastate/hastate/gate/internal/aborts"
 	"github.com/hastate/hastate/gate/internal/warm"
 )
 
@@ -18,6 +19,7 @@ type localServer struct {
 	tally   tally
 	warming warm.Standby
 	slots   slots
+	aborts  *aborts.Detector
 	// reportedCapacity is the server's own figure. capacityWanted starts the polling for it.
 	reportedCapacity atomic.Int64
 	capacityWanted   chan struct{}

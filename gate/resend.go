@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/resume"
 )
 
@@ -65,8 +66,8 @@ func (g *Gate) beforeSend(x *exchange, t target, req *http.Request) *failure {
 	return g.checkServerKey(x, t, req)
 }
 
-// screenResponse fails an attempt whose response is worth another: an error of a dead engine, or a
-// body that is cut before the client has any of it.
+// screenResponse fails an attempt whose response is worth another: an error of a dead engine, a
+// body that is cut before the client has any of it, or the part that an aborted request has left.
 func (g *Gate) screenResponse(x *exchange, t target, res *http.Response) *failure {
 	switch status := res.StatusCode; {
 	case !x.resends || x.grpc || x.stream != nil:
@@ -84,7 +85,25 @@ func (g *Gate) screenResponse(x *exchange, t target, res *http.Response) *failur
 			return failed(err)
 		}
 	}
+	if x.peer || !x.RunsModel || x.ModelSpecific || res.StatusCode != http.StatusOK {
+		return nil
+	}
+	if _, buffered := res.Body.(*bufferedBody); !buffered && x.Generates && isJSON(res) && res.ContentLength > 0 {
+		unprotected := x.unprotected // the request is not retried in any case
+		err := g.readAhead(x, res)
+		if x.unprotected = unprotected; err != nil {
+			return failed(err)
+		}
+	}
+	if b, ok := res.Body.(*bufferedBody); ok && b.whole && dialect.Aborted(b.head.Bytes()) {
+		x.suspect = t.name(g.cfg.Node)
+		return &failure{status: http.StatusBadGateway, started: true, reason: errAborted.Error()}
+	}
 	return nil
+}
+
+func isJSON(res *http.Response) bool {
+	return strings.HasPrefix(res.Header.Get("Content-Type"), "application/json")
 }
 
 // engineFailed tells a dead engine from a healthy server's error or overload, which the client gets.
@@ -98,7 +117,7 @@ func (g *Gate) engineFailed(x *exchange, t target, res *http.Response) bool {
 // readAhead buffers a JSON document, which is useless in part, or else the first part of a body.
 func (g *Gate) readAhead(x *exchange, res *http.Response) error {
 	limit, obstacle := int64(1), unreadable
-	if strings.HasPrefix(res.Header.Get("Content-Type"), "application/json") && (res.ContentLength >= 0 || x.Generates || x.ModelSpecific) {
+	if isJSON(res) && (res.ContentLength >= 0 || x.Generates || x.ModelSpecific) {
 		limit, obstacle = g.cfg.Limits.KeptBody, tooLong
 	}
 	b := &bufferedBody{rest: res.Body, budget: &g.kept}
@@ -110,6 +129,7 @@ func (g *Gate) readAhead(x *exchange, res *http.Response) error {
 		b.head.Write(chunk[:n])
 		b.size += int64(n)
 		if g.kept.Add(int64(n)); errors.Is(err, io.EOF) {
+			b.whole = true
 			return nil
 		} else if err != nil {
 			return err
@@ -125,6 +145,8 @@ type bufferedBody struct {
 	rest   io.ReadCloser
 	size   int64
 	budget *atomic.Int64
+	// whole is set if head has all of the body.
+	whole bool
 }
 
 func (b *bufferedBody) Read(p []byte) (int, error) {

@@ -34,6 +34,8 @@ type resumeState struct {
 	losses int
 	// suspect is a node whose server reported a fault. It must pass a health check before a retry.
 	suspect string
+	// fault is what the latest server said if it ended the stream itself, or nil.
+	fault *splice.FaultError
 	// unprotected is the first reason for which the request would not have survived, or nil.
 	unprotected *dialect.Obstacle
 	// refused is why a cut stream is not resumed.
@@ -53,6 +55,8 @@ type resumable struct {
 	x       *exchange
 	request *dialect.Request
 	out     *http.Request
+	// sent is the current server's request.
+	sent *http.Request
 	// body is the current server's response, and lost is how it ended.
 	body io.ReadCloser
 	lost error
@@ -97,7 +101,7 @@ func (g *Gate) streamOf(x *exchange, t target, res *http.Response) (*resumable, 
 		s = &resumable{g: g, x: x, request: x.Dialect.Parse(body)}
 		s.stream = splice.New(s.request, splice.Policy{ReplayOnly: x.Resume == resume.Same, Trust: x.Resume == resume.Any, Hold: x.Resume == resume.Always})
 	}
-	if !s.stream.Delivered() {
+	if s.sent, x.fault = res.Request, nil; !s.stream.Delivered() {
 		s.model = g.modelOf(x.Group, t.name(g.cfg.Node))
 		s.stream.SetSupport(prefill.Support{})
 		if fields := s.stream.ProbeFields(); fields != "" {
@@ -113,6 +117,9 @@ func (g *Gate) modelOf(group, node string) string {
 	}
 	return g.cfg.Model(group, node)
 }
+
+// unknownModel reports whether a model's identity has neither name nor version.
+func unknownModel(id string) bool { return id == "" || id == ":" }
 
 // start returns the client's response body, given the first server's.
 func (s *resumable) start(out *http.Request, body io.ReadCloser) io.ReadCloser {
@@ -143,7 +150,9 @@ func (s *resumable) Read(p []byte) (int, error) {
 		case s.end != nil:
 			return 0, s.end
 		case s.lost != nil:
-			s.lost, s.end = nil, s.switchServer(s.lost)
+			if s.lost, s.end = nil, s.switchServer(s.lost); s.end != nil {
+				s.ready = append(s.ready, s.ownError()...)
+			}
 		default:
 			n, err := s.body.Read(p)
 			s.feed(p[:n], err)
@@ -165,10 +174,10 @@ func (s *resumable) feed(p []byte, readErr error) {
 	s.pollProbe()
 	var err error
 	s.ready, err = s.stream.Feed(p)
-	switch s.lost = readErr; {
-	case errors.Is(err, splice.ErrGivenUp):
-		s.lost, s.x.suspect = err, s.x.node
-	case err != nil:
+	s.lost = readErr
+	if fault, ok := errors.AsType[*splice.FaultError](err); ok {
+		s.lost, s.x.suspect, s.x.fault = err, s.x.node, fault
+	} else if err != nil {
 		s.end = s.failed(err)
 	}
 	s.account()
@@ -213,9 +222,6 @@ func (s *resumable) switchServer(lost error) error {
 	}
 	if o := s.stream.Obstacle(); o != nil && o.Cause != dialect.CauseServer { // the next server may do better
 		x.refused = s.stream.Refusal(o).Error()
-		if errors.Is(lost, splice.ErrGivenUp) {
-			x.refused += " (" + lost.Error() + ")"
-		}
 		return &failure{reason: x.refused}
 	}
 	if err := s.reconnect(lost); err != nil {
@@ -229,10 +235,23 @@ func (s *resumable) switchServer(lost error) error {
 	return nil
 }
 
+// ownError returns the error event with which a healthy server ended a stream that is not resumed,
+// or "". The error concerns the request, so the client gets it as it would without the gate.
+func (s *resumable) ownError() string {
+	x := s.x
+	if x.fault == nil || errors.Is(s.end, io.EOF) || x.fault.Event == "" || s.g.sideChannel(x.by, s.sent).health(s.out.Context()) != http.StatusOK {
+		return ""
+	}
+	return x.fault.Event
+}
+
 // reconnect replaces body with the next server's response to the request that prepare builds.
 func (s *resumable) reconnect(lost error) error {
 	g, x := s.g, s.x
 	if !errors.Is(lost, errMoved) && !s.countLoss() {
+		if x.fault != nil {
+			return errors.New("the request has failed too often")
+		}
 		return errors.New("too many model servers failed while serving this request: " + lost.Error())
 	}
 	_ = s.body.Close() // it has failed
@@ -287,7 +306,11 @@ func (s *resumable) prepare(t target, req *http.Request) *failure {
 		s.x.refused = reason
 		return &failure{status: http.StatusBadGateway, final: true, reason: reason}
 	}
-	if s.stream.Delivered() && s.model != s.g.modelOf(s.x.Group, t.name(s.g.cfg.Node)) {
+	switch next := s.g.modelOf(s.x.Group, t.name(s.g.cfg.Node)); {
+	case !s.stream.Delivered() || unknownModel(s.model) || s.model == next:
+	case unknownModel(next): // a failed primary keeps its lease until it is fenced
+		return failureIf(true, "the next primary's model server is not ready")
+	default:
 		return refuse("the next primary has another model version")
 	}
 	if fields := s.stream.ProbeFields(); fields != "" && s.stream.Delivered() {

@@ -40,6 +40,16 @@ func (g *Gate) sideChannel(t target, req *http.Request) sideChannel {
 	return c
 }
 
+// roundTrip sends the request of an attempt. It makes the local server's aborts explicit.
+func (t target) roundTrip(g *Gate, through http.RoundTripper, req *http.Request) (*http.Response, error) {
+	if t.local == nil {
+		return through.RoundTrip(req)
+	}
+	return t.local.aborts.RoundTrip(through, req, func(ctx context.Context, path string) (int, []byte, error) {
+		return g.sideChannel(t, req).get(ctx, path)
+	})
+}
+
 func (c sideChannel) do(ctx context.Context, timeout time.Duration, method, path string, body []byte) (int, []byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -66,9 +76,17 @@ func (c sideChannel) poster(ctx context.Context) prefill.Post {
 	}
 }
 
-// health returns the status of the server's /health, or 502 if there is no response.
+func (c sideChannel) get(ctx context.Context, path string) (int, []byte, error) {
+	return c.do(ctx, dialTimeout, http.MethodGet, path, nil)
+}
+
+// health returns the status of the server's health check, or 502 if there is no response. It prefers
+// /health_generate, because vLLM's /health is 200 while the engine is paused, asleep or stopping.
 func (c sideChannel) health(ctx context.Context) int {
-	status, _, err := c.do(ctx, dialTimeout, http.MethodGet, "/health", nil)
+	status, _, err := c.get(ctx, "/health_generate")
+	if err == nil && status != http.StatusOK && status != http.StatusServiceUnavailable {
+		status, _, err = c.get(ctx, "/health")
+	}
 	if err != nil {
 		return http.StatusBadGateway
 	}

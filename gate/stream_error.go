@@ -119,13 +119,17 @@ type streamReader struct {
 	last []byte
 	// drained is set if the latest event was drainedEvent.
 	drained bool
+	// aborted is set once an event has admitted to an abort. That event and all later ones are dropped.
+	aborted bool
 }
 
 // Read implements io.Reader.
 func (s *streamReader) Read(p []byte) (int, error) {
 	for s.out.Len() == 0 && s.err == nil && len(p) > 0 {
 		n, err := s.src.Read(p)
-		if s.accept(p[:n]); err != nil {
+		if s.accept(p[:n]); s.aborted {
+			s.err = s.finish(errAborted)
+		} else if err != nil {
 			s.err = s.finish(err)
 		}
 	}
@@ -143,6 +147,9 @@ func (s *streamReader) accept(p []byte) {
 	rest := s.partial
 	for n := s.framing().EventEnd(rest[from:]); n > 0; n = s.framing().EventEnd(rest) {
 		event := rest[:from+n]
+		if s.aborted = s.isAbort(s.data(event)); s.aborted {
+			return
+		}
 		if s.drained = string(event) == drainedEvent && s.sent == 0 && !s.x.peer; !s.drained {
 			s.out.Write(event[s.sent:])
 		}
@@ -164,6 +171,20 @@ func (s *streamReader) accept(p []byte) {
 	if len(rest) < len(s.partial) {
 		s.partial = append(s.partial[:0], rest...)
 	}
+}
+
+var errAborted = errors.New("the model server aborted the request")
+
+// isAbort reports whether an event admits to an abort in a way that SDKs take for a normal ending.
+// A resumable stream has no such event, and another gate needs to see it.
+func (s *streamReader) isAbort(data []byte) bool {
+	switch {
+	case s.x.peer || s.x.stream != nil || !s.x.RunsModel || !dialect.MayEnd(data):
+		return false
+	case s.generic:
+		return dialect.Aborted(data)
+	}
+	return s.dialect.Decode(string(data)).Aborted
 }
 
 func (s *streamReader) data(event []byte) []byte {
@@ -190,7 +211,7 @@ func (s *streamReader) finish(err error) error {
 	}
 	drained := s.drained || errors.Is(s.x.why(), errDrained)
 	switch ollama := s.framing() == dialect.NDJSON; {
-	case ollama && gjson.GetBytes(s.last, "error").Exists():
+	case ollama && gjson.GetBytes(s.last, "error").Exists(), s.x.fault != nil && bytes.Equal(s.last, s.data([]byte(s.x.fault.Event))) && len(s.last) > 0:
 	case !s.x.peer, ollama && drained: // NDJSON has no comments, so the primary's gate reports a drain itself
 		if s.sent > 0 {
 			s.out.WriteString(s.framing().Terminator())
@@ -205,8 +226,13 @@ func (s *streamReader) finish(err error) error {
 // reason explains to the client why its stream ended with err.
 func (s *streamReader) reason(err error, drained bool) string {
 	text, why := "stream aborted: the primary was lost", s.x.refused
-	if drained {
+	switch {
+	case drained:
 		text = "stream aborted: " + errDrained.Error()
+	case s.aborted:
+		text = "stream aborted: " + errAborted.Error()
+	case s.x.fault != nil:
+		text = "stream aborted: " + s.x.fault.Error()
 	}
 	var f *failure
 	if errors.As(err, &f) {

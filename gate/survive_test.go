@@ -96,7 +96,9 @@ func TestResend_ServerError(t *testing.T) {
 			w := newWorld(t)
 			next := w.add("n2", echo, inferenceGroup)
 			w.serve(w.add("n1", http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
-				if r.URL.Path != "/health" {
+				if r.URL.Path == "/health_generate" {
+					http.NotFound(rw, r)
+				} else if r.URL.Path != "/health" {
 					calls.Add(1)
 					rw.WriteHeader(http.StatusInternalServerError)
 				} else if rw.WriteHeader(c.health); checks.Add(1) == 3 {

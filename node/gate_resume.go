@@ -21,10 +21,16 @@ func (s groupsSeen) inference(group string) bool {
 	return slices.ContainsFunc(s.n.machine.Instances(group), func(in *pb.Instance) bool { return instance.IsInferencePreset(in.GetEngine()) })
 }
 
-// model implements gate.Config.Model.
+// model implements gate.Config.Model. A server that is down or has failed reports no model, or one
+// without its digest.
 func (s groupsSeen) model(group, node string) string {
 	in, _ := s.n.machine.Instance(group, node)
-	return modelID(in.GetModel())
+	switch in.GetState() {
+	case pb.InstanceState_INSTANCE_STATE_READY, pb.InstanceState_INSTANCE_STATE_WARM, pb.InstanceState_INSTANCE_STATE_DRAINING:
+		return modelID(in.GetModel())
+	default:
+		return modelID(nil)
+	}
 }
 
 func modelID(m *pb.ModelRef) string {

@@ -33,7 +33,8 @@ type Kind struct {
 	// HidesSleep is set if the server does not report that it is asleep.
 	HidesSleep bool
 
-	Capacity Capacity
+	Capacity     Capacity
+	HiddenAborts HiddenAborts
 	// StoresNothing is set if the server ignores "store" in Responses requests.
 	StoresNothing bool
 	// StoreVariable turns the server's response store on. The server names it in an error while the store is off.
@@ -50,6 +51,9 @@ type Init struct {
 	MetricsFlag string
 	// LoopbackFlag closes a port that is public by default.
 	LoopbackFlag string
+	// AbortFlag makes aborted responses visible. It is added, with its value, to a command that
+	// has one of Launchers: the words after which all arguments go to the server.
+	AbortFlag, Launchers []string
 	// BlindCanary is set if only a canary request can detect a hang.
 	BlindCanary bool
 	// NeedsModel is set if the server keeps no model loaded unless it is told which.
@@ -66,14 +70,20 @@ const (
 // table is in the order in which kinds are listed and detected: a server comes before the protocol that it speaks.
 var table = []Kind{
 	{
-		Name: "vllm", OpenAI: true, Owners: []string{"vllm", "vllm-frontend-rs"},
+		Name: "vllm", OpenAI: true, Owners: []string{"vllm", "vllm-frontend-rs"}, HiddenAborts: vllmAborts,
 		StoreVariable: "VLLM_ENABLE_RESPONSES_API_STORE",
-		Init:          Init{ProbePath: chatPath, LoopbackFlag: "--host"},
+		Init: Init{
+			ProbePath: chatPath, LoopbackFlag: "--host",
+			Launchers: []string{"vllm serve", "vllm.entrypoints.openai.api_server"}, AbortFlag: []string{"--shutdown-timeout", "5"},
+		},
 	},
 	{
-		Name: "sglang", OpenAI: true, Owners: []string{"sglang"}, HidesSleep: true,
+		Name: "sglang", OpenAI: true, Owners: []string{"sglang"}, HidesSleep: true, HiddenAborts: sglangAborts,
 		Capacity: Capacity{Paths: []string{"/server_info", "/get_server_info"}, Read: sglangCapacity},
-		Init:     Init{ProbePath: chatPath, MetricsFlag: "--enable-metrics"},
+		Init: Init{
+			ProbePath: chatPath, MetricsFlag: "--enable-metrics",
+			Launchers: []string{"sglang serve", "sglang.launch_server"}, AbortFlag: []string{"--enable-metrics"},
+		},
 	},
 	{
 		Name: "triton",

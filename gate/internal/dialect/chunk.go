@@ -19,7 +19,11 @@ func decodeChunk(data gjson.Result, field string, e *Event) (output gjson.Result
 		case "choices":
 			choices = value
 		case "usage":
-			usage = value
+			if usage = value; usage.IsObject() { // in each chunk with continuous_usage_stats
+				e.Tokens = int(usage.Get("completion_tokens").Int())
+			}
+		case "timings": // llama.cpp with timings_per_token
+			e.Tokens = max(e.Tokens, int(value.Get("predicted_n").Int()))
 		case "system_fingerprint":
 			e.FromOllama = value.Str == "fp_ollama"
 		case "prompt_progress":
@@ -38,7 +42,9 @@ func decodeChunk(data gjson.Result, field string, e *Event) (output gjson.Result
 			case field:
 				output = value
 			case "finish_reason":
-				reason = value
+				if !isAbort(reason.Str) {
+					reason = value
+				}
 			case "index":
 				index = value.Int()
 			}
@@ -51,7 +57,7 @@ func decodeChunk(data gjson.Result, field string, e *Event) (output gjson.Result
 	case "stop", "length", "tool_calls", "function_call", "content_filter", "repetition", "eos_token", "stop_sequence":
 		e.Finish, e.Truncated = true, reason.Str == "length"
 	case "abort", "error":
-		e.Error, e.Fault = "finish_reason "+reason.Str, true
+		e.abort("finish_reason " + reason.Str)
 	default:
 		e.Opaque = &Obstacle{CauseOutput, fmt.Sprintf("unknown finish_reason %.40q", reason.String())}
 	}

@@ -79,7 +79,8 @@ type Delta struct {
 // Event is the meaning of one event of a stream.
 type Event struct {
 	// Type is the event's type, in APIs that have one.
-	Type   string
+	Type string
+	// Deltas are in the order of generation: reasoning comes first.
 	Deltas []Delta
 	// Tool is set if the event is part of a tool call.
 	Tool bool
@@ -93,14 +94,16 @@ type Event struct {
 	Ping bool
 	// Open is set if more events must follow. Filler is set if only the event's deltas matter.
 	Open, Filler bool
-	// Finish marks the end of the output, and Truncated an end at the token limit. FinishUnlessTools
-	// marks the end of the text, which only a tool call could follow.
-	Finish, Truncated, FinishUnlessTools bool
+	// Tokens is the server's count of its output so far, or 0 if the event has none.
+	Tokens int
+	// Finish marks the end of the output, and Truncated an end at the token limit.
+	Finish, Truncated bool
 	// Done marks the last event.
 	Done bool
-	// Error is the message of an error event. Fault is set if another server may succeed.
-	Error string
-	Fault bool
+	// Error is the message of an error event. Fault is set if another server may succeed, and
+	// Aborted if the event is one that SDKs would take for a normal ending.
+	Error          string
+	Fault, Aborted bool
 }
 
 // Decode interprets the data of an event.
@@ -119,7 +122,11 @@ func (d *Dialect) Decode(data string) Event {
 
 func (e *Event) add(track, path string, value gjson.Result) {
 	if value.Str != "" {
-		e.Deltas = append(e.Deltas, Delta{Track: track, Text: value.Str, Path: path})
+		at := len(e.Deltas)
+		if track == Reasoning {
+			at = 0
+		}
+		e.Deltas = slices.Insert(e.Deltas, at, Delta{Track: track, Text: value.Str, Path: path})
 	}
 }
 

@@ -32,6 +32,7 @@ var LlamaCpp = &Dialect{
 			return
 		}
 		e.add(Text, "content", data.Get("content"))
+		e.Tokens = int(data.Get("tokens_predicted").Int())
 		// With several prompts or completions, each one has a final event, so none is Done.
 		e.Finish, e.Open, e.Filler, e.Ping = stop.Bool(), !stop.Bool(), !stop.Bool(), data.Get("prompt_progress").IsObject()
 	},

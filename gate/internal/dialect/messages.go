@@ -79,7 +79,9 @@ func decodeMessages(data gjson.Result, e *Event) {
 		}
 	case "message_delta":
 		reason := data.Get("delta.stop_reason").Str
-		e.Finish, e.Truncated = reason != "", reason == "max_tokens"
+		if e.Finish, e.Truncated = reason != "", reason == "max_tokens"; !e.Finish {
+			e.abort("the message has no stop_reason")
+		}
 	case "message_stop":
 		e.Done = true
 	case "ping":

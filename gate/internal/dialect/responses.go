@@ -98,18 +98,22 @@ func decodeResponses(data gjson.Result, e *Event) {
 		}
 	case "output_text.done", "reasoning_text.done", "reasoning_summary_text.done", "content_part.done", "reasoning_part.done", "reasoning_summary_part.done":
 	case "output_item.added", "output_item.done":
-		if item := data.Get("item.type").Str; item == "message" {
-			e.FinishUnlessTools = kind == "output_item.done" && data.Get("item.status").Str == "completed"
-		} else if item != "reasoning" {
+		// A completed item proves nothing: vLLM and SGLang complete the item of an aborted response.
+		if item := data.Get("item.type").Str; item != "message" && item != "reasoning" {
 			e.Tool, e.Opaque = true, toolSent
 		}
 	case "function_call_arguments.delta", "function_call_arguments.done":
 		e.Tool, e.Opaque = true, toolSent
 	case "completed", "incomplete":
-		e.Finish, e.Done, e.Truncated = true, true, kind == "incomplete"
+		if status := data.Get("response.status").Str; status == "cancelled" || status == "failed" {
+			e.abort("the response has the status " + status)
+		} else {
+			e.Finish, e.Done, e.Truncated = true, true, kind == "incomplete"
+		}
 	case "failed":
-		e.Done = true
-		e.fail(data.Get("response.error"))
+		if e.Done = true; !e.fail(data.Get("response.error")) {
+			e.Error, e.Fault = "the response failed", true
+		}
 	default:
 		if !e.fail(data.Get("error")) && (kind != "error" || !e.fail(data)) {
 			e.Opaque = unknownEvent

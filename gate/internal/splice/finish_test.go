@@ -3,33 +3,71 @@
 package splice
 
 import (
+	"errors"
+	"fmt"
+	"strings"
 	"testing"
 
+	"github.com/tidwall/gjson"
+
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
-// A completed message ends a response only if no more output follows it.
-func TestEnd_OutputAfterCompletedMessage(t *testing.T) {
-	events := []struct {
-		data  string
-		whole bool
+func framed(events ...string) []byte {
+	return []byte("data: " + strings.Join(events, "\n\ndata: ") + "\n\n")
+}
+
+// The events that precede an abort look like those of a success, and must not be taken for one.
+func TestAbortIsNoEnding(t *testing.T) {
+	item := framed(`{"type":"response.output_item.added","item":{"type":"message","id":"a"}}`, `{"type":"response.output_text.delta","item_id":"a","delta":"Half"}`,
+		`{"type":"response.output_item.done","item":{"type":"message","id":"a","status":"completed"}}`)
+	block := framed(`{"type":"content_block_start","index":0,"content_block":{"type":"text"}}`,
+		`{"type":"content_block_delta","index":0,"delta":{"type":"text_delta","text":"Half"}}`, `{"type":"content_block_stop","index":0}`)
+	for _, c := range []struct {
+		api    *dialect.Dialect
+		output []byte
+		last   string
 	}{
-		{`{"type":"response.output_item.added","item":{"type":"message","id":"a"}}`, false},
-		{`{"type":"response.output_text.delta","item_id":"a","delta":"Let me see."}`, false},
-		{`{"type":"response.output_item.done","item":{"type":"message","id":"a","status":"completed"}}`, true},
-		{`{"type":"response.output_item.added","item":{"type":"message","id":"b"}}`, false},
-		{`{"type":"response.output_text.delta","item_id":"b","delta":"It is"}`, false},
-		{`{"type":"response.output_item.done","item":{"type":"message","id":"b","status":"completed"}}`, true},
-	}
-	var sent string
-	for _, e := range events {
-		sent += "data: " + e.data + "\n\n"
-		s := New(dialect.Responses.Parse([]byte(`{"input":"hi"}`)), Policy{})
-		if _, err := s.Feed([]byte(sent)); err != nil {
-			t.Fatal(err)
+		{dialect.Responses, item, `{"type":"response.failed","response":{"error":{"code":"server_error","message":"Aborted"}}}`},
+		{dialect.Responses, item, `{"type":"response.failed","response":{"error":null}}`},
+		{dialect.Responses, item, `{"type":"response.completed","response":{"status":"cancelled"}}`},
+		{dialect.Messages, block, `{"type":"message_delta","delta":{"stop_reason":null}}`},
+		{dialect.Chat, []byte(textChunk("Half")), `{"choices":[{"index":0,"finish_reason":"abort"},{"index":1,"finish_reason":"stop"}]}`},
+	} {
+		s := New(c.api.Parse([]byte(`{"messages":[]}`)), Policy{})
+		if got := string(must(s.Feed(c.output))); !strings.HasSuffix(strings.TrimRight(got, "\"}]\n"), "Half") {
+			t.Errorf("the client has %s", got)
 		}
-		if _, whole := s.End(false); whole != e.whole {
-			t.Errorf("cut after %s: whole is %v", e.data, whole)
+		got, err := s.Feed(framed(c.last))
+		if _, fault := errors.AsType[*FaultError](err); !fault || len(got) > 0 {
+			t.Errorf("%s: %v after %s", c.last, err, got)
+		}
+		if got, whole := s.End(true); whole {
+			t.Errorf("%s: the stream ends with %s", c.last, got)
+		}
+	}
+}
+
+// Under load, vLLM puts several tokens into one event, and names the text before the reasoning.
+func TestEventWithSeveralTokens(t *testing.T) {
+	s := chatStream(`,"max_tokens":100`, Policy{Hold: true}, prefill.Support{Server: prefill.LlamaCpp, Text: true, Reasoning: true, TextAfterReasoning: true})
+	chunk := func(delta string, input, output int) []byte {
+		return framed(fmt.Sprintf(`{"choices":[{"delta":{%s}}],"usage":{"prompt_tokens":%d,"completion_tokens":%d}}`, delta, input, output))
+	}
+	for _, c := range []struct {
+		event      []byte
+		text, left string
+	}{
+		{chunk(`"content":"One two","reasoning":"Count."`, 20, 7), "One two", "93"},
+		{chunk(`"content":" three four"`, 27, 2), "One two three four", "91"},
+	} {
+		if got := must(s.Feed(c.event)); !strings.Contains(string(got), `"prompt_tokens":20,`) {
+			t.Fatalf("the client has %s", got)
+		}
+		next := gjson.ParseBytes(must(s.Next(nil)))
+		if next.Get("messages.0.reasoning").Str != "Count." || next.Get("messages.0.content").Str != c.text || next.Get("max_tokens").Raw != c.left {
+			t.Errorf("the next server gets %s", next)
 		}
 	}
 }

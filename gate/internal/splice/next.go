@@ -149,6 +149,7 @@ func (s *Stream) Next(post prefill.Post) ([]byte, error) {
 	text.expect(len(space), maphash.String(text.hash.Seed(), space))
 	s.tracks[dialect.Reasoning].repeat = 0
 	s.continued, s.server.prefilled, p.Tokens = true, len(p.Text), input.Tokens
+	s.server.tokens = p.Tokens
 	s.writer.Switch(p)
 	return body, nil
 }
@@ -180,7 +181,7 @@ func (s *Stream) reconcile(e *event) error {
 			fresh = append(fresh, d)
 		}
 	}
-	if e.Deltas = fresh; e.hasOutput() || e.Finish || e.FinishUnlessTools || e.Done {
+	if e.Deltas = fresh; e.hasOutput() || e.Finish || e.Done {
 		for _, t := range s.tracks {
 			if t.repeat > 0 {
 				return ErrDiffers

@@ -21,13 +21,19 @@ import (
 	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
-// The errors of Feed.
-var (
-	// ErrGivenUp means that the server aborted the response. Another one may succeed.
-	ErrGivenUp = errors.New("the primary aborted the request")
-	// ErrDiffers means that the server's output does not match what the client has.
-	ErrDiffers = errors.New("the next primary generated a different response, so the stream cannot be continued")
-)
+// ErrDiffers means that the server's output does not match what the client has.
+var ErrDiffers = errors.New("the next primary generated a different response, so the stream cannot be continued")
+
+// FaultError means that the server aborted or failed the response. Another one may succeed.
+type FaultError struct {
+	Message string
+	// Event is the server's error event, or "" if it sent none that SDKs report.
+	Event string
+}
+
+func (f *FaultError) Error() string {
+	return fmt.Sprintf("the model server ended the request: %.200s", f.Message)
+}
 
 const (
 	// maxEvent bounds an incomplete event, and maxKept the recorded output and held events together.
@@ -108,6 +114,8 @@ type server struct {
 	later, fresh bool
 	// prefilled is the length of the text that the server was asked to continue.
 	prefilled int
+	// tokens is how many tokens of the output the server got as input.
+	tokens int
 	// mayEnd is set if the latest event does not require another.
 	mayEnd bool
 	// partial is an incomplete event.
@@ -222,7 +230,10 @@ func (s *Stream) receive(framed []byte) error {
 		}
 		return nil
 	case e.Fault && !s.done:
-		return fmt.Errorf("%w: %.200s", ErrGivenUp, e.Error)
+		if e.Aborted {
+			text = ""
+		}
+		return &FaultError{Message: e.Error, Event: text}
 	case e.Error != "" && s.retried && !s.server.fresh:
 		return fmt.Errorf("the next primary refused to continue the response: %.200s", e.Error)
 	case e.Error != "":
@@ -235,7 +246,7 @@ func (s *Stream) receive(framed []byte) error {
 		}
 	}
 	s.server.mayEnd = !e.Open
-	e.Finish = (e.Finish || e.FinishUnlessTools && !s.request.Tools) && !s.request.Multiple
+	e.Finish = e.Finish && !s.request.Multiple
 	s.server.received.add(&e)
 	s.server.held, s.server.heldBytes = append(s.server.held, e), s.server.heldBytes+len(framed)
 	if !s.holds(&e) {
@@ -277,7 +288,7 @@ func (s *Stream) flush() error {
 		}
 		s.delivered.add(e)
 		if e.Open && e.hasOutput() {
-			s.finished = false // such as a second message in Responses
+			s.finished = false // the server sends more after its finish_reason
 		}
 		s.server.fresh, s.finished, s.done = s.server.fresh || e.hasOutput(), s.finished || e.Finish, s.done || e.Done
 	}
@@ -287,8 +298,10 @@ func (s *Stream) flush() error {
 
 func (s *Stream) record(e *event) {
 	if len(e.Deltas) > 0 {
-		s.tokens, s.blank = s.tokens+1, s.blank+1
-		if trimSpace(e.Deltas[0].Text) != "" {
+		// An event has at least one token. Under load it has more, which only the server can tell.
+		count := max(1, s.server.tokens+e.Tokens-s.tokens)
+		s.tokens, s.blank = s.tokens+count, s.blank+count
+		if trimSpace(e.Deltas[len(e.Deltas)-1].Text) != "" {
 			s.blank = 0
 		}
 	}

@@ -130,7 +130,7 @@ func (p *Plan) templateData(h Host) map[string]any {
 		bind = "" // many hosts resolve their own name to a loopback address
 	}
 	data := map[string]any{
-		"Host": h, "Settings": p.Settings, "Join": p.Endpoints(), "Target": p.serverURL(), "BlindCanary": servers.Of(p.Preset).Init.BlindCanary,
+		"Host": h, "Settings": p.Settings, "Command": p.serverCommand(), "Join": p.Endpoints(), "Target": p.serverURL(), "BlindCanary": servers.Of(p.Preset).Init.BlindCanary,
 		"Listen": net.JoinHostPort(bind, grpcPort), "Advertise": net.JoinHostPort(h.Address, grpcPort),
 		"HTTP": net.JoinHostPort(bind, httpPort), "Gate": net.JoinHostPort(bind, gatePort),
 		"Founder":     slices.Contains(p.Founders, h.Address) && !exists(p.Path(replacedDir, h.ID+".1")),

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/netip"
 	"net/url"
+	"path"
 	"regexp"
 	"slices"
 	"strconv"
@@ -97,9 +98,29 @@ func (s Settings) merge(given Settings, newHosts bool) (Settings, error) {
 	return s, nil
 }
 
+// serverCommand is Command, with the flag that makes aborts visible if it is clear where that belongs.
+func (s Settings) serverCommand() []string {
+	server, words := servers.Of(s.Preset).Init, "\n"
+	for _, argument := range s.Command {
+		words += path.Base(argument) + "\n"
+	}
+	launches := func(launcher string) bool {
+		return strings.Contains(words, "\n"+strings.ReplaceAll(launcher, " ", "\n")+"\n")
+	}
+	if !slices.ContainsFunc(server.Launchers, launches) || hasFlag(s.Command, server.AbortFlag[0]) {
+		return s.Command
+	}
+	return slices.Concat(s.Command, server.AbortFlag)
+}
+
+// hasFlag allows for vLLM, which accepts _ in place of -.
+func hasFlag(command []string, flag string) bool {
+	return strings.Contains(strings.ReplaceAll(strings.Join(command, " "), "_", "-"), flag)
+}
+
 // warnings lists what keeps the model server from working as the configuration assumes.
 func (s Settings) warnings() (list []string) {
-	server, line := servers.Of(s.Preset).Init, strings.Join(s.Command, " ")
+	server, line := servers.Of(s.Preset).Init, strings.Join(s.serverCommand(), " ")
 	if server.NeedsModel && s.Model == "" {
 		list = append(list, "without --model, no model is kept loaded, so a failover may have to wait for one")
 	}
@@ -111,6 +132,9 @@ func (s Settings) warnings() (list []string) {
 	}
 	if !strings.Contains(line, server.MetricsFlag) {
 		list = append(list, "hang detection needs "+server.MetricsFlag+" in the server's command")
+	}
+	if flag := server.AbortFlag; flag != nil && !hasFlag(s.serverCommand(), flag[0]) {
+		list = append(list, "an aborted response may pass as complete: start the server with "+strings.Join(flag, " "))
 	}
 	if !strings.Contains(line, server.LoopbackFlag) || strings.Contains(line, "0.0.0.0") {
 		list = append(list, "the server listens on all interfaces, so clients can bypass the gate and its keys: use "+cmp.Or(server.LoopbackFlag, "the address")+" 127.0.0.1 in its command")

@@ -1,0 +1,190 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package aborts
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"testing/iotest"
+	"testing/synctest"
+	"time"
+
+	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/internal/testutil/wait"
+)
+
+const (
+	completed = `{"object":"response","status":"completed","output":[%s],"usage":{"output_tokens":9}}`
+	endTurn   = `{"type":"message","role":"assistant","stop_reason":"end_turn","usage":{"output_tokens":9}}`
+)
+
+// server has the counters of both kinds.
+type server struct {
+	aborted, finished, canaries, scrapes int
+	noCounters, paused                   bool
+	err                                  error
+}
+
+func (s *server) get(_ context.Context, path string) (int, []byte, error) {
+	switch s.scrapes++; {
+	case path != "/metrics" && s.paused:
+		return http.StatusServiceUnavailable, nil, s.err
+	case s.noCounters:
+		return http.StatusNotFound, nil, s.err
+	}
+	return http.StatusOK, fmt.Appendf(nil, `# TYPE vllm:request_success_total counter
+vllm:request_success_total{engine="0",finished_reason="abort",model_name="a b"} %[1]d.0
+vllm:request_success_total{engine="0",finished_reason="stop",model_name="a b"} %[2]d.0
+vllm:request_generation_tokens_sum{engine="0",model_name="a b"} %[3]d.0
+sglang:num_aborted_requests_total{model_name="m"} %[1]d.0
+sglang:request_time_per_output_token_seconds_count{is_streaming="true"} %[2]d.0
+`, s.aborted, s.finished+s.canaries, 9*s.finished+s.canaries), s.err
+}
+
+type transport func() *http.Response
+
+func (f transport) RoundTrip(*http.Request) (*http.Response, error) { return f(), nil }
+
+// send returns the response to a request during which the server does something.
+func send(t *testing.T, d *Detector, s *server, path, body string, during func()) io.ReadCloser {
+	t.Helper()
+	req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, path, http.NoBody)
+	res, err := d.RoundTrip(transport(func() *http.Response { //nolint:bodyclose // the caller does
+		during()
+		wait.Elapse(time.Millisecond)
+		res := &http.Response{StatusCode: http.StatusOK, Header: http.Header{"Content-Type": {"application/json"}}, ContentLength: int64(len(body))}
+		if res.Body = io.NopCloser(iotest.OneByteReader(strings.NewReader(body))); strings.HasPrefix(body, "data:") {
+			res.Header["Content-Type"], res.ContentLength = []string{"text/event-stream"}, -1
+		}
+		return res
+	}), req, s.get)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return res.Body
+}
+
+// wasAborted requires a response to be either unchanged or an explicit abort.
+func wasAborted(t *testing.T, d *Detector, s *server, body string, during func()) bool {
+	t.Helper()
+	r := send(t, d, s, d.server.Path, body, during)
+	defer r.Close()
+	got, err := io.ReadAll(r)
+	if err == nil && string(got) == body {
+		return false
+	}
+	_, last, _ := strings.Cut(string(got), "event: error\ndata: ")
+	if err != nil || !dialect.Aborted(got) && !dialect.Lookup(http.MethodPost, d.server.Path).Dialect.Decode(last).Fault {
+		t.Fatalf("%v after %s", err, got)
+	}
+	return true
+}
+
+func events(data ...string) string { return "data: " + strings.Join(data, "\n\ndata: ") + "\n\n" }
+
+const messageDelta = `{"type":"message_delta","delta":{"stop_reason":"end_turn"},"usage":{"output_tokens":9}}`
+
+func TestEvidence(t *testing.T) {
+	endings := map[string][]string{
+		"vllm":   {fmt.Sprintf(completed, ""), events(`{"type":"response.completed","response":` + fmt.Sprintf(completed, "") + "}")},
+		"sglang": {endTurn, events(messageDelta, `{"type":"message_stop"}`)},
+	}
+	for name, c := range map[string]struct {
+		noCounters, unready bool
+		during              func(*server)
+		aborted             string
+	}{
+		"finished":                    {during: func(s *server) { s.finished++ }},
+		"counted as aborted":          {during: func(s *server) { s.aborted++; s.finished++ }, aborted: "vllm sglang"},
+		"not counted as finished":     {during: func(*server) {}, aborted: "vllm sglang"},
+		"only a canary finished":      {during: func(s *server) { s.canaries++ }, aborted: "vllm"},
+		"stopped":                     {during: func(s *server) { s.err = errors.New("connection refused") }, aborted: "vllm sglang"},
+		"slow metrics":                {during: func(s *server) { s.err = context.DeadlineExceeded }},
+		"finished while draining":     {unready: true, during: func(s *server) { s.finished++ }},
+		"no counters":                 {noCounters: true, during: func(*server) {}},
+		"no counters, paused":         {noCounters: true, during: func(s *server) { s.paused = true }, aborted: "vllm"},
+		"no counters, ordered asleep": {noCounters: true, unready: true, during: func(*server) {}, aborted: "vllm sglang"},
+	} {
+		for kind, bodies := range endings {
+			for _, body := range bodies {
+				synctest.Test(t, func(t *testing.T) {
+					s := &server{aborted: 3, finished: 5, noCounters: c.noCounters}
+					if got := wasAborted(t, New(kind, func() bool { return !c.unready }), s, body, func() { c.during(s) }); got != strings.Contains(c.aborted, kind) {
+						t.Errorf("%s on %s: aborted is %v for %s", name, kind, got, body)
+					}
+				})
+			}
+		}
+	}
+}
+
+func TestArguments(t *testing.T) {
+	for arguments, want := range map[string]bool{`{"a":1}`: false, "": false, `{"a":1}}`: false, `{"a":1`: true, `{"a":"x`: true} {
+		for kind, body := range map[string]string{
+			"vllm": fmt.Sprintf(completed, fmt.Sprintf(`{"type":"function_call","arguments":%q}`, arguments)),
+			"sglang": events(`{"type":"content_block_delta","delta":{"type":"input_json_delta","partial_json":"{}"}}`, `{"type":"content_block_start","content_block":{"type":"tool_use"}}`,
+				fmt.Sprintf(`{"type":"content_block_delta","delta":{"type":"input_json_delta","partial_json":%q}}`, arguments), messageDelta),
+		} {
+			synctest.Test(t, func(t *testing.T) {
+				if got := wasAborted(t, New(kind, nil), &server{noCounters: true}, body, func() {}); got != want {
+					t.Errorf("%s with the arguments %s: aborted is %v", kind, arguments, got)
+				}
+			})
+		}
+	}
+}
+
+// SGLang counts a client that disconnects as an abort.
+func TestDisconnects(t *testing.T) {
+	for other, want := range map[string]bool{
+		`{"choices":[{"delta":{"content":"a"}}]}`:            false,
+		`{"choices":[{"delta":{},"finish_reason":"abort"}]}`: true, // it was aborted too, so closing it explains nothing
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			d, s := New("sglang", nil), new(server)
+			if got := wasAborted(t, d, s, endTurn, func() {
+				r := send(t, d, s, "/v1/chat/completions", events(other, "[DONE]"), func() {})
+				_, _ = r.Read(make([]byte, 1000))
+				r.Close()
+				s.aborted, s.finished = 1, 1
+			}); got != want {
+				t.Errorf("after %s: aborted is %v", other, got)
+			}
+		})
+	}
+}
+
+func TestEarlierAbortsDoNotCount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, s := New("sglang", nil), new(server)
+		short := func() bool { return wasAborted(t, d, s, endTurn, func() { s.finished++ }) }
+		if wasAborted(t, d, s, endTurn, func() {
+			s.aborted++
+			if wait.Elapse(maxBaselineAge); short() {
+				t.Error("an abort before the request counts")
+			}
+			wait.Elapse(abortWindow)
+		}) {
+			t.Error("an abort long before the ending counts")
+		}
+	})
+}
+
+func TestOtherEndingsCostNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := new(server)
+		send(t, New("vllm", nil), s, "/v1/messages", endTurn, func() {}).Close()
+		send(t, New("llamacpp", nil), s, "/v1/messages", endTurn, func() {}).Close()
+		if s.scrapes != 0 {
+			t.Errorf("%d requests for metrics", s.scrapes)
+		}
+		if wasAborted(t, New("sglang", nil), s, strings.Replace(endTurn, "end_turn", "tool_use", 1), func() { s.aborted++ }) || s.scrapes != 1 {
+			t.Errorf("a tool call counts as aborted, or %d requests for metrics", s.scrapes)
+		}
+	})
+}

@@ -1,0 +1,35 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package servers
+
+// HiddenAborts describes an API in which a server ends an aborted response like a finished one, and
+// the metrics that tell them apart.
+type HiddenAborts struct {
+	// Path is that of the API, or empty if there is none.
+	Path string
+	// Enabled starts the name of a metric that exists whenever the counters are on.
+	Enabled string
+	// Aborted counts aborts, in the samples that have AbortedLabel.
+	Aborted, AbortedLabel string
+	// CountsDisconnects is set if Aborted also counts the clients that disconnect.
+	CountsDisconnects bool
+	// Finished grows by FinishedBy when a response with so many tokens finishes.
+	Finished   string
+	FinishedBy func(tokens int) int
+	// StatePath responds with 503 while the server aborts requests. It is empty if no path does so cheaply.
+	StatePath string
+}
+
+// vllmAborts has two counters, because /abort_requests shows only in what it leaves out.
+var vllmAborts = HiddenAborts{
+	Path: "/v1/responses", Enabled: "vllm:request_success_total", StatePath: "/health_generate",
+	Aborted: "vllm:request_success_total", AbortedLabel: `finished_reason="abort"`,
+	Finished: "vllm:request_generation_tokens_sum", FinishedBy: func(tokens int) int { return tokens },
+}
+
+// sglangAborts uses the only histogram that omits aborted requests. It omits responses of one token too.
+var sglangAborts = HiddenAborts{
+	Path: "/v1/messages", Enabled: "sglang:",
+	Aborted: "sglang:num_aborted_requests_total", CountsDisconnects: true,
+	Finished: "sglang:request_time_per_output_token_seconds_count", FinishedBy: func(tokens int) int { return min(tokens-1, 1) },
+}
