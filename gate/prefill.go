@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
@@ -36,6 +37,8 @@ type prefillKey struct {
 	group, node, model string
 	epoch              uint64
 	fields             [sha256.Size]byte
+	// always is set for streams with resume.Always, which survive on any server.
+	always bool
 }
 
 type prefillProbe struct {
@@ -69,7 +72,7 @@ func (p *prefillProbe) wait(ctx context.Context) (prefill.Support, error) {
 // is the request of an attempt there. It does not block.
 func (g *Gate) probePrefill(group string, t target, req *http.Request, fields string, maxAge time.Duration) *prefillProbe {
 	c, node := &g.prefills, t.name(g.cfg.Node)
-	key := prefillKey{group, node, g.modelOf(group, node), t.epoch, sha256.Sum256([]byte(fields))}
+	key := prefillKey{group, node, g.modelOf(group, node), t.epoch, sha256.Sum256([]byte(fields)), exchangeOf(req.Context()).Resume == resume.Always}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if p := c.byKey[key]; p != nil && (!p.finished() || p.err == nil && time.Since(p.began) < maxAge) {
@@ -111,7 +114,7 @@ func (g *Gate) Warnings() []string {
 	g.prefills.mu.Lock()
 	for key, p := range g.prefills.byKey {
 		server := prefillKey{group: key.group, node: key.node, model: key.model}
-		if p.finished() && p.err == nil && (latest[server] == nil || p.began.After(latest[server].began)) {
+		if !key.always && p.finished() && p.err == nil && (latest[server] == nil || p.began.After(latest[server].began)) {
 			latest[server] = p
 		}
 	}
