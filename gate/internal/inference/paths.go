@@ -24,7 +24,11 @@ var stateless = mustParse(
 	"POST /chat/completions", "POST /completions", "POST /completion", "POST /infill", "POST /embedding", "POST /embeddings",
 	"POST /rerank", "POST /reranking", "POST /v2/rerank", "POST /score", "POST /pooling", "POST /classify", "POST /encode",
 	"POST /tokenize", "POST /detokenize", "POST /apply-template", "POST /generate", "POST /generate_stream", "GET /models",
-	"POST /v2/embed", "POST /v1/chat/completions/batch", "POST /v1/classify",
+	"POST /v2/embed", "POST /v1/chat/completions/batch", "POST /v1/classify", "POST /cohere/v2/chat",
+	"POST /generative_scoring", "POST /v1/decisions", "POST /v1/systemone", "POST /vertex_generate", "POST /inference/v1/generate",
+	"PUT /generate", "PUT /encode", "PUT /classify", "PUT /v1/rerank", "POST /separate_reasoning", "POST /parse_function_call",
+	"POST /v1/chat/completions/render", "POST /v1/completions/render", "POST /v1/messages/render",
+	"POST /v1/chat/completions/derender", "POST /v1/completions/derender",
 	// Ollama
 	"POST /api/chat", "POST /api/generate", "POST /api/embed", "POST /api/embeddings", "POST /api/show", "GET /api/tags", "GET /api/version",
 	// Open Inference Protocol (Triton, MLServer)
@@ -39,6 +43,10 @@ var stateless = mustParse(
 // bound are the other requests of inference clients. They keep state on one server or describe it.
 var bound = mustParse(
 	"POST /v1/responses", "POST /responses", "GET /v1/responses/**", "POST /v1/responses/*/cancel", "POST /v1/responses/input_tokens",
+	"POST /v1/responses/render", "POST /open_session", "POST /close_session",
+	"POST /v1/images/generations", "POST /v1/images/edits", "GET /v1/images/*/content", "POST /v1/videos", "GET /v1/videos/**",
+	"GET /load", "GET /v1/loads", "GET /v1/model_info", "GET /tokenizer_info", "GET /inference/v1/render_fingerprint",
+	"GET /health_generate", // it makes the engine work, so it needs a key
 	"GET /v1/realtime", "POST /invocations", "POST /v2/models/*/infer_stream",
 	oip+"ModelStreamInfer", torchServe+"StreamPredictions",
 	"GET /", "GET /version", "GET /info", "GET /props", "GET /api/ps", "GET /model_info", "GET /get_model_info",
@@ -48,7 +56,8 @@ var bound = mustParse(
 
 // health are the requests with which load balancers and clients check that inference is available.
 var health = mustParse(
-	"GET /health", "GET /v1/health", "GET /ping", "GET /v2/health/live", "GET /v2/health/ready",
+	"GET /health", "GET /v1/health", "GET /ready", "GET /readyz", "GET /liveness", "GET /ping", "POST /ping",
+	"GET /v2/health/live", "GET /v2/health/ready",
 	"GET /v2/models/*/ready", "GET /v2/models/*/versions/*/ready",
 	oip+"ServerLive", oip+"ServerReady", oip+"ModelReady", torchServe+"Ping", "POST /grpc.health.v1.Health/Check",
 )
@@ -77,7 +86,7 @@ func Allowed(method, path string, extra Rules) bool {
 }
 
 // unguarded are the allowed routes on which vLLM does not check its API key.
-var unguarded = mustParse("/invocations", "/score", "/rerank", "/pooling", "/classify", "/tokenize", "/detokenize")
+var unguarded = mustParse("/invocations", "/score", "/rerank", "/pooling", "/classify", "/tokenize", "/detokenize", "/generative_scoring")
 
 // Unguarded reports whether a server may run a request without checking its API key.
 func Unguarded(method, path string) bool {

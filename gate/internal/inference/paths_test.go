@@ -13,14 +13,18 @@ func TestRequests_AreClassified(t *testing.T) {
 		"stateless": {
 			"POST /v1/chat/completions", "OPTIONS /v1/chat/completions", "HEAD /v1/models", "GET /v1/models/org/llama:8b", "POST /api/generate",
 			"POST /v2/models/m/versions/2/infer", "POST /inference.GRPCInferenceService/ModelInfer",
+			"POST /generative_scoring", "POST /inference/v1/generate", "POST /v1/messages/render", "POST /v1/chat/completions/derender",
+			"POST /v1/decisions", "POST /v1/systemone", "POST /separate_reasoning", "PUT /generate", "GET /ready",
 			"GET /health", "HEAD /", "GET /v2/health/ready", "POST /grpc.health.v1.Health/Check",
 		},
 		"allowed": {
 			"POST /v1/responses", "GET /", "GET /props", "POST /inference.GRPCInferenceService/ModelStreamInfer",
+			"GET /health_generate", "GET /load", "POST /open_session",
 			"PUT /metrics", "POST /app/a/run", "GET /ui/a/b",
 		},
 		"refused": {
 			"POST /sleep", "POST /pause", "GET /flush_cache", "POST /v1/load_lora_adapter", "POST /api/pull", "DELETE /api/delete",
+			"GET /server_info", "POST /abort_requests", "POST /v1/fault_tolerance/apply", "POST /v1/set_lora", "GET /v1/videos",
 			"DELETE /v1/models/m", "POST /props", "POST /models/unload", "POST /v2/repository/models/m/unload", "POST /v2/models/m/trace/setting",
 			"POST /inference.GRPCInferenceService/RepositoryModelUnload", "POST /v1/threads/t/messages", "post /v1/completions",
 			"GET /v1/models/../../flush_cache", "GET /v1/models/..;/x", `GET /v1/models/..\x`, "GET /v1/models/%2e%2e/x", "GET /v1/models//x",
@@ -42,6 +46,15 @@ func TestParse_RefusesPatternsThatCannotMatch(t *testing.T) {
 	for _, pattern := range []string{"", "POST", "app/run", "/a/", "/a/../b", "/**/a", "/a*", "/a%20b", "FETCH:/a"} {
 		if _, err := Parse(pattern); err == nil {
 			t.Errorf("%q was accepted", pattern)
+		}
+	}
+}
+
+// vLLM checks its key only below /v1, /v2, /inference and /cohere.
+func TestUnguarded_CoversVLLM(t *testing.T) {
+	for _, path := range []string{"/generative_scoring", "/score", "/pooling", "/invocations"} {
+		if !Unguarded("POST", path) {
+			t.Errorf("%s would run without the server's key", path)
 		}
 	}
 }
