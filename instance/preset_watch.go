@@ -138,7 +138,7 @@ func (w *watching) lookOnce(ctx context.Context) {
 		if l.Reach != preset.Silent {
 			w.slept.CompareAndSwap(slept, false)
 		}
-		if l.Reach == preset.Answered {
+		if l.Reach == preset.Answered && l.State != pb.InstanceState_INSTANCE_STATE_DRAINING { // which keeps its models
 			w.models = modelsOf(l.Models)
 		}
 	})

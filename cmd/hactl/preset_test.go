@@ -91,7 +91,7 @@ func TestPresetTest(t *testing.T) {
 	}))
 	defer s.Close()
 	code, out, text := hactl(t, "preset", "test", s.URL)
-	for _, want := range []string{"answers like preset vllm", "ready (GET /health: 200", "7 steps", "canary    ok", "sleep     missing", "VLLM_SERVER_DEV_MODE=1"} {
+	for _, want := range []string{"answers like preset vllm", "ready (GET /health: 200", "7 steps", "canary    ok", "sleep     missing", "needed only for --instance-standby sleep"} {
 		if code != exitOK || !strings.Contains(out, want) {
 			t.Errorf("code %d, %q is not in\n%s%s", code, want, out, text)
 		}

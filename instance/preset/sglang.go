@@ -36,11 +36,12 @@ import (
 //     forgotten it after a restart. A request would end the engine then; up to 0.5.9 the server's own check
 //     leaves it alone, so that a server that may sleep is asked for that (Nudge). From 0.5.10 that check generates, too.
 //   - Releasing the memory while requests run brings the scheduler down. They are ended first.
+//   - From 1.0 it releases memory only with --admin-api-key. With that key, it aborts requests only with it too.
 //   - With --admin-api-key and --api-key it wants one for its work and the other for orders.
-//   - After SIGTERM it waits for its requests without a limit.
+//   - After SIGTERM it waits for its requests without a limit, and still accepts new ones.
 var _ = register(&Preset{
 	Name: "sglang", About: "SGLang's server",
-	Versions: "0.5 (2026)", Source: "sources of sgl-project/sglang", Port: 30000,
+	Versions: "0.5 to 1.0", Source: "sources of sgl-project/sglang", Port: 30000,
 	Look:     "GET /ready, or /health every 30 s in releases without it; GET /model_info",
 	Progress: "sglang:realtime_tokens_total, sglang:num_requests_total and sglang:num_aborted_requests_total of GET /metrics; running and waiting requests of GET /v1/loads",
 	Canary:   "GET /health_generate; before a promotion one token from POST /generate, if the model generates",
@@ -50,6 +51,7 @@ var _ = register(&Preset{
 	Settings: []Setting{
 		{"--enable-metrics", "hang detection"},
 		{"--enable-memory-saver", "--instance-standby sleep"},
+		{"--admin-api-key", "--instance-standby sleep, from 1.0; put the same key into the instance's api_key_file"},
 		{"--enable-weights-cpu-backup", "--instance-standby sleep; without it the weights are lost when the memory is released"},
 	},
 	Traps: []string{
@@ -83,6 +85,8 @@ type sglang struct {
 	record
 	// checked is when /health last showed that the server was neither starting nor stopping.
 	checked atomic.Pointer[time.Time]
+	// started is set once this process has been ready. A 503 then means that it is shutting down.
+	started atomic.Bool
 	// embeds is set if the model does not generate text.
 	embeds atomic.Bool
 	// asleep: this server was told to release its memory, and not to take it back.
@@ -97,6 +101,7 @@ func (s *sglang) Look(ctx context.Context) Look {
 	l := s.look(ctx)
 	if l.State == pb.InstanceState_INSTANCE_STATE_READY || l.Reach == Refused {
 		s.settle(l) // only to remember the models
+		s.started.Store(l.Reach != Refused)
 	}
 	return l
 }
@@ -128,11 +133,16 @@ func (s *sglang) readiness(ctx context.Context) (*answer, error) {
 
 func (s *sglang) look(ctx context.Context) Look {
 	ready, err := s.readiness(ctx)
+	if err != nil && !errors.Is(err, context.DeadlineExceeded) {
+		s.started.Store(false) // behind a port forwarder, a restart shows only as broken connections
+	}
 	switch {
 	case err != nil && lost(err).Reach == Refused:
 		s.asleep.Store(false) // a new process is awake, and has no requests
 		s.known.Store(nil)
 		return lost(err)
+	case ready != nil && ready.status == http.StatusServiceUnavailable && s.started.Load():
+		return seen(pb.InstanceState_INSTANCE_STATE_DRAINING, s.models(), "%s: shutting down", ready)
 	case ready != nil && ready.status == http.StatusServiceUnavailable:
 		return seen(pb.InstanceState_INSTANCE_STATE_LOADING, nil, "%s: starting or stopping", ready)
 	case ready != nil && !ready.ok():
@@ -313,7 +323,23 @@ func (s *sglang) saves(ctx context.Context) error {
 	if !info.Backup {
 		return s.no("would lose its weights when it releases its memory: start it with --enable-weights-cpu-backup")
 	}
-	return nil
+	// This read needs the same access as the release, and changes nothing.
+	return s.permitted("release its memory")(s.get(ctx, "/hicache/storage-backend"))
+}
+
+// permitted turns the refusal of an administrative request into advice. Any other response passes.
+func (s *sglang) permitted(action string) func(*answer, error) error {
+	return func(a *answer, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case a.status == http.StatusForbidden:
+			return s.no("refuses to %s without an admin key: start it with --admin-api-key, and put that key into the instance's api_key_file", action)
+		case a.locked():
+			return s.no("refuses to %s without its admin key: put the value of --admin-api-key into the instance's api_key_file", action)
+		}
+		return nil
+	}
 }
 
 func (s *sglang) Wake(ctx context.Context) error {
@@ -359,9 +385,11 @@ func (s *sglang) Silence(ctx context.Context) error {
 func (s *sglang) abilities() []ability {
 	return []ability{
 		{"sleep", "the server can release its memory", s.saves},
-		{"silence", "the server reports exact request counts", func(ctx context.Context) error {
-			_, err := s.loads(ctx)
-			return err
+		{"silence", "the server can abort requests, and reports exact request counts", func(ctx context.Context) error {
+			if _, err := s.loads(ctx); err != nil {
+				return err
+			}
+			return s.permitted("abort requests")(s.post(ctx, "/abort_request", map[string]any{"rid": "hastate-no-such-request"}))
 		}},
 	}
 }

@@ -250,15 +250,46 @@ func (s *vllm) Silence(ctx context.Context) error {
 	return s.order(ctx, "/resume")
 }
 
+// abilities does not advise the development mode, which lets any client stop the engine and which
+// most deployments do not need.
 func (s *vllm) abilities() []ability {
-	asks := func(name string) func(context.Context) error {
-		return func(ctx context.Context) error {
-			_, err := s.flag(ctx, name)
-			return err
+	optional := func(ctx context.Context, flag, neededFor string) error {
+		_, err := s.flag(ctx, flag)
+		if errors.Is(err, ErrUnsupported) {
+			return fmt.Errorf("%w: needed only for %s: see 'hactl preset show vllm'", ErrUnsupported, neededFor)
 		}
+		return err
 	}
 	return []ability{
-		{"sleep", "the server reports whether it is sleeping; sleep itself was not tested and also needs --enable-sleep-mode", asks("is_sleeping")},
-		{"silence", "the server can be paused", asks("is_paused")},
+		{"sleep", "the server can sleep", func(ctx context.Context) error {
+			if err := optional(ctx, "is_sleeping", "--instance-standby sleep"); err != nil {
+				return err
+			}
+			return s.sleepMode(ctx)
+		}},
+		{"silence", "the server can be paused", func(ctx context.Context) error {
+			return optional(ctx, "is_paused", "kill fencing of a server that hanode does not start")
+		}},
 	}
+}
+
+// sleepMode checks for --enable-sleep-mode, without which /sleep succeeds and frees no memory.
+func (s *vllm) sleepMode(ctx context.Context) error {
+	ctx, cancel := half(ctx) // the first response is slow, because it lists the installed packages
+	defer cancel()
+	var info struct {
+		Config struct {
+			Model struct {
+				SleepMode *bool `json:"enable_sleep_mode"`
+			} `json:"model_config"`
+		} `json:"vllm_config"`
+	}
+	a, err := s.get(ctx, "/server_info?config_format=json")
+	switch {
+	case err != nil || a.read(&info) != nil || info.Config.Model.SleepMode == nil:
+		return s.no("did not report whether it has --enable-sleep-mode, which --instance-standby sleep needs")
+	case !*info.Config.Model.SleepMode:
+		return s.no("would free no memory: for --instance-standby sleep, start it with --enable-sleep-mode")
+	}
+	return nil
 }

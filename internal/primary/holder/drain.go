@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -30,6 +31,20 @@ func (m *machine) drain(now clock.Instant, limit time.Duration, reason, to strin
 	f.call, f.waiting = m.calls, true
 	m.do(actAwaitIdle{call: m.calls, limit: limit})
 }
+
+// minShutdownDrain is the least time that a server gets for its requests when it shuts down by
+// itself. No operator chose the moment or the timeout, so it is as long as new requests can safely
+// wait, with a third of the default hold time left for the promotion.
+const minShutdownDrain = 20 * time.Second
+
+// followShutdown lets a server that is shutting down finish its requests, and then releases the lease.
+func (m *machine) followShutdown(now clock.Instant) {
+	limit := time.Duration(min(m.rec.GetPolicy().GetDrainMs(), hastate.MaxDrainMillis)) * time.Millisecond
+	m.fence.release = true
+	m.drain(now, max(limit, minShutdownDrain), reasonShutdown, "")
+}
+
+const reasonShutdown = "the model server is shutting down"
 
 // finish has the instance end what it still does.
 func (m *machine) finish(now clock.Instant) {
@@ -60,6 +75,8 @@ func (e evCancelDrain) apply(m *machine, now clock.Instant) {
 		no("%s is not draining under epoch %d", m.node, e.epoch)
 	case m.stopping:
 		no("the node is stopping")
+	case f.reason == reasonShutdown:
+		no(reasonShutdown)
 	case now >= m.lease.FenceAt(m.hold.margin):
 		no("the primary's lease is expiring")
 	case !f.waiting && !m.gated:

@@ -50,6 +50,20 @@ func TestMachineDrainBehindAGate(t *testing.T) {
 			s.expect(100*ms, evHandoff{id: 1, drain: time.Second}, "DRAINING 5, await idle")
 			s.expect(110*ms, evCancelDrain{id: 2, epoch: 5}, "serves=false")
 		}},
+		{"a server that shuts down finishes its requests", func(s *script) {
+			s.do(90*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_READY}})
+			draining := evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DRAINING}}
+			s.expect(100*ms, draining, "DRAINING 5, await idle")
+			s.expect(110*ms, draining, "")
+			s.expect(120*ms, evCancelDrain{id: 2, epoch: 5}, "serves=false")
+			s.expect(150*ms, evIdle{call: s.m.fence.call, idle: true}, "demote 5 DRAIN")
+			if release, _ := releaseOf(s.t, s, at(160*ms)); release.GetReason() != reasonShutdown {
+				s.t.Errorf("released with %v", release)
+			}
+		}},
+		{"a report of draining that is older than the promotion", func(s *script) {
+			s.expect(100*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DRAINING}}, "")
+		}},
 		{"aborted while Promote is repeated", func(s *script) {
 			s.expect(90*ms, evInfo{info: Info{Capabilities: []pb.Capability{pb.Capability_CAPABILITY_LEASE}}}, "touch")
 			s.do(100*ms, ask(1, 5000))

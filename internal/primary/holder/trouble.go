@@ -39,6 +39,8 @@ func (e evStatus) apply(m *machine, now clock.Instant) {
 			}
 			m.fence.sick = true
 			m.abort(now, why, len(m.fence.waiters) == 0) // who waits for the end of a drain hands over sooner than it is released
+		} else if m.phase == phaseServing && m.hold.sawReady && e.status.State == pb.InstanceState_INSTANCE_STATE_DRAINING {
+			m.followShutdown(now)
 		}
 	case phaseFencing:
 		if m.gone(now) {

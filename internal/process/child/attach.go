@@ -159,7 +159,7 @@ func (a *attached) view(seen instance.Status, s State) instance.Status {
 
 // hasModel reports whether a server has its model in memory.
 func hasModel(s pb.InstanceState) bool {
-	return s == pb.InstanceState_INSTANCE_STATE_READY || s == pb.InstanceState_INSTANCE_STATE_WARM
+	return s == pb.InstanceState_INSTANCE_STATE_READY || s == pb.InstanceState_INSTANCE_STATE_WARM || s == pb.InstanceState_INSTANCE_STATE_DRAINING
 }
 
 // gone is the status of a server that does not run.
