@@ -291,6 +291,8 @@ type Instance struct {
 	Group string
 	// Address is host:port, where it takes requests.
 	Address string
+	// GRPCAddress is where it takes gRPC calls, if not at Address.
+	GRPCAddress string
 	// TLS is what it shows a certificate for; nil: it speaks plaintext.
 	TLS *tls.Config
 	// RewriteHost is Settings.RewriteHost for this instance alone, except for same-origin browser requests.

@@ -43,5 +43,8 @@ func failed(err error) *failure {
 	if errors.As(err, &op) && op.Op == "dial" {
 		f.started, f.reason = false, "the primary cannot be reached"
 	}
+	if wrong, ok := errors.AsType[*grpcAddressError](err); ok {
+		f.reason = wrong.Error()
+	}
 	return f
 }

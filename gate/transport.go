@@ -103,7 +103,7 @@ func newTransport(two *http.HTTP2Config, idle time.Duration, dial dialFunc) *htt
 func (g *Gate) instanceTransports() transports {
 	// No pings: gRPC servers take them for an attack.
 	two := &http.HTTP2Config{MaxReceiveBufferPerStream: nearWindow}
-	return transports{settled{newTransport(nil, instanceIdle, g.dialInstance("http/1.1"))}, settled{newTransport(two, instanceIdle, g.dialInstance("h2"))}}
+	return transports{settled{newTransport(nil, instanceIdle, g.dialInstance("http/1.1"))}, settled{newTransport(two, instanceIdle, dialGRPC(g.cfg.Instances, g.dialInstance("h2")))}}
 }
 
 // dialInstance speaks TLS with those instances that want it.
@@ -114,7 +114,7 @@ func (g *Gate) dialInstance(protocol string) dialFunc {
 		if b.TLS != nil {
 			c := b.TLS.Clone()
 			c.NextProtos, c.ClientSessionCache = []string{protocol}, tls.NewLRUClientSessionCache(0) // connections are not kept for long
-			secure[b.Address] = c
+			secure[b.Address], secure[b.GRPCAddress] = c, c
 		}
 	}
 	return func(ctx context.Context, _, address string) (net.Conn, error) {

@@ -132,7 +132,9 @@ type InstanceConfig struct {
 	Group string
 	// Address for its clients.
 	Address string
-	Tags    *pb.InstanceTags
+	// GRPCAddress is where the gate sends gRPC calls, if not to Address.
+	GRPCAddress string
+	Tags        *pb.InstanceTags
 	// Capacity and Weight are for balanced routes: see gate.Instance.
 	Capacity int
 	Weight   float64
@@ -298,6 +300,9 @@ func (in InstanceConfig) validateAddresses(i int, hasGate bool) []error {
 		errs = append(errs, fmt.Errorf("instance %d: address is longer than %d bytes", i, hastate.MaxURIBytes))
 	} else if err := input.RefuseURL(in.Address); err != nil && hasGate {
 		errs = append(errs, fmt.Errorf("instance %d: address %w", i, err))
+	}
+	if in.GRPCAddress != "" {
+		errs = append(errs, checkAddress(fmt.Sprintf("instance %d: gRPC", i), in.GRPCAddress, false))
 	}
 	if err := input.RefuseURL(in.Attach.Target); err != nil && slices.Contains([]string{instance.KindGRPC, instance.KindTCP, "grpc-health"}, in.Attach.Kind) {
 		errs = append(errs, fmt.Errorf("instance %d: kind %s: target %w", i, in.Attach.Kind, err))

@@ -13,6 +13,9 @@ func (c Config) FenceOf(in InstanceConfig) instance.Fence {
 	if c.Gate.Listen == "" {
 		return in.Attach.ResolveFence("")
 	}
+	if in.GRPCAddress != "" && in.Attach.ResolveFence(in.GRPCAddress) == instance.FenceKill {
+		return instance.FenceKill
+	}
 	return in.Attach.ResolveFence(in.Address)
 }
 

@@ -79,7 +79,7 @@ func (n *Node) openGate() error {
 			return err
 		}
 		cfg.Instances = append(cfg.Instances, gate.Instance{
-			Group: in.Group, Address: in.Address, TLS: secure, Authorization: key.Header,
+			Group: in.Group, Address: in.Address, GRPCAddress: in.GRPCAddress, TLS: secure, Authorization: key.Header,
 			Kind: in.Attach.Kind, Capacity: in.Capacity, Weight: in.Weight, Status: func() gate.InstanceStatus { return n.instanceStatus(in.Group) },
 			SurvivesDemotion: in.Attach.Fence == instance.FenceGate && in.Attach.Kind != instance.KindGRPC && len(in.Attach.Hooks.Demote) == 0,
 			RewriteHost:      servers.Of(in.Attach.Kind).LocalHostOnly,

@@ -81,6 +81,7 @@ type instanceOptions struct {
 	Kind      string        `yaml:"kind"`
 	Target    string        `yaml:"target"`
 	Address   string        `yaml:"address"`
+	GRPC      string        `yaml:"grpc_address"`
 	Interval  time.Duration `yaml:"interval"`
 	Timeout   time.Duration `yaml:"timeout"`
 	FailAfter int           `yaml:"fail_after"`
@@ -170,6 +171,7 @@ func bindFlags(fs *pflag.FlagSet, o *options, in *instanceOptions) {
 	fs.StringVar(&in.Kind, "instance-kind", in.Kind, "how the model server is attached: grpc, http, tcp, or the name of a preset such as vllm")
 	fs.StringVar(&in.Target, "instance-target", in.Target, "where the model server is probed: a base URL for most presets, a health URL for http, otherwise host:port")
 	fs.StringVar(&in.Address, "instance-address", in.Address, "host:port where clients and the gate reach the model server (default with a gate: the host and port of --instance-target; not for grpc)")
+	fs.StringVar(&in.GRPC, "instance-grpc-address", in.GRPC, "host:port where the gate sends gRPC calls (default: --instance-address; for triton, mlserver and torchserve, the gRPC port in COMMAND, or the usual one if the HTTP port is the usual one)")
 	fs.DurationVar(&in.Interval, "instance-interval", in.Interval, "interval between health probes (0: the kind's default)")
 	fs.DurationVar(&in.Timeout, "instance-timeout", in.Timeout, "timeout of one health probe (0: the kind's default)")
 	fs.IntVar(&in.FailAfter, "instance-fail-after", in.FailAfter, "consecutive failed probes after which the model server is down (0: the kind's default)")
@@ -215,7 +217,7 @@ func stallUsage(when string, value time.Duration) string {
 
 // instanceFlags are the flags that describe the one instance.
 var instanceFlags = []string{
-	"group", "instance-kind", "instance-target", "instance-address", "instance-interval", "instance-timeout",
+	"group", "instance-kind", "instance-target", "instance-address", "instance-grpc-address", "instance-interval", "instance-timeout",
 	"instance-fail-after", "instance-promote", "instance-demote", "instance-fence", "instance-standby", "instance-version", "instance-model", "instance-metrics", "instance-ca",
 	"instance-server-name", "instance-api-key-file", "instance-capacity", "instance-weight",
 	"instance-stall-decode", "instance-stall-prefill", "instance-stall-idle",

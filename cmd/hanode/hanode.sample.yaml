@@ -273,6 +273,8 @@ child:
 #                              # server: vllm, sglang, llamacpp, ollama, triton, ...
 #     target: 127.0.0.1:9001   # host:port; a health URL for http, a base URL for most presets
 #     address: 10.0.0.5:9000   # where clients and the gate reach it
+#     grpc_address: ""         # where the gate sends gRPC calls; empty: address, or the gRPC port of
+#                              # triton, mlserver and torchserve if it is known
 #     interval: 500ms          # between health probes
 #     timeout: 2s              # of one probe; 5s for presets
 #     fail_after: 3            # consecutive failed probes after which it is down

@@ -5,6 +5,7 @@
 package main
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -44,6 +45,7 @@ func (o options) normalized() options {
 		in.Target = servers.Target(in.Kind, in.Target)
 		if o.Gate.Listen != "" { // without a gate the address is free text for clients
 			in.Address = input.Address(in.Address)
+			in.GRPC = cmp.Or(input.Address(in.GRPC), servers.Of(in.Kind).GRPC.Address(cmp.Or(in.Address, addressOf(in.Target)), o.Child.Command))
 		}
 	}
 	return o

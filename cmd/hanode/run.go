@@ -235,7 +235,7 @@ func nodeConfig(o options, logTo io.Writer) (node.Config, error) {
 			in.Address = addressOf(in.Target)
 		}
 		cfg.Instances = append(cfg.Instances, node.InstanceConfig{
-			Group: in.Group, Address: in.Address, Version: modelVersion(in.Version), Capacity: in.Capacity, Weight: in.Weight,
+			Group: in.Group, Address: in.Address, GRPCAddress: in.GRPC, Version: modelVersion(in.Version), Capacity: in.Capacity, Weight: in.Weight,
 			Tags: &pb.InstanceTags{NoFailover: in.Tags.NoFailover, Priority: in.Tags.Priority, Zone: in.Tags.Zone},
 			Attach: instance.Config{
 				Kind: in.Kind, Target: in.Target, Interval: in.Interval, Timeout: in.Timeout, FailAfter: in.FailAfter,

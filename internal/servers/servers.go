@@ -33,6 +33,7 @@ type Kind struct {
 	// HidesSleep is set if the server does not report that it is asleep.
 	HidesSleep bool
 
+	GRPC         GRPCPort
 	Capacity     Capacity
 	HiddenAborts HiddenAborts
 	// StoresNothing is set if the server ignores "store" in Responses requests.
@@ -86,7 +87,7 @@ var table = []Kind{
 		},
 	},
 	{
-		Name: "triton",
+		Name: "triton", GRPC: GRPCPort{Port: "8001", HTTPPort: "8000", Flag: "--grpc-port"},
 		Init: Init{ProbePath: oipReadyPath, LoopbackFlag: "--http-address"},
 	},
 	{
@@ -103,8 +104,8 @@ var table = []Kind{
 		Name: "ollama", OpenAI: true, Owners: []string{"library"}, StoresNothing: true, LocalHostOnly: true,
 		Init: Init{ProbePath: chatPath, BlindCanary: true, NeedsModel: true},
 	},
-	{Name: "mlserver", Init: Init{ProbePath: oipReadyPath}},
-	{Name: "torchserve", Init: Init{ProbePath: "/ping"}},
+	{Name: "mlserver", GRPC: GRPCPort{Port: "8081", HTTPPort: "8080", Flag: "MLSERVER_GRPC_PORT"}, Init: Init{ProbePath: oipReadyPath}},
+	{Name: "torchserve", GRPC: GRPCPort{Port: "7070", HTTPPort: "8080"}, Init: Init{ProbePath: "/ping"}},
 	{Name: "rayserve", Init: Init{ProbePath: "/-/healthz", CustomRoutes: true}},
 	{Name: "oip", Init: Init{ProbePath: oipReadyPath, BlindCanary: true}},
 	{Name: "openai", OpenAI: true, Init: Init{ProbePath: chatPath, BlindCanary: true}},

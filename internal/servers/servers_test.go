@@ -36,3 +36,23 @@ func TestTarget(t *testing.T) {
 		}
 	}
 }
+
+func TestGRPCAddress(t *testing.T) {
+	for _, c := range []struct {
+		kind, address string
+		command       []string
+		want          string
+	}{
+		{"triton", "127.0.0.1:8000", nil, "127.0.0.1:8001"},
+		{"triton", "[::1]:9000", []string{"tritonserver", "--grpc-port=9001"}, "[::1]:9001"},
+		{"triton", "h:8000", []string{"sh", "-c", "tritonserver --grpc-port 9001"}, "h:9001"},
+		{"triton", "h:8000", []string{"sh", "-c", "tritonserver --grpc-port $PORT"}, ""},
+		{"triton", "h:8001", nil, ""},
+		{"mlserver", "h:8080", []string{"mlserver", "start"}, "h:8081"},
+		{"vllm", "h:8000", nil, ""},
+	} {
+		if got := Of(c.kind).GRPC.Address(c.address, c.command); got != c.want {
+			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+}

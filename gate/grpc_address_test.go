@@ -1,0 +1,55 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/health"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+)
+
+func TestGRPCAddress(t *testing.T) {
+	http1 := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "over HTTP") }))
+	defer http1.Close()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := grpc.NewServer()
+	healthpb.RegisterHealthServer(server, health.NewServer())
+	go func() { _ = server.Serve(listener) }()
+	defer server.Stop()
+	closed := httptest.NewServer(nil)
+	closed.Close()
+
+	for address, wantError := range map[string]string{
+		listener.Addr().String():        "",
+		"":                              "did not respond to gRPC on this port: check --instance-grpc-address",
+		closed.Listener.Addr().String(): "accepts no connections on its gRPC port",
+	} {
+		w := newWorld(t)
+		w.serve(w.add("n1", http.NotFoundHandler(), func(c *Config) {
+			c.Instances[0].Address, c.Instances[0].GRPCAddress = http1.Listener.Addr().String(), address
+		}), 7)
+		entry := w.add("n2", nil, func(c *Config) {
+			if wantError != "" {
+				c.Limits.HoldTime = time.Second
+			}
+		})
+		if _, got, err := tryAsk(t, entry, "GET", "/", ""); got != "over HTTP" {
+			t.Errorf("gRPC address %q: HTTP got %q, %v", address, got, err)
+		}
+		_, err := grpcClient(t, entry).Check(t.Context(), &healthpb.HealthCheckRequest{})
+		if (err == nil) != (wantError == "") || err != nil && !strings.Contains(err.Error(), wantError) {
+			t.Errorf("gRPC address %q: got %v, want %q", address, err, wantError)
+		}
+	}
+}

@@ -1,0 +1,56 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build process
+
+package process
+
+import (
+	"flag"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+)
+
+var tritonEnv = flag.String("triton-env", "", "Python environment with nvidia-pytriton for TestTriton; empty: it is skipped")
+
+// TestTriton sends NVIDIA's own clients, HTTP and gRPC, through every gate to real Triton servers.
+func TestTriton(t *testing.T) {
+	if *tritonEnv == "" {
+		t.Skip("it needs Triton: use make test-triton")
+	}
+	python := filepath.Join(*tritonEnv, "bin", "python")
+	data, err := filepath.Abs("testdata/triton")
+	if err != nil {
+		t.Fatal(err)
+	}
+	models := t.TempDir() // Triton writes bytecode there
+	if err := os.CopyFS(models, os.DirFS(filepath.Join(data, "models"))); err != nil {
+		t.Fatal(err)
+	}
+	r := &realServers{sign: "HASTATE_SERVER", parts: []string{"bin/tritonserver"}}
+	// Triton's metrics are off, and a busy machine is not to fail a canary.
+	startReal(t, r, []string{"--instance-kind", "triton", "--gate-protect", "--instance-canary-interval=-1s", "--instance-timeout=10s"}, func(_, address string) []string {
+		_, httpPort, _ := net.SplitHostPort(address)
+		_, grpcPort, _ := net.SplitHostPort(addresses(t, 1)[0])
+		return []string{python, filepath.Join(data, "serve.py"), "--model-repository=" + models, "--http-port=" + httpPort, "--grpc-port=" + grpcPort}
+	})
+	infer := func() {
+		t.Helper()
+		args := []string{filepath.Join(data, "client.py")}
+		for _, gate := range r.gates {
+			args = append(args, gate)
+		}
+		got := runProgram(t, nil, python, args...)
+		if want := fmt.Sprintf("%d gates: http, grpc and grpc stream are right\n", len(r.gates)); got.stdout != want {
+			t.Fatal(got)
+		}
+	}
+	primary, epoch := r.serving(0)
+	infer()
+	hit(t, r.server(t, primary), syscall.SIGKILL)
+	infer() // during the failover
+	r.serving(epoch)
+}
