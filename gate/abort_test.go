@@ -28,7 +28,7 @@ func TestAbort(t *testing.T) {
 		{"", "/v1/messages", messageEvents, "null", `"tool_use"`},
 		{"", "/v1/responses", `{"object":"response","status":END}`, `"cancelled"`, `"completed"`},
 		{"", "/v1/responses", `{"object":"response","status":END}`, `"failed","error":{"code":"server_error"}`, `"completed"`},
-		{"sglang", "/v1/messages", messageEvents, `"end_turn"`, `"end_turn"`},
+		{"sglang", "/v1/messages", strings.Replace(messageEvents, "tool_use", "text", 1), `"end_turn"`, `"end_turn"`},
 		{"vllm", "/v1/responses", `{"object":"response","status":END}`, `"completed"`, `"completed"`},
 		{"vllm", "/v1/responses", `data: {"type":"response.completed","response":{"status":END}}` + "\n\n", `"completed"`, `"completed"`},
 	} {
@@ -36,7 +36,10 @@ func TestAbort(t *testing.T) {
 			t.Run(fmt.Sprint(c.kind, c.path, " ", mode), func(t *testing.T) {
 				var calls atomic.Int64
 				mux, w := http.NewServeMux(), newWorld(t)
-				mux.HandleFunc("/metrics", func(w http.ResponseWriter, _ *http.Request) {
+				mux.HandleFunc("/metrics", func(w http.ResponseWriter, r *http.Request) {
+					if r.Header.Get("Accept-Encoding") != "" {
+						t.Error("SGLang would compress its metrics")
+					}
 					fmt.Fprintf(w, "vllm:request_success_total{finished_reason=\"abort\"} %[1]d\nsglang:num_aborted_requests_total %[1]d\n", min(calls.Load(), 1))
 				})
 				mux.HandleFunc(c.path, func(w http.ResponseWriter, r *http.Request) {
@@ -52,7 +55,7 @@ func TestAbort(t *testing.T) {
 					_, _ = io.WriteString(w, body)
 				})
 				w.serve(w.add("n1", mux, func(cfg *Config) { cfg.Instances[0].Kind = c.kind }), 7)
-				_, got, err := tryAsk(t, w.add("n2", nil, inferenceGroup, routed(mode)), "POST", c.path, `{"messages":[],"input":""}`)
+				_, got, err := tryAsk(t, w.add("n2", nil, inferenceGroup, routed(mode)), "POST", c.path, `{"messages":[],"input":""}`, "Accept-Encoding", "gzip")
 				if mode == resume.Always && (err != nil || calls.Load() != 2 || got != strings.Replace(c.body, "END", c.finished, 1)) ||
 					mode == resume.Never && (calls.Load() != 1 || !strings.Contains(got, "the model server aborted the request") || strings.Contains(got, strings.Replace(c.body, "END", c.aborted, 1))) {
 					t.Errorf("%d calls, %v after %s", calls.Load(), err, got)

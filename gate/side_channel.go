@@ -18,6 +18,9 @@ import (
 // renderTimeout allows for Ollama, which loads the model to render a prompt.
 const renderTimeout = 30 * time.Second
 
+// metricsTimeout bounds how long the check for an abort delays a response.
+const metricsTimeout = 5 * time.Second
+
 // sideChannel sends the gate's own requests to the server of an attempt, with the client's
 // credentials. Another gate forwards them like any request.
 type sideChannel struct {
@@ -36,6 +39,7 @@ func (g *Gate) sideChannel(t target, req *http.Request) sideChannel {
 	c.header.Del(headerWarm)
 	c.header.Del(headerBalance)
 	c.header.Del("Content-Encoding")
+	c.header.Del("Accept-Encoding")
 	c.header.Set("Content-Type", "application/json")
 	return c
 }
@@ -46,7 +50,7 @@ func (t target) roundTrip(g *Gate, through http.RoundTripper, req *http.Request)
 		return through.RoundTrip(req)
 	}
 	return t.local.aborts.RoundTrip(through, req, func(ctx context.Context, path string) (int, []byte, error) {
-		return g.sideChannel(t, req).get(ctx, path)
+		return g.sideChannel(t, req).do(ctx, metricsTimeout, http.MethodGet, path, nil)
 	})
 }
 

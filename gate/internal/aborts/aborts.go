@@ -24,7 +24,7 @@ import (
 	"github.com/hastate/hastate/internal/servers"
 )
 
-// maxHeld bounds a document, an event and the arguments of a tool call. Longer ones pass unchecked.
+// maxHeld bounds a document and an event. Longer ones pass unchecked.
 const maxHeld = 8 << 20
 
 // Get requests a path of the server, with a timeout.
@@ -144,7 +144,7 @@ func (c *check) document(res *http.Response) (*http.Response, error) {
 	if err = errors.Join(err, res.Body.Close()); err != nil {
 		return nil, err
 	}
-	if e, ok := dialect.ReadEnding(data, nil); ok && c.aborted(e) {
+	if e, ok := dialect.ReadEnding(data, false); ok && c.aborted(e) {
 		data = dialect.MarkAborted(data)
 	}
 	res.Body, res.ContentLength = io.NopCloser(bytes.NewReader(data)), int64(len(data))
@@ -164,8 +164,8 @@ type stream struct {
 	out     bytes.Buffer
 	err     error
 	partial []byte
-	// arguments are those of the latest tool call.
-	arguments []byte
+	// usedTool is set once a Messages stream has started a tool call.
+	usedTool bool
 }
 
 func (s *stream) cancel() {
@@ -207,11 +207,9 @@ func (s *stream) receive(event []byte) {
 		}
 	}
 	if s.dialect != nil {
-		if len(s.arguments) < maxHeld {
-			s.arguments = dialect.AppendArguments(s.arguments, data)
-		}
-		if e, ok := dialect.ReadEnding(data, s.arguments); ok {
-			if e.Unfinished = e.Unfinished && len(s.arguments) < maxHeld; s.aborted(e) {
+		s.usedTool = s.usedTool || dialect.StartsToolUse(data)
+		if e, ok := dialect.ReadEnding(data, s.usedTool); ok {
+			if s.aborted(e) {
 				event, s.err = s.dialect.AbortEvent(data), io.EOF
 			}
 			if s.ctx.Err() != nil { // the check was cut short

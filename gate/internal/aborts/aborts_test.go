@@ -123,19 +123,27 @@ func TestEvidence(t *testing.T) {
 	}
 }
 
-func TestArguments(t *testing.T) {
-	for arguments, want := range map[string]bool{`{"a":1}`: false, "": false, `{"a":1}}`: false, `{"a":1`: true, `{"a":"x`: true} {
-		for kind, body := range map[string]string{
-			"vllm": fmt.Sprintf(completed, fmt.Sprintf(`{"type":"function_call","arguments":%q}`, arguments)),
-			"sglang": events(`{"type":"content_block_delta","delta":{"type":"input_json_delta","partial_json":"{}"}}`, `{"type":"content_block_start","content_block":{"type":"tool_use"}}`,
-				fmt.Sprintf(`{"type":"content_block_delta","delta":{"type":"input_json_delta","partial_json":%q}}`, arguments), messageDelta),
-		} {
-			synctest.Test(t, func(t *testing.T) {
-				if got := wasAborted(t, New(kind, nil), &server{noCounters: true}, body, func() {}); got != want {
-					t.Errorf("%s with the arguments %s: aborted is %v", kind, arguments, got)
-				}
-			})
-		}
+func TestUnfinishedToolCall(t *testing.T) {
+	call := func(arguments string) string {
+		return fmt.Sprintf(completed, fmt.Sprintf(`{"type":"function_call","arguments":%q}`, arguments))
+	}
+	const toolUse = `{"type":"content_block_start","content_block":{"type":"tool_use"}}`
+	for _, c := range []struct {
+		kind, body string
+		want       bool
+	}{
+		{"vllm", call(`{"a":1}`), false},
+		{"vllm", call(""), false},
+		{"vllm", call(`{"a":1}}`), false},
+		{"vllm", call(`{"a":"x`), true},
+		{"sglang", events(toolUse, messageDelta), true},
+		{"sglang", events(toolUse, strings.Replace(messageDelta, "end_turn", "tool_use", 1)), false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			if got := wasAborted(t, New(c.kind, nil), &server{noCounters: true}, c.body, func() {}); got != c.want {
+				t.Errorf("aborted is %v for %s", got, c.body)
+			}
+		})
 	}
 }
 

@@ -67,8 +67,8 @@ type Ending struct {
 }
 
 // ReadEnding reports whether a document or an event's data is an Ending. A response that reached a
-// limit or a stop sequence is none. arguments are from AppendArguments.
-func ReadEnding(data, arguments []byte) (Ending, bool) {
+// limit or a stop sequence is none. usedTool is set if StartsToolUse was true for an earlier event.
+func ReadEnding(data []byte, usedTool bool) (Ending, bool) {
 	if !bytes.Contains(data, []byte(`"completed"`)) && !bytes.Contains(data, []byte(`"end_turn"`)) {
 		return Ending{}, false
 	}
@@ -79,12 +79,14 @@ func ReadEnding(data, arguments []byte) (Ending, bool) {
 	if root.Get("status").Str != "completed" && cmp.Or(root.Get("stop_reason").Str, root.Get("delta.stop_reason").Str) != "end_turn" {
 		return Ending{}, false
 	}
-	last := string(arguments)
+	last := ""
 	for _, item := range root.Get("output").ForEach {
 		last = item.Get("arguments").Str
 	}
+	// After a finished call, a message ends with tool_use. SGLang closes the JSON of an aborted one.
+	usedTool = usedTool || root.Get(`content.#(type=="tool_use")`).Exists()
 	tokens := root.Get("usage.output_tokens")
-	return Ending{Tokens: int(tokens.Int()), Unfinished: tokens.Raw == "0" || isTruncatedJSON(last)}, true
+	return Ending{Tokens: int(tokens.Int()), Unfinished: usedTool || tokens.Raw == "0" || isTruncatedJSON(last)}, true
 }
 
 // isTruncatedJSON reports whether text is the start of a JSON value. Other invalid JSON is the
@@ -93,16 +95,9 @@ func isTruncatedJSON(text string) bool {
 	return errors.Is(json.NewDecoder(strings.NewReader(text)).Decode(new(json.RawMessage)), io.ErrUnexpectedEOF)
 }
 
-// AppendArguments collects the arguments of the latest tool call from the events of a Messages
-// stream, whose ending does not repeat them.
-func AppendArguments(arguments, data []byte) []byte {
-	switch {
-	case bytes.Contains(data, []byte(`"input_json_delta"`)):
-		return append(arguments, gjson.GetBytes(data, "delta.partial_json").Str...)
-	case bytes.Contains(data, []byte(`"content_block_start"`)) && gjson.GetBytes(data, "content_block.type").Str == "tool_use":
-		return arguments[:0]
-	}
-	return arguments
+// StartsToolUse reports whether an event's data starts a tool call in Messages.
+func StartsToolUse(data []byte) bool {
+	return bytes.Contains(data, []byte(`"tool_use"`)) && gjson.GetBytes(data, "content_block.type").Str == "tool_use"
 }
 
 // MarkAborted changes a document with an Ending so that Aborted is true.
