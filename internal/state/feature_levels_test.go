@@ -53,6 +53,15 @@ func TestEveryLogFieldHasALevel(t *testing.T) {
 	}
 }
 
+// A released node supports its level, and would still halt on a field that was added to it later.
+func TestReleasedLevelsAreClosed(t *testing.T) {
+	for level, want := range map[uint32]int{feature.Level1: 4, feature.Level2: 81, feature.Level3: 51} {
+		if got := len(addedAtLevel[level]); got != want {
+			t.Errorf("level %d was released with %d names and has %d: put new ones in a higher level", level, want, got)
+		}
+	}
+}
+
 func TestSessionWritesNeedNoLevel(t *testing.T) {
 	schema := map[string]bool{}
 	addSchema(schema, (&pb.SessionOps{}).ProtoReflect().Descriptor())

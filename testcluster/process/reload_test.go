@@ -27,6 +27,10 @@ type reloadable struct {
 }
 
 func startReloadable(t *testing.T, settings string) reloadable {
+	return startReloadableOn(t, hanodePath, settings)
+}
+
+func startReloadableOn(t *testing.T, binary, settings string) reloadable {
 	r := reloadable{dir: t.TempDir(), fenced: fenced{&realServers{
 		sign: "HASTATE_SERVER", parts: []string{"-dialect"}, path: "/v1/completions", read: readLlama,
 		gates: map[string]string{}, apis: map[string]string{},
@@ -34,7 +38,7 @@ func startReloadable(t *testing.T, settings string) reloadable {
 			return object{"model": "fake-1b", "prompt": "Once upon a time", "max_tokens": min(tokens, 4000), "stream": true}
 		},
 	}}}
-	r.install(t, r.newBinary(t))
+	r.install(t, binary)
 	r.servers = &servers{cluster: newCluster(t, options{program: filepath.Join(r.dir, "hanode"), nodeArgs: func(id string) []string {
 		at := addresses(t, 2)
 		r.gates[id], r.apis[id] = at[0], at[1]
@@ -174,6 +178,42 @@ func TestReload_RollingUpgradeUnderLoad(t *testing.T) {
 					return nil
 				})
 			}
+		})
+	}
+}
+
+// TestReload_FromRelease reloads each node from 0.3.0 to this version and back, under load. In each
+// mix of versions, the primary's model server is killed.
+func TestReload_FromRelease(t *testing.T) {
+	old := filepath.Join(buildRelease(t, release030), "hanode")
+	t.Parallel() // after the build, which would starve the clusters of other tests
+	for name, settings := range map[string]string{"defaults": "", "balanced": "gate: {balance: spread, resume: always}"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := startReloadableOn(t, old, settings)
+			stop, current := r.load(t, 2, 100), r.newBinary(t)
+			reloadTo := func(binary string, h *host) {
+				before := r.server(t, h)
+				r.install(t, binary)
+				reloadNode(t, h, "")
+				if after := r.server(t, h); after != before {
+					t.Errorf("the model server of %s was %d and is %d", h.id, before, after)
+				}
+			}
+			for i, h := range r.hosts {
+				reloadTo(current, h)
+				if running := reloadedFrom(current); len(running) != i+1 {
+					t.Fatalf("after %d reloads, the new binary runs as %v", i+1, running)
+				}
+				if primary, epoch := r.waitWhole(t, 0); i < len(r.hosts)-1 {
+					hit(t, r.server(t, primary), syscall.SIGKILL)
+					r.waitWhole(t, epoch)
+				}
+			}
+			for _, h := range r.hosts {
+				reloadTo(old, h)
+			}
+			stop()
 		})
 	}
 }

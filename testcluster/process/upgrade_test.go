@@ -30,6 +30,7 @@ type release struct {
 var (
 	release010 = release{"59b1506", "v0.1.0", feature.Level1}
 	release020 = release{"493affa9", "v0.2.0", feature.Level2}
+	release030 = release{"a08b2259", "v0.3.0", feature.Level3}
 )
 
 // buildRelease builds hanode, hactl and testdata/oldclient from the source of the release, and
@@ -38,8 +39,8 @@ func buildRelease(t *testing.T, r release) string {
 	t.Helper()
 	dir := t.TempDir()
 	const script = `git -C ../.. archive -o "$1/source.tar" "$2" && tar -xf "$1/source.tar" -C "$1" && cp -r testdata/oldclient "$1" &&
-		go -C "$1" build -buildvcs=false -ldflags "-X github.com/hastate/hastate/internal/build.version=$3" -o bin/ ./cmd/hanode ./cmd/hactl ./oldclient`
-	runBuild(t, "sh", "-c", script, "sh", dir, r.commit, r.version)
+		go -C "$1" build -buildvcs=false -ldflags "-X $4/build.version=$3 -X $4/base/build.version=$3" -o bin/ ./cmd/hanode ./cmd/hactl ./oldclient`
+	runBuild(t, "sh", "-c", script, "sh", dir, r.commit, r.version, "github.com/hastate/hastate/internal")
 	return filepath.Join(dir, "bin")
 }
 
@@ -59,6 +60,8 @@ type upgrade struct {
 func TestUpgrade(t *testing.T) { testUpgrade(t, release010) }
 
 func TestUpgradeFrom020(t *testing.T) { testUpgrade(t, release020) }
+
+func TestUpgradeFrom030(t *testing.T) { testUpgrade(t, release030) }
 
 func testUpgrade(t *testing.T, from release) {
 	t.Helper()

@@ -39,9 +39,15 @@ func compareSecurity(t *testing.T, conn *grpc.ClientConn, dir string) {
 
 // This test runs no node and sets the clock, because a running cluster drops outages after 400 days.
 func TestFixture_RecoveryAndAvailability(t *testing.T) {
-	dir := unpack(t, "v0.2.0", "segments")
+	t.Run("v0.2.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.2.0", feature.Level2) })
+	t.Run("v0.3.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.3.0", feature.Level3) })
+}
+
+func testRecoveryAndAvailability(t *testing.T, release string, level uint32) {
+	t.Helper()
+	dir := unpack(t, release, "segments")
 	state := openState(t, dir)
-	if state.FeatureLevel() != feature.Level2 || state.EraseBefore() == 0 {
+	if state.FeatureLevel() != level || state.EraseBefore() == 0 {
 		t.Errorf("feature level %d, purge at index %d", state.FeatureLevel(), state.EraseBefore())
 	}
 	generation, err := recovery.OpenGeneration(filepath.Join(dir, "data", recovery.File))
@@ -59,7 +65,14 @@ func TestFixture_RecoveryAndAvailability(t *testing.T) {
 }
 
 func TestFixture_BackupStore(t *testing.T) {
-	dir := unpack(t, "v0.2.0", "backups")
+	for _, release := range []string{"v0.2.0", "v0.3.0"} {
+		t.Run(release, func(t *testing.T) { testBackupStore(t, release) })
+	}
+}
+
+func testBackupStore(t *testing.T, release string) {
+	t.Helper()
+	dir := unpack(t, release, "backups")
 	location := filepath.Join(dir, "store")
 	store, err := backupstore.Open(backupstore.Config{Location: location})
 	if err != nil {

@@ -38,7 +38,7 @@ run_node() { # run_node NUMBER FLAG...: a node with a model server in group chat
   tls "n$1"
   hanode run "${tls[@]}" --node-id "n$1" --listen "${at}1" --http-listen '' "${@:2}" \
     --snapshot-interval 1s --snapshot-threshold 100 --snapshot-trailing 10 \
-    --group chat --instance-kind vllm --instance-target "http://${at}2" --instance-address "${at}2" \
+    --group chat --instance-kind vllm --instance-target "http://${at}2" --instance-address "127.0.0.1:${server_port:-170${1}2}" \
     --instance-interval 100ms --instance-version llama:v1 -- \
     fakeengine -models '{name}-{version}' -dialect vllm -http "${at}2" -control "${at}3" -metrics "${at}4" \
     >>"$work/log" 2>&1 &
@@ -169,3 +169,37 @@ await hactl backup now
 hactl backup list -o json >expected/backups.json
 stop TERM
 pack backups store
+
+hactl init --help >/dev/null 2>&1 || exit 0 # the rest is new in 0.3.0
+mkdir -p "$work/init/expected"
+cd "$work/init"
+HOME=$work XDG_CONFIG_HOME=$work command hactl init --dir prod --hosts 10.0.0.1,10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.100 \
+  --preset llamacpp --backup-to /mnt/backups/prod -- /opt/llama-server --model /srv/model.gguf --metrics >/dev/null
+find prod \( -name '*.pem' -o -name '*.key' \) -delete
+pack init prod
+
+python3 - <<'END' &
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+class Responses(BaseHTTPRequestHandler):
+    def do_POST(self) -> None:
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.send_response(200)
+        self.send_header("Content-Type", "application/json")
+        self.end_headers()
+        self.wfile.write(b'{"id":"upstream","status":"completed","output":[{"type":"message","role":"assistant","content":"the answer"}]}')
+
+HTTPServer(("127.0.0.1", 17016), Responses).serve_forever()
+END
+nodes+=($!)
+mkdir -p "$work/responses/expected"
+cd "$work/responses"
+printf 'web: %s\nbatch: %s\n' web-key-0123456789abcdef batch-key-0123456789abcdef >keys
+server_port=17016 run_node 1 --data-dir data --bootstrap-expect 1 --instance-fence kill \
+  --gate-listen 127.0.0.1:17015 --gate-api-keys-file keys --gate-store-responses --gate-responses-ttl 87600h
+await shows GROUP_PHASE_SERVING primary chat
+respond() { curl -sSf -H 'Authorization: Bearer web-key-0123456789abcdef' --json "$1" http://127.0.0.1:17015/v1/responses; }
+respond '{"input":"first question","user":"42"}' >expected/first.json
+respond "{\"input\":\"second question\",\"previous_response_id\":$(jq .id expected/first.json)}" >expected/second.json
+stop TERM
+pack responses data keys
