@@ -59,6 +59,7 @@ func grayFaults() []fault {
 			_, err := s.breakPrimary(ctx, func(h *rig.Host) error { return h.BreakEngine(serving.Crash) })
 			return broken{}, err
 		}},
+		{kind: "reload", what: "the primary's node reloads, and then another one", inject: reloadNodes},
 	}
 	for i, f := range all {
 		all[i].family, all[i].weight, all[i].alone, all[i].must = grayFamily, 2, true, true
@@ -70,6 +71,19 @@ func grayFaults() []fault {
 		}
 	}
 	return all
+}
+
+func reloadNodes(ctx context.Context, s *stage, d *draw) (broken, error) {
+	h := s.primary(ctx, s.groups[0])
+	if h == nil {
+		return broken{}, errNobody
+	}
+	ctx, cancel := context.WithTimeout(ctx, wholeTimeout)
+	defer cancel()
+	if err := h.Reload(ctx); err != nil {
+		return broken{}, err
+	}
+	return broken{}, d.other(s, h).Reload(ctx)
 }
 
 // impairDisks lasts longer than the availability check lets a group go without service.

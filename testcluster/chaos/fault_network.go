@@ -67,6 +67,9 @@ func (s *stage) between(a, b []int, p rig.Policy) error {
 			case s.cuts[link]:
 				p.Cut = true
 			}
+			if p.Reset > 0 && from == rig.Hub {
+				s.resets = append(s.resets, to)
+			}
 			if err := s.rig.Link(from, to).Set(p); err != nil {
 				return fmt.Errorf("link from %d to %d: %w", from, to, err)
 			}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/process/proc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/testcluster/chaos/check"
 	"github.com/hastate/hastate/testcluster/chaos/mutant"
@@ -39,7 +40,7 @@ func (r *run) startStreams(ctx context.Context) (stop func() []record.Stream) {
 			gates = append(gates, h.Gate())
 		}
 	}
-	return serving.StartClients(ctx, gates, r.stage.tls)
+	return serving.StartClients(ctx, gates, r.stage.tls, r.stage.rig.ClientKey())
 }
 
 // checkStreams judges what the clients of a chapter received.
@@ -52,9 +53,14 @@ func (r *run) checkStreams(ctx context.Context, streams []record.Stream) error {
 	if err := errors.Join(leaseErr, engineErr); err != nil {
 		return err
 	}
-	r.add(slices.Concat(check.Streams(streams), check.Fenced(streams, leases), check.Restarts(engines)))
+	r.add(slices.Concat(check.Streams(streams), check.Restarts(engines)))
 	if len(engines) == 0 || !slices.ContainsFunc(streams, func(s record.Stream) bool { return s.Error == "" && len(s.Tokens) > 0 }) {
 		r.violate("proof", "no complete stream with stamped tokens, or no start of a model server, was recorded")
+	}
+	if r.o.init {
+		r.add(slices.Concat(check.Survived(streams, r.history.faults, serving.FailRequests), check.Balanced(streams)))
+	} else {
+		r.add(check.Fenced(streams, leases)) // a balanced route needs no lease
 	}
 	failures, err := record.NewFile[record.Stream](filepath.Join(r.dir, "records", "failed-streams.jsonl"))
 	if err != nil {
@@ -104,6 +110,23 @@ func (r *run) compareCounts(ctx context.Context) {
 	})
 	if err != nil && ctx.Err() == nil {
 		r.violate("report", "clients counted %d complete and %d failed streams, but availability reports %v", counts.Complete, counts.Failed, counts.Reported)
+	}
+}
+
+// watchGates returns a function that lists the gates that clients have lost since this call.
+func (s *stage) watchGates() (lost func() []string) {
+	s.resets = nil
+	before := map[*rig.Host]*proc.Process{}
+	for _, h := range s.rig.Hosts() {
+		before[h] = h.Node()
+	}
+	return func() (gates []string) {
+		for _, h := range s.rig.Hosts() {
+			if p := h.Node(); p == nil || p != before[h] || !p.Running() || slices.Contains(s.resets, h.Index()) {
+				gates = append(gates, h.Gate())
+			}
+		}
+		return gates
 	}
 }
 

@@ -111,6 +111,8 @@ type options struct {
 	root    bool
 	// gates selects the recommended deployment: TLS, gates, and a preset that each node starts.
 	gates bool
+	// init adds the gate settings of "hactl init": keys, balancing, buffering and warming.
+	init bool
 	// burn is how many processes keep a core busy each, burnDisk likewise a disk.
 	burn, burnDisk int
 	watchdogOff    bool
@@ -142,6 +144,7 @@ func parse(args []string) (options, error) {
 	fs.IntVar(&o.groups, "groups", 2, "groups, each with a model server beside every node")
 	fs.StringVar(&o.profile, "profile", election.Lan.Name, "timeouts: fast, lan or wan")
 	fs.BoolVar(&o.gates, "gates", false, "run one group of vLLM imitations behind gates, with TLS and streaming clients")
+	fs.BoolVar(&o.init, "init", false, "like -gates, with the settings that 'hactl init' writes")
 	fs.IntVar(&o.chapter, "chapter", 8, "rounds after which everything is checked")
 	fs.BoolVar(&o.pairs, "pairs", true, "break two things at once now and then")
 	fs.IntVar(&o.burn, "burn", 0, "processes that keep a core busy each, meanwhile")
@@ -160,7 +163,7 @@ func parse(args []string) (options, error) {
 	if err := fs.Parse(args); err != nil {
 		return o, err
 	}
-	if o.root = *root; o.gates {
+	if o.root, o.gates = *root, o.gates || o.init; o.gates {
 		o.groups = 1
 	}
 	given := false

@@ -121,6 +121,9 @@ func (o hunt) one(ctx context.Context, m mutant.Mutant, dir string, seed uint64)
 	if m.Gates {
 		args = append(args, "-gates")
 	}
+	if m.Init {
+		args = append(args, "-init")
+	}
 	if m.LogStore != "" {
 		args = append(args, "-log-store", m.LogStore)
 	}

@@ -218,6 +218,7 @@ func (r *run) round(ctx context.Context) error {
 		return fmt.Errorf("round %d: before anything was broken: %w", r.report.Rounds, err)
 	}
 	f := record.Fault{Round: r.report.Rounds, Epochs: epochs, Began: clock.Boot{}.Now(), Harmless: true}
+	lostGates := r.stage.watchGates()
 	var picked []fault
 	if len(r.faults) == 0 { // a run without faults
 		f.Kind, f.What = "none", "nothing is broken"
@@ -238,7 +239,7 @@ func (r *run) round(ctx context.Context) error {
 	if err != nil && ctx.Err() == nil {
 		return fmt.Errorf("round %d (%s): %w", f.Round, f.What, err)
 	}
-	f.Whole = clock.Boot{}.Now()
+	f.Whole, f.LostGates = clock.Boot{}.Now(), lostGates()
 	if f.WholeEpochs, err = r.stage.epochs(ctx); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("round %d (%s): after it was whole: %w", f.Round, f.What, err)
 	}

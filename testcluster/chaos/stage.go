@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/process/proc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
@@ -47,6 +48,8 @@ type stage struct {
 	downed map[*rig.Host]bool
 	// cuts are the links, from and to, that a fault has cut.
 	cuts map[[2]int]bool
+	// resets are the hosts, by index, whose connections with clients this round has reset.
+	resets []int
 	// ended are processes that ended by themselves; the run looks and empties it.
 	ended []exited
 	// joined counts the nodes that were ever made, for their names.
@@ -71,7 +74,7 @@ func openStage(ctx context.Context, o options, dir, images string, say func(stri
 	}
 	layout := rig.Options{
 		Hosts: o.nodes + 1, Voters: o.nodes, Groups: s.groups, Dir: dir, Hanode: o.hanode, Model: []string{o.self, "model"},
-		Profile: o.profile, Root: o.root, Folders: !o.disks, Images: images, Seed: o.seed, NodeArgs: nodeArgs,
+		Profile: o.profile, Root: o.root, Folders: !o.disks, Images: images, Seed: o.seed, NodeArgs: nodeArgs, Init: o.init,
 	}
 	if o.gates {
 		layout.Groups, layout.Engine, layout.EngineGroup = nil, []string{o.self, "engine"}, s.groups[0]
@@ -189,52 +192,36 @@ func (s *stage) startNode(h *rig.Host) error {
 	return h.StartNode(s.starts[h])
 }
 
-// kill ends processes of hosts, all at once as far as that goes.
+// kill kills the nodes or model servers of hosts, all at once.
 func (s *stage) kill(nodes, models bool, hosts ...*rig.Host) error {
-	var errs []error
-	each := func(do func(p process) error) {
-		for _, h := range hosts {
-			if p := h.Node(); nodes && p != nil {
-				errs = append(errs, do(p))
-			}
-			for _, g := range s.groups {
-				if p := h.Model(g); models && p != nil {
-					errs = append(errs, do(p))
-				}
-			}
-		}
-	}
 	if nodes {
 		for _, h := range hosts {
 			s.downed[h] = true
 		}
 	}
-	each(func(p process) error { return p.Signal(syscall.SIGKILL) })
-	each(func(p process) error { return p.Kill() })
-	return errors.Join(errs...)
+	return rig.Kill(s.processes(nodes, models, hosts))
 }
 
-// process is the part of proc.Process that faults use.
-type process interface {
-	Signal(sig syscall.Signal) error
-	Kill() error
-	Running() bool
+// signal sends a signal to the nodes or model servers of hosts.
+func (s *stage) signal(sig syscall.Signal, nodes, models bool, hosts ...*rig.Host) (err error) {
+	for _, p := range s.processes(nodes, models, hosts) {
+		err = errors.Join(err, rig.Signal(p, sig))
+	}
+	return err
 }
 
-// signal sends a signal to what runs on hosts.
-func (s *stage) signal(sig syscall.Signal, nodes, models bool, hosts ...*rig.Host) error {
-	var errs []error
+func (s *stage) processes(nodes, models bool, hosts []*rig.Host) (all []*proc.Process) {
 	for _, h := range hosts {
 		if p := h.Node(); nodes && p != nil {
-			errs = append(errs, p.Signal(sig))
+			all = append(all, p)
 		}
 		for _, g := range s.groups {
 			if p := h.Model(g); models && p != nil {
-				errs = append(errs, p.Signal(sig))
+				all = append(all, p)
 			}
 		}
 	}
-	return errors.Join(errs...)
+	return all
 }
 
 // dial are the options of connections to nodes: no waiting when a

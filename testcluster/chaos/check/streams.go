@@ -3,6 +3,9 @@
 package check
 
 import (
+	"cmp"
+	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -15,6 +18,45 @@ func Streams(streams []record.Stream) []record.Violation {
 	for _, s := range streams {
 		if !strings.HasPrefix(s.Want, s.Text) || s.Error == "" && s.Text != s.Want {
 			f.add("", "a client of %s received %q with error %q, want %q", s.Gate, s.Text, s.Error, s.Want)
+		}
+	}
+	return f.violations()
+}
+
+// Survived checks that no request fails while its gate lives and one fault happens at a time. A
+// round of kind serverErrors makes a server respond with errors of its own, which clients may see.
+func Survived(streams []record.Stream, faults []record.Fault, serverErrors string) []record.Violation {
+	f := &found{check: "availability"}
+	for _, s := range streams {
+		if s.Error == "" {
+			continue
+		}
+		var during []string
+		excused := false
+		for _, fault := range faults {
+			if fault.Began <= s.Return && fault.Whole >= s.Call {
+				during = append(during, fmt.Sprintf("round %d (%s)", fault.Round, fault.What))
+				excused = excused || strings.Contains(fault.Kind, "+") || slices.Contains(fault.LostGates, s.Gate) ||
+					fault.Kind == serverErrors && strings.HasPrefix(s.Error, "500 ")
+			}
+		}
+		if !excused {
+			f.add("", "a %s request through %s failed in %s: %s", s.Kind, s.Gate, cmp.Or(strings.Join(during, " and "), "no round"), s.Error)
+		}
+	}
+	return f.violations()
+}
+
+// Balanced checks that a run with the "hactl init" settings has exercised them: each kind of
+// request was balanced and complete at least once.
+func Balanced(streams []record.Stream) []record.Violation {
+	f, balanced := &found{check: "proof"}, map[string]bool{}
+	for _, s := range streams {
+		balanced[s.Kind] = balanced[s.Kind] || s.Balanced && s.Error == ""
+	}
+	for _, kind := range slices.Sorted(maps.Keys(balanced)) {
+		if !balanced[kind] {
+			f.add("", "no %s request was balanced and complete", kind)
 		}
 	}
 	return f.violations()

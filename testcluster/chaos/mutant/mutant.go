@@ -52,8 +52,8 @@ type Mutant struct {
 	Faults string
 	// LogStore of the nodes, if the change is in only one of them; empty: hanode's default.
 	LogStore string
-	// Gates is set if the run needs -gates.
-	Gates bool
+	// Gates and Init are set if the run needs -gates or -init.
+	Gates, Init bool
 	// Limit is the time within which a run with these faults must catch it.
 	Limit time.Duration
 	// How says which fault gives it away, and what is then seen.

@@ -27,7 +27,7 @@ var faults = strings.Fields(`kill-node kill-model kill-host kill-all pause-node 
 	member-add-remove member-replace demote-promote transfer-leader snapshot-install
 	model-hang model-saturated model-prefill model-crash-on-promote model-slow-promote model-refuse model-ignore-promote model-stops-late model-lie
 	switchover failover-force pause-resume pause-lost concurrent-switchover late-grant damaged-backup old-log
-	stall-all stall-leading-primary cut-primary-leader quorum-blip crash-engine fail-requests block-gate`)
+	stall-all stall-leading-primary cut-primary-leader quorum-blip crash-engine fail-requests block-gate reload`)
 
 var checks = []string{Linearizability, OnePrimary, ExactlyOnce, Watch, Convergence, Promotion, History, FalseFailover, Durability, Availability, Stream, Fence, Restart, "report"}
 

@@ -6,9 +6,12 @@ import "github.com/hastate/hastate/internal/base/clock"
 
 // Stream is one streamed completion that a client requested from a gate.
 type Stream struct {
-	Gate   string        `json:"gate"`
-	Call   clock.Instant `json:"call"`
-	Return clock.Instant `json:"return"`
+	Gate string `json:"gate"`
+	// Kind is the kind of request. Balanced is set if its response came from a balanced route.
+	Kind     string        `json:"kind"`
+	Balanced bool          `json:"balanced,omitempty"`
+	Call     clock.Instant `json:"call"`
+	Return   clock.Instant `json:"return"`
 	// Text is what the client received, and Want the model's complete response.
 	Text string `json:"text"`
 	Want string `json:"want"`

@@ -26,6 +26,7 @@ type config struct {
 	AllowPlaintext  bool             `yaml:"allow_plaintext"`
 	Snapshot        snapshotConfig   `yaml:"snapshot"`
 	Instances       []instanceConfig `yaml:"instances"`
+	Gate            map[string]any   `yaml:"gate,omitempty"`
 }
 
 type snapshotConfig struct {
@@ -48,6 +49,7 @@ func (h *Host) writeConfig(id string, s NodeStart) (path string, err error) {
 		BootstrapExpect: s.Expect, Join: s.Join, Replica: s.Replica, Profile: h.rig.options.Profile, AllowPlaintext: true,
 		// Small, so that compaction and snapshot installs happen all the time.
 		Snapshot: snapshotConfig{Interval: time.Second, Threshold: 512, Trailing: 256},
+		Gate:     h.rig.initGate,
 	}
 	for k, group := range h.rig.options.Groups {
 		c.Instances = append(c.Instances, instanceConfig{

@@ -123,7 +123,7 @@ func (h *Host) processes() []*proc.Process {
 // Kill kills the node and the model servers at once with SIGKILL, and waits until
 // they are gone, for 10 s at most: a process that writes to a frozen disk does not
 // end before Thaw.
-func (h *Host) Kill() error { return kill(h.processes()) }
+func (h *Host) Kill() error { return Kill(h.processes()) }
 
 // SetClockRate sets how fast the clocks of the processes run that are started
 // from now on; 1 is right, 1.01 is 1 % fast.

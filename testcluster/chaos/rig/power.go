@@ -55,7 +55,7 @@ func (r *Rig) PowerCut(hosts ...*Host) error {
 	for _, h := range hosts {
 		processes = append(processes, h.processes()...)
 	}
-	errs = append(errs, kill(processes))
+	errs = append(errs, Kill(processes))
 	for _, h := range hosts {
 		if err := h.disk.unmount(); err != nil {
 			errs = append(errs, err)
@@ -66,11 +66,12 @@ func (r *Rig) PowerCut(hosts ...*Host) error {
 	return errors.Join(errs...)
 }
 
-// kill kills all at once, and waits until they are gone.
-func kill(processes []*proc.Process) error {
+// Kill kills all processes at once, and waits until they are gone. That includes reloaded nodes,
+// because a process counts as running until its output is closed.
+func Kill(processes []*proc.Process) error {
 	var errs []error
 	for _, p := range processes {
-		errs = append(errs, p.Signal(syscall.SIGKILL))
+		errs = append(errs, Signal(p, syscall.SIGKILL))
 	}
 	timer := time.NewTimer(killTimeout)
 	defer timer.Stop()

@@ -35,6 +35,8 @@ type Options struct {
 	// Groups. The nodes then have gates and TLS.
 	Engine      []string
 	EngineGroup string
+	// Init gives the gates the settings that "hactl init" writes. It needs Engine.
+	Init bool
 	// Profile of the timeouts: fast, lan or wan; empty: lan.
 	Profile string
 	// Root: namespaces and disks. The program is inside (see Enter).
@@ -69,6 +71,9 @@ type Rig struct {
 	sockets, temporary string
 	logs               sync.WaitGroup // goroutines that close log files of ended processes
 	closed             bool
+	// initGate is the gate section of "hactl init", and clientKey the key that it accepts.
+	initGate  map[string]any
+	clientKey string
 }
 
 // Open makes the hosts and starts nothing. With Root it takes about 0.2 s per
@@ -102,6 +107,11 @@ func Open(ctx context.Context, o Options) (_ *Rig, err error) {
 	}
 	if err := r.makeSockets(); err != nil {
 		return nil, err
+	}
+	if o.Init {
+		if err := r.runInit(); err != nil {
+			return nil, fmt.Errorf("hactl init: %w", err)
+		}
 	}
 	if !o.Root {
 		return r, r.openLoopback()
@@ -229,7 +239,7 @@ func (r *Rig) Close() error {
 		}
 		processes = append(processes, h.processes()...)
 	}
-	errs = append(errs, kill(processes))
+	errs = append(errs, Kill(processes))
 	r.logs.Wait()
 	for _, h := range r.hosts {
 		if h.disk != nil {

@@ -17,6 +17,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/tidwall/gjson"
+
 	"github.com/hastate/hastate/examples/fakeengine/engine"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
@@ -32,16 +34,29 @@ const (
 // lengths are the tokens that the clients of each gate request. The longest outlasts a lease.
 var lengths = []int{2, 20, 70}
 
+// The kinds of request.
+const (
+	completion = "completion"
+	chat       = "chat"
+	toolCall   = "tool call"
+	unstreamed = "unstreamed"
+)
+
 // StartClients streams completions through each gate, without retries. stop waits for the running
-// streams and returns all that reached a gate.
-func StartClients(ctx context.Context, gates []string, secure *tls.Config) (stop func() []record.Stream) {
+// streams and returns all that reached a gate. With a key, the gates have the "hactl init" settings,
+// and the clients also send tool calls, requests that are not streamed, and prompts worth warming.
+func StartClients(ctx context.Context, gates []string, secure *tls.Config, key string) (stop func() []record.Stream) {
+	kinds, padding := []string{chat, completion}, ""
+	if key != "" {
+		kinds, padding = append(kinds, toolCall, unstreamed), strings.Repeat(" Take your time.", 160)
+	}
 	var (
 		clients sync.WaitGroup
 		stopped atomic.Bool
 		mu      sync.Mutex
 		streams []record.Stream
 	)
-	for _, gate := range gates {
+	for g, gate := range gates {
 		for i, tokens := range lengths {
 			clients.Go(func() {
 				client := &http.Client{Timeout: streamTimeout, Transport: &http.Transport{
@@ -49,8 +64,9 @@ func StartClients(ctx context.Context, gates []string, secure *tls.Config) (stop
 				}}
 				defer client.CloseIdleConnections()
 				for n := 0; retry.Sleep(ctx, 100*time.Millisecond) == nil && !stopped.Load(); n++ {
-					s := record.Stream{Gate: gate, Call: clock.Boot{}.Now()}
-					err := stream(ctx, client, &s, n%2 == 0, tokens)
+					s := record.Stream{Gate: gate, Kind: kinds[(n+g)%len(kinds)], Call: clock.Boot{}.Now()}
+					question := fmt.Sprintf("Tell me story %d-%d-%d.%s", g, i, n, padding) // each is a conversation of its own
+					err := request(ctx, client, &s, key, question, tokens)
 					if op := (*net.OpError)(nil); errors.As(err, &op) && op.Op == "dial" {
 						continue
 					} else if err != nil {
@@ -71,20 +87,29 @@ func StartClients(ctx context.Context, gates []string, secure *tls.Config) (stop
 	}
 }
 
-func stream(ctx context.Context, client *http.Client, s *record.Stream, chat bool, tokens int) error {
-	const question = "Tell me a long story"
+func request(ctx context.Context, client *http.Client, s *record.Stream, key, question string, tokens int) error {
 	path, input, prompt := "/v1/completions", `"prompt":"`+question+`"`, question
-	if chat {
-		path, input = "/v1/chat/completions", `"messages":[{"role":"user","content":"`+question+`"}]`
-		prompt = engine.Chat([]engine.Message{{Role: "user", Content: question}}, false)
+	if s.Kind != completion {
+		list := `[{"role":"user","content":"` + question + `"}]`
+		var messages []engine.Message
+		if err := json.Unmarshal([]byte(list), &messages); err != nil {
+			return err
+		}
+		path, input, prompt = "/v1/chat/completions", `"messages":`+list, engine.Chat(messages, false)
 	}
 	s.Want = engine.Text(engine.DefaultModel, prompt, tokens)
-	body := fmt.Sprintf(`{"model":%q,%s,"stream":true,"temperature":0,"max_tokens":%d}`, engine.DefaultModel, input, tokens)
+	if s.Kind == toolCall {
+		input, s.Want = input+`,"tools":[`+tool+`]`, argumentsPrefix+escape(s.Want)+argumentsSuffix
+	}
+	body := fmt.Sprintf(`{"model":%q,%s,"stream":%t,"temperature":0,"max_tokens":%d}`, engine.DefaultModel, input, s.Kind != unstreamed, tokens)
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+s.Gate+path, strings.NewReader(body))
 	if err != nil {
 		return err
 	}
 	req.Header = http.Header{"Content-Type": {"application/json"}, "User-Agent": {userAgent}}
+	if key != "" {
+		req.Header.Set("Authorization", "Bearer "+key)
+	}
 	res, err := client.Do(req)
 	if err != nil {
 		return err
@@ -93,6 +118,14 @@ func stream(ctx context.Context, client *http.Client, s *record.Stream, chat boo
 	if res.StatusCode != http.StatusOK {
 		text, _ := io.ReadAll(io.LimitReader(res.Body, 1024)) // the status is the error
 		return fmt.Errorf("%s: %s", res.Status, text)
+	}
+	s.Balanced = res.Header.Get("X-HA-Server") != ""
+	if s.Kind == unstreamed {
+		whole, err := io.ReadAll(res.Body)
+		if err == nil {
+			s.Text = gjson.GetBytes(whole, "choices.0.message.content").Str
+		}
+		return err
 	}
 	return readEvents(res.Body, s)
 }
@@ -110,7 +143,10 @@ func readEvents(body io.Reader, s *record.Stream) (failure error) {
 			Stamp   string `json:"system_fingerprint"`
 			Choices []struct {
 				Text  string
-				Delta struct{ Content string }
+				Delta struct {
+					Content   string
+					ToolCalls []struct{ Function struct{ Arguments string } } `json:"tool_calls"`
+				}
 			}
 		}
 		if err := json.Unmarshal([]byte(data), &event); err != nil || event.Error != nil {
@@ -118,6 +154,9 @@ func readEvents(body io.Reader, s *record.Stream) (failure error) {
 		}
 		for _, choice := range event.Choices {
 			s.Text += choice.Text + choice.Delta.Content
+			for _, call := range choice.Delta.ToolCalls {
+				s.Text += call.Function.Arguments
+			}
 		}
 		token := record.Token{Received: clock.Boot{}.Now()}
 		if _, err := fmt.Sscan(event.Stamp, &token.Node, &token.Generated); err == nil {

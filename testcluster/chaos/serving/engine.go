@@ -85,7 +85,8 @@ func stamping(node string, target *url.URL, failing *atomic.Bool) http.Handler {
 	proxy := httputil.NewSingleHostReverseProxy(target)
 	proxy.ModifyResponse = func(res *http.Response) error {
 		if strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {
-			res.Body = &stamper{Closer: res.Body, lines: bufio.NewReader(res.Body), node: node}
+			caller, _ := res.Request.Context().Value(toolCallerKey{}).(*toolCaller)
+			res.Body = &stamper{Closer: res.Body, lines: bufio.NewReader(res.Body), node: node, caller: caller}
 		}
 		return nil
 	}
@@ -94,10 +95,18 @@ func stamping(node string, target *url.URL, failing *atomic.Bool) http.Handler {
 			http.Error(w, "CUDA error", http.StatusInternalServerError)
 			return
 		}
-		_ = http.NewResponseController(w).EnableFullDuplex() // or the response can close the request body under the proxy
+		body, err := io.ReadAll(r.Body)
+		if err != nil {
+			return // the caller has left
+		}
+		if r.Body = io.NopCloser(bytes.NewReader(body)); bytes.Contains(body, []byte(`"tools"`)) {
+			r = r.WithContext(context.WithValue(r.Context(), toolCallerKey{}, &toolCaller{}))
+		}
 		proxy.ServeHTTP(w, r)
 	})
 }
+
+type toolCallerKey struct{}
 
 // stamper sets system_fingerprint in each event to "NODE TIME".
 type stamper struct {
@@ -105,6 +114,8 @@ type stamper struct {
 	lines *bufio.Reader
 	node  string
 	ready bytes.Buffer
+	// caller is nil unless the request has tools.
+	caller *toolCaller
 }
 
 func (s *stamper) Read(p []byte) (int, error) {
@@ -112,6 +123,9 @@ func (s *stamper) Read(p []byte) (int, error) {
 		line, err := s.lines.ReadBytes('\n')
 		if err != nil {
 			return 0, err
+		}
+		if s.caller != nil {
+			line = s.caller.rewrite(line)
 		}
 		if event, ok := bytes.CutSuffix(line, []byte("}\n")); ok {
 			line = fmt.Appendf(event, `,"system_fingerprint":"%s %d"}`+"\n", s.node, clock.Boot{}.Now())
