@@ -35,6 +35,8 @@ const (
 	retireTimeout = time.Hour
 	// runningBinary stays valid when the file is replaced.
 	runningBinary = "/proc/self/exe"
+
+	alreadyReloading = "the node is already reloading or stopping"
 )
 
 // serverPipes name the files of child.Release.
@@ -142,34 +144,22 @@ func (r *reloader) watch(ctx context.Context, n *node.Node) (_ context.Context, 
 		r.Close()
 		return ctx, func() { cancel(nil) }
 	}
-	var busy atomic.Bool
-	requests := make(chan reloadRequest, 1)
+	requests := make(chan reloadRequest)
 	// stop does not wait for it, because a status request may wait for a stalled disk.
 	go reload.Serve(r.control, func(req controlRequest, respond func(controlResponse)) {
-		switch {
-		case !req.Reload:
+		if !req.Reload {
 			respond(controlResponse{Version: build.Version(), Pending: n.Pending(), Routes: n.RoutingTable()})
-		case ctx.Err() != nil || busy.Swap(true):
-			respond(controlResponse{Error: "the node is already reloading or stopping"})
-		default:
-			requests <- reloadRequest{controlRequest: req, respond: func(res controlResponse) { busy.Store(false); respond(res) }}
+			return
+		}
+		select {
+		case requests <- reloadRequest{controlRequest: req, respond: respond}:
+		case <-ctx.Done():
+			respond(controlResponse{Error: alreadyReloading})
 		}
 	})
 	var preparing sync.WaitGroup
 	preparing.Go(func() {
-		for ctx.Err() == nil {
-			req := reloadRequest{controlRequest: controlRequest{Force: true}, unchanged: true, respond: func(controlResponse) {}}
-			select {
-			case req = <-requests:
-			case <-n.ReloadRequested():
-			case <-ctx.Done():
-				continue
-			}
-			if err := r.prepare(ctx, n, req); err != nil {
-				r.refuse(req, err)
-				continue
-			}
-			r.accepted = req
+		if r.acceptReload(ctx, requests, n.ReloadRequested(), func(req reloadRequest) error { return r.prepare(ctx, n, req) }) {
 			cancel(node.ErrReload)
 		}
 		if !errors.Is(context.Cause(ctx), node.ErrReload) {
@@ -177,6 +167,41 @@ func (r *reloader) watch(ctx context.Context, n *node.Node) (_ context.Context, 
 		}
 	})
 	return ctx, func() { cancel(nil); _ = r.control.Close(); preparing.Wait() }
+}
+
+// acceptReload prepares one reload at a time until one succeeds, which becomes r.accepted, or ctx
+// ends. It answers every other request. own signals the node's wish to reload itself.
+func (r *reloader) acceptReload(ctx context.Context, requests <-chan reloadRequest, own <-chan struct{}, prepare func(reloadRequest) error) bool {
+	for ctx.Err() == nil {
+		req := reloadRequest{controlRequest: controlRequest{Force: true}, unchanged: true, respond: func(controlResponse) {}}
+		select {
+		case req = <-requests:
+		case <-own:
+		case <-ctx.Done():
+			return false
+		}
+		prepared := make(chan error, 1)
+		go func() { prepared <- prepare(req) }()
+		err := refuseUntil(prepared, requests)
+		if err == nil {
+			r.accepted = req
+			return true
+		}
+		r.refuse(req, err)
+	}
+	return false
+}
+
+// refuseUntil refuses requests until it receives a result, which it returns.
+func refuseUntil(result <-chan error, requests <-chan reloadRequest) error {
+	for {
+		select {
+		case err := <-result:
+			return err
+		case req := <-requests:
+			req.respond(controlResponse{Error: alreadyReloading})
+		}
+	}
 }
 
 func (r *reloader) refuse(req reloadRequest, err error) {
