@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/hastate/hastate/gate/internal/balance"
 )
@@ -30,7 +31,7 @@ const (
 	headerServer = "X-Ha-Server"
 	// headerBalance marks a balanced request between gates, and holds its placement as a URL query.
 	headerBalance = "X-Ha-Balance"
-	// reasonFull is the reason with which a gate refuses a request above its placement's limit.
+	// reasonFull goes with refusedFull. Release 0.3.0 looks for it.
 	reasonFull = "the model server is full"
 )
 
@@ -58,6 +59,8 @@ type balanceState struct {
 	full []string
 	// choice is the metric label of the current target.
 	choice string
+	// began is when the local server got the attempt, or zero if it was full then.
+	began time.Time
 }
 
 // acceptBalanced reads the placement of another gate's request, if it has one.
@@ -86,23 +89,13 @@ func (g *Gate) allowBalancing(x *exchange) {
 // needsSlot reports whether a request counts against a server's capacity.
 func (x *exchange) needsSlot() bool { return x.length != 0 && !x.Unrated }
 
-// balancedAt is the target for a node's server.
-func (g *Gate) balancedAt(group, node string) target {
-	if node == g.cfg.Node {
-		return target{local: g.local[group], balanced: true}
-	}
-	return target{node: node, balanced: true}
-}
-
 // chooseBalanced returns the best server that has not refused or failed the request, and sets its placement.
 func (g *Gate) chooseBalanced(x *exchange) (target, bool) {
 	if x.peer {
-		return g.balancedAt(x.Group, g.cfg.Node), g.local[x.Group] != nil
+		return target{local: g.local[x.Group], balanced: true}, g.local[x.Group] != nil
 	}
-	s := x.balanced
-	servers := slices.DeleteFunc(g.servers(x.Group), func(server balance.Server) bool {
-		return x.fallback.avoids(g.balancedAt(x.Group, server.Node))
-	})
+	s, p := x.balanced, g.pools[x.Group]
+	servers := slices.DeleteFunc(p.servers(), func(server balance.Server) bool { return x.fallback.avoids(p.target(server.Node)) })
 	if len(servers) == 0 {
 		return target{}, false
 	}
@@ -116,7 +109,7 @@ func (g *Gate) chooseBalanced(x *exchange) (target, bool) {
 	if i := slices.IndexFunc(servers, func(other balance.Server) bool { return other.Node != node }); i >= 0 {
 		s.second = servers[i].Node
 	}
-	return g.balancedAt(x.Group, node), true
+	return p.target(node), true
 }
 
 // place picks one of the ordered servers, and sets limit and choice.
@@ -137,18 +130,18 @@ func (s *balanceState) place(servers []balance.Server, mode Balance) string {
 }
 
 // overflows reports whether an attempt failed only because its server is full, and notes that.
-func (g *Gate) overflows(x *exchange, t target, f *failure) bool {
-	if x.peer || !t.balanced || f.reason != reasonFull || x.balanced.limit == 0 {
+func (x *exchange) overflows(node string, f *failure) bool {
+	if x.peer || !x.at.balanced || f.refusal != refusedFull || x.balanced.limit == 0 {
 		return false
 	}
-	x.balanced.full = append(x.balanced.full, t.name(g.cfg.Node))
+	x.balanced.full = append(x.balanced.full, node)
 	return true
 }
 
 // markBalanced tells the client which server responds.
-func (g *Gate) markBalanced(x *exchange, res *http.Response) {
+func (m *metrics) markBalanced(x *exchange, res *http.Response) {
 	res.Header.Set(headerServer, x.node)
 	if x.balanced.full = nil; !x.peer && x.needsSlot() {
-		g.metrics.balanced.WithLabelValues(x.Group, x.node, x.balanced.choice).Inc()
+		m.balanced.WithLabelValues(x.Group, x.node, x.balanced.choice).Inc()
 	}
 }

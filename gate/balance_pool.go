@@ -3,18 +3,16 @@
 package gate
 
 import (
-	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"math"
 	"net/http"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/gate/internal/peers"
 )
 
 const (
@@ -29,21 +27,26 @@ const (
 // pool is what a gate knows about the servers of a group that it balances. It comes straight from
 // their gates, and so needs no quorum.
 type pool struct {
+	cfg   *Config
+	group string
+	// local is nil unless this node has a server of the group.
+	local *localServer
+	gates *peers.Set
 	// spills is set if a route has BalanceSpill.
 	spills bool
+	// refreshed belongs to the watcher.
+	refreshed time.Time
 
-	// mu guards the fields below.
-	mu      sync.Mutex
-	reports map[string]balance.Report
-	polling map[string]bool
-	load    float64
+	// mu guards load, the average number of running requests.
+	mu   sync.Mutex
+	load float64
 }
 
-func newPools(s *Settings) map[string]*pool {
+func newPools(cfg *Config, local map[string]*localServer, gates *peers.Set) map[string]*pool {
 	pools := map[string]*pool{}
-	for _, r := range s.allRoutes() {
+	for _, r := range cfg.allRoutes() {
 		if r.Balance != "" && pools[r.Group] == nil {
-			pools[r.Group] = &pool{reports: map[string]balance.Report{}, polling: map[string]bool{}}
+			pools[r.Group] = &pool{cfg: cfg, group: r.Group, local: local[r.Group], gates: gates}
 		}
 		if r.Balance == BalanceSpill {
 			pools[r.Group].spills = true
@@ -52,109 +55,56 @@ func newPools(s *Settings) map[string]*pool {
 	return pools
 }
 
-func (g *Gate) members(group string) []string {
-	if g.cfg.Members != nil {
-		return g.cfg.Members(group)
+func (p *pool) members() []string {
+	if p.cfg.Members != nil {
+		return p.cfg.Members(p.group)
 	}
-	return slices.DeleteFunc(append([]string{g.cfg.Cluster.Primary(group).Node}, g.candidates(group)...), func(node string) bool { return node == "" })
+	return slices.DeleteFunc(append([]string{p.cfg.Cluster.Primary(p.group).Node}, p.cfg.candidates(p.group)...), func(node string) bool { return node == "" })
 }
 
-// servers returns the members of a balanced group that accept requests, in priority order.
-func (g *Gate) servers(group string) (servers []balance.Server) {
-	p, members, own := g.pools[group], g.members(group), g.local[group].report()
-	p.mu.Lock()
-	p.reports[g.cfg.Node] = own
-	for _, node := range members {
-		if r := p.reports[node]; r.Accepting {
+// target is that of a member.
+func (p *pool) target(node string) target {
+	if node == p.cfg.Node {
+		return target{local: p.local, balanced: true}
+	}
+	return target{node: node, balanced: true}
+}
+
+// report returns a member's latest report. silent is set if its gate did not send one in time.
+func (p *pool) report(node string) (_ balance.Report, silent bool) {
+	if node == p.cfg.Node {
+		return p.local.report(), false
+	}
+	return p.gates.Report(node, p.group)
+}
+
+// servers returns the members that accept requests, in priority order.
+func (p *pool) servers() (servers []balance.Server) {
+	for _, node := range p.members() {
+		if r, _ := p.report(node); r.Accepting {
 			servers = append(servers, balance.Server{Node: node, Report: r})
 		}
 	}
-	p.mu.Unlock()
 	balance.MarkDegraded(servers)
 	return servers
 }
 
-// watchPool keeps a pool's reports current until ctx ends.
-func (g *Gate) watchPool(ctx context.Context, group string) {
-	var polls sync.WaitGroup
-	defer polls.Wait()
-	p := g.pools[group]
-	every(ctx, reportInterval, func() {
-		load, members := balance.Load(g.servers(group)), g.members(group)
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		p.load += (float64(load) - p.load) * float64(reportInterval) / float64(loadWindow)
-		for node, r := range p.reports {
-			if r.Running > 0 {
-				members = append(members, node) // a former member may yet drain or hang
-			}
+// refresh is the watcher's round: it polls the members, and updates the average load.
+func (p *pool) refresh(now time.Time) {
+	elapsed := now.Sub(p.refreshed)
+	if elapsed < reportInterval {
+		return
+	}
+	p.refreshed = now
+	for _, node := range p.members() {
+		if node != p.cfg.Node {
+			p.gates.Poll(node, p.group, reportInterval/2)
 		}
-		for _, node := range members {
-			if !p.polling[node] {
-				p.polling[node] = true
-				polls.Go(func() { g.poll(ctx, group, node) })
-			}
-		}
-	})
-}
-
-// poll updates a server's report. If it drains or its host hangs, this gate's requests move to the others.
-func (g *Gate) poll(ctx context.Context, group, node string) {
-	report, err := g.fetchReport(ctx, group, node)
-	p, hung := g.pools[group], errors.Is(err, context.DeadlineExceeded)
+	}
+	load := balance.Load(p.servers())
 	p.mu.Lock()
-	p.reports[node] = report
-	delete(p.polling, node)
-	p.mu.Unlock()
-	if !hung && !report.Draining {
-		return
-	}
-	t, others := g.balancedAt(group, node), g.servers(group)
-	if len(others) == 0 {
-		return
-	}
-	model := g.modelOf(group, others[0].Node)
-	for _, x := range g.runningAt(group, t) {
-		x.mu.Lock()
-		s := x.stream
-		x.mu.Unlock()
-		if since := x.since.Load(); hung && since != 0 && time.Since(time.Unix(0, since)) >= reportTimeout/2 {
-			g.cancelAt(x, t, true)
-		} else if !hung && s != nil {
-			s.move(model, drainMove)
-		}
-	}
-}
-
-// runningAt returns the requests at a balanced target.
-func (g *Gate) runningAt(group string, t target) (running []*exchange) {
-	if t.local != nil {
-		return t.local.slots.exchanges()
-	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	for x, r := range g.remote {
-		if x.Group == group && r.target == t {
-			running = append(running, x)
-		}
-	}
-	return running
-}
-
-func (g *Gate) fetchReport(ctx context.Context, group, node string) (report balance.Report, err error) {
-	if node == g.cfg.Node {
-		return g.local[group].report(), nil
-	}
-	peer, _ := g.cfg.Cluster.Peer(node) // the dial fails if it is unknown
-	c := sideChannel{through: g.peers.http1, address: peer.poolName(node), limit: bufferBytes, header: http.Header{
-		headerPass: {peer.Pass}, headerGroup: {group}, headerReport: {"1"},
-		headerEpoch: {strconv.FormatUint(math.MaxUint64, 10)}, // makes an older gate refuse it
-	}}
-	_, body, err := c.do(ctx, max(reportTimeout, g.cfg.probeTimeout), http.MethodGet, "/", nil)
-	if err == nil {
-		err = json.Unmarshal(body, &report)
-	}
-	return report, err
+	defer p.mu.Unlock()
+	p.load += (float64(load) - p.load) * min(elapsed, 2*reportInterval).Seconds() / loadWindow.Seconds()
 }
 
 // serveReport serves another gate's request for a report, and reports whether r is one.
@@ -166,11 +116,11 @@ func (g *Gate) serveReport(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-// poolProblems are those of a balanced group. They are the same at every gate, so of the gates that
+// problems are what an operator should fix. They are the same at every gate, so of the gates that
 // are members only the first reports them.
-func (g *Gate) poolProblems(group string) (lines []string) {
-	p, servers := g.pools[group], g.servers(group)
-	if slices.IndexFunc(servers, func(s balance.Server) bool { return s.Node == g.cfg.Node }) > 0 {
+func (p *pool) problems() (lines []string) {
+	group, servers := p.group, p.servers()
+	if slices.IndexFunc(servers, func(s balance.Server) bool { return s.Node == p.cfg.Node }) > 0 {
 		return nil
 	}
 	for i, s := range servers {

@@ -31,6 +31,6 @@ func (b *localServer) detectStore(ctx context.Context, c sideChannel) bool {
 
 // mayStore reports whether a server of a balanced group might keep a response for a later request.
 func (g *Gate) mayStore(group string) bool {
-	pool := g.servers(group)
+	pool := g.pools[group].servers()
 	return len(pool) == 0 || slices.ContainsFunc(pool, func(s balance.Server) bool { return !s.StoresNothing })
 }

@@ -6,19 +6,15 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"io"
-	"maps"
 	"net/http"
-	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/balance"
-	"github.com/hastate/hastate/internal/base/retry"
 )
-
-var errServerFailed = errors.New("the model server has failed")
 
 // InstanceStatus is what a node's health checks know about its model server.
 type InstanceStatus struct {
@@ -39,37 +35,20 @@ func (b *localServer) status() InstanceStatus {
 	return b.Status()
 }
 
-// slots are the balanced requests at the local server, from all gates. They run without a lease.
+// slots is the state with which the local server admits and measures balanced requests from all gates.
 type slots struct {
-	// mu guards the fields below.
-	mu sync.Mutex
-	// running has when each request began, or the zero time if it had to queue.
-	running map[*exchange]time.Time
-	// used counts those that need a slot, and withdrawn the calls of Withdraw that are in effect.
-	used, withdrawn int
-	meter           balance.Meter
-	overflow        balance.Overflow
+	// withdrawn counts the calls of Withdraw that are in effect.
+	withdrawn atomic.Int64
+
+	// mu guards the fields below, and serializes admissions.
+	mu       sync.Mutex
+	meter    balance.Meter
+	overflow balance.Overflow
 }
 
-func (s *slots) exchanges() []*exchange {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Collect(maps.Keys(s.running))
-}
-
-func (s *slots) cut(why error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for x := range s.running {
-		x.cancel(why)
-	}
-}
-
-// drained waits until all requests have ended or were cut.
-func (s *slots) drained(ctx context.Context) error {
-	return retry.Poll(ctx, overduePoll, func() bool {
-		return !slices.ContainsFunc(s.exchanges(), func(x *exchange) bool { return !x.wasCut() })
-	})
+// awaitBalanced waits until the server has no balanced attempts.
+func (b *localServer) awaitBalanced(ctx context.Context) error {
+	return b.attempts.Wait(ctx, b.key(), func(c attempts.Count) bool { return c.Balanced == 0 })
 }
 
 // demoting reports whether a demotion that would end the server's requests is in progress.
@@ -82,47 +61,35 @@ func (b *localServer) report() balance.Report {
 	if b == nil {
 		return balance.Report{}
 	}
-	r := balance.Report{Accepting: b.Ready(), Draining: b.demoting() || b.status().Isolated, Running: b.count(), Capacity: b.capacity(), Weight: cmp.Or(b.Weight, 1)}
-	r.StoresNothing = b.storesNothing.Load()
-	s := &b.slots
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	r.Draining = r.Draining || s.withdrawn > 0
-	r.Accepting, r.Running, r.Pace = r.Accepting && !r.Draining, r.Running+s.used, s.meter.Pace(time.Now())
+	r := balance.Report{Running: b.count().Load(), Capacity: b.capacity(), Weight: cmp.Or(b.Weight, 1), StoresNothing: b.storesNothing.Load()}
+	r.Draining = b.demoting() || b.status().Isolated || b.slots.withdrawn.Load() > 0
+	r.Accepting = b.Ready() && !r.Draining
+	b.slots.mu.Lock()
+	defer b.slots.mu.Unlock()
+	r.Pace = b.slots.meter.Pace(time.Now())
 	return r
 }
 
 // takeSlot admits a balanced request. The caller ends the attempt if it fails.
 func (b *localServer) takeSlot(x *exchange) *failure {
-	s, leased, capacity, need := &b.slots, b.count(), b.capacity(), 0
-	if x.needsSlot() {
-		need = 1
-	}
+	s, capacity := &b.slots, b.capacity()
 	s.mu.Lock()
-	running, withdrawn := leased+s.used, s.withdrawn > 0
-	if need > 0 && !s.overflow.Admit(x.balanced.conversation, running, x.balanced.limit) {
+	running := b.count().Load()
+	if x.needsSlot() && !s.overflow.Admit(x.balanced.conversation, running, x.balanced.limit) {
 		s.mu.Unlock()
-		return failureIf(true, reasonFull)
+		return refuseAs(refusedFull, reasonFull)
 	}
-	s.used += need
-	if s.running[x] = time.Now(); capacity > 0 && running >= capacity {
-		s.running[x] = time.Time{}
-	}
+	b.attempts.Add(x.attempt)
 	s.mu.Unlock()
-	resumeWarming := func() {}
-	if need > 0 {
-		resumeWarming = b.warming.Yield()
+	if x.balanced.began = time.Now(); capacity > 0 && running >= capacity {
+		x.balanced.began = time.Time{}
 	}
-	x.leave = func(x *exchange) {
-		resumeWarming()
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.used -= need
-		delete(s.running, x)
+	if x.needsSlot() {
+		x.resumeWarming = b.warming.Yield()
 	}
 	// These checks come last, so that no request slips in behind a drain.
 	otherModel := b.Status != nil && b.Status().Model != x.balanced.model
-	return failureIf(withdrawn || b.demoting() || !b.Ready() || otherModel, "the model server is draining or not ready")
+	return failureIf(s.withdrawn.Load() > 0 || b.demoting() || !b.Ready() || otherModel, "the model server is draining or not ready")
 }
 
 // Withdraw keeps balanced requests from the local instance of a group until restore is called. It
@@ -132,35 +99,17 @@ func (g *Gate) Withdraw(ctx context.Context, group string) (restore func()) {
 	if b == nil {
 		return func() {}
 	}
-	add := func(n int) {
-		b.slots.mu.Lock()
-		defer b.slots.mu.Unlock()
-		b.slots.withdrawn += n
+	if b.slots.withdrawn.Add(1); b.awaitBalanced(ctx) != nil {
+		b.raise(event{Event: attempts.WithdrawalExpired})
 	}
-	if add(1); b.slots.drained(ctx) != nil {
-		b.slots.cut(errDrained)
-	}
-	return func() { add(-1) }
-}
-
-// cutIfFailed ends the requests at a hung server that no lease would end.
-func (b *localServer) cutIfFailed() {
-	if !b.status().Failed {
-		return
-	}
-	b.slots.cut(errServerFailed)
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for _, x := range b.asStandby {
-		x.cancel(errServerFailed)
-	}
+	return func() { b.slots.withdrawn.Add(-1) }
 }
 
 // measure records the server's pace from a response, whose body it returns.
 func (s *slots) measure(x *exchange, res *http.Response, body io.Reader) io.Reader {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now, began := time.Now(), s.running[x]
+	now, began := time.Now(), x.balanced.began
 	if res.StatusCode == http.StatusInternalServerError {
 		s.meter.Failures.Add(now, 0)
 	}

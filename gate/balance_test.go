@@ -30,7 +30,7 @@ func newPool(t *testing.T, mode Balance, serve func(id string, w http.ResponseWr
 	w.serve(nodes[0], 7)
 	for _, n := range nodes {
 		until(t, equals("capacity", func() (sum int64) {
-			for _, s := range n.gate.servers("default") {
+			for _, s := range n.gate.pools["default"].servers() {
 				sum += int64(s.Capacity)
 			}
 			return sum

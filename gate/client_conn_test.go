@@ -187,7 +187,7 @@ func TestClientConn_Panic(t *testing.T) {
 	if b, err := v.in.ReadByte(); err == nil {
 		t.Errorf("it goes on with %q", b)
 	}
-	if n.gate.local["default"].quiet() != nil {
+	if n.gate.Running("default") != 0 {
 		t.Error("a switchover would wait for a request that is over")
 	}
 	v = visit(t, n)

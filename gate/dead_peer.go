@@ -12,7 +12,7 @@ import (
 // silences finds connections to hosts that are lost, where long requests go. TCP_USER_TIMEOUT would also end those whose receiver
 // confirms everything and has had no room for a while.
 type silences struct {
-	// looked is when. It belongs to Gate.tick.
+	// looked is when. It belongs to Gate.checkConnections.
 	looked time.Time
 
 	// mu guards conns. Closed ones may be among them until somebody looks.

@@ -1,32 +1,42 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package gate forwards the requests of clients to the primary of their group, wherever
-// that is. Each node has one gate, and a client may use any.
+// Package gate forwards client requests to the model servers of a group, on any node. Each node has
+// one gate, and a client may use any of them.
 //
-// A request takes two steps. The gate that the client has reached finds the primary in the
-// replicated state, stamps the epoch that it knows (X-HA-Epoch) and sends the request to the gate
-// beside the primary. That one gives it to the instance if its own lease is valid now and has
-// this very epoch; else it refuses, and the first gate looks again. If the client has reached the
-// gate beside the primary, the first step is left out.
+// # Routing
 //
-// While nobody serves, the first gate holds requests, within Limits. It sends a request again
-// only if the attempt certainly did not start, or, at most once, if its method or an Idempotency-Key
-// says that twice is as good as once.
+// The client's gate authenticates a request, applies its route's limits and chooses a server. If
+// that is on another node, the request passes through that node's gate.
 //
-// When a lease ends, the gate beside it takes nothing more under it at once and cuts what still
-// runs; in a switchover it first lets that finish, see Drained.
+// By default the server is the group's primary. The client's gate adds the epoch that it knows
+// (X-HA-Epoch), and the primary's gate forwards the request only while it holds a lease with that
+// epoch. When the lease ends, that gate cancels what still runs. In a switchover it first lets
+// requests finish or move: see Gate.Drained.
 //
-// Headers that begin with X-HA- belong to the gates: those of anybody else are dropped, but for
-// X-HA-Group, with which a client may choose its group. Another gate is known by a pass: a random
-// text that each process makes anew and gives to the members of its cluster, and to nobody else, over the
-// connections between the nodes. So whoever can read that traffic, or that between gates, can pass for a gate: with
-// TLS on both nobody can.
+// A route may give up "one server at a time" for stateless inference. With Route.Balance, the
+// primary and its standbys all serve, without a lease. With a Fallback, another server takes over
+// while the primary cannot serve. Route.Standbys sends reads to the standbys.
 //
-// An inference request survives its server if Route.Resume says so: the client's gate keeps the
-// request and the output so far, and sends the request again or has the next server continue.
+// # Failures
 //
-// A route may opt in to a Fallback, which gives up one server at a time, to ClientLimits, and to passing only
-// inference paths. The gate that the client has reached applies them.
+// While no server is available, the client's gate holds requests, within Limits. It sends a request
+// again if no server can have started it, and otherwise at most once, if it is idempotent or is
+// stateless inference that Route.Resume covers. The next server then continues a stream where the
+// client's output ends.
 //
-// Settings and its parts are a supported API, as part of node.Config. The rest of this package is kept for compatibility only.
+// Every attempt at a server is in one table. The end of a lease, a drain, a reload and the watcher
+// of other gates raise events, and one function decides whether an event keeps, moves or cuts an
+// attempt.
+//
+// # Trust
+//
+// Headers that begin with X-HA- belong to the gates. A client's are dropped, except X-HA-Group,
+// which selects a group. Gates authenticate each other with a pass: a random secret that each
+// process gives only to the members of its cluster. Anyone who can read the traffic between nodes
+// or between gates can pose as a gate, so use TLS for both.
+//
+// # API
+//
+// Settings and its parts are for programs that embed a node, as part of node.Config. The other
+// exported names connect the gate to package node.
 package gate

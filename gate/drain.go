@@ -4,16 +4,14 @@ package gate
 
 import (
 	"context"
-	"errors"
-	"maps"
 	"net/http"
-	"net/url"
 	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
@@ -28,6 +26,8 @@ const (
 	drainCount, drainMove, drainMoveAtRisk = "count", "move", "move-at-risk"
 	// headerDetach marks a request that may finish on a former primary.
 	headerDetach = "X-Ha-Detach"
+	// headerLastTry marks a request that the client's gate cannot send again. Release 0.3.0 ignores it.
+	headerLastTry = "X-Ha-Last-Try"
 
 	// moveGrace lets short responses finish before a drain moves the others.
 	moveGrace, movePoll = 500 * time.Millisecond, 100 * time.Millisecond
@@ -35,15 +35,19 @@ const (
 	lastMove = time.Second
 )
 
-var errMoved = errors.New("the primary is draining")
+// drain has the clients' gates move their streams off a local primary.
+type drain struct {
+	g      *Gate
+	server *localServer
+}
 
-// startMoving moves a draining instance's streams, until stop is called.
-func (g *Gate) startMoving(ctx context.Context, b *localServer) (stop func()) {
+// start moves streams until stop is called.
+func (d drain) start(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var mover sync.WaitGroup
 	mover.Go(func() {
 		for pause := moveGrace; retry.Sleep(ctx, pause) == nil; pause = movePoll {
-			g.moveAll(ctx, b)
+			d.moveAll(ctx)
 		}
 	})
 	return func() { cancel(); mover.Wait() }
@@ -51,33 +55,33 @@ func (g *Gate) startMoving(ctx context.Context, b *localServer) (stop func()) {
 
 // moveAll moves the streams that gain from it. A moved stream waits for the end of the drain, so
 // while an unmovable request prolongs that, streams run on for as long as they safely can.
-func (g *Gate) moveAll(ctx context.Context, b *localServer) {
+func (d drain) moveAll(ctx context.Context) {
 	running := map[string]int{}
-	for _, x := range b.exchanges() {
-		switch {
-		case x.wasCut():
+	for _, a := range d.g.attempts.At(d.server.key()) {
+		switch x := a.Request; {
+		case a.Kind() != attempts.Leased, !a.Active():
 		case x.peer:
 			running[x.origin]++
 		default:
-			running[g.cfg.Node]++
+			running[d.g.cfg.Node]++
 		}
 	}
 	deadline, limited := ctx.Deadline()
 	switch left := time.Until(deadline); {
-	case limited && left <= lastMove, g.askAllToMove(ctx, running, b, drainCount):
-		g.askAllToMove(ctx, running, b, drainMove)
-	case limited && left <= g.cfg.Limits.HoldTime/2: // the other half is for the promotion
-		g.askAllToMove(ctx, running, b, drainMoveAtRisk)
+	case limited && left <= lastMove, d.askAll(ctx, running, drainCount):
+		d.askAll(ctx, running, drainMove)
+	case limited && left <= d.g.cfg.Limits.HoldTime/2: // the other half is for the promotion
+		d.askAll(ctx, running, drainMoveAtRisk)
 	}
 }
 
-// askAllToMove takes the number of requests by their origin, and reports whether all are movable.
-func (g *Gate) askAllToMove(ctx context.Context, running map[string]int, b *localServer, action string) bool {
+// askAll takes the number of requests by their origin, and reports whether all are movable.
+func (d drain) askAll(ctx context.Context, running map[string]int, action string) bool {
 	var asking sync.WaitGroup
 	var unmovable atomic.Bool
 	for origin, n := range running {
 		asking.Go(func() {
-			if origin == "" || g.askToMove(ctx, origin, b, action) < n {
+			if origin == "" || d.ask(ctx, origin, action) < n {
 				unmovable.Store(true)
 			}
 		})
@@ -86,112 +90,34 @@ func (g *Gate) askAllToMove(ctx context.Context, running map[string]int, b *loca
 	return !unmovable.Load()
 }
 
-func (b *localServer) exchanges() []*exchange {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return slices.Collect(maps.Keys(b.running))
-}
-
-// askToMove returns how many of its streams at b a node's gate can move, or 0 if it does not respond.
-func (g *Gate) askToMove(ctx context.Context, node string, b *localServer, action string) int {
-	if node == g.cfg.Node {
-		return g.moveStreams(b.Group, b.exchanges(), action)
+// ask returns how many of its streams a node's gate can move.
+func (d drain) ask(ctx context.Context, node, action string) int {
+	if node == d.g.cfg.Node {
+		return d.server.raise(d.g.drainEvent(d.server.Group, action)).movable()
 	}
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	defer cancel()
-	peer, _ := g.cfg.Cluster.Peer(node) // the dial fails if it is unknown
-	req := &http.Request{Method: http.MethodGet, URL: &url.URL{Scheme: "http", Host: peer.poolName(node), Path: "/"}, Header: http.Header{
-		headerPass: {peer.Pass}, headerGroup: {b.Group}, headerOrigin: {g.cfg.Node}, headerDrain: {action},
-	}}
-	res, err := g.peers.http1.RoundTrip(req.WithContext(ctx))
-	if err != nil {
-		return 0
-	}
-	_ = res.Body.Close() // there is none
-	n, _ := strconv.Atoi(res.Header.Get(headerDrain))
-	return n
+	return d.g.peerClient.askToMove(ctx, node, d.server.Group, action)
 }
 
 // serveDrain serves a draining gate's request, and reports whether r is one.
 func (g *Gate) serveDrain(w http.ResponseWriter, r *http.Request) bool {
-	action, group := r.Header.Get(headerDrain), r.Header.Get(headerGroup)
+	action := r.Header.Get(headerDrain)
 	if action == "" || !g.fromGate(r) {
 		return false
 	}
-	var running []*exchange
-	g.mu.Lock()
-	for x, at := range g.remote {
-		if x.Group == group && at.epoch != 0 && at.node == r.Header.Get(headerOrigin) {
-			running = append(running, x)
-		}
-	}
-	g.mu.Unlock()
-	w.Header().Set(headerDrain, strconv.Itoa(g.moveStreams(group, running, action)))
+	server := attempts.Server{Group: r.Header.Get(headerGroup), Node: r.Header.Get(headerOrigin)}
+	w.Header().Set(headerDrain, strconv.Itoa(g.attempts.raise(server, g.drainEvent(server.Group, action)).movable()))
 	return true
 }
 
-// moveStreams counts the streams that any ready standby could take over. It cancels the attempts of
-// those that the action selects.
-func (g *Gate) moveStreams(group string, running []*exchange, action string) (n int) {
-	var models []string
+// drainEvent is the event for an action of headerDrain. Any ready standby may be the next primary.
+func (g *Gate) drainEvent(group, action string) event {
+	e := event{Event: attempts.Draining, dryRun: action != drainMove && action != drainMoveAtRisk}
+	if action == drainMoveAtRisk {
+		e.Event = attempts.DrainingSlowly
+	}
 	for _, node := range g.cfg.Cluster.Standbys(group) {
-		models = append(models, g.modelOf(group, node))
+		e.successors = append(e.successors, g.modelOf(group, node))
 	}
-	models = slices.Compact(models)
-	for _, x := range running {
-		x.mu.Lock()
-		s := x.stream
-		x.mu.Unlock()
-		if x.mayDetach {
-			continue
-		}
-		if s == nil && len(models) > 0 && x.moveQueued(action) || s != nil && len(models) == 1 && s.move(models[0], action) {
-			n++
-		}
-	}
-	return n
-}
-
-// moveQueued is move for a stream without response headers, such as one in the server's queue. A
-// request for a whole response stays, because it may be nearly done.
-func (x *exchange) moveQueued(action string) bool {
-	if !x.resends || !x.Streams {
-		return false
-	}
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	queued := !x.answered.Load() && x.cut == nil && x.try != nil
-	if queued && action != drainCount {
-		x.cut = errMoved
-		x.try(errMoved)
-	}
-	return queued
-}
-
-func (s *resumable) move(model, action string) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.active {
-		return false
-	}
-	s.pollProbe()
-	movable := s.model == model && s.stream.MovableSoon()
-	if movable && s.stream.Movable() && (action == drainMove || action == drainMoveAtRisk && s.stream.AtRisk()) {
-		s.active = false
-		s.x.cancel(errMoved)
-	}
-	return movable
-}
-
-// detach lets the requests of routes with a standby fallback outlive the lease. It runs only at the
-// drain timeout, because a stop or a rollout may end the server right after the drain.
-func (b *localServer) detach() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for x := range b.running {
-		if x.mayDetach && b.SurvivesDemotion {
-			x.detached.Store(true)
-			b.remove(x)
-		}
-	}
+	e.successors = slices.Compact(e.successors)
+	return e
 }

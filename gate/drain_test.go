@@ -21,6 +21,8 @@ type drainLeft struct {
 
 func (d drainLeft) Deadline() (time.Time, bool) { return time.Now().Add(d.left), true }
 
+func (n *node) drain() drain { return drain{n.gate, n.gate.local["default"]} }
+
 func TestDrain_WithUnmovableRequest(t *testing.T) {
 	const tools = `,"tools":[{"type":"function","function":{"name":"f"}}]`
 	for name, c := range map[string]struct {
@@ -48,12 +50,12 @@ func TestDrain_WithUnmovableRequest(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer job.Body.Close()
-			b := old.gate.local["default"]
-			movable := func() int64 { return int64(old.gate.askToMove(t.Context(), "n2", b, drainCount)) }
+			d := old.drain()
+			movable := func() int64 { return int64(d.ask(t.Context(), "n2", drainCount)) }
 			got, err := interrupted(t, next, chatPath, completion(chatPath, c.fields), func() {
 				until(t, equals("movable streams", movable, 1))
 				old.hold(0, false)
-				old.gate.moveAll(drainLeft{t.Context(), c.left}, b)
+				d.moveAll(drainLeft{t.Context(), c.left})
 				if moved := movable() == 0; moved != c.moves {
 					t.Errorf("moved: %v", moved)
 				}
@@ -93,6 +95,6 @@ func TestDrain_MovesQueuedStream(t *testing.T) {
 	})
 	until(t, equals("calls", calls.Load, 1))
 	old.hold(0, false)
-	old.gate.moveAll(t.Context(), old.gate.local["default"])
+	old.drain().moveAll(t.Context())
 	w.serve(next, 9)
 }

@@ -75,7 +75,7 @@ func (x *exchange) judge(w http.Header, broken bool) {
 	}
 	s, code := x.sample, x.outcome(x.status, w)
 	// Neither a rejected request nor load shedding shows whether the server works.
-	if code/100 == 4 || code == http.StatusServiceUnavailable && x.by.local != nil && x.by.local.count()+len(x.by.local.slots.exchanges()) > 0 {
+	if code/100 == 4 || code == http.StatusServiceUnavailable && x.by.local != nil && x.by.local.count().Leased+x.by.local.count().Balanced > 0 {
 		s = nil
 	}
 	x.by.judge(s, broken || x.status >= http.StatusInternalServerError || badStatus(w))

@@ -44,6 +44,9 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 	if x.peer {
 		h.Set(headerOutcome, outcomeOf(f))
 		h.Set(headerReason, f.reason)
+		if f.refusal != "" {
+			h.Set(headerRefusal, f.refusal)
+		}
 		h.Set("Content-Length", "0")
 		w.WriteHeader(f.status)
 		return

@@ -4,7 +4,6 @@ package gate
 
 import (
 	"context"
-	"errors"
 	"net/http"
 	"strconv"
 	"strings"
@@ -12,14 +11,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/clientlimit"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
-)
-
-var (
-	errLeaseOver = errors.New("the primary's lease expired")
-	errDrained   = errors.New("switchover drain timeout exceeded")
-	errReplaced  = errors.New("the primary changed while the request was in progress")
 )
 
 // exchange is one request and its response. Each part belongs to one stage of ServeHTTP.
@@ -53,6 +47,8 @@ type requestInfo struct {
 	// peer is set if another gate sent the request, under epoch (0 for a standby) or as a fallback.
 	peer, asFallback bool
 	epoch            uint64
+	// peerResends is set if that gate would send the request to another server.
+	peerResends bool
 	// rewriteHost is set if either gate has Settings.RewriteHost, or the client named no host.
 	rewriteHost bool
 }
@@ -90,27 +86,25 @@ type retryState struct {
 	balanced *balanceState
 }
 
-// attemptState is the attempt in progress, which other goroutines may cancel.
+// attemptState is the attempt in progress, which events may cancel.
 type attemptState struct {
-	at target
-	// leave unregisters the attempt, and unwatch stops watching its context. Both may be nil.
-	leave   func(*exchange)
-	unwatch func() bool
+	at    target
+	table *attemptTable
+	// resumeWarming undoes the attempt's suspension of warming, and unwatch stops watching its context. Both may be nil.
+	resumeWarming func()
+	unwatch       func() bool
 	// answered is set once the response has begun.
 	answered atomic.Bool
-	// detached is set when a planned move lets the attempt finish without the lease.
-	detached atomic.Bool
-	// since is when this gate began to wait for another one, in Unix nanoseconds, or 0.
-	since atomic.Int64
 	// all cancels the whole exchange.
 	all context.CancelCauseFunc
 
-	// mu guards the fields below.
+	// mu guards the fields below. The request's goroutine reads them without it.
 	mu sync.Mutex
-	// try cancels the attempt, and cut is the first cause of that.
-	try context.CancelCauseFunc
-	cut error
-	// stream is set if the response can outlive its attempt. The request's goroutine reads it without mu.
+	// attempt is the latest one, or nil.
+	attempt *liveAttempt
+	// lastTry is set if the loss of the attempt's server would use up the request's retries.
+	lastTry bool
+	// stream is set if the response can outlive its attempt.
 	stream *resumable
 }
 
@@ -150,6 +144,7 @@ func newExchange(r *http.Request, s *Settings, peer bool) *exchange {
 		x.Warm, x.mayDetach = r.Header.Get(headerWarm) != "", r.Header.Get(headerDetach) != ""
 		x.Info, x.origin = x.describe(r), r.Header.Get(headerOrigin)
 		x.acceptBalanced(r)
+		x.peerResends = (x.origin != "" || x.balanced != nil) && r.Header.Get(headerLastTry) == ""
 		return x
 	}
 	if s.IgnoreGroupHeader {
@@ -177,26 +172,29 @@ func (x *exchange) goOn(yes bool) {
 	}
 }
 
-// begin is the context of the next attempt. It ends with the exchange.
-func (x *exchange) begin(ctx context.Context) context.Context {
-	ctx, cancel := context.WithCancelCause(ctx)
+// begin starts the next attempt, and returns its context.
+func (x *exchange) begin(ctx context.Context, table *attemptTable, t target) context.Context {
+	a := &liveAttempt{Request: x, Server: attempts.Server{Group: x.Group, Node: t.node}, Epoch: t.epoch, Slot: x.needsSlot()}
+	a.Failover.Lost = t.silent
+	ctx = a.Start(ctx, t.kind())
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.try, x.cut = cancel, nil
-	x.detached.Store(false)
+	x.attempt, x.table, x.at = a, table, t
+	x.lastTry = x.lost+1 >= maxLost || x.losses+1 >= maxLosses
 	return ctx
 }
 
-// take makes the attempt that is under way the last one, unless it was cut, or its answer is a stream that
-// others can continue.
+// take accepts the response of the current attempt, unless that was canceled. s is the stream that
+// the response starts or continues. If it is nil, no other attempt can follow.
 func (x *exchange) take(s *resumable) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if x.cut == nil {
+	err := x.attempt.Cause()
+	if err == nil {
 		x.answered.Store(true)
 		x.stream = s
 	}
-	return x.cut
+	return err
 }
 
 // maxLost is how often in a row a request may reach a server without a response. It may be what
@@ -217,54 +215,28 @@ func (x *exchange) again() bool {
 	return x.lost < maxLost && x.repeatable()
 }
 
-// cancel ends the attempt that is under way, and with it the exchange if its answer has begun and cannot be continued.
-func (x *exchange) cancel(cause error) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if x.cut == nil {
-		x.cut = cause
-	}
-	if x.answered.Load() && x.stream == nil {
-		x.all(cause)
-	}
-	if x.try != nil {
-		x.try(cause)
-	}
-}
-
-// end is the end of an attempt.
+// end ends the current attempt, if there is one.
 func (x *exchange) end() {
 	x.spans.tried()
 	if x.unwatch != nil {
 		x.unwatch()
 	}
-	if x.leave != nil {
-		x.leave(x)
-		x.leave = nil
+	if x.resumeWarming != nil {
+		x.resumeWarming()
+		x.resumeWarming = nil
 	}
-	x.stop()
-}
-
-// stop ends the context of an attempt.
-func (x *exchange) stop() {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if x.try != nil {
-		x.try(nil)
-		x.try = nil
+	if x.attempt != nil {
+		x.attempt.End()
+		x.table.Remove(x.attempt)
 	}
 }
 
-// why is how the attempt was cut; nil: it was not.
+// why returns the cause with which an event canceled the latest attempt, or nil.
 func (x *exchange) why() error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.cut
-}
-
-// survivesCut reports whether the response has not begun, or can be resumed.
-func (x *exchange) survivesCut() bool {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return !x.answered.Load() || x.stream != nil && !x.stream.exposed.Load()
+	if x.attempt == nil {
+		return nil
+	}
+	return x.attempt.Cause()
 }

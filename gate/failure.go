@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 	"net/http"
+	"strings"
 	"time"
 )
 
@@ -20,6 +21,8 @@ type failure struct {
 	cause  error
 	// code replaces the error code in the OpenAI API, unless it is empty.
 	code string
+	// refusal is the value of headerRefusal, or empty.
+	refusal string
 	// retryAfter is when a request that got 429 may succeed.
 	retryAfter time.Duration
 }
@@ -33,6 +36,24 @@ func failureIf(yes bool, reason string) *failure {
 		return nil
 	}
 	return &failure{status: http.StatusServiceUnavailable, reason: reason}
+}
+
+// refuseAs is a failure that another gate acts on.
+func refuseAs(refusal, reason string) *failure {
+	return &failure{status: http.StatusServiceUnavailable, refusal: refusal, reason: reason}
+}
+
+// peerFailure reads the headers with which another gate reports a failure.
+func peerFailure(h http.Header) *failure {
+	f := &failure{status: http.StatusBadGateway, started: h.Get(headerOutcome) != notStarted, reason: h.Get(headerReason), refusal: h.Get(headerRefusal)}
+	switch {
+	case f.refusal != "": // releases up to 0.3.0 send only the reason
+	case f.reason == reasonFull:
+		f.refusal = refusedFull
+	case strings.Contains(f.reason, unknownGate):
+		f.refusal = refusedPass
+	}
+	return f
 }
 
 // failed says what an error of a transport means. Only one of the connection being made proves that nothing was

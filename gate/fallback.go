@@ -4,12 +4,12 @@ package gate
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 )
 
@@ -76,14 +76,15 @@ type fallbackState struct {
 	// failed is when each target last failed.
 	failed map[target]time.Time
 	// url is whether the URL may be tried. A request goes there at most once.
-	url bool
+	url atomic.Bool
 }
 
 // allowFallback lets a client's stateless request use its route's fallback.
 func (x *exchange) allowFallback(r *http.Request) {
 	looped := slices.ContainsFunc(r.Header["Via"], func(via string) bool { return strings.Contains(via, viaFallback) })
 	otherModel := x.ModelSpecific && x.Fallback.Model != ""
-	x.idempotent, x.fallback = true, &fallbackState{url: r.Method == http.MethodPost && !x.grpc && !looped && !otherModel}
+	x.idempotent, x.fallback = true, &fallbackState{}
+	x.fallback.url.Store(r.Method == http.MethodPost && !x.grpc && !looped && !otherModel)
 	x.mayDetach = slices.Contains(x.Fallback.Targets, FallbackStandby)
 }
 
@@ -93,22 +94,24 @@ func (s *fallbackState) avoid(t target) {
 		s.failed = map[target]time.Time{}
 	}
 	t.silent = false
-	s.failed[t], s.url = time.Now(), s.url && t.fallback != fallbackURL
+	if s.failed[t] = time.Now(); t.fallback == fallbackURL {
+		s.url.Store(false)
+	}
 }
 
-// avoids reports whether a target failed a moment ago.
-func (s *fallbackState) avoids(t target) bool { return time.Since(s.failed[t]) < cooldown }
+// avoids reports whether a target failed a moment ago. s may be nil.
+func (s *fallbackState) avoids(t target) bool { return s != nil && time.Since(s.failed[t]) < cooldown }
 
 // fallbackTarget returns the first usable target of a route. Unless the primary is overdue, the URL is not
 // used while the cluster can elect a successor: a switchover must not send prompts elsewhere.
-func (g *Gate) fallbackTarget(r *Route, s fallbackState, overdue bool) (target, bool) {
-	b, standbys := g.local[r.Group], g.candidates(r.Group)
+func (g *Gate) fallbackTarget(r *Route, s *fallbackState, url, overdue bool) (target, bool) {
+	b, standbys := g.local[r.Group], g.cfg.candidates(r.Group)
 	quorum := g.cfg.Quorum == nil || g.cfg.Quorum()
 	for _, name := range r.Fallback.Targets {
 		switch name {
 		case FallbackStandby:
 			for _, node := range standbys {
-				t, usable := target{node: node, fallback: name}, !g.quickKnocks.unresponsive(node)
+				t, usable := target{node: node, fallback: name}, !g.gates.Unresponsive(node, cmp.Or(g.cfg.probeTimeout, standbyProbeTimeout))
 				if node == g.cfg.Node {
 					t, usable = target{local: b, fallback: name}, b.acceptsFallback()
 				}
@@ -121,7 +124,7 @@ func (g *Gate) fallbackTarget(r *Route, s fallbackState, overdue bool) (target, 
 				return t, true
 			}
 		default:
-			return target{fallback: fallbackURL}, s.url && (overdue || !quorum || len(standbys) == 0)
+			return target{fallback: fallbackURL}, url && (overdue || !quorum || len(standbys) == 0)
 		}
 	}
 	return target{}, false
@@ -132,26 +135,8 @@ func (b *localServer) acceptsFallback() bool {
 	return b != nil && b.Ready() && (b.Available == nil || b.Available())
 }
 
-// probeStandby checks that a standby's gate responds before it gets a request. Its host may have been lost
-// together with the primary's.
-func (g *Gate) probeStandby(ctx context.Context, node string) error {
-	if g.quickKnocks.answered(node) {
-		return nil
-	}
-	return g.probeWithin(ctx, node, standbyProbeTimeout)
-}
-
-// probeWithin probes a node's gate, and records a timeout as a failure.
-func (g *Gate) probeWithin(ctx context.Context, node string, timeout time.Duration) error {
-	return g.quickKnocks.ask(ctx, node, func(ctx context.Context, node string) error {
-		ctx, cancel := context.WithTimeout(ctx, cmp.Or(g.cfg.probeTimeout, timeout))
-		defer cancel()
-		return g.probePeer(ctx, node)
-	})
-}
-
 // markFallback tells the client that a response is from a fallback target.
-func (g *Gate) markFallback(x *exchange, t target, res *http.Response) {
+func (m *metrics) markFallback(x *exchange, t target, res *http.Response) {
 	res.Header.Set(headerFallback, t.fallback)
-	g.metrics.fallbacks.WithLabelValues(x.label(), t.fallback, "served").Inc()
+	m.fallbacks.WithLabelValues(x.label(), t.fallback, "served").Inc()
 }

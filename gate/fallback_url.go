@@ -81,7 +81,7 @@ func newURLTransport() *http.Transport {
 
 // sendToURL makes an attempt at the fallback URL. If that cannot serve, the request keeps waiting for a primary.
 func (g *Gate) sendToURL(ctx context.Context, x *exchange, t target, out *http.Request) (*http.Response, *failure) {
-	req, err := g.urlRequest(ctx, x, out)
+	req, err := urlRequest(ctx, x, out)
 	if err != nil {
 		return nil, failureIf(true, "the request cannot be sent to the fallback URL: "+err.Error())
 	}
@@ -122,7 +122,7 @@ func copyHeaders(from http.Header, names []string) http.Header {
 }
 
 // urlRequest builds a request from the client's path and body. It omits the query, which may hold a key.
-func (g *Gate) urlRequest(ctx context.Context, x *exchange, out *http.Request) (*http.Request, error) {
+func urlRequest(ctx context.Context, x *exchange, out *http.Request) (*http.Request, error) {
 	path := (&url.URL{Path: out.URL.Path}).EscapedPath()
 	req, err := http.NewRequestWithContext(ctx, out.Method, joinURL(x.Fallback.URL(), path), http.NoBody)
 	if err != nil {

@@ -44,7 +44,7 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 			var res *http.Response
 			if res, f = g.try(x, t, out); f == nil {
 				return res, nil
-			} else if g.overflows(x, t, f) {
+			} else if x.overflows(t.name(g.cfg.Node), f) {
 				continue
 			}
 			moved = errors.Is(x.why(), errMoved) // no server has failed
@@ -75,8 +75,7 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 
 // try makes one attempt.
 func (g *Gate) try(x *exchange, t target, out *http.Request) (*http.Response, *failure) {
-	ctx := x.begin(out.Context())
-	x.at = t
+	ctx := x.begin(out.Context(), &g.attempts, t)
 	if f := t.enter(x, out.Method); f != nil {
 		x.end()
 		return nil, f
@@ -167,6 +166,9 @@ func (g *Gate) request(x *exchange, t target, out *http.Request) (*http.Request,
 	} else if x.resends && x.Generates {
 		req.Header.Set(headerOrigin, g.cfg.Node)
 	}
+	if (x.resends || t.balanced) && (x.lastTry || !x.resendable()) {
+		req.Header.Set(headerLastTry, "1")
+	}
 	if x.Warm {
 		req.Header.Set(headerWarm, "1")
 	}
@@ -191,12 +193,11 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 		way = through.http2
 	}
 	if t.local == nil {
-		defer x.since.Store(0)
-		g.follow(x, t)
-		if err := g.knock(req.Context(), x, t); err != nil {
+		defer x.attempt.EndWait()
+		if err := g.checkPeer(req.Context(), x.attempt, t); err != nil {
 			return nil, failed(err)
 		}
-		x.since.Store(time.Now().UnixNano())
+		x.attempt.BeginWait(time.Now())
 	}
 	if f := g.beforeSend(x, t, req); f != nil {
 		return nil, f
@@ -206,13 +207,14 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 	if err != nil {
 		return nil, failed(err)
 	}
-	if outcome := res.Header.Get(headerOutcome); t.local == nil && outcome != "" {
+	if t.local == nil && res.Header.Get(headerOutcome) != "" {
 		_ = res.Body.Close() // there is none
-		if strings.Contains(res.Header.Get(headerReason), unknownGate) && !res.Close {
+		f := peerFailure(res.Header)
+		if f.refusal == refusedPass && !res.Close {
 			// It may be another node's gate, and release 0.1.0 keeps the connection open.
 			g.peers.close()
 		}
-		return nil, &failure{status: http.StatusBadGateway, started: outcome != notStarted, reason: res.Header.Get(headerReason)}
+		return nil, f
 	}
 	if code := res.StatusCode; code < http.StatusOK && (code != http.StatusSwitchingProtocols || req.Header.Get("Upgrade") == "") {
 		_ = res.Body.Close()
@@ -222,7 +224,7 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 		_ = res.Body.Close()
 		return nil, f
 	}
-	if t.fenced(req.Context(), x) {
+	if t.fenced(req.Context(), x.attempt) {
 		// This host has slept since the lease was looked at, and nobody has cut the request yet.
 		_ = res.Body.Close() // it may be anything
 		return nil, &failure{status: http.StatusBadGateway, started: true, reason: errLeaseOver.Error()}

@@ -86,7 +86,7 @@ func TestForward_WorkOfOthers(t *testing.T) {
 			v := visit(t, entry)
 			v.send(request("POST", "/", ""))
 			<-begun
-			if entry.gate.local["default"].quiet() != nil {
+			if entry.gate.Running("default") != 0 {
 				t.Error("a switchover would wait for it")
 			}
 			entry.gate.RoleChanged("default", true)
@@ -200,16 +200,7 @@ func TestReplaced_WhileConnecting(t *testing.T) {
 			}()
 			<-begun
 			w.see("n3", Primary{Node: "n1", Epoch: 7, Exists: true, Silent: true})
-			until(t, func() error {
-				g.mu.Lock()
-				defer g.mu.Unlock()
-				for _, r := range g.remote {
-					if r.lost {
-						return nil
-					}
-				}
-				return errors.New("its host is not missed")
-			})
+			w.awaitRound(entry)
 			w.see("n3", Primary{Node: "n2", Epoch: 8, Exists: true})
 			w.serve(n2, 8)
 			<-done

@@ -21,6 +21,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/gate/internal/aborts"
+	"github.com/hastate/hastate/gate/internal/peers"
 	"github.com/hastate/hastate/gate/internal/responses"
 	"github.com/hastate/hastate/gate/internal/warm"
 	"github.com/hastate/hastate/internal/base/retry"
@@ -40,7 +41,7 @@ type Gate struct {
 	server  *http.Server
 	metrics *metrics
 	warmer  *warm.Warmer
-	// instances and peers carry requests to instances beside this node and to other gates.
+	// instances and peers carry requests to the local instances and to other gates.
 	instances, peers transports
 	// external carries requests to fallback URLs. urlWarning limits how often their failures are logged.
 	external   *http.Transport
@@ -57,22 +58,22 @@ type Gate struct {
 	// turn is for standbys.
 	turn atomic.Uint64
 
-	knocks knocks
-	// quickKnocks are the probes for fallbacks, which have short timeouts.
-	quickKnocks knocks
-	silences    silences
+	// attempts are those that are running, and gates is what is known about the other gates.
+	attempts   attemptTable
+	gates      *peers.Set
+	peerClient peerClient
+	silences   silences
 
-	// ending: it takes no more connections. full: it has all that it may have.
-	ending, full atomic.Bool
+	// ending is set once it accepts no more connections, and full while it has as many as it may.
+	// retiring is set once a new process has taken over.
+	ending, full, retiring atomic.Bool
 
 	// mu guards all below.
 	mu sync.Mutex
 	// clients are the connections of clients; nil: nobody takes any yet.
 	clients *limited
-	// roles is closed, and replaced, when a role beside this node changes.
+	// roles is closed, and replaced, when the role of a local instance changes.
 	roles chan struct{}
-	// remote are the requests that other gates work on.
-	remote map[*exchange]remote
 }
 
 // headersWithin is how long net/http may keep the headers of an answer back, to send them together with its body.
@@ -92,11 +93,10 @@ func New(cfg Config) (*Gate, error) {
 	cfg.Limits, cfg.Group = cfg.Limits.withDefaults(), groupOf(cfg)
 	g := &Gate{
 		cfg: cfg, log: cfg.Logger, pass: rand.Text(), local: map[string]*localServer{},
-		roles: make(chan struct{}), remote: map[*exchange]remote{}, pools: newPools(&cfg.Settings),
+		roles: make(chan struct{}),
 	}
 	for _, in := range cfg.Instances {
-		g.local[in.Group] = &localServer{Instance: in, running: map[*exchange]bool{}, slots: slots{running: map[*exchange]time.Time{}}, capacityWanted: make(chan struct{}, 1)}
-		g.local[in.Group].aborts = aborts.New(in.Kind, in.Ready)
+		g.local[in.Group] = &localServer{Instance: in, attempts: &g.attempts, aborts: aborts.New(in.Kind, in.Ready), capacityWanted: make(chan struct{}, 1)}
 	}
 	g.admission, g.external, g.urlWarning.Interval = newAdmission(&g.cfg.Settings), newURLTransport(), warnEvery
 	g.prefills.byKey = map[prefillKey]*prefillProbe{}
@@ -106,13 +106,16 @@ func New(cfg Config) (*Gate, error) {
 	}
 	g.warmer = g.newWarmer()
 	g.metrics = newMetrics(g)
-	g.instances, g.peers = g.instanceTransports(), g.peerTransports()
+	g.instances, g.peers = instanceTransports(cfg.Instances), peerTransports(&g.cfg, &g.silences)
+	g.peerClient = peerClient{&g.cfg, g.peers.http1}
+	g.gates = peers.New(peers.Transport{Probe: g.peerClient.probe, Report: g.peerClient.report})
+	g.pools = newPools(&g.cfg, g.local, g.gates)
 	errorLog := slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug)
 	g.proxy = &httputil.ReverseProxy{
 		Transport: g, Rewrite: g.rewrite, ErrorHandler: g.fail, ModifyResponse: sameEnd, ErrorLog: errorLog, BufferPool: &g.buffers,
 		FlushInterval: headersWithin,
 	}
-	g.server = g.newServer(errorLog)
+	g.server = newServer(g, &g.cfg.Settings, errorLog)
 	return g, nil
 }
 
@@ -128,7 +131,7 @@ func (g *Gate) Certificate() string {
 	return string(sum[:])
 }
 
-// rolesChanged is closed at the next change of a role beside this node.
+// rolesChanged is closed at the next change of a local instance's role.
 func (g *Gate) rolesChanged() <-chan struct{} {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -148,20 +151,18 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 	g.mu.Unlock()
 	wait.Go(func() { g.warmer.Run(ctx) })
 	wait.Go(func() {
-		every(ctx, followed/4, func() { g.tick(time.Now(), clients) })
+		every(ctx, slowWatch, func() { g.checkConnections(time.Now(), clients) })
 		_ = g.server.Close()
 	})
-	wait.Go(func() { g.watchFallbacks(ctx) })
+	wait.Go(func() { newWatcher(g).run(ctx) })
 	wait.Go(func() { g.reloadKeys(ctx) })
-	for group := range g.pools {
-		wait.Go(func() { g.watchPool(ctx, group) })
-	}
 	for _, b := range g.local {
 		wait.Go(func() { g.watchCapacity(ctx, b) })
 	}
 	g.server.BaseContext = func(net.Listener) context.Context { return ctx } // connections that were taken over, too
 	defer g.instances.close()
 	defer g.peers.close()
+	defer g.gates.Close()
 	defer g.external.CloseIdleConnections()
 	defer g.prefills.close()
 	serve := g.server.Serve
@@ -178,13 +179,8 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 	return nil
 }
 
-// tick does what is due now and then.
-func (g *Gate) tick(now time.Time, clients *limited) {
-	g.abandon(now)
-	for _, b := range g.local {
-		b.forgetCut()
-		b.cutIfFailed()
-	}
+// checkConnections closes connections to lost hosts, and idle ones of clients if there are too many.
+func (g *Gate) checkConnections(now time.Time, clients *limited) {
 	if now.Sub(g.silences.looked) > unconfirmed/4 {
 		g.silences.looked = now
 		g.silences.look(unconfirmed)

@@ -24,6 +24,8 @@ const (
 	headerOutcome = "X-Ha-Outcome"
 	// headerReason is why, for people.
 	headerReason = "X-Ha-Reason"
+	// headerRefusal is why, for the other gate, if it should do more than retry.
+	headerRefusal = "X-Ha-Refusal"
 	// headerFallback names the fallback target in a response, and marks such a request to a standby's gate.
 	// Release 0.1.0 ignores it and treats the request as one of a route with Standbys.
 	headerFallback = "X-Ha-Fallback"
@@ -40,6 +42,14 @@ const (
 	notStarted = "not-started"
 	// unknown: it may have done some of it.
 	unknown = "unknown"
+)
+
+// The values of headerRefusal.
+const (
+	// refusedFull means that the model server has no room for a balanced request.
+	refusedFull = "full"
+	// refusedPass means that the request did not have this gate's pass.
+	refusedPass = "pass"
 )
 
 // ours reports whether a header belongs to the gates.

@@ -25,7 +25,7 @@ func (g *Gate) hold(ctx context.Context, x *exchange, failed target, f *failure)
 	if x.fallback != nil {
 		x.fallback.avoid(failed)
 		if began.After(x.until) { // targets that fail slowly could alternate forever
-			return g.holdTimeout(f)
+			return holdTimeout(f, limits.HoldTime)
 		} else if t, none := g.choose(x); none == nil && (t.fallback != "" || t.balanced) {
 			return nil
 		}
@@ -68,7 +68,7 @@ func (g *Gate) hold(ctx context.Context, x *exchange, failed target, f *failure)
 		case <-pause.C:
 			rested = true
 		case <-end.C:
-			return g.holdTimeout(f)
+			return holdTimeout(f, limits.HoldTime)
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
@@ -94,76 +94,6 @@ func (g *Gate) startHolding(x *exchange, f *failure) *failure {
 }
 
 // holdTimeout is the failure of a request that has waited for the whole hold time.
-func (g *Gate) holdTimeout(f *failure) *failure {
-	return &failure{status: http.StatusServiceUnavailable, started: f.started, reason: f.reason + "; timed out after waiting " + g.cfg.Limits.HoldTime.String()}
-}
-
-// followed is the time that another gate has for the end of an answer once its primary is replaced.
-const followed = time.Second
-
-// planned is that time if its host was heard of to the last: it has ended all answers itself, and they are on their way.
-const planned = 10 * time.Second
-
-// remote is where another gate works on a request.
-type remote struct {
-	target
-	// lost: nothing was heard of the primary when it was last seen. replaced is when another one first was.
-	lost     bool
-	replaced time.Time
-	// retryable: another attempt may follow this one. url: that may go to the fallback URL.
-	retryable, url bool
-}
-
-// follow notes that another gate works on a request, until the attempt ends.
-func (g *Gate) follow(x *exchange, t target) {
-	x.leave = g.forget
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.remote[x] = remote{
-		target: t, lost: t.silent, url: x.fallback != nil && x.fallback.url,
-		retryable: t.silent || x.lost+1 < maxLost && x.losses+1 < maxLosses,
-	}
-}
-
-func (g *Gate) forget(x *exchange) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	delete(g.remote, x)
-}
-
-// abandon cuts requests that wait for a primary which was replaced: its host may be lost or hang, and
-// would never say so.
-func (g *Gate) abandon(now time.Time) {
-	newest := map[string]Primary{}
-	g.mu.Lock()
-	for x, r := range g.remote {
-		if r.epoch != 0 {
-			newest[x.Group] = Primary{}
-		}
-	}
-	g.mu.Unlock()
-	for group := range newest { // not under mu: the answer may wait for a disk, and RoleChanged for mu
-		newest[group] = g.cfg.Cluster.Primary(group)
-	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	for x, r := range g.remote {
-		p, known := newest[x.Group]
-		// A node that is granted the group again continues its paused responses, or cuts them itself.
-		replaced := r.epoch < p.Epoch && r.node != p.Holder
-		switch {
-		case !known || r.epoch == 0:
-			continue
-		case !replaced:
-			// While nobody serves, what was known of the old primary still holds: it may have given its lease back.
-			r.lost = p.Silent || r.lost && p.Node == ""
-		case r.replaced.IsZero():
-			r.replaced = now
-		}
-		g.remote[x] = r
-		since := x.since.Load()
-		if replaced && since != 0 && now.Sub(time.Unix(0, since)) >= followed && (r.lost || !x.mayDetach && now.Sub(r.replaced) >= planned) {
-			x.cancel(errReplaced)
-		}
-	}
+func holdTimeout(f *failure, holdTime time.Duration) *failure {
+	return &failure{status: http.StatusServiceUnavailable, started: f.started, reason: f.reason + "; timed out after waiting " + holdTime.String()}
 }

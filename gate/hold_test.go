@@ -19,6 +19,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
+
+	"github.com/hastate/hastate/gate/internal/peers"
 )
 
 func TestHold_UntilSomebodyServes(t *testing.T) {
@@ -345,15 +347,15 @@ func (s slow) Primary(string) Primary {
 // The end of a lease does not wait for what the gate asks the state.
 func TestAbandon_HoldsNobodyUp(t *testing.T) {
 	view := slow{asked: make(chan struct{}), disk: make(chan struct{})}
-	x := &exchange{Route: Route{Group: "g"}}
-	x.since.Store(1)
-	g := &Gate{cfg: Config{Cluster: view}, remote: map[*exchange]remote{x: {target: target{epoch: 7}}}, local: map[string]*localServer{"g": {}}, roles: make(chan struct{})}
+	g := &Gate{cfg: Config{Cluster: view}, roles: make(chan struct{})}
+	g.local = map[string]*localServer{"g": {attempts: &g.attempts}}
+	startAttempt(t, g, target{node: "n1", epoch: 7})
 	var asking, told sync.WaitGroup
-	asking.Go(func() { g.abandon(time.Now()) })
+	asking.Go(func() { newWatcher(g).check(time.Now()) })
 	<-view.asked
 	done := make(chan struct{})
 	told.Go(func() {
-		g.RoleChanged("g", false)
+		g.RoleChanged("g", true)
 		close(done)
 	})
 	select {
@@ -371,19 +373,18 @@ func TestAbandon_Planned(t *testing.T) {
 	for _, silent := range []bool{true, false} {
 		w := newWorld(t)
 		w.primary = Primary{Node: "n1", Epoch: 7, Exists: true, Silent: silent}
-		x := &exchange{Route: Route{Group: "g"}}
-		x.since.Store(1)
-		g := &Gate{cfg: Config{Cluster: view{world: w}}, remote: map[*exchange]remote{x: {target: target{node: "n1", epoch: 7}}}}
+		g := &Gate{cfg: Config{Cluster: view{world: w}}, gates: peers.New(peers.Transport{})}
+		x := startAttempt(t, g, target{node: "n1", epoch: 7})
 		now := time.Now()
-		g.abandon(now)
+		newWatcher(g).check(now)
 		w.primary = Primary{Epoch: 7, Exists: true} // it has given its lease back, or that has run out
-		g.abandon(now)
+		newWatcher(g).check(now)
 		w.primary = Primary{Node: "n2", Epoch: 8, Exists: true}
-		g.abandon(now)
+		newWatcher(g).check(now)
 		if cut := x.why() != nil; cut != silent {
 			t.Errorf("silent %v: it is cut at once: %v", silent, cut)
 		}
-		g.abandon(now.Add(planned))
+		newWatcher(g).check(now.Add(handoverTime))
 		if x.why() == nil {
 			t.Errorf("silent %v: it is never cut", silent)
 		}

@@ -5,125 +5,77 @@ package gate
 import (
 	"context"
 	"fmt"
-	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hastate/hastate/gate/internal/aborts"
+	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/warm"
 )
 
-// localServer is the model server of a group on this node, with the requests that it has got
-// under a lease.
+// localServer is the model server of a group on this node.
 type localServer struct {
 	Instance
-	tally   tally
-	warming warm.Standby
-	slots   slots
-	aborts  *aborts.Detector
+	attempts *attemptTable
+	tally    tally
+	warming  warm.Standby
+	slots    slots
+	aborts   *aborts.Detector
 	// reportedCapacity is the server's own figure. capacityWanted starts the polling for it.
 	reportedCapacity atomic.Int64
 	capacityWanted   chan struct{}
 	// storesNothing is set if the server is known to keep no responses.
 	storesNothing atomic.Bool
-	// parts are those of answers that show that it works: see Gate.Pulse.
+	// parts counts the parts of responses that show that it works: see Gate.Pulse.
 	parts atomic.Uint64
-
-	// mu guards all below.
-	mu sync.Mutex
-	// running is true for a request that forgetCut has seen cut.
-	running map[*exchange]bool
-	// asStandby are the requests of standbys routes and fallbacks.
-	asStandby []*exchange
-	// idle is closed when running has become empty; nil if nobody waits for that.
-	idle chan struct{}
 }
 
-// enter takes a request in under an epoch, if the lease is valid.
-func (b *localServer) enter(x *exchange, epoch uint64) bool {
-	b.mu.Lock()
-	b.running[x] = false // before the lease is checked, so that no request slips in behind a cut
-	b.mu.Unlock()
-	if now, ok := b.Lease(); ok && now == epoch {
-		return true
+// key identifies the server in the table of attempts.
+func (b *localServer) key() attempts.Server { return attempts.Server{Group: b.Group} }
+
+func (b *localServer) count() attempts.Count { return b.attempts.Count(b.key()) }
+
+// raise applies an event to the server's attempts. It does not block.
+func (b *localServer) raise(e event) actionCounts {
+	e.survivesDemotion = b.SurvivesDemotion
+	return b.attempts.raise(b.key(), e)
+}
+
+// check is the watcher's round for the server's attempts.
+func (b *localServer) check(running []*liveAttempt, now time.Time) {
+	if b.status().Failed {
+		b.raise(event{Event: attempts.ServerFailed})
 	}
-	b.leave(x)
-	return false
-}
-
-func (b *localServer) leave(x *exchange) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.remove(x)
-}
-
-// remove needs mu.
-func (b *localServer) remove(x *exchange) {
-	delete(b.running, x)
-	if len(b.running) == 0 && b.idle != nil {
-		close(b.idle)
-		b.idle = nil
-	}
-}
-
-// cut ends all that runs. It does not wait.
-func (b *localServer) cut(why error) int {
-	if !b.SurvivesDemotion {
-		b.slots.cut(why)
-	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for x := range b.running {
-		x.cancel(why)
-	}
-	return len(b.running)
-}
-
-// forgetCut stops counting requests that were already cut at the previous call. Their upstream
-// requests are canceled; only a stalled client keeps them, and that must not delay Drained.
-func (b *localServer) forgetCut() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for x, seen := range b.running {
-		if b.running[x] = x.wasCut(); seen {
-			b.remove(x)
+	for _, a := range running {
+		// The server no longer has it. Only a stalled client keeps it, which must not delay a drain.
+		if a.CanceledBefore(now.Add(-slowWatch)) {
+			b.attempts.Remove(a)
 		}
 	}
 }
 
-// count is how many requests run.
-func (b *localServer) count() int {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return len(b.running)
-}
-
-// quiet returns nil if nothing runs, else a channel that is closed when that is so.
-func (b *localServer) quiet() <-chan struct{} {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if len(b.running) == 0 {
-		return nil
-	}
-	if b.idle == nil {
-		b.idle = make(chan struct{})
-	}
-	return b.idle
-}
-
-// RoleChanged is to be called when the role of the instance of a group beside this node has changed,
-// and Lease says so already. over: nothing may run under its lease any more.
-// It does not block.
+// RoleChanged is to be called when the role of a group's local instance has changed, and Lease
+// already says so. If over is set, nothing may run under its lease anymore. It does not block.
 func (g *Gate) RoleChanged(group string, over bool) {
 	b := g.local[group]
 	if b == nil {
 		return
 	}
 	if over {
-		if n := b.cut(errLeaseOver); n > 0 {
+		if n := b.raise(event{Event: attempts.LeaseEnded}).canceled(); n > 0 {
 			g.log.Warn("lease expired; aborting running requests", "group", group, "requests", n)
 		}
 	}
 	g.PrimaryChanged()
+}
+
+// Paused is to be called in place of RoleChanged when the lease of a group has lapsed but may
+// return. It cuts only the requests that can move to a fallback. It does not block.
+func (g *Gate) Paused(group string) {
+	if b := g.local[group]; b != nil {
+		b.raise(event{Event: attempts.LeasePaused, alternative: func(x *exchange) bool { return x.fallback != nil }})
+		g.PrimaryChanged()
+	}
 }
 
 // PrimaryChanged makes held requests look for the primary again. It is for changes that
@@ -135,44 +87,35 @@ func (g *Gate) PrimaryChanged() {
 	g.roles = make(chan struct{})
 }
 
-// Cut ends what still runs at the instance of a group beside this node when a planned change of the primary waits no
-// longer for it. It does not block.
+// Cut ends what still runs at a group's local instance when a planned change of the primary waits
+// no longer. It does not block.
 func (g *Gate) Cut(group string) {
 	if b := g.local[group]; b != nil {
-		b.detach()
-		if n := b.cut(errDrained); n > 0 {
+		if n := b.raise(event{Event: attempts.DrainExpired}).canceled(); n > 0 {
 			g.log.Warn("drain timeout exceeded; aborting running requests", "group", group, "requests", n)
 		}
 	}
 }
 
-// Running is how many requests run at the instance of a group beside this node.
+// Running is how many requests run under the lease of a group's local instance.
 func (g *Gate) Running(group string) int {
 	if b := g.local[group]; b != nil {
-		return b.count()
+		return b.count().Leased
 	}
 	return 0
 }
 
-// Drained waits until no request runs at the instance of a group beside this node, or ctx ends. It
+// Drained waits until a demotion of a group's local instance would end no request, or ctx ends. It
 // is for the time in which Lease allows no new ones.
 func (g *Gate) Drained(ctx context.Context, group string) error {
 	b := g.local[group]
 	if b == nil {
 		return nil
 	}
-	defer g.startMoving(ctx, b)()
-	for {
-		idle := b.quiet()
-		if idle == nil && b.SurvivesDemotion {
-			return nil
-		} else if idle == nil {
-			return b.slots.drained(ctx)
-		}
-		select {
-		case <-idle:
-		case <-ctx.Done():
-			return fmt.Errorf("wait for running requests of group %s: %w", group, ctx.Err())
-		}
+	defer drain{g, b}.start(ctx)()
+	err := g.attempts.Wait(ctx, b.key(), func(c attempts.Count) bool { return c.Leased == 0 && (b.SurvivesDemotion || c.Balanced == 0) })
+	if err != nil {
+		return fmt.Errorf("wait for running requests of group %s: %w", group, err)
 	}
+	return nil
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
@@ -82,14 +83,26 @@ func TestCut_CancelsEveryUpstreamRequest(t *testing.T) {
 func TestCut_StalledClientDoesNotDelayDrain(t *testing.T) {
 	w := newWorld(t)
 	n := w.add("n1", echo)
-	b, stalled, active := n.gate.local["default"], new(exchange), new(exchange)
+	b := n.gate.local["default"]
 	w.serve(n, 7)
-	b.enter(stalled, 7)
+	startAttempt(t, n.gate, target{local: b, epoch: 7})
 	n.gate.Cut("default")
-	b.enter(active, 7)
-	defer b.leave(active)
+	startAttempt(t, n.gate, target{local: b, epoch: 7})
 	until(t, equals("running", func() int64 { return int64(n.gate.Running("default")) }, 1))
-	if b.forgetCut(); b.count() != 1 {
+	if b.check(n.gate.attempts.At(b.key()), time.Now().Add(time.Hour)); b.count().Leased != 1 {
 		t.Error("a request that was not cut is forgotten")
 	}
+}
+
+// startAttempt registers an attempt that never makes progress.
+func startAttempt(t *testing.T, g *Gate, at target) *exchange {
+	t.Helper()
+	x := &exchange{Route: Route{Group: "default"}}
+	x.begin(t.Context(), &g.attempts, at)
+	t.Cleanup(x.end)
+	if f := at.enter(x, http.MethodGet); f != nil {
+		t.Fatal(f)
+	}
+	x.attempt.BeginWait(past)
+	return x
 }

@@ -6,36 +6,20 @@ import (
 	"context"
 	"io"
 	"net/http"
+
+	"github.com/hastate/hastate/gate/internal/attempts"
 )
 
-// late reports whether the lease is over under which the instance beside this node was asked.
+// late reports whether the lease under which the local instance got the attempt has ended.
 func (t target) late() bool { return t.local != nil && t.epoch != 0 && !t.local.Holds(t.epoch) }
 
 // fenced reports whether an attempt at the local primary has lost its lease for good. It blocks
 // while the attempt is paused. Nothing is buffered meanwhile: TCP flow control holds the sender.
-func (t target) fenced(ctx context.Context, x *exchange) bool {
-	if !t.late() || x.detached.Load() {
+func (t target) fenced(ctx context.Context, a *liveAttempt) bool {
+	if !t.late() || a.Kind() != attempts.Leased {
 		return false
 	}
 	return t.local.AwaitLease == nil || !t.local.AwaitLease(ctx, t.epoch)
-}
-
-// Paused is to be called in place of RoleChanged when the lease of a group has lapsed but may
-// return. It cuts only the requests that can move to a fallback. It does not block.
-func (g *Gate) Paused(group string) {
-	b := g.local[group]
-	if b == nil {
-		return
-	}
-	b.mu.Lock()
-	for x := range b.running {
-		movable := x.survivesCut()
-		if x.fallback != nil && movable {
-			x.cancel(errLeaseOver)
-		}
-	}
-	b.mu.Unlock()
-	g.PrimaryChanged()
 }
 
 // leasedInput keeps a client's input from reaching a paused instance: a streamed request body, or
@@ -64,23 +48,24 @@ func (l *leasedInput) Write(p []byte) (int, error) {
 // fenceBody applies the lease to a request body that is not sent at once.
 func (t target) fenceBody(x *exchange, req *http.Request) {
 	if t.local != nil && req.Body != nil && (x.grpc || req.ContentLength < 0 || req.ContentLength > smallBody) {
-		req.Body = &leasedInput{ReadCloser: req.Body, fenced: func() bool { return t.fenced(req.Context(), x) }}
+		a := x.attempt
+		req.Body = &leasedInput{ReadCloser: req.Body, fenced: func() bool { return t.fenced(req.Context(), a) }}
 	}
 }
 
-// leased ends an answer of the instance beside this node with its lease: what comes later may be of a primary that was replaced.
+// leased ends a response of the local instance with its lease. Later output may be from a replaced primary.
 type leased struct {
 	io.Reader
-	ctx  context.Context
-	x    *exchange
-	from target
+	ctx     context.Context
+	attempt *liveAttempt
+	from    target
 	// modelled: it shows that the instance works.
 	modelled bool
 }
 
 func (l *leased) Read(p []byte) (int, error) {
 	n, err := l.Reader.Read(p)
-	if l.from.fenced(l.ctx, l.x) {
+	if l.from.fenced(l.ctx, l.attempt) {
 		return 0, errLeaseOver
 	}
 	if l.modelled {

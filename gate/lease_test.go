@@ -5,7 +5,6 @@ package gate
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -14,6 +13,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/hastate/hastate/gate/internal/attempts"
 )
 
 // tell answers with what the instance was shown.
@@ -314,27 +315,13 @@ func replaced(t *testing.T, free int) {
 			results[path] <- result{code, text, err}
 		}()
 	}
-	until(t, func() error {
-		entry.gate.mu.Lock()
-		defer entry.gate.mu.Unlock()
-		if len(entry.gate.remote) != 3 {
-			return fmt.Errorf("%d requests are under way", len(entry.gate.remote))
-		}
-		return nil
-	})
+	until(t, equals("attempts", func() int64 {
+		return int64(entry.gate.attempts.Count(attempts.Server{Group: "default", Node: "n1"}).Leased)
+	}, 3))
 	// The others hear nothing of the hung node, and grant the group; it hears nothing of that.
 	w.see("n1", Primary{Node: "n1", Epoch: 7, Exists: true})
 	w.see("n3", Primary{Node: "n1", Epoch: 7, Exists: true, Silent: true})
-	until(t, func() error {
-		entry.gate.mu.Lock()
-		defer entry.gate.mu.Unlock()
-		for _, r := range entry.gate.remote {
-			if !r.lost {
-				return errors.New("the hung node is not missed")
-			}
-		}
-		return nil
-	})
+	w.awaitRound(entry)
 	next.hold(9, false)
 	w.see("n2", Primary{Node: "n2", Epoch: 9, Exists: true})
 	w.see("n3", Primary{Node: "n2", Epoch: 9, Exists: true})

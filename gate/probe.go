@@ -4,92 +4,54 @@ package gate
 
 import (
 	"bufio"
+	"cmp"
 	"context"
+	"encoding/json"
 	"io"
+	"math"
 	"net"
 	"net/http"
-	"sync"
-	"sync/atomic"
-	"time"
+	"net/url"
+	"strconv"
+
+	"github.com/hastate/hastate/gate/internal/balance"
 )
 
-// knockLasts is for how long the answer of a gate counts. A busy cluster renews its leases late, and then all requests would ask.
-const knockLasts = 100 * time.Millisecond
-
-// knocks probes gates of which nothing is heard. Concurrent requests share one probe per gate.
-type knocks struct {
-	nodes sync.Map // of *knock by node
-}
-
-type knock struct {
-	// turn holds a token while a probe runs.
-	turn chan struct{}
-	last atomic.Pointer[probeResult]
-}
-
-type probeResult struct {
-	at  time.Time
-	err error
-}
-
-// answered reports whether a gate has answered just now.
-func (k *knocks) answered(node string) bool {
-	state, ok := k.nodes.Load(node)
-	if !ok {
-		return false
-	}
-	last := state.(*knock).last.Load()
-	return last != nil && last.err == nil && time.Since(last.at) < knockLasts
-}
-
-// unresponsive reports whether a probe of a gate failed a moment ago.
-func (k *knocks) unresponsive(node string) bool {
-	state, ok := k.nodes.Load(node)
-	if !ok {
-		return false
-	}
-	last := state.(*knock).last.Load()
-	return last != nil && last.err != nil && time.Since(last.at) < cooldown
-}
-
-// ask reports why a gate does not answer, as an error of a connection that was not made: nothing was sent to it.
-func (k *knocks) ask(ctx context.Context, node string, probe func(context.Context, string) error) error {
-	stored, _ := k.nodes.LoadOrStore(node, &knock{turn: make(chan struct{}, 1)})
-	state, began := stored.(*knock), time.Now()
-	select {
-	case state.turn <- struct{}{}:
-		defer func() { <-state.turn }()
-	case <-ctx.Done():
-		return &net.OpError{Op: "dial", Net: "tcp", Err: ctx.Err()}
-	}
-	if last := state.last.Load(); last != nil && last.at.After(began) {
-		return last.err
-	}
-	err := probe(ctx, node)
-	if ctx.Err() == nil { // a canceled probe says nothing about the gate
-		state.last.Store(&probeResult{time.Now(), err})
-	}
-	return err
-}
-
-// knock sees whether a gate of which nothing is heard answers, before it gets the request: what is sent counts as begun, and is not sent
-// again. If it does not, the request waits for the next primary.
-func (g *Gate) knock(ctx context.Context, x *exchange, t target) error {
-	if t.fallback != "" {
-		return g.probeStandby(ctx, t.node)
-	} else if !t.silent {
+// checkPeer probes a gate that may be lost before it gets a request, because a request that was sent
+// may have run. The error is a dial error.
+func (g *Gate) checkPeer(ctx context.Context, a *liveAttempt, t target) error {
+	timeout := dialTimeout
+	switch {
+	case t.fallback != "": // its host may have been lost together with the primary's
+		timeout = cmp.Or(g.cfg.probeTimeout, standbyProbeTimeout)
+	case t.silent:
+		a.BeginWait(past) // nothing was sent, so a new primary ends the attempt at once
+	default:
 		return nil
 	}
-	x.since.Store(1) // long ago: nothing was sent, so that a new primary ends the attempt at once
-	return g.knocks.ask(ctx, t.node, g.probePeer)
+	if err := g.gates.Check(ctx, t.node, timeout); err != nil {
+		return &net.OpError{Op: "dial", Net: "tcp", Err: err}
+	}
+	return nil
 }
 
-// probePeer checks that another gate responds. A hung node's kernel still accepts connections, so
-// the probe is a request that net/http handles itself. The error is a dial error.
-func (g *Gate) probePeer(ctx context.Context, node string) error {
+// primaryUnresponsive reports whether the gate of an overdue primary fails to answer probes at once.
+func (g *Gate) primaryUnresponsive(node string) bool {
+	return g.gates.Unresponsive(node, cmp.Or(g.cfg.probeTimeout, overdueProbeTimeout))
+}
+
+// peerClient sends a gate's own requests to other gates.
+type peerClient struct {
+	cfg     *Config
+	through settled
+}
+
+// probe checks that another gate responds. A hung node's kernel still accepts connections, so
+// the probe is a request that net/http handles itself, in every release.
+func (c peerClient) probe(ctx context.Context, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	conn, err := g.peers.http1.DialContext(ctx, "tcp", net.JoinHostPort(node, "80"))
+	conn, err := c.through.DialContext(ctx, "tcp", net.JoinHostPort(node, "80"))
 	if err != nil {
 		return err
 	}
@@ -98,8 +60,39 @@ func (g *Gate) probePeer(ctx context.Context, node string) error {
 	if _, err = io.WriteString(conn, "OPTIONS * HTTP/1.1\r\nHost: gate\r\nConnection: close\r\n\r\n"); err == nil {
 		_, err = http.ReadResponse(bufio.NewReader(io.LimitReader(conn, bufferBytes)), nil) //nolint:bodyclose // the connection is closed
 	}
-	if err != nil {
-		return &net.OpError{Op: "dial", Net: "tcp", Err: err}
+	return err
+}
+
+// channel returns the way to a node's gate, for a request about a group with one more header.
+func (c peerClient) channel(node, group, name, value string) sideChannel {
+	peer, _ := c.cfg.Cluster.Peer(node) // the dial fails if it is unknown
+	return sideChannel{through: c.through, address: peer.poolName(node), limit: bufferBytes, header: http.Header{
+		headerPass: {peer.Pass}, headerGroup: {group}, headerOrigin: {c.cfg.Node}, name: {value},
+	}}
+}
+
+// report asks another gate about its model server.
+func (c peerClient) report(ctx context.Context, node, group string) (report balance.Report, err error) {
+	channel := c.channel(node, group, headerReport, "1")
+	channel.header.Set(headerEpoch, strconv.FormatUint(math.MaxUint64, 10)) // makes an older gate refuse it
+	_, body, err := channel.do(ctx, max(reportTimeout, c.cfg.probeTimeout), http.MethodGet, "/", nil)
+	if err == nil {
+		err = json.Unmarshal(body, &report)
 	}
-	return nil
+	return report, err
+}
+
+// askToMove returns how many of its streams at this node another gate can move, or 0 if it does not respond.
+func (c peerClient) askToMove(ctx context.Context, node, group, action string) int {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	channel := c.channel(node, group, headerDrain, action)
+	req := &http.Request{Method: http.MethodGet, URL: &url.URL{Scheme: "http", Host: channel.address, Path: "/"}, Header: channel.header}
+	res, err := c.through.RoundTrip(req.WithContext(ctx))
+	if err != nil {
+		return 0
+	}
+	_ = res.Body.Close() // there is none
+	n, _ := strconv.Atoi(res.Header.Get(headerDrain))
+	return n
 }

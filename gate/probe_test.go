@@ -4,13 +4,10 @@ package gate
 
 import (
 	"bufio"
-	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
-	"sync/atomic"
 	"testing"
 )
 
@@ -72,53 +69,5 @@ func TestSilentHost_GetsNothing(t *testing.T) {
 			w.see("n3", Primary{Node: "n2", Epoch: 8, Exists: true})
 			v.receives("POST", "n2 epoch=8 group=default x")
 		})
-	}
-}
-
-// On a busy machine renewals are late, and all requests find their primary silent. One asks it for all.
-func TestKnocks_OneForAll(t *testing.T) {
-	var k knocks
-	var asked atomic.Int32
-	answer := make(chan error)
-	probe := func(ctx context.Context, _ string) error {
-		asked.Add(1)
-		select {
-		case err := <-answer:
-			return err
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-	leaving, leave := context.WithCancel(t.Context())
-	left := make(chan error, 1)
-	go func() { left <- k.ask(leaving, "n1", probe) }()
-	until(t, func() error {
-		if asked.Load() != 1 {
-			return errors.New("nobody has asked")
-		}
-		return nil
-	})
-	results := make(chan error, 10)
-	for range cap(results) {
-		go func() { results <- k.ask(t.Context(), "n1", probe) }()
-	}
-	leave() // that is no answer for the others
-	if err := <-left; !errors.Is(err, context.Canceled) {
-		t.Error(err)
-	}
-	for n := 0; n < cap(results); {
-		select {
-		case err := <-results:
-			if n++; err != nil {
-				t.Error(err)
-			}
-		case answer <- nil: // one that comes after the answer asks again
-		}
-	}
-	if n := asked.Load(); n < 2 || n > 11 {
-		t.Errorf("asked %d times", n)
-	}
-	if !k.answered("n1") || k.answered("n2") {
-		t.Error("it has answered, and the other was not asked")
 	}
 }

@@ -10,8 +10,8 @@ func (g *Gate) Problems() []string {
 		return nil
 	}
 	lines := []string{g.cfg.APIKeys.problem()}
-	for group := range g.pools {
-		lines = append(lines, g.poolProblems(group)...)
+	for _, p := range g.pools {
+		lines = append(lines, p.problems()...)
 	}
 	slices.Sort(lines)
 	return slices.DeleteFunc(lines, func(line string) bool { return line == "" })

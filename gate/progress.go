@@ -5,6 +5,8 @@ package gate
 import (
 	"bytes"
 	"slices"
+
+	"github.com/hastate/hastate/gate/internal/attempts"
 )
 
 // Pulse is what the gate has seen of the work of the instance of a group beside this node. parts grows with each part of an answer that
@@ -14,15 +16,7 @@ func (g *Gate) Pulse(group string) (parts uint64, busy bool) {
 	if b == nil {
 		return 0, false
 	}
-	busy = slices.ContainsFunc(b.slots.exchanges(), func(x *exchange) bool { return x.RunsModel })
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for x := range b.running {
-		if x.RunsModel {
-			busy = true
-			break
-		}
-	}
+	busy = slices.ContainsFunc(g.attempts.At(b.key()), func(a *liveAttempt) bool { return a.Kind() != attempts.Unleased && a.Request.RunsModel })
 	return b.parts.Load(), busy || b.warming.Busy() // a canary that waits behind warming is no failure
 }
 

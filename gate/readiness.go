@@ -20,12 +20,12 @@ func (g *Gate) Check(ctx context.Context, group string) error {
 	if x.Group = cmp.Or(group, g.cfg.Group); group == "" && byModel != nil {
 		x.Group = r.Group
 	}
-	if g.pools[x.Group] != nil && len(g.servers(x.Group)) > 0 {
+	if p := g.pools[x.Group]; p != nil && len(p.servers()) > 0 {
 		return nil
 	}
 	for _, r := range g.cfg.allRoutes() {
 		if r.Group == x.Group && r.Fallback != nil {
-			if _, usable := g.fallbackTarget(&r, fallbackState{url: true}, true); usable {
+			if _, usable := g.fallbackTarget(&r, nil, true, true); usable {
 				return nil
 			}
 		}
@@ -34,10 +34,10 @@ func (g *Gate) Check(ctx context.Context, group string) error {
 	if f != nil {
 		return f
 	}
-	if t.local != nil || g.knocks.answered(t.node) {
+	if t.local != nil {
 		return nil
 	}
-	if err := g.knocks.ask(ctx, t.node, g.probePeer); err != nil {
+	if err := g.gates.Check(ctx, t.node, dialTimeout); err != nil {
 		return fmt.Errorf("the gate of the primary %s is unreachable: %w", t.node, err)
 	}
 	return nil

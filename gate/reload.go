@@ -10,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/hastate/hastate/gate/internal/attempts"
 )
 
 const (
@@ -153,6 +155,7 @@ func (r *Reloader) Table(groups []string, peers map[string]Peer) *RoutingTable {
 func (r *Reloader) Follow(t *RoutingTable) {
 	r.quiesced.Store(true)
 	r.table.Store(t)
+	r.g.retiring.Store(true)
 	r.g.PrimaryChanged()
 }
 
@@ -171,13 +174,8 @@ func (r *Reloader) Quiesce(ctx context.Context, timeout func(group string) time.
 		drains.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, timeout(group))
 			defer cancel()
-			_, _ = r.g.Drained(ctx, group), b.slots.drained(ctx) // what is left is counted below
-			for _, x := range append(b.exchanges(), b.slots.exchanges()...) {
-				resent := !x.answered.Load() && (x.resends || x.origin != "" || x.balanced != nil)
-				if detaches := x.mayDetach && x.balanced == nil && b.SurvivesDemotion; !resent && !detaches && !x.wasCut() {
-					stuck.Add(1)
-				}
-			}
+			_, _ = r.g.Drained(ctx, group), b.awaitBalanced(ctx) // what is left is counted below
+			stuck.Add(int64(b.raise(event{Event: attempts.Reloading, dryRun: true})[attempts.Cut]))
 		})
 	}
 	drains.Wait()
@@ -190,11 +188,9 @@ func (r *Reloader) Quiesce(ctx context.Context, timeout func(group string) time.
 	return fmt.Errorf("running requests (%d) did not finish or move to another server within the drain timeout", stuck.Load())
 }
 
-func (r *Reloader) withdraw(n int) {
+func (r *Reloader) withdraw(n int64) {
 	for _, b := range r.g.local {
-		b.slots.mu.Lock()
-		b.slots.withdrawn += n
-		b.slots.mu.Unlock()
+		b.slots.withdrawn.Add(n)
 	}
 }
 
@@ -211,23 +207,6 @@ func (r *Reloader) Retire(ctx context.Context, routes func() *RoutingTable) erro
 			}
 		})
 	})
-	polls.Go(func() { every(ctx, moveGrace, func() { r.leaveDrainingPrimaries(ctx) }) })
 	r.g.cfg.lastCall = reloadLastCall
 	return r.g.Shutdown(ctx)
-}
-
-// leaveDrainingPrimaries moves streams off a node that stops or reloads. Its request for that
-// reaches only this gate's successor.
-func (r *Reloader) leaveDrainingPrimaries(ctx context.Context) {
-	for group, routing := range r.table.Load().Groups {
-		t := target{node: routing.Primary.Node, epoch: routing.Primary.Epoch}
-		running := r.g.runningAt(group, t)
-		t.silent = true
-		if running = append(running, r.g.runningAt(group, t)...); len(running) == 0 {
-			continue
-		}
-		if report, _ := r.g.fetchReport(ctx, group, t.node); report.Draining {
-			r.g.moveStreams(group, running, drainMove)
-		}
-	}
 }

@@ -10,5 +10,5 @@ func (g *Gate) ReachesRemotePrimary(ctx context.Context) bool {
 	x := &exchange{}
 	x.Group = g.cfg.Group
 	t, f := g.chooseRegular(x)
-	return f == nil && t.local == nil && (g.knocks.answered(t.node) || g.knocks.ask(ctx, t.node, g.probePeer) == nil)
+	return f == nil && t.local == nil && g.gates.Check(ctx, t.node, dialTimeout) == nil
 }

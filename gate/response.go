@@ -7,7 +7,6 @@ import (
 	"io"
 	"net/http"
 	"strconv"
-	"sync/atomic"
 	"time"
 )
 
@@ -25,7 +24,7 @@ func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Re
 		// that in Close unless it is.
 		body := res.Body
 		x.unwatch = context.AfterFunc(ctx, func() { _ = body.Close() })
-		res.Body = &cancelled{body, x}
+		res.Body = &cancelled{body, x.attempt}
 	}
 	epoch := strconv.FormatUint(t.epoch, 10)
 	x.node, x.status, x.by = g.cfg.Node, res.StatusCode, t
@@ -37,25 +36,26 @@ func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Re
 	if t.epoch != 0 {
 		res.Header.Set(headerEpoch, epoch)
 	} else if t.fallback != "" {
-		g.markFallback(x, t, res)
+		g.metrics.markFallback(x, t, res)
 	}
 	in := io.Reader(res.Body)
 	if t.balanced {
-		g.markBalanced(x, res)
+		g.metrics.markBalanced(x, res)
 		if t.local != nil && x.RunsModel {
 			in = t.local.slots.measure(x, res, in)
 		}
 	}
 	if t.local == nil {
-		in = &watched{in, &x.since}
+		in = &watched{in, x.attempt}
 	} else {
-		in = &leased{in, ctx, x, t, x.RunsModel && res.StatusCode < http.StatusMultipleChoices}
+		in = &leased{in, ctx, x.attempt, t, x.RunsModel && res.StatusCode < http.StatusMultipleChoices}
 	}
 	if both, ok := res.Body.(io.ReadWriteCloser); ok {
+		a := x.attempt
 		res.Body = struct {
 			io.Reader
 			io.WriteCloser
-		}{in, &leasedInput{both, both, func() bool { return t.fenced(ctx, x) }}}
+		}{in, &leasedInput{both, both, func() bool { return t.fenced(ctx, a) }}}
 		return res
 	}
 	if x.stream == nil {
@@ -71,22 +71,22 @@ func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Re
 // cancelled is a body whose request is over when it is closed.
 type cancelled struct {
 	io.ReadCloser
-	x *exchange
+	attempt *liveAttempt
 }
 
 func (c *cancelled) Close() error {
-	c.x.stop()
+	c.attempt.End()
 	return c.ReadCloser.Close()
 }
 
-// watched notes since when a read waits for another node, in Unix nanoseconds; 0: none does.
+// watched notes since when a read waits for another gate.
 type watched struct {
 	io.Reader
-	since *atomic.Int64
+	attempt *liveAttempt
 }
 
 func (w *watched) Read(p []byte) (int, error) {
-	w.since.Store(time.Now().UnixNano())
-	defer w.since.Store(0)
+	w.attempt.BeginWait(time.Now())
+	defer w.attempt.EndWait()
 	return w.Reader.Read(p)
 }

@@ -87,11 +87,11 @@ func (s *Settings) defaultRoute(named string) Route {
 }
 
 // candidates returns the standbys that may serve in place of a group's primary, best first.
-func (g *Gate) candidates(group string) []string {
-	if g.cfg.Candidates == nil {
-		return g.cfg.Cluster.Standbys(group)
+func (c *Config) candidates(group string) []string {
+	if c.Candidates == nil {
+		return c.Cluster.Standbys(group)
 	}
-	return g.cfg.Candidates(group)
+	return c.Candidates(group)
 }
 
 // hostOf is the name in a Host header, in lower case.

@@ -104,7 +104,7 @@ func (g *Gate) relay(x *exchange, r *http.Request, w *reply) {
 // ownAPI is in the path of each call of hastate's services: an instance would obey them. What is before it may be stripped.
 const ownAPI = "/hastate.v1."
 
-// unknownGate is in the reason for refusing a wrong pass, in every release.
+// unknownGate is in the reason for refusing a wrong pass. Releases up to 0.3.0 look for it.
 const unknownGate = "does not know this gate"
 
 // fromGate reports whether a request carries this gate's pass.
@@ -121,7 +121,7 @@ func (s *screening) refuse() *failure {
 	}
 	switch {
 	case pass != "" && !g.fromGate(r):
-		return failureIf(true, "node "+g.cfg.Node+" "+unknownGate+": it was restarted, or the request is not from a cluster member")
+		return refuseAs(refusedPass, "node "+g.cfg.Node+" "+unknownGate+": it was restarted, or the request is not from a cluster member")
 	case !httpguts.ValidHeaderFieldName(r.Method): // over HTTP/2 it could hold a whole request line
 		return &failure{status: http.StatusBadRequest, reason: "the method is malformed", final: true}
 	case strings.Contains(r.URL.RawPath, " ") || strings.Contains(r.URL.RawQuery, " "): // only HTTP/2 lets it through

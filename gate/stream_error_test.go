@@ -143,7 +143,10 @@ func TestStreamError_AfterForwardedPart(t *testing.T) {
 // A drain timeout at the primary's gate is reported once, in every format.
 func TestStreamError_DrainThroughPeer(t *testing.T) {
 	for _, c := range apiStreams {
-		between, err := relay(&exchange{requestInfo: requestInfo{peer: true}, attemptState: attemptState{cut: errDrained}}, c.format, c.event, io.ErrClosedPipe)
+		drained := &exchange{requestInfo: requestInfo{peer: true}}
+		drained.begin(t.Context(), nil, target{})
+		drained.attempt.Cancel(errDrained)
+		between, err := relay(drained, c.format, c.event, io.ErrClosedPipe)
 		got, err := relay(&exchange{}, c.format, between, err)
 		if err == nil || !strings.Contains(got, errDrained.Error()) || strings.Contains(got, "was lost") || strings.Contains(got, drainedEvent) {
 			t.Errorf("%s: %v after %q", c.name, err, got)

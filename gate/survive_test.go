@@ -119,7 +119,7 @@ func TestResume_OtherModelVersion(t *testing.T) {
 	w.standbys = []string{"n2"}
 	w.serve(old, 7)
 	got, err := interrupted(t, next, textPath, completion(textPath, ""), func() {
-		if old.gate.askToMove(t.Context(), "n2", old.gate.local["default"], drainCount) != 0 {
+		if old.drain().ask(t.Context(), "n2", drainCount) != 0 {
 			t.Error("a drain would move the stream")
 		}
 		w.serve(next, 9)
@@ -139,7 +139,7 @@ func TestDrain_MovesStreams(t *testing.T) {
 		w.serve(old, 7)
 		got, err := interrupted(t, w.nodes[entry], chatPath, completion(chatPath, ""), func() {
 			until(t, equals("movable streams", func() int64 {
-				return int64(old.gate.askToMove(t.Context(), entry, old.gate.local["default"], drainCount))
+				return int64(old.drain().ask(t.Context(), entry, drainCount))
 			}, 1))
 			old.hold(0, false)
 			if err := old.gate.Drained(t.Context(), "default"); err != nil {

@@ -5,11 +5,12 @@ package gate
 import (
 	"cmp"
 	"net/http"
-	"slices"
 	"time"
+
+	"github.com/hastate/hastate/gate/internal/attempts"
 )
 
-// target is where an attempt goes: to the instance beside this node, or to the gate of another.
+// target is where an attempt goes: to the local instance, or to another node's gate.
 type target struct {
 	local *localServer
 	node  string
@@ -17,7 +18,7 @@ type target struct {
 	epoch uint64
 	// silent is Primary.Silent, and its gate has not answered since.
 	silent bool
-	// fallback is the kind of fallback target, or empty. With fallbackURL there is neither beside nor node.
+	// fallback is the kind of fallback target, or empty. With fallbackURL there is neither local nor node.
 	fallback string
 	// balanced is set if it serves as one of a pool, without a lease.
 	balanced bool
@@ -31,39 +32,35 @@ func (t target) name(self string) string {
 	return cmp.Or(t.node, self)
 }
 
-// enter registers an attempt with the local instance, if that is the target.
-func (t target) enter(x *exchange, method string) *failure {
+func (t target) kind() attempts.Kind {
 	switch {
-	case t.local == nil:
 	case t.balanced:
-		return t.local.takeSlot(x)
+		return attempts.Balanced
 	case t.epoch != 0:
-		if !t.local.enter(x, t.epoch) {
-			return failureIf(true, "the primary's lease has just expired")
-		}
-		x.leave = t.local.leave
-	default:
-		x.leave = t.local.enterAsStandby(x, method)
+		return attempts.Leased
 	}
-	return nil
+	return attempts.Unleased
 }
 
-// enterAsStandby registers a request that runs without a lease or a slot, and suspends warming for
-// it. It returns the exchange's leave.
-func (b *localServer) enterAsStandby(x *exchange, method string) func(*exchange) {
-	resumeWarming := func(*exchange) {}
-	if method == http.MethodPost {
-		resumeWarming = b.yieldWarming()
+// enter adds the current attempt to the table, and admits it if the target is local. The caller ends
+// the attempt if it fails.
+func (t target) enter(x *exchange, method string) *failure {
+	switch {
+	case t.fallback == fallbackURL:
+		return nil // no event concerns it
+	case t.local != nil && t.balanced:
+		return t.local.takeSlot(x)
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.asStandby = append(b.asStandby, x)
-	return func(x *exchange) {
-		resumeWarming(x)
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		b.asStandby = slices.DeleteFunc(b.asStandby, func(other *exchange) bool { return other == x })
+	x.table.Add(x.attempt) // before the lease is checked, so that no request slips in behind a cut
+	switch {
+	case t.local == nil:
+	case t.epoch != 0:
+		epoch, ok := t.local.Lease()
+		return failureIf(!ok || epoch != t.epoch, "the primary's lease has just expired")
+	case method == http.MethodPost:
+		x.resumeWarming = t.local.warming.Yield()
 	}
+	return nil
 }
 
 // choose returns the first usable target of those that the route and the request allow, or why there is none:
@@ -83,15 +80,14 @@ func (g *Gate) choose(x *exchange) (target, *failure) {
 	if x.fallback == nil || x.Fallback == nil || f != nil && f.final {
 		return t, f
 	}
-	t.silent = t.silent && !g.quickKnocks.answered(t.node)
 	if f == nil && !t.silent && !x.fallback.avoids(t) {
 		return t, nil
 	}
 	// Another model cannot continue a stream. A late renewal alone does not justify the URL.
-	state, lost := *x.fallback, t.silent && g.quickKnocks.unresponsive(t.node)
-	state.url = state.url && x.stream == nil && (lost || !t.silent)
+	lost := t.silent && g.primaryUnresponsive(t.node)
+	url := x.fallback.url.Load() && x.stream == nil && (lost || !t.silent)
 	overdue := lost || !x.until.IsZero() && g.cfg.Limits.HoldTime-time.Until(x.until) >= urlDelay
-	if other, ok := g.fallbackTarget(&x.Route, state, overdue); ok {
+	if other, ok := g.fallbackTarget(&x.Route, x.fallback, url, overdue); ok {
 		return other, nil
 	}
 	return t, f
@@ -123,7 +119,7 @@ func (g *Gate) chooseRegular(x *exchange) (target, *failure) {
 	case p.Node == "" || p.Node == g.cfg.Node:
 		return target{}, failureIf(true, "the group has no serving primary")
 	}
-	return target{node: p.Node, epoch: p.Epoch, silent: p.Silent && !g.knocks.answered(p.Node)}, nil
+	return target{node: p.Node, epoch: p.Epoch, silent: p.Silent && !g.gates.Alive(p.Node)}, nil
 }
 
 // standby picks the next ready standby.

@@ -100,17 +100,20 @@ func newTransport(two *http.HTTP2Config, idle time.Duration, dial dialFunc) *htt
 	return t
 }
 
-func (g *Gate) instanceTransports() transports {
+func instanceTransports(instances []Instance) transports {
 	// No pings: gRPC servers take them for an attack.
 	two := &http.HTTP2Config{MaxReceiveBufferPerStream: nearWindow}
-	return transports{settled{newTransport(nil, instanceIdle, g.dialInstance("http/1.1"))}, settled{newTransport(two, instanceIdle, dialGRPC(g.cfg.Instances, g.dialInstance("h2")))}}
+	return transports{
+		settled{newTransport(nil, instanceIdle, dialInstance(instances, "http/1.1"))},
+		settled{newTransport(two, instanceIdle, dialGRPC(instances, dialInstance(instances, "h2")))},
+	}
 }
 
 // dialInstance speaks TLS with those instances that want it.
-func (g *Gate) dialInstance(protocol string) dialFunc {
+func dialInstance(instances []Instance, protocol string) dialFunc {
 	dialer := &net.Dialer{Timeout: dialTimeout}
 	secure := map[string]*tls.Config{}
-	for _, b := range g.local {
+	for _, b := range instances {
 		if b.TLS != nil {
 			c := b.TLS.Clone()
 			c.NextProtos, c.ClientSessionCache = []string{protocol}, tls.NewLRUClientSessionCache(0) // connections are not kept for long
@@ -139,13 +142,13 @@ func handshake(ctx context.Context, conn net.Conn, cfg *tls.Config) (net.Conn, e
 }
 
 // peerTransports reach other gates by the id of their node.
-func (g *Gate) peerTransports() transports {
+func peerTransports(cfg *Config, silent *silences) transports {
 	two := &http.HTTP2Config{MaxReceiveBufferPerStream: farWindow, SendPingTimeout: pingAfter, PingTimeout: pingTimeout}
-	return transports{settled{newTransport(nil, peerIdle, g.dialPeer("http/1.1", 0))}, settled{newTransport(two, peerIdle, g.dialPeer("h2", unconfirmed))}}
+	return transports{settled{newTransport(nil, peerIdle, dialPeer(cfg, silent, "http/1.1", 0))}, settled{newTransport(two, peerIdle, dialPeer(cfg, silent, "h2", unconfirmed))}}
 }
 
 // dialPeer connects to other gates. What they do not confirm within limit ends the connection; 0: see silences.
-func (g *Gate) dialPeer(protocol string, limit time.Duration) dialFunc {
+func dialPeer(cfg *Config, silent *silences, protocol string, limit time.Duration) dialFunc {
 	dialer := &net.Dialer{Timeout: dialTimeout, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: pingAfter, Interval: time.Second, Count: 5}}
 	dialer.Control = func(_, _ string, conn syscall.RawConn) error {
 		var err error
@@ -159,13 +162,13 @@ func (g *Gate) dialPeer(protocol string, limit time.Duration) dialFunc {
 		if err != nil {
 			return nil, fmt.Errorf("peer gate address: %w", err)
 		}
-		peer, ok := g.cfg.Cluster.Peer(node)
+		peer, ok := cfg.Cluster.Peer(node)
 		if !ok {
 			return nil, &net.OpError{Op: "dial", Net: network, Err: errors.New("unknown peer gate")}
 		}
 		conn, err := dialObserved(ctx, dialer, peer.Address)
 		if w, ok := conn.(*observed); ok && limit == 0 {
-			g.silences.add(w)
+			silent.add(w)
 		}
 		if err != nil || peer.Certificate == "" {
 			return conn, err
@@ -191,8 +194,8 @@ func pinned(certificate, protocol string) *tls.Config {
 	}
 }
 
-func (g *Gate) newServer(errorLog *log.Logger) *http.Server {
-	l := g.cfg.Limits
+func newServer(handler http.Handler, s *Settings, errorLog *log.Logger) *http.Server {
+	l := s.Limits
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetHTTP2(true)
@@ -204,7 +207,7 @@ func (g *Gate) newServer(errorLog *log.Logger) *http.Server {
 	}
 	// No ReadTimeout or WriteTimeout: streams may last. See patience.
 	return &http.Server{
-		Handler: g, Protocols: protocols, TLSConfig: g.cfg.TLS, ReadHeaderTimeout: l.HeaderTime, IdleTimeout: l.Idle, MaxHeaderBytes: l.HeaderBytes,
+		Handler: handler, Protocols: protocols, TLSConfig: s.TLS, ReadHeaderTimeout: l.HeaderTime, IdleTimeout: l.Idle, MaxHeaderBytes: l.HeaderBytes,
 		HTTP2: two, ConnState: stateChanged, ConnContext: withConn, ErrorLog: errorLog,
 	}
 }

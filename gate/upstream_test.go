@@ -108,7 +108,7 @@ func TestUpstream_CutBeforeTheAnswer(t *testing.T) {
 			b := n.gate.local["default"]
 			v := visits(t, n)
 			b.Holds = func(uint64) bool {
-				b.cut(errLeaseOver)
+				n.gate.RoleChanged("default", true)
 				return true
 			}
 			v.send(request("POST", "/", ""))

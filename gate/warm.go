@@ -46,7 +46,7 @@ func (g *Gate) successor(group string) string {
 	if g.cfg.Cluster.Primary(group).Node != g.cfg.Node {
 		return ""
 	}
-	for _, node := range g.candidates(group) {
+	for _, node := range g.cfg.candidates(group) {
 		if _, ok := g.cfg.Cluster.Peer(node); ok && node != g.cfg.Node {
 			return node
 		}
@@ -142,7 +142,7 @@ func (g *Gate) warmInstance(r *http.Request) error {
 	epoch, _ := strconv.ParseUint(r.Header.Get(headerWarming), 10, 64) // 0 is older than any epoch
 	b := g.local[group]
 	balanced := r.Header.Get(headerBalance) != ""
-	if !b.acceptsFallback() || g.granted(b, epoch, balanced) || b.count() > 0 {
+	if !b.acceptsFallback() || g.granted(b, epoch, balanced) || b.count().Leased > 0 {
 		return warm.ErrRefused
 	}
 	out := warm.Request{URL: r.URL, Host: r.Host, Header: r.Header.Clone(), Body: body}
@@ -199,12 +199,6 @@ func (g *Gate) awaitGrant(ctx context.Context, b *localServer, epoch uint64, bal
 		case <-ctx.Done():
 		}
 	}
-}
-
-// yieldWarming suspends warming for a client's request to a standby. It returns an exchange's leave.
-func (b *localServer) yieldWarming() func(*exchange) {
-	release := b.warming.Yield()
-	return func(*exchange) { release() }
 }
 
 // postWarming sends a warming request to host and discards the response body.

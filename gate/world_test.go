@@ -5,6 +5,7 @@ package gate
 import (
 	"bufio"
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -16,6 +17,7 @@ import (
 	"net/url"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -55,6 +57,8 @@ type world struct {
 	peers map[string]Peer
 	// listens changes the listener of a gate; nil: it stays as it is.
 	listens func(net.Listener) net.Listener
+	// beforeRun is called with each new gate, unless it is nil.
+	beforeRun func(*Gate)
 }
 
 type node struct {
@@ -64,6 +68,8 @@ type node struct {
 	address  string
 	instance *httptest.Server
 	stop     func()
+	// lookups counts how often its gate has asked for the primary.
+	lookups atomic.Int64
 
 	// mu guards all below.
 	mu    sync.Mutex
@@ -99,6 +105,9 @@ func (w *world) add(id string, handler http.Handler, change ...func(*Config)) *n
 	var err error
 	if n.gate, err = New(cfg); err != nil {
 		w.t.Fatal(err)
+	}
+	if w.beforeRun != nil {
+		w.beforeRun(n.gate)
 	}
 	l, err := net.Listen("tcp", quietAddress)
 	if err != nil {
@@ -170,17 +179,21 @@ func (w *world) see(id string, p Primary) {
 	w.notify()
 }
 
+// awaitRound returns when the watcher of a node whose attempts are all waiting has seen the current primary.
+func (w *world) awaitRound(n *node) {
+	before := n.lookups.Load()
+	wait.Until(w.t, patienceOfTests, func() error {
+		if n.lookups.Load() < before+2 {
+			return errors.New("the watcher has not run")
+		}
+		return nil
+	})
+}
+
 // left is what a gate without requests still has of them; empty: nothing.
 func (n *node) left() string {
 	g := n.gate
-	g.mu.Lock()
-	left := map[string]int64{"requests": g.requests.Load(), "held": g.held.Load(), "kept bytes": g.kept.Load(), "at other gates": int64(len(g.remote))}
-	g.mu.Unlock()
-	for _, b := range g.local {
-		b.mu.Lock()
-		left["beside it"] += int64(len(b.running))
-		b.mu.Unlock()
-	}
+	left := map[string]int64{"requests": g.requests.Load(), "held": g.held.Load(), "kept bytes": g.kept.Load(), "servers with attempts": int64(len(g.attempts.Servers()))}
 	maps.DeleteFunc(left, func(_ string, n int64) bool { return n == 0 })
 	if len(left) == 0 {
 		return ""
@@ -226,6 +239,9 @@ type view struct {
 func (v view) Primary(string) Primary {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+	if n := v.nodes[v.id]; n != nil {
+		n.lookups.Add(1)
+	}
 	if p, ok := v.views[v.id]; ok {
 		return p
 	}

@@ -15,7 +15,8 @@ type Mode string
 
 const (
 	// Off sets no mode. A route then has the gate's mode. A gate has Auto for the groups of inference
-	// presets, and Never for all others.
+	// presets and for balanced routes, and Never for all others. In release 0.2.0, Off turned
+	// resumption off: use Never for that, or a request may run twice.
 	Off Mode = ""
 	// Never lets the request fail.
 	Never Mode = "off"

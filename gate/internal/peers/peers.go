@@ -1,0 +1,208 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package peers keeps one record for each other gate: whether it answers probes, and what it last
+// reported about its model servers. Probes and polls run in the background, one at a time for each
+// gate and group, and all callers share their results.
+package peers
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/hastate/hastate/gate/internal/balance"
+)
+
+const (
+	// successTTL is how long a successful probe is valid. A busy cluster renews its leases late, and
+	// every request would otherwise probe.
+	successTTL = 100 * time.Millisecond
+	// failureTTL is how long a failed probe is valid.
+	failureTTL = 500 * time.Millisecond
+	// maxIdle is how long an unused record is kept.
+	maxIdle = time.Minute
+)
+
+var errNoResponse = errors.New("the gate does not respond")
+
+// Transport reaches other gates. Each function must have its own timeout.
+type Transport struct {
+	Probe  func(ctx context.Context, node string) error
+	Report func(ctx context.Context, node, group string) (balance.Report, error)
+}
+
+// Set is the records of all other gates.
+type Set struct {
+	transport Transport
+	ctx       context.Context
+	cancel    context.CancelFunc
+	running   sync.WaitGroup
+
+	// mu guards peers and all that is in them.
+	mu    sync.Mutex
+	peers map[string]*peer
+}
+
+type peer struct {
+	used    time.Time
+	probe   call
+	reports map[string]*report
+}
+
+type report struct {
+	call
+	balance.Report
+}
+
+// call is a request that is repeated.
+type call struct {
+	// done is nil unless a request is in flight, and is closed when that ends.
+	done chan struct{}
+	// began is that of the latest request. ended and err are those of the last one that has ended.
+	began, ended time.Time
+	err          error
+}
+
+// New returns an empty set, which must be closed.
+func New(t Transport) *Set {
+	s := &Set{transport: t, peers: map[string]*peer{}}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	return s
+}
+
+// Close ends the requests in flight, and allows no more.
+func (s *Set) Close() {
+	s.mu.Lock()
+	s.cancel()
+	s.mu.Unlock()
+	s.running.Wait()
+}
+
+// peer needs mu.
+func (s *Set) peer(node string) *peer {
+	p, now := s.peers[node], time.Now()
+	if p == nil {
+		for name, other := range s.peers {
+			if now.Sub(other.used) > maxIdle {
+				delete(s.peers, name)
+			}
+		}
+		p = &peer{reports: map[string]*report{}}
+		s.peers[node] = p
+	}
+	p.used = now
+	return p
+}
+
+// start needs mu. It runs do unless a request is in flight or began within interval. do returns
+// with a function that stores its result, which runs under mu.
+func (s *Set) start(c *call, interval time.Duration, do func() (store func() error)) {
+	if c.done != nil || time.Since(c.began) < interval || s.ctx.Err() != nil {
+		return
+	}
+	c.began, c.done = time.Now(), make(chan struct{})
+	s.running.Go(func() {
+		store := do()
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		close(c.done)
+		c.done, c.ended, c.err = nil, time.Now(), store()
+	})
+}
+
+func (s *Set) startProbe(node string, interval time.Duration) *call {
+	c := &s.peer(node).probe
+	s.start(c, interval, func() func() error {
+		err := s.transport.Probe(s.ctx, node)
+		return func() error { return err }
+	})
+	return c
+}
+
+// Watch probes a gate in the background, at most once per interval.
+func (s *Set) Watch(node string, interval time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.startProbe(node, interval)
+}
+
+// Check returns nil if a gate has just answered a probe, or answers one within timeout.
+func (s *Set) Check(ctx context.Context, node string, timeout time.Duration) error {
+	if s.Alive(node) {
+		return nil
+	}
+	s.mu.Lock()
+	c := s.startProbe(node, 0)
+	done, left := c.done, timeout-time.Since(c.began)
+	s.mu.Unlock()
+	select {
+	case <-done:
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return c.err
+	case <-time.After(left):
+		return errNoResponse
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (s *Set) lastProbe(node string) call {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if p := s.peers[node]; p != nil {
+		return p.probe
+	}
+	return call{}
+}
+
+// Alive reports whether a gate has just answered a probe.
+func (s *Set) Alive(node string) bool {
+	c := s.lastProbe(node)
+	return c.err == nil && time.Since(c.ended) < successTTL
+}
+
+// Unreachable reports whether a probe of a gate has just failed.
+func (s *Set) Unreachable(node string) bool { return s.lastProbe(node).failed() }
+
+// Unresponsive reports whether a gate is unreachable, or has left a probe unanswered for timeout.
+func (s *Set) Unresponsive(node string, timeout time.Duration) bool {
+	c := s.lastProbe(node)
+	return c.failed() || c.done != nil && time.Since(c.began) >= timeout
+}
+
+func (c call) failed() bool { return c.err != nil && time.Since(c.ended) < failureTTL }
+
+// Poll fetches a gate's report for a group in the background, at most once per interval.
+func (s *Set) Poll(node, group string, interval time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	p := s.peer(node)
+	r := p.reports[group]
+	if r == nil {
+		r = &report{}
+		p.reports[group] = r
+	}
+	s.start(&r.call, interval, func() func() error {
+		fetched, err := s.transport.Report(s.ctx, node, group)
+		return func() error {
+			if r.Report = fetched; err != nil {
+				r.Report = balance.Report{}
+			}
+			return err
+		}
+	})
+}
+
+// Report returns a gate's last report for a group, which is zero if the poll failed. silent is set
+// if it timed out.
+func (s *Set) Report(node, group string) (_ balance.Report, silent bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if p := s.peers[node]; p != nil && p.reports[group] != nil {
+		r := p.reports[group]
+		return r.Report, errors.Is(r.err, context.DeadlineExceeded)
+	}
+	return balance.Report{}, false
+}

@@ -1,0 +1,103 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package peers
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hastate/hastate/gate/internal/balance"
+)
+
+// scripted returns a set whose requests end with the errors sent to results.
+func scripted(t *testing.T) (s *Set, results chan error, calls *int) {
+	t.Helper()
+	results, calls = make(chan error), new(int)
+	next := func(ctx context.Context, _ string) error {
+		*calls++
+		select {
+		case err := <-results:
+			return err
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	s = New(Transport{Probe: next, Report: func(ctx context.Context, node, _ string) (balance.Report, error) {
+		return balance.Report{Accepting: true}, next(ctx, node)
+	}})
+	t.Cleanup(s.Close)
+	return s, results, calls
+}
+
+// On a busy machine renewals are late, and all requests find their primary silent.
+func TestCheck_CallersShareOneProbe(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, results, calls := scripted(t)
+		leaving, leave := context.WithCancel(t.Context())
+		leave()
+		if err := s.Check(leaving, "n1", time.Second); !errors.Is(err, context.Canceled) {
+			t.Errorf("a caller that left: %v", err)
+		}
+		checked := make(chan error, 10)
+		for range cap(checked) {
+			go func() { checked <- s.Check(t.Context(), "n1", time.Second) }()
+		}
+		synctest.Wait()
+		results <- nil
+		for range cap(checked) {
+			if err := <-checked; err != nil {
+				t.Error(err)
+			}
+		}
+		if *calls != 1 {
+			t.Errorf("%d probes", *calls)
+		}
+		if !s.Alive("n1") || s.Alive("n2") {
+			t.Errorf("alive: n1 %v, n2 %v", s.Alive("n1"), s.Alive("n2"))
+		}
+	})
+}
+
+func TestCheck_ACallersTimeoutIsNoFailedProbe(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, results, _ := scripted(t)
+		if err := s.Check(t.Context(), "n1", time.Second); !errors.Is(err, errNoResponse) {
+			t.Fatal(err)
+		}
+		if s.Unreachable("n1") || s.Unresponsive("n1", 2*time.Second) {
+			t.Error("the gate is given up too early")
+		}
+		if !s.Unresponsive("n1", time.Second) {
+			t.Error("the gate counts as responsive")
+		}
+		results <- errors.New("refused")
+		if synctest.Wait(); !s.Unreachable("n1") {
+			t.Error("the failure is not recorded")
+		}
+		if <-time.After(failureTTL); s.Unreachable("n1") {
+			t.Error("the failure does not expire")
+		}
+	})
+}
+
+func TestPoll_KeepsTheLastResult(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, results, calls := scripted(t)
+		for i, err := range []error{nil, context.DeadlineExceeded, errors.New("refused"), nil} {
+			s.Poll("n1", "g", time.Second)
+			results <- err
+			synctest.Wait()
+			s.Poll("n1", "g", time.Second) // too early
+			if r, silent := s.Report("n1", "g"); r.Accepting != (err == nil) || silent != (i == 1) {
+				t.Errorf("after %v: %+v, silent %v", err, r, silent)
+			}
+			<-time.After(time.Second)
+		}
+		if *calls != 4 {
+			t.Errorf("%d polls", *calls)
+		}
+	})
+}
