@@ -53,7 +53,7 @@ func TestResend(t *testing.T) {
 		"off":              {resume.Never, "/v1/embeddings", "{}", document, "{", "}", false, ""},
 		"stored response":  {"", "/v1/responses", `{"previous_response_id":"r"}`, document, "{", "}", false, dialect.CauseStateful},
 		"server-side tool": {"", "/v1/responses", `{"tools":[{"type":"mcp"}]}`, document, "{", "}", false, dialect.CauseStateful},
-		"sequence":         {"", "/v2/models/m/infer", `{"parameters":{"sequence_id":1}}`, document, "", "{}", false, "stateful 1"},
+		"sequence":         {"", "/v2/models/m/infer", `{"parameters":{"sequence_id":1}}`, document, "", "{}", false, "stateful"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var calls atomic.Int64
