@@ -39,7 +39,6 @@ func (g *Gate) sideChannel(t target, req *http.Request) sideChannel {
 	c.header.Del(headerWarm)
 	c.header.Del(headerBalance)
 	c.header.Del("Content-Encoding")
-	c.header.Del("Accept-Encoding")
 	c.header.Set("Content-Type", "application/json")
 	return c
 }

@@ -41,6 +41,7 @@ func (s *server) get(_ context.Context, path string) (int, []byte, error) {
 vllm:request_success_total{engine="0",finished_reason="abort",model_name="a b"} %[1]d.0
 vllm:request_success_total{engine="0",finished_reason="stop",model_name="a b"} %[2]d.0
 vllm:request_generation_tokens_sum{engine="0",model_name="a b"} %[3]d.0
+sglang:fwd_occupancy{model_name="m"} NaN
 sglang:num_aborted_requests_total{model_name="m"} %[1]d.0
 sglang:request_time_per_output_token_seconds_count{is_streaming="true"} %[2]d.0
 `, s.aborted, s.finished+s.canaries, 9*s.finished+s.canaries), s.err
