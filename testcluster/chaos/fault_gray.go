@@ -48,13 +48,7 @@ func grayFaults() []fault {
 			})
 			return broken{}, err
 		}},
-		{kind: serving.FailRequests, dark: true, what: "the primary passes health checks but responds with 500", inject: func(ctx context.Context, s *stage, _ *draw) (broken, error) {
-			h, err := s.breakPrimary(ctx, func(h *rig.Host) error { return h.BreakEngine(serving.FailRequests) })
-			if h != nil {
-				err = errors.Join(err, h.BreakEngine(serving.Crash)) // the operator restarts it
-			}
-			return broken{}, err
-		}},
+		{kind: serving.FailRequests, dark: true, what: "the primary passes health checks but responds with 500", inject: failRequests},
 		{kind: "crash-engine", what: "the primary's model server crashes", inject: func(ctx context.Context, s *stage, _ *draw) (broken, error) {
 			_, err := s.breakPrimary(ctx, func(h *rig.Host) error { return h.BreakEngine(serving.Crash) })
 			return broken{}, err
@@ -71,6 +65,20 @@ func grayFaults() []fault {
 		}
 	}
 	return all
+}
+
+// failRequests lasts until the primary is replaced. A balanced route needs no new primary to avoid it.
+func failRequests(ctx context.Context, s *stage, d *draw) (_ broken, err error) {
+	var h *rig.Host
+	if !s.o.init {
+		h, err = s.breakPrimary(ctx, func(h *rig.Host) error { return h.BreakEngine(serving.FailRequests) })
+	} else if h = s.primary(ctx, s.groups[0]); h != nil {
+		err = errors.Join(h.BreakEngine(serving.FailRequests), retry.Sleep(ctx, 4*d.lease))
+	}
+	if h == nil {
+		return broken{}, errNobody
+	}
+	return broken{}, errors.Join(err, h.BreakEngine(serving.Crash)) // the operator restarts it
 }
 
 func reloadNodes(ctx context.Context, s *stage, d *draw) (broken, error) {

@@ -58,7 +58,7 @@ func (r *run) checkStreams(ctx context.Context, streams []record.Stream) error {
 		r.violate("proof", "no complete stream with stamped tokens, or no start of a model server, was recorded")
 	}
 	if r.o.init {
-		r.add(slices.Concat(check.Survived(streams, r.history.faults, serving.FailRequests), check.Balanced(streams)))
+		r.add(slices.Concat(check.Survived(streams, r.history.faults), check.Balanced(streams)))
 	} else {
 		r.add(check.Fenced(streams, leases)) // a balanced route needs no lease
 	}

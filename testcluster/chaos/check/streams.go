@@ -23,9 +23,8 @@ func Streams(streams []record.Stream) []record.Violation {
 	return f.violations()
 }
 
-// Survived checks that no request fails while its gate lives and one fault happens at a time. A
-// round of kind serverErrors makes a server respond with errors of its own, which clients may see.
-func Survived(streams []record.Stream, faults []record.Fault, serverErrors string) []record.Violation {
+// Survived checks that no request fails while its gate lives and one fault happens at a time.
+func Survived(streams []record.Stream, faults []record.Fault) []record.Violation {
 	f := &found{check: "availability"}
 	for _, s := range streams {
 		if s.Error == "" {
@@ -36,8 +35,7 @@ func Survived(streams []record.Stream, faults []record.Fault, serverErrors strin
 		for _, fault := range faults {
 			if fault.Began <= s.Return && fault.Whole >= s.Call {
 				during = append(during, fmt.Sprintf("round %d (%s)", fault.Round, fault.What))
-				excused = excused || strings.Contains(fault.Kind, "+") || slices.Contains(fault.LostGates, s.Gate) ||
-					fault.Kind == serverErrors && strings.HasPrefix(s.Error, "500 ")
+				excused = excused || strings.Contains(fault.Kind, "+") || slices.Contains(fault.LostGates, s.Gate)
 			}
 		}
 		if !excused {

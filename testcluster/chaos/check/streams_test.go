@@ -19,7 +19,7 @@ func TestGateChecks(t *testing.T) {
 	}
 	failed := func(err string, fault record.Fault) int {
 		fault.Began, fault.Whole = cmp.Or(fault.Began, 15), 40
-		return len(Survived([]record.Stream{{Gate: "a", Call: 10, Return: 20, Error: err}}, []record.Fault{fault}, "errors"))
+		return len(Survived([]record.Stream{{Gate: "a", Call: 10, Return: 20, Error: err}}, []record.Fault{fault}))
 	}
 	balanced := record.Stream{Kind: "chat", Balanced: true}
 	start, fault := record.EngineEvent{Parent: "a"}, record.EngineEvent{Parent: "a", Fault: "crash"}
@@ -37,8 +37,6 @@ func TestGateChecks(t *testing.T) {
 		"failed in two faults":   {failed("EOF", record.Fault{Kind: "kill+cut"}), 0},
 		"failed with its gate":   {failed("EOF", record.Fault{Kind: "kill", LostGates: []string{"a"}}), 0},
 		"failed before its gate": {failed("EOF", record.Fault{Kind: "kill", Began: 30, LostGates: []string{"a"}}), 1},
-		"the server's own error": {failed("500 Internal Server Error", record.Fault{Kind: "errors"}), 0},
-		"the gate's error":       {failed("502 Bad Gateway", record.Fault{Kind: "errors"}), 1},
 		"every kind balanced":    {len(Balanced([]record.Stream{balanced, {Kind: "chat"}})), 0},
 		"a kind never balanced":  {len(Balanced([]record.Stream{balanced, {Kind: "tool call"}})), 1},
 		"restart after a fault":  {len(Restarts([]record.EngineEvent{start, fault, start, {Parent: "b"}})), 0},
