@@ -30,4 +30,28 @@ var gateMutants = []Mutant{
 		How:      "A client receives part of the text and no error.",
 		UnitTest: "./gate TestResume",
 	},
+	{
+		Name:      "balanced-not-retried",
+		What:      "A balanced request is not sent to another server when its own is lost.",
+		Changes:   []Change{{File: "gate/exchange.go", Old: `return x.lost < maxLost &&`, New: `return x.lost < maxLost && x.balanced == nil &&`}},
+		Guarantee: "G5", Check: Availability, Init: true, Faults: "crash-engine", Limit: time.Minute,
+		How:      "A request that has no output yet fails although two servers are healthy.",
+		UnitTest: "./gate TestBalance_LeavesAHungHost",
+	},
+	{
+		Name:      "tool-call-not-buffered",
+		What:      "With resume always, the gate delivers a tool call while it is generated.",
+		Changes:   []Change{{File: "gate/resume.go", Old: `Hold: x.Resume == resume.Always`, New: `Hold: false`}},
+		Guarantee: "G5", Check: Availability, Init: true, Faults: "crash-engine", Limit: time.Minute,
+		How:      "A client receives half a tool call, and then an error.",
+		UnitTest: "./gate TestKeepAlive",
+	},
+	{
+		Name:      "reload-cuts-requests",
+		What:      "After a reload, the old gate does not finish its requests.",
+		Changes:   []Change{{File: "gate/reload.go", Old: `return r.g.Shutdown(ctx)`, New: `cancel(); return r.g.Shutdown(ctx)`}},
+		Guarantee: "G5", Check: Availability, Init: true, Faults: "reload", Limit: time.Minute,
+		How:      "Requests that began at the reloading node's gate fail.",
+		UnitTest: "./gate TestRetire_AHeldRequestReachesTheServerThroughTheSuccessor",
+	},
 }

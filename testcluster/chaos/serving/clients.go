@@ -100,8 +100,10 @@ func request(ctx context.Context, client *http.Client, s *record.Stream, key, qu
 	s.Want = engine.Text(engine.DefaultModel, prompt, tokens)
 	if s.Kind == toolCall {
 		input, s.Want = input+`,"tools":[`+tool+`]`, argumentsPrefix+escape(s.Want)+argumentsSuffix
+	} else {
+		input += greedy
 	}
-	body := fmt.Sprintf(`{"model":%q,%s,"stream":%t,"temperature":0,"max_tokens":%d}`, engine.DefaultModel, input, s.Kind != unstreamed, tokens)
+	body := fmt.Sprintf(`{"model":%q,%s,"stream":%t,"max_tokens":%d}`, engine.DefaultModel, input, s.Kind != unstreamed, tokens)
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+s.Gate+path, strings.NewReader(body))
 	if err != nil {
 		return err

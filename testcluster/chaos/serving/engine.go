@@ -99,9 +99,11 @@ func stamping(node string, target *url.URL, failing *atomic.Bool) http.Handler {
 		if err != nil {
 			return // the caller has left
 		}
-		if r.Body = io.NopCloser(bytes.NewReader(body)); bytes.Contains(body, []byte(`"tools"`)) {
+		if tools := `,"tools":`; bytes.Contains(body, []byte(tools)) {
+			body = bytes.Replace(body, []byte(tools), []byte(greedy+tools), 1)
 			r = r.WithContext(context.WithValue(r.Context(), toolCallerKey{}, &toolCaller{}))
 		}
+		r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
 		proxy.ServeHTTP(w, r)
 	})
 }

@@ -17,6 +17,10 @@ const (
 	argumentsSuffix = `"}`
 )
 
+// greedy makes the text predictable. The server adds it to a request with tools, because a gate
+// that saw it could replay the call instead of buffering it.
+const greedy = `,"temperature":0`
+
 // escape returns text as the inside of a JSON string.
 func escape(text string) string {
 	quoted, _ := json.Marshal(text) // a string always encodes
