@@ -3,8 +3,12 @@
 package preset
 
 import (
+	"net"
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -70,5 +74,29 @@ func TestLook_SGLangShutsDown(t *testing.T) {
 		if l := s.Look(soon(t)); l.State != pb.InstanceState_INSTANCE_STATE_DRAINING || modelText(l.Models) != "llama:v7" {
 			t.Errorf("after it was ready: %+v", l)
 		}
+	}
+}
+
+// After SIGTERM, Triton closes new connections and stays healthy on open ones.
+func TestLook_TritonShutsDown(t *testing.T) {
+	var stopping atomic.Bool
+	server := httptest.NewUnstartedServer(&fake{answers: tritonFake, missing: not(404)})
+	server.Config.ConnState = func(conn net.Conn, state http.ConnState) {
+		if state == http.StateNew && stopping.Load() {
+			_ = conn.Close()
+		}
+	}
+	server.Start()
+	defer server.Close()
+	s := open(t, "triton", Config{Target: server.URL})
+	if l := s.Look(soon(t)); l.State != ready {
+		t.Fatalf("before: %+v", l)
+	}
+	stopping.Store(true)
+	if l := s.Look(soon(t)); l.Reach != Silent {
+		t.Errorf("after one closed connection: %+v", l)
+	}
+	if l := s.Look(soon(t)); l.State != pb.InstanceState_INSTANCE_STATE_DRAINING {
+		t.Errorf("after two: %+v", l)
 	}
 }

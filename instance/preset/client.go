@@ -16,6 +16,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/hastate/hastate"
@@ -271,7 +272,9 @@ func lost(err error) Look {
 	if errors.Is(err, errRefused) {
 		return Look{Reach: Refused, Reason: short(err.Error())}
 	}
-	return Look{Reach: Silent, Reason: short(err.Error())}
+	// net/http has no exported error for a connection that closes before the request is written.
+	hungUp := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || strings.Contains(err.Error(), "server closed idle connection")
+	return Look{Reach: Silent, Reason: short(err.Error()), hungUp: hungUp}
 }
 
 // seen is the Look at a server that answered.

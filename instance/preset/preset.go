@@ -90,6 +90,9 @@ type Look struct {
 	// Warning is what an operator should know about a READY server, such as an auxiliary endpoint
 	// that fails. It must not change from one Look to the next.
 	Warning string
+
+	// hungUp is set if the server accepted the connection and closed it without a response.
+	hungUp bool
 }
 
 // Reach is how far a look came.

@@ -2,7 +2,13 @@
 
 package preset
 
-import "context"
+import (
+	"context"
+	"net/http"
+	"sync/atomic"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
 
 // This preset is for NVIDIA's Triton Inference Server: the Open Inference Protocol with counters of its own.
 //
@@ -22,11 +28,13 @@ import "context"
 //   - Unloading waits for the requests of the model; no call ends them.
 //   - Models that answer in pieces ("decoupled"), as all of the vLLM backend do, refuse infer with 501. Their canary is
 //     one token from the generate extension.
+//   - After SIGTERM it closes each new connection at once, and serves the open ones as if nothing had happened. It
+//     waits for those to close, up to --exit-timeout-secs. So each health check has a connection of its own.
 //   - Connections are refused until the models of the start are loaded.
 var _ = register(&Preset{
 	Name: "triton", About: "NVIDIA's Triton Inference Server",
 	Versions: "25 and 26", Source: "sources of triton-inference-server", Port: 8000,
-	Look:     "GET /v2/health/live: 503 while it stops; GET /v2/health/ready; POST /v2/repository/index, every 30 s or when readiness changes",
+	Look:     "GET /v2/health/live: 503 or a closed connection while it stops; GET /v2/health/ready; POST /v2/repository/index, every 30 s or when readiness changes",
 	Progress: "nv_inference_exec_count, nv_inference_request_success and nv_inference_pending_request_count of port 8002",
 	Canary:   oipPreset.Canary,
 	Load:     "POST /v2/repository/models/{model}/load and unload",
@@ -45,13 +53,35 @@ var _ = register(&Preset{
 	signs: []sign{{"/v2", oipServerNamed("triton")}},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
-		return &triton{oip: newOIP("Triton", "triton", c), client: c}, err
+		if err != nil {
+			return nil, err
+		}
+		c.http.Transport.(*http.Transport).DisableKeepAlives = true
+		return &triton{oip: newOIP("Triton", "triton", c), client: c}, nil
 	},
 })
 
 type triton struct {
 	*oip
 	client *client
+	// responded is set once this process has responded. hangups counts the health checks since then that it closed.
+	responded atomic.Bool
+	hangups   atomic.Int32
+}
+
+// Look takes two closed connections in a row for a shutdown.
+func (s *triton) Look(ctx context.Context) Look {
+	l := s.oip.Look(ctx)
+	switch {
+	case !l.hungUp:
+		s.hangups.Store(0)
+		if l.Reach != Silent {
+			s.responded.Store(l.Reach == Answered)
+		}
+	case s.responded.Load() && s.hangups.Add(1) >= 2:
+		return seen(pb.InstanceState_INSTANCE_STATE_DRAINING, nil, "the server closes new connections: shutting down")
+	}
+	return l
 }
 
 func (s *triton) Progress(ctx context.Context) (Progress, error) {

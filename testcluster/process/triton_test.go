@@ -35,7 +35,7 @@ func TestTriton(t *testing.T) {
 	startReal(t, r, []string{"--instance-kind", "triton", "--gate-protect", "--instance-canary-interval=-1s", "--instance-timeout=10s"}, func(_, address string) []string {
 		_, httpPort, _ := net.SplitHostPort(address)
 		_, grpcPort, _ := net.SplitHostPort(addresses(t, 1)[0])
-		return []string{python, filepath.Join(data, "serve.py"), "--model-repository=" + models, "--http-port=" + httpPort, "--grpc-port=" + grpcPort}
+		return []string{python, filepath.Join(data, "serve.py"), "--model-repository=" + models, "--exit-timeout-secs=600", "--http-port=" + httpPort, "--grpc-port=" + grpcPort}
 	})
 	infer := func() {
 		t.Helper()
@@ -52,5 +52,19 @@ func TestTriton(t *testing.T) {
 	infer()
 	hit(t, r.server(t, primary), syscall.SIGKILL)
 	infer() // during the failover
-	r.serving(epoch)
+	primary, epoch = r.serving(epoch)
+
+	// An open connection keeps Triton running after SIGTERM, longer than this test waits.
+	open, err := net.Dial("tcp", r.apis[primary.id])
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer open.Close()
+	pid := r.server(t, primary)
+	hit(t, pid, syscall.SIGTERM)
+	if next, _ := r.serving(epoch); next == primary {
+		t.Error("the server that is shutting down is the primary again")
+	}
+	infer()
+	hit(t, pid, syscall.SIGKILL) // it fails if the handover waited for the exit
 }
