@@ -12,10 +12,20 @@ import (
 // keepAliveInterval is below the read timeouts of common clients; that of httpx is 5 s.
 const keepAliveInterval = 3 * time.Second
 
+// silentReader is a stream that may have nothing to say for a long time.
+type silentReader interface {
+	io.ReadCloser
+	// mayWait is false while the stream is only ever as silent as its server. Once true, it stays so.
+	mayWait() bool
+	// keepAlive returns an event for the client, or "". It is called during a Read.
+	keepAlive() string
+}
+
 // keepAlive adds an event to a stream whenever that is silent between two events.
 type keepAlive struct {
-	src   io.ReadCloser
-	event string
+	src silentReader
+	// due is when the next event is added.
+	due time.Time
 	// interrupt makes a pending read of src return.
 	interrupt func()
 	// reading is set while a goroutine reads src into buffer. It reports to results.
@@ -34,11 +44,17 @@ type readResult struct {
 	err error
 }
 
-func newKeepAlive(src io.ReadCloser, event string, interrupt func()) *keepAlive {
-	return &keepAlive{src: src, event: event, interrupt: interrupt, buffer: make([]byte, bufferBytes), results: make(chan readResult, 1)}
+func newKeepAlive(src silentReader, interrupt func()) *keepAlive {
+	return &keepAlive{src: src, interrupt: interrupt}
 }
 
 func (k *keepAlive) Read(p []byte) (int, error) {
+	if k.results == nil {
+		if !k.src.mayWait() {
+			return k.src.Read(p)
+		}
+		k.buffer, k.results, k.due = make([]byte, bufferBytes), make(chan readResult, 1), time.Now().Add(keepAliveInterval)
+	}
 	for len(k.ready) == 0 {
 		if k.err != nil {
 			return 0, k.err
@@ -51,9 +67,12 @@ func (k *keepAlive) Read(p []byte) (int, error) {
 		case r := <-k.results:
 			k.reading, k.ready, k.err = false, k.buffer[:r.n], r.err
 			k.inEvent = !bytes.HasSuffix(k.ready, []byte("\n"))
-		case <-time.After(keepAliveInterval):
-			if !k.inEvent {
-				k.ready = []byte(k.event)
+			if !bytes.HasPrefix(k.ready, []byte(":")) { // clients may not count a server's comments
+				k.due = time.Now().Add(keepAliveInterval)
+			}
+		case <-time.After(time.Until(k.due)):
+			if k.due = time.Now().Add(keepAliveInterval); !k.inEvent {
+				k.ready = []byte(k.src.keepAlive())
 			}
 		}
 	}

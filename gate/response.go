@@ -14,7 +14,9 @@ import (
 // Whatever is to happen to its body on the way belongs here.
 func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Response) *http.Response {
 	api := streamAPIOf(x, res) // reads the request body, so it precedes settle
-	g.offerWarming(x, t, res)  // so does this
+	if x.stream == nil || x.stream.stream.Path() == "" {
+		g.offerWarming(x, t, res) // so does this
+	}
 	if x.stream == nil {
 		x.body.settle()
 	}

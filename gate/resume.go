@@ -8,6 +8,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"net/url"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -36,6 +37,8 @@ type resumeState struct {
 	suspect string
 	// fault is what the latest server said if it ended the stream itself, or nil.
 	fault *splice.FaultError
+	// restarted is set if a server started over after the client had some reasoning.
+	restarted bool
 	// unprotected is the first reason for which the request would not have survived, or nil.
 	unprotected *dialect.Obstacle
 	// refused is why a cut stream is not resumed.
@@ -63,16 +66,20 @@ type resumable struct {
 	// ready is for the client, and end follows it.
 	ready []byte
 	end   error
+	// waits is set once the gate may be what keeps the client waiting.
+	waits bool
 	// kept is this stream's part of Gate.kept.
 	kept int64
 	// exposed is set while the loss of the server would end the stream.
 	exposed atomic.Bool
 
-	// mu guards the fields below while active is set, because a planned move reads them. Otherwise
-	// they belong to the reader.
+	// mu guards the fields below. A planned move reads them while active is set, and keepAlive at
+	// any time. Only the reader changes the stream's output, so it may read that without mu.
 	mu     sync.Mutex
 	active bool
-	stream *splice.Stream
+	// pending is set from when events are ready until the reader's caller has them.
+	pending bool
+	stream  *splice.Stream
 	// model identifies the model version that generated the client's output.
 	model string
 	// probe is the pending check of the current server, or nil.
@@ -125,16 +132,33 @@ func unknownModel(id string) bool { return id == "" || id == ":" }
 func (s *resumable) start(out *http.Request, body io.ReadCloser) io.ReadCloser {
 	s.out, s.body = out, body
 	s.setActive(true)
-	events := readCloser{streamAPI{dialect: s.x.Dialect}.reportErrors(s, s.x), s}
-	if s.x.Resume == resume.Always {
-		return newKeepAlive(events, s.request.KeepAlive(), func() { s.x.all(nil) })
-	}
-	return events
+	s.waits = s.x.Resume == resume.Always
+	events := newKeepAlive(s, func() { s.x.all(nil) })
+	return struct {
+		io.Reader
+		io.Closer
+	}{streamAPI{dialect: s.x.Dialect}.reportErrors(events, s.x), events}
 }
 
-type readCloser struct {
-	io.Reader
-	io.Closer
+// mayWait implements silentReader.
+func (s *resumable) mayWait() bool { return s.waits }
+
+// keepAlive implements silentReader.
+func (s *resumable) keepAlive() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.pending {
+		return "" // it would overtake those events
+	}
+	return s.stream.KeepAlive()
+}
+
+// produce adds events from the stream to those that are ready.
+func (s *resumable) produce(events func() []byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.ready = append(s.ready, events()...)
+	s.pending = len(s.ready) > 0
 }
 
 func (s *resumable) setActive(active bool) {
@@ -145,10 +169,16 @@ func (s *resumable) setActive(active bool) {
 
 // Read implements io.Reader.
 func (s *resumable) Read(p []byte) (int, error) {
+	if s.waits && len(s.ready) == 0 {
+		s.produce(func() []byte { return nil }) // clears pending
+	}
 	for len(s.ready) == 0 {
 		switch {
 		case s.end != nil:
 			return 0, s.end
+		case s.lost != nil && !s.waits && !s.stream.Finished():
+			s.waits = true
+			return 0, nil // so that the caller starts its keep-alives
 		case s.lost != nil:
 			if s.lost, s.end = nil, s.switchServer(s.lost); s.end != nil {
 				s.ready = append(s.ready, s.ownError()...)
@@ -174,9 +204,11 @@ func (s *resumable) feed(p []byte, readErr error) {
 	s.pollProbe()
 	var err error
 	s.ready, err = s.stream.Feed(p)
-	s.lost = readErr
+	s.lost, s.pending = readErr, len(s.ready) > 0
 	if fault, ok := errors.AsType[*splice.FaultError](err); ok {
 		s.lost, s.x.suspect, s.x.fault = err, s.x.node, fault
+	} else if errors.Is(err, splice.ErrNextStep) {
+		s.lost = err
 	} else if err != nil {
 		s.end = s.failed(err)
 	}
@@ -214,9 +246,14 @@ func (s *resumable) switchServer(lost error) error {
 		return gone
 	}
 	var whole bool
-	if s.ready, whole = s.stream.End(errors.Is(lost, io.EOF)); whole {
+	s.produce(func() (events []byte) {
+		events, whole = s.stream.End(errors.Is(lost, io.EOF))
+		return events
+	})
+	if whole {
 		if s.stream.Uncounted() {
-			s.ready = append(s.ready, s.stream.Close(s.countInput(lost))...)
+			counted := s.countInput(lost)
+			s.produce(func() []byte { return []byte(s.stream.Close(counted)) })
 		}
 		return io.EOF
 	}
@@ -227,10 +264,12 @@ func (s *resumable) switchServer(lost error) error {
 	if err := s.reconnect(lost); err != nil {
 		return s.failed(err)
 	}
+	if s.setActive(true); errors.Is(lost, splice.ErrNextStep) {
+		return nil
+	}
 	if x.by.fallback != "" && x.Dialect.Framing == dialect.SSE {
 		s.ready = append(s.ready, ": "+headerFallback+": "+x.by.fallback+"\n\n"...) // the headers were sent long ago
 	}
-	s.setActive(true)
 	g.metrics.resumes.WithLabelValues(x.label(), resumeDone).Inc()
 	return nil
 }
@@ -248,7 +287,8 @@ func (s *resumable) ownError() string {
 // reconnect replaces body with the next server's response to the request that prepare builds.
 func (s *resumable) reconnect(lost error) error {
 	g, x := s.g, s.x
-	if !errors.Is(lost, errMoved) && !s.countLoss() {
+	nextStep := errors.Is(lost, splice.ErrNextStep) // no server has failed
+	if !nextStep && !errors.Is(lost, errMoved) && !s.countLoss() {
 		if x.fault != nil {
 			return errors.New("the request has failed too often")
 		}
@@ -258,15 +298,17 @@ func (s *resumable) reconnect(lost error) error {
 	from, cut := x.by, x.wasCut()
 	x.end()
 	s.probe, x.until, x.pause = nil, time.Time{}, x.cooldown/2
-	x.retries++
-	if err := g.hold(s.out.Context(), x, x.at, &failure{reason: lost.Error()}); err != nil {
-		return err
+	if !nextStep {
+		x.retries++
+		if err := g.hold(s.out.Context(), x, x.at, &failure{reason: lost.Error()}); err != nil {
+			return err
+		}
 	}
 	res, err := g.reach(x, s.out) //nolint:bodyclose // see Close
 	if err != nil {
 		return err
 	}
-	if s.body = res.Body; !cut {
+	if s.body = res.Body; !cut && !nextStep {
 		from.judge(x.sample, true)
 	}
 	return nil
@@ -306,11 +348,11 @@ func (s *resumable) prepare(t target, req *http.Request) *failure {
 		s.x.refused = reason
 		return &failure{status: http.StatusBadGateway, final: true, reason: reason}
 	}
-	switch next := s.g.modelOf(s.x.Group, t.name(s.g.cfg.Node)); {
-	case !s.stream.Delivered() || unknownModel(s.model) || s.model == next:
-	case unknownModel(next): // a failed primary keeps its lease until it is fenced
+	model := s.g.modelOf(s.x.Group, t.name(s.g.cfg.Node))
+	sameModel := !s.stream.Delivered() || unknownModel(s.model) || s.model == model
+	if !sameModel && unknownModel(model) { // a failed primary keeps its lease until it is fenced
 		return failureIf(true, "the next primary's model server is not ready")
-	default:
+	} else if !sameModel && !s.stream.Restartable() {
 		return refuse("the next primary has another model version")
 	}
 	if fields := s.stream.ProbeFields(); fields != "" && s.stream.Delivered() {
@@ -320,15 +362,35 @@ func (s *resumable) prepare(t target, req *http.Request) *failure {
 		}
 		s.stream.SetSupport(support)
 	}
-	body, err := s.stream.Next(s.g.sideChannel(t, req).poster(req.Context()))
+	body, err := s.next(sameModel, s.g.sideChannel(t, req).poster(req.Context()))
 	if o, permanent := errors.AsType[*dialect.Obstacle](err); permanent {
 		s.x.unprotected = cmp.Or(s.x.unprotected, o)
 		return refuse(err.Error())
 	} else if err != nil {
 		return failureIf(true, err.Error())
 	}
+	if path := s.stream.Path(); path != "" {
+		req.URL = &url.URL{Scheme: req.URL.Scheme, Host: req.URL.Host, Path: path}
+	}
+	if s.stream.Restarted() {
+		s.x.restarted, s.model = true, model
+	}
 	replaceBody(req, body)
 	return nil
+}
+
+// next returns the next server's request. Keep-alives continue while that server is asked about it.
+func (s *resumable) next(sameModel bool, post prefill.Post) ([]byte, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !sameModel {
+		return s.stream.Restart(), nil
+	}
+	return s.stream.Next(func(path string, body []byte) (int, []byte, error) {
+		s.mu.Unlock()
+		defer s.mu.Lock()
+		return post(path, body)
+	})
 }
 
 func replaceBody(req *http.Request, body []byte) {

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
@@ -175,19 +174,6 @@ func TestDrain_FinishesInPlaceWithFallback(t *testing.T) {
 			t.Errorf("server survives demotion %v: %v after %s", survives, err, got)
 		}
 	}
-}
-
-func TestKeepAlive(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r, w := io.Pipe()
-		k := newKeepAlive(r, ":\n\n", func() { w.Close() })
-		defer k.Close()
-		time.AfterFunc(keepAliveInterval*3/2, func() { _, _ = io.WriteString(w, "data: a\n\n") })
-		const want = ":\n\ndata: a\n\n:\n\n"
-		if got, err := io.ReadAll(io.LimitReader(k, int64(len(want)))); err != nil || string(got) != want {
-			t.Errorf("%v after %q", err, got)
-		}
-	})
 }
 
 func TestClientLimits_DailyQuota(t *testing.T) {

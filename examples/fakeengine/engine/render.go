@@ -2,7 +2,11 @@
 
 package engine
 
-import "net/http"
+import (
+	"net/http"
+	"strings"
+	"unicode/utf8"
+)
 
 // render returns the prompt that the model gets for a chat request.
 func (e *Engine) render(c completionRequest) string {
@@ -19,7 +23,11 @@ func (e *Engine) serveApplyTemplate(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, http.StatusOK, object{"prompt": e.render(c)})
 }
 
-// serveTokenize is vLLM's POST /tokenize, for a prompt or a chat. Each code point is one token.
+// firstWord is the token ID of the first word of the vocabulary.
+const firstWord = utf8.MaxRune + 1
+
+// serveTokenize is vLLM's POST /tokenize, for a prompt or a chat. A word of the vocabulary is one
+// token, as it is in a response, and so is every other code point.
 func (e *Engine) serveTokenize(w http.ResponseWriter, r *http.Request) {
 	var c struct {
 		completionRequest
@@ -32,7 +40,16 @@ func (e *Engine) serveTokenize(w http.ResponseWriter, r *http.Request) {
 	if len(c.Messages) > 0 {
 		c.Prompt = e.render(c.completionRequest)
 	}
-	ids := []rune(c.Prompt)
+	ids := []rune{}
+	for rest := c.Prompt; rest != ""; {
+		id, size := utf8.DecodeRuneInString(rest)
+		for i, word := range vocabulary {
+			if len(word) > size && strings.HasPrefix(rest, word) {
+				id, size = firstWord+rune(i), len(word)
+			}
+		}
+		ids, rest = append(ids, id), rest[size:]
+	}
 	writeJSON(w, http.StatusOK, object{"tokens": ids, "count": len(ids)})
 }
 
@@ -43,7 +60,15 @@ func (e *Engine) serveDetokenize(w http.ResponseWriter, r *http.Request) {
 		e.dialect.fail(w, err)
 		return
 	}
-	writeJSON(w, http.StatusOK, object{"prompt": string(c.Tokens)})
+	var prompt strings.Builder
+	for _, id := range c.Tokens {
+		if id >= firstWord && int(id-firstWord) < len(vocabulary) {
+			prompt.WriteString(vocabulary[id-firstWord])
+		} else {
+			prompt.WriteRune(id)
+		}
+	}
+	writeJSON(w, http.StatusOK, object{"prompt": prompt.String()})
 }
 
 // writeRenderedOllama is Ollama's response to a request with _debug_render_only.

@@ -22,13 +22,16 @@ var Chat = &Dialect{
 		r.checkFormat("response_format", r.values["response_format"])
 		r.ProbeFields = continueFinalMessage(r.ProbeFields)
 	},
-	extend: func(r *Request, p Prefix, _ prefill.Post) (string, error) {
-		message := object{"role": "assistant", "content": p.Text}
-		if p.Reasoning != "" {
-			message["reasoning_content"], message["reasoning"] = p.Reasoning, p.Reasoning
-		}
-		return continueFinalMessage(r.withMessage(message)), nil
-	},
+	toChat: func(request gjson.Result, _ chatStyle) string { return request.Raw },
+	extend: func(r *Request, p Prefix, _ prefill.Post) (string, error) { return extendChat(string(r.Body), p), nil },
+}
+
+func extendChat(request string, p Prefix) string {
+	message := object{"role": "assistant", "content": p.Text}
+	if p.Reasoning != "" {
+		message["reasoning_content"], message["reasoning"] = p.Reasoning, p.Reasoning
+	}
+	return continueFinalMessage(withMessage(request, message))
 }
 
 func continueFinalMessage(request string) string {

@@ -91,7 +91,7 @@ func openAIErrorEvent(text string, _ []byte) []byte {
 func newOpenAIWriter(r *Request, empty string) Writer {
 	return &chunkWriter{
 		usage: usagePaths{"usage.prompt_tokens", "usage.completion_tokens", "usage.prompt_tokens_details.cached_tokens"},
-		end:   dataEvent("[DONE]"), owesUsage: r.wantsUsage,
+		end:   dataEvent("[DONE]"), owesUsage: r.wantsUsage, empty: empty,
 		atLimit: func(first string, _ Prefix) string {
 			return dataEvent(replace(replace(first, "usage", "null"), "choices", `[{"index":0,`+empty+`,"finish_reason":"length"}]`))
 		},
@@ -106,6 +106,8 @@ type chunkWriter struct {
 	end     string
 	// limitHasInput is set if atLimit uses Prefix.InputTokens.
 	limitHasInput bool
+	// empty is the output field of an OpenAI choice without output. Other APIs have none.
+	empty string
 	// owesUsage is set until the client has the usage chunk that it asked for.
 	owesUsage bool
 
@@ -134,6 +136,26 @@ func (w *chunkWriter) Write(e *Event, data string) (before, after string) {
 }
 
 func (w *chunkWriter) Switch(p Prefix) { w.switched, w.tokens = true, p.Tokens }
+
+func (w *chunkWriter) KeepAlive(_ Prefix, opening string) string {
+	if w.empty == "" || w.first+opening == "" {
+		return ""
+	} else if w.first == "" {
+		w.first, w.switched = opening, true // the client now has an ID, which a retry must keep
+	}
+	return dataEvent(chunkLike(w.first, w.empty))
+}
+
+// chunkLike returns an OpenAI chunk of the same response as another, with one member in its choice.
+func chunkLike(other, member string) string {
+	chunk := "{}"
+	for _, name := range []string{"id", "object", "created", "model"} {
+		if value := gjson.Get(other, name); value.Exists() {
+			chunk = set(chunk, name, value.Raw)
+		}
+	}
+	return set(chunk, "choices", `[{"index":0,`+member+`,"finish_reason":null}]`)
+}
 
 func (w *chunkWriter) NeedsInputTokens(finished bool) bool {
 	return w.owesUsage || w.limitHasInput && !finished

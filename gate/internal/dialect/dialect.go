@@ -46,6 +46,8 @@ type Dialect struct {
 	stateful func(request gjson.Result) bool
 	// support narrows a server's support for chat to this request. It may be nil.
 	support func(r *Request, s prefill.Support) prefill.Support
+	// toChat converts a request for a Continuation's detour. It is nil if the API takes none.
+	toChat func(request gjson.Result, style chatStyle) string
 	// extend returns the request with the output so far added to its input.
 	extend func(r *Request, p Prefix, post prefill.Post) (string, error)
 }

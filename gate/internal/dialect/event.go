@@ -5,6 +5,7 @@ package dialect
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"net/http"
 	"slices"
 	"strings"
@@ -157,6 +158,11 @@ type Obstacle struct {
 
 func (o *Obstacle) Error() string { return o.Detail }
 
+// IsObstacle reports whether err wraps an Obstacle.
+func IsObstacle(err error) bool {
+	return errors.As(err, new(*Obstacle))
+}
+
 // The values of Obstacle.Cause.
 const (
 	CauseRequest  = "request_field"
@@ -176,6 +182,8 @@ var (
 // Prefix is output that the client already has.
 type Prefix struct {
 	Reasoning, Text string
+	// Answering is set if the reasoning has ended, although there may be no text yet.
+	Answering bool
 	// Tokens estimates how many tokens of it the next server gets as input.
 	Tokens int
 	// InputTokens is the length of the client's input for Close, or 0 if it is unknown.
@@ -194,4 +202,9 @@ type Writer interface {
 	// Close returns the missing closing events. Unless the output has finished, they report the
 	// token limit.
 	Close(p Prefix, finished bool) string
+	// KeepAlive returns an event without output that clients count as activity, or "" if Request.KeepAlive
+	// has to serve. opening is the data of the first event that any server sent, or empty.
+	KeepAlive(p Prefix, opening string) string
+
+	emitter() emitter
 }

@@ -4,6 +4,7 @@ package dialect
 
 import (
 	"encoding/json"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -46,6 +47,17 @@ func set(data, name, raw string) string {
 		return replace(data, name, raw)
 	}
 	return push(data, `"`+name+`":`+raw)
+}
+
+// without returns an object without the named fields.
+func without(data string, names []string) string {
+	var kept []string
+	for key, value := range gjson.Parse(data).ForEach {
+		if !slices.Contains(names, key.Str) {
+			kept = append(kept, key.Raw+":"+value.Raw)
+		}
+	}
+	return "{" + strings.Join(kept, ",") + "}"
 }
 
 // push appends a member to an array or object.

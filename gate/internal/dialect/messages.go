@@ -31,8 +31,12 @@ var Messages = &Dialect{
 		r.checkConversation(r.values["messages"])
 		r.checkFormat("output_format", r.values["output_format"])
 		r.checkFormat("output_config", r.values["output_config"].Get("format"))
+		if arguments := thinkingArguments(r.values["thinking"]); r.values["thinking"].Get("type").Str == "disabled" {
+			r.ProbeFields = set(r.ProbeFields, "chat_template_kwargs", arguments)
+		}
 	},
 	support: convertedToChat,
+	toChat:  messagesToChat,
 	extend: func(r *Request, p Prefix, _ prefill.Post) (string, error) {
 		var blocks []object
 		if p.Reasoning != "" {
@@ -41,7 +45,7 @@ var Messages = &Dialect{
 		if p.Text != "" {
 			blocks = append(blocks, object{"type": "text", "text": p.Text})
 		}
-		return r.withMessage(object{"role": "assistant", "content": blocks}), nil
+		return withMessage(string(r.Body), object{"role": "assistant", "content": blocks}), nil
 	},
 }
 
@@ -179,6 +183,9 @@ func (w *messagesWriter) stopUnclaimed() string {
 	}
 	return events.String()
 }
+
+// KeepAlive leaves it to the API's ping.
+func (*messagesWriter) KeepAlive(Prefix, string) string { return "" }
 
 // NeedsInputTokens allows for Ollama, whose message_start has only an estimate.
 func (w *messagesWriter) NeedsInputTokens(finished bool) bool { return !finished }

@@ -37,7 +37,7 @@ var OllamaChat = &Dialect{
 	},
 	support: convertedToChat,
 	extend: func(r *Request, p Prefix, _ prefill.Post) (string, error) {
-		return r.withMessage(object{"role": "assistant", "content": p.Text, "thinking": p.Reasoning}), nil
+		return withMessage(string(r.Body), object{"role": "assistant", "content": p.Text, "thinking": p.Reasoning}), nil
 	},
 }
 

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"math"
 	"strings"
+	"sync"
 
 	"github.com/tidwall/gjson"
 
@@ -32,6 +33,8 @@ type Request struct {
 	stops []string
 	// wantsUsage is set if the client asked for a usage chunk.
 	wantsUsage bool
+	// content scans the input when it is first called.
+	content func() content
 	// values are the top-level fields. They are kept only during Parse.
 	values map[string]gjson.Result
 }
@@ -39,6 +42,7 @@ type Request struct {
 // Parse inspects a request. The caller must not change body afterward.
 func (d *Dialect) Parse(body []byte) *Request {
 	r := &Request{Dialect: d, Body: body}
+	r.content = sync.OnceValue(r.scanContent)
 	if !jsonscan.ValidBytes(body) {
 		r.Unsupported, r.Multiple = &Obstacle{CauseRequest, "the request is not JSON"}, true
 		return r
@@ -116,7 +120,9 @@ var (
 
 // Support returns what a server with the probed support continues of this request.
 func (r *Request) Support(probed prefill.Support) prefill.Support {
-	if r.support == nil {
+	if r.usesTags(probed) {
+		return r.detourSupport(probed)
+	} else if r.support == nil {
 		return probed
 	}
 	return r.support(r, probed)
@@ -127,7 +133,7 @@ func (r *Request) Obstacle(probed prefill.Support, reasoning, text bool) *Obstac
 	switch s := r.Support(probed); {
 	case r.Unsupported != nil || r.ReplayOnly != nil:
 		return cmp.Or(r.Unsupported, r.ReplayOnly)
-	case r.JSON && s.Server != prefill.LlamaCpp:
+	case r.JSON && text && s.Server != prefill.LlamaCpp:
 		return restartsGrammar
 	case !s.Text && r.Dialect == Completions:
 		return unknownLength
@@ -139,8 +145,7 @@ func (r *Request) Obstacle(probed prefill.Support, reasoning, text bool) *Obstac
 	return nil
 }
 
-// convertedToChat is the support of an API that llama.cpp and Ollama convert to a chat request. No
-// other server's handling of it can be verified.
+// convertedToChat is the support of an API that llama.cpp and Ollama convert to a chat request.
 func convertedToChat(_ *Request, s prefill.Support) prefill.Support {
 	if s.Server != prefill.LlamaCpp && s.Server != prefill.Ollama {
 		return prefill.Support{}
@@ -148,27 +153,9 @@ func convertedToChat(_ *Request, s prefill.Support) prefill.Support {
 	return s
 }
 
-// Continuation returns the request for the output that follows p. post reaches the next server.
-func (r *Request) Continuation(p Prefix, post prefill.Post) ([]byte, error) {
-	body, err := r.extend(r, p, post)
-	if err != nil {
-		return nil, err
-	}
-	for _, path := range limits {
-		if r.Options != "" {
-			path = r.Options + "." + path
-		}
-		if gjson.Get(body, path).Int() > 0 { // llama.cpp and Ollama take -1 for no limit
-			body = shift(body, path, -p.Tokens)
-		}
-	}
-	return []byte(body), nil
-}
-
-// withMessage returns the request with one more message.
-func (r *Request) withMessage(message object) string {
-	body := string(r.Body)
-	return replace(body, "messages", push(gjson.Get(body, "messages").Raw, encode(message)))
+// withMessage returns a request with one more message.
+func withMessage(request string, message object) string {
+	return replace(request, "messages", push(gjson.Get(request, "messages").Raw, encode(message)))
 }
 
 // Exhausted reports whether that many tokens reach the request's limit.
@@ -192,7 +179,7 @@ func (r *Request) SplitsStop(text []byte) bool {
 	return false
 }
 
-// KeepAlive returns an event that the API's clients ignore.
+// KeepAlive returns an event that the API's clients ignore. Some do not count a comment as activity.
 func (r *Request) KeepAlive() string {
 	if r.keepAlive == nil {
 		return ": keep-alive\n\n"

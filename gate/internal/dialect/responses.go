@@ -3,6 +3,7 @@
 package dialect
 
 import (
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -32,9 +33,13 @@ var Responses = &Dialect{
 			r.checkConversation(input)
 		}
 		r.checkFormat("text.format", r.values["text"].Get("format"))
+		if effort := r.values["reasoning"].Get("effort"); effort.Str != "" {
+			r.ProbeFields = set(r.ProbeFields, "reasoning_effort", effort.Raw)
+		}
 		r.replayIf(strings.Contains(r.values["include"].Raw, "logprobs"), "the response includes logprobs")
 	},
 	support: convertedToChat,
+	toChat:  responsesToChat,
 	extend:  extendResponses,
 }
 
@@ -62,21 +67,26 @@ func usesServerState(request gjson.Result) bool {
 }
 
 func extendResponses(r *Request, p Prefix, _ prefill.Post) (string, error) {
-	body := string(r.Body)
-	input := gjson.Get(body, "input")
+	// llama.cpp reads content, and Ollama encrypted_content.
+	return withItems(string(r.Body), p, object{"encrypted_content": p.Reasoning}, object{}), nil
+}
+
+// withItems adds output to a request's input. reasoning and message have the fields that depend on the server.
+func withItems(request string, p Prefix, reasoning, message object) string {
+	input := gjson.Get(request, "input")
 	items := input.Raw
 	if input.Type == gjson.String {
 		items = `[{"role":"user","content":` + items + `}]`
 	}
-	if p.Reasoning != "" { // llama.cpp reads content, and Ollama encrypted_content
-		items = push(items, encode(object{
-			"type": "reasoning", "summary": []object{}, "content": []object{{"type": "reasoning_text", "text": p.Reasoning}}, "encrypted_content": p.Reasoning,
-		}))
+	if p.Reasoning != "" {
+		maps.Copy(reasoning, object{"type": "reasoning", "summary": []object{}, "content": []object{{"type": "reasoning_text", "text": p.Reasoning}}})
+		items = push(items, encode(reasoning))
 	}
-	if p.Text != "" {
-		items = push(items, encode(object{"type": "message", "role": "assistant", "status": "incomplete", "content": []object{{"type": "output_text", "text": p.Text}}}))
+	if p.Text != "" || p.Answering {
+		maps.Copy(message, object{"type": "message", "role": "assistant", "status": "incomplete", "content": []object{{"type": "output_text", "text": p.Text}}})
+		items = push(items, encode(message))
 	}
-	return replace(body, "input", items), nil
+	return replace(request, "input", items)
 }
 
 func decodeResponses(data gjson.Result, e *Event) {

@@ -20,8 +20,9 @@ type responsesWriter struct {
 	items          []*outputItem
 	switched       bool
 	tokens         int
-	// sequence is the latest sequence number, kept from the first Switch on.
-	sequence int64
+	// renumbers is set from the first Switch or KeepAlive on. sequence is then the latest number.
+	renumbers bool
+	sequence  int64
 }
 
 type outputItem struct {
@@ -40,35 +41,68 @@ type outputItem struct {
 var responsesUsage = usagePaths{"response.usage.input_tokens", "response.usage.output_tokens", "response.usage.input_tokens_details.cached_tokens"}
 
 func (w *responsesWriter) Switch(p Prefix) {
-	if !w.switched {
-		w.sequence = gjson.Get(w.last, "sequence_number").Int()
-	}
+	w.renumber()
 	w.switched, w.tokens = true, p.Tokens
 	for _, item := range w.items {
-		item.inherited, item.source, item.text = true, "", []byte(p.Text)
-		if item.kind == "reasoning" {
-			item.text = []byte(p.Reasoning)
-		}
+		item.inherited, item.source, item.text = true, "", item.textIn(p)
 	}
+}
+
+func (item *outputItem) textIn(p Prefix) []byte {
+	if item.kind == "reasoning" {
+		return []byte(p.Reasoning)
+	}
+	return []byte(p.Text)
+}
+
+func (w *responsesWriter) renumber() {
+	if !w.renumbers {
+		w.renumbers, w.sequence = true, gjson.Get(w.last, "sequence_number").Int()
+	}
+}
+
+// KeepAlive returns response.in_progress. It has the output so far, because the JavaScript SDK
+// replaces its own record with it.
+func (w *responsesWriter) KeepAlive(p Prefix, opening string) string {
+	if w.response == "" {
+		if gjson.Get(opening, "type").Str != "response.created" {
+			return ""
+		}
+		w.response, w.last = gjson.Get(opening, "response").Raw, opening
+		w.renumber()
+		return "event: response.created\n" + dataEvent(opening)
+	}
+	w.renumber()
+	output := "[]"
+	for _, item := range w.items {
+		current := *item
+		if current.text = item.textIn(p); item.open {
+			current.raw = current.withText()
+		}
+		output = push(output, current.raw)
+	}
+	return w.event("response.in_progress", object{"response": json.RawMessage(set(w.response, "output", output))})
 }
 
 func (w *responsesWriter) Write(e *Event, data string) (before, after string) {
 	w.last = data
 	switch {
 	case e.Type == "response.created" || e.Type == "response.in_progress":
-		if w.switched {
+		if w.renumbers {
 			return "", ""
 		}
 		w.response = gjson.Get(data, "response").Raw
 	case e.Done && w.switched:
 		before = w.finishInherited(true)
 		data = w.final(data)
+	case e.Done && w.renumbers: // a retry may have followed response.created
+		data = w.sameResponse(data)
 	case e.Type == "response.output_item.added":
 		before, data = w.add(e, data)
 	case w.switched || !e.Filler || len(w.items) == 0 || w.items[len(w.items)-1].deltaType == "":
 		data = w.inItem(e, data)
 	}
-	if w.switched && data != "" {
+	if w.renumbers && data != "" {
 		w.sequence++
 		data = replace(data, "sequence_number", strconv.FormatInt(w.sequence, 10))
 	}
@@ -156,26 +190,48 @@ func (item *outputItem) adopt(e *Event, data string) string {
 func (w *responsesWriter) finishInherited(all bool) string {
 	var events strings.Builder
 	for _, item := range w.items {
-		if !item.inherited || !item.open || !all && item.source != "" {
-			continue
+		if item.inherited && item.open && (all || item.source == "") {
+			events.WriteString(item.finish("completed", w.event))
 		}
-		text, list, index := string(item.text), "content", "content_index"
-		part := object{"type": "reasoning_text", "text": text}
-		if item.kind == "message" {
-			part["type"], part["annotations"] = "output_text", []object{}
-		} else if strings.Contains(item.deltaType, "summary") {
-			part["type"], list, index = "summary_text", "summary", "summary_index"
-		}
-		if kind, ok := strings.CutSuffix(item.deltaType, ".delta"); ok {
-			events.WriteString(w.event(kind+".done", object{"item_id": item.id, "output_index": item.index, index: 0, "text": text}))
-		}
-		if item.kind == "message" {
-			events.WriteString(w.event("response.content_part.done", object{"item_id": item.id, "output_index": item.index, index: 0, "part": part}))
-		}
-		item.open, item.raw = false, replace(set(item.raw, list, encode([]object{part})), "status", `"completed"`)
-		events.WriteString(w.event("response.output_item.done", object{"output_index": item.index, "item": json.RawMessage(item.raw)}))
 	}
 	return events.String()
+}
+
+// indexName is the field with which the item's events name its part.
+func (item *outputItem) indexName() string {
+	if strings.Contains(item.deltaType, "summary") {
+		return "summary_index"
+	}
+	return "content_index"
+}
+
+// part returns the only part of a message or of reasoning.
+func (item *outputItem) part() object {
+	switch text := string(item.text); {
+	case item.kind == "message":
+		return object{"type": "output_text", "text": text, "annotations": []object{}}
+	case item.indexName() == "summary_index":
+		return object{"type": "summary_text", "text": text}
+	default:
+		return object{"type": "reasoning_text", "text": text}
+	}
+}
+
+// withText returns the item with its part.
+func (item *outputItem) withText() string {
+	return set(item.raw, strings.TrimSuffix(item.indexName(), "_index"), encode([]object{item.part()}))
+}
+
+// finish returns the events that end a message or reasoning, each framed by event.
+func (item *outputItem) finish(status string, event func(kind string, fields object) string) (events string) {
+	if kind, ok := strings.CutSuffix(item.deltaType, ".delta"); ok {
+		events = event(kind+".done", object{"item_id": item.id, "output_index": item.index, item.indexName(): 0, "text": string(item.text)})
+	}
+	if item.kind == "message" {
+		events += event("response.content_part.done", object{"item_id": item.id, "output_index": item.index, item.indexName(): 0, "part": item.part()})
+	}
+	item.open, item.raw = false, replace(item.withText(), "status", encode(status))
+	return events + event("response.output_item.done", object{"output_index": item.index, "item": json.RawMessage(item.raw)})
 }
 
 // event frames a synthesized event. Like llama.cpp's own, it has no number if the stream has none.
@@ -205,24 +261,33 @@ func (w *responsesWriter) final(data string) string {
 			output = push(output, last.Raw) // the server sent no output_item.done for it
 		}
 	}
+	return responsesUsage.correct(replace(w.sameResponse(data), "response.output", output), w.tokens)
+}
+
+// sameResponse gives a last event the identity of the response that the client knows.
+func (w *responsesWriter) sameResponse(data string) string {
 	for _, name := range []string{"id", "created_at", "max_output_tokens"} {
 		data = replace(data, "response."+name, gjson.Get(w.response, name).Raw)
 	}
-	return responsesUsage.correct(replace(data, "response.output", output), w.tokens)
+	return data
 }
 
 func (w *responsesWriter) NeedsInputTokens(bool) bool { return true }
 
 func (w *responsesWriter) Close(p Prefix, finished bool) string {
 	w.Switch(p)
-	events, status := w.finishInherited(true), "completed"
-	response := set(cmp.Or(w.response, "{}"), "output", w.output())
-	if !finished {
+	events := w.finishInherited(true)
+	status, response := endedResponse(set(cmp.Or(w.response, "{}"), "output", w.output()), finished, p.InputTokens, p.Tokens)
+	return events + w.event("response."+status, object{"response": json.RawMessage(response)})
+}
+
+// endedResponse returns the status and the object of a response that has finished or reached its limit.
+func endedResponse(response string, finished bool, input, output int) (status, ended string) {
+	if status = "completed"; !finished {
 		status, response = "incomplete", set(response, "incomplete_details", `{"reason":"max_output_tokens"}`)
 	}
-	response = set(set(response, "status", encode(status)), "usage", encode(object{
-		"input_tokens": p.InputTokens, "output_tokens": p.Tokens, "total_tokens": p.InputTokens + p.Tokens,
+	return status, set(set(response, "status", encode(status)), "usage", encode(object{
+		"input_tokens": input, "output_tokens": output, "total_tokens": input + output,
 		"input_tokens_details": object{"cached_tokens": 0}, "output_tokens_details": object{"reasoning_tokens": 0},
 	}))
-	return events + w.event("response."+status, object{"response": json.RawMessage(response)})
 }

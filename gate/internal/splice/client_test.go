@@ -118,6 +118,13 @@ func (c *client) responses(kind string, e gjson.Result) {
 	switch kind {
 	case "response.created":
 		c.starts++
+	case "response.in_progress":
+		// The JavaScript SDK replaces its record of the output with this one.
+		output := ""
+		for _, item := range e.Get("response.output").Array() {
+			output += cmp.Or(item.Get("content.0.text").Str, item.Get("summary.0.text").Str)
+		}
+		c.require(c.starts == 1 && output == c.reasoning+c.text, "in_progress differs from the deltas")
 	case "response.output_item.added":
 		if c.open[id] = true; e.Get("item.type").Str == "function_call" {
 			c.calls++
@@ -133,7 +140,7 @@ func (c *client) responses(kind string, e gjson.Result) {
 		c.outputTokens = e.Get("response.usage.output_tokens").Int()
 		final := ""
 		for _, item := range e.Get("response.output").Array() {
-			text := item.Get("content.0.text").Str + item.Get("summary.0.text").Str + item.Get("arguments").Str
+			text := cmp.Or(item.Get("content.0.text").Str, item.Get("summary.0.text").Str) + item.Get("arguments").Str
 			c.require(text == c.texts[cmp.Or(item.Get("id").Str, item.Get("call_id").Str)], "a final item differs from its deltas")
 			final += text
 		}
@@ -141,6 +148,13 @@ func (c *client) responses(kind string, e gjson.Result) {
 		c.require(final == c.reasoning+c.text+c.arguments || c.calls > 0 && final == c.arguments, "the final output is incomplete")
 	default:
 		c.reasoning += delta
+	}
+}
+
+// alignSpace adopts the white space around the tags of another response, which is the template's.
+func (c *client) alignSpace(other *client) {
+	if strings.TrimSpace(c.text) == strings.TrimSpace(other.text) {
+		c.text = other.text
 	}
 }
 

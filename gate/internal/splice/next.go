@@ -57,9 +57,20 @@ func (s *Stream) replayable() bool {
 	return s.request.Deterministic && !s.continued && s.request.Unsupported == nil && s.delivered.opaque == nil
 }
 
+// restartable reports whether output is only reasoning, to which that of a new start may be appended.
+func (s *Stream) restartable(output *shape) bool {
+	return s.policy.Hold && !s.released && !s.request.Multiple && output.reasoning && !output.text && !output.tool && output.opaque == nil && output.replayOnly == nil
+}
+
+// Restartable reports whether any server, also one with another model, can take over by Restart.
+func (s *Stream) Restartable() bool { return s.restartable(&s.delivered) }
+
+// Restarted reports whether the request from Next is that of Restart.
+func (s *Stream) Restarted() bool { return s.server.restarting }
+
 // Obstacle returns why the response would fail if its server were lost now, or nil.
 func (s *Stream) Obstacle() *dialect.Obstacle {
-	if !s.delivered.any || s.replayable() || s.policy.Hold && s.Finished() && !s.released {
+	if !s.delivered.any || s.replayable() || s.Restartable() || s.policy.Hold && s.Finished() && !s.released {
 		return nil
 	}
 	return s.continuationObstacle(&s.delivered)
@@ -71,13 +82,13 @@ func (s *Stream) Finished() bool { return s.finished || s.done }
 // Movable reports whether a healthy server can be left without risk. A replay may differ, and a
 // discarded tool call may not come again.
 func (s *Stream) Movable() bool {
-	return !s.Finished() && (!s.delivered.any || s.continuesExactly(&s.delivered) && s.cutObstacle() == nil && !s.server.received.tool)
+	return !s.Finished() && (!s.delivered.any || s.Restartable() || s.continuesExactly(&s.delivered) && s.cutObstacle() == nil && !s.server.received.tool)
 }
 
 // MovableSoon is Movable, except that it ignores what the next token usually changes, such as
 // trailing white space.
 func (s *Stream) MovableSoon() bool {
-	return !s.Finished() && (!s.delivered.any || s.continuationObstacle(&s.delivered) == nil && !s.server.received.tool)
+	return !s.Finished() && (!s.delivered.any || s.Restartable() || s.continuationObstacle(&s.delivered) == nil && !s.server.received.tool)
 }
 
 // AtRisk reports whether output that may yet come would make the stream unmovable.
@@ -121,37 +132,97 @@ func (s *Stream) Refusal(o *dialect.Obstacle) error {
 // Next discards the held events and returns the request for the next server, which post reaches.
 // The error wraps a *dialect.Obstacle unless it comes from post.
 func (s *Stream) Next(post prefill.Post) ([]byte, error) {
-	s.owesTool = s.owesTool || s.delivered.text && s.server.received.tool
-	s.server, s.retried = server{later: s.delivered.any, received: s.delivered}, true
-	if !s.delivered.any {
+	if s.discard(); !s.delivered.any {
 		return s.request.Body, nil
 	}
-	p := s.prefix()
-	if o := cmp.Or(s.continuationObstacle(&s.delivered), s.cutObstacle()); o != nil {
-		if !s.replayable() {
-			return nil, s.Refusal(o)
+	o := cmp.Or(s.continuationObstacle(&s.delivered), s.cutObstacle())
+	if o == nil {
+		body, err := s.continuation(post)
+		if !errors.As(err, &o) {
+			return body, err
 		}
-		return s.replay(p), nil
 	}
-	input := p
+	switch {
+	case s.Restartable():
+		return s.Restart(), nil
+	case s.replayable():
+		return s.replay(s.prefix()), nil
+	}
+	return nil, s.Refusal(o)
+}
+
+// Path returns the path for the request from Next, or "" if it is the client's.
+func (s *Stream) Path() string { return s.server.path }
+
+// discard forgets the current server.
+func (s *Stream) discard() {
+	s.owesTool = s.owesTool || s.delivered.text && s.server.received.tool
+	s.server, s.retried = server{later: s.delivered.any, received: s.delivered}, true
+}
+
+// continuation prepares for a server that gets the output as input.
+func (s *Stream) continuation(post prefill.Post) ([]byte, error) {
+	p := s.prefix()
+	input, space := p, ""
+	input.Reasoning, input.Answering = p.Reasoning[min(s.reasoningFrom, len(p.Reasoning)):], s.answering || p.Text != ""
 	if s.delivered.endsInSpace && !s.request.Support(s.support).KeepsSpace {
-		// The template would drop the white space, so the server has to generate it again.
-		if input.Text = trimSpace(p.Text); input.Text == "" {
+		// The template would drop the white space, so the server has to generate it again. White
+		// space right after the closing tag is the template's own.
+		if input.Text = trimSpace(p.Text); input.Text != "" {
+			space = p.Text[len(input.Text):]
+		} else if s.support.Close == "" {
 			return s.replay(p), nil
 		}
 		input.Tokens -= max(s.blank, 1)
 	}
-	body, err := s.request.Continuation(input, post)
+	c, err := s.request.Continuation(input, s.support, post)
 	if err != nil {
 		return nil, err
 	}
-	text, space := s.tracks[dialect.Text], p.Text[len(input.Text):]
+	if len(c.Body) == 0 { // the events had more tokens than it seemed
+		s.tokens, s.server.counts = c.Tokens, true
+		return s.request.CountRequest(), nil
+	}
+	text := s.tracks[dialect.Text]
 	text.expect(len(space), maphash.String(text.hash.Seed(), space))
 	s.tracks[dialect.Reasoning].repeat = 0
-	s.continued, s.server.prefilled, p.Tokens = true, len(p.Text), input.Tokens
-	s.server.tokens = p.Tokens
+	s.continued, s.tokens, p.Tokens = true, s.tokens+c.Tokens-input.Tokens, c.Tokens
+	s.server.prefilled, s.server.answers, s.server.tokens = len(p.Text), input.Answering, c.Tokens
+	s.server.path, s.server.converter = c.Path(), dialect.NewConverter(c, s.writer)
 	s.writer.Switch(p)
-	return body, nil
+	return c.Body, nil
+}
+
+// Restart is Next for a Restartable stream whose next server starts over.
+func (s *Stream) Restart() []byte {
+	s.discard()
+	s.server.restarting, s.answering, s.tokens, s.blank = true, false, 0, 0
+	s.writer.Switch(s.prefix())
+	return s.request.Body
+}
+
+// skipReasoning returns what the client gets for a piece of a new start's reasoning. That is
+// nothing while it equals the old reasoning, and otherwise all of it, as a new paragraph.
+func (s *Stream) skipReasoning(piece string) string {
+	const separator = "\n\n"
+	all := s.tracks[dialect.Reasoning].text
+	if s.released {
+		s.server.restarting = false
+		return piece
+	}
+	old := all[min(s.reasoningFrom, len(all)):]
+	rest := old[s.server.repeated:]
+	switch n := min(len(rest), len(piece)); {
+	case string(rest[:n]) != piece[:n]:
+		s.server.restarting, s.continued, s.reasoningFrom = false, true, len(all)+len(separator)
+		return separator + string(old[:s.server.repeated]) + piece
+	case n == len(piece):
+		s.server.repeated, s.tokens = s.server.repeated+n, s.tokens+1
+		return ""
+	default:
+		s.server.restarting = false
+		return piece[n:]
+	}
 }
 
 // replay prepares for a server that generates all of p again.
@@ -168,7 +239,10 @@ func (s *Stream) replay(p dialect.Prefix) []byte {
 func (s *Stream) reconcile(e *event) error {
 	fresh := e.Deltas[:0]
 	for _, d := range e.Deltas {
-		if t := s.tracks[d.Track]; t != nil && t.repeat > 0 {
+		if d.Track == dialect.Reasoning && s.server.restarting {
+			d.Text = s.skipReasoning(d.Text)
+			e.data = d.ReplaceText(e.data, d.Text)
+		} else if t := s.tracks[d.Track]; t != nil && t.repeat > 0 {
 			n := min(t.repeat, len(d.Text))
 			_, _ = t.repeated.WriteString(d.Text[:n]) // it never fails
 			if t.repeat -= n; t.repeat == 0 && t.repeated.Sum64() != t.want {
@@ -203,7 +277,7 @@ func (s *Stream) checkContinuation(e *event) error {
 	// A shorter opening may recur by chance.
 	const minOpening, maxOpening = 8, 48
 	text, n := s.tracks[dialect.Text].text, s.server.prefilled
-	if n == 0 || s.released {
+	if n == 0 && !s.server.answers || s.released {
 		return nil
 	}
 	opening := bytes.TrimSpace(text[:min(n, maxOpening)])

@@ -9,12 +9,12 @@
 package splice
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
 	"hash/maphash"
 	"strings"
-	"time"
 	"unicode"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
@@ -23,6 +23,9 @@ import (
 
 // ErrDiffers means that the server's output does not match what the client has.
 var ErrDiffers = errors.New("the next primary generated a different response, so the stream cannot be continued")
+
+// ErrNextStep means that the server has finished the reasoning, and the rest needs another request.
+var ErrNextStep = errors.New("the reasoning has ended")
 
 // FaultError means that the server aborted or failed the response. Another one may succeed.
 type FaultError struct {
@@ -40,8 +43,6 @@ const (
 	maxEvent, maxKept = 4 << 20, 16 << 20
 	maxTracks         = 1024
 	bytesPerToken     = 4
-	// maxHold is below the five minutes after which some agents give up on a stream without output.
-	maxHold = 4 * time.Minute
 )
 
 // Policy is what a route allows.
@@ -50,7 +51,7 @@ type Policy struct {
 	ReplayOnly bool
 	// Trust continues plain text on servers that cannot render a prompt.
 	Trust bool
-	// Hold keeps back output that could not be continued.
+	// Hold keeps back output that could not be continued, except for reasoning, which starts over.
 	Hold bool
 }
 
@@ -71,6 +72,12 @@ type Stream struct {
 	blank int
 	// continued is set once a server has continued the output, which rules out a replay.
 	continued bool
+	// answering and truncated are set once a separate request has finished the reasoning, or reached the limit.
+	answering, truncated bool
+	// reasoningFrom is where the reasoning of the latest start begins.
+	reasoningFrom int
+	// opening is the data of the first event.
+	opening string
 	// retried is set from the second server on.
 	retried bool
 	// owesTool is set if a tool call that followed the client's output was discarded.
@@ -116,6 +123,18 @@ type server struct {
 	prefilled int
 	// tokens is how many tokens of the output the server got as input.
 	tokens int
+	// counts is set if the server only counts the input of a response that is at its limit. counted
+	// is then its latest event with that count.
+	counts  bool
+	counted []byte
+	// answers is set if the server was told that the reasoning has ended.
+	answers bool
+	// path and converter are set if the server was asked in another API than the client's.
+	path      string
+	converter *dialect.Converter
+	// restarting is set while a server that started over has only repeated so many bytes of reasoning.
+	restarting bool
+	repeated   int
 	// mayEnd is set if the latest event does not require another.
 	mayEnd bool
 	// partial is an incomplete event.
@@ -123,8 +142,9 @@ type server struct {
 	// held are events that the client does not have yet. received is delivered plus their output.
 	held      []event
 	heldBytes int
-	heldSince time.Time
-	received  shape
+	// holdsOutput is set if any of them has output.
+	holdsOutput bool
+	received    shape
 }
 
 // event is a decoded event. head and tail frame its data.
@@ -204,10 +224,8 @@ func (s *Stream) Feed(p []byte) ([]byte, error) {
 		s.Release()
 		err := s.flush()
 		return s.out, err
-	case !s.server.heldSince.IsZero() && time.Since(s.server.heldSince) > maxHold:
-		s.release("output was buffered for " + maxHold.String())
 	}
-	if s.released && !s.server.heldSince.IsZero() {
+	if s.released && s.server.holdsOutput {
 		err := s.flush()
 		return s.out, err
 	}
@@ -220,7 +238,46 @@ func (s *Stream) receive(framed []byte) error {
 	if start == end {
 		s.out = append(s.out, framed...) // a comment
 		return nil
+	} else if s.server.counts {
+		if s.request.InputTokens(framed) > 0 {
+			s.server.counted = bytes.Clone(framed)
+		}
+		return nil
+	} else if s.server.converter != nil {
+		return s.convert(string(framed[start:end]))
 	}
+	return s.accept(framed)
+}
+
+// convert handles the data of an event in another API than the client's.
+func (s *Stream) convert(data string) error {
+	c := s.server.converter
+	e := c.Via.Decode(data)
+	switch {
+	case e.Fault && !s.done:
+		return &FaultError{Message: e.Error}
+	case e.Error != "":
+		return fmt.Errorf("the next primary refused to continue the response: %.200s", e.Error)
+	case e.Opaque != nil:
+		return ErrDiffers
+	}
+	for events := []byte(c.Convert(&e, data)); len(events) > 0; {
+		n := s.request.EventEnd(events)
+		if err := s.accept(events[:n]); err != nil {
+			return err
+		}
+		events = events[n:]
+	}
+	if c.Via != dialect.Completions || !e.Finish {
+		return nil
+	}
+	s.answering, s.truncated, s.tokens = true, e.Truncated, max(s.tokens, s.server.tokens+e.Tokens)
+	return ErrNextStep
+}
+
+// accept handles an event with data in the client's API.
+func (s *Stream) accept(framed []byte) error {
+	start, end := s.request.Data(framed)
 	text := string(framed)
 	e := event{Event: s.server.decode(s.request.Dialect, text[start:end]), head: text[:start], data: text[start:end], tail: text[end:]}
 	switch {
@@ -245,16 +302,14 @@ func (s *Stream) receive(framed []byte) error {
 			return err
 		}
 	}
-	s.server.mayEnd = !e.Open
+	s.server.mayEnd, s.opening = !e.Open, cmp.Or(s.opening, e.data)
 	e.Finish = e.Finish && !s.request.Multiple
 	s.server.received.add(&e)
 	s.server.held, s.server.heldBytes = append(s.server.held, e), s.server.heldBytes+len(framed)
 	if !s.holds(&e) {
 		return s.flush()
 	}
-	if e.hasOutput() && s.server.heldSince.IsZero() {
-		s.server.heldSince = time.Now()
-	}
+	s.server.holdsOutput = s.server.holdsOutput || e.hasOutput()
 	return nil
 }
 
@@ -266,14 +321,14 @@ func (s *Stream) holds(e *event) bool {
 	case !e.hasOutput(): // waiting is pointless once the response cannot be resumed
 		return s.policy.Hold || !s.delivered.any || s.delivered.opaque == nil && s.request.Unsupported == nil
 	}
-	return s.policy.Hold && !s.released && !s.continuesExactly(&s.server.received)
+	return s.policy.Hold && !s.released && !s.restartable(&s.server.received) && !s.continuesExactly(&s.server.received)
 }
 
 // flush delivers the held events.
 func (s *Stream) flush() error {
 	held := s.server.held
 	defer clear(held)
-	s.server.held, s.server.heldBytes, s.server.heldSince = held[:0], 0, time.Time{}
+	s.server.held, s.server.heldBytes, s.server.holdsOutput = held[:0], 0, false
 	for i := range held {
 		e := &held[i]
 		s.record(e)
@@ -342,6 +397,14 @@ func (s *Stream) release(reason string) {
 	}
 }
 
+// KeepAlive returns an event that shows the client that the response is still in progress.
+func (s *Stream) KeepAlive() string {
+	if s.Finished() || s.released || s.delivered.opaque != nil {
+		return s.request.KeepAlive()
+	}
+	return cmp.Or(s.writer.KeepAlive(s.prefix(), s.opening), s.request.KeepAlive())
+}
+
 // Fresh reports whether the client has output from the current server.
 func (s *Stream) Fresh() bool { return s.server.fresh }
 
@@ -372,6 +435,8 @@ func (s *Stream) End(clean bool) ([]byte, bool) {
 	case s.done:
 	case s.raw:
 		return nil, clean
+	case s.server.counts:
+		s.out = append(s.out, s.Close(s.server.counted)...)
 	case s.finished, s.atLimit():
 		if s.uncounted = s.writer.NeedsInputTokens(s.finished); !s.uncounted {
 			s.out = append(s.out, s.Close(nil)...)
@@ -399,5 +464,5 @@ func (s *Stream) Close(counted []byte) string {
 // closing such a stream, because it yields the server's own closing events.
 func (s *Stream) atLimit() bool {
 	plain := cmp.Or(s.delivered.opaque, s.request.Unsupported, s.request.ReplayOnly) == nil && !s.delivered.tool
-	return plain && s.request.Exhausted(s.tokens) && (s.policy.Hold || !s.replayable())
+	return s.truncated || plain && s.request.Exhausted(s.tokens) && (s.policy.Hold || !s.replayable())
 }

@@ -26,6 +26,8 @@ type scenario struct {
 	name, path, body string
 	// mayFail is the cause with which a stream may fail unless output is held back.
 	mayFail string
+	// continuesReasoning is set if reasoning must neither fail nor start over.
+	continuesReasoning bool
 }
 
 func scenarios(server string) (all []scenario) {
@@ -35,6 +37,9 @@ func scenarios(server string) (all []scenario) {
 		messages = `"messages":[{"role":"user","content":"PROMPT"}]`
 		chatTool = `{"type":"function","function":{` + function + `}}`
 	)
+	if server == "vllm" || server == "sglang" {
+		return detourScenarios(server)
+	}
 	unverified := map[string]string{"ollama": dialect.CauseServer}[server]
 	for _, api := range []struct{ only, path, input, limit, tool string }{
 		{"", "/v1/chat/completions", messages + `,"stream_options":{"include_usage":true}`, `"max_tokens":N`, chatTool},
@@ -48,7 +53,7 @@ func scenarios(server string) (all []scenario) {
 		add := func(prompt, limit, more, mayFail string) {
 			if api.only == "" || api.only == server {
 				fields := strings.NewReplacer("PROMPT", prompt, "N", limit).Replace(api.input + "," + api.limit)
-				all = append(all, scenario{prompt, api.path, `{"model":"m","stream":true,` + fields + more + "}", mayFail})
+				all = append(all, scenario{prompt, api.path, `{"model":"m","stream":true,` + fields + more + "}", mayFail, false})
 			}
 		}
 		add("text", "99", "", "")
@@ -65,63 +70,109 @@ func scenarios(server string) (all []scenario) {
 	return all
 }
 
-// relay feeds a stream in random pieces.
-func relay(s *Stream, random *rand.Rand, stream []byte, clean bool) (out []byte, whole bool, err error) {
-	for len(stream) > 0 {
+// relay feeds a stream in random pieces, and adds keep-alives between them if asked to.
+func relay(s *Stream, random *rand.Rand, stream []byte, clean, keepAlives bool) (out []byte, whole bool, err error) {
+	for len(stream) > 0 && err == nil {
 		n := min(len(stream), 1+random.IntN(700))
-		events, err := s.Feed(stream[:n])
-		if out, stream = append(out, events...), stream[n:]; err != nil {
-			return out, false, err
+		var events []byte
+		events, err = s.Feed(stream[:n])
+		if out, stream = append(out, events...), stream[n:]; keepAlives && !s.done && random.IntN(3) == 0 {
+			out = append(out, s.KeepAlive()...)
 		}
 	}
-	rest, whole := s.End(clean)
-	return append(out, rest...), whole, nil
+	if err != nil && !errors.Is(err, ErrNextStep) {
+		return out, false, err
+	}
+	rest, whole := s.End(clean && err == nil)
+	if whole {
+		err = nil
+	}
+	return append(out, rest...), whole, err
 }
 
 // A real stream that is cut anywhere, and resumed by the real server, is whole or fails explicitly.
 func TestCutAnywhere(t *testing.T) {
 	for server := range recordFrom {
-		post := recorded(t, server)
-		for _, c := range scenarios(server) {
-			for _, policy := range []Policy{{}, {Hold: true}} {
-				t.Run(fmt.Sprint(server, c.path, " ", c.name, " hold ", policy.Hold), func(t *testing.T) { cutAnywhere(t, post, c, policy) })
+		t.Run(server, func(t *testing.T) {
+			post := recorded(t, server)
+			for _, c := range scenarios(server) {
+				t.Run(c.path+" "+c.name, func(t *testing.T) {
+					t.Parallel()
+					t.Run("auto", func(t *testing.T) { cutAnywhere(t, post, c, Policy{}, false) })
+					t.Run("always", func(t *testing.T) { cutAnywhere(t, post, c, Policy{Hold: true}, false) })
+					t.Run("keep-alives", func(t *testing.T) { cutAnywhere(t, post, c, Policy{Hold: true}, true) })
+				})
 			}
-		}
+		})
 	}
 }
 
-func cutAnywhere(t *testing.T, post prefill.Post, c scenario, policy Policy) {
+// resume returns the rest of a stream that has lost its server.
+func resume(s *Stream, post prefill.Post, path string, random *rand.Rand, keepAlives bool) (out []byte, err error) {
+	for range 2 {
+		next, err := s.Next(post)
+		if err != nil {
+			return out, err
+		}
+		_, stream, _ := post(cmp.Or(s.Path(), path), next)
+		events, whole, err := relay(s, random, stream, true, keepAlives)
+		if out = append(out, events...); whole {
+			return out, nil
+		} else if !errors.Is(err, ErrNextStep) {
+			return out, cmp.Or(err, fmt.Errorf("the next server responds to %s with %s", next, stream))
+		}
+	}
+	return out, errors.New("too many steps")
+}
+
+// checkLive requires the client to have the reasoning that the server has sent, and text that can be continued.
+func checkLive(t *testing.T, c scenario, sent, got []byte) {
+	t.Helper()
+	end := bytes.LastIndex(sent, []byte("\n\n"))
+	if strings.HasPrefix(c.path, "/api/") {
+		end = bytes.LastIndexByte(sent, '\n')
+	}
+	server, client := assemble(string(sent[:end+1])), assemble(string(got))
+	if server.text == "" && client.reasoning != server.reasoning || c.mayFail == "" && trimSpace(client.text) != trimSpace(server.text) {
+		t.Fatalf("the client has %s of %s", client.summary(), server.summary())
+	}
+}
+
+func cutAnywhere(t *testing.T, post prefill.Post, c scenario, policy Policy, keepAlives bool) {
 	t.Helper()
 	random := rand.New(rand.NewPCG(1, 2))
 	request := dialect.Lookup(http.MethodPost, c.path).Dialect.Parse([]byte(c.body))
 	support := must(prefill.Probe(post, cmp.Or(request.ProbeFields, "{}")))
 	_, original, _ := post(c.path, request.Body)
 	want := assemble(string(original))
-	if len(want.problems) > 0 || !strings.Contains(want.text, "5") {
-		t.Fatalf("the recording is %s", want.summary())
+	if len(want.problems) > 0 || len(want.reasoning+want.text) < 5 {
+		t.Fatalf("the recording is %s\n%.500s", want.summary(), original)
 	}
 	checked := map[string]bool{}
 	for cut := range len(original) + 1 {
-		if !exhaustive.Enabled() && cut < len(original) && !bytes.Contains(original[max(cut-1, 0):cut+1], []byte("\n")) && random.IntN(200) > 0 {
+		// A sample favors the ends of lines, of which a long stream has too many.
+		odds := 200 * (1 + len(original)/8000)
+		if bytes.Contains(original[max(cut-1, 0):min(cut+1, len(original))], []byte("\n")) {
+			odds /= 200
+		}
+		if !exhaustive.Enabled() && cut < len(original) && random.IntN(odds) > 0 || keepAlives && random.IntN(3) > 0 {
 			continue
 		}
 		s := New(request, policy)
 		s.SetSupport(support)
-		got, whole, err := relay(s, random, original[:cut], cut%2 == 0)
-		if err != nil || (!whole || cut == len(original)) && !bytes.HasPrefix(original, got) {
+		got, whole, err := relay(s, random, original[:cut], cut%2 == 0, keepAlives)
+		if err != nil || !keepAlives && (!whole || cut == len(original)) && !bytes.HasPrefix(original, got) {
 			t.Fatalf("cut at %d: the first server's stream became %s, %v", cut, got, err)
 		}
 		if !whole {
-			next, err := s.Next(post)
-			if o, ok := errors.AsType[*dialect.Obstacle](err); ok && !policy.Hold && o.Cause == c.mayFail {
+			checkLive(t, c, original[:cut], got)
+			rest, err := resume(s, post, c.path, random, keepAlives)
+			if o, ok := errors.AsType[*dialect.Obstacle](err); ok && !policy.Hold && o.Cause == c.mayFail && (!c.continuesReasoning || s.delivered.text || s.delivered.tool) {
 				continue
-			} else if err != nil {
-				t.Fatalf("cut at %d: %v", cut, err)
-			}
-			_, rest, _ := post(c.path, next)
-			rest, whole, err = relay(s, random, rest, true)
-			if got = append(got, rest...); err != nil || !whole {
+			} else if got = append(got, rest...); err != nil {
 				t.Fatalf("cut at %d: %v after\n%s", cut, err, got)
+			} else if c.continuesReasoning && s.delivered.reasoning && s.server.later && !s.continued && !s.server.counts {
+				t.Fatalf("cut at %d: the response started over", cut)
 			}
 		}
 		if s.Uncounted() {
@@ -144,7 +195,15 @@ func cutAnywhere(t *testing.T, post prefill.Post, c scenario, policy Policy) {
 		if s.Uncounted() && s.delivered.tool && s.delivered.ollama {
 			surplus = want.outputTokens / 5 // the call's tokens are estimated from its length
 		}
-		if missing := want.outputTokens - result.outputTokens; result.summary() != want.summary() || missing < -surplus || missing > 3 {
+		deficit := int64(3)
+		if support.Close != "" && s.continued {
+			result.alignSpace(want)
+			surplus = 2 // the template's white space after the closing tag
+		}
+		if c.continuesReasoning && s.Uncounted() && s.finished {
+			deficit = want.outputTokens - 1 // only the usage was lost, and these servers' events may have many tokens
+		}
+		if missing := want.outputTokens - result.outputTokens; result.summary() != want.summary() || missing < -surplus || missing > deficit {
 			t.Fatalf("cut at %d: %d tokens are missing in\n%s, want\n%s\n%s", cut, missing, result.summary(), want.summary(), got)
 		}
 	}
@@ -186,22 +245,24 @@ func TestWrongContinuationFails(t *testing.T) {
 func TestContinuationKeepsTrailingSpace(t *testing.T) {
 	s := chatStream("", Policy{}, prefill.Support{Server: prefill.VLLM, Text: true, KeepsSpace: true})
 	must(s.Feed([]byte(textChunk("# start\n\n"))))
-	if got := gjson.GetBytes(must(s.Next(nil)), "messages.0.content").Str; got != "# start\n\n" {
+	if got := gjson.GetBytes(must(s.Next(tokenizer(1))), "messages.0.content").Str; got != "# start\n\n" {
 		t.Errorf("the next server continues %q", got)
 	}
 }
 
-func TestHoldLimits(t *testing.T) {
+// Output is buffered for any time, but not to any size.
+func TestHoldLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		for delay, more := range map[time.Duration]string{maxHold + 1: toolChunk, 0: strings.Repeat(textChunk(strings.Repeat("x", maxKept/16)), 16)} {
-			s := chatStream("", Policy{Hold: true}, prefill.Support{})
+		s := chatStream("", Policy{Hold: true}, prefill.Support{})
+		for range 2 {
 			if got := must(s.Feed([]byte(toolChunk))); len(got) > 0 || s.Obstacle() != nil {
 				t.Fatalf("%s was not held", got)
 			}
-			wait.Elapse(delay)
-			if got := must(s.Feed([]byte(more))); string(got) != toolChunk+more || s.Obstacle().Cause != dialect.CauseLimit || s.Kept() != 0 {
-				t.Errorf("after %v: delivered %d bytes, kept %d, obstacle %v", delay, len(got), s.Kept(), s.Obstacle())
-			}
+			wait.Elapse(time.Hour)
+		}
+		more := strings.Repeat(textChunk(strings.Repeat("x", maxKept/16)), 16)
+		if got := must(s.Feed([]byte(more))); string(got) != toolChunk+toolChunk+more || s.Obstacle().Cause != dialect.CauseLimit || s.Kept() != 0 {
+			t.Errorf("delivered %d bytes, kept %d, obstacle %v", len(got), s.Kept(), s.Obstacle())
 		}
 	})
 }
@@ -218,15 +279,16 @@ func FuzzStream(f *testing.F) {
 	f.Fuzz(func(t *testing.T, path string, body, first, second []byte, hold bool) {
 		d, random := cmp.Or(dialect.Lookup(http.MethodPost, path).Dialect, dialect.Chat), rand.New(rand.NewPCG(1, 2))
 		s := New(d.Parse(body), Policy{Hold: hold})
-		s.SetSupport(prefill.Support{Server: prefill.LlamaCpp, Text: true, Reasoning: true, TextAfterReasoning: true})
+		server := []prefill.Server{prefill.LlamaCpp, prefill.VLLM, prefill.SGLang}[len(second)%3]
+		s.SetSupport(prefill.Support{Server: server, Text: true, Reasoning: true, TextAfterReasoning: true, Open: "<t>", Close: "</t>"})
 		for _, stream := range [][]byte{first, second, second} {
-			if _, whole, err := relay(s, random, stream, hold); whole || err != nil {
+			if _, whole, err := relay(s, random, stream, hold, hold); whole || err != nil && !errors.Is(err, ErrNextStep) {
 				if s.Uncounted() {
 					s.Close(second)
 				}
 				return
 			}
-			next, err := s.Next(nil)
+			next, err := s.Next(tokenizer(1))
 			if err != nil {
 				return
 			} else if gjson.ValidBytes(body) && !gjson.ValidBytes(next) {

@@ -26,6 +26,7 @@ const (
 	VLLM
 	TGI
 	Ollama
+	SGLang
 )
 
 // Support is what one server continues with one model. The zero value is nothing.
@@ -35,6 +36,9 @@ type Support struct {
 	Text, Reasoning, TextAfterReasoning bool
 	// KeepsSpace is set if trailing white space reaches the model.
 	KeepsSpace bool
+	// Open and Close are what the template puts before and after reasoning, on vLLM and SGLang. Open
+	// is empty if the prompt already ends with it, and both are if the template renders no reasoning.
+	Open, Close string
 }
 
 // String describes the result for operators.
@@ -57,16 +61,23 @@ type Post func(path string, body []byte) (status int, response []byte, err error
 
 type object = map[string]any
 
+const sampleText, sampleReasoning, sampleSpace = "Sample reply", "Sample thought", " \n\n"
+
 // Probe checks a server. fields is a JSON object with the model and the other request fields that
 // affect rendering. An error means that the result is not known yet.
 func Probe(post Post, fields string) (Support, error) {
-	const text, reasoning, space = "Sample reply", "Sample thought", " \n\n"
+	const text, reasoning, space = sampleText, sampleReasoning, sampleSpace
 	p := prober{post: post, fields: object{}}
 	for key, value := range gjson.Parse(fields).ForEach {
 		p.fields[key.Str] = json.RawMessage(value.Raw)
 	}
 	for server := LlamaCpp; server <= Ollama; server++ {
 		prompt := p.render(server, "", text)
+		if server == VLLM && p.status != http.StatusNotFound {
+			if s := p.probeTokenizer(); s.Server != Unknown {
+				return s, p.err
+			}
+		}
 		if prompt == "" {
 			continue
 		}
@@ -88,26 +99,29 @@ func Probe(post Post, fields string) (Support, error) {
 type prober struct {
 	post   Post
 	fields object
+	// status is that of the latest response.
+	status int
 	err    error
+}
+
+func message(reasoning, text string) object {
+	m := object{"role": "assistant", "content": text}
+	if reasoning != "" {
+		m["reasoning_content"], m["reasoning"], m["thinking"] = reasoning, reasoning, reasoning
+	}
+	return m
 }
 
 // render returns the prompt for a conversation that ends with an assistant message, or "".
 func (p *prober) render(server Server, reasoning, text string) string {
-	last := object{"role": "assistant", "content": text}
-	if reasoning != "" {
-		last["reasoning_content"], last["reasoning"], last["thinking"] = reasoning, reasoning, reasoning
-	}
 	request := maps.Clone(p.fields)
-	request["messages"] = []object{{"role": "user", "content": "Hello"}, last}
+	request["messages"] = []object{{"role": "user", "content": "Hello"}, message(reasoning, text)}
 	switch server {
 	case LlamaCpp:
 		return p.call("/apply-template", request).Get("prompt").Str
 	case VLLM:
-		tokens := p.call("/tokenize", request).Get("tokens")
-		if !tokens.Get("0").Exists() {
-			return ""
-		}
-		return p.call("/detokenize", object{"model": request["model"], "tokens": json.RawMessage(tokens.Raw)}).Get("prompt").Str
+		p.call("/tokenize", request) // only to see whether the server has it
+		return ""
 	case TGI:
 		return p.call("/chat_tokenize", request).Get("templated_text").Str
 	default:
@@ -130,7 +144,7 @@ func (p *prober) call(path string, request object) gjson.Result {
 		return gjson.Result{}
 	}
 	status, response, err := p.post(path, body)
-	switch {
+	switch p.status = status; {
 	case err != nil:
 		p.err = fmt.Errorf("POST %s: %w", path, err)
 	case status == http.StatusOK:

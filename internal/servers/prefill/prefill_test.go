@@ -16,8 +16,8 @@ func TestProbe_Templates(t *testing.T) {
 		{Server: LlamaCpp}:                               func(_, text string) string { return text + "<end><assistant>" },
 		{Server: LlamaCpp, Text: true}:                   func(_, text string) string { return strings.TrimSpace(text) },
 		{Server: LlamaCpp, Text: true, KeepsSpace: true}: func(_, text string) string { return text },
-		{LlamaCpp, true, false, true, true}:              func(reasoning, text string) string { return reasoning + "</think>" + text },
-		{LlamaCpp, true, true, true, true}:               func(reasoning, text string) string { return reasoning + text },
+		{LlamaCpp, true, false, true, true, "", ""}:      func(reasoning, text string) string { return reasoning + "</think>" + text },
+		{LlamaCpp, true, true, true, true, "", ""}:       func(reasoning, text string) string { return reasoning + text },
 	} {
 		got, err := Probe(func(_ string, body []byte) (int, []byte, error) {
 			last := gjson.GetBytes(body, "messages.1")
@@ -34,6 +34,21 @@ func TestProbe_NoRendering(t *testing.T) {
 		got, err := Probe(func(string, []byte) (int, []byte, error) { return status, []byte("{}"), nil }, "{}")
 		if got != (Support{}) || (err != nil) != temporary {
 			t.Errorf("status %d: %#v, %v", status, got, err)
+		}
+	}
+}
+
+func TestFindTags(t *testing.T) {
+	const message = sampleReasoning + "\n</think>\n\n" + sampleText + "<end>"
+	for _, c := range []struct{ name, prompt, rendered, opening, closing string }{
+		{"the model opens", "A:", "A:<think>\n" + message, "<think>\n", "\n</think>\n\n"},
+		{"the prompt opens", "A:<think>\n", "A:<think>\n" + message, "", "\n</think>\n\n"},
+		{"reasoning is off", "A:<think></think>", "A:<think>\n" + message, "", ""},
+		{"reasoning is dropped", "A:", "A:" + sampleText, "", ""},
+		{"no closing tag", "A:", "A:" + sampleReasoning + "\n" + sampleText, "", ""},
+	} {
+		if opening, closing := findTags(c.prompt, c.rendered); opening != c.opening || closing != c.closing {
+			t.Errorf("%s: %q and %q", c.name, opening, closing)
 		}
 	}
 }

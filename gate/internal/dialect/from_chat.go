@@ -1,0 +1,219 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package dialect
+
+import (
+	"cmp"
+	"crypto/rand"
+	"encoding/json"
+	"strings"
+
+	"github.com/tidwall/gjson"
+)
+
+// emitter writes the events that a server would send in the client's API. The Writer then fits them
+// to what the client has, like those of any later server.
+type emitter interface {
+	// delta adds to the reasoning, the text, or the arguments of the latest call.
+	delta(track, text string) string
+	call(id, name string) string
+	// end takes a chat response's finish_reason, the stop sequence if one matched, and its usage.
+	end(reason, stop string, usage gjson.Result) string
+}
+
+// arguments is the track of a tool call, for an emitter.
+const arguments = "arguments"
+
+// Converter turns the stream of a Continuation's detour into events of the client's API.
+type Converter struct {
+	// Via decodes the stream.
+	Via *Dialect
+	out emitter
+
+	// afterCall is set from a tool call to the next text. White space between calls is no text.
+	afterCall bool
+
+	reason, stop string
+	usage        gjson.Result
+}
+
+// NewConverter returns the Converter for a Continuation of w's response, or nil if it needs none.
+func NewConverter(c Continuation, w Writer) *Converter {
+	if c.Via == nil {
+		return nil
+	}
+	return &Converter{Via: c.Via, out: w.emitter()}
+}
+
+// Convert returns the framed events for one event of the detour.
+func (c *Converter) Convert(e *Event, data string) string {
+	var events strings.Builder
+	for _, d := range e.Deltas {
+		switch {
+		case c.Via == Completions || d.Track == Reasoning:
+			events.WriteString(c.out.delta(Reasoning, d.Text))
+		case d.Track == Text:
+			if c.afterCall = c.afterCall && strings.TrimSpace(d.Text) == ""; !c.afterCall {
+				events.WriteString(c.out.delta(Text, d.Text))
+			}
+		case strings.HasSuffix(d.Track, ".name"):
+			c.afterCall = true
+			events.WriteString(c.out.call(gjson.Get(data, strings.TrimSuffix(d.Path, "function.name")+"id").Str, d.Text))
+		case strings.HasSuffix(d.Track, ".arguments"):
+			events.WriteString(c.out.delta(arguments, d.Text))
+		}
+	}
+	if e.Finish {
+		choice := gjson.Get(data, "choices.0")
+		c.reason, c.stop = choice.Get("finish_reason").Str, cmp.Or(choice.Get("stop_reason").Str, choice.Get("matched_stop").Str)
+	}
+	if e.Tokens > 0 {
+		c.usage = gjson.Get(data, "usage")
+	}
+	if e.Done && c.reason != "" && c.Via == Chat {
+		events.WriteString(c.out.end(c.reason, c.stop, c.usage))
+	}
+	return events.String()
+}
+
+// chunkEmitter serves only vLLM's completions, which finish the reasoning of a chat response.
+type chunkEmitter struct{ first string }
+
+func (w *chunkWriter) emitter() emitter { return chunkEmitter{w.first} }
+
+func (c chunkEmitter) delta(_, text string) string {
+	return dataEvent(chunkLike(c.first, `"delta":{"reasoning":`+encode(text)+"}"))
+}
+
+func (chunkEmitter) call(string, string) string              { return "" }
+func (chunkEmitter) end(string, string, gjson.Result) string { return "" }
+
+type messagesEmitter struct {
+	// track is that of the open block, or empty.
+	track string
+	index int
+}
+
+func (*messagesWriter) emitter() emitter { return new(messagesEmitter) }
+
+func (m *messagesEmitter) start(track string, block object) string {
+	events := m.stop()
+	m.track = track
+	return events + typedEvent("content_block_start", object{"index": m.index, "content_block": block})
+}
+
+func (m *messagesEmitter) stop() string {
+	if m.track == "" {
+		return ""
+	}
+	m.track, m.index = "", m.index+1
+	return typedEvent("content_block_stop", object{"index": m.index - 1})
+}
+
+func (m *messagesEmitter) delta(track, text string) (events string) {
+	delta := object{"type": "input_json_delta", "partial_json": text}
+	if kind := map[string]string{Reasoning: "thinking", Text: "text"}[track]; kind != "" {
+		if delta = (object{"type": kind + "_delta", kind: text}); m.track != track {
+			events = m.start(track, object{"type": kind, kind: ""})
+		}
+	}
+	return events + typedEvent("content_block_delta", object{"index": m.index, "delta": delta})
+}
+
+func (m *messagesEmitter) call(id, name string) string {
+	return m.start(arguments, object{"type": "tool_use", "id": id, "name": name, "input": object{}})
+}
+
+func (m *messagesEmitter) end(reason, stop string, usage gjson.Result) string {
+	delta := object{"stop_reason": "end_turn", "stop_sequence": nil}
+	switch {
+	case reason == "length":
+		delta["stop_reason"] = "max_tokens"
+	case reason == "tool_calls":
+		delta["stop_reason"] = "tool_use"
+	case stop != "":
+		delta["stop_reason"], delta["stop_sequence"] = "stop_sequence", stop
+	}
+	// message_start had the input tokens.
+	counts := object{"output_tokens": usage.Get("completion_tokens").Int()}
+	return m.stop() + typedEvent("message_delta", object{"delta": delta, "usage": counts}) + typedEvent("message_stop", object{})
+}
+
+type responsesEmitter struct {
+	response, reasoningType string
+	// item is the open item, or nil. Its text is the arguments of a call.
+	item *outputItem
+}
+
+func (w *responsesWriter) emitter() emitter {
+	e := &responsesEmitter{response: cmp.Or(w.response, "{}"), reasoningType: "response.reasoning_text.delta"}
+	for _, item := range w.items {
+		if item.kind == "reasoning" {
+			e.reasoningType = cmp.Or(item.deltaType, e.reasoningType)
+		}
+	}
+	return e
+}
+
+// event leaves the numbering to the Writer.
+func (*responsesEmitter) event(kind string, fields object) string {
+	fields["sequence_number"] = 0
+	return typedEvent(kind, fields)
+}
+
+func (r *responsesEmitter) start(prefix, deltaType string, item object) string {
+	events, id := r.stop("completed"), prefix+strings.ToLower(rand.Text())
+	item["id"], item["status"] = id, "in_progress"
+	kind, _ := item["type"].(string)
+	r.item = &outputItem{kind: kind, id: id, raw: encode(item), deltaType: deltaType}
+	events += r.event("response.output_item.added", object{"output_index": 0, "item": item})
+	if kind == "message" {
+		events += r.event("response.content_part.added", object{"item_id": id, "output_index": 0, "content_index": 0, "part": r.item.part()})
+	}
+	return events
+}
+
+func (r *responsesEmitter) stop(status string) string {
+	item := r.item
+	if r.item = nil; item == nil {
+		return ""
+	} else if item.kind != "function_call" {
+		return item.finish(status, r.event)
+	}
+	done := json.RawMessage(replace(replace(item.raw, arguments, encode(string(item.text))), "status", encode(status)))
+	return r.event("response.function_call_arguments.done", object{"item_id": item.id, "output_index": 0, "name": gjson.Get(item.raw, "name").Str, arguments: string(item.text)}) +
+		r.event("response.output_item.done", object{"output_index": 0, "item": done})
+}
+
+func (r *responsesEmitter) delta(track, text string) (events string) {
+	open := ""
+	if r.item != nil {
+		open = r.item.kind
+	}
+	switch {
+	case track == Reasoning && open != "reasoning":
+		events = r.start("rs_", r.reasoningType, object{"type": "reasoning", "summary": []object{}, "content": []object{}})
+	case track == arguments && open != "function_call":
+		return ""
+	case track == Text && open != "message":
+		events = r.start("msg_", "response.output_text.delta", object{"type": "message", "role": "assistant", "content": []object{}})
+	}
+	r.item.text = append(r.item.text, text...)
+	fields := object{"item_id": r.item.id, "output_index": 0, "delta": text}
+	if track != arguments {
+		fields[r.item.indexName()] = 0
+	}
+	if track == Text {
+		fields["logprobs"] = []object{}
+	}
+	return events + r.event(r.item.deltaType, fields)
+}
+
+func (r *responsesEmitter) call(id, name string) string {
+	return r.start("fc_", "response.function_call_arguments.delta", object{"type": "function_call", "call_id": id, "name": name, arguments: ""})
+}
+
+func (r *responsesEmitter) end(reason, _ string, usage gjson.Result) string {
+	status, response := endedResponse(set(r.response, "output", "[]"), reason != "length", int(usage.Get("prompt_tokens").Int()), int(usage.Get("completion_tokens").Int()))
+	return r.stop(status) + r.event("response."+status, object{"response": json.RawMessage(response)})
+}

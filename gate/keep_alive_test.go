@@ -1,0 +1,72 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"bufio"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hastate/hastate/gate/resume"
+)
+
+type silentPipe struct{ *io.PipeReader }
+
+func (silentPipe) mayWait() bool     { return true }
+func (silentPipe) keepAlive() string { return "alive\n\n" }
+
+// Output postpones a keep-alive, but a server's comment does not.
+func TestKeepAlive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, w := io.Pipe()
+		k, began := newKeepAlive(silentPipe{r}, func() { w.Close() }), time.Now()
+		defer k.Close()
+		time.AfterFunc(keepAliveInterval*3/2, func() { _, _ = io.WriteString(w, "data: a\n\n") })
+		time.AfterFunc(keepAliveInterval*2, func() { _, _ = io.WriteString(w, ":\n\n") })
+		const want = "alive\n\ndata: a\n\n:\n\nalive\n\n"
+		got, err := io.ReadAll(io.LimitReader(k, int64(len(want))))
+		if took := time.Since(began); err != nil || string(got) != want || took != keepAliveInterval*5/2 {
+			t.Errorf("%v after %q and %v", err, got, took)
+		}
+	})
+}
+
+// A client gets events with data while a tool call is buffered, and while its stream waits for a server.
+func TestKeepAlive_EventsWithData(t *testing.T) {
+	t.Parallel()
+	for mode, sent := range map[resume.Mode]string{resume.Always: roleChunk + toolChunk, resume.Auto: textChunk} {
+		t.Run(string(mode), func(t *testing.T) {
+			t.Parallel()
+			w := newWorld(t)
+			next := w.add("n2", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { respond(w, r, "text/event-stream", sent+lastChunks) }), routed(mode))
+			old := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Path == chatPath {
+					respond(w, r, "text/event-stream", sent)
+					<-r.Context().Done()
+				}
+			}))
+			w.serve(old, 7)
+			res, err := browser(t).Post("http://"+next.address+chatPath, "application/json", strings.NewReader(`{"messages":[],"temperature":0}`))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer res.Body.Close()
+			events := bufio.NewReader(res.Body)
+			if mode == resume.Auto {
+				_, _ = events.Discard(len(sent))
+				old.hold(0, true)
+			}
+			if got, err := events.ReadString('\n'); !strings.HasPrefix(got, "data: ") || !strings.Contains(got, `"delta":{},"finish_reason":null`) {
+				t.Errorf("%v after %q", err, got)
+			}
+			w.serve(next, 9)
+			if rest, err := io.ReadAll(events); err != nil || !strings.HasSuffix(string(rest), "data: [DONE]\n\n") {
+				t.Errorf("%v after %s", err, rest)
+			}
+		})
+	}
+}
