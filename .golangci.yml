@@ -200,6 +200,9 @@ linters:
     rules:
       - path: _test\.go
         linters: [funlen, unparam, revive]
+      - path: _test\.go
+        linters: [forbidigo]
+        text: gjson.Valid
       - path: internal/testutil/statetest/
         linters: [revive] # test helpers
       - path: main\.go

@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 )
 
-// smallBody is the size up to which a body is read completely before it is sent. The gate inspects
+// smallBody is the size up to which a body is read completely before it is sent. The gate keeps
 // that much of a body even if its buffer is full.
 const smallBody = 16 << 10
 
@@ -26,6 +26,8 @@ type body struct {
 	// limit is how much may be kept of it. budget is what all requests keep, at most total.
 	limit, total int64
 	budget       *atomic.Int64
+	// floor is the capacity that is granted even if the budget is used up.
+	floor int64
 
 	// settled is set when no other attempt will come, lost when kept is incomplete for good, and ended
 	// at the end of src.
@@ -42,8 +44,6 @@ type body struct {
 	// reading, and what it gets is for the next one.
 	mu   sync.Mutex
 	kept []byte
-	// floor is the capacity that is granted even if the budget is used up.
-	floor int64
 	// lent is set if others may still read kept after the request, so the buffer cannot be reused.
 	lent bool
 	// once is set if kept is to be freed as soon as one attempt has sent it.
@@ -175,7 +175,7 @@ func (b *body) exceeded() bool { return b != nil && b.tooLarge.Load() }
 
 // fits reports whether there is room for a whole body of that length.
 func (b *body) fits(length int64) bool {
-	return length <= b.limit && b.budget.Load()-b.size.Load()+length <= b.total
+	return length <= b.limit && (length <= b.floor || b.budget.Load()-b.size.Load()+length <= b.total)
 }
 
 // ahead reads a body that fits to its end: only then does net/http notice that its client leaves.
@@ -185,7 +185,7 @@ func (b *body) ahead(length int64) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for b.floor = smallBody; b.fill(); {
+	for b.fill() {
 	}
 }
 

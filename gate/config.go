@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
+	"runtime/debug"
 	"strings"
 	"time"
 
@@ -105,22 +106,24 @@ type Route struct {
 type Warming struct {
 	// MinBytes is the size of the smallest request worth sending. The default is 2 KiB.
 	MinBytes int64
-	// QueueBytes and Queue bound the size and number of waiting prompts. The defaults are 32 MiB and 256.
+	// QueueBytes and Queue bound the size and number of waiting prompts. The defaults are 32 MiB, at most a
+	// quarter of Limits.KeptBytes, and 256.
 	QueueBytes int64
 	Queue      int
 	// Concurrency is how many warming requests run at once. The default is 1.
 	Concurrency int
 }
 
-// Limits bound what clients can make a gate do. Zero fields are those of DefaultLimits.
+// Limits bound what clients can make a gate do. Zero fields are those of DefaultLimits, except
+// that Requests and KeptBytes are lower if the Go runtime's memory limit (GOMEMLIMIT) calls for that.
 type Limits struct {
 	// Requests under way, held ones included. More are refused.
 	Requests int
 	// Held is how many requests wait for a primary at once, HoldTime how long each may.
 	Held     int
 	HoldTime time.Duration
-	// KeptBytes are the bodies that are kept for a second attempt, all requests
-	// together; KeptBody is the most for one. A longer one is sent once.
+	// KeptBytes is the memory for all buffered requests and output, with their copies. KeptBody is the
+	// largest body that is buffered for a second attempt. A longer one is sent once.
 	KeptBytes, KeptBody int64
 	// HeaderBytes bounds the headers of a request, HeaderTime the time that they take.
 	HeaderBytes int
@@ -138,9 +141,17 @@ var DefaultLimits = Limits{
 	HeaderBytes: 64 << 10, HeaderTime: 10 * time.Second, Slow: time.Minute, Idle: 2 * time.Minute,
 }
 
+// requestMemory is about what a streamed request needs outside KeptBytes: connections, stacks and copy buffers.
+const requestMemory = 128 << 10
+
 // withDefaults fills zero fields.
-func (l Limits) withDefaults() Limits {
+func (l Limits) withDefaults() Limits { return l.within(debug.SetMemoryLimit(-1)) }
+
+// within fills zero fields for a process with that much memory. Buffers may use a quarter of it, and
+// requests a third. The rest is for the node's state and for garbage.
+func (l Limits) within(memory int64) Limits {
 	d := DefaultLimits
+	d.KeptBytes, d.Requests = min(d.KeptBytes, memory/4), int(min(int64(d.Requests), memory/3/requestMemory))
 	l.Requests = cmp.Or(l.Requests, d.Requests)
 	l.Held = cmp.Or(l.Held, d.Held)
 	l.HoldTime = cmp.Or(l.HoldTime, d.HoldTime)

@@ -23,6 +23,9 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 	}
 	if out.Body != nil && x.body == nil {
 		x.body = &body{src: out.Body, length: x.length, limit: g.cfg.Limits.KeptBody, total: g.keptBytesFor(x), budget: &g.kept}
+		if x.length <= smallBody {
+			x.body.floor = smallBody
+		}
 	}
 	g.classify(x, out)
 	res, err := g.reach(x, out)

@@ -53,6 +53,8 @@ type Gate struct {
 
 	// requests are under way, held of them wait; kept bytes of their bodies are in memory.
 	requests, held, kept atomic.Int64
+	// warmings counts the warming requests from other gates, which are not among requests.
+	warmings atomic.Int64
 	// holdMu serializes increments of held.
 	holdMu sync.Mutex
 	// turn is for standbys.
@@ -175,7 +177,7 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 	<-ctx.Done() // Shutdown lets running requests finish
 	soon, end := context.WithTimeout(context.WithoutCancel(ctx), dialTimeout)
 	defer end()
-	_ = awaitNone(soon, g.requests.Load) // their connections were closed: it takes moments
+	_ = awaitNone(soon, func() int64 { return g.requests.Load() + g.warmings.Load() }) // their connections were closed: it takes moments
 	return nil
 }
 

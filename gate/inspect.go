@@ -61,7 +61,7 @@ func (s *screening) readBody(wanted func() bool) *failure {
 	}
 	b := x.body
 	// Looking for a form's model costs a pass over the buffer, so wanted is called only when that is full.
-	for (len(b.kept) < cap(b.kept) || b.fits(x.length) || x.length <= smallBody || !compressed && wanted != nil && wanted()) && b.readMore() {
+	for (len(b.kept) < cap(b.kept) || b.fits(x.length) || x.length < 0 || !compressed && wanted != nil && wanted()) && b.readMore() {
 	}
 	x.expects = x.expects && b.read == 0 // net/http sends 100 Continue at the first read
 	switch {

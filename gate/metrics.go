@@ -75,7 +75,7 @@ func newMetrics(g *Gate) *metrics {
 			gauge("hastate_gate_clients", "Clients tracked for per-client limits.", g.admission.countClients),
 			gauge("hastate_gate_requests", "Requests in progress, including those forwarded by other gates.", g.requests.Load),
 			gauge("hastate_gate_held_requests", "Requests waiting for a primary.", g.held.Load),
-			gauge("hastate_gate_kept_bytes", "Bytes of request bodies buffered for a retry.", g.kept.Load),
+			gauge("hastate_gate_kept_bytes", "Bytes of buffered requests and output that count against gate.limits.kept_bytes.", g.kept.Load),
 		},
 	}
 	for _, r := range g.cfg.allRoutes() {

@@ -15,6 +15,7 @@ import (
 	"strconv"
 
 	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/gate/internal/jsonscan"
 )
 
 // checkPeer probes a gate that may be lost before it gets a request, because a request that was sent
@@ -76,7 +77,9 @@ func (c peerClient) report(ctx context.Context, node, group string) (report bala
 	channel := c.channel(node, group, headerReport, "1")
 	channel.header.Set(headerEpoch, strconv.FormatUint(math.MaxUint64, 10)) // makes an older gate refuse it
 	_, body, err := channel.do(ctx, max(reportTimeout, c.cfg.probeTimeout), http.MethodGet, "/", nil)
-	if err == nil {
+	if jsonscan.TooDeep(body) {
+		err = jsonscan.ErrTooDeep
+	} else if err == nil {
 		err = json.Unmarshal(body, &report)
 	}
 	return report, err

@@ -124,7 +124,7 @@ func (g *Gate) readAhead(x *exchange, res *http.Response) error {
 	res.Body = b
 	chunk := g.buffers.Get()
 	defer g.buffers.Put(chunk)
-	for b.size < limit && g.kept.Load() < g.cfg.Limits.KeptBytes {
+	for b.size < limit && (b.size < freeReservation || g.kept.Load() < g.cfg.Limits.KeptBytes) {
 		n, err := b.rest.Read(chunk)
 		b.head.Write(chunk[:n])
 		b.size += int64(n)

@@ -9,7 +9,7 @@ import (
 )
 
 // freeReservation is what a request may reserve even if the buffer is full, so that small requests keep working.
-const freeReservation = 8 * smallBody
+const freeReservation = 4 * smallBody
 
 // reservation is a request's part of Limits.KeptBytes for copies other than its body. It ends with the request.
 type reservation struct {

@@ -70,6 +70,8 @@ type resumable struct {
 	waits bool
 	// kept is this stream's part of Gate.kept.
 	kept int64
+	// continuation is the size of the last request that resumed the stream.
+	continuation int
 	// exposed is set while the loss of the server would end the stream.
 	exposed atomic.Bool
 
@@ -230,8 +232,8 @@ func (s *resumable) pollProbe() {
 
 // account counts the stream's memory against the gate's budget.
 func (s *resumable) account() {
-	now := int64(s.stream.Kept())
-	if more := now - s.kept; more != 0 && s.g.kept.Add(more) > s.g.cfg.Limits.KeptBytes && more > 0 {
+	now := int64(s.stream.Kept() + cap(s.ready)) // released output stays until the client reads it
+	if more := now - s.kept; more != 0 && s.g.kept.Add(more) > s.g.cfg.Limits.KeptBytes && more > 0 && now > freeReservation {
 		s.stream.Release()
 	}
 	s.kept = now
@@ -341,7 +343,7 @@ func (s *resumable) countLoss() bool {
 // prepare gives req the body with which the server at t resumes the stream.
 func (s *resumable) prepare(t target, req *http.Request) *failure {
 	if s.stream.Uncounted() {
-		replaceBody(req, s.request.CountRequest())
+		s.replaceBody(req, s.request.CountRequest())
 		return nil
 	}
 	refuse := func(reason string) *failure {
@@ -375,7 +377,7 @@ func (s *resumable) prepare(t target, req *http.Request) *failure {
 	if s.stream.Restarted() {
 		s.x.restarted, s.model = true, model
 	}
-	replaceBody(req, body)
+	s.replaceBody(req, body)
 	return nil
 }
 
@@ -393,7 +395,10 @@ func (s *resumable) next(sameModel bool, post prefill.Post) ([]byte, error) {
 	})
 }
 
-func replaceBody(req *http.Request, body []byte) {
+// replaceBody sends body in place of the client's, and counts it against the gate's buffer in place of the previous one.
+func (s *resumable) replaceBody(req *http.Request, body []byte) {
+	s.x.copies.add(len(body) - s.continuation)
+	s.continuation = len(body)
 	req.ContentLength, req.TransferEncoding, req.Trailer = int64(len(body)), nil, nil
 	req.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(body)), nil }
 	req.Body, _ = req.GetBody() // it never fails

@@ -52,9 +52,12 @@ func TestResend(t *testing.T) {
 		"off":              {resume.Never, "/v1/embeddings", "{}", document, "{", "}", false, ""},
 		"stored response":  {"", "/v1/responses", `{"previous_response_id":"r"}`, document, "{", "}", false, dialect.CauseStateful},
 		"server-side tool": {"", "/v1/responses", `{"tools":[{"type":"mcp"}]}`, document, "{", "}", false, dialect.CauseStateful},
-		"sequence":         {"", "/v2/models/m/infer", `{"parameters":{"sequence_id":1}}`, document, "", "{}", false, "stateful"},
+		"sequence":         {"", "/v2/models/m/infer", `{"parameters":{"sequence_id":1}}`, document, "", "{}", false, dialect.CauseStateful},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if withAllFeatures(t) && c.path == "/v1/responses" {
+				return // it would need a cluster for the store, see testcluster
+			}
 			var calls atomic.Int64
 			mux, w := http.NewServeMux(), newWorld(t)
 			mux.HandleFunc(c.path, func(w http.ResponseWriter, r *http.Request) {

@@ -30,9 +30,11 @@ const (
 // newWarmer is called for every gate, because the route at the client's gate decides on warming.
 func (g *Gate) newWarmer() *warm.Warmer {
 	w := g.cfg.Warming
+	w.QueueBytes = cmp.Or(w.QueueBytes, min(warm.DefaultLimits.QueueBytes, g.cfg.Limits.KeptBytes/4))
 	return warm.New(warm.Config{
 		Limits:    warm.Limits{MinBytes: w.MinBytes, Queue: w.Queue, QueueBytes: w.QueueBytes, Concurrency: w.Concurrency},
 		Successor: g.successor, Send: g.sendWarming, Overloaded: g.overloaded, Logger: g.log,
+		Count: func(bytes int64) { g.kept.Add(bytes) },
 	})
 }
 
@@ -119,6 +121,8 @@ func (g *Gate) serveWarming(w http.ResponseWriter, r *http.Request) bool {
 	if r.Header.Get(headerWarming) == "" || !g.fromGate(r) {
 		return false
 	}
+	g.warmings.Add(1)
+	defer g.warmings.Add(-1)
 	if err := g.warmInstance(r); err != nil {
 		outcome := unknown
 		if errors.Is(err, warm.ErrRefused) {
@@ -134,9 +138,12 @@ func (g *Gate) serveWarming(w http.ResponseWriter, r *http.Request) bool {
 // warmInstance passes a warming request to the local standby.
 func (g *Gate) warmInstance(r *http.Request) error {
 	// The whole body is read first: net/http notices a canceled request only after that.
-	body, err := io.ReadAll(io.LimitReader(r.Body, 2*g.cfg.Limits.KeptBody))
-	if err != nil || int64(len(body)) != r.ContentLength {
-		return errors.New("the request body is truncated or too large for the standby's gate: see kept_body in gate.limits")
+	kept := &body{src: r.Body, length: r.ContentLength, limit: 2 * g.cfg.Limits.KeptBody, total: g.cfg.Limits.KeptBytes, budget: &g.kept, lent: true}
+	defer kept.settle()
+	kept.ahead(r.ContentLength)
+	body, whole := kept.whole(r.ContentLength)
+	if !whole {
+		return errors.New("the request body is truncated or too large for the standby's gate: see kept_body and kept_bytes in gate.limits")
 	}
 	group := r.Header.Get(headerGroup)
 	epoch, _ := strconv.ParseUint(r.Header.Get(headerWarming), 10, 64) // 0 is older than any epoch

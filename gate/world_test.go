@@ -102,6 +102,9 @@ func (w *world) add(id string, handler http.Handler, change ...func(*Config)) *n
 	for _, c := range change {
 		c(&cfg)
 	}
+	if withAllFeatures(w.t) {
+		addAllFeatures(w.t, &cfg)
+	}
 	var err error
 	if n.gate, err = New(cfg); err != nil {
 		w.t.Fatal(err)

@@ -74,6 +74,10 @@ func withResponseStore(t *testing.T, test func(*testing.T, *responseStore)) {
 			c.Gate.StoreResponses, c.Gate.Protect, c.Gate.Responses = true, true, gate.ResponseLimits{TTL: time.Minute, Quota: 1 << 20}
 			c.Gate.Routes = []gate.Route{{Path: "/plain", StripPath: true}}
 			c.Gate.Fallback = &gate.Fallback{Targets: []string{"local"}}
+			if strings.HasPrefix(t.Name(), "TestStoredResponses_ByModelWithAFullBuffer") {
+				c.Gate.Routes = append(c.Gate.Routes, gate.Route{Model: "*", StoreResponses: true, Fallback: c.Gate.Fallback})
+				c.Gate.StoreResponses, c.Gate.Fallback, c.Gate.Limits.KeptBytes = false, nil, 1
+			}
 		}})
 		c.WaitReady()
 		test(t, &responseStore{Cluster: c, t: t, key: "secret"})
@@ -277,4 +281,11 @@ func TestStoredResponses_DeleteRemovesData(t *testing.T) {
 		wantStored("SLOW TEXT1 TEXT2")
 		s.create(slow, `"input":"x"`, 200, `"text1 TEXT1 text2 TEXT2 slow SLOW x"`)
 	})
+}
+
+func TestStoredResponses_ByModelWithAFullBuffer(t *testing.T) {
+	t.Parallel()
+	t.Run("Chain", TestStoredResponses_Chain)
+	t.Run("ItemReference", TestStoredResponses_ItemReference)
+	t.Run("NoQuorum", TestStoredResponses_NoQuorum)
 }

@@ -102,7 +102,9 @@ type routeOptions struct {
 }
 
 func defaultGateOptions() gateOptions {
-	return gateOptions{Limits: gateLimitOptions(gate.DefaultLimits), Routes: []routeOptions{}, TrustedProxies: []string{}, Fallback: []string{}, AllowPaths: []string{}, DenyPaths: []string{}}
+	limits := gateLimitOptions(gate.DefaultLimits)
+	limits.Requests, limits.KeptBytes = 0, 0 // they follow the memory limit
+	return gateOptions{Limits: limits, Routes: []routeOptions{}, TrustedProxies: []string{}, Fallback: []string{}, AllowPaths: []string{}, DenyPaths: []string{}}
 }
 
 func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {

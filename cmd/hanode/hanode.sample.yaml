@@ -107,12 +107,13 @@ gate:
   limits:
     # Maximum requests in flight, maximum requests waiting for a primary, and how long each may
     # wait. A switchover first lets in-flight requests finish (the group's drain, 10s).
-    requests: 16384
+    # requests: 0 is 16384, or fewer if the process has less than 7 GiB of memory.
+    requests: 0
     held: 4096
     hold_time: 30s
-    # Memory for request bodies that are buffered for a retry: in total, and per request.
-    # A larger body is sent only once.
-    kept_bytes: 512MiB
+    # Memory for buffered requests and output, with all copies, and the largest body to buffer.
+    # A larger body is sent only once. kept_bytes: 0 is a quarter of the memory limit, up to 512MiB.
+    kept_bytes: 0
     kept_body: 32MiB
     # Maximum size of the request headers, and the timeout for reading them.
     header_bytes: 64KiB

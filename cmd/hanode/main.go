@@ -51,6 +51,7 @@ func main() {
 		os.Exit(code)
 	}
 	paceCollector()
+	limitMemory()
 	stderr := asyncwriter.New(os.Stderr, logMemory)
 	code := run(os.Args[1:], os.Stdout, stderr)
 	stderr.Close(logPatience)

@@ -239,7 +239,7 @@ func exampleServer(t *testing.T) {
 	t.Helper()
 	run(t, "helm", "uninstall", "llm", "--wait")
 	run(t, "kubectl", "get", "pvc", "data-llm-0", "data-llm-1")
-	run(t, "helm", "install", "demo", chart, "--wait", "--timeout", "3m", "--set", "tls.mode=none,antiAffinity.mode=preferred,server.resources.requests.cpu=100m",
+	run(t, "helm", "install", "demo", chart, "--wait", "--timeout", "3m", "--set", "tls.mode=none,antiAffinity.mode=preferred,server.resources.requests.cpu=100m,server.resources.requests.memory=256Mi",
 		"--set", "image.repository=localhost/hastate,image.tag=test,image.pullPolicy=Never")
 	url := "http://" + run(t, "kubectl", "get", "service", "demo", "-o", "jsonpath={.spec.clusterIP}:{.spec.ports[0].port}")
 	eventually(t, func() error { return complete(t.Context(), newClient(false), url) })

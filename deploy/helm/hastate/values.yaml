@@ -8,8 +8,9 @@ replicas: 3
 # One more pod that votes and has a gate, but no model server. It has its own placement.
 witness:
   enabled: false
+  # The gate may buffer 512Mi. If you set limits.memory, it buffers at most a quarter of that.
   resources:
-    requests: {cpu: 500m, memory: 256Mi}
+    requests: {cpu: 500m, memory: 1Gi}
   nodeAffinity: {}
   nodeSelector: {}
   tolerations: []
@@ -47,9 +48,10 @@ server:
   startTimeoutSeconds: 3600
   env: []
   envFrom: []
-  # For hanode and the server together. Avoid a CPU limit: a throttled node loses its lease.
+  # For hanode and the server together: add the server's memory to the 1Gi for hanode.
+  # Avoid a CPU limit: a throttled node loses its lease.
   resources:
-    requests: {cpu: 500m, memory: 256Mi}
+    requests: {cpu: 500m, memory: 1Gi}
   volumeMounts: []
   # A writable, temporary HOME for a user other than root, unless env sets one. Empty: the image's.
   home: /home/hastate

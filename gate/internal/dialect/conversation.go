@@ -46,12 +46,21 @@ func (d *Dialect) Conversation(body []byte) [sha256.Size]byte {
 // writeContent omits what clients change between turns: cache markers, and whether text is a string or a block.
 func writeContent(w io.Writer, content gjson.Result) {
 	for _, block := range content.Array() {
-		_, _ = io.WriteString(w, block.Str) // a hash never fails
+		writeText(w, block.Str)
 		for key, value := range block.ForEach {
 			if block.IsObject() && key.Str != "type" && key.Str != "cache_control" {
-				_, _ = io.WriteString(w, value.String())
+				writeText(w, value.String())
 			}
 		}
+	}
+}
+
+// writeText writes in parts, because a hash takes bytes, and a copy of a whole prompt would be large.
+func writeText(w io.Writer, text string) {
+	for part := make([]byte, min(len(text), 4<<10)); text != ""; {
+		n := copy(part, text)
+		_, _ = w.Write(part[:n]) // a hash never fails
+		text = text[n:]
 	}
 }
 

@@ -33,9 +33,12 @@ type Info struct {
 
 // New describes a request whose body, if it has one, has not been read.
 func New(method, serverPath string, hasBody bool) Info {
-	e := dialect.Lookup(method, serverPath)
+	e, rooted := dialect.Lookup(method, serverPath), serverPath
+	if !path.IsAbs(rooted) {
+		rooted = "/" + rooted
+	}
 	return Info{
-		Endpoint: e, ServerPath: serverPath, CleanPath: path.Clean("/" + serverPath),
+		Endpoint: e, ServerPath: serverPath, CleanPath: path.Clean(rooted),
 		Kept: !hasBody, Pinned: hasBody, MayStore: e.Generates && e.Dialect.Stores,
 	}
 }

@@ -197,7 +197,9 @@ func (s *Stream) Feed(p []byte) ([]byte, error) {
 		return p, nil
 	}
 	const overlap = len("\n\r") // the part of a terminator that an earlier call may have seen
-	s.out = s.out[:0]
+	if s.out = s.out[:0]; cap(s.out) > 2*len(p)+64<<10 {
+		s.out = nil // it has carried held output, which nothing counts any more
+	}
 	from := max(0, len(s.server.partial)-overlap)
 	if len(s.server.partial) > 0 {
 		s.server.partial = append(s.server.partial, p...)
@@ -381,7 +383,10 @@ func (s *Stream) record(e *event) {
 }
 
 // Kept returns how many bytes are recorded or held.
-func (s *Stream) Kept() int { return s.size + s.server.heldBytes }
+func (s *Stream) Kept() int {
+	const eventBytes = 256 // about what a decoded event needs besides its text
+	return s.size + s.server.heldBytes + eventBytes*cap(s.server.held)
+}
 
 // Release gives up continuation to free memory. The next Feed returns the held output.
 func (s *Stream) Release() { s.release("the response is too long to buffer") }

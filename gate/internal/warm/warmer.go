@@ -52,7 +52,7 @@ type Request struct {
 	Body   []byte
 }
 
-// Config is what a Warmer needs. Only Limits is optional.
+// Config is what a Warmer needs. Only Limits and Count are optional.
 type Config struct {
 	Limits
 	// Successor returns the node to warm for a group, or "" if there is none. It must not block.
@@ -62,7 +62,9 @@ type Config struct {
 	Send func(ctx context.Context, node string, r Request) error
 	// Overloaded reports whether the gate needs its resources for clients.
 	Overloaded func() bool
-	Logger     *slog.Logger
+	// Count is told each change of the memory that prompts use. It may be nil.
+	Count  func(bytes int64)
+	Logger *slog.Logger
 }
 
 // Warmer sends prompts to the likely successor of their group's primary.
@@ -78,6 +80,8 @@ type Warmer struct {
 	queueBytes int64
 	running    []*job
 	warned     time.Time
+	// counted is the sum of what Count was told.
+	counted int64
 }
 
 // job is one prompt on its way to a standby.
@@ -140,6 +144,7 @@ func (r Request) size() int64 {
 // Run sends prompts until ctx ends, and then waits for its requests to be canceled.
 func (w *Warmer) Run(ctx context.Context) {
 	finished := make(chan *job)
+	defer w.count(0)
 	for {
 		var check <-chan time.Time // an idle warmer sets no timer
 		if len(w.running) > 0 {
@@ -167,7 +172,19 @@ func (w *Warmer) Run(ctx context.Context) {
 			w.start(ctx, w.remove(0), finished)
 		}
 		w.metrics.observe(w.queue, w.running, w.queueBytes)
+		bytes := w.queueBytes
+		for _, j := range w.running {
+			bytes += j.size
+		}
+		w.count(bytes)
 	}
+}
+
+func (w *Warmer) count(bytes int64) {
+	if w.cfg.Count != nil {
+		w.cfg.Count(bytes - w.counted)
+	}
+	w.counted = bytes
 }
 
 // enqueue adds a prompt. A later turn takes the place of the earlier one, so that an active

@@ -1,0 +1,91 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/tidwall/gjson"
+)
+
+// storingServer has stored resp_1, and tells every client about it, as vLLM and SGLang do.
+var storingServer = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	body, err := io.ReadAll(r.Body)
+	if err != nil {
+		panic(http.ErrAbortHandler)
+	}
+	previous := gjson.GetBytes(body, "previous_response_id").Str
+	response := fmt.Sprintf(`{"id":"resp_1","previous_response_id":%q,"saw":"%s %s","output":[]}`, previous, r.URL.Path, previous)
+	if w.Header().Set("Content-Type", "application/json"); gjson.GetBytes(body, "stream").Bool() {
+		w.Header().Set("Content-Type", "text/event-stream")
+		response = `data: {"type":"response.completed","response":` + response + "}\n\n"
+	}
+	_, _ = io.WriteString(w, response)
+})
+
+func TestOwner_OfResponsesThatTheServerStores(t *testing.T) {
+	const limit = 50_000
+	w := newWorld(t)
+	cluster := func(c *Config) { c.ClusterID, c.Limits.KeptBody = func() string { return "c1" }, limit }
+	first, second := w.add("n1", storingServer, withKeys(t), cluster), w.add("n2", nil, withKeys(t), cluster)
+	w.serve(first, 7)
+	_, text := ask(t, first, "POST", "/v1/responses", "{}", "X-Api-Key", "k1")
+	id := gjson.Get(text, "id").Str
+	if !strings.HasPrefix(id, "resp_1_") {
+		t.Fatalf("the ID is not signed: %s", text)
+	}
+	pad := `"input":"` + strings.Repeat("x", 2*limit) + `"`
+	for _, c := range []struct {
+		request, body, want string
+		owner, other        int
+	}{
+		{"GET /v1/responses/ID", "", `"id":"ID","previous_response_id":"","saw":"/v1/responses/resp_1 "`, 200, 404},
+		{"DELETE /v1/responses/ID", "", `"saw":"/v1/responses/resp_1 "`, 200, 404},
+		{"POST /v1/responses/ID/cancel", "", `"saw":"/v1/responses/resp_1/cancel "`, 200, 404},
+		{"GET /x/../v1//responses/ID/", "", `"saw":"/v1/responses/resp_1 "`, 200, 404},
+		{"POST /v1/responses", `{"previous_response_id" : "ID" }`, `"previous_response_id":"ID","saw":"/v1/responses resp_1"`, 200, 404},
+		{"POST /v1/responses", `{"previous_response_id":"ID","store":false}`, `"id":"resp_1","previous_response_id":"ID"`, 200, 404},
+		{"POST /v1/responses", `{"previous_response_id":"ID","stream":true}`, `"response":{"id":"ID","previous_response_id":"ID"`, 200, 404},
+		{"POST /v1/responses/input_tokens", `{"previous_response_id":"ID"}`, `input_tokens resp_1"`, 200, 404},
+		{"GET /v1/responses/resp_1", "", "not found", 404, 404},
+		{"POST /v1/responses", `{"previous_response_id":"resp_1"}`, "not found", 404, 404},
+		{"POST /v1/responses", `{"Previous_Response_I\u0044":"resp_1"}`, "not found", 404, 404},
+		{"POST /v1/responses", `{"previous_response_id":"ID","previous_response_id":"resp_1"}`, "more than once", 400, 400},
+		{"POST /v1/responses", `{"request_id":"resp_1"}`, "request_id", 400, 400},
+		{"POST /v1/responses", `{"request_id":"resp_1","store":false}`, `"id":"resp_1",`, 200, 200},
+		{"POST /v1/responses", `{"conversation":"c"}`, "conversation", 400, 400},
+		{"POST /v1/responses", `{` + pad + `}`, `"id":"ID"`, 200, 200},
+		{"POST /v1/responses", `{` + pad + `,"previous_response_id":"resp_1"}`, "kept_body", 413, 413},
+		{"POST /v1/responses", `{` + pad + `,"request_id":"resp_1"}`, "kept_body", 413, 413},
+	} {
+		fill := strings.NewReplacer("ID", id).Replace
+		method, path, _ := strings.Cut(fill(c.request), " ")
+		// k2 is another key with the owner's name, and the second gate has never seen the ID.
+		if res, text := ask(t, second, method, path, fill(c.body), "X-Api-Key", "k2"); res.StatusCode != c.owner || !strings.Contains(text, fill(c.want)) {
+			t.Errorf("the owner's %s %.80s: %d %s", c.request, c.body, res.StatusCode, text)
+		}
+		if res, text := ask(t, second, method, path, fill(c.body), "X-Api-Key", "k3"); res.StatusCode != c.other || c.other == 200 && strings.Contains(text, id) {
+			t.Errorf("another key's %s %.80s: %d %s", c.request, c.body, res.StatusCode, text)
+		}
+	}
+	compressed := compress("gzip", `{"previous_response_id":"resp_1"}`)
+	if res, text := ask(t, second, "POST", "/v1/responses", compressed, "X-Api-Key", "k3", "Content-Encoding", "gzip"); res.StatusCode != http.StatusNotFound {
+		t.Errorf("compressed: %d %s", res.StatusCode, text)
+	}
+	if res, text := ask(t, second, "GET", "/v1/responses", "", "X-Api-Key", "k3", "Connection", "Upgrade", "Upgrade", "websocket"); res.StatusCode != http.StatusUpgradeRequired {
+		t.Errorf("WebSocket: %d %s", res.StatusCode, text)
+	}
+}
+
+func TestOwner_IDsAreUnchangedWithoutKeys(t *testing.T) {
+	w := newWorld(t)
+	n := w.add("n1", storingServer)
+	w.serve(n, 7)
+	if _, text := ask(t, n, "GET", "/v1/responses/resp_1", ""); gjson.Get(text, "id").Str != "resp_1" {
+		t.Error(text)
+	}
+}
