@@ -95,7 +95,7 @@ func (g *Gate) chooseBalanced(x *exchange) (target, bool) {
 		return target{local: g.local[x.Group], balanced: true}, g.local[x.Group] != nil
 	}
 	s, p := x.balanced, g.pools[x.Group]
-	servers := slices.DeleteFunc(p.servers(), func(server balance.Server) bool { return x.fallback.avoids(p.target(server.Node)) })
+	servers := slices.DeleteFunc(p.fitting(x, p.servers()), func(server balance.Server) bool { return x.fallback.avoids(p.target(server.Node)) })
 	if len(servers) == 0 {
 		return target{}, false
 	}

@@ -84,6 +84,7 @@ type retryState struct {
 	// fallback is set if a server without the lease may serve the request, and balanced if Route.Balance applies.
 	fallback *fallbackState
 	balanced *balanceState
+	refusals refusals
 }
 
 // attemptState is the attempt in progress, which events may cancel.

@@ -69,14 +69,22 @@ func (g *Gate) beforeSend(x *exchange, t target, req *http.Request) *failure {
 // screenResponse fails an attempt whose response is worth another: an error of a dead engine, a
 // body that is cut before the client has any of it, or the part that an aborted request has left.
 func (g *Gate) screenResponse(x *exchange, t target, res *http.Response) *failure {
+	var checked, dead bool
+	engineFailed := func() bool {
+		checked, dead = true, dead || !checked && g.engineFailed(x, t, res)
+		return dead
+	}
+	if f := g.pools[x.Group].screen(x, t, res, engineFailed); f != nil {
+		return f
+	}
 	switch status := res.StatusCode; {
 	case !x.resends || x.grpc || x.stream != nil:
 	case !x.body.again():
 		x.unprotected = bodyNotKept
-	case status == http.StatusInternalServerError, status == http.StatusBadGateway, status == http.StatusServiceUnavailable:
+	case isServerError(status):
 		if x.lost+1 >= maxLost {
 			res.Header.Set(headerShouldRetry, "false")
-		} else if x.repeatable() && g.engineFailed(x, t, res) {
+		} else if x.repeatable() && engineFailed() {
 			x.suspect = t.name(g.cfg.Node)
 			return &failure{status: http.StatusBadGateway, started: true, reason: "the model server responded with status " + strconv.Itoa(status)}
 		}
