@@ -4,6 +4,14 @@ package gate
 
 import "slices"
 
+// Warnings lists the lines of the file that are ignored as notes, and the keys that are too short. k may be nil.
+func (k *APIKeys) Warnings() []string {
+	if k == nil {
+		return nil
+	}
+	return k.file.Warnings()
+}
+
 // Problems returns what an operator should fix about this gate, one line each. g may be nil.
 func (g *Gate) Problems() []string {
 	if g == nil {

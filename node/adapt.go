@@ -45,6 +45,7 @@ func (h holders) Drains() *pb.DrainsResponse {
 	all := &pb.DrainsResponse{BackupsConfigured: map[string]bool{h.n.cfg.NodeID: h.n.cfg.Backup.To != ""}, Warnings: h.n.backups.Warnings()}
 	if h.n.gate != nil {
 		all.Warnings = append(all.Warnings, h.n.gate.Warnings()...)
+		all.Warnings = append(all.Warnings, h.n.cfg.Gate.APIKeys.Warnings()...)
 	}
 	for _, support := range h.n.resumeSupport.Range {
 		all.ResumeSupport = append(all.ResumeSupport, support.(*pb.ResumeSupport))

@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -19,16 +20,17 @@ import (
 const maxFileBytes = 4 << 20
 
 // entry matches "name: key", also with another separator, quotes or a comment.
-var entry = regexp.MustCompile(`^["']?([\pL\pN_][\pL\pM\pN_.@+-]{0,127})["']?(?:\s*[:=]\s*|\s+)["']?([!$-&(-9;<>-~][!#-&(-~]*)["']?(?:\s+#.*)?$`)
+var entry = regexp.MustCompile(`^["']?([\pL\pN_][\pL\pM\pN_.@+-]{0,127})["']?(\s*[:=]\s*|\s+)["']?([!$-&(-9;<>-~][!#-&(-~]*)["']?(?:\s+#.*)?$`)
 
 // names is indexed by digest, so the time of a lookup says nothing about a key.
 type names map[[sha256.Size]byte]string
 
 // File is a key file. Only one goroutine may call Reload.
 type File struct {
-	path    string
-	names   atomic.Pointer[names]
-	problem atomic.Pointer[string]
+	path     string
+	names    atomic.Pointer[names]
+	problem  atomic.Pointer[string]
+	warnings atomic.Pointer[[]string]
 	// seen is the content at the last read, and applied is the content of names.
 	seen, applied []byte
 }
@@ -88,23 +90,52 @@ func (f *File) read() ([]byte, error) {
 }
 
 func (f *File) apply(content []byte) error {
-	all := names{}
+	var lines []line
 	text := strings.NewReplacer("\r\n", "\n", "\r", "\n", "\u00a0", " ").Replace(string(input.Text(content)))
-	for i, line := range strings.Split(text, "\n") {
-		if line = strings.TrimSpace(line); line == "" || line[0] == '#' || line == "---" {
+	for i, text := range strings.Split(text, "\n") {
+		if text = strings.TrimSpace(text); text == "" || text[0] == '#' || text == "---" {
 			continue
 		}
-		m := entry.FindStringSubmatch(line)
+		m := entry.FindStringSubmatch(text)
 		if m == nil {
-			return fmt.Errorf("%s, line %d: expected NAME: KEY, with one word each and a key in ASCII", f.path, i+1)
+			return fmt.Errorf("%s, line %d: expected NAME: KEY, with one word each and a key in ASCII, or # before a comment", f.path, i+1)
 		}
-		digest := sha256.Sum256([]byte(m[2]))
-		if other := all[digest]; other != "" && other != m[1] {
-			return fmt.Errorf("%s, line %d: an earlier line gives this key another name", f.path, i+1)
-		}
-		all[digest] = m[1]
+		lines = append(lines, line{number: i + 1, name: m[1], separator: m[2], key: m[3]})
 	}
+	all, clearKeys := names{}, slices.ContainsFunc(lines, line.isClear)
+	var notes, short []int
+	for _, l := range lines {
+		if l.isNote(len(all) == 0, clearKeys) {
+			notes = append(notes, l.number)
+			continue
+		}
+		digest := sha256.Sum256([]byte(l.key))
+		if other := all[digest]; other != "" && other != l.name {
+			return fmt.Errorf("%s, line %d: an earlier line gives this key another name", f.path, l.number)
+		}
+		if all[digest] = l.name; len(l.key) < minKeyLength {
+			short = append(short, l.number)
+		}
+	}
+	warnings := slices.Concat(f.warning(notes, "this looks like a title or note, and is not used as a key: put # before it, or use a longer key"),
+		f.warning(short, fmt.Sprintf("a key of fewer than %d characters can be guessed: use one from 'openssl rand -hex 24'", minKeyLength)))
 	f.applied = content
 	f.names.Store(&all)
+	f.warnings.Store(&warnings)
 	return nil
 }
+
+// warning returns one warning for all the lines, or none.
+func (f *File) warning(lines []int, text string) []string {
+	if len(lines) == 0 {
+		return nil
+	}
+	where := fmt.Sprintf("%s, line %d", f.path, lines[0])
+	if len(lines) > 1 {
+		where += fmt.Sprintf(" and %d more", len(lines)-1)
+	}
+	return []string{where + ": " + text}
+}
+
+// Warnings lists the ignored lines and the weak keys of the file that is in effect.
+func (f *File) Warnings() []string { return *f.warnings.Load() }

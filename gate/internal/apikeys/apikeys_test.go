@@ -31,6 +31,34 @@ func TestOpen(t *testing.T) {
 	}
 }
 
+func TestOpen_NotesAndShortKeys(t *testing.T) {
+	path, key := filepath.Join(t.TempDir(), "keys"), "6f1c0b9e52d7a4c38e90"
+	for _, note := range []string{
+		"API keys", "Client keys:", "production cluster", "NAME: KEY", "name\tkey", "Keys 2026", "Note: rotated", "TODO rotate",
+		"Updated: 2026-01-31", "Owner: platform-team@example.com", "See https://example.com/keys", "Production: keys",
+	} {
+		f, err := Open(write(t, path, note+"\nweb: "+key))
+		if err != nil {
+			t.Fatalf("%q: %v", note, err)
+		}
+		if w := f.Warnings(); len(*f.names.Load()) != 1 || f.Name(key) != "web" || len(w) != 1 || !strings.Contains(w[0], "line 1: this looks like a title") {
+			t.Errorf("%q: %d keys, warnings %q", note, len(*f.names.Load()), w)
+		}
+	}
+	for _, content := range []string{"ci: secret", "ci secret", "CI secret", "api: secret", "web: " + key + "\nci secret", "ci=secret\nweb: " + key} {
+		f, err := Open(write(t, path, content))
+		if err != nil {
+			t.Fatalf("%q: %v", content, err)
+		}
+		if w := f.Warnings(); f.Name("secret") == "" || len(w) != 1 || !strings.Contains(w[0], "can be guessed") {
+			t.Errorf("%q: name %q, warnings %q", content, f.Name("secret"), w)
+		}
+	}
+	if f, err := Open(write(t, path, "owner: "+key)); err != nil || f.Name(key) != "owner" || f.Warnings() != nil {
+		t.Errorf("a long key with the name of a note: %v", err)
+	}
+}
+
 func TestReload(t *testing.T) {
 	path := write(t, filepath.Join(t.TempDir(), "keys"), "a: key")
 	f, err := Open(path)
