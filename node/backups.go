@@ -80,6 +80,7 @@ func (n *Node) openBackups(archives *backup.Archives, erased func(index uint64) 
 	pb.RegisterBackupDeletionServiceServer(n.grpcServer, server)
 	if plan != nil {
 		n.tasks.Add(tasks.LeaderOptional, "take backups", n.backups.Run)
+		n.tasks.Add(tasks.NodeOptional, "check the backup location", n.backups.CheckAccess)
 		n.tasks.Add(tasks.NodeOptional, "answer restore probes", func(ctx context.Context) error {
 			return n.backups.AnswerProbes(ctx, func() bool { _, id := n.raft.LeaderWithID(); return id != "" })
 		})

@@ -36,6 +36,8 @@ type memberStores struct {
 	backups []backupstore.Backup
 	// holders maps the name of a backup to the members that have it.
 	holders map[string][]string
+	// listed are the members that have a store and have listed it.
+	listed []string
 	// failures has a line for each member whose store could not be listed.
 	failures []string
 }
@@ -63,6 +65,8 @@ func (s *Scheduler) listMembers(ctx context.Context) memberStores {
 	for i, id := range ids {
 		if errs[i] != nil {
 			found.failures = append(found.failures, fmt.Sprintf("node %s (%.200s)", id, grpcstatus.Convert(errs[i]).Message()))
+		} else if listings[i].GetLocation() != "" {
+			found.listed = append(found.listed, id)
 		}
 		for _, b := range listings[i].GetBackups() {
 			found.backups = append(found.backups, backupstore.FromProto(b))

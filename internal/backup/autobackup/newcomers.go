@@ -21,7 +21,9 @@ func (s *Scheduler) hasNewcomer(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, newcomerEvery/3)
 	defer cancel()
 	ids, _ := s.plan.store.Clusters(ctx) // the next survey reports a failure
-	for _, c := range lineage.Group(s.listMembers(ctx).backups) {
+	members := s.listMembers(ctx)
+	s.noteUnshared(st.last, members)
+	for _, c := range lineage.Group(members.backups) {
 		ids[c.ID] = true
 	}
 	for id := range ids {

@@ -61,7 +61,7 @@ func New(plan *Plan, source Source, log *slog.Logger) *Scheduler {
 
 // Run takes backups until ctx, a term of leadership, ends. It retries failures itself.
 func (s *Scheduler) Run(ctx context.Context) error {
-	s.update(func(st *status) { st.term, st.failure, st.retention = ctx, nil, nil })
+	s.update(func(st *status) { st.term, st.failure, st.retention, st.access, st.unshared = ctx, nil, nil, nil, "" })
 	backoff := retry.Backoff{First: firstRetry, Max: maxRetry}
 	timer := time.NewTimer(0)
 	defer timer.Stop()

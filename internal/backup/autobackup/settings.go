@@ -71,24 +71,10 @@ func NewPlan(s Settings, s3 backupstore.Config, dataDir string) (*Plan, error) {
 	if s.To = store.String(); store.Whole().String() != s.To {
 		return nil, errors.New("--backup-to names a single backup: give its directory or prefix")
 	}
-	if rel, err := filepath.Rel(resolve(dataDir), resolve(s.To)); err == nil && filepath.IsLocal(rel) && !backupstore.IsS3(s.To) {
+	if rel, err := filepath.Rel(backupstore.Resolve(dataDir), backupstore.Resolve(s.To)); err == nil && filepath.IsLocal(rel) && !backupstore.IsS3(s.To) {
 		return nil, fmt.Errorf("backup directory %s is inside the data directory and would be lost with it: choose another", s.To)
 	}
 	return &Plan{Settings: s, store: store, next: next}, nil
-}
-
-// resolve makes a path absolute and follows symbolic links, as far as the path exists.
-func resolve(path string) string {
-	if abs, err := filepath.Abs(path); err == nil {
-		path = abs
-	}
-	if target, err := filepath.EvalSymlinks(path); err == nil {
-		return target
-	}
-	if parent := filepath.Dir(path); parent != path {
-		return filepath.Join(resolve(parent), filepath.Base(path))
-	}
-	return path
 }
 
 // parseSchedule accepts a duration or a cron expression. Durations are aligned to the clock, so all nodes compute the same times.

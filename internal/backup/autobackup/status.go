@@ -29,6 +29,11 @@ type status struct {
 	// surveyed are the clusters that had a finished backup at the last survey.
 	surveyed lineage.Clusters
 	members  memberStores
+	// unshared lists the members that do not see the last backup.
+	unshared string
+	// access is the result of a follower's last check of the store, and accessSince the start of a running one.
+	access      error
+	accessSince time.Time
 
 	// started is zero between attempts. moved is when the attempt last made progress.
 	started, moved time.Time
@@ -56,11 +61,11 @@ func (s *Scheduler) progress(step string, done, total int64) {
 	s.update(func(st *status) { st.step, st.done, st.total, st.moved = step, done, total, time.Now() })
 }
 
-// Problems returns lines for the node's status. Only the leader has any.
+// Problems returns lines for the node's status.
 func (s *Scheduler) Problems() (lines []string) {
 	st := s.current()
 	if !st.leading() {
-		return nil
+		return s.accessProblems(st)
 	}
 	last := "no good backup is known"
 	if !st.last.Current.IsZero() {
@@ -92,6 +97,9 @@ func (s *Scheduler) Warnings() (lines []string) {
 	if st.rivals != "" {
 		lines = append(lines, fmt.Sprintf("%s or another member's store also has backups that this cluster does not continue, so a restore would wait for a choice: cluster %s: "+
 			"if that is lost data, run 'hactl backup restore --cluster ID'; otherwise give each cluster its own location, or run 'hactl backup delete --cluster ID'", s.plan.store, st.rivals))
+	}
+	if st.unshared != "" {
+		lines = append(lines, fmt.Sprintf("the leader's backups in %s are not visible on %s, so they may be lost with its host: mount the same share on all hosts", s.plan.store, st.unshared))
 	}
 	if w := s.plan.store.Warning(); w != "" {
 		lines = append(lines, w)

@@ -5,6 +5,7 @@ package backupstore
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -27,13 +28,21 @@ func (d directory) file() fs.FileInfo {
 	return nil
 }
 
-func (d directory) prepare() error { return os.MkdirAll(string(d), 0o700) }
+func (d directory) prepare() error {
+	if point, mounted := MountOf(string(d)); !mounted { // backups would silently stay on this host
+		return fmt.Errorf("%s is in /etc/fstab, but is not mounted", point)
+	}
+	return os.MkdirAll(string(d), 0o700)
+}
 
 // syncEvery limits the unwritten data of a backup, so that the final sync does not stall a Raft log on the same disk.
 const syncEvery = 8 << 20
 
 func (d directory) put(_ context.Context, name string, r io.Reader) error {
 	return fsutil.Replace(d.path(name), func(w io.Writer) error {
+		if f, ok := w.(*os.File); ok {
+			d.shareFile(f)
+		}
 		for {
 			if n, err := io.Copy(w, io.LimitReader(r, syncEvery)); err != nil || n < syncEvery {
 				return err
