@@ -29,6 +29,7 @@ import (
 	"github.com/hastate/hastate/internal/primary/routecheck"
 	"github.com/hastate/hastate/internal/security/audit"
 	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/servers"
 	"github.com/hastate/hastate/internal/storage/datadir"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/transport"
@@ -222,6 +223,7 @@ func (n *Node) openHolders() (err error) {
 			OnRole:  n.tellGate(in.Group), OnLease: in.tellOf(n.cfg.Faults.OnLease), Kill: in.Kill,
 			Standby: in.Attach.Standby, Suspender: suspender, Failsafe: n.promises.Collect, MaxPause: n.maxPause(in),
 			DemoteAborts: in.Attach.Kind == instance.KindGRPC || len(in.Attach.Hooks.Demote) > 0, DiskTrouble: n.diskTrouble,
+			Preload: in.Attach.Model != "" && servers.Of(in.Attach.Kind).Init.NeedsModel,
 		})
 		if err != nil {
 			return err

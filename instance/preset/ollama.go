@@ -16,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/servers"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -185,7 +186,11 @@ func (s *ollama) Look(ctx context.Context) Look {
 	if l.State != pb.InstanceState_INSTANCE_STATE_LIVE || s.cfg.Model == "" || s.told.Load() != nil {
 		return l
 	}
-	return l.noting(wrongModel(s.model(), s.recentlyStored(ctx), func(m stored) string { return m.Name }))
+	pulled := s.recentlyStored(ctx)
+	if pulled != nil && len(pulled) == 0 {
+		return l.noting("the server has no models yet: run 'ollama pull " + s.cfg.Model + "' on its host")
+	}
+	return l.noting(wrongModel(s.model(), pulled, func(m stored) string { return m.Name }))
 }
 
 // state is how the server stands with some models in memory, out of those that it lists.
@@ -346,7 +351,7 @@ func (s *ollama) generate(ctx context.Context, body map[string]any) error {
 		return err
 	}
 	if a.status == http.StatusNotFound {
-		return fmt.Errorf("%w: Ollama has no model %v: get it with 'ollama pull', or create that name with 'ollama cp' (%s)", hastate.ErrPrecondition, body["model"], a)
+		return fmt.Errorf("%w: %w: Ollama has no model %v: get it with 'ollama pull', or create that name with 'ollama cp' (%s)", hastate.ErrPrecondition, servers.ErrNotPulled, body["model"], a)
 	}
 	if a.status == http.StatusServiceUnavailable { // only of a full queue
 		return fmt.Errorf("%w: %s", ErrBusy, a)

@@ -19,7 +19,7 @@ type storeList struct {
 	expires time.Time
 }
 
-// stored lists the pulled models. It returns none if the request fails.
+// stored lists the pulled models. It returns nil if the request fails.
 func (s *ollama) stored(ctx context.Context) []stored {
 	var list struct{ Models []stored }
 	if a, err := s.get(ctx, "/api/tags"); err != nil || !a.ok() || a.read(&list) != nil {

@@ -31,6 +31,8 @@ type Config struct {
 	// Standby is what the instance does while another one serves. Suspender is needed unless it is hot.
 	Standby   instance.Standby
 	Suspender instance.Suspender
+	// Preload is set if the server loads its configured model only when it is told to.
+	Preload bool
 	// Address is where the instance's clients reach it.
 	Address string
 	// Tags may be nil.

@@ -88,6 +88,8 @@ func (h *Holder) Run(ctx context.Context) error {
 	l.wg.Go(func() { l.tryBare(calls) })
 	if h.cfg.Standby.Suspends() {
 		l.wg.Go(func() { l.keepStandby(calls) })
+	} else if l.cfg.Preload {
+		l.wg.Go(func() { l.keepPreloaded(calls) })
 	}
 	l.run(ctx)
 	close(h.exit)

@@ -14,6 +14,7 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/servers"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -207,6 +208,9 @@ func (h *Holder) makeReady() error {
 	ctx, cancel := context.WithTimeout(h.ctx, instance.DefaultLoadTimeout)
 	defer cancel()
 	err := h.load(ctx, want, func(s Snapshot) bool { return free(s) && h.wanted(s).GetDigest() == want.GetDigest() })
+	if errors.Is(err, servers.ErrNotPulled) {
+		return err // a promotion would fail, and count toward flap protection
+	}
 	if errors.Is(err, hastate.ErrPrecondition) {
 		return nil // it cannot be told to; Promote has to do it
 	}

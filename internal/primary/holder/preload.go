@@ -1,0 +1,58 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package holder
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/servers"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// pullCheck is how often a standby tries a model that its server does not have yet.
+const pullCheck = 3 * time.Second
+
+// needsPreload reports whether the instance is a standby without its configured model. A group's
+// desired model is left to keepModel. In a paused group, the operator may have unloaded the model.
+func (h *Holder) needsPreload(s Snapshot) bool {
+	g, _ := h.cfg.State.Group(h.cfg.Group)
+	return s.Known && s.Status.State == pb.InstanceState_INSTANCE_STATE_LIVE && free(s) && !s.Unclean &&
+		s.Wanted == nil && !g.GetPaused() && (h.cfg.Current == nil || h.cfg.Current())
+}
+
+// keepPreloaded loads the configured model on a hot standby, so that it serves balanced requests and
+// takes over without a load.
+func (l *loop) keepPreloaded(ctx context.Context) {
+	backoff := retry.Backoff{First: firstLoadRetry, Max: lastLoadRetry}
+	for wait := standbyCheck; retry.Sleep(ctx, wait) == nil; {
+		switch err := l.preload(ctx); {
+		case err == nil, errors.Is(err, errOther), ctx.Err() != nil:
+			wait = firstLoadRetry
+			backoff.Reset()
+		case errors.Is(err, servers.ErrNotPulled): // status says so
+			wait = pullCheck
+		default:
+			wait = backoff.Next()
+			l.log.Warn("cannot load the standby's model", "error", err, "retry_in", wait.Round(time.Millisecond))
+		}
+	}
+}
+
+func (l *loop) preload(ctx context.Context) error {
+	if !l.needsPreload(l.Status()) {
+		return nil
+	}
+	select {
+	case l.loading <- struct{}{}:
+		defer func() { <-l.loading }()
+	default:
+		return nil // a nomination is loading it
+	}
+	ctx, cancel := context.WithTimeout(ctx, instance.DefaultLoadTimeout)
+	defer cancel()
+	return l.load(ctx, nil, func(s Snapshot) bool { return !s.Stopping && s.Wanted == nil })
+}
