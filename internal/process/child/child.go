@@ -109,6 +109,8 @@ type Child struct {
 	log  *slog.Logger
 	// again has a token when the next start must not wait.
 	again chan struct{}
+	// tail has the end of the current life's output.
+	tail tail
 
 	mu    sync.Mutex // guards all below
 	state State
@@ -124,6 +126,9 @@ type Child struct {
 	// spent is the processor time of all former lives, shown what was said last: it does not
 	// go back when a process ends that nobody waits for.
 	spent, shown time.Duration
+	// upLife is the last life that came up.
+	upLife  uint64
+	startup Startup
 }
 
 // New checks the configuration; it starts nothing. The error matches hastate.ErrInvalid.
@@ -205,7 +210,7 @@ func (c *Child) Run(ctx context.Context) error {
 			c.log.Info("the model server was stopped", "reason", how.Reason)
 			continue
 		}
-		if c.cfg.Once {
+		if c.noteCrash(how); c.cfg.Once {
 			return how
 		}
 		wait, loop := rules.ended(time.Now(), rand.Float64()) //nolint:gosec // it is no secret

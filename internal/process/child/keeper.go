@@ -148,7 +148,7 @@ func (k *keeper) start(mark, nice, path string, argv []string) (int, error) {
 	attr := &syscall.ProcAttr{
 		// Python's setproctitle writes its titles over the environment, and the mark with it, unless it is
 		// told not to.
-		Env: append(os.Environ(), markVariable+"="+mark, "SPT_NOENV=1"), Files: append(files, k.killPipe.Far().Fd()),
+		Env: append(serverEnviron(argv), markVariable+"="+mark, "SPT_NOENV=1"), Files: append(files, k.killPipe.Far().Fd()),
 		// In a session of its own it has the processor like any other service: that of the node comes first.
 		Sys: &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL},
 	}

@@ -98,6 +98,7 @@ func (c *Child) live(ctx context.Context) (how *EndedError, ordered, started boo
 		return nil, false, false
 	}
 	c.fresh = false
+	c.tail.reset()
 	l, err := c.begin()
 	if err != nil {
 		c.mu.Unlock()
@@ -115,7 +116,7 @@ func (c *Child) supervise(ctx context.Context, l *life, outdated bool) (how *End
 	defer stopping.Wait()
 	over, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	printing.Go(func() { _, _ = io.Copy(cmp.Or(c.cfg.Output, io.Discard), l.output) })
+	printing.Go(func() { _, _ = io.Copy(io.MultiWriter(&c.tail, cmp.Or(c.cfg.Output, io.Discard)), l.output) })
 	stopping.Go(func() {
 		if outdated {
 			c.stop(over, l)

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"time"
 )
 
@@ -34,8 +35,8 @@ type lines struct {
 	free time.Time
 }
 
-// Lines returns a writer that puts a prefix before each line and writes it with one call. It is
-// for Config.Output: it has one writer at a time.
+// Lines returns a writer that puts a prefix before each line and writes it with one call. It drops
+// the log lines of successful health checks. It is for Config.Output: it has one writer at a time.
 func Lines(to io.Writer, prefix string) io.Writer { return &lines{to: to, prefix: prefix} }
 
 func (l *lines) Write(p []byte) (int, error) {
@@ -63,10 +64,25 @@ func (l *lines) Write(p []byte) (int, error) {
 
 // flush writes the line that was begun.
 func (l *lines) flush() error {
+	if isProbeLog(l.buf) {
+		l.buf = l.buf[:0]
+		return nil
+	}
 	line := append(append([]byte(l.prefix), l.buf...), '\n')
 	l.buf = l.buf[:0]
 	_, err := l.to.Write(line)
 	return err
+}
+
+// probeLog matches what uvicorn (vLLM, SGLang), Ollama and llama.cpp log for a successful GET from this host.
+var probeLog = regexp.MustCompile(`127\.0\.0\.1:\d+ - "GET /\S* HTTP/1\.1" 200|\| 200 \|.*127\.0\.0\.1 \| GET +"/|request: GET /\S* 127\.0\.0\.1 200$`)
+
+// idleSlotLog matches what llama.cpp logs for a metrics request, and its warnings about a canary's cached prompt.
+var idleSlotLog = regexp.MustCompile(`(?:all slots are idle|task\.n_tokens\(\) = [12]\)|n_past was set to [01])$`)
+
+// isProbeLog reports whether a line only records a health check. Those come several times a second.
+func isProbeLog(line []byte) bool {
+	return bytes.Contains(line, []byte("GET ")) && probeLog.Match(line) || bytes.Contains(line, []byte("update_slots: ")) && idleSlotLog.Match(line)
 }
 
 // pace waits if too much was written.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -45,7 +46,7 @@ func (c *Child) Release() (*Released, []*os.File) {
 }
 
 // Adopt takes over what Release returned in the previous process. Call it before Run. The server is
-// restarted if keep is false, or if its command has changed.
+// restarted if keep is false, or if its command or environment has changed.
 func (c *Child) Adopt(r *Released, pipes []*os.File, keep bool) error {
 	keeper, err := os.FindProcess(r.Keeper)
 	if err != nil {
@@ -58,8 +59,13 @@ func (c *Child) Adopt(r *Released, pipes []*os.File, keep bool) error {
 	}
 	c.now = newLife(keeper, r.Command, pipes[0], pipes[1], pipes[2])
 	c.set(func(s *State) { *s = State{Phase: Running, Life: 1, Model: c.model, adopted: true} })
+	reason := ""
 	if command, _ := fill(c.cfg.Command, c.model); !keep || !slices.Equal(command, r.Command) {
-		const reason = "restarting the model server: its command or fence has changed"
+		reason = "restarting the model server: its command or fence has changed"
+	} else if names := changedVariables(r.Keeper); len(names) > 0 {
+		reason = "restarting the model server: its environment has changed: " + strings.Join(names, ", ")
+	}
+	if reason != "" {
 		c.set(func(s *State) { s.Phase, s.Ordered, s.Reason = Ending, true, reason })
 		c.log.Info(reason)
 	}

@@ -42,10 +42,17 @@ func (b *start) lasts(s State, seen pb.InstanceState) time.Duration {
 	return time.Since(b.since)
 }
 
+func (b *start) isUp(life uint64) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.life == life && b.up
+}
+
 // awaitStart says for how long the server has been starting, and ends one that takes longer than it may: its process is there, and it
 // may wait for ever for a download or a device.
 func (a *attached) awaitStart(s State, now instance.Status) instance.Status {
 	lasts, limit := a.start.lasts(s, now.State), a.child.cfg.StartTimeout
+	a.child.noteHealth(s.Life, s.Phase == Running && a.start.isUp(s.Life), now.Reason)
 	if limit > 0 && lasts > limit {
 		a.child.crashed(s.Life, fmt.Sprintf("the model server was not ready within %v: %s", limit, now.Reason))
 	}

@@ -1,0 +1,142 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package child
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+
+	"github.com/hastate/hastate/internal/base/input"
+)
+
+const (
+	// tailBytes is how much output is searched for the cause of a crash. Python tracebacks are long.
+	tailBytes = 64 << 10
+	// tailLines is how many lines a Startup has, each of at most maxTailLine bytes.
+	tailLines, maxTailLine = 15, 400
+	// maxCause leaves room for the rest of an instance's reason.
+	maxCause = 160
+)
+
+// Startup says how far the server has started. Different releases exchange it as JSON.
+type Startup struct {
+	// Up is set once the running server has answered that it runs, and for a stopped cold standby.
+	Up bool
+	// Detail is the last health check's result.
+	Detail string
+	// Failure is why the server last exited by itself, unless it has come up since.
+	Failure string
+	// Output has the last lines of the run that failed, or else of the current one.
+	Output []string
+}
+
+// Startup reports on the start of the server.
+func (c *Child) Startup() Startup {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s := c.startup
+	s.Up = c.state.Phase == Running && c.upLife == c.state.Life || c.state.Suspended && c.state.Phase == Gone && s.Failure == ""
+	if s.Failure == "" {
+		s.Output = lastLines(c.tail.lines())
+	}
+	return s
+}
+
+// noteHealth records the result of a health check on a life.
+func (c *Child) noteHealth(life uint64, up bool, detail string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.startup.Detail = detail; up {
+		c.upLife, c.startup.Failure = life, ""
+	}
+}
+
+// noteCrash records an exit that was not ordered. If the server never came up, it adds the cause
+// from its output to the reason, which status shows. Later output may have clients' prompts, and is
+// only searched for an exception.
+func (c *Child) noteCrash(how *EndedError) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	lines := c.tail.lines()
+	cause := exceptionIn(lines)
+	if cause == "" && c.upLife != c.state.Life {
+		cause = errorIn(lastLines(lines))
+	}
+	if cause != "" && how.Code != 128+int(syscall.SIGKILL) {
+		how.Reason += " (" + input.Clean(cause, maxCause) + ")"
+	}
+	if !c.state.adopted { // otherwise it says nothing about this process's configuration
+		c.startup.Failure, c.startup.Output = how.Reason, lastLines(lines)
+	}
+}
+
+var (
+	exception = regexp.MustCompile(`\b[\w.]+(?:Error|Exception): .*`)
+	errorWord = regexp.MustCompile(`(?i)\b(?:error|failed|fatal|cannot|unable)\b`)
+)
+
+// exceptionIn returns the Python exception that ended the output. vLLM's last one only refers to an
+// earlier one.
+func exceptionIn(lines []string) string {
+	if !slices.ContainsFunc(lastLines(lines), exception.MatchString) {
+		return ""
+	}
+	for _, line := range slices.Backward(lines) {
+		if text := exception.FindString(line); text != "" && !strings.Contains(text, "root cause above") {
+			return text
+		}
+	}
+	return ""
+}
+
+// errorIn returns the first line that reports an error, since the others follow from it, or else the last line.
+func errorIn(lines []string) string {
+	if len(lines) == 0 {
+		return ""
+	}
+	if i := slices.IndexFunc(lines, errorWord.MatchString); i >= 0 {
+		return lines[i]
+	}
+	return lines[len(lines)-1]
+}
+
+func lastLines(lines []string) []string { return lines[max(0, len(lines)-tailLines):] }
+
+// tail keeps the end of the server's output.
+type tail struct {
+	mu  sync.Mutex
+	buf []byte
+}
+
+func (t *tail) Write(p []byte) (int, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.buf = append(t.buf, p...); len(t.buf) > 2*tailBytes {
+		t.buf = t.buf[:copy(t.buf, t.buf[len(t.buf)-tailBytes:])]
+	}
+	return len(p), nil
+}
+
+func (t *tail) reset() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.buf = nil
+}
+
+var terminalColor = regexp.MustCompile(`\x1b\[[0-9;]*[A-Za-z]`)
+
+// lines returns the lines that are not blank, without control characters. Each update of a progress bar is a line.
+func (t *tail) lines() (lines []string) {
+	t.mu.Lock()
+	text := string(t.buf)
+	t.mu.Unlock()
+	for line := range strings.FieldsFuncSeq(text, func(r rune) bool { return r == '\n' || r == '\r' }) {
+		if line = strings.TrimRight(input.Clean(terminalColor.ReplaceAllString(line, ""), maxTailLine), " "); line != "" && !isProbeLog([]byte(line)) {
+			lines = append(lines, line)
+		}
+	}
+	return lines
+}
