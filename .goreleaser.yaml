@@ -40,6 +40,7 @@ archives:
       - README.md
       - {src: bin/completions, dst: completions}
       - {src: deploy/packages/hanode.service, dst: systemd/hanode.service}
+      - {src: deploy/packages/hanode-nvidia.service, dst: systemd/hanode-nvidia.service}
       - {src: deploy/packages/gpu.conf, dst: systemd/gpu.conf}
       - {src: deploy/packages/hanode.yaml, dst: hanode.yaml}
   - id: hactl
@@ -58,6 +59,7 @@ nfpms:
     section: net
     contents:
       - {src: deploy/packages/hanode.service, dst: /usr/lib/systemd/system/hanode.service}
+      - {src: deploy/packages/hanode-nvidia.service, dst: /usr/lib/systemd/system/hanode-nvidia.service}
       - {src: deploy/packages/gpu.conf, dst: /usr/share/hastate/gpu.conf}
       - {src: deploy/packages/needrestart.conf, dst: /etc/needrestart/conf.d/hanode.conf, type: config|noreplace}
       - {src: bin/THIRD_PARTY_NOTICES, dst: /usr/share/hastate/THIRD_PARTY_NOTICES}
@@ -75,9 +77,9 @@ nfpms:
       - {src: LICENSE, dst: /usr/share/licenses/hastate/LICENSE, type: license, packager: rpm}
     scripts:
       preinstall: deploy/packages/preinstall.sh
-      postinstall: deploy/packages/reload.sh
+      postinstall: deploy/packages/postinstall.sh
       preremove: deploy/packages/preremove.sh
-      postremove: deploy/packages/reload.sh
+      postremove: deploy/packages/postremove.sh
     overrides:
       deb:
         dependencies: [passwd]

@@ -61,6 +61,7 @@ first run and overwrites nothing. The context is named after DIR, or by --contex
 	f.StringVar(&r.Target, "target", "", "`URL` of the model server on each host (default: loopback, with the command's --port or the preset's port)")
 	f.StringVar(&r.Model, "model", "", "`name` of the model to keep loaded and to probe (default: the first that the server lists)")
 	f.BoolVar(&r.SinglePrimary, "single-primary", false, "serve from one server at a time: no balancing")
+	f.BoolVar(&r.AllowExposed, "allow-exposed-server", false, "accept a server command that listens beyond loopback, where clients can bypass the gate")
 	f.StringVar(&r.VIP, "vip", "", "virtual IP `address` for clients, in the hosts' subnet; the hosts need keepalived and curl")
 	f.StringVar(&r.BackupTo, "backup-to", "", "`location` of hourly encrypted backups: s3://BUCKET/PREFIX, or a directory that all hosts mount")
 	f.StringVar(&r.S3Endpoint, "s3-endpoint", "", "`URL` of the S3 server (default: Amazon S3)")

@@ -45,7 +45,7 @@ func TestInit_Settings(t *testing.T) {
 		t.Fatal(err)
 	}
 	out, files := runInit(t, exitOK, firstInit+" --backup-to s3://bucket/x --s3-endpoint http://127.0.0.1:1 --s3-credentials-file aws -- A=1 llama-server")
-	for _, want := range []string{"protect: true", "api_keys_file:", "resume: always", "balance: spread", "warm: true", "recipients: [age1", "credentials_file:", "[env, A=1, llama-server]"} {
+	for _, want := range []string{"protect: true", "api_keys_file:", "resume: always", "balance: spread", "warm: true", "recipients: [age1", "credentials_file:", "[env, A=1, llama-server, --log-verbosity, "} {
 		if config := files["prod/a.test/hanode.yaml"]; !strings.Contains(config, want) {
 			t.Errorf("no %q in:\n%s", want, config)
 		}
@@ -100,6 +100,21 @@ func TestInit_Again(t *testing.T) {
 	}
 }
 
+func TestInit_ExposedServer(t *testing.T) {
+	for _, args := range []string{"--preset vllm -- vllm serve m --host=localhost", "--preset ollama -- OLLAMA_HOST=http://[::1]:11434 ollama serve"} {
+		inEmptyDir(t)
+		if out, _ := runInit(t, exitOK, firstInit+" "+args); strings.Contains(out, "bypass") {
+			t.Errorf("%s: %s", args, out)
+		}
+	}
+	inEmptyDir(t)
+	for _, args := range []string{firstInit + " --allow-exposed-server -- llama-server --host 0.0.0.0", "--dir prod --hosts c.test"} {
+		if out, _ := runInit(t, exitOK, args); !strings.Contains(out, "warning: with \"--host 0.0.0.0\"") {
+			t.Errorf("%s: %s", args, out)
+		}
+	}
+}
+
 func TestInit_Refused(t *testing.T) {
 	inEmptyDir(t)
 	for args, want := range map[string]string{
@@ -107,6 +122,8 @@ func TestInit_Refused(t *testing.T) {
 		"--hosts W.test": "twice", "--hosts ca": "reserved", "--hosts c,d,e,f,g,h,i": "limit of 9", "c.test": "commas",
 		"--preset tcp": "use one of", "--preset openai": "--target", "-- server --port 8443": "port",
 		"--vip llm.test": "--vip", "--hosts 192.0.2.1 --vip 192.0.2.1": "own address",
+		"--preset vllm -- vllm serve m": "add --host 127.0.0.1", "-- llama-server --host 0.0.0.0": "--allow-exposed-server", "-- llama-server --host=::": "beyond loopback",
+		"--preset sglang -- sglang serve --host 10.0.0.1": "beyond loopback", "--preset ollama -- OLLAMA_HOST=:11434 ollama serve": "beyond loopback",
 		"--backup-to backups": "absolute", "--s3-endpoint http://127.0.0.1:1": "need --backup-to",
 	} {
 		if out, files := runInit(t, exitUsage, firstInit+" "+args); !strings.Contains(out, want) || len(files) > 0 {

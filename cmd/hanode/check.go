@@ -9,9 +9,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -24,22 +26,37 @@ func newConfigCheckCommand() *cobra.Command {
 		Short: "Validate a configuration without starting a node",
 		Long: `Validate the config file, environment variables and flags that 'hanode run' would
 use, including certificates, key files, hooks and the model server's command.
+If there is a node.env next to the config file, its variables apply, as they do in the service.
 It opens no port, does not read the data directory, and changes nothing on disk.
 
 Exit code 0 means valid (warnings go to standard error), 2 means invalid.`,
 		Example: "  hanode config check -c /etc/hanode/hanode.yaml --print",
 	}
 	show := cmd.Flags().Bool("print", false, "print the effective values as YAML, without secrets: commands' arguments and URLs' credentials and queries are hidden")
+	var variables map[string]string
 	withOptions(cmd, func(cmd *cobra.Command, o options) error {
 		if err := checkOptions(cmd.Context(), o, cmd.ErrOrStderr()); err != nil {
 			return usageError{err}
 		}
 		if *show {
-			return printOptions(cmd.OutOrStdout(), o)
+			return printOptions(cmd.OutOrStdout(), o, slices.Sorted(maps.Keys(variables)))
 		}
 		fmt.Fprintln(cmd.OutOrStdout(), "configuration is valid")
 		return nil
 	})
+	check := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
+		if file, _ := cmd.Flags().GetString("config"); file != "" {
+			variables, err = readEnvFile(filepath.Join(filepath.Dir(file), envFile), cmd.ErrOrStderr())
+		}
+		if errors.Is(err, os.ErrPermission) { // systemd reads it as root
+			fmt.Fprintln(cmd.ErrOrStderr(), "hanode: warning: this check leaves out", envFile+":", err)
+		} else if err != nil {
+			return usageError{err}
+		}
+		defer setEnv(variables)()
+		return check(cmd, args)
+	}
 	return groupFlags(cmd, flagGroup{"Flags, besides those of 'hanode run'", "config print"})
 }
 
@@ -59,6 +76,9 @@ func checkOptions(ctx context.Context, o options, stderr io.Writer) error {
 		for _, problem := range c.Problems() {
 			fmt.Fprintln(stderr, "hanode: warning:", problem)
 		}
+	}
+	for _, warning := range cfg.Gate.APIKeys.Warnings() {
+		fmt.Fprintln(stderr, "hanode: warning:", warning)
 	}
 	if err := checkHookWords(o); err != nil {
 		errs = append(errs, err)

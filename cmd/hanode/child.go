@@ -145,6 +145,14 @@ func (s *server) tellKeeper(l node.LeaseChange) {
 	s.Lease(l.Until)
 }
 
+// startup is the server's part of a status response, or nil.
+func (s *server) startup(req controlRequest) *child.Startup {
+	if s == nil || !req.Startup {
+		return nil
+	}
+	return new(s.Startup())
+}
+
 func (s *server) close() error {
 	s.output.Close(logPatience)
 	if s.file == nil {

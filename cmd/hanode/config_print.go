@@ -10,6 +10,7 @@ import (
 	"net"
 	"regexp"
 	"slices"
+	"strings"
 
 	"go.yaml.in/yaml/v3"
 
@@ -23,7 +24,7 @@ import (
 const redacted = "REDACTED"
 
 // printOptions writes valid options as YAML, with derived defaults and without secrets. It changes the instances of o.
-func printOptions(w io.Writer, o options) error {
+func printOptions(w io.Writer, o options, fromEnvFile []string) error {
 	cfg, err := nodeConfig(o, io.Discard)
 	if err != nil {
 		return err
@@ -52,6 +53,9 @@ func printOptions(w io.Writer, o options) error {
 	}
 	redactURLs(&root)
 	root.HeadComment = "The configuration is valid. `hanode config` explains the keys, and what 0 or an empty value means."
+	if len(fromEnvFile) > 0 {
+		root.HeadComment += "\nIt includes " + envFile + ", which sets " + strings.Join(fromEnvFile, ", ") + "."
+	}
 	encoder := yaml.NewEncoder(w)
 	encoder.SetIndent(2)
 	return cmp.Or(encoder.Encode(&root), encoder.Close())

@@ -15,22 +15,21 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"os/user"
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
-	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/cluster/provision"
 )
 
 // Where the packages have their files.
 const (
+	service        = "hanode.service"
 	configDir      = "/etc/hanode"
 	dropInDir      = "/etc/systemd/system/hanode.service.d"
 	gpuDropIn      = "/usr/share/hastate/gpu.conf"
@@ -42,11 +41,15 @@ func newInstallCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "install DIR",
 		Short: "Install a host's directory from 'hactl init', and start the service",
-		Long: `Validate DIR/hanode.yaml, copy the directory's files to /etc/hanode, and enable and start
-hanode.service, or reload it if it is running. It needs root and the hastate package.
+		Long: `Check DIR as the service's user and in its sandbox, copy its files to /etc/hanode, and enable
+and start hanode.service, or reload it if it is running. It needs root and the hastate package.
 
-The service gets access to GPUs if it starts the model server, and to the backup directory
-if there is one. If DIR has a keepalived.conf, keepalived is configured and started too.`,
+It returns when the model server is up, however long that takes. If the server exits instead,
+it prints the server's last lines, restores the previous configuration, and exits with 1.
+After Ctrl-C, all that continues in hanode-install.service.
+
+The service gets access to GPUs, to the backup directory, and to the cache directories that
+DIR/node.env names. If DIR has a keepalived.conf, keepalived is configured and started too.`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 1 || args[0] == "" {
 				return usageError{fmt.Errorf("install takes one directory, got %q", args)}
@@ -57,52 +60,107 @@ if there is one. If DIR has a keepalived.conf, keepalived is configured and star
 			if os.Geteuid() != 0 {
 				return errors.New("install needs root: run it with sudo")
 			}
-			in, err := planInstall(cmd.Context(), args[0], cmd.ErrOrStderr())
-			if err == nil && !force {
-				err = in.checkConflicts()
-			}
-			if err != nil {
-				return fmt.Errorf("%w\nnothing was installed", err)
-			}
-			if err := in.apply(cmd.Context()); err != nil {
-				return err
-			}
-			fmt.Fprintf(cmd.OutOrStdout(), "installed to %s, and started %s. Logs: journalctl -u hanode\n%s has private keys: remove this host's copy of it\n",
-				configDir, strings.Join(in.services, " and "), args[0])
-			return nil
+			return install(cmd.Context(), args[0], force, cmd.OutOrStdout(), cmd.ErrOrStderr())
 		},
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "replace installed files that differ")
 	return cmd
 }
 
+func install(ctx context.Context, dir string, force bool, stdout, stderr io.Writer) error {
+	defer syscall.Umask(syscall.Umask(0o022)) // the service must be able to enter new directories
+	work, err := os.MkdirTemp("/run", "hanode-install-")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = os.RemoveAll(work) }()
+	in, err := planInstall(ctx, dir, stderr)
+	if err == nil && !force {
+		err = in.checkConflicts()
+	}
+	if err == nil {
+		err = in.check(ctx, work, stderr)
+	}
+	if err != nil {
+		return fmt.Errorf("%w\nnothing was installed", cmp.Or(context.Cause(ctx), err))
+	}
+	if err := in.applyDetached(ctx, work, stdout); err != nil {
+		return err
+	}
+	started := "hanode"
+	if _, ok := in.files[keepalivedPath]; ok {
+		started += " and keepalived"
+	}
+	fmt.Fprintf(stdout, "installed to %s, and started %s. Logs: journalctl -u hanode\n%s has private keys: remove this host's copy of it\n", configDir, started, dir)
+	return nil
+}
+
 // installation is what "hanode install" changes on the host.
 type installation struct {
 	// files are contents by destination.
-	files     map[string][]byte
-	backupDir string
-	services  []string
+	files   map[string][]byte
+	options options
+	// variables are those of node.env, and writable the result of writableDirs.
+	variables map[string]string
+	writable  []string
 }
 
-// planInstall checks that the directory can work on this host, and changes nothing.
+func (in *installation) variable(name string) string { return in.variables[name] }
+
+// check finds what would keep the service from running on this host.
+func (in *installation) check(ctx context.Context, work string, stderr io.Writer) error {
+	if err := in.checkNeighbors(ctx, stderr); err != nil {
+		return err
+	}
+	undo, err := in.createDirectories(ctx, stderr)
+	if err == nil {
+		err = in.checkInSandbox(ctx, work, stderr)
+	}
+	if err != nil {
+		undo()
+	}
+	return err
+}
+
+// readOptions reads the configuration as the service will, and validates it as root.
+func (in *installation) readOptions(ctx context.Context, dir string, stderr io.Writer) (err error) {
+	path := filepath.Join(dir, envFile)
+	if installed := filepath.Join(configDir, envFile); !isFile(path) && isFile(installed) {
+		fmt.Fprintf(stderr, "hanode: warning: %s has no %s, so %s stays in effect\n", dir, envFile, installed)
+		path = installed
+	}
+	if in.variables, err = readEnvFile(path, stderr); err != nil {
+		return err
+	}
+	lookup := func(name string) (string, bool) { value, ok := in.variables[name]; return value, ok }
+	o, err := loadOptions(filepath.Join(dir, provision.ConfigFile), lookup, &pflag.FlagSet{})
+	if err != nil {
+		return err
+	}
+	in.options = o.normalized()
+	in.writable = writableDirs(in.options, in.variable)
+	if err := checkHost(in.options, in.writable); err != nil {
+		return err
+	}
+	defer setEnv(in.variables)()
+	o = in.options
+	o.Child.Log = ""                        // its directory may not exist yet
+	return checkOptions(ctx, o, io.Discard) // checkInSandbox prints the warnings
+}
+
+// planInstall validates the directory, and changes nothing.
 func planInstall(ctx context.Context, dir string, stderr io.Writer) (*installation, error) {
 	if isFile(filepath.Join(dir, "ca.key")) {
 		return nil, fmt.Errorf("%s has the CA key, which must stay off the hosts: copy and install only this host's subdirectory", dir)
 	}
-	o := defaultOptions()
-	if err := readFile(filepath.Join(dir, provision.ConfigFile), &o); err != nil {
-		return nil, err
-	}
-	o.findFilesIn(dir)
-	o = o.normalized()
-	if err := cmp.Or(checkHost(o), checkOptions(ctx, o, stderr)); err != nil {
+	in := &installation{files: map[string][]byte{}}
+	if err := in.readOptions(ctx, dir, stderr); err != nil {
 		return nil, err
 	}
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, err
 	}
-	in := &installation{files: map[string][]byte{}, services: []string{"hanode"}}
 	for _, entry := range entries {
 		if strings.HasPrefix(entry.Name(), ".") {
 			continue
@@ -110,7 +168,7 @@ func planInstall(ctx context.Context, dir string, stderr io.Writer) (*installati
 		to := filepath.Join(configDir, entry.Name())
 		data, err := os.ReadFile(filepath.Join(dir, entry.Name()))
 		if err == nil && entry.Name() == provision.KeepalivedFile {
-			to, in.services = keepalivedPath, append(in.services, "keepalived")
+			to = keepalivedPath
 			data, err = completeKeepalived(data)
 		}
 		if err != nil {
@@ -118,17 +176,14 @@ func planInstall(ctx context.Context, dir string, stderr io.Writer) (*installati
 		}
 		in.files[to] = data
 	}
-	return in, in.addDropIns(o)
+	return in, in.addDropIns()
 }
-
-// sandboxedPath matches a path, also after a flag's =, that the unit's ProtectHome or PrivateTmp hides.
-var sandboxedPath = regexp.MustCompile(`(?:^|=)(/(?:home|root|tmp|var/tmp)/.*)`)
 
 // relativePath matches an argument that is clearly a relative path. A word like org/model may be a name.
 var relativePath = regexp.MustCompile(`^(?:[\w-]+=)?(?:\.\.?|~)/`)
 
 // checkHost refuses another host's directory, and paths that root can use but the service cannot.
-func checkHost(o options) error {
+func checkHost(o options, writable []string) error {
 	if host, _, err := net.SplitHostPort(o.Listen); err == nil && net.ParseIP(host) != nil {
 		if l, err := net.Listen("tcp", net.JoinHostPort(host, "0")); err == nil {
 			_ = l.Close()
@@ -139,14 +194,14 @@ func checkHost(o options) error {
 	if isFile(filepath.Join(dropInDir, "override.conf")) {
 		return nil // "systemctl edit" may have opened the sandbox
 	}
-	for _, word := range append([]string{backupDirOf(o)}, o.Child.Command...) {
+	for _, word := range slices.Concat([]string{backupDirOf(o)}, o.Child.Command, writable) {
 		if m := sandboxedPath.FindStringSubmatch(word); m != nil {
 			return fmt.Errorf("the service's sandbox hides %s: use a path under /opt or /srv in %s, or open the sandbox with 'systemctl edit hanode'", m[1], provision.ConfigFile)
 		}
 	}
 	for i, word := range o.Child.Command {
 		if relativePath.MatchString(word) || i == 0 && strings.Index(word, "/") > 0 {
-			return fmt.Errorf("the path in %s is relative, but the service runs in /: use an absolute path under /opt or /srv in %s", word, provision.ConfigFile)
+			return fmt.Errorf("the path in %s is relative, but the service has another working directory: use an absolute path under /opt or /srv in %s", word, provision.ConfigFile)
 		}
 	}
 	return nil
@@ -158,30 +213,6 @@ func backupDirOf(o options) string {
 		return dir
 	}
 	return ""
-}
-
-func (in *installation) addDropIns(o options) (err error) {
-	var settings string
-	if len(o.Child.Command) > 0 {
-		if to := filepath.Join(dropInDir, "gpu.conf"); !isFile(to) {
-			if in.files[to], err = os.ReadFile(gpuDropIn); err != nil {
-				return fmt.Errorf("install the hastate package first: %w", err)
-			}
-		}
-		for _, group := range []string{"video", "render"} { // they own the devices of AMD and Intel GPUs
-			if _, err := user.LookupGroup(group); err == nil {
-				settings += "SupplementaryGroups=" + group + "\n"
-			}
-		}
-	}
-	if in.backupDir = backupDirOf(o); in.backupDir != "" {
-		// With the dash, a missing mount fails the backups and not the node.
-		settings += "ReadWritePaths=" + strconv.Quote("-"+strings.ReplaceAll(in.backupDir, "%", "%%")) + "\n"
-	}
-	if settings != "" {
-		in.files[filepath.Join(dropInDir, "install.conf")] = []byte("# Written by `hanode install`.\n[Service]\n" + settings)
-	}
-	return nil
 }
 
 var interfacePlaceholder = regexp.MustCompile(`INTERFACE_FOR_(\S+)`)
@@ -224,45 +255,4 @@ func (in *installation) checkConflicts() error {
 		}
 	}
 	return errors.Join(errs...)
-}
-
-func (in *installation) apply(ctx context.Context) error {
-	account, err := user.Lookup("hanode")
-	if err != nil {
-		return fmt.Errorf("install the hastate package first: %w", err)
-	}
-	uid, _ := strconv.Atoi(account.Uid) // always decimal on Linux
-	gid, _ := strconv.Atoi(account.Gid)
-	defer syscall.Umask(syscall.Umask(0o022)) // the service must be able to enter new directories
-	if in.backupDir != "" {
-		if err := os.MkdirAll(in.backupDir, 0o755); err != nil {
-			return fmt.Errorf("create the backup directory: %w", err)
-		}
-		if entries, err := os.ReadDir(in.backupDir); err == nil && len(entries) == 0 {
-			_ = os.Chown(in.backupDir, uid, gid) // a shared mount may refuse; status reports backups that fail
-		}
-	}
-	verbs := map[string]string{}
-	for path, data := range in.files {
-		if old, _ := os.ReadFile(path); filepath.Dir(path) == dropInDir && !bytes.Equal(old, data) {
-			verbs["hanode"] = "restart" // a reload keeps the old sandbox
-		}
-		group, mode := 0, os.FileMode(0o644)
-		if filepath.Dir(path) == configDir {
-			group, mode = gid, 0o640
-		}
-		if err := cmp.Or(os.MkdirAll(filepath.Dir(path), 0o755), fsutil.WriteFile(path, data), os.Chown(path, 0, group), os.Chmod(path, mode)); err != nil {
-			return err
-		}
-	}
-	commands := [][]string{{"daemon-reload"}}
-	for _, service := range in.services {
-		commands = append(commands, []string{"enable", service}, []string{cmp.Or(verbs[service], "reload-or-restart"), service})
-	}
-	for _, args := range commands {
-		if out, err := exec.CommandContext(ctx, "systemctl", args...).CombinedOutput(); err != nil {
-			return fmt.Errorf("the files are installed, but 'systemctl %s' failed: %w: %s", strings.Join(args, " "), err, bytes.TrimSpace(out))
-		}
-	}
-	return nil
 }

@@ -19,7 +19,7 @@ import (
 
 func provisioned(t *testing.T, s provision.Settings, hosts ...string) *provision.Plan {
 	t.Helper()
-	plan, err := provision.NewPlan(provision.Request{Settings: s, Dir: t.TempDir(), Hosts: hosts, Witnesses: []string{"127.0.0.3"}})
+	plan, err := provision.NewPlan(provision.Request{Settings: s, AllowExposed: true, Dir: t.TempDir(), Hosts: hosts, Witnesses: []string{"127.0.0.3"}})
 	if err == nil {
 		err = plan.Write()
 	}

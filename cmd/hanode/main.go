@@ -142,7 +142,7 @@ func newRoot() *cobra.Command {
 	root.SetVersionTemplate("hanode {{.Version}}\n")
 	root.Flags().Bool("version", false, "print the version")
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageError{err} })
-	root.AddCommand(groupFlags(newRunCommand(), runFlagGroups...), newInstallCommand())
+	root.AddCommand(groupFlags(newRunCommand(), runFlagGroups...), newInstallCommand(), newInstallCheckCommand(), newInstallApplyCommand())
 	root.AddCommand(newReloadCommand(), newDemoCommand(), newTextserverCommand(), newConfigCommand(), newMigrateLogCommand(), newCopyCommand(), newVersionCommand())
 	return root
 }

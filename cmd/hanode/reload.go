@@ -60,6 +60,8 @@ type reloader struct {
 	options  options
 	log      *slog.Logger
 	control  net.Listener
+	// server is nil unless this node starts its model server.
+	server *server
 	// accepted is the reload in progress, and released its model server.
 	accepted reloadRequest
 	released *child.Released
@@ -120,7 +122,7 @@ func (r *reloader) check(ctx context.Context, o options) error {
 
 // takeOver adopts the previous process's model server, and lets that process retire.
 func (r *reloader) takeOver(s *server) (err error) {
-	if s != nil && r.previous.Server != nil {
+	if r.server = s; s != nil && r.previous.Server != nil {
 		var pipes []*os.File
 		for _, name := range serverPipes {
 			pipes = append(pipes, r.Take(name))
@@ -148,7 +150,7 @@ func (r *reloader) watch(ctx context.Context, n *node.Node) (_ context.Context, 
 	// stop does not wait for it, because a status request may wait for a stalled disk.
 	go reload.Serve(r.control, func(req controlRequest, respond func(controlResponse)) {
 		if !req.Reload {
-			respond(controlResponse{Version: build.Version(), Pending: n.Pending(), Routes: n.RoutingTable()})
+			respond(controlResponse{Version: build.Version(), Pending: n.Pending(), Routes: n.RoutingTable(), Server: r.server.startup(req)})
 			return
 		}
 		select {

@@ -17,7 +17,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/base/build"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/process/child"
 	"github.com/hastate/hastate/internal/process/reload"
 )
 
@@ -26,11 +28,23 @@ type controlRequest struct {
 	Reload, Force bool
 	// Env replaces the node's environment, unless it is nil.
 	Env []string
+	// Startup asks for Server in the status.
+	Startup bool
 }
 
 type controlResponse struct {
 	Error, Version, Pending string
 	Routes                  *gate.RoutingTable
+	// Server is nil if the node starts no model server, or is release 0.3.0.
+	Server *child.Startup
+}
+
+// serverFailure is not nil if the model server has exited by itself, and has not come up since.
+func (r controlResponse) serverFailure() error {
+	if r.Server == nil || r.Server.Failure == "" {
+		return nil
+	}
+	return errors.New(strings.Join(append([]string{"the model server exited: " + r.Server.Failure}, r.Server.Output...), "\n  | "))
 }
 
 // reloadTimeout bounds 'hanode reload'. It is below the unit's TimeoutStartSec, which also applies to reloads.
@@ -43,10 +57,11 @@ func newReloadCommand() *cobra.Command {
 		Short: "Switch a running node to a new binary or configuration",
 		Long: `Make the 'hanode run' with this PID read its binary and config file again. Its ports
 stay open, running requests finish, and a gate-fenced model server keeps running
-unless its command has changed. 'systemctl reload hanode' runs this command.
+unless its command or environment has changed. 'systemctl reload hanode' runs this command.
 
 It returns when the node and its model server are ready again. If the new binary or
-configuration is refused, the node keeps the old ones, and the exit code is 1.`,
+configuration is refused, the node keeps the old ones, and the exit code is 1.
+It is also 1 if the model server exits while it starts.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			pid, err := strconv.Atoi(strings.Join(args, " "))
 			if err != nil || pid < 1 {
@@ -80,8 +95,14 @@ func requestReload(ctx context.Context, pid int, req controlRequest) (res contro
 	} else if res.Error != "" {
 		return res, errors.New(res.Error)
 	}
+	if _, err := os.Stat(applyingDir); err == nil && os.Getenv("MAINPID") != "" {
+		// As long as this command runs, systemd starts no other reload.
+		return controlResponse{Version: build.Version(), Pending: "'hanode install' waits until it is ready"}, nil
+	}
 	_ = retry.Poll(ctx, 100*time.Millisecond, func() bool {
-		err = reload.Call(ctx, pid, controlRequest{}, &res)
+		if err = reload.Call(ctx, pid, controlRequest{Startup: true}, &res); err == nil && res.serverFailure() != nil {
+			err = fmt.Errorf("the node has reloaded, but %w", res.serverFailure())
+		}
 		return err != nil || res.Pending == "" || !wasReady
 	})
 	if ctx.Err() != nil {

@@ -179,7 +179,11 @@ func runNode(ctx context.Context, o options, stdout, stderr io.Writer) error {
 	}
 	notifyReady(cfg.Logger)
 	running, stopWatching := r.watch(ctx, n)
+	stopWatchdog := feedWatchdog(r.PID(), func() { n.Leader() }) // what /livez does: it needs no disk and no quorum
+	stopEarly := context.AfterFunc(running, stopWatchdog)
 	err = serve(running, n, server, r)
+	stopEarly()
+	stopWatchdog()
 	stopWatching()
 	if err == nil && errors.Is(context.Cause(running), node.ErrReload) {
 		return errors.Join(faults.Close(), r.replace(ctx, n))

@@ -5,9 +5,20 @@
 package main
 
 import (
+	"context"
+	"fmt"
 	"log/slog"
+	"net"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
 
 	"github.com/coreos/go-systemd/v22/daemon"
+	"github.com/prometheus/procfs"
+
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // notifyReady tells systemd, if it started this process with Type=notify, that the node has opened
@@ -22,4 +33,82 @@ func notifyReady(log *slog.Logger) {
 	if _, err := daemon.SdNotify(true, daemon.SdNotifyReady); err != nil {
 		log.Warn("cannot notify systemd; it will stop this node at its start timeout", "error", err)
 	}
+	_, _ = os.Unsetenv("WATCHDOG_USEC"), os.Unsetenv("WATCHDOG_PID")
+}
+
+// watchdogPings is the number of pings in one WatchdogSec.
+const watchdogPings = 15
+
+// feedWatchdog keeps systemd from restarting the service for as long as alive returns. mainPID is
+// the process that systemd started, whose initial environment has the settings even after a reload.
+//
+// stop turns the watchdog off, and the next process turns it on again. A handover has its own
+// timeouts, and the next process may be a release that sends no pings.
+func feedWatchdog(mainPID int, alive func()) (stop func()) {
+	socket, timeout := watchdogOf(mainPID)
+	if socket == "" || timeout <= 0 {
+		return func() {}
+	}
+	setTimeout := func(d time.Duration) {
+		// A lost message is harmless, because the next one repeats it.
+		if conn, err := net.Dial("unixgram", socket); err == nil {
+			_ = conn.SetWriteDeadline(time.Now().Add(time.Second))
+			_, _ = fmt.Fprintf(conn, "WATCHDOG_USEC=%d\nWATCHDOG=1", d.Microseconds())
+			_ = conn.Close()
+		}
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var pinging sync.WaitGroup
+	pinging.Go(func() {
+		defer setTimeout(0)
+		for disk := (diskWaits{}); ctx.Err() == nil; _ = retry.Sleep(ctx, timeout/watchdogPings) {
+			// A page fault on a stalled disk can freeze the whole process, and a restart would not help.
+			if disk.stalled(os.Getpid()) {
+				setTimeout(0)
+				continue
+			}
+			alive()
+			setTimeout(timeout)
+		}
+	})
+	return func() { cancel(); pinging.Wait() }
+}
+
+// watchdogOf returns the socket and the WatchdogSec that systemd has given to a process.
+func watchdogOf(pid int) (socket string, timeout time.Duration) {
+	p, err := procfs.NewProc(pid)
+	if err != nil {
+		return "", 0
+	}
+	environ, _ := p.Environ()
+	for _, variable := range environ {
+		switch name, value, _ := strings.Cut(variable, "="); name {
+		case "NOTIFY_SOCKET":
+			socket = value
+		case "WATCHDOG_USEC":
+			usec, _ := strconv.ParseInt(value, 10, 64)
+			timeout = time.Duration(usec) * time.Microsecond
+		}
+	}
+	return socket, timeout
+}
+
+// diskWaits has the context switch count of each thread that was in uninterruptible sleep at the last check.
+type diskWaits map[int]uint64
+
+// stalled reports whether a thread has been in one uninterruptible sleep since the last call.
+func (w *diskWaits) stalled(pid int) (stalled bool) {
+	threads, _ := procfs.AllThreads(pid)
+	now := diskWaits{}
+	for _, thread := range threads {
+		if stat, err := thread.Stat(); err != nil || stat.State != "D" {
+			continue
+		}
+		if status, err := thread.NewStatus(); err == nil {
+			now[thread.PID] = status.TotalCtxtSwitches()
+			stalled = stalled || (*w)[thread.PID] == now[thread.PID]
+		}
+	}
+	*w = now
+	return stalled
 }

@@ -5,6 +5,7 @@
 case $1 in
 remove | 0)
   if [ -d /run/systemd/system ]; then
+    systemctl stop hanode-install.service 2>/dev/null || true # it would start the node again
     systemctl disable --now hanode.service || true
   fi
   ;;

@@ -27,7 +27,7 @@ cross: ## check that hactl and hanode compile for macOS and Windows; TARGETS="wi
 
 check-release: $(TOOLS)/actionlint-$(ACTIONLINT_VERSION) ## lint the workflow, release scripts and systemd units; needs shellcheck and systemd
 	$(TOOLS)/actionlint .github/workflows/*.yaml
-	shellcheck deploy/packages/*.sh deploy/container/*.sh scripts/cross-compile.sh scripts/ci-packages.sh
+	shellcheck deploy/packages/*.sh deploy/container/*.sh testcluster/systemd/*.sh scripts/cross-compile.sh scripts/ci-packages.sh
 	deploy/packages/check-units.sh
 
 test-install: ## after make dist: the demo from the .deb, from the tarball and after go install
@@ -38,3 +38,5 @@ $(TOOLS)/goreleaser-$(GORELEASER_VERSION):
 
 $(TOOLS)/actionlint-$(ACTIONLINT_VERSION):
 	scripts/tool.sh github.com/rhysd/actionlint/cmd/actionlint $(ACTIONLINT_VERSION)
+
+include testcluster/systemd/systemd.mk

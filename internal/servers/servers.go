@@ -55,6 +55,8 @@ type Init struct {
 	// AbortFlag makes aborted responses visible. It is added, with its value, to a command that
 	// has one of Launchers: the words after which all arguments go to the server.
 	AbortFlag, Launchers []string
+	// QuietFlag keeps an idle server from logging each canary. It is added like AbortFlag.
+	QuietFlag []string
 	// BlindCanary is set if only a canary request can detect a hang.
 	BlindCanary bool
 	// NeedsModel is set if the server keeps no model loaded unless it is told which.
@@ -98,7 +100,7 @@ var table = []Kind{
 	{
 		Name: "llamacpp", OpenAI: true, Owners: []string{"llamacpp"}, StoresNothing: true,
 		Capacity: Capacity{Paths: []string{"/props"}, Read: field("total_slots"), Fixed: true},
-		Init:     Init{ProbePath: chatPath, MetricsFlag: "--metrics"},
+		Init:     Init{ProbePath: chatPath, MetricsFlag: "--metrics", Launchers: []string{"llama-server"}, QuietFlag: []string{"--log-verbosity", "2"}},
 	},
 	{
 		Name: "ollama", OpenAI: true, Owners: []string{"library"}, StoresNothing: true, LocalHostOnly: true,

@@ -27,13 +27,6 @@ bench-survival: $(CLIENTS)/node_modules/.package-lock.json ## requests that SDKs
 	@llama='$(LLAMA_SERVER)'; llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \
 		bin/bench survival -hanode bin/survival/hanode -hactl bin/survival/hactl -llama-server "$$llama" -chart bin/survival.svg $(ARGS)
 
-.PHONY: test-production
-test-production: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
-test-production: $(CLIENTS)/node_modules/.package-lock.json ## as root: docs/production.md in namespaces, with llama-server, keepalived and the OpenAI SDK
-	@command -v keepalived >/dev/null || scripts/ci-packages.sh
-	@llama='$(LLAMA_SERVER)'; llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \
-		go test -count=1 -tags process -run '^TestProduction$$' -v ./testcluster/process -args -production -nodejs "$$(command -v node)" -llama-server "$$llama"
-
 .PHONY: test-agents bench-conversations
 AGENTS_PYTHON ?= $(TOOLS)/python-agents/bin/python
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Streams one tool call with an OpenAI client that only the environment configures, and prints it for TestProduction.
+// Streams one tool call with an OpenAI client that only the environment configures, and prints it for TestProduction_Page.
 import OpenAI from "openai";
 
 const parameters = { type: "object", properties: { words: { type: "string" } }, required: ["words"] };

@@ -5,8 +5,6 @@
 package process
 
 import (
-	"errors"
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -16,117 +14,111 @@ import (
 	"time"
 )
 
-var production = flag.Bool("production", false, "run TestProduction, which needs root, keepalived, -llama-server and -nodejs")
+// productionPage has the sh blocks of docs/production.md.
+type productionPage struct{ configure, install, drill, connect string }
 
-// TestProduction runs the sh blocks of docs/production.md, and then loses a GPU host and the witness.
-func TestProduction(t *testing.T) {
-	if !*production {
-		t.Skip("use make test-production")
-	}
-	page, err := os.ReadFile("../../docs/production.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+func readProductionPage(t *testing.T) productionPage {
 	var blocks []string
 	commands := 0
-	for _, m := range shellBlock.FindAllStringSubmatch(string(page), -1) {
+	for _, m := range shellBlock.FindAllStringSubmatch(read(t, "../../docs/production.md"), -1) {
 		blocks = append(blocks, m[1])
 		commands += strings.Count(m[1], "\n") - strings.Count(m[1], "\\\n") + strings.Count(m[1], "&&") - strings.Count(m[1], "scp ")
 	}
-	if t.Logf("%d commands, apart from copying files", commands); commands > 8 || len(blocks) != 4 {
-		t.Fatalf("want at most 8 commands, in 4 blocks: %q", blocks)
+	if commands > 8 || len(blocks) != 4 {
+		t.Fatalf("want at most 8 commands apart from copying files, in 4 blocks: %q", blocks)
 	}
-	configure, install, drill, connect := blocks[0], blocks[1], blocks[2], blocks[3]
+	return productionPage{blocks[0], blocks[1], strings.Replace(blocks[2], " drill ", " drill --yes ", 1), blocks[3]}
+}
 
-	const witness, spare = "10.0.0.3", "10.0.0.4"
-	site := newNamespaceSite(t)
-	var stalled atomic.Pointer[string]
-	for _, address := range []string{"10.0.0.1", "10.0.0.2", witness, spare} {
-		site.boot(address)
-		site.relay(address, &stalled)
+// TestProduction_Page runs the page word for word, and then loses a GPU host and the witness.
+func TestProduction_Page(t *testing.T) {
+	if *nodejsPath == "" {
+		t.Skip("it needs the OpenAI SDK: use make test-production")
 	}
-	printed := site.ok(configure)
-	for line := range strings.Lines(install + drill) {
+	clients, err := filepath.Abs("../clients")
+	node, nodeErr := filepath.EvalSymlinks(*nodejsPath)
+	if err != nil || nodeErr != nil {
+		t.Fatal(err, nodeErr)
+	}
+	const op, spare = operatorHost, 4
+	page := readProductionPage(t)
+	s := newSite(t, *packageFile, []int{1, 2, witnessHost, spare},
+		append(llamaCppOnHosts(t).binds, clients+":/opt/clients", filepath.Dir(filepath.Dir(node))+":/opt/node")...)
+	var stalled atomic.Int32
+	for _, host := range []int{1, 2, spare} {
+		s.relay(host, &stalled)
+	}
+	printed := s.on(op, page.configure) + "\n"
+	for line := range strings.Lines(page.install + strings.Replace(page.drill, " --yes", "", 1)) {
 		if !strings.Contains(printed, line) {
 			t.Errorf("init did not print %q:\n%s", line, printed)
 		}
 	}
-	if r := site.run("scp -r prod/10.0.0.1 10.0.0.2: && ssh 10.0.0.2 hanode install 10.0.0.1"); !strings.Contains(r.stderr, "not an address of this host") {
-		t.Fatalf("another host's directory: %v", r)
-	}
-	t.Log(site.ok(install))
-	site.await("ssh 10.0.0.1 'cd /etc/systemd/system/hanode.service.d; test -s gpu.conf; cat install.conf'", `ReadWritePaths="-/mnt/backups/prod"`)
-	const showAddresses = "ssh " + witness + " ip address"
-	site.await("hactl status", "1 of 1 eligible")
-	site.await(showAddresses, "10.0.0.100")
-	if log := site.ok("ssh " + witness + " grep -v ^time= /run/journal"); strings.Contains(log, "Line ") || strings.Contains(log, "SECURITY") {
+	s.expect(op, "scp -r prod/10.0.0.1 10.0.0.2: && ssh 10.0.0.2 sudo hanode install 10.0.0.1", 1, "not an address of this host")
+	t.Log(s.on(op, page.install))
+	s.awaitHealthy()
+	s.await(witnessHost, "ip address", "10.0.0.100")
+	if log := s.on(witnessHost, "journalctl -u keepalived"); strings.Contains(log, "Line ") || strings.Contains(log, "SECURITY") {
 		t.Errorf("keepalived objects to its configuration:\n%s", log)
 	}
-	site.await("hactl backup verify --backup-identity-file prod/backup-identity", ".age: ok")
-	curl := connect + `curl -s -m 1 --cacert prod/ca.pem -o /dev/null -w '%{http_code}' $OPENAI_BASE_URL/`
-	const withKey = ` -H "Authorization: Bearer $OPENAI_API_KEY"`
-	site.await(curl+"models", "401")
-	site.await(curl+"../slots"+withKey, "403")
-	report := site.ok(strings.Replace(drill, " drill ", " drill --yes ", 1))
-	if t.Log(report); !strings.Contains(report, "stream:   survived") {
-		t.Error("the drill did not test a stream")
-	}
+	s.await(op, "hactl backup verify --backup-identity-file prod/backup-identity", ".age: ok")
+	curl := page.connect + `curl -s -m 1 --cacert prod/ca.pem -o /dev/null -w '%{http_code}' $OPENAI_BASE_URL/`
+	s.await(op, curl+"models", "401")
+	s.await(op, curl+"../slots"+withClientKey, "403")
+	s.expect(op, page.drill, 0, "stream:   survived")
+	s.awaitHealthy()
 
-	script, err := filepath.Abs("../clients/tool_call.js")
-	if err != nil {
-		t.Fatal(err)
-	}
-	client := start(t, site.shell(fmt.Sprintf("%sexec %q --no-warnings %q", connect, *nodejsPath, script)))
+	client := make(chan result, 1)
+	go func() { client <- s.try(op, page.connect+"/opt/node/bin/node --no-warnings /opt/clients/tool_call.js") }()
 	eventually(t, "half a tool call", func() error {
-		if stalled.Load() == nil {
-			return errors.New(client.Tail())
+		if stalled.Load() == 0 {
+			return os.ErrNotExist
 		}
 		return nil
 	})
-	lost, began := *stalled.Load(), time.Now()
-	site.powerOff(lost)
+	lost := int(stalled.Load())
+	s.powerOff(lost)
 	var want []string
 	for i := range 24 {
 		want = append(want, fmt.Sprint([]string{"intro", "arg"}[i/12], i%12+1))
 	}
-	if ended(t, client) != 0 || !strings.EqualFold(strings.Join(strings.Fields(client.Tail()), " "), strings.Join(want, " ")) {
-		t.Fatalf("the tool call did not survive: %s", client.Tail())
+	if r := <-client; r.code != 0 || !strings.EqualFold(strings.Join(strings.Fields(r.stdout), " "), strings.Join(want, " ")) {
+		t.Fatalf("the tool call did not survive: %v", r)
 	}
-	t.Logf("the tool call was complete %v after its host was killed", time.Since(began).Round(time.Millisecond))
 
-	site.await("hactl status", "2 of 3 reachable")
-	for line := range strings.Lines(site.ok("hactl init --dir prod --hosts " + spare + " --replace " + lost)) {
+	s.await(op, "hactl status", "2 of 3 reachable")
+	for line := range strings.Lines(s.on(op, fmt.Sprintf("hactl init --dir prod --hosts 10.0.0.%d --replace 10.0.0.%d", spare, lost))) {
 		if strings.HasPrefix(line, "  ") && !strings.Contains(line, " drill ") {
-			site.ok(strings.Replace(line, " remove ", " remove --yes ", 1))
+			s.on(op, strings.Replace(line, " remove ", " remove --yes ", 1))
 		}
 	}
-	site.await("hactl status", "1 of 1 eligible")
-	site.await("hactl status", "3 of 3 reachable")
+	s.awaitHealthy()
 
-	const reinstall = "scp -r prod/10.0.0.3 10.0.0.3: && ssh 10.0.0.3 hanode install 10.0.0.3"
-	site.ok("hactl cert issue 10.0.0.3 --role node --host 10.0.0.100 --dir prod && mv prod/10.0.0.3.* prod/10.0.0.3/")
-	if r := site.run(reinstall); !strings.Contains(r.stderr, "10.0.0.3.key exists and differs") {
-		t.Fatalf("a renewed certificate without --force: %v", r)
-	}
-	site.ok(reinstall + " --force")
-	if !strings.Contains(site.ok(showAddresses), "10.0.0.100") {
-		t.Error("a reload moved the address")
-	}
+	s.on(op, "hactl cert issue 10.0.0.3 --role node --host 10.0.0.100 --dir prod && mv prod/10.0.0.3.* prod/10.0.0.3/")
+	s.expect(op, installCommand(witnessHost, ""), 1, "10.0.0.3.key exists and differs")
+	s.on(op, installCommand(witnessHost, "--force"))
+	s.expect(witnessHost, "ip address", 0, "10.0.0.100")
+	s.loseTheWitness(curl + "models" + withClientKey)
+}
 
-	measure := func(what, script, want string) {
+const withClientKey = ` -H "Authorization: Bearer $OPENAI_API_KEY"`
+
+// loseTheWitness checks that the address moves. request prints the status of a request to it.
+func (s *site) loseTheWitness(request string) {
+	measure := func(what string, host int, script, want string) {
 		began := time.Now()
-		site.await(script, want)
-		t.Logf("%s after %v", what, time.Since(began).Round(100*time.Millisecond))
+		s.await(host, script, want)
+		s.t.Logf("%s after %v", what, time.Since(began).Round(100*time.Millisecond))
 	}
-	site.ok("ssh " + witness + " 'kill -9 $(</run/hanode.pid)'")
-	measure("without the witness's node, the address served", curl+"models"+withKey, "200")
-	site.ok("ssh " + witness + " systemctl restart hanode")
-	measure("the address returned", showAddresses, "10.0.0.100")
+	s.on(witnessHost, "systemctl stop hanode")
+	measure("without the witness's node, the address served", operatorHost, request, "200")
+	s.on(witnessHost, "systemctl start hanode")
+	measure("the address returned", witnessHost, "ip address", "10.0.0.100")
 	const blockPeers = " to 10.0.0.0/29 ipproto 6 prohibit" // TCP, but not VRRP
-	site.ok("ssh " + witness + " ip rule add" + blockPeers)
-	measure("with the witness cut off from the other nodes, the address served", curl+"models"+withKey, "200")
-	site.ok("ssh " + witness + " ip rule delete" + blockPeers)
-	site.await(showAddresses, "10.0.0.100")
-	site.powerOff(witness)
-	measure("without the witness's host, the address served", curl+"models"+withKey, "200")
+	s.on(witnessHost, "ip rule add"+blockPeers)
+	measure("with the witness cut off from the other nodes, the address served", operatorHost, request, "200")
+	s.on(witnessHost, "ip rule delete"+blockPeers)
+	s.await(witnessHost, "ip address", "10.0.0.100")
+	s.powerOff(witnessHost)
+	measure("without the witness's host, the address served", operatorHost, request, "200")
 }

@@ -18,7 +18,8 @@ func TestServerCommand_MakesAbortsVisible(t *testing.T) {
 		{"vllm", "docker|compose|up|vllm", "", true},
 		{"sglang", "python3|-m|sglang.launch_server", " --enable-metrics", false},
 		{"sglang", "sglang|serve|--enable-metrics", "", false},
-		{"llamacpp", "llama-server", "", false},
+		{"llamacpp", "llama-server", " --log-verbosity 2", false},
+		{"llamacpp", "llama-server|-lv|4", "", false},
 	} {
 		s := Settings{Preset: c.preset, Command: strings.Split(c.command, "|")}
 		got, warnings := strings.Join(s.serverCommand(), " "), strings.Join(s.warnings(), "\n")

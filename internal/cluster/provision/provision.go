@@ -54,6 +54,8 @@ type Request struct {
 	Hosts, Witnesses []string
 	// Replace is a host that leaves the cluster. It may also be listed as a new host.
 	Replace string
+	// AllowExposed accepts a command whose server listens beyond loopback.
+	AllowExposed bool
 	// S3Credentials is the content of an AWS credentials file.
 	S3Credentials []byte
 }
@@ -104,6 +106,10 @@ func NewPlan(r Request) (*Plan, error) {
 	}
 	if slices.ContainsFunc(p.Hosts, func(h Host) bool { return h.Address == p.vip().String() }) {
 		return nil, fmt.Errorf("--vip %s is a host's own address: use a free one", p.VIP)
+	}
+	// A command that an earlier run has accepted gets only a warning.
+	if why := p.exposure(); why != "" && !r.AllowExposed && len(r.Command) > 0 && len(p.Added) > 0 {
+		return nil, cmp.Or(p.validate(), errors.New(why+", or pass --allow-exposed-server if a firewall or the server's own settings close the port"))
 	}
 	p.Warnings = append(p.Warnings, p.warnings()...)
 	return p, p.validate()

@@ -98,7 +98,7 @@ func (s Settings) merge(given Settings, newHosts bool) (Settings, error) {
 	return s, nil
 }
 
-// serverCommand is Command, with the flag that makes aborts visible if it is clear where that belongs.
+// serverCommand is Command, with the flags that make aborts visible and an idle server quiet, if it is clear where they belong.
 func (s Settings) serverCommand() []string {
 	server, words := servers.Of(s.Preset).Init, "\n"
 	for _, argument := range s.Command {
@@ -107,11 +107,21 @@ func (s Settings) serverCommand() []string {
 	launches := func(launcher string) bool {
 		return strings.Contains(words, "\n"+strings.ReplaceAll(launcher, " ", "\n")+"\n")
 	}
-	if !slices.ContainsFunc(server.Launchers, launches) || hasFlag(s.Command, server.AbortFlag[0]) {
-		return s.Command
+	command := s.Command
+	if !slices.ContainsFunc(server.Launchers, launches) {
+		return command
 	}
-	return slices.Concat(s.Command, server.AbortFlag)
+	if server.AbortFlag != nil && !hasFlag(command, server.AbortFlag[0]) {
+		command = slices.Concat(command, server.AbortFlag)
+	}
+	if !slices.ContainsFunc(command, verbosityArgument.MatchString) {
+		command = slices.Concat(command, server.QuietFlag)
+	}
+	return command
 }
+
+// verbosityArgument matches a flag or variable with which the operator has chosen a log level.
+var verbosityArgument = regexp.MustCompile(`^(?:-l?v$|--(?:log-)?verbos|LLAMA_(?:ARG_)?LOG_VERBOSITY=)`)
 
 // hasFlag allows for vLLM, which accepts _ in place of -.
 func hasFlag(command []string, flag string) bool {
@@ -136,8 +146,8 @@ func (s Settings) warnings() (list []string) {
 	if flag := server.AbortFlag; flag != nil && !hasFlag(s.serverCommand(), flag[0]) {
 		list = append(list, "an aborted response may pass as complete: start the server with "+strings.Join(flag, " "))
 	}
-	if !strings.Contains(line, server.LoopbackFlag) || strings.Contains(line, "0.0.0.0") {
-		list = append(list, "the server listens on all interfaces, so clients can bypass the gate and its keys: use "+cmp.Or(server.LoopbackFlag, "the address")+" 127.0.0.1 in its command")
+	if why := s.exposure(); why != "" {
+		list = append(list, why)
 	}
 	if strings.Contains(line, "--api-key") {
 		list = append(list, "the gate checks the clients' keys and does not pass them on: remove the server's own key, or set the instance's api_key_file")

@@ -1,0 +1,204 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build linux
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/prometheus/procfs"
+	"github.com/spf13/cobra"
+
+	"github.com/hastate/hastate/internal/cluster/provision"
+)
+
+// newInstallCheckCommand is the part of "hanode install" that runs in a copy of the service.
+func newInstallCheckCommand() *cobra.Command {
+	return withOptions(&cobra.Command{Use: "install-check", Hidden: true}, func(cmd *cobra.Command, o options) error {
+		return errors.Join(checkOptions(cmd.Context(), o, cmd.ErrOrStderr()), checkAccess(cmd.Context(), o, cmd.ErrOrStderr()))
+	})
+}
+
+// checkOverrides turn a copy of the service into one run of install-check, with the staged files in place of /etc/hanode.
+const checkOverrides = `
+[Unit]
+Description=Check of a new hanode configuration
+[Service]
+Type=oneshot
+Restart=no
+WatchdogSec=0
+TimeoutStartSec=2min
+RuntimeDirectoryPreserve=yes
+ExecCondition=
+ExecStartPre=
+ExecStartPost=
+ExecReload=
+ExecStop=
+ExecStopPost=
+ExecStart=
+ExecStart=/usr/bin/hanode install-check --config /etc/hanode/hanode.yaml
+BindReadOnlyPaths=%[1]s:/etc/hanode
+StandardOutput=append:%[2]s
+StandardError=inherit
+`
+
+// checkInSandbox checks the new files as the service's user, with its environment, and in its
+// sandbox, including the operator's own drop-ins. work is a private directory.
+func (in *installation) checkInSandbox(ctx context.Context, work string, stderr io.Writer) error {
+	stage, output := filepath.Join(work, "etc"), filepath.Join(work, "check.log")
+	defer func() { _ = os.RemoveAll(stage) }()
+	if _, err := runTool(ctx, "cp", "-a", configDir+"/.", stage); err != nil {
+		return fmt.Errorf("install the hastate package first: %w", err)
+	}
+	for path, data := range in.files {
+		if filepath.Dir(path) == configDir {
+			if err := installedFile(path, data).write(filepath.Join(stage, filepath.Base(path))); err != nil {
+				return err
+			}
+		}
+	}
+	text, err := in.unitText(ctx)
+	if err != nil {
+		return err
+	}
+	text = strings.ReplaceAll(text, filepath.Join(configDir, envFile), filepath.Join(stage, envFile)) + fmt.Sprintf(checkOverrides, stage, output)
+	name := filepath.Base(work) + "-check.service"
+	path := filepath.Join("/run/systemd/system", name)
+	defer func() {
+		ctx := context.WithoutCancel(ctx)
+		_, _ = systemctl(ctx, "stop", name) // after Ctrl-C
+		_, _ = systemctl(ctx, "reset-failed", name)
+		_ = os.Remove(path)
+	}()
+	if err := (&hostFile{Data: []byte(text), Mode: 0o600}).write(path); err != nil {
+		return err
+	}
+	_, err = systemctl(ctx, "start", name)
+	said, _ := os.ReadFile(output)
+	var problems []error
+	for line := range strings.Lines(string(said)) {
+		if err == nil || strings.HasPrefix(line, "hanode: warning:") {
+			fmt.Fprint(stderr, line)
+		} else if !strings.HasPrefix(line, "See 'hanode --help'") {
+			problems = append(problems, errors.New(strings.TrimSpace(strings.TrimPrefix(line, "hanode: "))))
+		}
+	}
+	return cmp.Or(errors.Join(problems...), err)
+}
+
+// unitText returns the unit and its drop-ins, as they will be after the installation.
+func (in *installation) unitText(ctx context.Context) (string, error) {
+	if _, err := systemctl(ctx, "daemon-reload"); err != nil {
+		return "", err
+	}
+	fragment := serviceProperty(ctx, service, "FragmentPath")
+	if state := serviceProperty(ctx, service, "LoadState"); state != "loaded" {
+		return "", fmt.Errorf("%s is %s: install the hastate package, or see 'systemctl status hanode'", service, state)
+	}
+	dropIns := map[string]string{} // systemd applies them in the order of their names
+	for _, path := range append(strings.Fields(serviceProperty(ctx, service, "DropInPaths")), slices.Collect(maps.Keys(in.files))...) {
+		if _, planned := in.files[path]; !planned || filepath.Dir(path) == dropInDir {
+			dropIns[filepath.Base(path)] = path
+		}
+	}
+	dropIns[""] = fragment
+	var text strings.Builder
+	for _, name := range slices.Sorted(maps.Keys(dropIns)) {
+		data, planned := in.files[dropIns[name]]
+		if !planned {
+			var err error
+			if data, err = os.ReadFile(dropIns[name]); err != nil {
+				return "", err
+			}
+		}
+		text.WriteString(string(data) + "\n")
+	}
+	return text.String(), nil
+}
+
+// ollamaService and ollamaStore are those of Ollama's own installer.
+const ollamaService, ollamaStore = "ollama.service", "/usr/share/ollama/.ollama/models"
+
+// checkNeighbors refuses ports that another service has, or will take at the next boot.
+func (in *installation) checkNeighbors(ctx context.Context, stderr io.Writer) error {
+	o := in.options
+	for _, address := range []string{o.Listen, o.HTTPListen, o.APIListen, o.Gate.Listen} {
+		if owner := portOwner(address); owner != "" && owner != service {
+			return fmt.Errorf("%s is in use by %s: stop it, or choose another port in %s", address, owner, provision.ConfigFile)
+		}
+	}
+	if len(o.Child.Command) == 0 {
+		return nil
+	}
+	address := addressOf(o.Instances[0].Target)
+	owner, isOllama := portOwner(address), o.Instances[0].Kind == "ollama"
+	if owner == service {
+		owner = ""
+	}
+	if owner == "" && isOllama && strings.HasSuffix(address, ":11434") && serviceProperty(ctx, ollamaService, "UnitFileState") == "enabled" {
+		owner = ollamaService
+	}
+	if owner != "" {
+		return fmt.Errorf("the model server's address %s is in use by %s\nto use that server as it is, with its models, remove the child section from %s\n"+
+			"to let hanode start and restart the server, stop and disable the other one", address, owner, provision.ConfigFile)
+	}
+	pulled := func(store string) bool {
+		models, _ := os.ReadDir(filepath.Join(store, "manifests"))
+		return len(models) > 0
+	}
+	if isOllama && pulled(ollamaStore) && !pulled("/var/cache/hanode/.ollama/models") && serverVariable(o.Child.Command, in.variable, "OLLAMA_MODELS") == "" {
+		fmt.Fprintf(stderr, "hanode: warning: this server will not see the models that Ollama's own service has pulled. To use them, run "+
+			"'mv %s /srv/ollama && chown -R hanode: /srv/ollama', put OLLAMA_MODELS=/srv/ollama into %s, and install again\n", ollamaStore, envFile)
+	}
+	return nil
+}
+
+// portOwner names the service or process that listens on an address, or is empty.
+func portOwner(address string) string {
+	const listening = 0x0a
+	host, port, _ := net.SplitHostPort(address)
+	ip := net.ParseIP(strings.Replace(host, "localhost", "127.0.0.1", 1))
+	fs, err := procfs.NewDefaultFS()
+	if err != nil {
+		return ""
+	}
+	v4, _ := fs.NetTCP()
+	v6, _ := fs.NetTCP6() // IPv6 may be off
+	for _, socket := range slices.Concat(v4, v6) {
+		overlaps := host == "" || ip.IsUnspecified() || socket.LocalAddr.IsUnspecified() || socket.LocalAddr.Equal(ip)
+		if socket.St == listening && strconv.FormatUint(socket.LocalPort, 10) == port && overlaps {
+			return socketOwner(fs, socket.Inode)
+		}
+	}
+	return ""
+}
+
+func socketOwner(fs procfs.FS, inode uint64) string {
+	processes, _ := fs.AllProcs()
+	for _, p := range processes {
+		if files, _ := p.FileDescriptorTargets(); !slices.Contains(files, fmt.Sprintf("socket:[%d]", inode)) {
+			continue
+		}
+		groups, _ := p.Cgroups()
+		for _, group := range groups {
+			if name := filepath.Base(group.Path); strings.HasSuffix(name, ".service") && !strings.HasPrefix(name, "ssh") && !strings.HasPrefix(name, "user@") {
+				return name
+			}
+		}
+		name, _ := p.Comm()
+		return fmt.Sprintf("process %d (%q)", p.PID, name)
+	}
+	return "" // it has just exited
+}

@@ -1,0 +1,185 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/hastate/hastate/internal/backup/backupstore"
+	"github.com/hastate/hastate/internal/process/child"
+)
+
+var (
+	// cacheVariables name the directories that model servers and their libraries write to.
+	cacheVariables = []string{
+		"HF_HOME", "HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE", "TRANSFORMERS_CACHE", "HF_XET_CACHE", "MODELSCOPE_CACHE", "XDG_CACHE_HOME", "XDG_CONFIG_HOME",
+		"VLLM_CACHE_ROOT", "VLLM_CONFIG_ROOT", "SGLANG_CACHE_DIR", "OLLAMA_MODELS", "LLAMA_CACHE", "TORCH_HOME", "TORCH_EXTENSIONS_DIR",
+		"TORCHINDUCTOR_CACHE_DIR", "TRITON_CACHE_DIR", "CUDA_CACHE_PATH", "FLASHINFER_WORKSPACE_BASE", "TMPDIR", "HOME",
+	}
+	// The flags that name a directory to write to, a file to write to, and a model to read.
+	outputDirFlags  = []string{"--download-dir", "--slot-save-path", "--huggingface-hub-cache", "--crash-dump-folder"}
+	outputFileFlags = []string{"--log-file"}
+	modelFlags      = []string{"serve", "-m", "--model", "--model-path", "--model-id", "--model-repository", "--model-store", "--mmproj", "--tokenizer", "--chat-template-file"}
+	// With one of downloadFlags, llama.cpp's --model is where it saves the model.
+	downloadFlags = []string{"-mu", "--model-url", "-hf", "--hf-repo"}
+
+	// sandboxedPath matches a path, also after a flag's =, that the unit's ProtectHome or PrivateTmp hides.
+	sandboxedPath = regexp.MustCompile(`(?:^|=)(/(?:home|root|tmp|var/tmp)/.*)`)
+	// modelFile matches the files of a model directory that a server reads.
+	modelFile = regexp.MustCompile(`\.(?:safetensors|gguf|bin|pt|onnx|json|model)$`)
+)
+
+// pathsAfter returns the absolute paths that a command gives to any of the flags.
+func pathsAfter(command, flags []string) (paths []string) {
+	for i, word := range command {
+		flag, value, joined := strings.Cut(word, "=")
+		if !joined && i+1 < len(command) {
+			value = command[i+1]
+		}
+		if slices.Contains(flags, flag) && filepath.IsAbs(value) && !child.TakesModel([]string{value}) {
+			paths = append(paths, filepath.Clean(value))
+		}
+	}
+	return paths
+}
+
+// modelPaths returns the files and directories that must exist for the server to start.
+func modelPaths(command []string) []string {
+	if slices.ContainsFunc(command, func(word string) bool { return slices.Contains(downloadFlags, word) }) {
+		return nil
+	}
+	return pathsAfter(command, modelFlags)
+}
+
+// serverVariable returns a variable as the server gets it: from its command, or else from getenv.
+func serverVariable(command []string, getenv func(string) string, name string) string {
+	variables, _ := child.Unwrap(command)
+	for _, variable := range slices.Backward(variables) {
+		if value, ok := strings.CutPrefix(variable, name+"="); ok {
+			return value
+		}
+	}
+	return getenv(name)
+}
+
+// writableDirs returns the directories that the configuration has the node or its server write to,
+// apart from backups and from those that the unit provides.
+func writableDirs(o options, getenv func(string) string) []string {
+	dirs := append(pathsAfter(o.Child.Command, outputDirFlags), o.DataDir)
+	if len(o.Child.Command) > 0 {
+		for _, name := range cacheVariables {
+			dirs = append(dirs, serverVariable(o.Child.Command, getenv, name))
+		}
+		for _, file := range append(pathsAfter(o.Child.Command, outputFileFlags), o.Child.Log) {
+			dirs = append(dirs, filepath.Dir(file))
+		}
+	}
+	for i, dir := range dirs {
+		dirs[i] = filepath.Clean(dir)
+	}
+	slices.Sort(dirs)
+	return slices.DeleteFunc(slices.Compact(dirs), func(dir string) bool {
+		return !filepath.IsAbs(dir) || slices.Contains([]string{"/", "/tmp", "/var/tmp"}, dir) ||
+			strings.HasPrefix(dir+"/", "/var/lib/hanode/") || strings.HasPrefix(dir+"/", "/var/cache/hanode/")
+	})
+}
+
+// checkAccess reports what this process, which runs as the service does, cannot read or write.
+// A read-only cache may have all that the server needs, and backups are optional, so those are warnings.
+func checkAccess(ctx context.Context, o options, stderr io.Writer) error {
+	var errs []error
+	for _, path := range modelPaths(o.Child.Command) {
+		errs = append(errs, checkModel(path))
+	}
+	if _, program := child.Unwrap(o.Child.Command); len(program) > 0 {
+		errs = append(errs, checkProgram(program[0]))
+	}
+	for _, dir := range writableDirs(o, os.Getenv) {
+		if err := unix.Access(dir, unix.R_OK|unix.X_OK); err != nil {
+			errs = append(errs, unreadable(dir, err))
+		} else if err := unix.Access(dir, unix.W_OK); err != nil {
+			fmt.Fprintf(stderr, "hanode: warning: the service cannot write to %s (%v): run 'chown -R hanode: %[1]s'\n", dir, err)
+		}
+	}
+	if dir := backupDirOf(o); dir != "" {
+		store, err := backupstore.Open(backupstore.Config{Location: dir})
+		if err == nil {
+			err = store.CheckAccess(ctx, true)
+		}
+		if err != nil {
+			fmt.Fprintf(stderr, "hanode: warning: backups from this host will fail: %v\n", err)
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func checkModel(path string) error {
+	paths := []string{path}
+	entries, _ := os.ReadDir(path) // it may be a file
+	for _, entry := range entries {
+		if modelFile.MatchString(entry.Name()) {
+			paths = append(paths, filepath.Join(path, entry.Name()))
+		}
+	}
+	for _, path := range paths {
+		if err := unix.Access(path, unix.R_OK); err != nil {
+			return unreadable(path, err)
+		}
+	}
+	return nil
+}
+
+// checkProgram also checks a script's interpreter. That of a virtual environment is often a link into a home directory.
+func checkProgram(name string) error {
+	path, err := exec.LookPath(name)
+	if err != nil {
+		return err
+	}
+	file, err := os.Open(path)
+	if err != nil {
+		return nil // a binary need not be readable
+	}
+	defer func() { _ = file.Close() }()
+	head, _ := io.ReadAll(io.LimitReader(file, 256))
+	line, isScript := strings.CutPrefix(string(head), "#!")
+	if words := strings.Fields(line); isScript && len(words) > 0 {
+		if err := unix.Access(words[0], unix.X_OK); err != nil {
+			return fmt.Errorf("the interpreter of %s: %w", path, unreadable(words[0], err))
+		}
+	}
+	return nil
+}
+
+// unreadable explains why the service cannot use a path.
+func unreadable(path string, err error) error {
+	for range 8 { // EvalSymlinks would fail on the hidden part
+		target, err := os.Readlink(path)
+		if err != nil {
+			break
+		}
+		if !filepath.IsAbs(target) {
+			target = filepath.Join(filepath.Dir(path), target)
+		}
+		path = target
+	}
+	switch {
+	case sandboxedPath.MatchString(path):
+		return fmt.Errorf("the service's sandbox hides %s: use a path under /opt or /srv, or open the sandbox with 'systemctl edit hanode'", path)
+	case errors.Is(err, os.ErrNotExist):
+		return fmt.Errorf("%s does not exist", path)
+	}
+	return fmt.Errorf("the user hanode cannot read %s (%w): check its permissions, and those of its parent directories", path, err)
+}

@@ -1,0 +1,199 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build process
+
+package process
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"flag"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/hastate/hastate/testcluster/gguf"
+)
+
+var previousPackage = flag.String("previous-package", "", "the .deb of the last release, which the production tests upgrade")
+
+// hostedServer is a real model server on the hosts of a site.
+type hostedServer struct {
+	binds []string
+	// flags replace the page's --preset and command. Empty flags keep them.
+	flags, command string
+	// setup runs on each GPU host before the install, and pull after it.
+	setup, pull string
+	variables   []string
+}
+
+// readableDir is a temporary directory that the hosts' users can read.
+func readableDir(t *testing.T) string {
+	dir := t.TempDir()
+	if err := os.Chmod(dir, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+// prefixOf returns the directory that has a program's bin directory.
+func prefixOf(t *testing.T, program string) string {
+	if program == "" {
+		t.Skip("it needs a real model server: use make test-production")
+	}
+	path, err := filepath.EvalSymlinks(program)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return filepath.Dir(filepath.Dir(path))
+}
+
+func llamaCppOnHosts(t *testing.T) hostedServer {
+	model := filepath.Join(t.TempDir(), "model.gguf")
+	if err := cmp.Or(os.WriteFile(model, gguf.Scripted(), 0o644), os.Chmod(model, 0o644)); err != nil {
+		t.Fatal(err)
+	}
+	return hostedServer{binds: []string{prefixOf(t, *llamaServerPath) + ":/opt/llama.cpp", model + ":/srv/model.gguf"}, variables: []string{"LLAMA_ARG_THREADS=1"}}
+}
+
+// ollamaOnHosts gets its model only after the install, as with "ollama pull".
+func ollamaOnHosts(t *testing.T) hostedServer {
+	prefix, store := prefixOf(t, *ollamaPath), readableDir(t)
+	createModelWithTemplate(t, store, gguf.Scripted(), gguf.ScriptedOllamaTemplate)
+	return hostedServer{
+		binds: []string{prefix + ":/opt/ollama", store + ":/srv/registry"}, variables: []string{"OLLAMA_MODELS=/srv/ollama", "OLLAMA_NO_CLOUD=1"},
+		flags: "--preset ollama --model " + realModel + ":" + realTag, command: "/opt/ollama/bin/ollama serve",
+		pull: "mkdir -p /srv/ollama; cp -r /srv/registry/blobs /srv/registry/manifests /srv/ollama; chown -R hanode: /srv/ollama",
+	}
+}
+
+// TestProduction_Servers runs the page with each real server, from this package and from the last
+// release's. A client streams while each GPU host is upgraded, installed again and rebooted.
+func TestProduction_Servers(t *testing.T) {
+	for name, prepare := range map[string]func(*testing.T) hostedServer{"llamacpp": llamaCppOnHosts, "ollama": ollamaOnHosts} {
+		for from, deb := range map[string]string{"current": *packageFile, "previous": *previousPackage} {
+			t.Run(name+"/"+from, func(t *testing.T) {
+				if deb == "" {
+					t.Skip("it needs a package: use make test-production")
+				}
+				server := prepare(t)
+				s := newSite(t, deb, []int{1, 2, witnessHost}, server.binds...)
+				s.followPage(server, from == "current")
+				s.upgradeAndReboot()
+			})
+		}
+	}
+}
+
+// followPage sets the cluster up. Release 0.3.0 needs the model before the install, and cannot pass the drill with every server.
+func (s *site) followPage(server hostedServer, current bool) {
+	page := readProductionPage(s.t)
+	if server.flags != "" {
+		configure, _, _ := strings.Cut(page.configure, "-- /opt/")
+		page.configure = strings.Replace(configure, "--preset llamacpp", server.flags, 1) + "-- " + server.command
+	}
+	onServers := func(script string) { s.on(1, script+"\n:"); s.on(2, script+"\n:") }
+	onServers(server.setup)
+	if !current {
+		onServers(strings.ReplaceAll(server.pull, "/srv/ollama", "/var/cache/hanode/ollama") + "\ninstall -d -o hanode -g hanode /var/cache/hanode")
+		server.variables = strings.Fields(strings.ReplaceAll(strings.Join(server.variables, " "), "/srv/ollama", "/var/cache/hanode/ollama"))
+	}
+	s.on(operatorHost, page.configure+"\nprintf '%s\\n' "+strings.Join(server.variables, " ")+" | tee prod/10.0.0.{1,2}/node.env")
+	s.t.Log(s.on(operatorHost, page.install))
+	if current && server.pull != "" {
+		s.await(operatorHost, "hactl status", "ollama pull")
+		onServers(server.pull)
+	}
+	s.await(operatorHost, "hactl status", " serving ")
+	s.await(witnessHost, "ip address", "10.0.0.100")
+	if !current {
+		s.await(operatorHost, "hactl status", "1 of 1 eligible")
+		return
+	}
+	s.awaitHealthy()
+	lines, _ := strconv.Atoi(s.on(1, "since=$(date +%s); sleep 5; journalctl -q -u hanode --since @$since | wc -l"))
+	if lines > 4 {
+		s.t.Errorf("an idle server logs too much:\n%s", s.on(1, "journalctl -u hanode -n 12"))
+	}
+	drill := page.drill
+	if strings.Contains(server.flags, "--model") {
+		drill = strings.TrimSpace(drill) + " --probe-model " + realModel + ":" + realTag
+	}
+	s.expect(operatorHost, drill, 0, "stream:   survived")
+	s.awaitHealthy()
+}
+
+func (s *site) upgradeAndReboot() {
+	stop := s.stream()
+	for _, host := range []int{1, 2} {
+		server := "ps -o pid= --ppid $(pgrep -f '^hanode: guards')"
+		before := s.on(host, server)
+		s.on(host, "dpkg --force-confold -i /srv/hastate.deb; systemctl reload hanode")
+		if after := s.on(host, server); after != before {
+			s.t.Errorf("the upgrade of host %d replaced the model server %s with %s", host, before, after)
+		}
+	}
+	s.awaitHealthy()
+	for _, host := range []int{1, 2} {
+		s.on(operatorHost, installCommand(host, "--force"))
+		s.awaitHealthy()
+		s.reboot(host)
+		s.awaitHealthy()
+	}
+	stop()
+}
+
+var streamedWord = regexp.MustCompile(`"content": ?"[^"]`)
+
+// stream requests one completion after another through the virtual address, without retries, until
+// stop is called. Any that is not whole fails the test.
+func (s *site) stream() (stop func()) {
+	roots, pid, key := x509.NewCertPool(), s.pid(operatorHost), s.on(operatorHost, "cat prod/client-key")
+	roots.AppendCertsFromPEM([]byte(s.on(operatorHost, "cat prod/ca.pem")))
+	client := &http.Client{Timeout: patience, Transport: &http.Transport{
+		TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true,
+		DialContext: func(_ context.Context, _, address string) (net.Conn, error) {
+			return inNetworkOf(pid, net.Dial, address)
+		},
+	}}
+	complete := func(n int) error {
+		body := fmt.Sprintf(`{"model": "%s:%s", "stream": true, "max_tokens": 60, "messages": [{"role": "user", "content": "Story %d"}]}`, realModel, realTag, n)
+		req, _ := http.NewRequestWithContext(s.t.Context(), http.MethodPost, "https://10.0.0.100:8443/v1/chat/completions", strings.NewReader(body))
+		req.Header = http.Header{"Authorization": {"Bearer " + key}, "Content-Type": {"application/json"}}
+		resp, err := client.Do(req)
+		if err != nil {
+			return err
+		}
+		defer resp.Body.Close()
+		data, err := io.ReadAll(resp.Body)
+		if text := string(data); err != nil || !streamedWord.MatchString(text) || !strings.Contains(text, "data: [DONE]") || strings.Contains(text, `"error"`) || strings.Contains(text, `"abort"`) {
+			return fmt.Errorf("%s, %w: %s", resp.Status, err, text)
+		}
+		return nil
+	}
+	ctx, cancel := context.WithCancel(s.t.Context())
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		n, failed := 0, 0
+		for ; ctx.Err() == nil && failed < 10; n++ {
+			if err := complete(n); err != nil && s.t.Context().Err() == nil {
+				failed++
+				s.t.Errorf("stream %d: %v", n, err)
+			}
+		}
+		s.t.Logf("%d streams, %d failed", n, failed)
+	}()
+	stop = func() { cancel(); <-done }
+	s.t.Cleanup(stop)
+	return stop
+}

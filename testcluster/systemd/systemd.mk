@@ -1,0 +1,29 @@
+# SPDX-License-Identifier: Apache-2.0
+# The Makefile's targets for the tests on hosts with real systemd. They need root on Debian.
+
+HOST_IMAGE ?= $(TOOLS)/host-image
+PREVIOUS_RELEASE := a08b2259
+PACKAGE = GORELEASER=$(TOOLS)/goreleaser testcluster/systemd/package.sh
+PRODUCTION_TEST = go test -count=1 -tags process -timeout 90m -v ./testcluster/process
+PRODUCTION_ARGS = -args -host-image '$(abspath $(HOST_IMAGE))' -package $(TOOLS)/hastate.deb
+.PHONY: host-image production-package test-production test-production-quick
+test-production: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
+
+host-image:
+	@[ -d '$(HOST_IMAGE)' ] || command -v mmdebstrap >/dev/null || scripts/ci-packages.sh
+	@IMAGE='$(abspath $(HOST_IMAGE))' testcluster/systemd/hosts.sh image
+
+production-package: $(TOOLS)/goreleaser-$(GORELEASER_VERSION)
+	@$(PACKAGE) $(TOOLS)/hastate.deb
+
+$(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb: | $(TOOLS)/goreleaser-$(GORELEASER_VERSION)
+	@$(PACKAGE) $@ $(PREVIOUS_RELEASE)
+
+test-production-quick: host-image production-package ## as root: install, reload, reboot and purge on real systemd, with a fake model server
+	$(PRODUCTION_TEST) -run '^TestProduction_Install$$' $(PRODUCTION_ARGS)
+
+test-production: host-image production-package $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb testcluster/clients/node_modules/.package-lock.json ## the same, docs/production.md and upgrades with real servers; RUN=Servers/ollama
+	@llama='$(LLAMA_SERVER)' ollama='$(OLLAMA)'; \
+		llama=$${llama:-$$(scripts/model-server.sh llama-server)} && ollama=$${ollama:-$$(scripts/model-server.sh ollama)} && \
+		$(PRODUCTION_TEST) -run '^TestProduction_$(RUN)' $(PRODUCTION_ARGS) -previous-package $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb \
+		-nodejs "$$(command -v node)" -llama-server "$$llama" -ollama "$$ollama"
