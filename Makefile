@@ -223,3 +223,4 @@ bench-compare: ## this tree's nodes beside those of REF, by benchstat; REPETITIO
 
 include deploy/packages/release.mk
 include testcluster/clients/clients.mk
+include testcluster/scripted/scripted.mk

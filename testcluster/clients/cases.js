@@ -12,14 +12,15 @@ const textAndCall = { prompt: "#explain.", tools: true, want: { text: passage("i
 const json = { prompt: "#json.", json: true, want: { text: `{"words": " ${passage("json")}"}` } };
 
 // The server's response stops after the first event that contains `cut`, or before or after its headers.
+// A scripted engine (testcluster/scripted) stops generating at `holdAt` instead, or else at `cut`.
 // `holdOn` names the servers that cannot continue from there, so that only `resume: always` saves the request.
 const both = ["llamacpp", "ollama"];
-const shapes = {
-  "text, not streamed": { ...text, stream: false, cut: "before-headers" },
-  "reasoning, not streamed": { ...reasoning, stream: false, cut: "before-headers" },
-  "tool call, not streamed": { ...call, stream: false, cut: "before-headers" },
-  "JSON, not streamed": { ...json, stream: false, cut: "before-headers" },
-  "tool call, no output yet": { ...call, cut: "after-headers" },
+export const shapes = {
+  "text, not streamed": { ...text, stream: false, cut: "before-headers", holdAt: "text5" },
+  "reasoning, not streamed": { ...reasoning, stream: false, cut: "before-headers", holdAt: "thought5" },
+  "tool call, not streamed": { ...call, stream: false, cut: "before-headers", holdAt: "arg5" },
+  "JSON, not streamed": { ...json, stream: false, cut: "before-headers", holdAt: "json5" },
+  "tool call, no output yet": { ...call, cut: "after-headers", holdAt: "<think>" },
   "in text": { ...text, cut: "text5" },
   "after the last word": { ...text, cut: "text12" },
   "in reasoning": { ...reasoning, cut: "thought5", holdOn: ["ollama"] },
@@ -72,7 +73,7 @@ export function* cases(server) {
       if (client.runsTools && request.tools) want.text = `${want.text} ${passage("text")}`.trim();
       const c = { api, shape, stream: true, ...client, ...request, want };
       if ((c.helper && !c.stream) || (server === "ollama" && brokenOnOllama(c))) continue;
-      yield { ...c, needsHold: c.holdOn?.includes(server) || (server === "ollama" && noPrefillOnOllama(c)) };
+      yield { ...c, restartsReasoning: server === "ollama", needsHold: c.holdOn?.includes(server) || (server === "ollama" && noPrefillOnOllama(c)) };
     }
   }
 }

@@ -4,7 +4,7 @@
 // URL of a server.
 import assert from "node:assert/strict";
 import { cases } from "./cases.js";
-import { check, normalize } from "./check.js";
+import { check, classify, normalize } from "./check.js";
 
 function checkVectors(c, result, undisturbed) {
   const rounded = ({ vectors }) => vectors.map((vector) => Array.from(vector, (value) => Math.round(value * 100)).join());
@@ -31,9 +31,7 @@ async function run(c, mode, url) {
     if (c.inputs) checkVectors(c, result, await c.send({ ...c, url }));
     report("whole");
   } catch (error) {
-    // A TypeError or SyntaxError without a cause is a crash on a malformed response, not a reported failure.
-    const malformed = (error instanceof TypeError || error instanceof SyntaxError) && !error.cause;
-    report(error instanceof assert.AssertionError || malformed ? "wrong" : "error", String(error.message).replace(/\s+/g, " ").slice(0, 400));
+    report(...classify(error));
   }
 }
 

@@ -3,7 +3,7 @@
 //
 // Each takes a request {url, headers, prompt, stream, reason, tools, json} and a callback for deltas,
 // and returns the final {reasoning, text, calls} as the SDK assembled it. Embeddings take {inputs} and return {vectors}.
-// openaiChat and anthropicMessages also take {options} for the client, and {onArguments} for the deltas of tool calls.
+// The OpenAI and Anthropic functions also take {options} for the client, and {onArguments} for the deltas of tool calls.
 import assert from "node:assert/strict";
 import { createOpenAICompatible } from "@ai-sdk/openai-compatible";
 import Anthropic from "@anthropic-ai/sdk";
@@ -17,7 +17,7 @@ agents.setTracingDisabled(true);
 agents.setTraceProcessors([]);
 globalThis.AI_SDK_LOG_WARNINGS = false;
 
-const model = "tiny:v1";
+const model = process.env.MODEL_NAME ?? "tiny:v1";
 const apiKey = "test-key";
 const words = z.object({ words: z.string() });
 const schema = { type: "object", properties: { words: { type: "string" } }, required: ["words"], additionalProperties: false };
@@ -49,7 +49,7 @@ export async function openaiChat(r, delta) {
       reasoning += reasoningOf(part);
       delta("reasoning", reasoningOf(part));
       delta("text", part?.content);
-      if (part?.tool_calls) r.onArguments?.();
+      if (part?.tool_calls) r.onArguments?.(part.tool_calls[0]?.function?.arguments);
     }
     completion = await stream.finalChatCompletion();
     assert.equal(ids.size, 1, "the completion ID changed");
@@ -91,6 +91,7 @@ export async function openaiResponses(r, delta) {
       if (event.type === "error" || event.type === "response.failed") throw new Error(JSON.stringify(event));
       if (event.sequence_number !== undefined) assert.equal(event.sequence_number, ++sequence, "a gap in the sequence numbers");
       if (event.response) ids.add((response = event.response).id);
+      if (event.type === "response.function_call_arguments.delta") r.onArguments?.(event.delta);
       if (event.type === "response.output_text.delta") delta("text", event.delta);
       if (/^response\.reasoning.*\.delta$/.test(event.type)) delta("reasoning", event.delta);
     }
@@ -98,6 +99,7 @@ export async function openaiResponses(r, delta) {
     assert.equal(ids.size, 1, "the response ID changed");
   } else {
     response = await api.create(body);
+    if (response.error) throw new Error(JSON.stringify(response.error));
   }
   assert.equal(response.status, "completed");
   return {
@@ -117,13 +119,14 @@ export async function anthropicMessages(r, delta) {
     messages: messages(r),
     thinking: r.reason && { type: "enabled", budget_tokens: 1024 },
     tools: r.tools && [{ ...record, input_schema: schema }],
+    output_config: r.json && { format: { type: "json_schema", schema } },
   };
   const message = await (r.stream
     ? api
         .stream(body)
         .on("text", (text) => delta("text", text))
         .on("thinking", (text) => delta("reasoning", text))
-        .on("inputJson", () => r.onArguments?.())
+        .on("inputJson", (json) => r.onArguments?.(json))
         .finalMessage()
     : api.create(body));
   assert.equal(message.stop_reason, r.tools ? "tool_use" : "end_turn");

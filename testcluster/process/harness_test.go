@@ -35,8 +35,14 @@ const patience = 60 * time.Second
 // eventually asks until check returns nil.
 func eventually(t *testing.T, what string, check func() error) {
 	t.Helper()
-	deadline := time.Now().Add(patience)
-	tick := time.NewTicker(20 * time.Millisecond)
+	eventuallyWithin(t, patience, what, check)
+}
+
+// eventuallyWithin is eventually with another timeout. It polls less often for a longer one.
+func eventuallyWithin(t *testing.T, timeout time.Duration, what string, check func() error) {
+	t.Helper()
+	deadline := time.Now().Add(timeout)
+	tick := time.NewTicker(timeout / 3000)
 	defer tick.Stop()
 	for {
 		err := check()
@@ -44,7 +50,7 @@ func eventually(t *testing.T, what string, check func() error) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("%s: not within %v: %v", what, patience, err)
+			t.Fatalf("%s: not within %v: %v", what, timeout, err)
 		}
 		<-tick.C
 	}

@@ -1,0 +1,104 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The tokens that a scripted vLLM or SGLang generates in place of a model's forward pass.
+
+The keywords and responses are those of gguf.Scripted, so the same client cases run on every server. Like a model,
+the script continues a response that ends the prompt, and otherwise starts over.
+
+A prompt with "hold TAG at WORD" pauses its request after WORD for as long as the file $SCRIPT_DIR/hold exists.
+The engine then appends "TAG PID" to $SCRIPT_DIR/held.
+"""
+
+import os
+import random
+import re
+from collections.abc import Sequence
+from pathlib import Path
+
+from tokenizers import Tokenizer
+
+ASSISTANT = "<|im_start|>assistant\n"
+END = "<|im_end|>"
+PASSAGES = ("text", "thought", "json", "arg", "intro")
+WORDS = 12
+STEP_SECONDS = 0.01
+
+
+def passage(word: str) -> str:
+    """Returns numbered words in random case, so that two generations differ."""
+    return " ".join(f"{random.choice((word, word.upper()))}{n}" for n in range(1, WORDS + 1))
+
+
+def compose(prompt: str) -> tuple[str, str]:
+    """Returns the reasoning and the answer that the keywords in the prompt select."""
+    call = f'<tool_call>\n{{"name": "record", "arguments": {{"words": " {passage("arg")}"}}}}\n</tool_call>'
+    if "#result" in prompt:
+        return "", passage("text")
+    if "#explain" in prompt:
+        return "", f"{passage('intro')}\n{call}"
+    if "#call" in prompt:
+        return "", call
+    if "#json" in prompt:
+        return "", f'{{"words": " {passage("json")}"}}'
+    return passage("thought") if "#reason" in prompt else "", passage("text")
+
+
+def remainder(script: str, written: str) -> str | None:
+    """Returns what follows written in script, ignoring case and white space, or None if it is not a prefix."""
+    match = re.match("".join(r"\s*" + re.escape(c) for c in written if not c.isspace()), script, re.IGNORECASE)
+    if not match:
+        return None
+    rest = script[match.end() :]
+    return rest[min(len(written) - len(written.rstrip()), len(rest) - len(rest.lstrip())) :]
+
+
+def plan(prompt: str) -> tuple[str, str]:
+    """Returns the text to generate after prompt, and the whole answer without its reasoning."""
+    head, header, written = prompt.rpartition(ASSISTANT)
+    reasoning, answer = compose(head if header else prompt)
+    whole = f"<think>\n{reasoning}\n</think>\n\n{answer}"
+    if not header:  # a completion
+        start = re.search(r"text1(?!\d)", prompt, re.IGNORECASE)
+        whole, written = answer, prompt[start.start() :] if start else ""
+    elif "</think>" in written:
+        whole, written = f"\n\n{answer}", written.partition("</think>")[2]
+    rest = remainder(whole, written)
+    return whole if rest is None else rest, answer
+
+
+def control_file(name: str) -> Path:
+    return Path(os.environ["SCRIPT_DIR"], name)
+
+
+class Script:
+    """The state of one request."""
+
+    def __init__(self, tokenizer: Tokenizer, prompt_ids: Sequence[int]) -> None:
+        self.tokenizer = tokenizer
+        self.length = len(prompt_ids)  # of the prompt and the output
+        self.output = ""
+        self.end: int = tokenizer.token_to_id(END)
+        prompt = tokenizer.decode(list(prompt_ids), skip_special_tokens=False)
+        self.queue, self.answer = ([*tokenizer.encode(text).ids, self.end] for text in plan(prompt))
+        self.hold = re.search(r"hold (\w+) at (\S+)", prompt)
+        self.at_cut = False
+
+    def choices(self) -> tuple[int, int]:
+        """Returns the next token, and the token that restarts the answer if a grammar forbids it."""
+        return self.queue[0] if self.queue else self.end, self.answer[0]
+
+    def advance(self, token: int) -> None:
+        """Records the token that was sampled."""
+        self.queue = (self.queue if token == self.choices()[0] else self.answer)[1:]
+        self.length += 1
+        self.output += self.tokenizer.decode([token], skip_special_tokens=False).lower()
+        if self.hold and self.hold[2] in self.output:
+            self.at_cut = control_file("hold").exists()
+            if self.at_cut:
+                with control_file("held").open("a") as held:
+                    print(self.hold[1], os.getpid(), file=held)
+            self.hold = None
+
+    def held(self) -> bool:
+        """Reports whether the scheduler must skip this request."""
+        self.at_cut = self.at_cut and control_file("hold").exists()
+        return self.at_cut

@@ -1,0 +1,23 @@
+# SPDX-License-Identifier: Apache-2.0
+# The Makefile's targets for the tests with real vLLM and SGLang. See docs/real-servers.md.
+
+SCRIPTED := testcluster/scripted
+.PHONY: test-vllm test-sglang lint-scripted
+test-vllm test-sglang: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
+
+# The tests build these programs in a network namespace, where no module can be downloaded.
+ISOLATED_TEST = go list -deps ./cmd/... ./examples/fakeengine >/dev/null && \
+	go test -count=1 -tags process -timeout 60m -exec $(abspath $(SCRIPTED))/isolated.sh -v ./testcluster/process
+# $(call server_env,NAME,DIRECTORY): that directory, or else the one that install.sh fills.
+server_env = $(if $(2),echo '$(abspath $(2))',NEWEST='$(NEWEST)' $(SCRIPTED)/install.sh $(1))
+MATRIX_ARGS = -args -nodejs "$$(command -v node)" $(if $(RECORD),-record)
+
+test-vllm: $(CLIENTS)/node_modules/.package-lock.json ## every kind of request in every fault of a real vLLM: tables; RUN=init/pause, NEWEST=1, RECORD=1, VLLM_ENV
+	@env=$$($(call server_env,vllm,$(VLLM_ENV))) && $(ISOLATED_TEST) -run '^TestVLLM$$/$(RUN)' $(MATRIX_ARGS) -vllm-env "$$env"
+
+test-sglang: $(CLIENTS)/node_modules/.package-lock.json ## the same with SGLang; SGLANG_ENV
+	@env=$$($(call server_env,sglang,$(SGLANG_ENV))) && $(ISOLATED_TEST) -run '^TestSGLang$$/$(RUN)' $(MATRIX_ARGS) -sglang-env "$$env"
+
+lint-scripted: ## ruff, mypy and shellcheck on the scripted vLLM and SGLang
+	@python=$$(python/scripts/environment.sh) && cd $(SCRIPTED) && shellcheck ./*.sh && \
+		"$$python" -m ruff check -q --no-cache && "$$python" -m ruff format -q --no-cache --diff && "$$python" -m mypy --cache-dir $(TOOLS)/mypy-cache
