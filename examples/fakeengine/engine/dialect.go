@@ -43,6 +43,8 @@ type dialect struct {
 	open  bool
 	// numb: SIGTERM stops the engine, and so the requests that may finish.
 	numb bool
+	// failsOnStop: without a grace period, SIGTERM ends the running requests with errors.
+	failsOnStop bool
 	// queue bounds the requests that wait; 0: it has no bound.
 	queue int
 	// chunk is how many tokens of a prompt are read in one step; 0: all.

@@ -204,17 +204,22 @@ func (e *Engine) close() {
 
 // Stop ends it as SIGTERM ends the real server, and waits for it. When ctx ends first it is killed.
 func (e *Engine) Stop(ctx context.Context) error {
+	timeout := e.cfg.Grace
 	e.core.locked(func() {
 		e.core.closing = true
+		if e.dialect.failsOnStop && timeout == 0 {
+			e.core.sched.dropAll(errDead)
+			timeout = 2 * time.Second // to send the errors
+		}
 		if e.dialect.numb {
 			e.core.fault.Hang = HangEngine
 		}
 	})
-	if e.cfg.Grace > 0 {
+	if timeout > 0 {
 		e.mu.Lock()
 		web := e.servers[apiPort]
 		e.mu.Unlock()
-		grace, cancel := context.WithTimeout(ctx, e.cfg.Grace)
+		grace, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		stop := context.AfterFunc(e.ctx, cancel)
 		defer stop()

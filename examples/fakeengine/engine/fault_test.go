@@ -153,7 +153,7 @@ func TestStop(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"vllm", "ollama"} {
 		t.Run(name+" cuts", func(t *testing.T) {
-			e := start(t, Config{Dialect: name})
+			e := start(t, Config{Dialect: name, Grace: map[string]time.Duration{"vllm": -1}[name]})
 			cutStream(t, e, func() { must(t, e.Stop(t.Context())) })
 		})
 	}

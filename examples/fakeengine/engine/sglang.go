@@ -14,7 +14,7 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
-// SGLang, as of 0.5.
+// SGLang 1.0. TestRecordings compares this dialect with the real server.
 //
 // Verified in its source:
 //   - /health and /health_generate have the engine make one token, look once a second whether it has done
@@ -66,12 +66,14 @@ func routeSGLang(e *Engine) http.Handler {
 	mux.HandleFunc("GET /get_weight_version", func(w http.ResponseWriter, _ *http.Request) {
 		writeJSON(w, http.StatusOK, object{"weight_version": e.current().digest})
 	})
-	mux.HandleFunc("GET /v1/loads", func(w http.ResponseWriter, r *http.Request) {
-		if e.core.sync(r.Context()) != nil {
-			return // only the scheduler knows, between two steps
-		}
+	mux.HandleFunc("GET /v1/loads", func(w http.ResponseWriter, _ *http.Request) {
 		t := e.core.tally()
-		writeJSON(w, http.StatusOK, object{"version": "0.5.9", "loads": []object{{"dp_rank": 0, "num_running_reqs": t.Running, "num_waiting_reqs": t.Waiting}}})
+		e.core.read(func() {
+			if e.core.fault.Hang != "" { // it reads what the scheduler published last
+				t = e.core.shown
+			}
+		})
+		writeJSON(w, http.StatusOK, object{"version": "1.0.1", "loads": []object{{"dp_rank": 0, "num_running_reqs": t.Running, "num_waiting_reqs": t.Waiting}}})
 	})
 	mux.HandleFunc("POST /generate", e.serveGenerateSGLang)
 	mux.HandleFunc("POST /update_weights_from_disk", func(w http.ResponseWriter, r *http.Request) {
@@ -219,5 +221,7 @@ func (e *Engine) pageSGLang(p *page, t tally) {
 	p.one("sglang:prompt_tokens_total", "counter", "Number of prefill tokens processed.", float(t.Read))
 	p.one("sglang:generation_tokens_total", "counter", "Number of generation tokens processed.", float(t.Written))
 	p.one("sglang:num_requests_total", "counter", "Number of requests processed.", float(t.Finished))
-	p.one("sglang:num_aborted_requests_total", "counter", "Number of requests aborted.", float(t.Failed))
+	if t.Failed > 0 {
+		p.one("sglang:num_aborted_requests_total", "counter", "Number of requests aborted.", float(t.Failed))
+	}
 }

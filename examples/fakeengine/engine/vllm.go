@@ -9,7 +9,7 @@ import (
 	"strconv"
 )
 
-// vLLM, as of 0.11 and later (the V1 engine).
+// vLLM 0.36. TestRecordings compares this dialect with the real server.
 //
 // Verified in its source:
 //   - /health is 200 while it sleeps and while the engine hangs; 503 only when the engine's process
@@ -23,10 +23,10 @@ import (
 //   - The port is bound early and refuses connections until the model is loaded.
 //
 // Reported: a request to an engine that sleeps crashes it (vllm#14311, #15483); /sleep gives requests that
-// run the finish_reason abort (#45520); SIGTERM cuts streams unless --shutdown-timeout is given (#43208).
+// run the finish_reason abort (#45520).
 var vllm = dialect{
 	ports:   map[string]func(*Engine) http.Handler{apiPort: routeVLLM},
-	metrics: "/metrics", fail: failOpenAI, options: []string{optionSleep, optionLoad}, chunk: 64,
+	metrics: "/metrics", fail: failOpenAI, options: []string{optionSleep, optionLoad}, chunk: 64, failsOnStop: true,
 }
 
 // vllmCache is how many tokens the KV cache has room for.
@@ -49,8 +49,13 @@ func routeVLLM(e *Engine) http.Handler {
 	}
 	mux.HandleFunc("GET /health", health)
 	mux.HandleFunc("GET /ping", health)
+	mux.HandleFunc("GET /health_generate", func(w http.ResponseWriter, r *http.Request) {
+		if f := e.Fault(); f.Dead || f.Sleep || e.core.sync(r.Context()) != nil {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+	})
 	mux.HandleFunc("GET /version", func(w http.ResponseWriter, _ *http.Request) {
-		writeJSON(w, http.StatusOK, object{"version": "0.11.0"})
+		writeJSON(w, http.StatusOK, object{"version": "0.36.0"})
 	})
 	mux.HandleFunc("GET /load", func(w http.ResponseWriter, _ *http.Request) {
 		load := 0 // also under load, without the flag
@@ -62,6 +67,9 @@ func routeVLLM(e *Engine) http.Handler {
 	mux.HandleFunc("GET /metrics", e.metricsPage(e.pageVLLM))
 	if e.has(optionSleep) {
 		mux.HandleFunc("POST /sleep", e.serveSleep)
+		mux.HandleFunc("POST /abort_requests", func(http.ResponseWriter, *http.Request) {
+			e.core.locked(func() { e.core.sched.dropAll(errAborted) })
+		})
 		mux.HandleFunc("POST /wake_up", e.serveWake)
 		mux.HandleFunc("GET /is_sleeping", func(w http.ResponseWriter, r *http.Request) {
 			if e.core.sync(r.Context()) == nil {
