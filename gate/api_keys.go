@@ -56,8 +56,8 @@ func (g *Gate) reloadKeys(ctx context.Context) {
 	}
 }
 
-// authenticate replaces a client's key with its name. Health checks and CORS preflights need no
-// key, because load balancers and browsers send none.
+// authenticate replaces a client's key with its name. Health checks, CORS preflights and a
+// server's web page need no key, because load balancers and browsers send none.
 func (s *screening) authenticate() *failure {
 	g, x, r := s.Gate, s.x, s.r
 	if x.peer {
@@ -74,7 +74,7 @@ func (s *screening) authenticate() *failure {
 	}
 	r.Header.Set(headerClient, x.keyName) // for the client limits
 	empty := r.ContentLength == 0 && r.Method != http.MethodPost && r.Header.Get("Upgrade") == ""
-	if x.keyName != "" || empty && (isPreflight(r) || x.HealthCheck) {
+	if x.keyName != "" || empty && (isPreflight(r) || x.HealthCheck || inference.WebPage(r.Method, x.ServerPath) && g.cfg.kindOf(x.Group).WebPage) {
 		return nil
 	}
 	return g.unauthorized(x)

@@ -72,14 +72,14 @@ func (x *exchange) acceptBalanced(r *http.Request) {
 }
 
 // allowBalancing lets a client's request go to any server.
-func (g *Gate) allowBalancing(x *exchange) {
+func (g *Gate) allowBalancing(x *exchange, header http.Header) {
 	body, _ := x.body.whole(x.length)
 	if x.MayStore && g.mayStore(x.Group) {
 		return // the next turn will look for it on the primary
 	}
 	x.idempotent, x.balanced, x.fallback = true, &balanceState{}, cmp.Or(x.fallback, &fallbackState{})
 	if x.Generates {
-		x.balanced.key = x.Dialect.Conversation(body)
+		x.balanced.key = x.Dialect.Conversation(header, body)
 		x.balanced.conversation = hex.EncodeToString(x.balanced.key[:8])
 	} else {
 		_, _ = rand.Read(x.balanced.key[:]) // it never fails

@@ -63,6 +63,7 @@ func TestClientConn_Headers(t *testing.T) {
 	}
 	res := v.receives("POST", "ok")
 	res.Header.Del("Date")
+	res.Header.Del(headerRequestID)
 	want := `map[Set-Cookie:[a b] X-Ha-Epoch:[7]] map[Sum:[7]]`
 	if got := fmt.Sprint(res.Header, " ", res.Trailer); got != want {
 		t.Errorf("%s, not %s", got, want)

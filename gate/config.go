@@ -243,6 +243,8 @@ type Config struct {
 	// Inference reports whether a group's instances are inference servers, which makes resume.Auto its
 	// default. It must not block, and may be nil.
 	Inference func(group string) bool
+	// Kind returns the Instance.Kind that all instances of a group share, or "". It must not block, and may be nil.
+	Kind func(group string) string
 	// Model identifies the model version of a node's instance. A response continues only on the same
 	// one. It must not block. If it is nil, all instances count as equal.
 	Model func(group, node string) string

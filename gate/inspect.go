@@ -11,6 +11,7 @@ import (
 
 	"github.com/hastate/hastate/gate/internal/reqinfo"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/servers"
 )
 
 // inspect completes the request's Info. It reads the body only if the route acts on its content.
@@ -37,7 +38,7 @@ func (s *screening) inspect() *failure {
 	case required && !whole:
 		return s.notBuffered(x.body, "a request whose response is stored")
 	case whole && !x.body.once && s.unreadable == nil:
-		x.SetBody(data, s.fields)
+		x.SetBody(data, s.fields, s.cfg.kindOf(x.Group))
 		if x.ModelName == "" {
 			x.ModelName, _ = s.fields.Model(s.r.Header.Get("Content-Type"), data) // only a route by model refuses an ambiguous one
 		}
@@ -45,6 +46,14 @@ func (s *screening) inspect() *failure {
 		x.Kept = whole && !x.body.once
 	}
 	return nil
+}
+
+// kindOf returns what is known about the servers of a group.
+func (c *Config) kindOf(group string) servers.Kind {
+	if c.Kind == nil {
+		return servers.Kind{}
+	}
+	return servers.Of(c.Kind(group))
 }
 
 // readBody buffers the whole body if there is room, and otherwise only while wanted, which may be

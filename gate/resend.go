@@ -42,7 +42,7 @@ func (g *Gate) classify(x *exchange, out *http.Request) {
 		x.allowFallback(out)
 	}
 	if x.Balance != "" && x.Stateless && !x.Pinned {
-		g.allowBalancing(x)
+		g.allowBalancing(x, out.Header)
 	}
 }
 

@@ -181,6 +181,7 @@ func (g *Gate) done(x *exchange, r *http.Request, w *reply, broken bool) {
 	x.spans.end(x, code, broken)
 	x.judge(w.Header(), broken)
 	if g.cfg.AccessLog {
-		logAccess(g.log, x, r, code, w.bytes, broken)
+		identify(w.Header(), r.Header) // the client may have left before the response
+		logAccess(g.log.With("request_id", w.Header().Get(headerRequestID)), x, r, code, w.bytes, broken)
 	}
 }

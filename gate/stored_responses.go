@@ -172,7 +172,7 @@ func (s *storedCall) expand(out *http.Request) (*responses.Turn, error) {
 	if err := fields.Scan(data); err != nil {
 		return nil, badRequest(err)
 	}
-	x.SetBody(data, &fields)
+	x.SetBody(data, &fields, s.cfg.kindOf(x.Group))
 	return turn, nil
 }
 

@@ -241,5 +241,5 @@ func (s *streamReader) reason(err error, drained bool) string {
 	if why != "" {
 		text += "; not resumed: " + why
 	}
-	return text
+	return "connection lost: " + text // agents decide by these words whether to retry
 }

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	lostText    = `"stream aborted: the primary was lost"`
+	lostText    = `"connection lost: stream aborted: the primary was lost"`
 	lostDetail  = `{"code":"primary_unavailable","message":` + lostText + `,"param":null,"type":"server_error"}`
 	lostRPC     = "event: message\n" + `data: {"error":{"code":-32603,"message":` + lostText + `},`
 	rpcProgress = "event: message\r\n" + `data: {"jsonrpc":"2.0","method":"notifications/progress"}` + "\r\n\r\n"

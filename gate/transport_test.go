@@ -97,6 +97,7 @@ func oneWay(t *testing.T, answer string, beside, small bool) string {
 		if _, err := http.ParseTime(res.Header.Get("Date")); err == nil {
 			res.Header.Set("Date", "now")
 		}
+		res.Header.Del(headerRequestID)
 		fmt.Fprintln(&seen, res.StatusCode, res.ContentLength, res.TransferEncoding, res.Close, res.Header, announced, res.Trailer, string(body), err)
 		if res.Close || err != nil {
 			break

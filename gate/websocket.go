@@ -27,6 +27,9 @@ func (w *reply) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	if err != nil {
 		return nil, nil, err
 	}
+	if !exchangeOf(w.ctx).peer { // the reverse proxy adds the server's headers only after this
+		identify(w.Header(), w.request.Header)
+	}
 	context.AfterFunc(w.ctx, func() { _ = conn.Close() })
 	return &socket{conn, w.patience.limit}, buffered, nil
 }

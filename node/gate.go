@@ -64,7 +64,7 @@ func (n *Node) openGate() error {
 	}
 	cfg := gate.Config{Settings: n.cfg.Gate.Settings, Node: n.cfg.NodeID, Cluster: groupsSeen{n}, Logger: n.log, Candidates: groupsSeen{n}.candidates}
 	cfg.Inference, cfg.Model = groupsSeen{n}.inference, groupsSeen{n}.model
-	cfg.Members = groupsSeen{n}.members
+	cfg.Members, cfg.Kind = groupsSeen{n}.members, groupsSeen{n}.kind
 	cfg.Traffic, cfg.ClusterID = &n.traffic, n.dir.Identity.ClusterID
 	// Waiting for a restore is not a loss of quorum: the local instance may have the wrong model.
 	cfg.Quorum = func() bool { _, leader := n.Leader(); return leader != "" || n.discovery.CheckRestored() != nil }

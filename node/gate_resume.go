@@ -21,6 +21,20 @@ func (s groupsSeen) inference(group string) bool {
 	return slices.ContainsFunc(s.n.machine.Instances(group), func(in *pb.Instance) bool { return instance.IsInferencePreset(in.GetEngine()) })
 }
 
+// kind implements gate.Config.Kind.
+func (s groupsSeen) kind(group string) (kind string) {
+	for _, in := range s.n.machine.Instances(group) {
+		switch engine := in.GetEngine(); {
+		case engine == "": // its node has not reached it yet
+		case kind != "" && engine != kind:
+			return ""
+		default:
+			kind = engine
+		}
+	}
+	return kind
+}
+
 // model implements gate.Config.Model. A server that is down or has failed reports no model, or one
 // without its digest.
 func (s groupsSeen) model(group, node string) string {

@@ -30,6 +30,10 @@ type Kind struct {
 	// LocalHostOnly is set if the server, on loopback, responds with 403 to a Host header that is
 	// not a local name.
 	LocalHostOnly bool
+	// NoActingTools is set if the server never runs a tool with side effects, such as mcp, in the Responses API.
+	NoActingTools bool
+	// WebPage is set if the server has a chat page that it serves without a key.
+	WebPage bool
 	// HidesSleep is set if the server does not report that it is asleep.
 	HidesSleep bool
 
@@ -98,12 +102,12 @@ var table = []Kind{
 		Init:     Init{ProbePath: chatPath, LoopbackFlag: "--hostname"},
 	},
 	{
-		Name: "llamacpp", OpenAI: true, Owners: []string{"llamacpp"}, StoresNothing: true,
+		Name: "llamacpp", OpenAI: true, Owners: []string{"llamacpp"}, StoresNothing: true, NoActingTools: true, WebPage: true,
 		Capacity: Capacity{Paths: []string{"/props"}, Read: field("total_slots"), Fixed: true},
 		Init:     Init{ProbePath: chatPath, MetricsFlag: "--metrics", Launchers: []string{"llama-server"}, QuietFlag: []string{"--log-verbosity", "2"}},
 	},
 	{
-		Name: "ollama", OpenAI: true, Owners: []string{"library"}, StoresNothing: true, LocalHostOnly: true,
+		Name: "ollama", OpenAI: true, Owners: []string{"library"}, StoresNothing: true, NoActingTools: true, LocalHostOnly: true,
 		Init: Init{ProbePath: chatPath, BlindCanary: true, NeedsModel: true},
 	},
 	{Name: "mlserver", GRPC: GRPCPort{Port: "8081", HTTPPort: "8080", Flag: "MLSERVER_GRPC_PORT"}, Init: Init{ProbePath: oipReadyPath}},

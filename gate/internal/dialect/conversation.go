@@ -5,6 +5,7 @@ package dialect
 import (
 	"crypto/sha256"
 	"io"
+	"net/http"
 	"strings"
 
 	"github.com/tidwall/gjson"
@@ -18,10 +19,22 @@ const rawPromptBytes = 4 << 10
 // assistantTurns start the model's turn in common chat templates.
 var assistantTurns = []string{"|>assistant", "<|assistant|>", "<start_of_turn>model", "[/INST]", "<｜Assistant｜>", "\nAssistant:", "### Response:"}
 
+// sessionHeaders carry the session ID of Claude Code, Codex, opencode, pi and other agents.
+var sessionHeaders = []string{"X-Claude-Code-Session-Id", "Session-Id", "Session_id", "X-Session-Id", "X-Session-Affinity"}
+
+// subagentHeader tells apart the conversations within one session of Claude Code.
+const subagentHeader = "X-Claude-Code-Agent-Id"
+
 // Conversation returns a digest that all turns of a conversation share: that of prompt_cache_key,
-// or of the input before the model's first response.
-func (d *Dialect) Conversation(body []byte) [sha256.Size]byte {
-	if key := gjson.GetBytes(body, "prompt_cache_key").Str; key != "" {
+// of the client's session ID, or of the input before the model's first response.
+func (d *Dialect) Conversation(header http.Header, body []byte) [sha256.Size]byte {
+	key := gjson.GetBytes(body, "prompt_cache_key").Str
+	for _, name := range sessionHeaders {
+		if id := header.Get(name); key == "" && id != "" {
+			key = id + header.Get(subagentHeader)
+		}
+	}
+	if key != "" {
 		return sha256.Sum256([]byte(key))
 	}
 	field, hash := d.Input[len(d.Input)-1], sha256.New()

@@ -3,6 +3,7 @@
 package dialect
 
 import (
+	"net/http"
 	"strings"
 	"testing"
 )
@@ -21,10 +22,31 @@ func TestConversation(t *testing.T) {
 		{Completions, `{"prompt":"LONG ID<|im_start|>assistant"}`, `{"prompt":"LONG ID<|im_start|>assistant a b<|im_start|>assistant"}`},
 	} {
 		key := func(body, id string) [32]byte {
-			return c.dialect.Conversation([]byte(strings.NewReplacer("LONG", strings.Repeat("x", 1e4), "ID", id).Replace(body)))
+			return c.dialect.Conversation(nil, []byte(strings.NewReplacer("LONG", strings.Repeat("x", 1e4), "ID", id).Replace(body)))
 		}
 		if key(c.first, "1") != key(c.later, "1") || key(c.first, "1") == key(c.first, "2") {
 			t.Errorf("wrong key for %s", c.first)
 		}
+	}
+}
+
+func TestConversation_SurvivesCompaction(t *testing.T) {
+	key := func(first string, header ...string) [32]byte {
+		h := http.Header{}
+		for i := 0; i < len(header); i += 2 {
+			h.Set(header[i], header[i+1])
+		}
+		return Messages.Conversation(h, []byte(`{"messages":[{"role":"user","content":"`+first+`"}]}`))
+	}
+	for _, name := range []string{"x-claude-code-session-id", "session-id", "session_id", "x-session-id", "x-session-affinity"} {
+		if key("task", name, "1") != key("summary", name, "1") {
+			t.Errorf("%s: the compacted conversation has another key", name)
+		}
+		if key("task", name, "1") == key("task", name, "2") {
+			t.Errorf("%s: two sessions share a key", name)
+		}
+	}
+	if key("task", "x-claude-code-session-id", "1") == key("task", "x-claude-code-session-id", "1", "x-claude-code-agent-id", "a") {
+		t.Error("a subagent has the key of its session")
 	}
 }

@@ -15,8 +15,12 @@ import (
 type fieldRule int
 
 const (
-	// unsupported fields prevent resumption. Every field that is not listed is unsupported.
-	unsupported fieldRule = iota
+	// unlisted fields are continuable, unless their name suggests otherwise: see ruleFor.
+	unlisted fieldRule = iota
+	// unsupported fields prevent resumption.
+	unsupported
+	// constraining fields set a grammar, which starts at the first generated token. They allow only a replay.
+	constraining
 	// replayable fields allow only a replay: the same request again, checked against what the client has.
 	replayable
 	// continuable fields also allow a continuation: the output so far is appended to the prompt.
@@ -37,14 +41,12 @@ func (f fieldRules) with(rule fieldRule, names string) fieldRules {
 // limits are the fields that count generated tokens. A continuation subtracts the tokens already sent.
 var limits = []string{"max_tokens", "max_completion_tokens", "max_output_tokens", "n_predict", "num_predict", "min_tokens"}
 
-// commonFields is the allow list, checked against the source of vLLM, SGLang, llama.cpp, Ollama and TGI.
-// It omits fields that add per-token output (logprobs, token IDs), select several answers, or refer
-// to state on one server (sessions, KV transfer).
+// commonFields follows the source of vLLM, SGLang, llama.cpp, Ollama and TGI, and the OpenAI and Anthropic SDKs.
 var commonFields = fieldRules{}.with(continuable, strings.Join(limits, " ")).
 	// The input. Each dialect checks the values that matter.
 	with(continuable, `model messages prompt tools tool_choice tool_prompt parallel_tool_calls response_format
 		documents chat_template_kwargs add_special_tokens lora lora_path reasoning reasoning_effort verbosity
-		mm_processor_kwargs media_io_kwargs`).
+		mm_processor_kwargs media_io_kwargs max_dynamic_patch min_dynamic_patch thinking prediction modalities`).
 	// Sampling and stopping that do not depend on where the prompt ends. See also SplitsStop.
 	with(continuable, `temperature seed top_p top_k min_p typical_p top_n_sigma min_keep dynatemp_range
 		dynatemp_exponent xtc_probability xtc_threshold samplers logit_bias allowed_token_ids stop stop_token_ids
@@ -56,9 +58,8 @@ var commonFields = fieldRules{}.with(continuable, strings.Join(limits, " ")).
 	// No effect on the text.
 	with(continuable, `stream stream_options user metadata store service_tier safety_identifier prompt_cache_key
 		prompt_cache_retention priority request_id rid cache_salt extra_key cache_prompt n_cache_reuse id_slot
-		timings_per_token return_progress sse_ping_interval`).
-	// Grammars start at the first generated token.
-	with(replayable, `guided_json guided_regex guided_choice guided_grammar structured_outputs structural_tag
+		timings_per_token return_progress sse_ping_interval backend_sampling prompt_cache_options session_id stream_interval`).
+	with(constraining, `guided_json guided_regex guided_choice guided_grammar structured_outputs structural_tag
 		regex ebnf grammar json_schema`).
 	// These enforce a rule over the generated tokens, which a continuation would reset.
 	with(replayable, `bad_words stop_regex repetition_detection n_indent thinking_token_budget
@@ -66,7 +67,32 @@ var commonFields = fieldRules{}.with(continuable, strings.Join(limits, " ")).
 	// These repeat, truncate or rearrange the prompt, or hide generated tokens from the gate.
 	with(replayable, `echo suffix truncate_prompt_tokens truncation_side n_keep n_discard input_ids chat_template
 		add_generation_prompt continue_final_message include_reasoning separate_reasoning stream_reasoning
-		reasoning_format`)
+		reasoning_format`).
+	// These refer to state on one server, or make it act.
+	with(unsupported, `mcp_servers container thread previous_input_messages enable_response_messages mm_payload
+		use_beam_search length_penalty function_call audio`)
+
+// riskyWords occur in the names of fields that may constrain or limit the output, add to each token's
+// output, change where the prompt ends, or run custom code.
+var riskyWords = strings.Fields(`grammar schema regex guided constrain structur format json choice logit processor custom xargs
+	max_ min_ limit budget stop prefix prefill suffix truncat embeds transfer_params session_params probs return_`)
+
+// ruleFor returns the rule for a field that is set. known is false if the field is only assumed to be harmless.
+func (f fieldRules) ruleFor(name string, value gjson.Result) (rule fieldRule, known bool) {
+	lower := strings.ToLower(name)
+	risky := func(word string) bool { return strings.Contains(lower, word) }
+	switch rule = f[name]; {
+	case rule != unlisted && rule != unsupported:
+		return rule, true
+	case f[lower] != unlisted && lower != name: // Ollama ignores the case of names
+		return unsupported, true
+	case slices.Contains([]string{"false", `""`, "[]", "{}"}, value.Raw): // it is turned off
+		return continuable, rule != unlisted
+	case rule == unsupported, slices.ContainsFunc(riskyWords, risky):
+		return unsupported, true
+	}
+	return continuable, false
+}
 
 // defaults are values, as JSON, that mean the same as omitting the field. Many clients send them.
 var defaults = map[string]string{
@@ -92,18 +118,49 @@ func (r *Request) checkFields(root gjson.Result, rules fieldRules) map[string]gj
 			refuse("the request has the field %.40q twice", name)
 		}
 		values[name] = value
+		rule, known := rules.ruleFor(name, value)
 		switch standard, ok := defaults[name]; {
 		case value.Type == gjson.Null, ok && value.Type != gjson.JSON && value.Value() == gjson.Parse(standard).Value():
+		case name == "reasoning_format" && value.Str == "deepseek": // which is what "auto" selects
 		case name == "n" || name == "best_of" || name == "n_cmpl":
 			r.Multiple = true
 			refuse("%s is %.20s: only a single response can be continued", name, value.Raw)
-		case rules[name] == unsupported:
-			refuse("resumption does not support the request field %.40q", name)
-		case rules[name] == replayable:
+		case rule == unsupported:
+			refuse("the request field %.40q may constrain or extend the output", name)
+		case rule == constraining:
+			r.constrainIf(true, name)
+		case rule == replayable:
 			r.replayIf(true, name+" would act differently on a continuation")
+		case !known:
+			r.noteUnknown(name, value)
 		case slices.Contains(limits, name):
 			r.replayIf(value.Type != gjson.Number, name+" is not a number")
 		}
 	}
 	return values
+}
+
+// maxSwitches bounds the unknown fields in a probe.
+const maxSwitches = 8
+
+// noteUnknown records a field that a continuation gets unchanged. A boolean one may switch the chat
+// template, as enable_thinking does, so the probe gets it too. Other values often differ in each request.
+func (r *Request) noteUnknown(name string, value gjson.Result) {
+	r.UnknownFields = true
+	plain := strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_") == "" && name != ""
+	if plain && value.IsBool() && len(r.switches) < maxSwitches {
+		r.switches = append(r.switches, strings.Clone(name))
+	}
+}
+
+// constrainIf records a field that sets a grammar.
+func (r *Request) constrainIf(condition bool, name string) {
+	r.constrained = r.constrained || condition
+	r.replayIf(condition, name+" constrains the response to a grammar")
+}
+
+// NeverBuffersText reports whether the request itself rules out continuing its free-form text. Buffering
+// would then turn streaming off on every server, so the text is delivered unprotected.
+func (r *Request) NeverBuffersText() bool {
+	return (r.Unsupported != nil || r.ReplayOnly != nil) && !r.constrained && !r.JSON
 }

@@ -14,7 +14,7 @@ import (
 
 var ollamaFields = fieldRules{}.
 	with(continuable, "model messages prompt system template context raw images tools think stream options keep_alive truncate shift").
-	with(replayable, "format suffix")
+	with(constraining, "format").with(replayable, "suffix")
 
 // OllamaChat is Ollama's own chat API.
 var OllamaChat = &Dialect{

@@ -25,12 +25,17 @@ type Request struct {
 	// JSON is set if the text is constrained to JSON, Tools if the model may call tools, and
 	// Multiple if the stream interleaves several responses.
 	JSON, Tools, Multiple bool
+	// UnknownFields is set if the request has fields that are only assumed to be harmless.
+	UnknownFields bool
 	// ProbeFields are the fields for prefill.Probe. It is empty if no probe is needed.
 	ProbeFields string
 
 	// limit is the lowest limit on generated tokens, or 0.
 	limit int
 	stops []string
+	// constrained is set if the output follows a grammar. switches are the unknown boolean fields.
+	constrained bool
+	switches    []string
 	// wantsUsage is set if the client asked for a usage chunk.
 	wantsUsage bool
 	// content scans the input when it is first called.
@@ -60,14 +65,14 @@ func (d *Dialect) Parse(body []byte) *Request {
 	r.readSampling(sampling)
 	r.wantsUsage = r.values["stream_options"].Get("include_usage").Bool()
 	r.Tools, r.ProbeFields = r.values["tools"].Get("0").Exists(), "{}"
-	for _, name := range []string{"model", "chat_template_kwargs", "reasoning_effort", "think", "keep_alive"} {
+	for _, name := range append([]string{"model", "chat_template_kwargs", "reasoning_effort", "think", "keep_alive"}, r.switches...) {
 		if value := r.values[name]; value.Exists() {
 			r.ProbeFields = set(r.ProbeFields, name, value.Raw)
 		}
 	}
 	choice := r.values["tool_choice"]
 	kind := cmp.Or(choice.Str, choice.Get("type").Str)
-	r.replayIf(choice.Type != gjson.Null && kind != "auto" && kind != "none", "tool_choice constrains the response to a grammar")
+	r.constrainIf(choice.Type != gjson.Null && kind != "auto" && kind != "none", "tool_choice")
 	d.inspect(r)
 	r.values = nil
 	return r
@@ -108,7 +113,7 @@ func (r *Request) checkConversation(list gjson.Result) {
 func (r *Request) checkFormat(name string, format gjson.Result) {
 	kind := format.Get("type").Str
 	r.JSON = r.JSON || kind == "json_object" || kind == "json_schema"
-	r.replayIf(format.IsObject() && kind != "text" && !r.JSON, name+" constrains the response to a grammar")
+	r.constrainIf(format.IsObject() && kind != "text" && !r.JSON, name)
 }
 
 var (

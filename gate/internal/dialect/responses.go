@@ -43,8 +43,26 @@ var Responses = &Dialect{
 	extend:  extendResponses,
 }
 
-// clientTools are the types of tools that the client runs. The server runs all others.
-var clientTools = strings.Fields("function custom namespace local_shell apply_patch computer computer_use_preview")
+// repeatableTools are the types of tools that the client runs, or that only read or generate if a
+// server runs them. A response in which a server has run one is not continued.
+var repeatableTools = strings.Fields(`function custom namespace local_shell apply_patch computer computer_use_preview
+	tool_search file_search image_generation`)
+
+// HasActingTools reports whether a request lists a tool that has side effects if its server runs it.
+func (e Endpoint) HasActingTools(request gjson.Result) bool {
+	if e.Dialect != Responses {
+		return false
+	}
+	for key, value := range request.ForEach {
+		if key.Str == "tools" && slices.ContainsFunc(value.Array(), func(tool gjson.Result) bool {
+			kind := tool.Get("type").Str
+			return !slices.Contains(repeatableTools, kind) && !strings.HasPrefix(kind, "web_search")
+		}) {
+			return true
+		}
+	}
+	return false
+}
 
 func usesServerState(request gjson.Result) bool {
 	for key, value := range request.ForEach {
@@ -54,8 +72,6 @@ func usesServerState(request gjson.Result) bool {
 			stateful = value.String() != ""
 		case "background":
 			stateful = value.Bool()
-		case "tools":
-			stateful = slices.ContainsFunc(value.Array(), func(tool gjson.Result) bool { return !slices.Contains(clientTools, tool.Get("type").Str) })
 		case "input":
 			stateful = value.IsArray() && value.Get(`#(type=="item_reference")`).Exists()
 		}

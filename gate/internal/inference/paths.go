@@ -49,10 +49,12 @@ var bound = mustParse(
 	"GET /health_generate", // it makes the engine work, so it needs a key
 	"GET /v1/realtime", "POST /invocations", "POST /v2/models/*/infer_stream",
 	oip+"ModelStreamInfer", torchServe+"StreamPredictions",
-	"GET /", "GET /version", "GET /info", "GET /props", "GET /api/ps", "GET /model_info", "GET /get_model_info",
-	"GET /index.html", "GET /bundle.js", "GET /bundle.css", // the web page of llama.cpp
+	"GET /version", "GET /info", "GET /props", "GET /api/ps", "GET /model_info", "GET /get_model_info",
 	"POST /grpc.health.v1.Health/Watch",
 )
+
+// page are the static files of llama.cpp's web page.
+var page = mustParse("GET /", "GET /index.html", "GET /bundle.js", "GET /bundle.css", "GET /_app/**")
 
 // health are the requests with which load balancers and clients check that inference is available.
 var health = mustParse(
@@ -79,10 +81,15 @@ func HealthCheck(method, path string) bool {
 	return health.match(method, path) || method == http.MethodHead && path == "/"
 }
 
+// WebPage reports whether a request loads a file of llama.cpp's web page. path is percent-decoded.
+func WebPage(method, path string) bool {
+	return method != http.MethodOptions && page.match(method, path)
+}
+
 // Allowed reports whether a request is inference, a related read, or one of extra. path is
 // percent-decoded.
 func Allowed(method, path string, extra Rules) bool {
-	return Stateless(method, path) || bound.match(method, path) || extra.match(method, path)
+	return Stateless(method, path) || bound.match(method, path) || page.match(method, path) || extra.match(method, path)
 }
 
 // unguarded are the allowed routes on which vLLM does not check its API key.

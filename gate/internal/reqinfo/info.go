@@ -10,6 +10,8 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/jsonscan"
+	"github.com/hastate/hastate/internal/servers"
 )
 
 // Info describes a request. It does not change once the first attempt has started.
@@ -43,10 +45,11 @@ func New(method, serverPath string, hasBody bool) Info {
 	}
 }
 
-// SetBody records what a whole, uncompressed body says. f has scanned it.
-func (i *Info) SetBody(body []byte, f *Fields) {
+// SetBody records what a whole, uncompressed body says. f has scanned it. server is the kind that gets it.
+func (i *Info) SetBody(body []byte, f *Fields, server servers.Kind) {
 	stream := f.values[fieldStream].parsed()
 	i.Kept, i.Pinned = true, f.pinned || f.Wide() && i.Dialect != nil || i.Stateful(body)
+	i.Pinned = i.Pinned || !server.NoActingTools && i.HasActingTools(jsonscan.View(body)) // Stateful has validated the body
 	i.Streams = i.Generates && (stream.Bool() || stream.Type == gjson.Null && i.Dialect.Framing == dialect.NDJSON)
 	i.MayStore = i.Generates && i.Dialect.Stores && !f.StoreOff()
 }

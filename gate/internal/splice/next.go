@@ -281,7 +281,7 @@ func (s *Stream) checkContinuation(e *event) error {
 		return nil
 	}
 	opening := bytes.TrimSpace(text[:min(n, maxOpening)])
-	repeats := s.support.Server == prefill.Unknown && len(opening) >= minOpening && bytes.HasPrefix(bytes.TrimSpace(text[n:]), opening)
+	repeats := (s.support.Server == prefill.Unknown || s.request.UnknownFields) && len(opening) >= minOpening && bytes.HasPrefix(bytes.TrimSpace(text[n:]), opening)
 	switch {
 	case repeats, slices.ContainsFunc(e.Deltas, func(d dialect.Delta) bool { return d.Track == dialect.Reasoning }):
 		return errors.New("the next primary started a new response instead of continuing")

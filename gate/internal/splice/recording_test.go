@@ -13,6 +13,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 
@@ -30,6 +31,9 @@ var recordFrom = map[string]*string{
 	"vllm":     flag.String("record-vllm", "", "`URL` of a vLLM to record"),
 	"sglang":   flag.String("record-sglang", "", "`URL` of an SGLang to record"),
 }
+
+// unknownField is one that the recorded servers ignore.
+const unknownField = `,"future_option":1`
 
 type recordedResponse struct {
 	Status int
@@ -67,7 +71,7 @@ func recorded(t testing.TB, server string) prefill.Post {
 	}
 	var mu sync.Mutex
 	return func(path string, body []byte) (int, []byte, error) {
-		key := path + " " + string(body)
+		key := path + " " + strings.Replace(string(body), unknownField, "", 1)
 		mu.Lock()
 		response, ok := responses[key]
 		mu.Unlock()

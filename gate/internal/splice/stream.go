@@ -322,6 +322,8 @@ func (s *Stream) holds(e *event) bool {
 		return false
 	case !e.hasOutput(): // waiting is pointless once the response cannot be resumed
 		return s.policy.Hold || !s.delivered.any || s.delivered.opaque == nil && s.request.Unsupported == nil
+	case s.request.NeverBuffersText() && !s.server.received.tool:
+		return false
 	}
 	return s.policy.Hold && !s.released && !s.restartable(&s.server.received) && !s.continuesExactly(&s.server.received)
 }

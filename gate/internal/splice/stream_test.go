@@ -64,7 +64,7 @@ func scenarios(server string) (all []scenario) {
 		}
 		if api.path == "/v1/chat/completions" {
 			add("#json.", "99", `,"response_format":{"type":"json_object"}`, unverified)
-			add("unknown field", "99", `,"future_option":1`, dialect.CauseRequest)
+			add("text", "99", unknownField, "")
 		}
 	}
 	return all

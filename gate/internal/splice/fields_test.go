@@ -1,0 +1,63 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package splice
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/hastate/hastate/internal/servers/prefill"
+)
+
+var continuesAll = prefill.Support{Server: prefill.LlamaCpp, Text: true, Reasoning: true, TextAfterReasoning: true, KeepsSpace: true}
+
+const openingChunk = `data: {"choices":[{"index":0,"delta":{"content":"Once upon a time"}}]}` + "\n\n"
+
+func TestRequestFields_NeverTurnStreamingOff(t *testing.T) {
+	const toolChunk = `data: {"choices":[{"index":0,"delta":{"tool_calls":[{"index":0,"function":{"name":"f"}}]}}]}` + "\n\n"
+	// The value is in the reason for which the text is unprotected.
+	for fields, unprotected := range map[string]string{
+		`"client_note":"hello"`: "", `"backend_sampling":false`: "", `"enable_thinking":true`: "", `"thinking":{"type":"enabled"}`: "",
+		`"reasoning_format":"deepseek"`: "", `"prompt_cache_options":{"ttl":"30m"}`: "", `"vllm_xargs":{}`: "", `"return_hidden_states":false`: "",
+		`"vllm_xargs":{"a":1}`: "vllm_xargs", `"new_grammar":"a"`: "new_grammar", `"max_new_tokens":5`: "max_new_tokens", `"Messages":[]`: "Messages",
+		`"logprobs":true`: "logprobs", `"n":2`: "n is 2", `"thinking_budget_tokens":9`: "thinking_budget_tokens",
+	} {
+		s := chatStream(","+fields, Policy{Hold: true}, continuesAll)
+		if out, err := s.Feed([]byte(openingChunk)); err != nil || !strings.Contains(string(out), "Once upon") {
+			t.Errorf("%s: the client got %q, %v", fields, out, err)
+		}
+		if o := s.Obstacle(); (o == nil) != (unprotected == "") || o != nil && !strings.Contains(o.Detail, unprotected) {
+			t.Errorf("%s: unprotected because of %v, want %q", fields, o, unprotected)
+		}
+		if out, _ := s.Feed([]byte(toolChunk)); len(out) > 0 {
+			t.Errorf("%s: the client got half a tool call: %s", fields, out)
+		}
+		if body, err := s.Next(nil); unprotected == "" && !strings.Contains(string(body), fields) {
+			t.Errorf("%s: the continuation is %s, %v", fields, body, err)
+		}
+	}
+}
+
+func TestRequestFields_GrammarsStayBuffered(t *testing.T) {
+	for _, fields := range []string{`"grammar":"root ::= x"`, `"tool_choice":"required"`, `"response_format":{"type":"json_object"},"logprobs":true`} {
+		if out, err := chatStream(","+fields, Policy{Hold: true}, continuesAll).Feed([]byte(openingChunk)); len(out) > 0 || err != nil {
+			t.Errorf("%s: the client got %q, %v", fields, out, err)
+		}
+	}
+}
+
+func TestRequestFields_UnknownOneMakesTheServerStartOver(t *testing.T) {
+	s := chatStream(`,"new_turn":true,"trace":"1"`, Policy{Hold: true}, continuesAll)
+	if got := s.ProbeFields(); !strings.Contains(got, `"new_turn":true`) || strings.Contains(got, "trace") {
+		t.Errorf("the probe has the fields %s", got)
+	}
+	if _, err := s.Feed([]byte(openingChunk)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.Next(nil); err != nil {
+		t.Fatal(err)
+	}
+	if out, err := s.Feed([]byte(openingChunk)); err == nil || len(out) > 0 {
+		t.Errorf("the client got %q, %v", out, err)
+	}
+}
