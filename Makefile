@@ -55,6 +55,13 @@ test-llamacpp: ## the same with llama.cpp's llama-server; LLAMA_SERVER=/PATH/PRO
 	@program='$(LLAMA_SERVER)'; program=$${program:-$$(scripts/model-server.sh llama-server)} && \
 		go test -count=1 -tags process -timeout 10m -run 'TestLlama' -v ./testcluster/process -args -llama-server "$$program"
 
+.PHONY: test-triton
+TRITON_ENV ?= $(CURDIR)/bin/triton-0.7.0
+test-triton: ## NVIDIA's HTTP and gRPC clients through the gates to real Triton servers from PyPI; TRITON_ENV=/DIRECTORY
+	@[ -e '$(TRITON_ENV)/complete' ] || { python3 -m venv '$(TRITON_ENV)' && '$(TRITON_ENV)/bin/pip' install -q nvidia-pytriton==0.7.0 && \
+		'$(TRITON_ENV)/bin/python' testcluster/process/testdata/triton/serve.py --install && touch '$(TRITON_ENV)/complete'; }
+	go test -count=1 -tags process -timeout 10m -run '^TestTriton$$' -v ./testcluster/process -args -triton-env '$(TRITON_ENV)'
+
 test-chart: ## lint the Helm chart, and check its templates with good and bad values
 	@helm=$$(testcluster/kubernetes/tools.sh helm) && PATH="$$helm:$$PATH" go test -count=1 -tags kubernetes -run '^TestChart' ./testcluster/kubernetes
 
