@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"iter"
 	"math/rand/v2"
 	"net/http"
 	"strings"
@@ -138,6 +139,32 @@ func checkLive(t *testing.T, c scenario, sent, got []byte) {
 	}
 }
 
+// cuts yields the places at which a stream is cut and resumed. It also feeds the stream to s, and cuts
+// it at every byte: a place inside a line is yielded only if that has an effect.
+func cuts(s *Stream, stream []byte, c scenario, random *rand.Rand) iter.Seq[int] {
+	lineOdds := 1
+	if c.continuesReasoning { // these streams are long
+		lineOdds = exhaustive.Pick(1+bytes.Count(stream, []byte("\n"))/6, 1)
+	}
+	return func(yield func(int) bool) {
+		for cut := range len(stream) {
+			odds := lineOdds
+			if !bytes.Contains(stream[max(cut-1, 0):cut+1], []byte("\n")) {
+				if odds = exhaustive.Pick(200, 1); !s.Finished() && !s.atLimit() {
+					if events, whole := s.End(cut%2 == 0); len(events) == 0 && !whole {
+						odds = 0
+					}
+				}
+			}
+			if odds > 0 && random.IntN(odds) == 0 && !yield(cut) {
+				return
+			}
+			must(s.Feed(stream[cut : cut+1]))
+		}
+		yield(len(stream))
+	}
+}
+
 func cutAnywhere(t *testing.T, post prefill.Post, c scenario, policy Policy, keepAlives bool) {
 	t.Helper()
 	random := rand.New(rand.NewPCG(1, 2))
@@ -149,13 +176,8 @@ func cutAnywhere(t *testing.T, post prefill.Post, c scenario, policy Policy, kee
 		t.Fatalf("the recording is %s\n%.500s", want.summary(), original)
 	}
 	checked := map[string]bool{}
-	for cut := range len(original) + 1 {
-		// A sample favors the ends of lines, of which a long stream has too many.
-		odds := 200 * (1 + len(original)/8000)
-		if bytes.Contains(original[max(cut-1, 0):min(cut+1, len(original))], []byte("\n")) {
-			odds /= 200
-		}
-		if !exhaustive.Enabled() && cut < len(original) && random.IntN(odds) > 0 || keepAlives && random.IntN(3) > 0 {
+	for cut := range cuts(New(request, policy), original, c, random) {
+		if keepAlives && random.IntN(3) > 0 {
 			continue
 		}
 		s := New(request, policy)
