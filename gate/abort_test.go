@@ -23,6 +23,7 @@ func TestAbort(t *testing.T) {
 		{"", chatPath, `{"choices":[{"finish_reason":END}]}`, `"abort"`, `"stop"`},
 		{"", chatPath, `{"object":"chat.completion","system_fingerprint":"fp_ollama","choices":[{"finish_reason":END}]}`, "null", `"stop"`},
 		{"", chatPath, toolChunk + "END", abortChunks, lastChunks},
+		{"", "/generate", `[{"text":"a"},{"meta_info":{"finish_reason":{"type":END}}}]`, `"abort"`, `"stop"`},
 		{"", "/api/chat", `{"created_at":"","done":END}`, "false", "true"},
 		{"", "/v1/messages", `{"type":"message","role":"assistant","usage":{},"stop_reason":END}`, "null", `"end_turn"`},
 		{"", "/v1/messages", messageEvents, "null", `"tool_use"`},
@@ -40,7 +41,8 @@ func TestAbort(t *testing.T) {
 					if r.Header.Get("Accept-Encoding") != "" {
 						t.Error("SGLang would compress its metrics")
 					}
-					fmt.Fprintf(w, "vllm:request_success_total{finished_reason=\"abort\"} %[1]d\nsglang:num_aborted_requests_total %[1]d\n", min(calls.Load(), 1))
+					fmt.Fprintf(w, "vllm:request_success_total{finished_reason=\"abort\"} %[1]d\nsglang:num_aborted_requests_total %[1]d\n"+
+						"sglang:request_time_per_output_token_seconds_count %d\n", min(calls.Load(), 1), max(calls.Load(), 1))
 				})
 				mux.HandleFunc(c.path, func(w http.ResponseWriter, r *http.Request) {
 					body := strings.Replace(c.body, "END", c.finished, 1)
@@ -61,6 +63,27 @@ func TestAbort(t *testing.T) {
 					t.Errorf("%d calls, %v after %s", calls.Load(), err, got)
 				}
 			})
+		}
+	}
+}
+
+// These requests are never retried, but their aborts are errors too.
+func TestAbort_OtherPaths(t *testing.T) {
+	for _, c := range []struct{ path, contentType, body string }{
+		{"/invocations", "application/json", `{"choices":[{"finish_reason":"abort"}]}`},
+		{"/invocations", "text/event-stream", abortChunks},
+		{"/vertex_generate", "application/json", `{"predictions":[{"meta_info":{"finish_reason":{"type":"abort"}}}]}`},
+	} {
+		w := newWorld(t)
+		n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if c.contentType == "application/json" {
+				w.Header().Set("Content-Length", fmt.Sprint(len(c.body)))
+			}
+			respond(w, r, c.contentType, c.body)
+		}), inferenceGroup)
+		w.serve(n, 7)
+		if _, got, _ := tryAsk(t, n, "POST", c.path, "{}"); !strings.Contains(got, "the model server aborted the request") {
+			t.Errorf("%s: %s", c.path, got)
 		}
 	}
 }

@@ -98,7 +98,7 @@ func New(cfg Config) (*Gate, error) {
 		roles: make(chan struct{}),
 	}
 	for _, in := range cfg.Instances {
-		g.local[in.Group] = &localServer{Instance: in, attempts: &g.attempts, aborts: aborts.New(in.Kind, in.Ready), capacityWanted: make(chan struct{}, 1)}
+		g.local[in.Group] = &localServer{Instance: in, attempts: &g.attempts, aborts: aborts.New(in.Kind), capacityWanted: make(chan struct{}, 1)}
 	}
 	g.admission, g.external, g.urlWarning.Interval = newAdmission(&g.cfg.Settings), newURLTransport(), warnEvery
 	g.prefills.byKey = map[prefillKey]*prefillProbe{}

@@ -96,7 +96,7 @@ func (g *Gate) screenResponse(x *exchange, t target, res *http.Response) *failur
 	if x.peer || !x.RunsModel || x.ModelSpecific || res.StatusCode != http.StatusOK {
 		return nil
 	}
-	if _, buffered := res.Body.(*bufferedBody); !buffered && x.Generates && isJSON(res) && res.ContentLength > 0 {
+	if _, buffered := res.Body.(*bufferedBody); !buffered && (x.Generates || x.MayGenerate) && isJSON(res) && res.ContentLength > 0 {
 		unprotected := x.unprotected // the request is not retried in any case
 		err := g.readAhead(x, res)
 		if x.unprotected = unprotected; err != nil {

@@ -11,11 +11,10 @@ type HiddenAborts struct {
 	Enabled string
 	// Aborted counts aborts, in the samples that have AbortedLabel.
 	Aborted, AbortedLabel string
-	// CountsDisconnects is set if Aborted also counts the clients that disconnect.
+	// CountsDisconnects is set if Aborted also counts the aborts of single requests, as when a client disconnects.
 	CountsDisconnects bool
-	// Finished grows by FinishedBy when a response with so many tokens finishes.
-	Finished   string
-	FinishedBy func(tokens int) int
+	// Finished counts the responses that have finished if CountsDisconnects is set, and otherwise their tokens.
+	Finished string
 	// StatePath responds with 503 while the server aborts requests. It is empty if no path does so cheaply.
 	StatePath string
 }
@@ -24,12 +23,12 @@ type HiddenAborts struct {
 var vllmAborts = HiddenAborts{
 	Path: "/v1/responses", Enabled: "vllm:request_success_total", StatePath: "/health_generate",
 	Aborted: "vllm:request_success_total", AbortedLabel: `finished_reason="abort"`,
-	Finished: "vllm:request_generation_tokens_sum", FinishedBy: func(tokens int) int { return tokens },
+	Finished: "vllm:request_generation_tokens_sum",
 }
 
-// sglangAborts uses the only histogram that omits aborted requests. It omits responses of one token too.
+// sglangAborts uses the only histogram that omits aborted requests. It omits the shortest responses too.
 var sglangAborts = HiddenAborts{
 	Path: "/v1/messages", Enabled: "sglang:",
 	Aborted: "sglang:num_aborted_requests_total", CountsDisconnects: true,
-	Finished: "sglang:request_time_per_output_token_seconds_count", FinishedBy: func(tokens int) int { return min(tokens-1, 1) },
+	Finished: "sglang:request_time_per_output_token_seconds_count",
 }

@@ -33,69 +33,66 @@ type Get func(ctx context.Context, path string) (status int, body []byte, err er
 // Detector checks the responses of one server. A nil Detector checks nothing.
 type Detector struct {
 	server servers.HiddenAborts
-	ready  func() bool
-	// turn is held while the metrics are read.
-	turn chan struct{}
+	// latest is never nil.
+	latest atomic.Pointer[reading]
 
-	// mu guards the fields below, which are in chronological order.
-	mu       sync.Mutex
-	readings []reading
-	cancels  []time.Time
+	mu sync.Mutex
+	// reading is closed when the reading in progress ends. It is nil if there is none.
+	reading chan struct{}
 }
 
-// New returns the Detector for a kind of server, or nil if that reports its aborts. ready is false
-// while the node knows that the server has failed, or is stopping it or putting it to sleep.
-func New(kind string, ready func() bool) *Detector {
-	server := servers.Of(kind).HiddenAborts
-	if server.Path == "" {
+// New returns the Detector for a kind of server, or nil if that reports its aborts.
+func New(kind string) *Detector {
+	d := &Detector{server: servers.Of(kind).HiddenAborts}
+	if d.server.Path == "" {
 		return nil
 	}
-	return &Detector{server: server, ready: ready, turn: make(chan struct{}, 1)}
+	d.latest.Store(new(reading))
+	return d
 }
 
 // RoundTrip sends a request to the server through next.
 func (d *Detector) RoundTrip(next http.RoundTripper, req *http.Request, get Get) (*http.Response, error) {
-	if d == nil {
+	if d == nil || req.Method != http.MethodPost || req.URL.Path != d.server.Path {
 		return next.RoundTrip(req)
 	}
-	endpoint := dialect.Lookup(req.Method, req.URL.Path)
-	c := &check{Detector: d, ctx: req.Context(), get: get}
-	if endpoint.Generates && req.URL.Path == d.server.Path {
-		c.dialect = endpoint.Dialect
-		c.baseline = d.read(c.ctx, get, func(r reading) bool { return time.Since(r.ended) < maxBaselineAge })
-	} else if !endpoint.RunsModel || !d.server.CountsDisconnects {
-		return next.RoundTrip(req)
+	c := &check{Detector: d, ctx: req.Context(), get: get, dialect: dialect.Lookup(req.Method, req.URL.Path).Dialect}
+	if done := c.keepFresh(); done != nil && d.latest.Load().ended.IsZero() {
+		select { // only the very first requests wait for their baseline
+		case <-done:
+		case <-c.ctx.Done():
+		case <-time.After(maxBaselineAge):
+		}
 	}
+	c.began, c.before = time.Now(), d.latest.Load()
 	res, err := next.RoundTrip(req)
 	switch {
-	case err != nil && c.ctx.Err() != nil:
-		d.noteCancel()
 	case err != nil || res.StatusCode != http.StatusOK:
 	case dialect.SSE.Frames(res):
-		s := &stream{check: c, src: res.Body, api: endpoint.Dialect}
-		stop := context.AfterFunc(c.ctx, s.cancel) // the transport closes the connection then
-		res.Body = &closer{s, func() error { stop(); s.cancel(); return s.src.Close() }}
-	case c.dialect != nil && res.ContentLength > 0 && res.ContentLength <= maxHeld && strings.HasPrefix(res.Header.Get("Content-Type"), "application/json"):
+		res.Body = &stream{check: c, ReadCloser: res.Body}
+	case res.ContentLength > 0 && res.ContentLength <= maxHeld && strings.HasPrefix(res.Header.Get("Content-Type"), "application/json"):
 		return c.document(res)
 	}
 	return res, err
 }
 
-type closer struct {
-	io.Reader
-	close func() error
-}
-
-func (c *closer) Close() error { return c.close() }
-
-// check is the state of one request.
+// check is the state of one request whose ending may hide an abort.
 type check struct {
 	*Detector
-	ctx context.Context
-	get Get
-	// dialect is nil unless the request's ending may hide an abort.
-	dialect  *dialect.Dialect
-	baseline reading
+	ctx     context.Context
+	get     Get
+	dialect *dialect.Dialect
+	// before is the latest reading when the request began.
+	began  time.Time
+	before *reading
+}
+
+// keepFresh is refresh, if the latest reading is too old for a baseline.
+func (c *check) keepFresh() <-chan struct{} {
+	if time.Since(c.latest.Load().ended) < maxBaselineAge {
+		return nil
+	}
+	return c.refresh(c.ctx, c.get)
 }
 
 // aborted judges an ending that looks like a success.
@@ -103,35 +100,47 @@ func (c *check) aborted(e dialect.Ending) bool {
 	if e.Unfinished {
 		return true
 	}
-	now := time.Now()
-	after := c.read(c.ctx, c.get, func(r reading) bool { return !r.began.Before(now) })
-	if after.gone {
-		return true
-	} else if !after.counts || !c.baseline.counts {
+	now, first := time.Now(), c.before
+	for first != nil && (!first.counts || c.began.Sub(first.ended) >= maxBaselineAge) {
+		first = first.next.Load()
+	}
+	if first == nil {
 		return c.unavailable()
 	}
-	// A later baseline leaves less room for aborts that concerned other requests.
-	recent := c.latest(now.Add(-abortWindow))
-	if !recent.counts || recent.began.Before(c.baseline.began) {
-		recent = c.baseline
+	after := c.read(c.ctx, c.get)
+	if !after.counts {
+		return after.gone || c.unavailable()
 	}
-	if c.unexplained(recent, after) {
+	// base is a reading that cannot include this response as finished.
+	base, adds := c.before, float64(e.Tokens)
+	if now.Sub(first.ended) >= endingDelay {
+		base = first
+	}
+	if c.server.CountsDisconnects {
+		// An abort may concern another request. It counts only if no request has finished since
+		// the last reading before it.
+		if after.aborted <= first.aborted {
+			return false
+		}
+		for r := first; r != nil && now.Sub(r.ended) >= endingDelay && r.aborted < after.aborted; r = r.next.Load() {
+			if r.counts {
+				base = r
+			}
+		}
+		adds = 1
+	} else if after.aborted > first.aborted {
 		return true
 	}
-	adds := c.server.FinishedBy(e.Tokens)
-	uncounted := func(r reading) bool {
-		added := r.finished - c.baseline.finished
-		return r.counts && c.baseline.finished >= 0 && added >= 0 && added < float64(adds)
+	uncounted := func(r *reading) bool {
+		return r.counts && base.counts && base.finished >= 0 && r.finished >= base.finished && r.finished-base.finished < adds
 	}
 	// A busy server may send an ending just before it counts it, so ask twice.
-	return uncounted(after) && uncounted(c.read(c.ctx, c.get, func(r reading) bool { return r.began.After(after.ended) }))
+	return uncounted(after) && uncounted(c.read(c.ctx, c.get))
 }
 
-// unavailable reports whether a server without counters is in a state in which it aborts requests.
+// unavailable reports whether the server is in a state in which it aborts requests.
 func (c *check) unavailable() bool {
-	if c.ready != nil && !c.ready() {
-		return true
-	} else if c.server.StatePath == "" {
+	if c.server.StatePath == "" {
 		return false
 	}
 	status, _, err := c.get(c.ctx, c.server.StatePath)
@@ -155,11 +164,7 @@ func (c *check) document(res *http.Response) (*http.Response, error) {
 // stream forwards complete events, and checks the ending among them.
 type stream struct {
 	*check
-	src io.ReadCloser
-	// api is that of the request, or nil.
-	api *dialect.Dialect
-	// over is set once closing the connection would abort nothing.
-	over atomic.Bool
+	io.ReadCloser
 	// out is ready for the reader, and err follows it.
 	out     bytes.Buffer
 	err     error
@@ -168,15 +173,9 @@ type stream struct {
 	usedTool bool
 }
 
-func (s *stream) cancel() {
-	if !s.over.Swap(true) {
-		s.noteCancel()
-	}
-}
-
 func (s *stream) Read(p []byte) (int, error) {
 	for s.out.Len() == 0 && s.err == nil && len(p) > 0 {
-		n, err := s.src.Read(p)
+		n, err := s.ReadCloser.Read(p)
 		from := max(0, len(s.partial)-len("\n\r"))
 		s.partial = append(s.partial, p[:n]...)
 		rest := s.partial
@@ -188,8 +187,8 @@ func (s *stream) Read(p []byte) (int, error) {
 			s.out.Write(rest)
 			rest, s.err = nil, err
 		}
-		if s.partial = append(s.partial[:0], rest...); s.err != nil && s.ctx.Err() == nil {
-			s.over.Store(true)
+		if s.partial = append(s.partial[:0], rest...); s.err == nil && s.server.CountsDisconnects {
+			s.keepFresh() // the closer a reading is to an abort, the fewer requests finish in between
 		}
 	}
 	if s.out.Len() == 0 {
@@ -201,20 +200,13 @@ func (s *stream) Read(p []byte) (int, error) {
 func (s *stream) receive(event []byte) {
 	start, end := dialect.SSE.Data(event)
 	data := event[start:end]
-	if s.api != nil && dialect.MayEnd(data) {
-		if e := s.api.Decode(string(data)); e.Finish || e.Done || e.Error != "" {
-			s.over.Store(true)
+	s.usedTool = s.usedTool || dialect.StartsToolUse(data)
+	if e, ok := dialect.ReadEnding(data, s.usedTool); ok {
+		if s.aborted(e) {
+			event, s.err = s.dialect.AbortEvent(data), io.EOF
 		}
-	}
-	if s.dialect != nil {
-		s.usedTool = s.usedTool || dialect.StartsToolUse(data)
-		if e, ok := dialect.ReadEnding(data, s.usedTool); ok {
-			if s.aborted(e) {
-				event, s.err = s.dialect.AbortEvent(data), io.EOF
-			}
-			if s.ctx.Err() != nil { // the check was cut short
-				event, s.err = nil, context.Cause(s.ctx)
-			}
+		if s.ctx.Err() != nil { // the check was cut short
+			event, s.err = nil, context.Cause(s.ctx)
 		}
 	}
 	s.out.Write(event)

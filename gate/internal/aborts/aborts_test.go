@@ -9,12 +9,14 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"testing/iotest"
 	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -25,16 +27,27 @@ const (
 
 // server has the counters of both kinds.
 type server struct {
-	aborted, finished, canaries, scrapes int
-	noCounters, paused                   bool
-	err                                  error
+	mu                          sync.Mutex
+	aborted, finished, canaries int
+	scrapes                     int
+	noCounters, paused          bool
+	delay                       time.Duration
+	err                         error
 }
 
-func (s *server) get(_ context.Context, path string) (int, []byte, error) {
-	switch s.scrapes++; {
+func (s *server) get(ctx context.Context, path string) (int, []byte, error) {
+	if path == "/metrics" {
+		_ = retry.Sleep(ctx, s.delay)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
 	case path != "/metrics" && s.paused:
 		return http.StatusServiceUnavailable, nil, s.err
-	case s.noCounters:
+	case path != "/metrics":
+		return http.StatusOK, nil, s.err
+	}
+	if s.scrapes++; s.noCounters {
 		return http.StatusNotFound, nil, s.err
 	}
 	return http.StatusOK, fmt.Appendf(nil, `# TYPE vllm:request_success_total counter
@@ -43,8 +56,8 @@ vllm:request_success_total{engine="0",finished_reason="stop",model_name="a b"} %
 vllm:request_generation_tokens_sum{engine="0",model_name="a b"} %[3]d.0
 sglang:fwd_occupancy{model_name="m"} NaN
 sglang:num_aborted_requests_total{model_name="m"} %[1]d.0
-sglang:request_time_per_output_token_seconds_count{is_streaming="true"} %[2]d.0
-`, s.aborted, s.finished+s.canaries, 9*s.finished+s.canaries), s.err
+sglang:request_time_per_output_token_seconds_count{is_streaming="true"} %[4]d.0
+`, s.aborted, s.finished+s.canaries, 9*s.finished+s.canaries, s.finished), s.err
 }
 
 type transport func() *http.Response
@@ -56,6 +69,7 @@ func send(t *testing.T, d *Detector, s *server, path, body string, during func()
 	t.Helper()
 	req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, path, http.NoBody)
 	res, err := d.RoundTrip(transport(func() *http.Response { //nolint:bodyclose // the caller does
+		synctest.Wait() // for a baseline
 		during()
 		wait.Elapse(time.Millisecond)
 		res := &http.Response{StatusCode: http.StatusOK, Header: http.Header{"Content-Type": {"application/json"}}, ContentLength: int64(len(body))}
@@ -96,26 +110,25 @@ func TestEvidence(t *testing.T) {
 		"sglang": {endTurn, events(messageDelta, `{"type":"message_stop"}`)},
 	}
 	for name, c := range map[string]struct {
-		noCounters, unready bool
-		during              func(*server)
-		aborted             string
+		noCounters bool
+		during     func(*server)
+		aborted    string
 	}{
-		"finished":                    {during: func(s *server) { s.finished++ }},
-		"counted as aborted":          {during: func(s *server) { s.aborted++; s.finished++ }, aborted: "vllm sglang"},
-		"not counted as finished":     {during: func(*server) {}, aborted: "vllm sglang"},
-		"only a canary finished":      {during: func(s *server) { s.canaries++ }, aborted: "vllm"},
-		"stopped":                     {during: func(s *server) { s.err = errors.New("connection refused") }, aborted: "vllm sglang"},
-		"slow metrics":                {during: func(s *server) { s.err = context.DeadlineExceeded }},
-		"finished while draining":     {unready: true, during: func(s *server) { s.finished++ }},
-		"no counters":                 {noCounters: true, during: func(*server) {}},
-		"no counters, paused":         {noCounters: true, during: func(s *server) { s.paused = true }, aborted: "vllm"},
-		"no counters, ordered asleep": {noCounters: true, unready: true, during: func(*server) {}, aborted: "vllm sglang"},
+		"finished":                  {during: func(s *server) { s.finished++ }},
+		"counted as aborted":        {during: func(s *server) { s.aborted++ }, aborted: "vllm sglang"},
+		"finished, another aborted": {during: func(s *server) { s.aborted += 4; s.finished++ }, aborted: "vllm"}, // vLLM counts only aborts of all requests
+		"not counted as finished":   {during: func(*server) {}, aborted: "vllm"},                                 // SGLang does not count a stream of one output
+		"only a canary finished":    {during: func(s *server) { s.canaries++ }, aborted: "vllm"},
+		"stopped":                   {during: func(s *server) { s.err = errors.New("connection refused") }, aborted: "vllm sglang"},
+		"slow metrics":              {during: func(s *server) { s.err = context.DeadlineExceeded }},
+		"no counters":               {noCounters: true, during: func(*server) {}},
+		"no counters, paused":       {noCounters: true, during: func(s *server) { s.paused = true }, aborted: "vllm"},
 	} {
 		for kind, bodies := range endings {
 			for _, body := range bodies {
 				synctest.Test(t, func(t *testing.T) {
 					s := &server{aborted: 3, finished: 5, noCounters: c.noCounters}
-					if got := wasAborted(t, New(kind, func() bool { return !c.unready }), s, body, func() { c.during(s) }); got != strings.Contains(c.aborted, kind) {
+					if got := wasAborted(t, New(kind), s, body, func() { c.during(s) }); got != strings.Contains(c.aborted, kind) {
 						t.Errorf("%s on %s: aborted is %v for %s", name, kind, got, body)
 					}
 				})
@@ -141,28 +154,26 @@ func TestUnfinishedToolCall(t *testing.T) {
 		{"sglang", events(toolUse, strings.Replace(messageDelta, "end_turn", "tool_use", 1)), false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			if got := wasAborted(t, New(c.kind, nil), &server{noCounters: true}, c.body, func() {}); got != c.want {
+			if got := wasAborted(t, New(c.kind), &server{noCounters: true}, c.body, func() {}); got != c.want {
 				t.Errorf("aborted is %v for %s", got, c.body)
 			}
 		})
 	}
 }
 
-// SGLang counts a client that disconnects as an abort.
-func TestDisconnects(t *testing.T) {
-	for other, want := range map[string]bool{
-		`{"choices":[{"delta":{"content":"a"}}]}`:            false,
-		`{"choices":[{"delta":{},"finish_reason":"abort"}]}`: true, // it was aborted too, so closing it explains nothing
-	} {
+// On a busy SGLang, only what has finished since the last reading before an abort excuses it.
+func TestBusyServer(t *testing.T) {
+	for finishes, want := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
-			d, s := New("sglang", nil), new(server)
+			d, s := New("sglang"), new(server)
 			if got := wasAborted(t, d, s, endTurn, func() {
-				r := send(t, d, s, "/v1/chat/completions", events(other, "[DONE]"), func() {})
-				_, _ = r.Read(make([]byte, 1000))
-				r.Close()
-				s.aborted, s.finished = 1, 1
+				if wasAborted(t, d, s, endTurn, func() { s.finished++ }) {
+					t.Error("the other response counts as aborted")
+				}
+				wait.Elapse(endingDelay)
+				s.aborted, s.finished = 1, s.finished+finishes
 			}); got != want {
-				t.Errorf("after %s: aborted is %v", other, got)
+				t.Errorf("with %d more finished: aborted is %v", finishes, got)
 			}
 		})
 	}
@@ -170,16 +181,32 @@ func TestDisconnects(t *testing.T) {
 
 func TestEarlierAbortsDoNotCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d, s := New("sglang", nil), new(server)
-		short := func() bool { return wasAborted(t, d, s, endTurn, func() { s.finished++ }) }
-		if wasAborted(t, d, s, endTurn, func() {
-			s.aborted++
-			if wait.Elapse(maxBaselineAge); short() {
+		d, s := New("vllm"), new(server)
+		for range 2 {
+			if wasAborted(t, d, s, fmt.Sprintf(completed, ""), func() { s.finished++ }) {
 				t.Error("an abort before the request counts")
 			}
-			wait.Elapse(abortWindow)
-		}) {
-			t.Error("an abort long before the ending counts")
+			s.aborted++
+			wait.Elapse(maxBaselineAge)
+		}
+	})
+}
+
+// Slow metrics delay no request, and no ending that comes before its baseline. A timeout pauses them.
+func TestSlowMetrics(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, s := New("sglang"), new(server)
+		wasAborted(t, d, s, endTurn, func() {})
+		s.delay, s.err = 5*time.Second, context.DeadlineExceeded
+		for range 3 {
+			wait.Elapse(s.delay + time.Second)
+			began := time.Now()
+			if wasAborted(t, d, s, endTurn, func() {}) || time.Since(began) > time.Millisecond {
+				t.Errorf("an instant response took %v", time.Since(began))
+			}
+		}
+		if s.scrapes != 3 {
+			t.Errorf("%d requests for metrics, want two and one that timed out", s.scrapes)
 		}
 	})
 }
@@ -187,12 +214,12 @@ func TestEarlierAbortsDoNotCount(t *testing.T) {
 func TestOtherEndingsCostNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := new(server)
-		send(t, New("vllm", nil), s, "/v1/messages", endTurn, func() {}).Close()
-		send(t, New("llamacpp", nil), s, "/v1/messages", endTurn, func() {}).Close()
+		send(t, New("vllm"), s, "/v1/messages", endTurn, func() {}).Close()
+		send(t, New("llamacpp"), s, "/v1/messages", endTurn, func() {}).Close()
 		if s.scrapes != 0 {
 			t.Errorf("%d requests for metrics", s.scrapes)
 		}
-		if wasAborted(t, New("sglang", nil), s, strings.Replace(endTurn, "end_turn", "tool_use", 1), func() { s.aborted++ }) || s.scrapes != 1 {
+		if wasAborted(t, New("sglang"), s, strings.Replace(endTurn, "end_turn", "tool_use", 1), func() { s.aborted++ }) || s.scrapes != 1 {
 			t.Errorf("a tool call counts as aborted, or %d requests for metrics", s.scrapes)
 		}
 	})

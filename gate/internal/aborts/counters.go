@@ -7,8 +7,8 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"slices"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
@@ -17,58 +17,84 @@ import (
 const (
 	// maxBaselineAge is how old a reading may be that serves as the baseline of a new request.
 	maxBaselineAge = time.Second
-	// abortWindow is how long an abort may take to end its response.
-	abortWindow = 10 * time.Second
-	// cancelDelay is how long a server may take to notice a closed connection.
-	cancelDelay = 5 * time.Second
-	maxCancels  = 1024
+	// endingDelay is how long after counting a response a server may send its ending.
+	endingDelay = time.Second
 	// Between two readings, a server rests for restFactor times as long as the first one took, up
 	// to maxRest. It renders its metrics in the process that also streams its responses.
 	restFactor, maxRest = 9, 250 * time.Millisecond
+	// timeoutPause is how long the metrics are left alone after they timed out.
+	timeoutPause = 15 * time.Second
 )
 
-// reading is the result of one request for a server's metrics.
+// reading is the result of one request for a server's metrics. Readings form a list in
+// chronological order, of which running requests keep the part that they need.
 type reading struct {
 	began, ended time.Time
 	// counts is set if the server exports the counters, and gone if it refused or reset the connection.
-	counts, gone bool
-	aborted      float64
+	counts, gone, timedOut bool
+	aborted                float64
 	// finished is negative if the server does not export that counter.
 	finished float64
+
+	next atomic.Pointer[reading]
 }
 
-// read returns a reading for which fresh is true, or else a new one. Concurrent callers share it.
-func (d *Detector) read(ctx context.Context, get Get, fresh func(reading) bool) reading {
-	select {
-	case d.turn <- struct{}{}:
-		defer func() { <-d.turn }()
-	case <-ctx.Done():
-		return reading{}
+// refresh starts a reading unless one is in progress. It returns a channel that is closed when that
+// has ended, or nil while the metrics are left alone. ctx owns the goroutine.
+func (d *Detector) refresh(ctx context.Context, get Get) <-chan struct{} {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if last := d.latest.Load(); d.reading == nil && (!last.timedOut || time.Since(last.ended) >= timeoutPause) {
+		done := make(chan struct{})
+		d.reading = done
+		go func() {
+			defer close(done)
+			r := d.scrape(ctx, get, last)
+			d.mu.Lock()
+			defer d.mu.Unlock()
+			if d.reading = nil; ctx.Err() == nil {
+				last.next.Store(r)
+				d.latest.Store(r)
+			}
+		}()
 	}
-	last := d.latest(time.Now())
-	if fresh(last) {
-		return last
-	}
+	return d.reading
+}
+
+func (d *Detector) scrape(ctx context.Context, get Get, last *reading) *reading {
 	if retry.Sleep(ctx, min(restFactor*last.ended.Sub(last.began), maxRest)-time.Since(last.ended)) != nil {
-		return reading{}
+		return nil
 	}
-	r := reading{began: time.Now()}
+	r := &reading{began: time.Now()}
 	status, metrics, err := get(ctx, "/metrics")
 	if isGone(err) { // it may only have closed an idle connection
 		status, metrics, err = get(ctx, "/metrics")
 	}
-	if ctx.Err() != nil {
-		return reading{}
-	}
-	r.ended, r.gone = time.Now(), isGone(err)
+	r.ended, r.gone, r.timedOut = time.Now(), isGone(err), err != nil && !isGone(err)
 	if err == nil && status == http.StatusOK {
 		r.counts = sum(metrics, d.server.Enabled, "") >= 0
 		r.aborted, r.finished = max(sum(metrics, d.server.Aborted, d.server.AbortedLabel), 0), sum(metrics, d.server.Finished, "")
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.readings = append(slices.DeleteFunc(d.readings, func(old reading) bool { return r.began.Sub(old.ended) > 2*abortWindow }), r)
 	return r
+}
+
+// read returns a reading that began after the call, or an empty one. Concurrent callers share it.
+func (d *Detector) read(ctx context.Context, get Get) *reading {
+	now, old := time.Now(), d.latest.Load()
+	for ctx.Err() == nil {
+		if r := d.latest.Load(); r != old && !r.began.Before(now) {
+			return r
+		}
+		done := d.refresh(ctx, get)
+		if done == nil {
+			break
+		}
+		select {
+		case <-done:
+		case <-ctx.Done():
+		}
+	}
+	return new(reading)
 }
 
 // isGone tells a stopped server from a slow one.
@@ -78,35 +104,6 @@ func isGone(err error) bool {
 		Timeout() bool
 	}](err)
 	return err != nil && (!ok || !timeout.Timeout())
-}
-
-// latest returns the last reading that had ended by then, or the zero value.
-func (d *Detector) latest(then time.Time) reading {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for _, r := range slices.Backward(d.readings) {
-		if !r.ended.After(then) {
-			return r
-		}
-	}
-	return reading{}
-}
-
-// noteCancel records that the gate closed the connection of a running request.
-func (d *Detector) noteCancel() {
-	if d.server.CountsDisconnects {
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		d.cancels = append(d.cancels[max(0, len(d.cancels)-maxCancels):], time.Now())
-	}
-}
-
-// unexplained reports whether the server has counted more aborts since a reading than the gate caused.
-func (d *Detector) unexplained(before, after reading) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	first, _ := slices.BinarySearchFunc(d.cancels, before.began.Add(-cancelDelay), time.Time.Compare)
-	return after.aborted-before.aborted > float64(len(d.cancels)-first)
 }
 
 // sum adds up the samples whose name starts with prefix and that have a label, or returns -1 if there is none.

@@ -63,6 +63,8 @@ type Endpoint struct {
 	Generates bool
 	// RunsModel is set if a response proves that the engine works.
 	RunsModel bool
+	// MayGenerate is set for the paths on which a server may generate text without a Dialect.
+	MayGenerate bool
 	// Stateless is set if any server with the same model can serve the request, also twice, unless
 	// Stateful says otherwise of its body.
 	Stateless bool
@@ -98,7 +100,9 @@ func Lookup(method, path string) Endpoint {
 		e.RunsModel, e.ModelSpecific = post, true
 	case "rerank", "reranking", "score", "pooling", "classify", "encode", "tokenize", "detokenize":
 		e.ModelSpecific = true
-	case "messages", "chat", "generate", "generate_stream", "infer", "infer_stream", "ModelInfer", "ModelStreamInfer":
+	case "generate", "invocations", "vertex_generate":
+		e.RunsModel, e.MayGenerate = post, post
+	case "messages", "chat", "generate_stream", "infer", "infer_stream", "ModelInfer", "ModelStreamInfer":
 		e.RunsModel = post
 	}
 	listsModels := path == "/v1/models" || path == "/models" || path == "/api/tags" || strings.HasPrefix(path, "/v1/models/")

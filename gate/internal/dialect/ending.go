@@ -33,6 +33,17 @@ func MayEnd(data []byte) bool {
 // SDKs take for a result. It also serves for the events of streams without a Dialect.
 func Aborted(data []byte) bool {
 	root := gjson.ParseBytes(data)
+	if root.IsObject() && isAborted(root) {
+		return true
+	}
+	// SGLang's /generate has a list for a batch, and its /vertex_generate has that list in a field.
+	if !root.IsArray() {
+		root = root.Get("predictions")
+	}
+	return bytes.Contains(data, []byte(`"abort"`)) && slices.ContainsFunc(root.Array(), isAborted)
+}
+
+func isAborted(root gjson.Result) bool {
 	switch kind := cmp.Or(root.Get("type").Str, root.Get("object").Str); kind {
 	case "message":
 		return root.Get("role").Str == "assistant" && root.Get("usage").Exists() && root.Get("stop_reason").Str == ""
@@ -44,7 +55,7 @@ func Aborted(data []byte) bool {
 		}
 		// Ollama returns what it has if its runner dies.
 		ollama := kind == "chat.completion" && root.Get("system_fingerprint").Str == "fp_ollama"
-		return root.Get("meta_info.finish_reason.type").Str == "abort" || // SGLang's /generate
+		return root.Get("meta_info.finish_reason.type").Str == "abort" ||
 			root.Get("done").Type == gjson.False && root.Get("created_at").Exists() ||
 			slices.ContainsFunc(root.Get("choices").Array(), func(choice gjson.Result) bool {
 				reason := choice.Get("finish_reason").Str

@@ -333,6 +333,9 @@ func (s *Stream) flush() error {
 	held := s.server.held
 	defer clear(held)
 	s.server.held, s.server.heldBytes, s.server.holdsOutput = held[:0], 0, false
+	if cap(held) > 8 {
+		s.server.held = nil // Kept would go on counting it
+	}
 	for i := range held {
 		e := &held[i]
 		s.record(e)
