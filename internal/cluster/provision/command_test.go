@@ -14,6 +14,9 @@ func TestServerCommand_MakesAbortsVisible(t *testing.T) {
 	}{
 		{"vllm", "/opt/venv/bin/vllm|serve|org/model", " --shutdown-timeout 5", false},
 		{"vllm", "vllm|serve|m|--shutdown_timeout=60", "", false},
+		{"vllm", "vllm|serve|--config=/srv/vllm.yaml", "", true},
+		{"vllm", "vllm|serve|m|--disable-log-stats|--shutdown-timeout|9", "", true},
+		{"sglang", "sglang|serve|--enable-metrics-for-all-schedulers", " --enable-metrics", false},
 		{"vllm", "sh|-c|vllm serve m", "", true},
 		{"vllm", "docker|compose|up|vllm", "", true},
 		{"sglang", "python3|-m|sglang.launch_server", " --enable-metrics", false},
@@ -23,7 +26,7 @@ func TestServerCommand_MakesAbortsVisible(t *testing.T) {
 	} {
 		s := Settings{Preset: c.preset, Command: strings.Split(c.command, "|")}
 		got, warnings := strings.Join(s.serverCommand(), " "), strings.Join(s.warnings(), "\n")
-		if got != strings.Join(s.Command, " ")+c.added || strings.Contains(warnings, "aborted response") != c.warns {
+		if got != strings.Join(s.Command, " ")+c.added || strings.Contains(warnings, "aborted response") != c.warns || strings.Contains(warnings, "also has"+c.added) != (c.added != "") {
 			t.Errorf("%s becomes %s, with the warnings %q", c.command, got, warnings)
 		}
 	}

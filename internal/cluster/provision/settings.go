@@ -108,7 +108,7 @@ func (s Settings) serverCommand() []string {
 		return strings.Contains(words, "\n"+strings.ReplaceAll(launcher, " ", "\n")+"\n")
 	}
 	command := s.Command
-	if !slices.ContainsFunc(server.Launchers, launches) {
+	if !slices.ContainsFunc(server.Launchers, launches) || hasFlag(command, "--config") { // a flag would override that file
 		return command
 	}
 	if server.AbortFlag != nil && !hasFlag(command, server.AbortFlag[0]) {
@@ -123,9 +123,10 @@ func (s Settings) serverCommand() []string {
 // verbosityArgument matches a flag or variable with which the operator has chosen a log level.
 var verbosityArgument = regexp.MustCompile(`^(?:-l?v$|--(?:log-)?verbos|LLAMA_(?:ARG_)?LOG_VERBOSITY=)`)
 
-// hasFlag allows for vLLM, which accepts _ in place of -.
+// hasFlag compares whole words, also inside a shell command. vLLM accepts _ in place of -.
 func hasFlag(command []string, flag string) bool {
-	return strings.Contains(strings.ReplaceAll(strings.Join(command, " "), "_", "-"), flag)
+	line := strings.NewReplacer("_", "-", "=", " ", ";", " ").Replace(strings.Join(command, " "))
+	return slices.Contains(strings.Fields(line), flag)
 }
 
 // warnings lists what keeps the model server from working as the configuration assumes.
@@ -140,7 +141,13 @@ func (s Settings) warnings() (list []string) {
 	if line == "" {
 		return append(list, "no server command was given: run the model server yourself on each of --hosts, at "+s.serverURL())
 	}
-	if !strings.Contains(line, server.MetricsFlag) {
+	if added := s.serverCommand()[len(s.Command):]; len(added) > 0 {
+		list = append(list, "the server's command in each "+ConfigFile+" also has "+strings.Join(added, " "))
+	}
+	if hasFlag(s.Command, "--disable-log-stats") {
+		list = append(list, "with --disable-log-stats, hangs and aborted responses cannot be detected: remove it from the server's command")
+	}
+	if server.MetricsFlag != "" && !hasFlag(s.serverCommand(), server.MetricsFlag) {
 		list = append(list, "hang detection needs "+server.MetricsFlag+" in the server's command")
 	}
 	if flag := server.AbortFlag; flag != nil && !hasFlag(s.serverCommand(), flag[0]) {
