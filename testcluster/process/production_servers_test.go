@@ -76,10 +76,33 @@ func ollamaOnHosts(t *testing.T) hostedServer {
 	}
 }
 
+// vllmOnHosts runs "vllm serve" from its environment, with the plugin of testcluster/scripted.
+func vllmOnHosts(t *testing.T) hostedServer {
+	if *vllmEnv == "" {
+		t.Skip("it needs vLLM: use make test-production VLLM_ENV=DIR")
+	}
+	plugin, _ := filepath.Abs("../scripted")
+	model, python := filepath.Join(t.TempDir(), "model"), filepath.Join(*vllmEnv, "bin/python")
+	if r := runProgram(t, nil, "sh", "-c", `"$0" "$1/make_model.py" "$2" && chmod -R a+rX "$2"`, python, plugin, model); r.code != 0 {
+		t.Fatal(r)
+	}
+	// An environment cannot move, and it or its Python may be in a home directory.
+	binds, sandbox := []string{plugin + ":/opt/scripted", model + ":/srv/model"}, "[Service]\nProtectHome=tmpfs\n"
+	for _, dir := range []string{*vllmEnv, prefixOf(t, python)} {
+		binds, sandbox = append(binds, dir+":"+dir), sandbox+"BindReadOnlyPaths="+dir+"\n"
+	}
+	name := realModel + ":" + realTag
+	return hostedServer{
+		binds: binds, setup: "mkdir -p " + dropIns + "; echo '" + sandbox + "' >" + dropIns + "/override.conf",
+		flags: "--preset vllm --model " + name, command: *vllmEnv + "/bin/vllm serve /srv/model --served-model-name " + name + " --host 127.0.0.1 " + scriptedVLLM.flags,
+		variables: append([]string{"PYTHONPATH=/opt/scripted", "SCRIPT_DIR=/tmp", "HF_HUB_OFFLINE=1", "OMP_NUM_THREADS=1"}, scriptedVLLM.variables...),
+	}
+}
+
 // TestProduction_Servers runs the page with each real server, from this package and from the last
 // release's. A client streams while each GPU host is upgraded, installed again and rebooted.
 func TestProduction_Servers(t *testing.T) {
-	for name, prepare := range map[string]func(*testing.T) hostedServer{"llamacpp": llamaCppOnHosts, "ollama": ollamaOnHosts} {
+	for name, prepare := range map[string]func(*testing.T) hostedServer{"llamacpp": llamaCppOnHosts, "ollama": ollamaOnHosts, "vllm": vllmOnHosts} {
 		for from, deb := range map[string]string{"current": *packageFile, "previous": *previousPackage} {
 			t.Run(name+"/"+from, func(t *testing.T) {
 				if deb == "" {
@@ -87,6 +110,9 @@ func TestProduction_Servers(t *testing.T) {
 				}
 				server := prepare(t)
 				s := newSite(t, deb, []int{1, 2, witnessHost}, server.binds...)
+				if name == "vllm" {
+					s.patience = siteTimeout
+				}
 				s.followPage(server, from == "current")
 				s.upgradeAndReboot()
 			})

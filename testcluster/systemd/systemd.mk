@@ -22,8 +22,8 @@ $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb: | $(TOOLS)/goreleaser-$(GORELEASER_VER
 test-production-quick: host-image production-package ## as root: install, reload, reboot and purge on real systemd, with a fake model server
 	$(PRODUCTION_TEST) -run '^TestProduction_Install$$' $(PRODUCTION_ARGS)
 
-test-production: host-image production-package $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb testcluster/clients/node_modules/.package-lock.json ## the same, docs/production.md and upgrades with real servers; RUN=Servers/ollama
+test-production: host-image production-package $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb testcluster/clients/node_modules/.package-lock.json ## the same, docs/production.md and upgrades with real servers; RUN=Servers/ollama, VLLM_ENV
 	@llama='$(LLAMA_SERVER)' ollama='$(OLLAMA)'; \
 		llama=$${llama:-$$(scripts/model-server.sh llama-server)} && ollama=$${ollama:-$$(scripts/model-server.sh ollama)} && \
 		$(PRODUCTION_TEST) -run '^TestProduction_$(RUN)' $(PRODUCTION_ARGS) -previous-package $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb \
-		-nodejs "$$(command -v node)" -llama-server "$$llama" -ollama "$$ollama"
+		-nodejs "$$(command -v node)" -llama-server "$$llama" -ollama "$$ollama" $(if $(VLLM_ENV),-vllm-env '$(abspath $(VLLM_ENV))')
