@@ -79,7 +79,7 @@ func ollamaOnHosts(t *testing.T) hostedServer {
 // vllmOnHosts runs "vllm serve" from its environment, with the plugin of testcluster/scripted.
 func vllmOnHosts(t *testing.T) hostedServer {
 	if *vllmEnv == "" {
-		t.Skip("it needs vLLM: use make test-production VLLM_ENV=DIR")
+		t.Skip("it needs vLLM: use make test-production")
 	}
 	plugin, _ := filepath.Abs("../scripted")
 	model, python := filepath.Join(t.TempDir(), "model"), filepath.Join(*vllmEnv, "bin/python")

@@ -25,5 +25,5 @@ test-production-quick: host-image production-package ## as root: install, reload
 test-production: host-image production-package $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb testcluster/clients/node_modules/.package-lock.json ## the same, docs/production.md and upgrades with real servers; RUN=Servers/ollama, VLLM_ENV
 	@llama='$(LLAMA_SERVER)' ollama='$(OLLAMA)'; \
 		llama=$${llama:-$$(scripts/model-server.sh llama-server)} && ollama=$${ollama:-$$(scripts/model-server.sh ollama)} && \
-		$(PRODUCTION_TEST) -run '^TestProduction_$(RUN)' $(PRODUCTION_ARGS) -previous-package $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb \
-		-nodejs "$$(command -v node)" -llama-server "$$llama" -ollama "$$ollama" $(if $(VLLM_ENV),-vllm-env '$(abspath $(VLLM_ENV))')
+		vllm=$$($(call server_env,vllm,$(VLLM_ENV))) && $(PRODUCTION_TEST) -run '^TestProduction_$(RUN)' $(PRODUCTION_ARGS) -previous-package $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb \
+		-nodejs "$$(command -v node)" -llama-server "$$llama" -ollama "$$ollama" -vllm-env "$$vllm"
