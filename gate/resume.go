@@ -76,7 +76,7 @@ type resumable struct {
 	exposed atomic.Bool
 
 	// mu guards the fields below. A planned move reads them while active is set, and keepAlive at
-	// any time. Only the reader changes the stream's output, so it may read that without mu.
+	// any time. While active is not set, only the reader changes the output, and reads it without mu.
 	mu     sync.Mutex
 	active bool
 	// pending is set from when events are ready until the reader's caller has them.
@@ -151,6 +151,12 @@ func (s *resumable) keepAlive() string {
 	defer s.mu.Unlock()
 	if s.pending {
 		return "" // it would overtake those events
+	}
+	if s.active {
+		s.pollProbe()
+		if events := s.stream.Unblocked(); events != "" {
+			return events
+		}
 	}
 	return s.stream.KeepAlive()
 }

@@ -407,6 +407,18 @@ func (s *Stream) release(reason string) {
 	}
 }
 
+// Unblocked returns the held output that can be continued after all, now that SetSupport was called.
+// Otherwise it would wait for the server's next output.
+func (s *Stream) Unblocked() string {
+	held := s.server.held
+	if len(held) == 0 || s.server.later || !held[len(held)-1].hasOutput() || s.holds(&held[len(held)-1]) {
+		return ""
+	}
+	s.out = s.out[:0]
+	_ = s.flush() // it fails only for a later server
+	return string(s.out)
+}
+
 // KeepAlive returns an event that shows the client that the response is still in progress.
 func (s *Stream) KeepAlive() string {
 	if s.Finished() || s.released || s.delivered.opaque != nil {
