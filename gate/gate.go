@@ -17,6 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/singleflight"
 	"golang.org/x/time/rate"
 
 	"github.com/hastate/hastate"
@@ -48,6 +49,8 @@ type Gate struct {
 	urlWarning rate.Sometimes
 	admission  admission
 	prefills   prefillProbes
+	// healthChecks are those of side channels.
+	healthChecks singleflight.Group
 	// buffers are those that answers are copied with.
 	buffers buffers
 

@@ -20,6 +20,9 @@ import (
 const (
 	// prefillTTL is how long a probe serves new streams. A continuation asks for a recent one.
 	prefillTTL = 5 * time.Minute
+	// recentPrefill is shorter than a server's restart, and long enough that the streams of one
+	// failure share a probe.
+	recentPrefill = 20 * time.Second
 	// maxPrefillProbes bounds the cache, whose keys depend on requests.
 	maxPrefillProbes = 256
 )

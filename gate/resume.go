@@ -364,7 +364,7 @@ func (s *resumable) prepare(t target, req *http.Request) *failure {
 		return refuse("the next primary has another model version")
 	}
 	if fields := s.stream.ProbeFields(); fields != "" && s.stream.Delivered() {
-		support, err := s.g.probePrefill(s.x.Group, t, req, fields, time.Second).wait(req.Context())
+		support, err := s.g.probePrefill(s.x.Group, t, req, fields, recentPrefill).wait(req.Context())
 		if err != nil {
 			return failureIf(true, "cannot verify that the next primary continues responses: "+err.Error())
 		}

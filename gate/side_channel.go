@@ -11,6 +11,8 @@ import (
 	"net/url"
 	"time"
 
+	"golang.org/x/sync/singleflight"
+
 	"github.com/hastate/hastate/gate/internal/warm"
 	"github.com/hastate/hastate/internal/servers/prefill"
 )
@@ -28,11 +30,13 @@ type sideChannel struct {
 	address, host string
 	header        http.Header
 	limit         int64
+	// checks merges concurrent health checks.
+	checks *singleflight.Group
 }
 
 // sideChannel takes the request of an attempt at t.
 func (g *Gate) sideChannel(t target, req *http.Request) sideChannel {
-	c := sideChannel{through: g.peers.http1, address: req.URL.Host, host: req.Host, header: warm.CleanHeader(req.Header), limit: g.cfg.Limits.KeptBody}
+	c := sideChannel{through: g.peers.http1, address: req.URL.Host, host: req.Host, header: warm.CleanHeader(req.Header), limit: g.cfg.Limits.KeptBody, checks: &g.healthChecks}
 	if t.local != nil {
 		c.through = g.instances.http1
 	}
@@ -85,7 +89,16 @@ func (c sideChannel) get(ctx context.Context, path string) (int, []byte, error) 
 
 // health returns the status of the server's health check, or 502 if there is no response. It prefers
 // /health_generate, because vLLM's /health is 200 while the engine is paused, asleep or stopping.
+// The requests of one failure share a check, for which SGLang generates a token.
 func (c sideChannel) health(ctx context.Context) int {
+	shared, _, _ := c.checks.Do(c.address+" "+c.header.Get(headerGroup), func() (any, error) {
+		return c.checkHealth(context.WithoutCancel(ctx)), nil // it has a timeout
+	})
+	status, _ := shared.(int)
+	return status
+}
+
+func (c sideChannel) checkHealth(ctx context.Context) int {
 	status, _, err := c.get(ctx, "/health_generate")
 	if err == nil && status != http.StatusOK && status != http.StatusServiceUnavailable {
 		status, _, err = c.get(ctx, "/health")

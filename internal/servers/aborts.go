@@ -15,7 +15,7 @@ type HiddenAborts struct {
 	CountsDisconnects bool
 	// Finished counts the responses that have finished if CountsDisconnects is set, and otherwise their tokens.
 	Finished string
-	// StatePath responds with 503 while the server aborts requests. It is empty if no path does so cheaply.
+	// StatePath responds with 503 while the server aborts requests.
 	StatePath string
 }
 
@@ -28,7 +28,7 @@ var vllmAborts = HiddenAborts{
 
 // sglangAborts uses the only histogram that omits aborted requests. It omits the shortest responses too.
 var sglangAborts = HiddenAborts{
-	Path: "/v1/messages", Enabled: "sglang:",
+	Path: "/v1/messages", Enabled: "sglang:", StatePath: "/ready",
 	Aborted: "sglang:num_aborted_requests_total", CountsDisconnects: true,
 	Finished: "sglang:request_time_per_output_token_seconds_count",
 }

@@ -118,7 +118,7 @@ func (c *check) aborted(e dialect.Ending) bool {
 	}
 	if c.server.CountsDisconnects {
 		// An abort may concern another request. It counts only if no request has finished since
-		// the last reading before it.
+		// the last reading before it, or the server has become unready.
 		if after.aborted <= first.aborted {
 			return false
 		}
@@ -127,7 +127,9 @@ func (c *check) aborted(e dialect.Ending) bool {
 				base = r
 			}
 		}
-		adds = 1
+		if adds = 1; now.Sub(base.ended) < 5*endingDelay && after.aborted > base.aborted && c.refuses() {
+			return true // a pause has just aborted everything
+		}
 	} else if after.aborted > first.aborted {
 		return true
 	}
@@ -138,11 +140,15 @@ func (c *check) aborted(e dialect.Ending) bool {
 	return uncounted(after) && uncounted(c.read(c.ctx, c.get))
 }
 
-// unavailable reports whether the server is in a state in which it aborts requests.
+// unavailable stands in for the counters. It reports whether the server is in a state in which it aborts requests.
 func (c *check) unavailable() bool {
-	if c.server.StatePath == "" {
-		return false
+	if c.server.CountsDisconnects && c.latest.Load().timeouts == 0 {
+		return false // SGLang's state is the same while it drains, so it is only a last resort
 	}
+	return c.refuses()
+}
+
+func (c *check) refuses() bool {
 	status, _, err := c.get(c.ctx, c.server.StatePath)
 	return isGone(err) || status == http.StatusServiceUnavailable
 }

@@ -121,6 +121,9 @@ func TestEvidence(t *testing.T) {
 		"only a canary finished":    {during: func(s *server) { s.canaries++ }, aborted: "vllm"},
 		"stopped":                   {during: func(s *server) { s.err = errors.New("connection refused") }, aborted: "vllm sglang"},
 		"slow metrics":              {during: func(s *server) { s.err = context.DeadlineExceeded }},
+		"slow metrics, paused":      {during: func(s *server) { s.err, s.paused = context.DeadlineExceeded, true }, aborted: "vllm sglang"},
+		"another finished, paused":  {during: func(s *server) { s.aborted++; s.finished++; s.paused = true }, aborted: "vllm sglang"},
+		"finished while draining":   {during: func(s *server) { s.finished++; s.paused = true }},
 		"no counters":               {noCounters: true, during: func(*server) {}},
 		"no counters, paused":       {noCounters: true, during: func(s *server) { s.paused = true }, aborted: "vllm"},
 	} {
@@ -192,21 +195,21 @@ func TestEarlierAbortsDoNotCount(t *testing.T) {
 	})
 }
 
-// Slow metrics delay no request, and no ending that comes before its baseline. A timeout pauses them.
+// Slow metrics delay no request, and no ending that comes before its baseline. Timeouts pause them.
 func TestSlowMetrics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d, s := New("sglang"), new(server)
 		wasAborted(t, d, s, endTurn, func() {})
 		s.delay, s.err = 5*time.Second, context.DeadlineExceeded
-		for range 3 {
+		for range 4 {
 			wait.Elapse(s.delay + time.Second)
 			began := time.Now()
 			if wasAborted(t, d, s, endTurn, func() {}) || time.Since(began) > time.Millisecond {
 				t.Errorf("an instant response took %v", time.Since(began))
 			}
 		}
-		if s.scrapes != 3 {
-			t.Errorf("%d requests for metrics, want two and one that timed out", s.scrapes)
+		if s.scrapes != 4 {
+			t.Errorf("%d requests for metrics, want two and two that timed out", s.scrapes)
 		}
 	})
 }

@@ -22,7 +22,7 @@ const (
 	// Between two readings, a server rests for restFactor times as long as the first one took, up
 	// to maxRest. It renders its metrics in the process that also streams its responses.
 	restFactor, maxRest = 9, 250 * time.Millisecond
-	// timeoutPause is how long the metrics are left alone after they timed out.
+	// timeoutPause is how long the metrics are left alone after they timed out twice in a row.
 	timeoutPause = 15 * time.Second
 )
 
@@ -31,8 +31,10 @@ const (
 type reading struct {
 	began, ended time.Time
 	// counts is set if the server exports the counters, and gone if it refused or reset the connection.
-	counts, gone, timedOut bool
-	aborted                float64
+	counts, gone bool
+	// timeouts is how many readings in a row have timed out, including this one.
+	timeouts int
+	aborted  float64
 	// finished is negative if the server does not export that counter.
 	finished float64
 
@@ -44,7 +46,7 @@ type reading struct {
 func (d *Detector) refresh(ctx context.Context, get Get) <-chan struct{} {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if last := d.latest.Load(); d.reading == nil && (!last.timedOut || time.Since(last.ended) >= timeoutPause) {
+	if last := d.latest.Load(); d.reading == nil && (last.timeouts < 2 || time.Since(last.ended) >= timeoutPause) {
 		done := make(chan struct{})
 		d.reading = done
 		go func() {
@@ -70,7 +72,9 @@ func (d *Detector) scrape(ctx context.Context, get Get, last *reading) *reading 
 	if isGone(err) { // it may only have closed an idle connection
 		status, metrics, err = get(ctx, "/metrics")
 	}
-	r.ended, r.gone, r.timedOut = time.Now(), isGone(err), err != nil && !isGone(err)
+	if r.ended, r.gone = time.Now(), isGone(err); err != nil && !r.gone {
+		r.timeouts = last.timeouts + 1
+	}
 	if err == nil && status == http.StatusOK {
 		r.counts = sum(metrics, d.server.Enabled, "") >= 0
 		r.aborted, r.finished = max(sum(metrics, d.server.Aborted, d.server.AbortedLabel), 0), sum(metrics, d.server.Finished, "")
