@@ -52,6 +52,13 @@ func runBalance(ctx context.Context, args []string, stdout, stderr io.Writer) in
 			figures["throughput_vs_primary"] = runs["spread"].PerSecond / runs["primary"].PerSecond
 			figures["first_token_vs_haproxy"] = runs["spread"].FirstTokenMs / runs["haproxy"].FirstTokenMs
 		}
+		if batch, ok := runs[failover.OverloadBatch]; ok {
+			got, limit := runs[failover.OverloadOther].FirstTokenMs, failover.OverloadLimitMs(runs)
+			figures["overload_first_token_ms"], figures["overload_first_token_limit_ms"], figures["overload_requests_per_second"] = got, limit, batch.PerSecond
+			if got > limit {
+				failed = errors.Join(failed, fmt.Errorf("beside a batch, the first token took %.0f ms, more than %.0f ms", got, limit))
+			}
+		}
 		return compared{figures: figures}, writeDetails(details, runs)
 	}).inScratch(ctx, o)
 	if err == nil {

@@ -45,11 +45,23 @@ type placement struct {
 	second string
 	// conversation identifies a request that generates text, and is otherwise empty.
 	conversation string
+	// waited is set if the request has waited in its gate's queue. gate is that node, at the server's gate.
+	waited bool
+	gate   string
 }
 
-func (p placement) encode() string {
-	return url.Values{"limit": {strconv.Itoa(p.limit)}, "model": {p.model}, "second": {p.second}, "conversation": {p.conversation}}.Encode()
+func (p placement) encode(gate string) string {
+	query := url.Values{"limit": {strconv.Itoa(p.limit)}, "model": {p.model}, "second": {p.second}, "gate": {gate}}
+	if p.waited { // it takes any free place, so the server must not turn its conversation away
+		query.Set("waited", "1")
+	} else {
+		query.Set("conversation", p.conversation)
+	}
+	return query.Encode()
 }
+
+// The values of balanceState.choice.
+const choiceFirst, choiceOverflow, choiceQueued = "first", "overflow", "queued"
 
 // balanceState is what a balanced request remembers between attempts.
 type balanceState struct {
@@ -67,7 +79,7 @@ type balanceState struct {
 func (x *exchange) acceptBalanced(r *http.Request) {
 	if query, _ := url.ParseQuery(r.Header.Get(headerBalance)); len(query) > 0 {
 		limit, _ := strconv.Atoi(query.Get("limit"))
-		x.balanced = &balanceState{placement: placement{limit, query.Get("model"), query.Get("second"), query.Get("conversation")}}
+		x.balanced = &balanceState{placement: placement{limit, query.Get("model"), query.Get("second"), query.Get("conversation"), query.Has("waited"), query.Get("gate")}}
 	}
 }
 
@@ -94,39 +106,75 @@ func (g *Gate) chooseBalanced(x *exchange) (target, bool) {
 	if x.peer {
 		return target{local: g.local[x.Group], balanced: true}, g.local[x.Group] != nil
 	}
-	s, p := x.balanced, g.pools[x.Group]
-	servers := slices.DeleteFunc(p.fitting(x, p.servers()), func(server balance.Server) bool { return x.fallback.avoids(p.target(server.Node)) })
+	p := g.pools[x.Group]
+	p.used.Store(time.Now().UnixNano())
+	servers := p.candidates(x, p.servers())
 	if len(servers) == 0 {
 		return target{}, false
 	}
+	return g.assign(x, x.balanced.place(servers, x.Balance), servers), true
+}
+
+// usable reduces all of the pool's servers to those that may get a request. It does not change the request.
+func (p *pool) usable(x *exchange, servers []balance.Server) []balance.Server {
+	return slices.DeleteFunc(p.fitting(x, servers), func(s balance.Server) bool { return x.fallback.avoids(p.target(s.Node)) })
+}
+
+// candidates is usable with the best server first.
+func (p *pool) candidates(x *exchange, servers []balance.Server) []balance.Server {
+	servers = p.usable(x, servers)
 	if x.Balance == BalanceSpread && x.needsSlot() {
-		balance.Spread(servers, s.key)
+		balance.Spread(servers, x.balanced.key)
 	} else {
 		balance.Spill(servers)
 	}
-	node := s.place(servers, x.Balance)
+	if len(x.fallback.failed) == 0 {
+		return servers
+	}
+	// The other servers of a host are likely to fail with the first.
+	failures := map[string]int{}
+	for t := range x.fallback.failed {
+		failures[p.host(t.node)]++
+	}
+	delete(failures, "")
+	slices.SortStableFunc(servers, func(a, b balance.Server) int { return failures[p.host(a.Node)] - failures[p.host(b.Node)] })
+	return servers
+}
+
+// host returns the host in the address of another node's gate, or "".
+func (p *pool) host(node string) string {
+	peer, _ := p.cfg.Cluster.Peer(node)
+	return hostOf(peer.Address)
+}
+
+// assign completes the placement for a node, which is one of the ordered servers.
+func (g *Gate) assign(x *exchange, node string, servers []balance.Server) target {
+	s := x.balanced
 	s.model, s.second = g.modelOf(x.Group, node), ""
 	if i := slices.IndexFunc(servers, func(other balance.Server) bool { return other.Node != node }); i >= 0 {
 		s.second = servers[i].Node
 	}
-	return p.target(node), true
+	return g.pools[x.Group].target(node)
 }
 
-// place picks one of the ordered servers, and sets limit and choice.
+// place picks one of the ordered servers, and sets limit and choice. If that is choiceQueued, all are full.
 func (s *balanceState) place(servers []balance.Server, mode Balance) string {
-	s.choice = "first"
+	s.choice = choiceFirst
 	for i, server := range servers {
 		if s.limit = server.Capacity; mode == BalanceSpread {
 			s.limit = balance.Limit(servers, server)
+		}
+		if server.Window > 0 && (s.limit == 0 || server.Window < s.limit) {
+			s.limit = server.Window
 		}
 		// A report is a moment old, so only a queue saves asking.
 		if !slices.Contains(s.full, server.Node) && (i == 0 || s.limit == 0 || server.Running <= s.limit) {
 			return server.Node
 		}
-		s.choice = "overflow"
+		s.choice = choiceOverflow
 	}
-	s.limit, s.choice = 0, "queued"
-	return balance.Queue(servers, s.key).Node
+	s.limit, s.choice = 0, choiceQueued
+	return servers[0].Node
 }
 
 // overflows reports whether an attempt failed only because its server is full, and notes that.
@@ -134,14 +182,17 @@ func (x *exchange) overflows(node string, f *failure) bool {
 	if x.peer || !x.at.balanced || f.refusal != refusedFull || x.balanced.limit == 0 {
 		return false
 	}
-	x.balanced.full = append(x.balanced.full, node)
+	if !slices.Contains(x.balanced.full, node) {
+		x.balanced.full = append(x.balanced.full, node)
+	}
 	return true
 }
 
 // markBalanced tells the client which server responds.
 func (m *metrics) markBalanced(x *exchange, res *http.Response) {
 	res.Header.Set(headerServer, x.node)
-	if x.balanced.full = nil; !x.peer && x.needsSlot() {
+	x.balanced.full, x.balanced.waited, x.place.responded = nil, false, true
+	if !x.peer && x.needsSlot() {
 		m.balanced.WithLabelValues(x.Group, x.node, x.balanced.choice).Inc()
 	}
 }

@@ -3,12 +3,14 @@
 package gate
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"math"
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/balance"
@@ -18,8 +20,12 @@ import (
 const (
 	// headerReport asks another gate for a balance.Report.
 	headerReport = "X-Ha-Report"
-	// A gate that sends no report within reportTimeout gets no requests until it does.
-	reportInterval, reportTimeout = 250 * time.Millisecond, time.Second
+	// Gates poll each other at reportInterval, and at queuedInterval while they have a queue. A gate
+	// that has had no request for idleInterval slows down to that while the reports do not change.
+	queuedInterval, reportInterval, idleInterval = 50 * time.Millisecond, 250 * time.Millisecond, 5 * time.Second
+	// A gate that sends no report within silenceTime is avoided, and its requests are raced. After
+	// reportTimeout it gets no requests until it does.
+	silenceTime, reportTimeout = 300 * time.Millisecond, time.Second
 	// loadWindow is the time constant of a pool's average load.
 	loadWindow = 30 * time.Second
 )
@@ -34,6 +40,9 @@ type pool struct {
 	gates *peers.Set
 	// spills is set if a route has BalanceSpill.
 	spills bool
+	queue  queue
+	// used is when a request last chose a server, in Unix nanoseconds.
+	used atomic.Int64
 	// refreshed belongs to the watcher.
 	refreshed time.Time
 
@@ -46,7 +55,7 @@ func newPools(cfg *Config, local map[string]*localServer, gates *peers.Set) map[
 	pools := map[string]*pool{}
 	for _, r := range cfg.allRoutes() {
 		if r.Balance != "" && pools[r.Group] == nil {
-			pools[r.Group] = &pool{cfg: cfg, group: r.Group, local: local[r.Group], gates: gates}
+			pools[r.Group] = &pool{cfg: cfg, group: r.Group, local: local[r.Group], gates: gates, queue: queue{sent: map[string]int{}}}
 		}
 		if r.Balance == BalanceSpill {
 			pools[r.Group].spills = true
@@ -70,41 +79,68 @@ func (p *pool) target(node string) target {
 	return target{node: node, balanced: true}
 }
 
-// report returns a member's latest report. silent is set if its gate did not send one in time.
-func (p *pool) report(node string) (_ balance.Report, silent bool) {
+// report returns a member's latest report.
+func (p *pool) report(node string) balance.Report {
 	if node == p.cfg.Node {
-		return p.local.report(), false
+		return p.local.report()
 	}
 	return p.gates.Report(node, p.group)
 }
 
-// servers returns the members that accept requests, in priority order.
+// silent reports whether another node's gate is late with its report.
+func (p *pool) silent(node string) bool {
+	return p.gates.Silent(node, p.group, cmp.Or(p.cfg.probeTimeout, silenceTime))
+}
+
+// servers returns the members that accept requests, in priority order. It leaves out silent ones,
+// unless all are.
 func (p *pool) servers() (servers []balance.Server) {
+	var silent []balance.Server
 	for _, node := range p.members() {
-		if r, _ := p.report(node); r.Accepting {
-			servers = append(servers, balance.Server{Node: node, Report: r})
+		if s := (balance.Server{Node: node, Report: p.report(node)}); s.Accepting && p.silent(node) {
+			silent = append(silent, s)
+		} else if s.Accepting {
+			servers = append(servers, s)
 		}
+	}
+	if len(servers) == 0 {
+		servers = silent
 	}
 	balance.MarkDegraded(servers)
 	return servers
 }
 
-// refresh is the watcher's round: it polls the members, and updates the average load.
-func (p *pool) refresh(now time.Time) {
-	elapsed := now.Sub(p.refreshed)
-	if elapsed < reportInterval {
-		return
-	}
-	p.refreshed = now
+// poll asks the members for reports that are older than shortest, or up to longest if they do not change.
+func (p *pool) poll(shortest, longest time.Duration) {
 	for _, node := range p.members() {
 		if node != p.cfg.Node {
-			p.gates.Poll(node, p.group, reportInterval/2)
+			p.gates.Poll(node, p.group, shortest, longest)
 		}
 	}
-	load := balance.Load(p.servers())
+}
+
+// refresh is the watcher's round: it serves the queue, polls the members, and updates the average
+// load. It reports whether this gate is using the pool.
+func (p *pool) refresh(now time.Time) (active bool) {
+	queued := p.queue.length()
+	if active = queued > 0 || now.UnixNano()-p.used.Load() < int64(idleInterval); queued > 0 {
+		p.poll(queuedInterval, queuedInterval)
+		p.dispatch()
+	}
+	elapsed := now.Sub(p.refreshed)
+	if elapsed < reportInterval {
+		return active
+	}
+	if p.refreshed = now; active {
+		p.poll(0, reportInterval/2)
+	} else {
+		p.poll(reportInterval/2, idleInterval)
+	}
+	load := balance.Load(p.servers()) + queued
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.load += (float64(load) - p.load) * min(elapsed, 2*reportInterval).Seconds() / loadWindow.Seconds()
+	return active
 }
 
 // serveReport serves another gate's request for a report, and reports whether r is one.
@@ -112,7 +148,7 @@ func (g *Gate) serveReport(w http.ResponseWriter, r *http.Request) bool {
 	if r.Header.Get(headerReport) == "" || !g.fromGate(r) {
 		return false
 	}
-	_ = json.NewEncoder(w).Encode(g.local[r.Header.Get(headerGroup)].report()) // the other gate asks again
+	_ = json.NewEncoder(w).Encode(g.local[r.Header.Get(headerGroup)].reportTo(r.Header.Get(headerOrigin))) // the other gate asks again
 	return true
 }
 

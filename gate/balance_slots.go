@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/internal/servers"
 )
 
 // InstanceStatus is what a node's health checks know about its model server.
@@ -44,6 +45,7 @@ type slots struct {
 	mu       sync.Mutex
 	meter    balance.Meter
 	overflow balance.Overflow
+	window   balance.Window
 }
 
 // awaitBalanced waits until the server has no balanced attempts.
@@ -66,8 +68,72 @@ func (b *localServer) report() balance.Report {
 	r.Accepting = b.Ready() && !r.Draining
 	b.slots.mu.Lock()
 	defer b.slots.mu.Unlock()
-	r.Pace = b.slots.meter.Pace(time.Now())
+	r.Pace, r.Window = b.slots.meter.Pace(time.Now()), cmp.Or(b.Capacity, int(b.reportedCapacity.Load()))
+	fixed := b.Capacity > 0 || r.Window > 0 && servers.Of(b.Kind).Capacity.Fixed
+	if learned := b.slots.window.Size; !fixed && learned > 0 && (r.Window == 0 || learned < r.Window) {
+		r.Window = learned
+	}
 	return r
+}
+
+// localGate stands for this gate among those that send requests. No node has that ID.
+const localGate = "/"
+
+// reportTo is report with the part of the load that a gate has sent. b may be nil.
+func (b *localServer) reportTo(gate string) balance.Report {
+	r := b.report()
+	if r.Window > 0 {
+		r.Running, r.Own, r.Others = b.loadFrom(gate)
+	}
+	return r
+}
+
+// loadFrom counts the requests that use the server's capacity, those of them from a gate, and the
+// other gates that have some. All requests under the lease or from older gates count as one gate's.
+func (b *localServer) loadFrom(gate string) (all, own, others int) {
+	byGate := map[string]int{}
+	for _, a := range b.attempts.At(b.key()) {
+		switch kind := a.Kind(); {
+		case kind == attempts.Leased:
+			byGate[""]++
+		case kind == attempts.Unleased, !a.Slot:
+			continue
+		default:
+			byGate[a.Request.sender()]++
+		}
+		all++
+	}
+	own = byGate[gate]
+	delete(byGate, gate)
+	return all, own, len(byGate)
+}
+
+// sender is the gate of a balanced request's client.
+func (x *exchange) sender() string {
+	if x.peer {
+		return x.balanced.gate
+	}
+	return localGate
+}
+
+// observe updates the server's window.
+func (b *localServer) observe(now time.Time) {
+	status := b.status()
+	b.slots.mu.Lock()
+	defer b.slots.mu.Unlock()
+	b.slots.window.Observe(now, status.Running, status.Queued, b.count().Load())
+}
+
+// admits reports whether the server has room for a request. It needs slots.mu.
+func (b *localServer) admits(x *exchange, running int) bool {
+	p := &x.balanced.placement
+	if !p.waited {
+		return b.slots.overflow.Admit(p.conversation, running, p.limit)
+	} else if p.limit == 0 || running < p.limit {
+		return true
+	}
+	_, own, others := b.loadFrom(x.sender())
+	return balance.BelowShare(own, others, p.limit)
 }
 
 // takeSlot admits a balanced request. The caller ends the attempt if it fails.
@@ -75,12 +141,13 @@ func (b *localServer) takeSlot(x *exchange) *failure {
 	s, capacity := &b.slots, b.capacity()
 	s.mu.Lock()
 	running := b.count().Load()
-	if x.needsSlot() && !s.overflow.Admit(x.balanced.conversation, running, x.balanced.limit) {
+	if x.needsSlot() && !b.admits(x, running) {
 		s.mu.Unlock()
 		return refuseAs(refusedFull, reasonFull)
 	}
 	b.attempts.Add(x.attempt)
 	s.mu.Unlock()
+	b.observe(time.Now())
 	if x.balanced.began = time.Now(); capacity > 0 && running >= capacity {
 		x.balanced.began = time.Time{}
 	}

@@ -119,7 +119,8 @@ type Warming struct {
 type Limits struct {
 	// Requests under way, held ones included. More are refused.
 	Requests int
-	// Held is how many requests wait for a primary at once, HoldTime how long each may.
+	// Held is how many requests wait for a primary at once, HoldTime how long each may. Held also
+	// bounds the queue of each balanced group, in which requests wait without a time limit.
 	Held     int
 	HoldTime time.Duration
 	// KeptBytes is the memory for all buffered requests and output, with their copies. KeptBody is the

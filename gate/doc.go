@@ -14,8 +14,9 @@
 // requests finish or move: see Gate.Drained.
 //
 // A route may give up "one server at a time" for stateless inference. With Route.Balance, the
-// primary and its standbys all serve, without a lease. With a Fallback, another server takes over
-// while the primary cannot serve. Route.Standbys sends reads to the standbys.
+// primary and its standbys all serve, without a lease, and while all are full, clients take turns
+// in the gate's queue. With a Fallback, another server takes over while the primary cannot serve.
+// Route.Standbys sends reads to the standbys.
 //
 // # Failures
 //
@@ -25,8 +26,8 @@
 // client's output ends.
 //
 // Every attempt at a server is in one table. The end of a lease, a drain, a reload and the watcher
-// of other gates raise events, and one function decides whether an event keeps, moves or cuts an
-// attempt.
+// of other gates raise events, and one function decides whether an event keeps, races, moves or
+// cuts an attempt.
 //
 // # Trust
 //

@@ -29,7 +29,7 @@ var causes = map[attempts.Event]error{
 	attempts.DrainExpired: errDrained, attempts.WithdrawalExpired: errDrained, attempts.ServerFailed: errServerFailed,
 	attempts.Draining: errMoved, attempts.DrainingSlowly: errMoved, attempts.Withdrawing: errMoved,
 	attempts.Abandoned: errReplaced,
-	attempts.Overdue:   errUnresponsive, attempts.Silent: errUnresponsive, attempts.Unreachable: errUnresponsive,
+	attempts.Overdue:   errUnresponsive, attempts.Unreachable: errUnresponsive,
 }
 
 // event is an attempts.Event with the circumstances that attempts.Decide needs.
@@ -60,28 +60,32 @@ func (t *attemptTable) raise(server attempts.Server, e event) (counts actionCoun
 	return counts
 }
 
-// apply decides what an event means for an attempt, and does that. It is the only code that cancels
-// an attempt from outside its request.
+// apply decides what an event means for an attempt, and does that. The caller starts the rival
+// for attempts.Race.
 func (t *attemptTable) apply(a *liveAttempt, e event) attempts.Action {
 	x := a.Request
 	state := attempts.State{Kind: a.Kind(), MayDetach: x.mayDetach, SurvivesDemotion: e.survivesDemotion}
 	state.Alternative = e.alternative != nil && e.alternative(x) || len(e.successors) > 0
-	x.mu.Lock()
-	stream := x.stream
-	x.mu.Unlock()
-	if e.Planned() && stream != nil {
-		stream.mu.Lock() // no more output may be delivered between the decision and the move
-		defer stream.mu.Unlock()
+	var stream *resumable
+	if e.Planned() { // no more output may be delivered between the decision and the move
+		var unlock func()
+		stream, unlock = x.lockWithStream()
+		defer unlock()
+	} else {
+		x.mu.Lock()
+		defer x.mu.Unlock()
 	}
-	x.mu.Lock()
-	defer x.mu.Unlock()
+	current := a == x.attempt
 	switch {
-	case !a.Active(), e.Planned() && x.stream != stream:
+	case !a.Active():
 		return attempts.Keep
-	case e.Planned() && stream != nil:
+	case !current: // a rival, which the request can do without
+		state.Recovery = attempts.Resend
+	case stream != nil:
 		state.Recovery = stream.plannedRecovery(e.successors)
 	default:
-		state.Recovery, state.LastTry = x.recovery(), x.lastTry && !x.at.silent // a silent target is probed before it gets anything
+		state.Recovery, state.Racing = x.recovery(), x.racing()
+		state.LastTry = x.lastTry && !x.at.silent // a silent target is probed before it gets anything
 	}
 	action := attempts.Decide(e.Event, state)
 	switch {
@@ -89,10 +93,10 @@ func (t *attemptTable) apply(a *liveAttempt, e event) attempts.Action {
 	case action == attempts.Detach:
 		t.Detach(a)
 	case action == attempts.Move, action == attempts.Cut:
-		if e.Planned() && stream != nil {
+		if current && stream != nil {
 			stream.active = false
 		}
-		if cause := causes[e.Event]; a.Cancel(cause) && x.answered.Load() && x.stream == nil {
+		if cause := causes[e.Event]; a.Cancel(cause) && current && x.answered.Load() && x.stream == nil {
 			x.all(cause) // the request may be blocked on its client
 		}
 	}

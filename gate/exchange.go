@@ -3,6 +3,7 @@
 package gate
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"strconv"
@@ -25,6 +26,7 @@ type exchange struct {
 	retryState
 	attemptState
 	resumeState
+	raceState
 	result
 }
 
@@ -81,6 +83,8 @@ type retryState struct {
 	held            time.Duration
 	until           time.Time
 	pause, cooldown time.Duration
+	// queued is how long it has waited for a place in a full pool.
+	queued time.Duration
 	// fallback is set if a server without the lease may serve the request, and balanced if Route.Balance applies.
 	fallback *fallbackState
 	balanced *balanceState
@@ -91,6 +95,11 @@ type retryState struct {
 type attemptState struct {
 	at    target
 	table *attemptTable
+	// out is the request that each attempt starts from.
+	out *http.Request
+	// place is the attempt's in its pool. firstAttempt saves an allocation.
+	place        place
+	firstAttempt liveAttempt
 	// resumeWarming undoes the attempt's suspension of warming, and unwatch stops watching its context. Both may be nil.
 	resumeWarming func()
 	unwatch       func() bool
@@ -175,9 +184,17 @@ func (x *exchange) goOn(yes bool) {
 
 // begin starts the next attempt, and returns its context.
 func (x *exchange) begin(ctx context.Context, table *attemptTable, t target) context.Context {
-	a := &liveAttempt{Request: x, Server: attempts.Server{Group: x.Group, Node: t.node}, Epoch: t.epoch, Slot: x.needsSlot()}
-	a.Failover.Lost = t.silent
-	ctx = a.Start(ctx, t.kind())
+	a := &x.firstAttempt
+	if p := x.prefetched; p != nil {
+		a, ctx = p.attempt, p.ctx
+	} else {
+		if x.attempt != nil {
+			a = new(liveAttempt)
+		}
+		a.Request, a.Server, a.Epoch = cmp.Or(x.owner, x), attempts.Server{Group: x.Group, Node: t.node}, t.epoch
+		a.Slot, a.Failover.Lost = x.needsSlot(), t.silent
+		ctx = a.Start(ctx, t.kind())
+	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.attempt, x.table, x.at = a, table, t
@@ -227,8 +244,15 @@ func (x *exchange) end() {
 		x.resumeWarming = nil
 	}
 	if x.attempt != nil {
+		x.mu.Lock() // newRival reads the request's state while its attempt is active
 		x.attempt.End()
+		x.mu.Unlock()
 		x.table.Remove(x.attempt)
+	}
+	x.discardPrefetched()
+	if p := x.place; p.pool != nil {
+		x.place = place{}
+		p.pool.release(p.node, p.responded)
 	}
 }
 

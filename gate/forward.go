@@ -40,8 +40,9 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 	if !x.expects && out.ContentLength <= smallBody {
 		x.body.ahead(out.ContentLength) // it is sent as a whole: until it is here no switchover has to wait for its client
 	}
+	x.out = out
 	for started := false; ; {
-		t, f := g.choose(x)
+		t, f := g.next(x, out)
 		moved := false
 		if f == nil {
 			var res *http.Response
@@ -162,7 +163,7 @@ func (g *Gate) request(x *exchange, t target, out *http.Request) (*http.Request,
 	if t.fallback != "" {
 		req.Header.Set(headerFallback, t.fallback)
 	} else if t.balanced {
-		req.Header.Set(headerBalance, x.balanced.encode())
+		req.Header.Set(headerBalance, x.balanced.encode(g.cfg.Node))
 	}
 	if x.mayDetach {
 		req.Header.Set(headerDetach, "1")
@@ -206,9 +207,12 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 		return nil, f
 	}
 	t.fenceBody(x, req)
-	res, err := t.roundTrip(g, way, req)
-	if err != nil {
-		return nil, failed(err)
+	res := x.takePrefetched(req)
+	if res == nil {
+		var err error
+		if res, err = t.roundTrip(g, way, req); err != nil {
+			return nil, failed(err)
+		}
 	}
 	if t.local == nil && res.Header.Get(headerOutcome) != "" {
 		_ = res.Body.Close() // there is none
@@ -222,6 +226,9 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 	if code := res.StatusCode; code < http.StatusOK && (code != http.StatusSwitchingProtocols || req.Header.Get("Upgrade") == "") {
 		_ = res.Body.Close()
 		return nil, failed(errors.New("invalid status or unrequested protocol switch"))
+	}
+	if x.owner != nil {
+		return res, x.prefetch(req, res)
 	}
 	if f := g.screenResponse(x, t, res); f != nil {
 		_ = res.Body.Close()

@@ -110,11 +110,11 @@ func New(cfg Config) (*Gate, error) {
 		return nil, err
 	}
 	g.warmer = g.newWarmer()
-	g.metrics = newMetrics(g)
 	g.instances, g.peers = instanceTransports(cfg.Instances), peerTransports(&g.cfg, &g.silences)
 	g.peerClient = peerClient{&g.cfg, g.peers.http1}
 	g.gates = peers.New(peers.Transport{Probe: g.peerClient.probe, Report: g.peerClient.report})
 	g.pools = newPools(&g.cfg, g.local, g.gates)
+	g.metrics = newMetrics(g)
 	errorLog := slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug)
 	g.proxy = &httputil.ReverseProxy{
 		Transport: g, Rewrite: g.rewrite, ErrorHandler: g.fail, ModifyResponse: sameEnd, ErrorLog: errorLog, BufferPool: &g.buffers,

@@ -43,7 +43,7 @@ func (b *localServer) raise(e event) actionCounts {
 
 // check is the watcher's round for the server's attempts.
 func (b *localServer) check(running []*liveAttempt, now time.Time) {
-	if b.status().Failed {
+	if b.observe(now); b.status().Failed {
 		b.raise(event{Event: attempts.ServerFailed})
 	}
 	for _, a := range running {

@@ -27,6 +27,7 @@ type metrics struct {
 	rejections  *prometheus.CounterVec
 	unprotected *prometheus.CounterVec
 	current     []prometheus.Collector
+	pools       *poolMetrics
 }
 
 func newMetrics(g *Gate) *metrics {
@@ -66,7 +67,7 @@ func newMetrics(g *Gate) *metrics {
 			Name: "hastate_gate_balanced_total", Help: "Balanced requests by the node that served them, and why: first (choice), overflow (that was full) or queued (all were full).",
 		}, []string{"group", "server", "choice"}),
 		rejections: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "hastate_gate_rejections_total", Help: "Requests refused by a client limit (rate, concurrent, body or held), on a protected route (path), for their API key (key) or for an unknown model (model).",
+			Name: "hastate_gate_rejections_total", Help: "Requests refused by a client limit (rate, concurrent, body or held), by a full queue (queue), on a protected route (path), for their API key (key) or for an unknown model (model).",
 		}, []string{"group", "reason"}),
 		unprotected: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "hastate_gate_unprotected_total", Help: "Inference requests on routes with resume that at some point would not have survived the loss of their server, by reason.",
@@ -78,6 +79,8 @@ func newMetrics(g *Gate) *metrics {
 			gauge("hastate_gate_kept_bytes", "Bytes of buffered requests and output that count against gate.limits.kept_bytes.", g.kept.Load),
 		},
 	}
+	m.pools = newPoolMetrics(g.pools)
+	m.current = append(m.current, m.pools)
 	for _, r := range g.cfg.allRoutes() {
 		m.exportZeros(&r)
 		m.hold.WithLabelValues(r.Group) // so that rate() sees the first failover
@@ -145,6 +148,9 @@ func (m *metrics) count(x *exchange, code int, firstByte time.Time, broken bool)
 	}
 	if x.held > 0 {
 		m.hold.WithLabelValues(group).Observe(x.held.Seconds())
+	}
+	if x.queued > 0 {
+		m.pools.wait.WithLabelValues(group).Observe(x.queued.Seconds())
 	}
 	if x.retries > 0 {
 		m.retries.WithLabelValues(group).Add(float64(x.retries))

@@ -48,6 +48,8 @@ func (t target) enter(x *exchange, method string) *failure {
 	switch {
 	case t.fallback == fallbackURL:
 		return nil // no event concerns it
+	case x.prefetched != nil:
+		return nil // it has entered as a rival
 	case t.local != nil && t.balanced:
 		return t.local.takeSlot(x)
 	}

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
@@ -31,6 +32,7 @@ type watcher struct {
 	g *Gate
 	// fallbackGroups are the groups that have a route with a fallback.
 	fallbackGroups []string
+	rivals         sync.WaitGroup
 }
 
 func newWatcher(g *Gate) *watcher {
@@ -44,6 +46,7 @@ func newWatcher(g *Gate) *watcher {
 }
 
 func (w *watcher) run(ctx context.Context) {
+	defer w.rivals.Wait()
 	for pause := fastWatch; retry.Sleep(ctx, pause) == nil; {
 		pause = slowWatch
 		if balancing := w.check(time.Now()); balancing || len(w.fallbackGroups) > 0 {
@@ -52,11 +55,11 @@ func (w *watcher) run(ctx context.Context) {
 	}
 }
 
-// check is one round. It reports whether balanced attempts are running.
+// check is one round. It reports whether this gate is using a pool.
 func (w *watcher) check(now time.Time) (balancing bool) {
 	g := w.g
 	for _, p := range g.pools {
-		p.refresh(now)
+		balancing = p.refresh(now) || balancing
 	}
 	for _, group := range w.fallbackGroups {
 		if p := g.cfg.Cluster.Primary(group); p.Silent {
@@ -118,8 +121,8 @@ func (w *watcher) checkPrimary(server attempts.Server, running []*liveAttempt, n
 		w.raiseIfWaited(running, now, 0, event{Event: attempts.Overdue, alternative: w.hasFallback()})
 	}
 	if g.retiring.Load() { // a draining primary's request to move streams reaches only this gate's successor
-		g.gates.Poll(server.Node, server.Group, moveGrace)
-		if report, _ := g.gates.Report(server.Node, server.Group); report.Draining {
+		g.gates.Poll(server.Node, server.Group, moveGrace, moveGrace)
+		if g.gates.Report(server.Node, server.Group).Draining {
 			g.attempts.raise(server, g.drainEvent(server.Group, drainMove))
 		}
 	}
@@ -146,21 +149,30 @@ func (w *watcher) hasFallback() func(*exchange) bool {
 
 // checkMember acts on the report of a server with balanced attempts.
 func (w *watcher) checkMember(p *pool, server attempts.Server, running []*liveAttempt, now time.Time) {
+	g, silent := w.g, p.silent(server.Node)
 	if server.Node != "" {
-		w.g.gates.Poll(server.Node, server.Group, reportInterval) // it may be a former member
+		g.gates.Poll(server.Node, server.Group, reportInterval, reportInterval) // it may be a former member
+		for _, a := range running {
+			settleRace(a, silent)
+		}
 	}
-	report, silent := p.report(cmp.Or(server.Node, p.cfg.Node))
-	if !silent && !report.Draining {
+	if !silent && !p.report(cmp.Or(server.Node, p.cfg.Node)).Draining {
 		return
 	}
-	others := p.servers()
-	if len(others) == 0 {
-		return
-	}
-	if silent {
-		w.raiseIfWaited(running, now, reportTimeout/2, event{Event: attempts.Silent, alternative: func(*exchange) bool { return true }})
-	} else {
-		w.g.attempts.raise(server, event{Event: attempts.Withdrawing, successors: []string{w.g.modelOf(server.Group, others[0].Node)}})
+	switch others := p.servers(); {
+	case silent:
+		room := p.hasRoom(others)
+		e := event{Event: attempts.Silent, alternative: func(*exchange) bool { return room }}
+		for _, a := range running {
+			if !a.Waited(now, silenceTime) || g.attempts.apply(a, e) != attempts.Race {
+				continue
+			}
+			if r := newRival(a, now); r != nil {
+				w.rivals.Go(func() { r.run(g) })
+			}
+		}
+	case len(others) > 0:
+		g.attempts.raise(server, event{Event: attempts.Withdrawing, successors: []string{g.modelOf(server.Group, others[0].Node)}})
 	}
 }
 

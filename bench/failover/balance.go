@@ -79,7 +79,8 @@ func Balance(ctx context.Context, o Options, dir string, b BalanceOptions) (map[
 		}
 	}
 	g := gated{
-		routes: "[{path: /spread, strip_path: true, balance: spread}, {path: /always, strip_path: true, balance: spread, resume: always}]",
+		routes: "[{path: /spread, strip_path: true, balance: spread}, {path: /always, strip_path: true, balance: spread, resume: always}, " +
+			"{path: /fair, strip_path: true, balance: spread, clients: {key: 'header:X-Client'}}]",
 		instance: func(c *cluster, h *host) []string {
 			return append([]string{
 				"--instance-kind", "llamacpp", "--instance-target", "http://" + h.web, "--instance-version", "chat:v1", "--",
@@ -102,7 +103,10 @@ func Balance(ctx context.Context, o Options, dir string, b BalanceOptions) (map[
 		for name, next := range map[string]func() string{"primary": r.gates(""), "spread": r.gates("/spread"), "haproxy": only(r.leastconn), "haproxy-hash": only(r.hashed)} {
 			r.record(name, r.load.run(ctx, next, func(n int) bool { return n < r.load.turns }))
 		}
-		return ctx.Err()
+		if b.LlamaServer != "" {
+			return ctx.Err()
+		}
+		return r.overload(ctx)
 	})
 }
 

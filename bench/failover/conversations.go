@@ -28,6 +28,8 @@ const (
 
 // workload is a number of concurrent conversations that share a system prompt.
 type workload struct {
+	// client identifies it on a route with client limits.
+	client               string
 	conversations, turns int
 	// These are the tokens of the system prompt, of the first message and of each later one.
 	system, first, later int
@@ -67,7 +69,7 @@ func (w workload) run(ctx context.Context, next func() string, more func(n int) 
 				if n%w.turns == 0 {
 					messages, previous = []front.Message{system, {Role: "user", Content: randomPrompt(w.first)}}, 0
 				}
-				t, err := chat(ctx, web, next(), id, messages)
+				t, err := w.chat(ctx, web, next(), id, messages)
 				messages = append(messages, front.Message{Role: "assistant", Content: t.text}, front.Message{Role: "user", Content: randomPrompt(w.later)})
 				mu.Lock()
 				s.add(t, previous, err)
@@ -97,7 +99,7 @@ func (s *Served) add(t turnResult, previous int, err error) {
 }
 
 // chat streams one turn, without retries.
-func chat(ctx context.Context, web *http.Client, base string, id int, messages []front.Message) (t turnResult, err error) {
+func (w workload) chat(ctx context.Context, web *http.Client, base string, id int, messages []front.Message) (t turnResult, err error) {
 	body, err := json.Marshal(map[string]any{"messages": messages, "max_tokens": responseTokens, "stream": true})
 	if err != nil {
 		return t, err
@@ -106,7 +108,7 @@ func chat(ctx context.Context, web *http.Client, base string, id int, messages [
 	if err != nil {
 		return t, err
 	}
-	req.Header = http.Header{"Content-Type": {"application/json"}, "X-Conversation": {strconv.Itoa(id)}}
+	req.Header = http.Header{"Content-Type": {"application/json"}, "X-Conversation": {strconv.Itoa(id)}, "X-Client": {w.client}}
 	began := time.Now()
 	res, err := web.Do(req)
 	if err != nil {

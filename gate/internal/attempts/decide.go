@@ -88,6 +88,8 @@ const (
 	Postpone
 	// Detach lets it finish as an Unleased attempt.
 	Detach
+	// Race leaves it running, and starts a second attempt elsewhere.
+	Race
 	// Move cancels it, and the request continues elsewhere.
 	Move
 	// Cut cancels it, and the client is likely to get an error.
@@ -102,6 +104,8 @@ type State struct {
 	LastTry bool
 	// Alternative is set if another server could take the request without a long wait.
 	Alternative bool
+	// Racing is set if a second attempt is running.
+	Racing bool
 	// MayDetach is set if the request may finish on a former primary.
 	MayDetach bool
 	// SurvivesDemotion is set if the local server keeps working on its requests when it is demoted.
@@ -127,8 +131,10 @@ func Decide(e Event, s State) Action {
 		return s.cancelIf(leased || balanced && !s.SurvivesDemotion)
 	case WithdrawalExpired:
 		return s.cancelIf(balanced)
-	case ServerFailed, Unreachable: // the end of the lease handles the rest
+	case ServerFailed: // the end of the lease handles the rest
 		return s.cancelIf(!leased)
+	case Unreachable:
+		return s.cancelIf(!leased && !s.Racing)
 	case Abandoned:
 		return s.cancelIf(leased)
 	case Replaced:
@@ -138,7 +144,9 @@ func Decide(e Event, s State) Action {
 	case LeasePaused, Overdue:
 		return s.escapeIf(leased)
 	case Silent:
-		return s.escapeIf(balanced)
+		if s.escapeIf(balanced && !s.Racing) == Move {
+			return Race
+		}
 	case Draining, DrainingSlowly:
 		if leased && !s.MayDetach {
 			return s.planMove(e == DrainingSlowly)

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// A row has one letter per Recovery, from None to ResumeAtRisk: . for Keep, and P, D, M and C for
-// Postpone, Detach, Move and Cut.
+// A row has one letter per Recovery, from None to ResumeAtRisk: . for Keep, and P, D, R, M and C for
+// Postpone, Detach, Race, Move and Cut.
 const (
 	keep    = "......"
 	cancel  = "CMMMMM"
@@ -65,14 +65,16 @@ var rules = []struct {
 	{Overdue, []Kind{Leased}, "alternative", escape},
 
 	{Silent, []Kind{Balanced}, "last", keep},
-	{Silent, []Kind{Balanced}, "alternative", escape},
+	{Silent, []Kind{Balanced}, "racing", keep},
+	{Silent, []Kind{Balanced}, "alternative", ".RRRRR"},
 
+	{Unreachable, []Kind{Balanced, Unleased}, "racing", keep},
 	{Unreachable, []Kind{Balanced, Unleased}, "last", cut},
 	{Unreachable, []Kind{Balanced, Unleased}, "", cancel},
 }
 
 func wantedRow(e Event, s State) string {
-	set := map[string]bool{"last": s.LastTry, "alternative": s.Alternative, "detach": s.MayDetach, "survives": s.SurvivesDemotion}
+	set := map[string]bool{"last": s.LastTry, "alternative": s.Alternative, "detach": s.MayDetach, "survives": s.SurvivesDemotion, "racing": s.Racing}
 	for _, r := range rules {
 		if r.event == e && slices.Contains(r.kinds, s.Kind) && !slices.ContainsFunc(strings.Fields(r.flags), func(flag string) bool { return !set[flag] }) {
 			return r.row
@@ -82,11 +84,11 @@ func wantedRow(e Event, s State) string {
 }
 
 func TestDecide_EveryCell(t *testing.T) {
-	letters := map[Action]string{Keep: ".", Postpone: "P", Detach: "D", Move: "M", Cut: "C"}
+	letters := map[Action]string{Keep: ".", Postpone: "P", Detach: "D", Race: "R", Move: "M", Cut: "C"}
 	for e := range Unreachable + 1 {
 		for kind := range Unleased + 1 {
-			for flags := range 16 {
-				s := State{Kind: kind, LastTry: flags&1 != 0, Alternative: flags&2 != 0, MayDetach: flags&4 != 0, SurvivesDemotion: flags&8 != 0}
+			for flags := range 32 {
+				s := State{Kind: kind, LastTry: flags&1 != 0, Alternative: flags&2 != 0, MayDetach: flags&4 != 0, SurvivesDemotion: flags&8 != 0, Racing: flags&16 != 0}
 				want, got := wantedRow(e, s), ""
 				for s.Recovery = None; s.Recovery <= ResumeAtRisk; s.Recovery++ {
 					got += letters[Decide(e, s)]

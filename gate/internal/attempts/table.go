@@ -101,6 +101,9 @@ func (a *Attempt[R]) BeginWait(since time.Time) { a.waitingSince.Store(since.Uni
 // EndWait records that the other gate has sent something.
 func (a *Attempt[R]) EndWait() { a.waitingSince.Store(0) }
 
+// WaitingSince identifies the current wait, and is 0 if there is none.
+func (a *Attempt[R]) WaitingSince() int64 { return a.waitingSince.Load() }
+
 // Waited reports whether the attempt is waiting for another gate, and has been for at least d.
 func (a *Attempt[R]) Waited(now time.Time, d time.Duration) bool {
 	since := a.waitingSince.Load()

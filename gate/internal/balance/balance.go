@@ -30,6 +30,12 @@ type Report struct {
 	Running  int     `json:"running"`
 	Capacity int     `json:"capacity"`
 	Weight   float64 `json:"weight"`
+	// Window is how many requests it takes before further ones wait at their gates, or 0 if that is
+	// unknown. Own counts the requests of the gate that asked, and Others the other gates that have
+	// some. Release 0.3.0 sends none of these.
+	Window int `json:"window"`
+	Own    int `json:"own"`
+	Others int `json:"others"`
 	// StoresNothing is set if the server is known to ignore "store" in Responses requests.
 	StoresNothing bool `json:"stores_nothing"`
 	Pace
@@ -98,7 +104,7 @@ func Limit(servers []Server, s Server) int {
 	return cmp.Or(s.Capacity, int(overload*share(servers, s))+slack)
 }
 
-// Queue returns the server at which a request waits when all are full: the conversation's first
+// Queue returns the server at which a request waits when all are full and have no Bound: the conversation's first
 // choice among those that are not far above their share.
 func Queue(servers []Server, key Key) Server {
 	servers = slices.Clone(servers)

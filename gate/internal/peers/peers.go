@@ -8,6 +8,7 @@ package peers
 import (
 	"context"
 	"errors"
+	"reflect"
 	"sync"
 	"time"
 
@@ -53,6 +54,8 @@ type peer struct {
 type report struct {
 	call
 	balance.Report
+	// changed is when a poll last had another result than the one before.
+	changed time.Time
 }
 
 // call is a request that is repeated.
@@ -169,40 +172,52 @@ func (s *Set) Unreachable(node string) bool { return s.lastProbe(node).failed() 
 // Unresponsive reports whether a gate is unreachable, or has left a probe unanswered for timeout.
 func (s *Set) Unresponsive(node string, timeout time.Duration) bool {
 	c := s.lastProbe(node)
-	return c.failed() || c.done != nil && time.Since(c.began) >= timeout
+	return c.failed() || c.pending(timeout)
 }
+
+func (c call) pending(d time.Duration) bool { return c.done != nil && time.Since(c.began) >= d }
 
 func (c call) failed() bool { return c.err != nil && time.Since(c.ended) < failureTTL }
 
-// Poll fetches a gate's report for a group in the background, at most once per interval.
-func (s *Set) Poll(node, group string, interval time.Duration) {
+// Poll fetches a gate's report for a group in the background. The interval between two polls grows
+// from shortest to longest while the report stays the same.
+func (s *Set) Poll(node, group string, shortest, longest time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p := s.peer(node)
 	r := p.reports[group]
 	if r == nil {
-		r = &report{}
+		r = &report{changed: time.Now()}
 		p.reports[group] = r
 	}
-	s.start(&r.call, interval, func() func() error {
+	s.start(&r.call, min(max(shortest, r.began.Sub(r.changed)), longest), func() func() error {
 		fetched, err := s.transport.Report(s.ctx, node, group)
+		if err != nil {
+			fetched = balance.Report{}
+		}
 		return func() error {
-			if r.Report = fetched; err != nil {
-				r.Report = balance.Report{}
+			if !reflect.DeepEqual(r.Report, fetched) {
+				r.Report, r.changed = fetched, time.Now()
 			}
 			return err
 		}
 	})
 }
 
-// Report returns a gate's last report for a group, which is zero if the poll failed. silent is set
-// if it timed out.
-func (s *Set) Report(node, group string) (_ balance.Report, silent bool) {
+func (s *Set) lastReport(node, group string) report {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if p := s.peers[node]; p != nil && p.reports[group] != nil {
-		r := p.reports[group]
-		return r.Report, errors.Is(r.err, context.DeadlineExceeded)
+		return *p.reports[group]
 	}
-	return balance.Report{}, false
+	return report{}
+}
+
+// Report returns a gate's last report for a group, which is zero if the poll failed.
+func (s *Set) Report(node, group string) balance.Report { return s.lastReport(node, group).Report }
+
+// Silent reports whether the last poll of a gate failed, or the current one has taken longer than timeout.
+func (s *Set) Silent(node, group string, timeout time.Duration) bool {
+	r := s.lastReport(node, group)
+	return r.err != nil || r.pending(timeout)
 }

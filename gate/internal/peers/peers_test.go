@@ -86,18 +86,46 @@ func TestCheck_ACallersTimeoutIsNoFailedProbe(t *testing.T) {
 func TestPoll_KeepsTheLastResult(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, results, calls := scripted(t)
-		for i, err := range []error{nil, context.DeadlineExceeded, errors.New("refused"), nil} {
-			s.Poll("n1", "g", time.Second)
+		for _, err := range []error{nil, context.DeadlineExceeded, errors.New("refused"), nil} {
+			s.Poll("n1", "g", time.Second, time.Second)
 			results <- err
 			synctest.Wait()
-			s.Poll("n1", "g", time.Second) // too early
-			if r, silent := s.Report("n1", "g"); r.Accepting != (err == nil) || silent != (i == 1) {
+			s.Poll("n1", "g", time.Second, time.Second) // too early
+			if r, silent := s.Report("n1", "g"), s.Silent("n1", "g", time.Hour); r.Accepting != (err == nil) || silent != (err != nil) {
 				t.Errorf("after %v: %+v, silent %v", err, r, silent)
 			}
 			<-time.After(time.Second)
 		}
 		if *calls != 4 {
 			t.Errorf("%d polls", *calls)
+		}
+	})
+}
+
+func TestPoll_SlowsDownWhileNothingChanges(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var polls, running int
+		s := New(Transport{Report: func(context.Context, string, string) (balance.Report, error) {
+			polls++
+			return balance.Report{Accepting: true, Running: running}, nil
+		}})
+		defer s.Close()
+		pollFor := func(d time.Duration, change int) int {
+			polls = 0
+			for range d / (time.Second / 4) {
+				running += change
+				s.Poll("n1", "g", time.Second/4, 5*time.Second)
+				<-time.After(time.Second / 4)
+			}
+			return polls
+		}
+		pollFor(10*time.Second, 0)
+		if n := pollFor(time.Minute, 0); n != 12 {
+			t.Errorf("%d polls in an idle minute", n)
+		}
+		pollFor(5*time.Second, 1)
+		if n := pollFor(10*time.Second, 1); n != 40 {
+			t.Errorf("%d polls in 10 busy seconds", n)
 		}
 	})
 }

@@ -1,0 +1,103 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package fairqueue is a queue whose clients take turns.
+package fairqueue
+
+import "slices"
+
+// lookahead is how many of a client's items Pop considers for a preferred one, and how often in a row
+// it passes over the first.
+const lookahead = 8
+
+// Queue serves urgent items first, and then one item of each client in turn. The zero value is empty.
+// The caller synchronizes it.
+type Queue[T comparable] struct {
+	urgent line[T]
+	// turns has the clients with items, the next one first. served is the last one that had a turn.
+	turns  []*line[T]
+	served *line[T]
+	size   int
+}
+
+// line is one client's items, the oldest first.
+type line[T comparable] struct {
+	client any
+	items  []T
+	// passed is how often the first item was passed over.
+	passed int
+}
+
+// Len is the number of items.
+func (q *Queue[T]) Len() int { return q.size }
+
+// PushUrgent adds an item that goes before all clients.
+func (q *Queue[T]) PushUrgent(item T) {
+	q.urgent.items = append(q.urgent.items, item)
+	q.size++
+}
+
+// Push adds an item of a client, which must be comparable. If the queue already has limit items, it
+// drops the newest item of the client with the most, and returns that. It may be the item itself.
+func (q *Queue[T]) Push(client any, item T, limit int) (dropped T, full bool) {
+	i := slices.IndexFunc(q.turns, func(l *line[T]) bool { return l.client == client })
+	if i < 0 {
+		if i = len(q.turns); i > 0 && q.turns[i-1] == q.served {
+			i-- // that client has just had its turn
+		}
+		q.turns = slices.Insert(q.turns, i, &line[T]{client: client})
+	}
+	longest := q.turns[i]
+	longest.items = append(longest.items, item)
+	if q.size++; q.size <= limit {
+		return dropped, false
+	}
+	for _, l := range q.turns {
+		if len(l.items) > len(longest.items) {
+			longest = l
+		}
+	}
+	return q.take(longest, len(longest.items)-1), true
+}
+
+// Pop removes and returns the next item that is usable. Within a client's turn, it prefers an item
+// among the first few for which preferred returns true.
+func (q *Queue[T]) Pop(usable, preferred func(T) bool) (item T, ok bool) {
+	if i := slices.IndexFunc(q.urgent.items, usable); i >= 0 {
+		return q.take(&q.urgent, i), true
+	}
+	for turn, l := range q.turns {
+		i := slices.IndexFunc(l.items, usable)
+		if i < 0 {
+			continue
+		}
+		ahead := slices.IndexFunc(l.items[i:min(i+lookahead, len(l.items))], func(item T) bool { return preferred(item) && usable(item) })
+		if ahead > 0 && l.passed < lookahead {
+			i, l.passed = i+ahead, l.passed+1
+		} else {
+			l.passed = 0
+		}
+		q.turns, q.served = append(slices.Delete(q.turns, turn, turn+1), l), l
+		return q.take(l, i), true
+	}
+	return item, false
+}
+
+// Remove reports whether the item was in the queue.
+func (q *Queue[T]) Remove(item T) bool {
+	for _, l := range append([]*line[T]{&q.urgent}, q.turns...) {
+		if i := slices.Index(l.items, item); i >= 0 {
+			q.take(l, i)
+			return true
+		}
+	}
+	return false
+}
+
+func (q *Queue[T]) take(l *line[T], i int) T {
+	item := l.items[i]
+	if l.items = slices.Delete(l.items, i, i+1); len(l.items) == 0 {
+		q.turns = slices.DeleteFunc(q.turns, func(other *line[T]) bool { return other == l })
+	}
+	q.size--
+	return item
+}

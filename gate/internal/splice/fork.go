@@ -1,0 +1,15 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package splice
+
+// Fork returns a copy on which Next gives the request that it would give here, and leaves this stream
+// as it is. The copy may be used concurrently with it, but must not be fed.
+func (s *Stream) Fork() *Stream {
+	fork := *s
+	fork.writer, fork.out, fork.tracks = s.request.NewWriter(s.request), nil, make(map[string]*track, len(s.tracks))
+	for name, t := range s.tracks {
+		copied := *t // text only grows, so it can be shared
+		fork.tracks[name] = &copied
+	}
+	return &fork
+}

@@ -1,0 +1,162 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+// fullPool is a pool of six places whose requests run until the test ends them.
+type fullPool struct {
+	t     *testing.T
+	nodes []*node
+	// arrived has the body of each request that reaches a server, and a value sent to finish ends one.
+	arrived chan string
+	finish  chan struct{}
+	// responses has those that clients got.
+	responses chan *http.Response
+	running   atomic.Int64
+	clients   sync.WaitGroup
+}
+
+// newFullPool fills the pool through n2 with the key k1.
+func newFullPool(t *testing.T, change ...func(*Config)) *fullPool {
+	t.Helper()
+	p := &fullPool{t: t, arrived: make(chan string, 100), finish: make(chan struct{}), responses: make(chan *http.Response, 100)}
+	p.nodes = newPool(t, BalanceSpread, func(_ string, _ http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		p.running.Add(1)
+		defer p.running.Add(-1)
+		p.arrived <- string(body)
+		select {
+		case <-p.finish:
+		case <-r.Context().Done():
+		}
+	}, append(change, withKeys(t))...)
+	t.Cleanup(func() { close(p.finish); p.clients.Wait() })
+	for range 6 {
+		p.send(t.Context(), p.nodes[1], "k1", "batch")
+		<-p.arrived
+	}
+	return p
+}
+
+func (p *fullPool) send(ctx context.Context, n *node, key, body string) {
+	req, _ := http.NewRequestWithContext(ctx, "POST", "http://"+n.address+"/v1/embeddings", strings.NewReader(body))
+	req.Header.Set("X-Api-Key", key)
+	client := browser(p.t)
+	p.clients.Go(func() {
+		if res, err := client.Do(req); err == nil {
+			res.Body.Close()
+			p.responses <- res
+		}
+	})
+}
+
+func (p *fullPool) awaitQueue(n *node, length int64) {
+	p.t.Helper()
+	until(p.t, equals("queued", func() int64 { return int64(n.gate.pools["default"].queue.length()) }, length))
+}
+
+// enqueue adds requests to the queue of n2.
+func (p *fullPool) enqueue(count int, key, body string) {
+	p.t.Helper()
+	n := p.nodes[1]
+	for range count {
+		before := n.gate.pools["default"].queue.length()
+		p.send(p.t.Context(), n, key, body)
+		p.awaitQueue(n, int64(before+1))
+	}
+}
+
+func TestQueue_KeysTakeTurns(t *testing.T) {
+	t.Parallel()
+	p := newFullPool(t, shortHold)
+	p.enqueue(4, "k1", "batch")
+	p.enqueue(2, "k3", "other")
+	<-time.After(2 * 50 * time.Millisecond) // twice the hold time
+	if len(p.arrived)+len(p.responses) > 0 {
+		t.Fatalf("%d requests reached a full server, and %d were refused", len(p.arrived), len(p.responses))
+	}
+	var order []string
+	for range 6 {
+		p.finish <- struct{}{}
+		order = append(order, <-p.arrived)
+		if res := <-p.responses; res.StatusCode != http.StatusOK {
+			t.Error(res.Status)
+		}
+	}
+	if got, want := strings.Join(order, " "), "batch other batch other batch batch"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestQueue_ABatchAtOneGateLeavesRoomForAnother(t *testing.T) {
+	t.Parallel()
+	p := newFullPool(t)
+	p.enqueue(4, "k1", "batch")
+	p.send(t.Context(), p.nodes[2], "k3", "other")
+	if got := <-p.arrived; got != "other" {
+		t.Errorf("%q reached a full server", got)
+	}
+}
+
+func TestQueue_OverflowHitsTheKeyWithTheMostRequests(t *testing.T) {
+	t.Parallel()
+	p := newFullPool(t, func(c *Config) { c.Limits.Held = 2 })
+	p.enqueue(2, "k1", "batch")
+	for _, key := range []string{"k1", "k3"} {
+		p.send(t.Context(), p.nodes[1], key, key)
+		res := <-p.responses
+		if res.StatusCode != http.StatusTooManyRequests || res.Header.Get("Retry-After") == "" {
+			t.Errorf("after a request of %s: %s with %v", key, res.Status, res.Header)
+		}
+		if refused := res.Request.Header.Get("X-Api-Key"); refused != "k1" {
+			t.Errorf("after a request of %s, one of %s was refused", key, refused)
+		}
+	}
+}
+
+func TestQueue_ForgetsAClientThatLeaves(t *testing.T) {
+	t.Parallel()
+	p := newFullPool(t)
+	ctx, leave := context.WithCancel(t.Context())
+	p.send(ctx, p.nodes[1], "k3", "gone")
+	p.awaitQueue(p.nodes[1], 1)
+	leave()
+	p.awaitQueue(p.nodes[1], 0)
+}
+
+func TestQueue_RetriesGoFirst(t *testing.T) {
+	t.Parallel()
+	p := newFullPool(t)
+	p.enqueue(2, "k3", "other")
+	expired, cancel := context.WithCancel(t.Context())
+	cancel()
+	p.nodes[0].gate.Withdraw(expired, "default")
+	p.awaitQueue(p.nodes[1], 4)
+	until(t, equals("running", p.running.Load, 4))
+	p.finish <- struct{}{}
+	if got := <-p.arrived; got != "batch" {
+		t.Errorf("%q went first", got)
+	}
+}
+
+func TestQueue_RequestsLeaveAPoolWithoutServers(t *testing.T) {
+	t.Parallel()
+	p := newFullPool(t, shortHold)
+	p.enqueue(1, "k3", "other")
+	for _, n := range p.nodes {
+		n.gate.local["default"].slots.withdrawn.Add(1)
+	}
+	if got := <-p.arrived; got != "other" { // at the primary, under its lease
+		t.Errorf("got %q", got)
+	}
+}

@@ -1,0 +1,275 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"bufio"
+	"context"
+	"crypto/sha256"
+	"io"
+	"net/http"
+	"time"
+)
+
+const (
+	// maxRaces is how many rivals may take over one request, which may be what hangs the hosts.
+	maxRaces = 3
+	// raceRetry is the time between two tries to start a rival.
+	raceRetry = 250 * time.Millisecond
+)
+
+// raceState lets a request run on a second server while the host of its attempt is silent.
+type raceState struct {
+	// owner is set in the exchange of a rival, and is that of the client.
+	owner *exchange
+	// prefetched is the response that a rival has for the current attempt, or nil.
+	prefetched *prefetched
+
+	// attemptState.mu guards the fields below.
+	rival    *rival
+	nextRace time.Time
+	races    int
+}
+
+// rival is a second attempt. It has an exchange of its own, which gets as far as the first byte of a
+// response. If the first attempt has delivered nothing by then, that is canceled, and the request's
+// usual retry finds its response already there.
+type rival struct {
+	x *exchange
+	// first is the attempt that it races, which has waited since waitingSince with that stream.
+	first        *liveAttempt
+	waitingSince int64
+	stream       *resumable
+
+	ctx    context.Context
+	cancel context.CancelFunc
+	// won passes x to the request. Otherwise lost is closed, and failure may say why.
+	won, lost chan struct{}
+	failure   *failure
+}
+
+// prefetched is a rival's attempt and its response.
+type prefetched struct {
+	attempt *liveAttempt
+	ctx     context.Context
+	res     *http.Response
+	digest  [sha256.Size]byte
+}
+
+// racing reports whether a rival may still win. It needs mu.
+func (x *exchange) racing() bool {
+	if x.rival == nil {
+		return false
+	}
+	select {
+	case <-x.rival.lost:
+		return false
+	default:
+		return true
+	}
+}
+
+// lockWithStream locks the exchange and its stream, which it returns. That may be nil.
+func (x *exchange) lockWithStream() (_ *resumable, unlock func()) {
+	for {
+		x.mu.Lock()
+		s := x.stream
+		if s == nil {
+			return nil, x.mu.Unlock
+		}
+		x.mu.Unlock()
+		s.mu.Lock()
+		if x.mu.Lock(); x.stream == s {
+			return s, func() { x.mu.Unlock(); s.mu.Unlock() }
+		}
+		x.mu.Unlock()
+		s.mu.Unlock()
+	}
+}
+
+// stalled reports whether a is the request's attempt and has delivered nothing since a time. It needs
+// lockWithStream.
+func (x *exchange) stalled(a *liveAttempt, since int64) bool {
+	reading := x.stream != nil && x.stream.active || !x.answered.Load()
+	return a == x.attempt && a.Active() && since != 0 && a.WaitingSince() == since && reading
+}
+
+// newRival returns a rival for a stalled attempt, or nil if it may have none now.
+func newRival(a *liveAttempt, now time.Time) *rival {
+	x, since := a.Request, a.WaitingSince()
+	s, unlock := x.lockWithStream()
+	defer unlock()
+	if x.rival != nil || x.races >= maxRaces || now.Before(x.nextRace) || !x.stalled(a, since) {
+		return nil
+	}
+	placed := *x.balanced
+	placed.full, placed.waited = nil, false
+	y := &exchange{Route: x.Route, requestInfo: x.requestInfo}
+	y.owner, y.body, y.keyName, y.resends, y.out = x, x.body, x.keyName, x.resends, x.out
+	y.balanced, y.fallback, y.refusals = &placed, &fallbackState{}, x.refusals
+	y.fallback.avoid(x.at)
+	y.copies.budget = x.copies.budget
+	if s != nil {
+		y.stream = &resumable{g: s.g, x: y, request: s.request, stream: s.stream.Fork(), model: s.model}
+	}
+	r := &rival{x: y, first: a, waitingSince: since, stream: s, won: make(chan struct{}), lost: make(chan struct{})}
+	r.ctx, r.cancel = context.WithCancel(x.out.Context())
+	x.rival, x.nextRace = r, now.Add(raceRetry)
+	return r
+}
+
+// run returns when the request has taken the rival over, or it has lost.
+func (r *rival) run(g *Gate) {
+	y := r.x
+	defer y.copies.release()
+	sent := r.send(g)
+	if sent && r.failure == nil {
+		r.outrun()
+		select {
+		case r.won <- struct{}{}:
+			g.metrics.pools.races.WithLabelValues(y.Group, "used").Inc()
+			return
+		case <-r.ctx.Done():
+		}
+	}
+	y.end()
+	r.cancel()
+	if x := y.owner; sent {
+		g.metrics.pools.races.WithLabelValues(y.Group, "discarded").Inc()
+	} else { // another may try
+		x.mu.Lock()
+		if x.rival == r {
+			x.rival = nil
+		}
+		x.mu.Unlock()
+	}
+	close(r.lost)
+}
+
+// send reports whether a server has taken the request, or it must not be tried again. A rival uses
+// only free capacity, so that an overloaded pool gets no extra load.
+func (r *rival) send(g *Gate) (sent bool) {
+	defer func() { // as net/http does for a handler
+		if p := recover(); p != nil {
+			g.log.Error("panic in a second attempt", "group", r.x.Group, "error", p)
+			sent, r.failure = true, &failure{final: true}
+		}
+	}()
+	y, p := r.x, g.pools[r.x.Group]
+	for {
+		t, ok := g.chooseBalanced(y)
+		if !ok || p.silent(t.node) || !p.tryPlace(y, t) {
+			return false
+		}
+		_, f := g.try(y, t, y.out.WithContext(r.ctx)) //nolint:bodyclose // it is in y.prefetched
+		if f == nil || f.started || f.final {
+			r.failure = f
+			return true
+		} else if !y.overflows(t.name(g.cfg.Node), f) {
+			return false
+		}
+	}
+}
+
+// outrun cancels the first attempt, or the rival if that has delivered something.
+func (r *rival) outrun() {
+	x := r.x.owner
+	s, unlock := x.lockWithStream()
+	defer unlock()
+	if x.rival != r || s != r.stream || !x.stalled(r.first, r.waitingSince) {
+		x.dropRival(r.first)
+		return
+	}
+	if s != nil {
+		s.active = false
+	}
+	r.first.Cancel(errMoved)
+}
+
+// dropRival cancels the rival of an attempt that is still running. It needs mu.
+func (x *exchange) dropRival(a *liveAttempt) {
+	if r := x.rival; r != nil && r.first == a && a.Active() {
+		r.cancel()
+		x.rival = nil
+	}
+}
+
+// settleRace ends the race of an attempt that has delivered something, or whose host responds again.
+// The attempt is ahead of its rival then.
+func settleRace(a *liveAttempt, silent bool) {
+	x := a.Request
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.rival != nil && (!silent || a.WaitingSince() != x.rival.waitingSince) {
+		x.dropRival(a)
+	}
+}
+
+// adoptRival makes the rival of a failed attempt the request's next one, when it has a response. ok
+// is false if there is none.
+func (x *exchange) adoptRival() (_ target, _ *failure, ok bool) {
+	x.mu.Lock()
+	r := x.rival
+	if x.rival = nil; r != nil {
+		x.races++
+	}
+	x.mu.Unlock()
+	if r == nil {
+		return target{}, nil, false
+	}
+	y := r.x
+	select {
+	case <-r.won:
+		*x.balanced, x.place, x.resumeWarming, x.prefetched = *y.balanced, y.place, y.resumeWarming, y.prefetched
+		return y.at, nil, true
+	case <-r.lost:
+		return y.at, r.failure, r.failure != nil && r.failure.started && !r.failure.final
+	}
+}
+
+// prefetch waits for the first byte of a rival's response.
+func (x *exchange) prefetch(req *http.Request, res *http.Response) *failure {
+	x.prefetched = &prefetched{attempt: x.attempt, ctx: req.Context(), res: res, digest: x.digest(req)}
+	if res.StatusCode != http.StatusOK {
+		return &failure{final: true, reason: "the model server responded with status " + res.Status}
+	}
+	body := bufio.NewReaderSize(res.Body, 1)
+	res.Body = struct {
+		io.Reader
+		io.Closer
+	}{body, res.Body}
+	if _, err := body.Peek(1); err != nil && res.ContentLength != 0 {
+		return failed(err)
+	}
+	return nil
+}
+
+// takePrefetched returns the rival's response, if there is one and its request was the same as req.
+func (x *exchange) takePrefetched(req *http.Request) *http.Response {
+	p := x.prefetched
+	if p == nil || p.digest != x.digest(req) {
+		x.discardPrefetched()
+		return nil
+	}
+	x.prefetched = nil
+	return p.res
+}
+
+func (x *exchange) discardPrefetched() {
+	if x.prefetched != nil {
+		_ = x.prefetched.res.Body.Close() // it is not wanted
+		x.prefetched = nil
+	}
+}
+
+// digest identifies a request that resumes a stream. It is zero for the client's own request.
+func (x *exchange) digest(req *http.Request) (sum [sha256.Size]byte) {
+	if x.stream == nil {
+		return sum
+	}
+	h := sha256.New()
+	body, _ := req.GetBody() // see replaceBody
+	_, _ = io.WriteString(h, req.URL.Path+"\n")
+	_, _ = io.Copy(h, body)
+	return [sha256.Size]byte(h.Sum(nil))
+}
