@@ -44,15 +44,7 @@ Tools: {{ .Tools }}<|im_end|>
 //	#explain  intro, then the same call
 //	#result   text; a tool returns it to end an agent's loop
 func Scripted() []byte {
-	s := &script{states: promptState + 1}
-	s.addTokens(promptState, kindUnknown, "<unk>")
-	s.addTokens(promptState, kindControl, "<s>")
-	end := s.addState(kindControl, "<|im_end|>")
-	s.addTokens(promptState, kindControl, "<|im_start|>")
-	for b := range 256 {
-		s.addTokens(promptState, kindByte, fmt.Sprintf("<0x%02X>", b))
-	}
-
+	s, end := newScript()
 	text := s.passage("text", end)
 	call := s.literal("<tool_call>", s.literal("\n"+`{"name": "record", "arguments": {"words": "`,
 		s.passage("arg", s.literal("\"}}\n", s.literal("</tool_call>", end)))))
@@ -62,6 +54,23 @@ func Scripted() []byte {
 	s.keyword("#call", call)
 	s.keyword("#explain", s.passage("intro", call))
 	s.keyword("#result", text)
+	return s.encode(scriptedTemplate)
+}
+
+// newScript returns a script with only the control and byte tokens, and the state that ends a response.
+func newScript() (s *script, end int) {
+	s = &script{states: promptState + 1}
+	s.addTokens(promptState, kindUnknown, "<unk>")
+	s.addTokens(promptState, kindControl, "<s>")
+	end = s.addState(kindControl, "<|im_end|>")
+	s.addTokens(promptState, kindControl, "<|im_start|>")
+	for b := range 256 {
+		s.addTokens(promptState, kindByte, fmt.Sprintf("<0x%02X>", b))
+	}
+	return s, end
+}
+
+func (s *script) encode(template string) []byte {
 	// llama.cpp trims the space before a first word, so a continuation may get it back without.
 	s.outputs = len(s.tokens)
 	for token, word := range s.tokens {
@@ -74,7 +83,7 @@ func Scripted() []byte {
 	return encode(append(llamaHeader("scripted", d, s.tokens, s.kinds),
 		field{"llama.rope.freq_base", float32(1e10)}, // so that position does not affect a head's last dimension
 		field{"tokenizer.ggml.add_space_prefix", false},
-		field{"tokenizer.chat_template", scriptedTemplate},
+		field{"tokenizer.chat_template", template},
 	), s.tensors())
 }
 
@@ -132,10 +141,11 @@ func (s *script) passage(word string, next int) int {
 	return next
 }
 
-func (s *script) keyword(word string, first int) {
+func (s *script) keyword(word string, first int) int {
 	state := s.addState(kindLiteral, word)
 	s.keywords = append(s.keywords, state)
 	s.edges = append(s.edges, edge{state, first, keywordLogit})
+	return state
 }
 
 func (s *script) tensors() []tensor {

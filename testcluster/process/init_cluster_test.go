@@ -36,6 +36,7 @@ type initCluster struct {
 	nodes   []*proc.Process
 	// url, key and ca are what a client needs.
 	url, key, ca string
+	witnessLog   string
 }
 
 var subnets atomic.Int32
@@ -47,8 +48,8 @@ func newAddresses() []string {
 }
 
 // startInitCluster runs the files that `hactl init` writes, or with defaultSettings only their
-// addresses and certificates. The command's 127.0.0.1 becomes each host's address.
-func startInitCluster(t *testing.T, settings, preset string, command []string) *initCluster {
+// addresses and certificates. The command's 127.0.0.1 becomes each host's address. prepare may be nil.
+func startInitCluster(t *testing.T, settings, preset string, command []string, prepare func(h scriptedHost, witness bool) (env []string)) *initCluster {
 	dir, at := t.TempDir(), newAddresses()
 	prod := filepath.Join(dir, "prod")
 	ctl := func(args ...string) {
@@ -77,8 +78,14 @@ func startInitCluster(t *testing.T, settings, preset string, command []string) *
 		}
 		// With the long lease of wan, the test's own load causes no second failover.
 		args := []string{"run", "--config", path, "--data-dir", filepath.Join(dir, address), "--profile", election.Wan.Name, "--gate-access-log"}
-		c.nodes = append(c.nodes, start(t, proc.Spec{Name: "node " + address, Path: hanodePath, Args: args, Env: h.environment(), Output: keptLog(t, address)}))
-		if len(c.servers) < 2 {
+		env, log, witness := h.environment(), keptLog(t, address), address == at[2]
+		if prepare != nil {
+			env = append(env, prepare(h, witness)...)
+		}
+		c.nodes = append(c.nodes, start(t, proc.Spec{Name: "node " + address, Path: hanodePath, Args: args, Env: env, Output: log}))
+		if witness {
+			c.witnessLog = log.Name()
+		} else {
 			c.servers = append(c.servers, h)
 		}
 	}
@@ -142,6 +149,21 @@ func (c *initCluster) settle(t *testing.T) (primary scriptedHost) {
 		return errors.Join(is(primary, "primary"), is(standby, "standby"))
 	})
 	return primary
+}
+
+// awaitRestart waits until the server with that pid has been replaced by one that responds.
+func (c *initCluster) awaitRestart(t *testing.T, h scriptedHost, pid int) {
+	awaitExit(t, h, pid)
+	eventuallyWithin(t, startTimeout, "a restarted server", func() error { return expectOK(t.Context(), http.MethodGet, h.url()+"/health", "") })
+}
+
+// gateLog returns the output so far of the node that clients use.
+func (c *initCluster) gateLog(t *testing.T) string {
+	text, err := os.ReadFile(c.witnessLog)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
 }
 
 // expectOK sends a request, and returns an error unless the status is 200.

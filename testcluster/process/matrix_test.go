@@ -46,7 +46,7 @@ func testMatrix(t *testing.T, server scriptedServer) {
 	for _, settings := range []string{defaultSettings, initSettings} {
 		t.Run(settings, func(t *testing.T) {
 			t.Parallel()
-			c := startInitCluster(t, settings, server.name, command)
+			c := startInitCluster(t, settings, server.name, command, nil)
 			client := startMatrixClient(t, c.url, c.key, c.ca)
 			table := matrixTable{cases: client.cases}
 			for _, fault := range server.faults() {

@@ -1,13 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """The tokens that a scripted vLLM or SGLang generates in place of a model's forward pass.
 
-The keywords and responses are those of gguf.Scripted, so the same client cases run on every server. Like a model,
-the script continues a response that ends the prompt, and otherwise starts over.
+The keywords and responses are those of gguf.Scripted and gguf.Agent, so the same clients run on every server. Like a
+model, the script continues a response that ends the prompt, and otherwise starts over.
 
 A prompt with "hold TAG at WORD" pauses its request after WORD for as long as the file $SCRIPT_DIR/hold exists.
 The engine then appends "TAG PID" to $SCRIPT_DIR/held.
 """
 
+import json
 import os
 import random
 import re
@@ -28,9 +29,19 @@ def passage(word: str) -> str:
     return " ".join(f"{random.choice((word, word.upper()))}{n}" for n in range(1, WORDS + 1))
 
 
+def tool_call(name: str, arguments: dict[str, str]) -> str:
+    return f"<tool_call>\n{json.dumps({'name': name, 'arguments': arguments})}\n</tool_call>"
+
+
 def compose(prompt: str) -> tuple[str, str]:
     """Returns the reasoning and the answer that the keywords in the prompt select."""
-    call = f'<tool_call>\n{{"name": "record", "arguments": {{"words": " {passage("arg")}"}}}}\n</tool_call>'
+    if shell := re.search(r'"name": "(Bash|bash|exec_command|run_shell_command)"', prompt):
+        if "<tool_response>" in prompt:
+            return "", passage("text")
+        argument = "cmd" if shell[1] == "exec_command" else "command"
+        call = tool_call(shell[1], {argument: f"echo {passage('arg')} >>out.txt"})
+        return passage("thought"), f"{passage('intro')}\n{call}"
+    call = tool_call("record", {"words": f" {passage('arg')}"})
     if "#result" in prompt:
         return "", passage("text")
     if "#explain" in prompt:

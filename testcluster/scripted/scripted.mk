@@ -2,8 +2,8 @@
 # The Makefile's targets for the tests with real vLLM and SGLang. See docs/real-servers.md.
 
 SCRIPTED := testcluster/scripted
-.PHONY: test-vllm test-sglang lint-scripted
-test-vllm test-sglang: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
+.PHONY: test-vllm test-sglang test-applications lint-scripted
+test-vllm test-sglang test-applications: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
 
 # The tests build these programs in a network namespace, where no module can be downloaded.
 ISOLATED_TEST = go list -deps ./cmd/... ./examples/fakeengine >/dev/null && \
@@ -17,6 +17,14 @@ test-vllm: $(CLIENTS)/node_modules/.package-lock.json ## every kind of request i
 
 test-sglang: $(CLIENTS)/node_modules/.package-lock.json ## the same with SGLang; SGLANG_ENV
 	@env=$$($(call server_env,sglang,$(SGLANG_ENV))) && $(ISOLATED_TEST) -run '^TestSGLang$$/$(RUN)' $(MATRIX_ARGS) -sglang-env "$$env"
+
+APPLICATIONS := testcluster/applications
+$(APPLICATIONS)/node_modules/.package-lock.json: $(APPLICATIONS)/package-lock.json | nodejs
+	cd $(APPLICATIONS) && npm ci --ignore-scripts --no-audit --no-fund
+
+test-applications: $(APPLICATIONS)/node_modules/.package-lock.json ## Claude Code, Codex, opencode and Qwen Code while llama.cpp or vLLM is killed: tables; RUN=vllm/slow
+	@llama='$(LLAMA_SERVER)'; llama=$${llama:-$$(scripts/model-server.sh llama-server)} && env=$$($(call server_env,vllm,$(VLLM_ENV))) && \
+		$(ISOLATED_TEST) -run '^TestApplications$$/$(RUN)' -args -applications -nodejs "$$(command -v node)" -llama-server "$$llama" -vllm-env "$$env"
 
 lint-scripted: ## ruff, mypy and shellcheck on the scripted vLLM and SGLang
 	@python=$$(python/scripts/environment.sh) && cd $(SCRIPTED) && shellcheck ./*.sh && \
