@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/hastate/hastate/internal/servers"
 )
 
 func TestSetBody(t *testing.T) {
@@ -35,7 +37,7 @@ func TestSetBody(t *testing.T) {
 		if err := fields.Scan([]byte(body)); err != nil {
 			t.Fatal(err)
 		}
-		info.SetBody([]byte(body), fields)
+		info.SetBody([]byte(body), fields, servers.Kind{})
 		got := fmt.Sprint(map[bool]string{true: "pinned "}[info.Pinned], map[bool]string{true: "streams "}[info.Streams], map[bool]string{true: "stores"}[info.MayStore])
 		if strings.TrimSpace(got) != want {
 			t.Errorf("%s: %q, want %q", request, got, want)
