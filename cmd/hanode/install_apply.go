@@ -224,7 +224,8 @@ func (a applier) await(ctx context.Context, ready bool) error {
 		case status.serverFailure() != nil:
 			return status.serverFailure()
 		case starting:
-			upSince, waitingFor = time.Time{}, "the model server: "+status.Server.Detail
+			detail, _, _ := strings.Cut(status.Server.Detail, ": check that") // that advice is for a server that should be up
+			upSince, waitingFor = time.Time{}, "the model server: "+detail
 			if lines := status.Server.Output; len(lines) > 0 {
 				waitingFor += "\n  | " + lines[len(lines)-1]
 			}
