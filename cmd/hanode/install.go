@@ -8,6 +8,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -34,6 +35,8 @@ const (
 	dropInDir      = "/etc/systemd/system/hanode.service.d"
 	gpuDropIn      = "/usr/share/hastate/gpu.conf"
 	keepalivedPath = "/etc/keepalived/keepalived.conf"
+	// manifestPath lists the installed files, so that a purge removes no others.
+	manifestPath = configDir + "/.installed"
 )
 
 func newInstallCommand() *cobra.Command {
@@ -100,7 +103,7 @@ type installation struct {
 	// files are contents by destination.
 	files   map[string][]byte
 	options options
-	// variables are those of node.env, and writable the result of writableDirs.
+	// variables are those of node.env, and writable the result of writablePaths.
 	variables map[string]string
 	writable  []string
 }
@@ -109,6 +112,11 @@ func (in *installation) variable(name string) string { return in.variables[name]
 
 // check finds what would keep the service from running on this host.
 func (in *installation) check(ctx context.Context, work string, stderr io.Writer) error {
+	var installed options
+	_ = readFile(filepath.Join(configDir, provision.ConfigFile), &installed) // there may be none
+	if err := checkTarget(in.options, installed, stderr); err != nil {
+		return err
+	}
 	if err := in.checkNeighbors(ctx, stderr); err != nil {
 		return err
 	}
@@ -138,7 +146,7 @@ func (in *installation) readOptions(ctx context.Context, dir string, stderr io.W
 		return err
 	}
 	in.options = o.normalized()
-	in.writable = writableDirs(in.options, in.variable)
+	in.writable = writablePaths(in.options, in.variable)
 	if err := checkHost(in.options, in.writable); err != nil {
 		return err
 	}
@@ -176,7 +184,26 @@ func planInstall(ctx context.Context, dir string, stderr io.Writer) (*installati
 		}
 		in.files[to] = data
 	}
-	return in, in.addDropIns()
+	if err := in.addDropIns(); err != nil {
+		return nil, err
+	}
+	installed, _ := os.ReadFile(manifestPath) // there is none at first
+	in.files[manifestPath] = manifest(string(installed), in.files)
+	return in, nil
+}
+
+// manifest adds files to a list in the format of sha256sum.
+func manifest(earlier string, files map[string][]byte) (list []byte) {
+	for line := range strings.Lines(earlier) {
+		_, path, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "  ")
+		if _, replaced := files[path]; !replaced {
+			list = append(list, line...)
+		}
+	}
+	for _, path := range slices.Sorted(maps.Keys(files)) {
+		list = fmt.Appendf(list, "%x  %s\n", sha256.Sum256(files[path]), path)
+	}
+	return list
 }
 
 // relativePath matches an argument that is clearly a relative path. A word like org/model may be a name.
@@ -196,7 +223,7 @@ func checkHost(o options, writable []string) error {
 	}
 	for _, word := range slices.Concat([]string{backupDirOf(o)}, o.Child.Command, writable) {
 		if m := sandboxedPath.FindStringSubmatch(word); m != nil {
-			return fmt.Errorf("the service's sandbox hides %s: use a path under /opt or /srv in %s, or open the sandbox with 'systemctl edit hanode'", m[1], provision.ConfigFile)
+			return fmt.Errorf("the service's sandbox hides %s: use a path under /opt or /srv in %s or %s, or open the sandbox with 'systemctl edit hanode'", m[1], provision.ConfigFile, envFile)
 		}
 	}
 	for i, word := range o.Child.Command {
@@ -247,6 +274,9 @@ func completeKeepalived(config []byte) ([]byte, error) {
 func (in *installation) checkConflicts() error {
 	var errs []error
 	for _, path := range slices.Sorted(maps.Keys(in.files)) {
+		if path == manifestPath || filepath.Dir(path) == dropInDir { // they are generated
+			continue
+		}
 		if o := (options{}); filepath.Base(path) == provision.ConfigFile && readFile(path, &o) == nil && o.NodeID == "" && len(o.Join)+len(o.Instances) == 0 {
 			continue
 		}

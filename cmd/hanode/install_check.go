@@ -21,6 +21,7 @@ import (
 	"github.com/prometheus/procfs"
 	"github.com/spf13/cobra"
 
+	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/cluster/provision"
 )
 
@@ -126,6 +127,36 @@ func (in *installation) unitText(ctx context.Context) (string, error) {
 		text.WriteString(string(data) + "\n")
 	}
 	return text.String(), nil
+}
+
+// checkTarget finds a target at which no server will respond. A wrapper may listen on another port
+// than its command names, so that is an error only if the installed configuration shows that it does not.
+func checkTarget(o, installed options, stderr io.Writer) error {
+	if len(o.Child.Command) == 0 {
+		for _, in := range o.Instances {
+			address := addressOf(in.Target)
+			if host, _, _ := net.SplitHostPort(address); input.Loopback(host) && portOwner(address) == "" {
+				fmt.Fprintf(stderr, "hanode: warning: nothing listens on %s: start the model server, or correct the instance's target\n", address)
+			}
+		}
+		return nil
+	}
+	ports := func(o options) (command, target string) {
+		if len(o.Instances) > 0 {
+			_, target, _ = net.SplitHostPort(addressOf(o.Instances[0].Target))
+		}
+		return provision.CommandPort(o.Child.Command), target
+	}
+	command, target := ports(o)
+	if command == "" || target == "" || command == target {
+		return nil
+	}
+	err := fmt.Errorf("the server's command has port %s, but the instance's target has %s: make them the same in %s", command, target, provision.ConfigFile)
+	if command, target := ports(installed); isKnownServer(o.Child.Command) || command != "" && command == target {
+		return err
+	}
+	fmt.Fprintln(stderr, "hanode: warning:", err)
+	return nil
 }
 
 // ollamaService and ollamaStore are those of Ollama's own installer.

@@ -75,26 +75,50 @@ func serverVariable(command []string, getenv func(string) string, name string) s
 	return getenv(name)
 }
 
-// writableDirs returns the directories that the configuration has the node or its server write to,
-// apart from backups and from those that the unit provides.
-func writableDirs(o options, getenv func(string) string) []string {
-	dirs := append(pathsAfter(o.Child.Command, outputDirFlags), o.DataDir)
+// logFiles returns the files that the server's output goes to.
+func logFiles(o options) []string {
+	return append(pathsAfter(o.Child.Command, outputFileFlags), filepath.Clean(o.Child.Log))
+}
+
+// logPath returns what the service may write to for a log file: its directory if that is new or the
+// service's own, which allows rotation, and otherwise only the file.
+func logPath(file string) string {
+	var dir unix.Stat_t
+	err := unix.Stat(filepath.Dir(file), &dir)
+	if uid, _, noUser := serviceAccount(); err != nil || noUser == nil && int(dir.Uid) == uid {
+		return filepath.Dir(file)
+	}
+	return file
+}
+
+// providedPath matches what the unit already lets the service write to.
+var providedPath = regexp.MustCompile(`^/(?:tmp|var/tmp|dev|proc|var/lib/hanode|var/cache/hanode)?(?:/|$)`)
+
+// writablePaths returns what the configuration has the node or its server write to, apart from
+// backups and from what the unit provides.
+func writablePaths(o options, getenv func(string) string) []string {
+	paths := append(pathsAfter(o.Child.Command, outputDirFlags), o.DataDir)
 	if len(o.Child.Command) > 0 {
 		for _, name := range cacheVariables {
-			dirs = append(dirs, serverVariable(o.Child.Command, getenv, name))
+			paths = append(paths, serverVariable(o.Child.Command, getenv, name))
 		}
-		for _, file := range append(pathsAfter(o.Child.Command, outputFileFlags), o.Child.Log) {
-			dirs = append(dirs, filepath.Dir(file))
+		for _, file := range logFiles(o) {
+			paths = append(paths, logPath(file))
 		}
 	}
-	for i, dir := range dirs {
-		dirs[i] = filepath.Clean(dir)
+	for i, path := range paths {
+		paths[i] = filepath.Clean(path)
 	}
-	slices.Sort(dirs)
-	return slices.DeleteFunc(slices.Compact(dirs), func(dir string) bool {
-		return !filepath.IsAbs(dir) || slices.Contains([]string{"/", "/tmp", "/var/tmp"}, dir) ||
-			strings.HasPrefix(dir+"/", "/var/lib/hanode/") || strings.HasPrefix(dir+"/", "/var/cache/hanode/")
-	})
+	slices.Sort(paths)
+	return slices.DeleteFunc(slices.Compact(paths), func(path string) bool { return !filepath.IsAbs(path) || providedPath.MatchString(path) })
+}
+
+// serverProgram matches a command whose arguments go straight to a model server, and not to a wrapper.
+var serverProgram = regexp.MustCompile(`^(?:vllm|sglang|llama-server|ollama|tritonserver|text-generation-launcher|python[\d.]* -m (?:vllm|sglang)\S*)(?: |$)`)
+
+func isKnownServer(command []string) bool {
+	_, program := child.Unwrap(command)
+	return len(program) > 0 && serverProgram.MatchString(filepath.Base(program[0])+" "+strings.Join(program[1:], " "))
 }
 
 // checkAccess reports what this process, which runs as the service does, cannot read or write.
@@ -102,13 +126,17 @@ func writableDirs(o options, getenv func(string) string) []string {
 func checkAccess(ctx context.Context, o options, stderr io.Writer) error {
 	var errs []error
 	for _, path := range modelPaths(o.Child.Command) {
+		if _, err := os.Stat(path); errors.Is(err, os.ErrNotExist) && !isKnownServer(o.Child.Command) {
+			fmt.Fprintln(stderr, "hanode: warning:", unreadable(path, err)) // a wrapper may download it, or mean a path in a container
+			continue
+		}
 		errs = append(errs, checkModel(path))
 	}
 	if _, program := child.Unwrap(o.Child.Command); len(program) > 0 {
 		errs = append(errs, checkProgram(program[0]))
 	}
-	for _, dir := range writableDirs(o, os.Getenv) {
-		if err := unix.Access(dir, unix.R_OK|unix.X_OK); err != nil {
+	for _, dir := range writablePaths(o, os.Getenv) {
+		if err := unix.Access(dir, unix.R_OK); err != nil {
 			errs = append(errs, unreadable(dir, err))
 		} else if err := unix.Access(dir, unix.W_OK); err != nil {
 			fmt.Fprintf(stderr, "hanode: warning: the service cannot write to %s (%v): run 'chown -R hanode: %[1]s'\n", dir, err)

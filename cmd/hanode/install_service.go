@@ -63,8 +63,13 @@ func (in *installation) addDropIns() error {
 		}
 	}
 	slices.Sort(dependencies)
-	lines := slices.Concat([]string{"# Written by `hanode install`.", "[Unit]"}, slices.Compact(dependencies), []string{"[Service]"}, settings, []string{""})
-	in.files[filepath.Join(dropInDir, "install.conf")] = []byte(strings.Join(lines, "\n"))
+	if len(dependencies) > 0 {
+		dependencies = append([]string{"[Unit]"}, slices.Compact(dependencies)...)
+	}
+	// Any change restarts the service, so a host that needs no settings gets no file.
+	if to := filepath.Join(dropInDir, "install.conf"); len(settings)+len(dependencies) > 0 || isFile(to) {
+		in.files[to] = []byte(strings.Join(slices.Concat([]string{"# Written by `hanode install`."}, dependencies, []string{"[Service]"}, settings, []string{""}), "\n"))
+	}
 	return nil
 }
 
@@ -104,7 +109,11 @@ func (in *installation) createDirectories(ctx context.Context, stderr io.Writer)
 		return os.Chmod(dir, 0o755) == nil // whatever the umask
 	}
 	for _, dir := range in.writable {
-		if _, mounted := backupstore.MountOf(dir); mounted && (create(dir) || isEmptyDir(dir)) {
+		if slices.Contains(logFiles(in.options), dir) {
+			if file, err := os.OpenFile(dir, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o640); err == nil {
+				created, _, _ = append(created, dir), file.Chown(uid, gid), file.Close()
+			}
+		} else if _, mounted := backupstore.MountOf(dir); mounted && (create(dir) || isEmptyDir(dir)) {
 			_ = os.Chown(dir, uid, gid)
 		}
 	}

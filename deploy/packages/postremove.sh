@@ -1,20 +1,21 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
-# On a purge, removes the keys and the service's settings. Data stays, and so do keys that cannot be issued again.
-keepalived=/etc/keepalived/keepalived.conf
+# On a purge, removes the files that `hanode install` wrote, unless they have changed since, and lists what stays.
+keepalived=/etc/keepalived/keepalived.conf dropins=/etc/systemd/system/hanode.service.d manifest=/etc/hanode/.installed
 
 if [ "$1" = purge ]; then
-  if grep -qs '^# Written by .hactl init.' $keepalived; then
-    [ ! -d /run/systemd/system ] || systemctl disable --now keepalived.service || true
-    rm -f $keepalived
-  fi
-  rm -rf /etc/systemd/system/hanode.service.d /run/hanode-rollback.json
-  if [ -d /etc/hanode ]; then
-    find /etc/hanode -xdev ! -type d ! -name ca.key ! -exec grep -qs AGE-SECRET-KEY- {} \; -delete
-    find /etc/hanode -xdev -type d -empty -delete
-  fi
+  [ ! -f $manifest ] || while read -r sum path; do
+    printf '%s  %s\n' "$sum" "$path" | sha256sum --check --status 2>/dev/null || continue
+    if [ "$path" = $keepalived ] && [ -d /run/systemd/system ]; then
+      systemctl disable --now keepalived.service </dev/null || true
+    fi
+    rm -f "$path"
+  done <$manifest
+  rm -f $manifest $dropins/install.conf /run/hanode-rollback.json
+  rmdir /etc/hanode $dropins 2>/dev/null
   kept() { [ ! -e "$1" ] || echo "hastate: kept $1 ($2)"; }
-  kept /etc/hanode "a CA key or a backup identity"
+  for path in /etc/hanode/* "$dropins"/*; do kept "$path" "added or changed on this host; it may have secrets"; done
+  ! grep -qs hanode $keepalived || kept $keepalived "changed on this host; remove its hastate parts"
   kept /var/lib/hanode "the cluster's state"
   kept /var/cache/hanode "the model server's downloads and caches"
   echo "hastate: kept the user hanode, its groups, and any backups"

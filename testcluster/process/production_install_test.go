@@ -27,10 +27,10 @@ func TestProduction_Install(t *testing.T) {
 	s := newSite(t, *packageFile, []int{1, 2, witnessHost}, enginePath+":/opt/fakeengine")
 	s.on(2, "usermod --uid 900 hanode")
 	for _, host := range []int{1, 2} {
-		s.on(host, "mkdir -p /opt/env/bin; cd /opt/env; touch pyvenv.cfg /srv/model; ln -s /bin/true bin/sibling; cat >bin/server <<'EOF'\n"+venvServer+"EOF\nchmod 755 bin/server")
+		s.on(host, "mkdir -p /opt/env/bin; cd /opt/env; touch pyvenv.cfg /srv/model; ln -s /bin/true bin/sibling; cat >bin/vllm <<'EOF'\n"+venvServer+"EOF\nchmod 755 bin/vllm")
 	}
 	s.on(operatorHost, `hactl init --hosts 10.0.0.1,10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.100 --dir prod --backup-to /mnt/backups/prod \
-		--preset vllm -- /opt/env/bin/server --model /srv/model --host 127.0.0.1
+		--preset vllm -- /opt/env/bin/vllm --model /srv/model --host 127.0.0.1
 		echo HF_HOME=/srv/cache/hf | tee prod/10.0.0.{1,2}/node.env`)
 	for _, step := range []func(*site){refusedInstalls, firstInstalls, failedChanges, interruptedChanges, sharedBackups, hungNode, rebootAndPurge} {
 		step(s)
@@ -54,7 +54,7 @@ func refusedInstalls(s *site) {
 	for _, test := range []struct{ fault, undo, want string }{
 		{"chmod 600 /srv/model", "chmod 644 /srv/model", "the user hanode cannot read /srv/model"},
 		{"mv /srv/model /srv/moved", "mv /srv/moved /srv/model", "/srv/model does not exist"},
-		{"cp /bin/sh /root; ln -s /root/sh /opt/env/bin/python; sed -i '1i#!/opt/env/bin/python' /opt/env/bin/server", "sed -i 1d /opt/env/bin/server", "sandbox hides /root/sh"},
+		{"cp /bin/sh /root; ln -s /root/sh /opt/env/bin/python; sed -i '1i#!/opt/env/bin/python' /opt/env/bin/vllm", "sed -i 1d /opt/env/bin/vllm", "sandbox hides /root/sh"},
 		{"systemd-run -u other /opt/fakeengine; until curl -s 127.0.0.1:8000; do sleep 0.1; done", "systemctl stop other", "127.0.0.1:8000 is in use by other.service"},
 	} {
 		s.on(1, test.fault)
@@ -129,7 +129,7 @@ func hungNode(s *site) {
 func rebootAndPurge(s *site) {
 	s.reboot(1)
 	s.awaitHealthy()
-	s.expect(1, "echo AGE-SECRET-KEY-1 >/etc/hanode/identity; dpkg --purge hastate", 0, "kept /var/lib/hanode", "kept /etc/hanode")
+	s.expect(1, "echo mine >/etc/hanode/identity; dpkg --purge hastate", 0, "kept /var/lib/hanode", "kept /etc/hanode/identity")
 	if left := s.on(1, "find /etc/hanode /etc/keepalived/keepalived.conf "+dropIns+" -type f 2>/dev/null || true; ps -eo comm | grep -E 'hanode|keepalived|fakeengine' || true"); left != "/etc/hanode/identity" {
 		s.t.Errorf("after the purge: %s", left)
 	}

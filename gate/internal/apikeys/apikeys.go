@@ -103,9 +103,10 @@ func (f *File) apply(content []byte) error {
 		lines = append(lines, line{number: i + 1, name: m[1], separator: m[2], key: m[3]})
 	}
 	all, clearKeys := names{}, slices.ContainsFunc(lines, line.isClear)
+	longKeys := slices.ContainsFunc(lines, func(l line) bool { return len(l.key) >= minKeyLength })
 	var notes, short []int
 	for _, l := range lines {
-		if l.isNote(len(all) == 0, clearKeys) {
+		if l.isNote(len(all) == 0, clearKeys, longKeys) {
 			notes = append(notes, l.number)
 			continue
 		}

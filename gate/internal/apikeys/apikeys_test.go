@@ -35,7 +35,7 @@ func TestOpen_NotesAndShortKeys(t *testing.T) {
 	path, key := filepath.Join(t.TempDir(), "keys"), "6f1c0b9e52d7a4c38e90"
 	for _, note := range []string{
 		"API keys", "Client keys:", "production cluster", "NAME: KEY", "name\tkey", "Keys 2026", "Note: rotated", "TODO rotate",
-		"Updated: 2026-01-31", "Owner: platform-team@example.com", "See https://example.com/keys", "Production: keys",
+		"Updated: 2026-01-31", "Owner: platform-team@example.com", "See https://example.com/keys", "Production: keys", "Team: Platform",
 	} {
 		f, err := Open(write(t, path, note+"\nweb: "+key))
 		if err != nil {
@@ -54,8 +54,10 @@ func TestOpen_NotesAndShortKeys(t *testing.T) {
 			t.Errorf("%q: name %q, warnings %q", content, f.Name("secret"), w)
 		}
 	}
-	if f, err := Open(write(t, path, "owner: "+key)); err != nil || f.Name(key) != "owner" || f.Warnings() != nil {
-		t.Errorf("a long key with the name of a note: %v", err)
+	for _, key := range []string{key, "Xk29fjq0Lm", "sk-1234", "correcthorsebatterystaple"} {
+		if f, err := Open(write(t, path, "owner: "+key)); err != nil || f.Name(key) != "owner" {
+			t.Errorf("the key %s with the name of a note: %v", key, err)
+		}
 	}
 }
 

@@ -23,7 +23,8 @@ var (
 	columnName = regexp.MustCompile(`(?i)^(?:names?|client|user|api)$`)
 	columnKey  = regexp.MustCompile(`(?i)^<?(?:(?:api[-_]?)?key|token|value)>?$`)
 	// label matches the first word of a note.
-	label = regexp.MustCompile(`(?i)^(?:notes?|todo|fixme|warning|important|caution|title|description|comment|(?:last[-_]?)?(?:updated|modified|changed|rotated)|created|generated|exported|expires|date|owner|maintainer|contact|author|version|source|status|environment|format|see)$`)
+	label       = regexp.MustCompile(`(?i)^(?:notes?|todo|fixme|warning|important|caution|title|description|comment|(?:last[-_]?)?(?:updated|modified|changed|rotated)|created|generated|exported|expires|date|owner|maintainer|contact|author|version|source|status|environment|format|see)$`)
+	capitalized = regexp.MustCompile(`^[A-Z][a-z]+$`)
 	// prose matches a word, a number or a date, and reference an email address, a URL or a timestamp.
 	prose     = regexp.MustCompile(`^(?:\(?[A-Za-z][a-z]*(?:-[a-z]+)?|[A-Z]+|v?\d{1,4}(?:[-./]\d{1,4}){0,2})[.!)]?$`)
 	reference = regexp.MustCompile(`^(?:[\w.+-]+@[\w-]+\.[\w.-]+|https?://\S+|\d{4}-\d\d-\d\dT[\d:.+Z-]+)$`)
@@ -32,14 +33,16 @@ var (
 // isNote reports whether a line is a title or note that lacks its #. Two plain words can also be a
 // name and a short key. They are taken for a title only if the file writes its keys in another way,
 // and they come before the first key or begin with a capital.
-func (l line) isNote(beforeKeys, clearKeys bool) bool {
+func (l line) isNote(beforeKeys, clearKeys, longKeys bool) bool {
 	short := len(l.key) < minKeyLength
 	switch {
 	case label.MatchString(l.name):
-		return short || reference.MatchString(l.key) || prose.MatchString(l.key) && len(l.key) < 2*minKeyLength
+		return reference.MatchString(l.key) || short && prose.MatchString(l.key)
 	case !short:
 		return false
 	case heading.MatchString(l.key), columnName.MatchString(l.name) && columnKey.MatchString(l.key):
+		return true
+	case longKeys && capitalized.MatchString(l.name) && capitalized.MatchString(l.key):
 		return true
 	}
 	return !l.isClear() && clearKeys && prose.MatchString(l.key) && (beforeKeys || unicode.IsUpper([]rune(l.name)[0]))

@@ -37,13 +37,21 @@ type Settings struct {
 
 var portArgument = regexp.MustCompile(`(?:--port[= ]|--http-port[= ]|OLLAMA_HOST=\S*:)(\d+)`)
 
+// CommandPort returns the port that a server's command names, or "".
+func CommandPort(command []string) string {
+	if m := portArgument.FindStringSubmatch(strings.Join(command, " ")); m != nil {
+		return m[1]
+	}
+	return ""
+}
+
 // serverURL is Target, or else the loopback port that the command or the preset names.
 func (s Settings) serverURL() string {
 	if s.Target != "" {
 		return servers.Target(s.Preset, s.Target)
 	}
-	if m := portArgument.FindStringSubmatch(strings.Join(s.Command, " ")); m != nil {
-		return "http://127.0.0.1:" + m[1]
+	if port := CommandPort(s.Command); port != "" {
+		return "http://127.0.0.1:" + port
 	}
 	if p, err := preset.Find(s.Preset); err == nil && p.Port != 0 {
 		return "http://127.0.0.1:" + strconv.Itoa(p.Port)
