@@ -13,8 +13,10 @@ const (
 	// ReliefAfter is for how long a primary must have slept until another takes over: whoever lets it
 	// sleep for a moment wakes it by then.
 	ReliefAfter = 2 * time.Second
-	// ReliefPause is how long after one relief of a group there is no other. Whatever puts its primaries to
-	// sleep, or takes their models, and mends its standbys, must not make them take turns.
+	// ReliefAgainAfter replaces ReliefAfter for ReliefPause after a relief, so that primaries that are put to
+	// sleep in turn change less often. It is far below the time for which gates hold requests.
+	ReliefAgainAfter = 5 * time.Second
+	// ReliefPause is how long after a relief the next one needs ReliefAgainAfter.
 	ReliefPause = time.Minute
 )
 
@@ -44,7 +46,9 @@ func Relieve(v ReliefView) string {
 		return ""
 	case v.Primary.NodeID != g.GetHolder() || !Fails(v.Primary):
 		return ""
-	case v.Asleep == 0 || v.Now.Sub(v.Asleep) < ReliefAfter || v.Last != 0 && v.Now.Sub(v.Last) < ReliefPause:
+	case v.Asleep == 0 || v.Now.Sub(v.Asleep) < ReliefAfter:
+		return ""
+	case v.Last != 0 && v.Now.Sub(v.Last) < ReliefPause && v.Now.Sub(max(v.Asleep, v.Last)) < ReliefAgainAfter:
 		return ""
 	}
 	for _, c := range v.Ranked {

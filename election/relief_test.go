@@ -24,6 +24,7 @@ func TestRelieve(t *testing.T) {
 		"it has been woken":                {func(v *ReliefView) { v.Primary.State = ready }, ""},
 		"it does not answer":               {func(v *ReliefView) { v.Primary = Candidate{} }, ""},
 		"another was replaced just now":    {func(v *ReliefView) { v.Last = v.Now.Add(time.Second - ReliefPause) }, ""},
+		"asleep soon after another relief": {func(v *ReliefView) { v.Last, v.Asleep = v.Now.Add(-20*time.Second), v.Now.Add(-5*time.Second) }, "b"},
 		"another was replaced long ago":    {func(v *ReliefView) { v.Last = v.Now.Add(-ReliefPause) }, "b"},
 		"no standby is ready":              {func(v *ReliefView) { v.Ranked[0].State = warm }, ""},
 		"there is no standby":              {func(v *ReliefView) { v.Ranked = nil }, ""},
@@ -125,7 +126,7 @@ func TestRelieve_StateSpace(t *testing.T) {
 				}
 				w.second()
 			}
-			most := int(long/ReliefPause) + 1
+			most := int(long/(ReliefAgainAfter+time.Second)) + 1 // the new primary falls asleep one step later
 			if name == "for a moment" {
 				most = 0
 			}

@@ -64,7 +64,7 @@ func (c *Coordinator) relieve(g *pb.Group, asleep sleeper) {
 		return
 	}
 	last := max(s.relieved, c.lastRelief(g.GetName()))
-	if last != 0 && c.cfg.Clock.Now().Sub(last) < election.ReliefPause {
+	if now := c.cfg.Clock.Now(); last != 0 && now.Sub(last) < election.ReliefPause && now.Sub(max(asleep.since, last)) < election.ReliefAgainAfter {
 		return
 	}
 	if r, _ := c.cfg.State.Rollout(g.GetName()); rollout.Active(r) {
