@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -98,5 +99,26 @@ func TestLook_TritonShutsDown(t *testing.T) {
 	}
 	if l := s.Look(soon(t)); l.State != pb.InstanceState_INSTANCE_STATE_DRAINING {
 		t.Errorf("after two: %+v", l)
+	}
+}
+
+func TestLook_SGLangPaused(t *testing.T) {
+	const warm = pb.InstanceState_INSTANCE_STATE_WARM
+	for usedTokens, want := range map[string]pb.InstanceState{"0": warm, "9000": ready} {
+		synctest.Test(t, func(t *testing.T) {
+			f := &fake{answers: kept(sglangFake, map[string]reply{
+				"GET /ready": not(503), "GET /health": hangs, "GET /v1/loads": ok(`{"loads":[{"num_used_tokens":` + usedTokens + `}]}`),
+			})}
+			s := offline(t, "sglang", f)
+			for range 2 {
+				if l := s.Look(soon(t)); l.State != want {
+					t.Errorf("with %s tokens in use: %+v", usedTokens, l)
+				}
+			}
+			f.change(sglangFake)
+			if l := s.Look(soon(t)); l.State != ready {
+				t.Errorf("after it continues: %+v", l)
+			}
+		})
 	}
 }

@@ -8,8 +8,11 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"sync/atomic"
 	"time"
+
+	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -85,6 +88,8 @@ type sglang struct {
 	record
 	// checked is when /health last showed that the server was neither starting nor stopping.
 	checked atomic.Pointer[time.Time]
+	// blocked is since when /ready has been 503 while /health gets no response, or nil.
+	blocked atomic.Pointer[time.Time]
 	// started is set once this process has been ready. A 503 then means that it is shutting down.
 	started atomic.Bool
 	// embeds is set if the model does not generate text.
@@ -103,7 +108,24 @@ func (s *sglang) Look(ctx context.Context) Look {
 		s.settle(l) // only to remember the models
 		s.started.Store(l.Reach != Refused)
 	}
+	if l.State == pb.InstanceState_INSTANCE_STATE_READY && s.paused(ctx) {
+		return seen(pb.InstanceState_INSTANCE_STATE_WARM, l.Models, "GET /ready: 503, and the idle engine takes no request: generation is paused")
+	}
 	return l
+}
+
+// paused infers /pause_generation, which SGLang does not report. A long prefill can block the health
+// check too, but uses KV cache. A hang may look the same, so hang detection resumes after healthEvery.
+func (s *sglang) paused(ctx context.Context) bool {
+	if since := s.blocked.Load(); since == nil || time.Since(*since) > healthEvery {
+		return false
+	}
+	a, err := s.get(ctx, "/v1/loads?include=core")
+	if err != nil || !a.ok() {
+		return false
+	}
+	used := gjson.GetBytes(a.body, "loads.#.num_used_tokens").Array()
+	return len(used) > 0 && !slices.ContainsFunc(used, func(n gjson.Result) bool { return n.Int() > 0 })
 }
 
 // readiness returns the response that says whether the server is starting or stopping. It returns
@@ -115,6 +137,7 @@ func (s *sglang) readiness(ctx context.Context) (*answer, error) {
 	ready, err := s.get(ctx, "/ready")
 	if err != nil || !ready.missing() && ready.status != http.StatusServiceUnavailable {
 		s.checked.Store(nil)
+		s.blocked.Store(nil)
 		return ready, err
 	}
 	if last := s.checked.Load(); last != nil && time.Since(*last) < healthEvery {
@@ -124,9 +147,12 @@ func (s *sglang) readiness(ctx context.Context) (*answer, error) {
 	short, stop := context.WithTimeout(ctx, min(time.Until(end)/2, healthPatience))
 	defer stop()
 	health, err := s.get(short, "/health")
-	if err == nil && health.ok() || errors.Is(err, context.DeadlineExceeded) {
+	if err == nil && health.ok() && ready.missing() || errors.Is(err, context.DeadlineExceeded) {
 		now := time.Now()
 		s.checked.Store(&now)
+		if err != nil && !ready.missing() {
+			s.blocked.CompareAndSwap(nil, &now)
+		}
 	}
 	return health, err
 }
