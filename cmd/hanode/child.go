@@ -26,6 +26,7 @@ import (
 	"github.com/hastate/hastate/internal/base/asyncwriter"
 	"github.com/hastate/hastate/internal/process/child"
 	"github.com/hastate/hastate/node"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // childOptions are about the model server that hanode starts itself.
@@ -196,6 +197,13 @@ func serve(ctx context.Context, n *node.Node, s *server, r *reloader) error {
 				return
 			}
 		}
+	})
+	tasks.Go(func() {
+		s.RestartWhenNeeded(ctx, func() bool {
+			g, _ := n.Machine().Group(s.group)
+			_, leader := n.Leader() // without one, the record may be stale
+			return leader == "" || g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING
+		})
 	})
 	err := n.Run(ctx)
 	if err == nil && s.gateFenced && errors.Is(context.Cause(ctx), node.ErrReload) {

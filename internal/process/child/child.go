@@ -229,7 +229,7 @@ func (c *Child) rest(ctx context.Context, how *EndedError, wait time.Duration, l
 			advice += ", and whether its command stays in the foreground"
 		}
 		reason = fmt.Sprintf("%s, %d times within %v: %s", how.Reason, c.cfg.Crashes, c.cfg.Window, advice)
-		next = fmt.Sprintf("; restarting in %v, or when hanode gets SIGUSR1", wait)
+		next = fmt.Sprintf("; restarting in %v, or when hanode gets SIGUSR1 or the group has no primary", wait)
 	}
 	reason += next
 	c.log.Warn("the model server exited", "reason", reason)
