@@ -16,7 +16,7 @@ import (
 )
 
 // Balance says how a route distributes stateless inference over the primary and the ready standbys
-// with its model version. These requests need no lease, and may run twice. Empty turns it off.
+// with its model version, or with either version of a rollout. These requests need no lease, and may run twice. Empty turns it off.
 type Balance string
 
 const (

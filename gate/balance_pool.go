@@ -43,6 +43,8 @@ type pool struct {
 	queue  queue
 	// used is when a request last chose a server, in Unix nanoseconds.
 	used atomic.Int64
+	// upgraded are the conversations that the version of a rollout has served.
+	upgraded balance.Versions
 	// refreshed belongs to the watcher.
 	refreshed time.Time
 

@@ -27,6 +27,8 @@ type InstanceStatus struct {
 	Isolated bool
 	// Running and Queued are the requests that the server itself reports.
 	Running, Queued int
+	// Incoming is set if a rollout is moving the group to this version, and Reverting if one is rolling it back.
+	Incoming, Reverting bool
 }
 
 func (b *localServer) status() InstanceStatus {
@@ -66,6 +68,7 @@ func (b *localServer) report() balance.Report {
 	r := balance.Report{Running: b.count().Load(), Capacity: b.capacity(), Weight: cmp.Or(b.Weight, 1), StoresNothing: b.storesNothing.Load()}
 	r.Draining = b.demoting() || b.status().Isolated || b.slots.withdrawn.Load() > 0
 	r.Accepting = b.Ready() && !r.Draining
+	b.describe(&r)
 	b.slots.mu.Lock()
 	defer b.slots.mu.Unlock()
 	r.Pace, r.Window = b.slots.meter.Pace(time.Now()), cmp.Or(b.Capacity, int(b.reportedCapacity.Load()))

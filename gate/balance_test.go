@@ -22,7 +22,7 @@ func newPool(t *testing.T, mode Balance, serve func(id string, w http.ResponseWr
 		nodes = append(nodes, w.add(id, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/props" {
 				fmt.Fprint(w, `{"total_slots":2}`)
-			} else if serve != nil {
+			} else if serve != nil && r.URL.Path != "/v1/models" {
 				serve(id, w, r)
 			}
 		}), append([]func(*Config){func(c *Config) { c.Balance, c.Instances[0].Kind, c.probeTimeout = mode, "llamacpp", patienceOfTests }}, change...)...))

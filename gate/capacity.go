@@ -52,6 +52,7 @@ func (g *Gate) watchCapacity(ctx context.Context, b *localServer) {
 		c := sideChannel{through: g.instances.http1, address: b.Address, header: http.Header{}, limit: DefaultLimits.KeptBody}
 		b.authorize(c.header)
 		storeKnown = storeKnown || b.detectStore(ctx, c)
+		b.detectOffer(ctx, c)
 		if b.Capacity == 0 {
 			b.detectCapacity(ctx, c)
 		}

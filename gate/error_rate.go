@@ -9,7 +9,7 @@ import (
 	"sync"
 )
 
-// Tally is what has become of the requests that an instance got as the primary. An attempt that another
+// Tally is what has become of the requests that an instance got as the primary or in a pool. An attempt that another
 // followed counts, too. Failed are those that the server did not do: a status of 5xx or one of gRPC
 // that means as much, and connections and answers that it broke off. What its client gave up, and what was
 // cut because the lease was over, is none of its failures.
@@ -31,7 +31,7 @@ func (t *tally) begin(since uint64) bool {
 	return since == t.since
 }
 
-// Tally is what the instance of a group beside this node has done as the primary since the entry since
+// Tally is what the instance of a group beside this node has done as the primary or in a pool since the entry since
 // was seen here, or since it was granted the group if that came later. Whoever asks with a newer entry lets the
 // counting begin anew; for an older one there is no answer.
 func (g *Gate) Tally(group string, since uint64) Tally {
@@ -54,10 +54,11 @@ func (t target) judge(s *sample, failed bool) {
 			t.epoch = epoch
 		}
 	}
-	if t.local == nil || t.epoch == 0 {
+	if t.local == nil || t.epoch == 0 && !t.balanced {
 		return // another gate counts it, or it was asked as a standby
+	} else if t.epoch != 0 {
+		s.record(t.epoch, failed)
 	}
-	s.record(t.epoch, failed)
 	c := &t.local.tally
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -38,7 +38,9 @@ type event struct {
 	// alternative reports whether another server could take a request. If it is nil, none could.
 	alternative func(*exchange) bool
 	// successors are the distinct model versions of the servers that a planned move may lead to.
-	successors       []string
+	successors []string
+	// canContinue takes their place if the request chooses its next server. It gets the stream's version.
+	canContinue      func(x *exchange, version string) bool
 	survivesDemotion bool
 	// dryRun only decides.
 	dryRun bool
@@ -65,7 +67,7 @@ func (t *attemptTable) raise(server attempts.Server, e event) (counts actionCoun
 func (t *attemptTable) apply(a *liveAttempt, e event) attempts.Action {
 	x := a.Request
 	state := attempts.State{Kind: a.Kind(), MayDetach: x.mayDetach, SurvivesDemotion: e.survivesDemotion}
-	state.Alternative = e.alternative != nil && e.alternative(x) || len(e.successors) > 0
+	state.Alternative = e.alternative != nil && e.alternative(x) || len(e.successors) > 0 || e.canContinue != nil
 	var stream *resumable
 	if e.Planned() { // no more output may be delivered between the decision and the move
 		var unlock func()
@@ -82,6 +84,9 @@ func (t *attemptTable) apply(a *liveAttempt, e event) attempts.Action {
 	case !current: // a rival, which the request can do without
 		state.Recovery = attempts.Resend
 	case stream != nil:
+		if e.canContinue != nil && e.canContinue(x, stream.model) {
+			e.successors = []string{stream.model}
+		}
 		state.Recovery = stream.plannedRecovery(e.successors)
 	default:
 		state.Recovery, state.Racing = x.recovery(), x.racing()

@@ -88,6 +88,7 @@ type retryState struct {
 	// fallback is set if a server without the lease may serve the request, and balanced if Route.Balance applies.
 	fallback *fallbackState
 	balanced *balanceState
+	crash    crashState
 	refusals refusals
 }
 
@@ -229,6 +230,7 @@ const cooldown = 500 * time.Millisecond
 // again notes that a server was lost with a request, and reports whether another may get it.
 func (x *exchange) again() bool {
 	x.lost++
+	x.noteCrash(x.at)
 	x.pause = x.cooldown / 2 // hold doubles it
 	return x.lost < maxLost && x.repeatable()
 }

@@ -217,6 +217,7 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 	if t.local == nil && res.Header.Get(headerOutcome) != "" {
 		_ = res.Body.Close() // there is none
 		f := peerFailure(res.Header)
+		g.crashes.refused(x, f)
 		if f.refusal == refusedPass && !res.Close {
 			// It may be another node's gate, and release 0.1.0 keeps the connection open.
 			g.peers.close()

@@ -48,6 +48,7 @@ type Gate struct {
 	external   *http.Transport
 	urlWarning rate.Sometimes
 	admission  admission
+	crashes    crashGuard
 	prefills   prefillProbes
 	// healthChecks are those of side channels.
 	healthChecks singleflight.Group
@@ -109,7 +110,7 @@ func New(cfg Config) (*Gate, error) {
 	if g.responses, err = openResponses(&g.cfg); err != nil {
 		return nil, err
 	}
-	g.warmer = g.newWarmer()
+	g.warmer, g.crashes.g = g.newWarmer(), g
 	g.instances, g.peers = instanceTransports(cfg.Instances), peerTransports(&g.cfg, &g.silences)
 	g.peerClient = peerClient{&g.cfg, g.peers.http1}
 	g.gates = peers.New(peers.Transport{Probe: g.peerClient.probe, Report: g.peerClient.report})

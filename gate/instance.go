@@ -10,6 +10,7 @@ import (
 
 	"github.com/hastate/hastate/gate/internal/aborts"
 	"github.com/hastate/hastate/gate/internal/attempts"
+	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/warm"
 )
 
@@ -24,6 +25,8 @@ type localServer struct {
 	// reportedCapacity is the server's own figure. capacityWanted starts the polling for it.
 	reportedCapacity atomic.Int64
 	capacityWanted   chan struct{}
+	// offer is what the server last said that it can serve, or nil.
+	offer atomic.Pointer[balance.Offer]
 	// storesNothing is set if the server is known to keep no responses.
 	storesNothing atomic.Bool
 	// parts counts the parts of responses that show that it works: see Gate.Pulse.

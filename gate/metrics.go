@@ -67,7 +67,7 @@ func newMetrics(g *Gate) *metrics {
 			Name: "hastate_gate_balanced_total", Help: "Balanced requests by the node that served them, and why: first (choice), overflow (that was full) or queued (all were full).",
 		}, []string{"group", "server", "choice"}),
 		rejections: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "hastate_gate_rejections_total", Help: "Requests refused by a client limit (rate, concurrent, body or held), by a full queue (queue), on a protected route (path), for their API key (key) or for an unknown model (model).",
+			Name: "hastate_gate_rejections_total", Help: "Requests refused by a client limit (rate, concurrent, body or held), by a full queue (queue), on a protected route (path), for their API key (key), for an unknown model (model) or because they crash servers (crash).",
 		}, []string{"group", "reason"}),
 		unprotected: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "hastate_gate_unprotected_total", Help: "Inference requests on routes with resume that at some point would not have survived the loss of their server, by reason.",

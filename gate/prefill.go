@@ -122,7 +122,10 @@ func (g *Gate) Warnings() []string {
 		}
 	}
 	g.prefills.mu.Unlock()
-	var lines []string
+	lines := g.crashes.table.Warnings(time.Now())
+	for _, p := range g.pools {
+		lines = append(lines, p.warnings()...)
+	}
 	for server, p := range latest {
 		if !p.support.Text && server.model == g.modelOf(server.group, server.node) {
 			lines = append(lines, fmt.Sprintf("gate %s: streams of group %s on %s need --gate-resume always to survive a failover: %s",

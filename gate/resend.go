@@ -57,6 +57,9 @@ func (x *exchange) repeatable() bool {
 
 // beforeSend checks a server that reported a fault, and builds the request that resumes a stream.
 func (g *Gate) beforeSend(x *exchange, t target, req *http.Request) *failure {
+	if f := g.crashes.admit(x, t, req); f != nil {
+		return f
+	}
 	if x.suspect == t.name(g.cfg.Node) && g.sideChannel(t, req).health(req.Context()) >= http.StatusInternalServerError {
 		return failureIf(true, "the model server's engine has failed")
 	}
@@ -83,7 +86,9 @@ func (g *Gate) screenResponse(x *exchange, t target, res *http.Response) *failur
 		x.unprotected = bodyNotKept
 	case isServerError(status):
 		if x.lost+1 >= maxLost {
-			res.Header.Set(headerShouldRetry, "false")
+			if res.Header.Set(headerShouldRetry, "false"); x.crash.id != "" && engineFailed() {
+				x.noteCrash(t)
+			}
 		} else if x.repeatable() && engineFailed() {
 			x.suspect = t.name(g.cfg.Node)
 			return &failure{status: http.StatusBadGateway, started: true, reason: "the model server responded with status " + strconv.Itoa(status)}

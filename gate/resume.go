@@ -9,7 +9,6 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -96,7 +95,7 @@ func (g *Gate) streamOf(x *exchange, t target, res *http.Response) (*resumable, 
 	case s != nil && !fits:
 		busy := status == http.StatusServiceUnavailable || status == http.StatusTooManyRequests
 		return nil, &failure{
-			status: http.StatusBadGateway, reason: "the next primary responded with status " + strconv.Itoa(status),
+			status: http.StatusBadGateway, reason: "the next primary responded with " + statusWithReason(res),
 			final: !busy && status < http.StatusInternalServerError, started: !busy && status >= http.StatusInternalServerError,
 		}
 	case s == nil && (!fits || !x.resends):
@@ -340,6 +339,7 @@ func (s *resumable) countInput(lost error) []byte {
 func (s *resumable) countLoss() bool {
 	if s.x.losses++; s.stream.Fresh() {
 		s.x.lost = 0
+		s.x.noteCrash(s.x.at)
 	} else if !s.x.again() {
 		return false
 	}

@@ -23,12 +23,16 @@ import (
 //  3. relay runs the reverse proxy, whose RoundTrip chooses a target, holds, retries and resumes.
 //  4. done releases its resources and records the result.
 func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if g.serveWarming(w, r) || g.serveDrain(w, r) || g.serveReport(w, r) {
+	if g.serveWarming(w, r) || g.serveDrain(w, r) || g.serveReport(w, r) || g.crashes.serve(r) {
 		return
 	}
 	client, complete := r.Context(), false
 	x, r, reply := g.open(w, r)
-	defer func() { g.done(x, r, reply, !complete && client.Err() == nil) }()
+	defer func() {
+		broken := !complete && client.Err() == nil
+		g.crashes.settle(client, x, complete, broken)
+		g.done(x, r, reply, broken)
+	}()
 	if f := (&screening{Gate: g, x: x, r: r, w: reply}).screen(); f != nil {
 		g.fail(reply, r, f)
 	} else {
@@ -68,7 +72,8 @@ type screening struct {
 
 func (s *screening) screen() *failure {
 	for _, check := range [...]func(*screening) *failure{
-		(*screening).refuse, (*screening).authenticate, (*screening).routeByModel, (*screening).admit, (*screening).checkOwner, (*screening).inspect,
+		(*screening).refuse, (*screening).authenticate, (*screening).routeByModel, (*screening).admit,
+		(*screening).checkOwner, (*screening).inspect, (*screening).checkCrashes,
 	} {
 		if f := check(s); f != nil {
 			return f

@@ -42,6 +42,7 @@ func (g *Gate) sideChannel(t target, req *http.Request) sideChannel {
 	}
 	c.header.Del(headerWarm)
 	c.header.Del(headerBalance)
+	c.header.Del(headerRequest)
 	c.header.Del("Content-Encoding")
 	c.header.Set("Content-Type", "application/json")
 	return c

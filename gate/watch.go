@@ -156,7 +156,8 @@ func (w *watcher) checkMember(p *pool, server attempts.Server, running []*liveAt
 			settleRace(a, silent)
 		}
 	}
-	if !silent && !p.report(cmp.Or(server.Node, p.cfg.Node)).Draining {
+	report := p.report(cmp.Or(server.Node, p.cfg.Node))
+	if !silent && !report.Draining {
 		return
 	}
 	switch others := p.servers(); {
@@ -172,7 +173,7 @@ func (w *watcher) checkMember(p *pool, server attempts.Server, running []*liveAt
 			}
 		}
 	case len(others) > 0:
-		g.attempts.raise(server, event{Event: attempts.Withdrawing, successors: []string{g.modelOf(server.Group, others[0].Node)}})
+		g.attempts.raise(server, event{Event: attempts.Withdrawing, canContinue: p.canContinue(report, others)})
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/holder"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/rollout"
 )
 
 // members implements gate.Config.Members. At equal priority the primary comes first.
@@ -24,16 +25,15 @@ func (s groupsSeen) members(group string) []string {
 		return nil // the group's model version is not known yet
 	}
 	far := offSite.In(g, instances)
-	nodes := slices.DeleteFunc(eligibility.Substitutes(g, r, instances, offSite), func(id string) bool { return id == primary || far.Has(id) })
+	nodes := slices.DeleteFunc(eligibility.Pool(g, r, instances, offSite), func(id string) bool { return id == primary || far.Has(id) })
 	slices.Sort(nodes)
+	if !rollout.Active(r) {
+		model := s.poolModel(group, append([]string{primary}, nodes...))
+		nodes = slices.DeleteFunc(nodes, func(id string) bool { return s.model(group, id) != model })
+	}
 	if in, _ := s.n.machine.Instance(group, primary); in.GetModel() != nil || in.GetState() == pb.InstanceState_INSTANCE_STATE_READY {
 		nodes = slices.Insert(nodes, 0, primary)
 	}
-	if len(nodes) == 0 {
-		return nil
-	}
-	model := s.model(group, nodes[0])
-	nodes = slices.DeleteFunc(nodes, func(id string) bool { return s.model(group, id) != model })
 	priority := func(id string) int32 {
 		in, _ := s.n.machine.Instance(group, id)
 		return in.GetTags().GetPriority()
@@ -42,10 +42,27 @@ func (s groupsSeen) members(group string) []string {
 	return nodes
 }
 
+// poolModel returns the model of the first node, which is the last primary. If its server has failed, it
+// returns that of the first node whose model has the same name, or else of the second node.
+func (s groupsSeen) poolModel(group string, nodes []string) string {
+	in, _ := s.n.machine.Instance(group, nodes[0])
+	if model := s.model(group, nodes[0]); model != modelID(nil) || len(nodes) == 1 || in.GetState() == pb.InstanceState_INSTANCE_STATE_READY {
+		return model
+	}
+	same := slices.IndexFunc(nodes[1:], func(id string) bool {
+		in, _ := s.n.machine.Instance(group, id)
+		return in.GetModel().GetName() == s.n.lastModels.of(group)
+	})
+	return s.model(group, nodes[1+max(0, same)])
+}
+
 // instanceStatus implements gate.Instance.Status.
 func (n *Node) instanceStatus(group string) gate.InstanceStatus {
 	s := n.holders[group].Status().Status
+	r, _ := n.machine.Rollout(group)
+	incoming := rollout.Active(r) && s.Model.GetDigest() == rollout.Goal(r).GetDigest()
 	return gate.InstanceStatus{
+		Incoming: incoming, Reverting: !incoming && r.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK,
 		Model: modelID(s.Model), Running: int(s.InFlight), Queued: int(s.Queued), Isolated: n.drills.isolation.Active(),
 		Failed: s.State == pb.InstanceState_INSTANCE_STATE_DOWN || s.State == pb.InstanceState_INSTANCE_STATE_FAILED,
 	}

@@ -92,6 +92,7 @@ type Node struct {
 
 	traffic traffic.Meter
 
+	lastModels lastModels
 	// resumeSupport holds a *pb.ResumeSupport by group.
 	resumeSupport sync.Map
 

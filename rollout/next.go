@@ -53,6 +53,10 @@ type View struct {
 	// Last is the node that the leader's newest step was about, empty if there is none.
 	Last    string
 	Traffic Traffic
+	// StandbyTraffic is that of the other instances, by node. They have some if the group is balanced.
+	StandbyTraffic map[string]Traffic
+	// Baseline is the traffic of the previous version while both versions served.
+	Baseline Traffic
 }
 
 // Decision is what comes next. Node is set for Take, Pass and Switch. Reason is for people;
@@ -159,9 +163,8 @@ func (l *look) broken() string {
 			return fmt.Sprintf("%s: %s", i.GetNodeId(), i.GetReason())
 		}
 	}
-	if t, limit := l.Traffic, uint64(l.Rollout.GetPlan().GetMaxErrorPermille()); limit > 0 &&
-		l.primary != nil && l.primary.ModelDigest == l.goal && t.Failed*1000 > limit*max(t.Requests, enoughRequests) {
-		return fmt.Sprintf("%s failed %d of %d requests, the limit is %d per 1000", l.primary.NodeID, t.Failed, t.Requests, limit)
+	if why := l.tooManyErrors(); why != "" {
+		return why
 	}
 	for _, c := range l.standbys {
 		if l.inHand(c) && c.State == pb.InstanceState_INSTANCE_STATE_FAILED { // DOWN may be a restart with the model

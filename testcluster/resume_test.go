@@ -31,10 +31,12 @@ type engines struct {
 	all  map[string]*fake.Engine
 	// dialect is the server to imitate, by default vLLM.
 	dialect string
+	// slots is how many requests each runs at once, by default 64.
+	slots int
 }
 
 func (s *engines) configure(c *node.Config) {
-	e := fake.New(fake.Config{Dialect: cmp.Or(s.dialect, "vllm"), Slots: 64, Fault: fake.Fault{TokensPerSecond: 50}})
+	e := fake.New(fake.Config{Dialect: cmp.Or(s.dialect, "vllm"), Slots: cmp.Or(s.slots, 64), Fault: fake.Fault{TokensPerSecond: 50}})
 	if err := e.Start(); err != nil {
 		s.tb.Fatal(err)
 	}

@@ -38,6 +38,9 @@ type Report struct {
 	Others int `json:"others"`
 	// StoresNothing is set if the server is known to ignore "store" in Responses requests.
 	StoresNothing bool `json:"stores_nothing"`
+	// Incoming is set if a rollout is moving the group to this server's version.
+	Incoming bool `json:"incoming,omitempty"`
+	Offer
 	Pace
 }
 

@@ -26,6 +26,8 @@ type memory struct {
 	// last is the node that the newest step was about, refused are those that did not take over on a way back.
 	last    string
 	refused []string
+	// baseline is the previous version's traffic when both versions last had some.
+	baseline rollout.Traffic
 }
 
 func newMemory(now clock.Instant) *memory {

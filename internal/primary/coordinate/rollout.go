@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/hastate/hastate"
@@ -108,7 +109,8 @@ func (c *Coordinator) viewRollout(ctx context.Context, r *pb.Rollout, seen *memo
 		v.Instances = append(v.Instances, cand)
 	}
 	c.offSite(g).Mark(v.Instances)
-	v.Traffic, v.Tried, v.Last = c.traffic(ctx, r, g), append(rollout.Tried(r, c.cfg.State.History), seen.refused...), seen.last
+	c.measure(ctx, &v, seen)
+	v.Tried, v.Last = append(rollout.Tried(r, c.cfg.State.History), seen.refused...), seen.last
 	now := c.cfg.Clock.Now()
 	if rollout.Serves(v) {
 		seen.served = now
@@ -119,20 +121,52 @@ func (c *Coordinator) viewRollout(ctx context.Context, r *pb.Rollout, seen *memo
 	return v
 }
 
-// traffic asks the node beside the primary what has become of clients' requests: all of them pass its
-// gate. It is what counts from the step or the grant on, so that it is nothing to it who leads. No answer
-// is no evidence: the next look asks again.
-func (c *Coordinator) traffic(ctx context.Context, r *pb.Rollout, g *pb.Group) rollout.Traffic {
+// measure adds to a view what has become of clients' requests. Without balancing, only the primary has any.
+func (c *Coordinator) measure(ctx context.Context, v *rollout.View, seen *memory) {
+	r, g := v.Rollout, v.Group
 	if r.GetPlan().GetMaxErrorPermille() == 0 || r.GetPaused() || r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_RUNNING || g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING {
-		return rollout.Traffic{}
+		return
 	}
+	var calls sync.WaitGroup
+	all := make([]rollout.Traffic, len(v.Instances))
+	for i, cand := range v.Instances {
+		if cand.NodeID == g.GetHolder() || cand.State != pb.InstanceState_INSTANCE_STATE_UNSPECIFIED {
+			calls.Go(func() { all[i] = c.traffic(ctx, r, g, cand.NodeID) })
+		}
+	}
+	calls.Wait()
+	var previous rollout.Traffic
+	var upgraded uint64
+	v.StandbyTraffic = map[string]rollout.Traffic{}
+	for i, cand := range v.Instances {
+		if cand.NodeID == g.GetHolder() {
+			v.Traffic = all[i]
+		} else {
+			v.StandbyTraffic[cand.NodeID] = all[i]
+		}
+		switch cand.ModelDigest {
+		case r.GetTarget().GetDigest():
+			upgraded += all[i].Requests
+		case r.GetPrevious().GetDigest():
+			previous.Requests, previous.Failed = previous.Requests+all[i].Requests, previous.Failed+all[i].Failed
+		}
+	}
+	if upgraded > 0 && previous.Requests > 0 {
+		seen.baseline = previous
+	}
+	v.Baseline = seen.baseline
+}
+
+// traffic asks a node about the requests that have passed its gate to its instance. The node counts from
+// the step or the grant on, so it does not matter who leads. No response is no evidence: the next poll asks again.
+func (c *Coordinator) traffic(ctx context.Context, r *pb.Rollout, g *pb.Group, node string) rollout.Traffic {
 	var answer *pb.CanvassResponse
 	err := c.call(ctx, c.lead(), func(ctx context.Context) (err error) {
-		answer, err = c.cfg.Peers.Canvass(ctx, g.GetHolder(), &pb.CanvassRequest{Group: g.GetName(), CountSince: max(r.GetStepIndex(), g.GetEpoch())})
+		answer, err = c.cfg.Peers.Canvass(ctx, node, &pb.CanvassRequest{Group: g.GetName(), CountSince: max(r.GetStepIndex(), g.GetEpoch())})
 		return err
 	})
 	if err != nil {
-		c.log.Debug("cannot get the error count for the rollout", "group", g.GetName(), "primary", g.GetHolder(), "error", err)
+		c.log.Debug("cannot get the error count for the rollout", "group", g.GetName(), "peer", node, "error", err)
 	}
 	return rollout.Traffic{Requests: answer.GetRequests(), Failed: answer.GetFailed()}
 }

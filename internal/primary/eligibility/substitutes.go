@@ -7,6 +7,7 @@ import (
 
 	"github.com/hastate/hastate/election"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/rollout"
 )
 
 // Substitutes returns the nodes whose instances may serve requests in place of a group's primary,
@@ -19,10 +20,25 @@ func Substitutes(g *pb.Group, r *pb.Rollout, instances []*pb.Instance, offSite O
 			digest = in.GetModel().GetDigest()
 		}
 	}
+	return readyStandbys(g, r, instances, offSite, func(has string) bool { return digest == "" || has == digest })
+}
+
+// Pool returns the nodes whose instances may serve balanced requests besides the primary. They are
+// the Substitutes, or during a rollout those with either of its versions.
+func Pool(g *pb.Group, r *pb.Rollout, instances []*pb.Instance, offSite OffSite) []string {
+	if !rollout.Active(r) {
+		return Substitutes(g, r, instances, offSite)
+	}
+	return readyStandbys(g, r, instances, offSite, func(has string) bool {
+		return has == r.GetTarget().GetDigest() || has == r.GetPrevious().GetDigest()
+	})
+}
+
+func readyStandbys(g *pb.Group, r *pb.Rollout, instances []*pb.Instance, offSite OffSite, fits func(digest string) bool) []string {
 	var candidates []election.Candidate
 	for _, in := range instances {
 		serving := in.GetNodeId() == g.GetHolder() && g.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING
-		if !serving && in.GetState() == pb.InstanceState_INSTANCE_STATE_READY && (digest == "" || digest == in.GetModel().GetDigest()) {
+		if !serving && in.GetState() == pb.InstanceState_INSTANCE_STATE_READY && fits(in.GetModel().GetDigest()) {
 			candidates = append(candidates, FromRecord(in, 0))
 		}
 	}

@@ -1,0 +1,112 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package balance
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/tidwall/gjson"
+)
+
+// maxModelsBytes keeps a Report small. A longer list is left out, and refusals take its place.
+const maxModelsBytes = 4 << 10
+
+// Offer is what a server says that it can serve. Zero fields are unknown.
+type Offer struct {
+	// Models are its models and adapters, one on each line.
+	Models string `json:"models,omitempty"`
+	// Context is its largest context length, in tokens.
+	Context int `json:"context,omitempty"`
+}
+
+// plainName removes Ollama's default tag, which is optional.
+func plainName(model string) string { return strings.TrimSuffix(model, ":latest") }
+
+// ReadOffer reads the response to GET /v1/models.
+func ReadOffer(list []byte) (o Offer) {
+	var names []string
+	for _, model := range gjson.GetBytes(list, "data").ForEach {
+		names = append(names, plainName(model.Get("id").Str))
+		o.Context = max(o.Context, int(model.Get("max_model_len").Int()), int(model.Get("meta.n_ctx").Int()))
+	}
+	if slices.Sort(names); len(strings.Join(names, "\n")) <= maxModelsBytes {
+		o.Models = strings.Join(slices.Compact(names), "\n")
+	}
+	return o
+}
+
+// Lists reports whether the server is known to have a model.
+func (o Offer) Lists(model string) bool {
+	for name := range strings.SplitSeq(o.Models, "\n") {
+		if name == plainName(model) {
+			return name != ""
+		}
+	}
+	return false
+}
+
+// Lacks reports whether the server lists its models, and this one is not among them.
+func (o Offer) Lacks(model string) bool { return o.Models != "" && !o.Lists(model) }
+
+// Differences describes the requests that at most half of the servers can serve.
+func Differences(servers []Server) (lines []string) {
+	const maxLines = 3
+	describe := func(what string, lacks func(Server) bool) {
+		var nodes []string
+		for _, s := range servers {
+			if !lacks(s) {
+				nodes = append(nodes, s.Node)
+			}
+		}
+		if slices.Sort(nodes); 2*len(nodes) <= len(servers) && len(nodes) > 0 && len(lines) < maxLines {
+			lines = append(lines, fmt.Sprintf("%s on only %d of its %d servers (%s)", what, len(nodes), len(servers), strings.Join(nodes, ", ")))
+		}
+	}
+	largest, models := 0, map[string]bool{}
+	for _, s := range servers {
+		largest = max(largest, s.Context)
+		for name := range strings.SplitSeq(s.Models, "\n") {
+			models[name] = true
+		}
+	}
+	delete(models, "")
+	describe(fmt.Sprintf("a context length of %d", largest), func(s Server) bool { return s.Context > 0 && s.Context < largest })
+	for _, name := range slices.Sorted(maps.Keys(models)) {
+		describe(fmt.Sprintf("model %.100q", name), func(s Server) bool { return s.Lacks(name) })
+	}
+	return lines
+}
+
+// maxVersions is half of the conversations that Versions remembers.
+const maxVersions = 1 << 15
+
+// Versions remembers the model version to which conversations have moved in a rollout. It forgets the
+// least recently served ones first, and is safe for concurrent use.
+type Versions struct {
+	mu            sync.Mutex
+	recent, older map[Key]string
+}
+
+// Get returns a conversation's version, or "".
+func (v *Versions) Get(conversation Key) string {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if version, ok := v.recent[conversation]; ok {
+		return version
+	}
+	return v.older[conversation]
+}
+
+// Set records a conversation's version.
+func (v *Versions) Set(conversation Key, version string) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.recent == nil || len(v.recent) >= maxVersions {
+		v.recent, v.older = map[Key]string{}, v.recent
+	}
+	v.recent[conversation] = version
+}
