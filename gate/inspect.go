@@ -115,7 +115,7 @@ func (s *screening) decompress() *failure {
 		content.readAll()
 		content.src = nil // frees the decoder
 	})
-	if content.ended.Load() {
+	if content.ended.Load() && content.read > 0 {
 		x.replaceBody(content)
 		return nil
 	}
@@ -123,6 +123,8 @@ func (s *screening) decompress() *failure {
 	switch s.fields = new(reqinfo.Fields); {
 	case content.refusal.Load() != nil:
 		return content.refusal.Load()
+	case content.ended.Load():
+		return badRequest(errors.New("the compressed request body is empty"))
 	case errors.Is(err, reqinfo.ErrEncoding):
 		s.unreadable = &failure{status: http.StatusUnsupportedMediaType, reason: err.Error()}
 	case err != nil || content.broken():
@@ -156,7 +158,7 @@ func (x *exchange) replaceBody(b *body) {
 func (x *exchange) describeBody(out *http.Request) {
 	if x.replaced {
 		out.Trailer = nil
-		for _, name := range []string{"Content-Encoding", "Content-Digest", "Content-Md5"} {
+		for _, name := range append([]string{"Content-Digest", "Content-Md5"}, reqinfo.EncodingHeaders...) {
 			out.Header.Del(name)
 		}
 	}

@@ -42,7 +42,7 @@ func nested(depth int) string { return strings.Repeat("[", depth) + strings.Repe
 // describeRequest responds with what the server got, if it got a whole request.
 var describeRequest = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 	if body, err := io.ReadAll(r.Body); err == nil {
-		fmt.Fprintf(w, "group=%s encoding=%s bytes=%d", r.Header.Get(headerGroup), r.Header.Get("Content-Encoding"), len(body))
+		fmt.Fprintf(w, "group=%s encoding=%s bytes=%d", r.Header.Get(headerGroup), r.Header.Get("Content-Encoding")+r.Header.Get("X-Body-Compressed"), len(body))
 	} else {
 		panic(http.ErrAbortHandler)
 	}
@@ -73,8 +73,12 @@ func TestInspect_GateAndServerAgreeOnTheModel(t *testing.T) {
 			"gzip":                   {encoding + "gzip", compress("gzip", large), "200 group=b encoding= bytes=17"},
 			"deflate":                {encoding + "deflate", compress("deflate", large), "200 group=b encoding= bytes=17"},
 			"zstd":                   {encoding + "ZSTD", compress("zstd", large), "200 group=b encoding= bytes=17"},
-			"unknown encoding":       {encoding + "br", large, "415 Content-Encoding"},
-			"not what it says":       {encoding + "gzip", large, "400 does not match"},
+			"unknown encoding":       {encoding + "br", "????", "415 Content-Encoding"},
+			"SGLang's header":        {"X-Body-Compressed:zstd", compress("zstd", large), "200 group=b encoding= bytes=17"},
+			"empty content":          {encoding + "gzip", compress("gzip", ""), "400 is empty"},
+			"a character set":        {encoding + "UTF-8", `{"model":"large",` + pad + `}`, "200 group=b"},
+			"plainly JSON":           {encoding + "br", large, "200 group=b encoding= bytes=17"},
+			"not what it says":       {encoding + "gzip", "????", "400 does not match"},
 			"truncated gzip":         {encoding + "gzip", compress("gzip", large)[:20], "400 does not match"},
 			"decompression bomb":     {encoding + "gzip", compress("gzip", strings.Repeat(" ", 100*limit)), "413 200000 bytes"},
 			"twice, compressed":      {encoding + "gzip", compress("gzip", `{"model":"small","model":"large"}`), "400 more than once"},
@@ -241,7 +245,7 @@ func TestStoredResponses_CopiesCountAgainstTheBuffer(t *testing.T) {
 		withStore(t), func(c *Config) { c.Limits.KeptBytes = budget })
 	w.serve(n, 7)
 	for _, c := range []struct{ others, size, want int64 }{
-		{0, budget / 6, 200}, {0, budget / 4, 413}, {budget / 2, budget / 6, 503}, {budget, budget / 6, 503}, {budget, 1000, 200},
+		{0, budget / 6, 200}, {0, budget / 4, 413}, {0, budget * 2 / 9, 413}, {budget / 2, budget / 6, 503}, {budget, budget / 6, 503}, {budget, 1000, 200},
 	} {
 		n.gate.kept.Add(c.others)
 		res, text := ask(t, n, "POST", "/v1/responses", `{"store":false,"input":"`+strings.Repeat("x", int(c.size))+`"}`)

@@ -17,14 +17,14 @@ type reservation struct {
 	size   atomic.Int64
 }
 
-// reserve adds n bytes, unless the budget would exceed total.
-func (r *reservation) reserve(n int, total int64) error {
+// reserve adds n bytes, unless the budget would exceed total. most is what the request could get at an idle gate.
+func (r *reservation) reserve(n int, total, most int64) error {
 	size, used := r.size.Add(int64(n)), r.budget.Add(int64(n))
 	if size <= freeReservation || used <= total {
 		return nil
 	}
-	if r.add(-n); size > total {
-		return &failure{status: http.StatusRequestEntityTooLarge, reason: fmt.Sprintf("the request needs %d bytes of memory, more than gate.limits.kept_bytes allows", size)}
+	if r.add(-n); size > most {
+		return &failure{status: http.StatusRequestEntityTooLarge, reason: fmt.Sprintf("the request needs %d bytes of memory besides its body, more than gate.limits.kept_bytes allows", size)}
 	}
 	return bufferFull()
 }

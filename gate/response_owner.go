@@ -8,6 +8,7 @@ import (
 
 	"github.com/hastate/hastate/gate/internal/reqinfo"
 	"github.com/hastate/hastate/gate/internal/responses"
+	"github.com/hastate/hastate/internal/servers"
 )
 
 // checkOwner keeps a key from the responses that a model server stores for other keys. It replaces the
@@ -18,6 +19,8 @@ func (s *screening) checkOwner() *failure {
 	switch {
 	case !ok || x.peer || x.keyName == "" || x.stored != nil || s.r.Method == http.MethodOptions:
 		return nil
+	case !s.cfg.APIKeys.file.HasOther(x.keyName) || s.storesNothing():
+		return s.unsign(id)
 	case s.r.Header.Get("Upgrade") != "":
 		return &failure{status: http.StatusUpgradeRequired, reason: "with client keys, the Responses API is available only over HTTP, not WebSocket"}
 	}
@@ -38,16 +41,43 @@ func (s *screening) checkOwner() *failure {
 	return nil
 }
 
+// storesNothing reports whether the servers of the request's group are known to keep no responses.
+func (s *screening) storesNothing() bool {
+	if b := s.local[s.x.Group]; b != nil && servers.Of(b.Kind).StoresNothing {
+		return true
+	}
+	return s.pools[s.x.Group] != nil && !s.mayStore(s.x.Group)
+}
+
+// unsign is checkOwner where there is nothing to protect. It refuses nothing and signs nothing, but still
+// understands the IDs that were signed while there was. id is that in the path.
+func (s *screening) unsign(id string) *failure {
+	x, signs := s.x, &signingTransport{gate: s.Gate, x: s.x}
+	if serverID, invalid := signs.verify(id); invalid == nil {
+		x.setServerPath(s.r.Method, x.WithResponseID(id, serverID))
+	}
+	if id != "" || x.length == 0 {
+		return nil
+	} else if f := s.readBody(nil); f != nil {
+		return f
+	}
+	serverID, invalid := signs.verify(s.fields.Previous())
+	if data, whole := x.body.whole(x.length); whole && invalid == nil {
+		x.replaceBody(wholeBody(s.fields.WithPrevious(data, serverID), &s.kept))
+	}
+	return nil
+}
+
 // checkPrevious verifies the body's previous_response_id, and reports whether it has one.
 func (s *screening) checkPrevious(signs *signingTransport) (bool, *failure) {
 	x := s.x
-	if f := s.readBody(nil); f != nil {
+	if f := s.readBody(func() bool { return x.body.read == 0 }); f != nil {
 		return false, f
 	} else if s.unreadable != nil {
 		return false, s.unreadable
 	}
-	id, err := s.fields.Previous()
-	if err != nil {
+	id := s.fields.Previous()
+	if err := s.fields.CheckReferences(); err != nil {
 		return false, badRequest(err)
 	} else if id == "" {
 		s.fields.ForbidReferences()

@@ -6,10 +6,14 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/gate/internal/responses"
 )
 
 // storingServer has stored resp_1, and tells every client about it, as vLLM and SGLang do.
@@ -57,6 +61,7 @@ func TestOwner_OfResponsesThatTheServerStores(t *testing.T) {
 		{"POST /v1/responses", `{"previous_response_id":"ID","previous_response_id":"resp_1"}`, "more than once", 400, 400},
 		{"POST /v1/responses", `{"request_id":"resp_1"}`, "request_id", 400, 400},
 		{"POST /v1/responses", `{"request_id":"resp_1","store":false}`, `"id":"resp_1",`, 200, 200},
+		{"POST /v1/responses", "in an encoding that only the server knows", "JSON object", 400, 400},
 		{"POST /v1/responses", `{"conversation":"c"}`, "conversation", 400, 400},
 		{"POST /v1/responses", `{` + pad + `}`, `"id":"ID"`, 200, 200},
 		{"POST /v1/responses", `{` + pad + `,"previous_response_id":"resp_1"}`, "kept_body", 413, 413},
@@ -72,20 +77,43 @@ func TestOwner_OfResponsesThatTheServerStores(t *testing.T) {
 			t.Errorf("another key's %s %.80s: %d %s", c.request, c.body, res.StatusCode, text)
 		}
 	}
-	compressed := compress("gzip", `{"previous_response_id":"resp_1"}`)
-	if res, text := ask(t, second, "POST", "/v1/responses", compressed, "X-Api-Key", "k3", "Content-Encoding", "gzip"); res.StatusCode != http.StatusNotFound {
-		t.Errorf("compressed: %d %s", res.StatusCode, text)
+	for _, header := range []string{"Content-Encoding", "X-Body-Compressed"} {
+		compressed := compress("zstd", `{"previous_response_id":"resp_1"}`)
+		if res, text := ask(t, second, "POST", "/v1/responses", compressed, "X-Api-Key", "k3", header, "zstd"); res.StatusCode != http.StatusNotFound {
+			t.Errorf("%s: %d %s", header, res.StatusCode, text)
+		}
 	}
 	if res, text := ask(t, second, "GET", "/v1/responses", "", "X-Api-Key", "k3", "Connection", "Upgrade", "Upgrade", "websocket"); res.StatusCode != http.StatusUpgradeRequired {
 		t.Errorf("WebSocket: %d %s", res.StatusCode, text)
 	}
 }
 
-func TestOwner_IDsAreUnchangedWithoutKeys(t *testing.T) {
-	w := newWorld(t)
-	n := w.add("n1", storingServer)
-	w.serve(n, 7)
-	if _, text := ask(t, n, "GET", "/v1/responses/resp_1", ""); gjson.Get(text, "id").Str != "resp_1" {
-		t.Error(text)
+func TestOwner_NothingChangesWithNothingToProtect(t *testing.T) {
+	oneName := filepath.Join(t.TempDir(), "keys")
+	if err := os.WriteFile(oneName, []byte("web: k1\nweb: k2\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	signed := gjson.GetBytes(responses.Signer{Secret: "c1", Key: "web"}.Response([]byte(`{"id":"resp_1"}`), true), "id").Str
+	for name, change := range map[string]func(*Config){
+		"no keys":                   func(*Config) {},
+		"one name":                  func(c *Config) { c.APIKeys, _ = OpenAPIKeys(oneName) },
+		"the server stores nothing": func(c *Config) { withKeys(t)(c); c.Instances[0].Kind = "ollama" },
+	} {
+		w := newWorld(t)
+		n := w.add("n1", storingServer, change, func(c *Config) { c.ClusterID = func() string { return "c1" } })
+		w.serve(n, 7)
+		ids := []string{"resp_1"}
+		if name != "no keys" {
+			ids = append(ids, signed) // from a time when there was
+		}
+		for _, id := range ids {
+			if _, text := ask(t, n, "GET", "/v1/responses/"+id, "", "X-Api-Key", "k1"); !strings.Contains(text, `"id":"resp_1","previous_response_id":"","saw":"/v1/responses/resp_1 "`) {
+				t.Errorf("%s: GET %s: %s", name, id, text)
+			}
+			body := `{"request_id":"a","conversation":"b","previous_response_id":"` + id + `"}`
+			if _, text := ask(t, n, "POST", "/v1/responses", body, "X-Api-Key", "k1"); !strings.Contains(text, `"id":"resp_1","previous_response_id":"resp_1"`) {
+				t.Errorf("%s: POST %s: %s", name, id, text)
+			}
+		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
+	"github.com/hastate/hastate/gate/internal/reqinfo"
 	"github.com/hastate/hastate/gate/internal/warm"
 	"github.com/hastate/hastate/internal/servers/prefill"
 )
@@ -43,7 +44,9 @@ func (g *Gate) sideChannel(t target, req *http.Request) sideChannel {
 	c.header.Del(headerWarm)
 	c.header.Del(headerBalance)
 	c.header.Del(headerRequest)
-	c.header.Del("Content-Encoding")
+	for _, name := range reqinfo.EncodingHeaders {
+		c.header.Del(name)
+	}
 	c.header.Set("Content-Type", "application/json")
 	return c
 }

@@ -92,7 +92,11 @@ func (s *storedCall) caller() responses.Caller {
 			s.x.copies.add(n)
 			return nil
 		}
-		return s.x.copies.reserve(n, s.keptBytesFor(s.x))
+		most := s.cfg.Limits.KeptBytes
+		if s.x.body != nil {
+			most -= s.x.body.size.Load()
+		}
+		return s.x.copies.reserve(n, s.keptBytesFor(s.x), most)
 	}}
 }
 

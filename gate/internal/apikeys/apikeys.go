@@ -51,6 +51,16 @@ func Open(path string) (*File, error) {
 // Name returns the name of a key, or "" if the key is unknown.
 func (f *File) Name(key string) string { return (*f.names.Load())[sha256.Sum256([]byte(key))] }
 
+// HasOther reports whether any key has another name.
+func (f *File) HasOther(name string) bool {
+	for _, other := range *f.names.Load() {
+		if other != name {
+			return true
+		}
+	}
+	return false
+}
+
 // Reload applies the file once two calls have found the same content, so that a half-written file
 // locks nobody out. If the file is invalid, the previous keys stay.
 func (f *File) Reload() {

@@ -9,9 +9,12 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/klauspost/compress/zstd"
+
+	"github.com/hastate/hastate/gate/internal/jsonscan"
 )
 
 // maxWindow is the largest zstd window that HTTP allows (RFC 9659).
@@ -23,18 +26,31 @@ var decoders = make(chan struct{}, 2)
 // ErrEncoding is the error for a Content-Encoding that Decompress does not know.
 var ErrEncoding = errors.New("the gate cannot read the request's Content-Encoding: use gzip, deflate, zstd or none")
 
-// Encoding returns the Content-Encoding of a request in lower case, or "" if it is not compressed.
+// EncodingHeaders say how a request body is compressed. The second is SGLang's.
+var EncodingHeaders = []string{"Content-Encoding", "X-Body-Compressed"}
+
+// Encoding returns the compression of a request in lower case, or "" if there is none. Some clients
+// put the character set there.
 func Encoding(h http.Header) string {
-	if encoding := strings.ToLower(strings.Join(h["Content-Encoding"], ",")); encoding != "identity" {
-		return encoding
+	var all []string
+	for _, name := range EncodingHeaders {
+		for _, value := range h[name] {
+			if value = strings.ToLower(value); !slices.Contains([]string{"", "identity", "none", "utf-8", "utf8"}, value) {
+				all = append(all, value)
+			}
+		}
 	}
-	return ""
+	return strings.Join(all, ",")
 }
 
 // Decompress calls read with the content of a body. read must limit how much it takes, and must not block.
 func Decompress(encoding string, body []byte, read func(io.Reader)) (err error) {
 	decoders <- struct{}{}
 	defer func() { <-decoders }()
+	if jsonscan.ValidBytes(body) { // it is not compressed, whatever the header says
+		read(bytes.NewReader(body))
+		return nil
+	}
 	var content io.Reader
 	switch src := bytes.NewReader(body); encoding {
 	case "gzip", "x-gzip":

@@ -28,20 +28,22 @@ func (i *Info) WithResponseID(old, id string) string {
 	return strings.Replace(i.CleanPath, responsesPath+"/"+old, responsesPath+"/"+id, 1)
 }
 
-// Previous returns the previous_response_id, or "". It fails if the body could reach a stored
-// response in another way.
-func (f *Fields) Previous() (string, error) {
-	previous := f.values[fieldPrevious]
-	switch id := previous.parsed().Str; {
+// Previous returns the previous_response_id, or "".
+func (f *Fields) Previous() string { return f.values[fieldPrevious].parsed().Str }
+
+// CheckReferences fails if the body could reach a stored response in another way than by Previous.
+func (f *Fields) CheckReferences() error {
+	switch previous := f.values[fieldPrevious]; {
+	case !f.scanner.Object:
+		return &Error{"the request body must be a JSON object"}
 	case f.values[fieldConversation].set():
-		return "", &Error{"conversation is not supported with client keys, because all keys would share it: use previous_response_id"}
+		return &Error{"conversation is not supported with client keys, because all keys would share it: use previous_response_id"}
 	case f.values[fieldRequestID].set() && !f.StoreOff():
-		return "", &Error{`request_id needs "store": false, because it could replace a response that another API key stored`}
-	case previous.set() && (id == "" || previous.repeated):
-		return "", &Error{"previous_response_id must be one string"}
-	default:
-		return id, nil
+		return &Error{`request_id needs "store": false, because it could replace a response that another API key stored`}
+	case previous.set() && (f.Previous() == "" || previous.repeated):
+		return &Error{"previous_response_id must be one string"}
 	}
+	return nil
 }
 
 // WithPrevious returns a copy of the scanned body with another previous_response_id.

@@ -333,6 +333,9 @@ func (s *Stream) flush() error {
 	held := s.server.held
 	defer clear(held)
 	s.server.held, s.server.heldBytes, s.server.holdsOutput = held[:0], 0, false
+	if cap(held) > 64 {
+		s.server.held = nil // Kept no longer counts it
+	}
 	if cap(held) > 8 {
 		s.server.held = nil // Kept would go on counting it
 	}
@@ -390,7 +393,7 @@ func (s *Stream) record(e *event) {
 // Kept returns how many bytes are recorded or held.
 func (s *Stream) Kept() int {
 	const eventBytes = 256 // about what a decoded event needs besides its text
-	return s.size + s.server.heldBytes + eventBytes*cap(s.server.held)
+	return s.size + s.server.heldBytes + eventBytes*len(s.server.held)
 }
 
 // Release gives up continuation to free memory. The next Feed returns the held output.
