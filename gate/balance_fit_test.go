@@ -133,6 +133,7 @@ func TestFit_BothVersionsServe(t *testing.T) {
 		return nil
 	})
 	restore, moved := nodes[1].gate.Withdraw(t.Context(), "default"), map[int]string{}
+	untilReports(t, entry, 2, func(balance.Server) bool { return true })
 	for i := range homes {
 		moved[i] = serverOf(t, entry, i)
 	}

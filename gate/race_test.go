@@ -194,6 +194,7 @@ func TestBalance_RetriesPreferAnotherHost(t *testing.T) {
 	w := newWorld(t)
 	w.peers = map[string]Peer{"a1": {Address: "a:1"}, "a2": {Address: "a:2"}, "b1": {Address: "b:1"}}
 	p, x := &pool{cfg: &Config{Node: "n1", Cluster: view{w, "n1"}}}, &exchange{}
+	x.balanced = &balanceState{}
 	x.fallback = &fallbackState{}
 	x.fallback.avoid(p.target("a1"))
 	got := p.candidates(x, []balance.Server{{Node: "a2"}, {Node: "b1"}})
