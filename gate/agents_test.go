@@ -85,8 +85,12 @@ func TestRequestID(t *testing.T) {
 		path, sent, want string
 		gates            int64
 	}{
-		{"/health", "", "req_", 2}, {"/health", "from-client", "from-client", 2}, {"/version", "other", "from-server", 2},
-		{"/health", "two words", "req_", 2}, {"/health", strings.Repeat("x", maxRequestID+1), "req_", 2}, {"/refused", "", "req_", 1},
+		{"/health", "", "req_", 2},
+		{"/health", "from-client", "from-client", 2},
+		{"/version", "other", "from-server", 2},
+		{"/health", "two words", "req_", 2},
+		{"/health", strings.Repeat("x", maxRequestID+1), "req_", 2},
+		{"/refused", "", "req_", 1},
 	} {
 		res, _ := ask(t, entry, "GET", c.path, "", headerRequestID, c.sent)
 		ids := res.Header.Values(headerRequestID)

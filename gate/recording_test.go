@@ -52,6 +52,7 @@ func TestRecordings(t *testing.T) {
 // replayScene sends all requests of a scene at once, and returns what their clients got and how
 // many reached the next server. That becomes primary only when the gate has judged each response.
 func replayScene(t *testing.T, kind string, mode resume.Mode, scene, undisturbed recording.Scene) (map[string]recording.Exchange, int64) {
+	t.Helper()
 	var arrived, retries, ended atomic.Int64
 	var lost *node
 	total, fault := int64(len(scene.Requests)), make(chan struct{})

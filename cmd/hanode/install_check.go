@@ -205,8 +205,8 @@ func portOwner(address string) string {
 	if err != nil {
 		return ""
 	}
-	v4, _ := fs.NetTCP()
-	v6, _ := fs.NetTCP6() // IPv6 may be off
+	v4, _ := fs.NetTCP()  //nolint:staticcheck // deprecated for its speed, which one call does not need
+	v6, _ := fs.NetTCP6() //nolint:staticcheck // likewise; IPv6 may be off
 	for _, socket := range slices.Concat(v4, v6) {
 		overlaps := host == "" || ip.IsUnspecified() || socket.LocalAddr.IsUnspecified() || socket.LocalAddr.Equal(ip)
 		if socket.St == listening && strconv.FormatUint(socket.LocalPort, 10) == port && overlaps {

@@ -85,7 +85,7 @@ func recordStatus(t *testing.T, h scriptedHost, paths []string) map[string]recor
 	var requests sync.WaitGroup
 	for _, path := range paths {
 		requests.Go(func() {
-			proxy.relay(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodGet, path, nil), path)
+			_ = proxy.relay(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodGet, path, nil), path) // the error is recorded
 		})
 	}
 	requests.Wait()

@@ -22,21 +22,28 @@ import (
 var imitatedFaults = map[string]func(t *testing.T, e *Engine){
 	recording.Undisturbed: func(*testing.T, *Engine) {},
 	"abort": func(t *testing.T, e *Engine) {
+		t.Helper()
 		path := map[string]string{"vllm": "/abort_requests", "sglang": "/abort_request"}[e.cfg.Dialect]
 		want(t, http.MethodPost, e.URL()+path, object{"abort_all": true}, http.StatusOK, "")
 	},
 	"sleep": func(t *testing.T, e *Engine) {
+		t.Helper()
 		want(t, http.MethodPost, e.URL()+"/sleep?level=1", nil, http.StatusOK, "")
 	},
 	"sigterm": func(t *testing.T, e *Engine) {
+		t.Helper()
 		go func() { _ = e.Stop(t.Context()) }() // it returns when the requests have ended
 		must(t, e.core.until(t.Context(), func() bool { return e.core.closing }))
 	},
 	"killed": func(_ *testing.T, e *Engine) { e.Kill() },
 	"engine-killed": func(t *testing.T, e *Engine) { // SGLang exits with its scheduler
+		t.Helper()
 		e.fault(t, func(f *Fault) { f.Dead, f.Crash = e.cfg.Dialect == "vllm", e.cfg.Dialect == "sglang" })
 	},
-	"hung":  func(t *testing.T, e *Engine) { e.fault(t, func(f *Fault) { f.Hang = HangEngine }) },
+	"hung": func(t *testing.T, e *Engine) {
+		t.Helper()
+		e.fault(t, func(f *Fault) { f.Hang = HangEngine })
+	},
 	"pause": nil, "retract": nil, "engine-sigterm": nil,
 }
 
@@ -61,6 +68,7 @@ func TestRecordings(t *testing.T) {
 }
 
 func compareScene(t *testing.T, e *Engine, fault string, scene recording.Scene, inject func(*testing.T, *Engine)) {
+	t.Helper()
 	names := []string{"chat: in text", "chat: text, not streamed", "completions: in text", "completions: text, not streamed"}
 	e.fault(t, func(f *Fault) { f.TokensPerSecond = 20 })
 	var clients sync.WaitGroup
@@ -102,6 +110,7 @@ func compareScene(t *testing.T, e *Engine, fault string, scene recording.Scene, 
 }
 
 func compareStatus(t *testing.T, e *Engine, when string, status map[string]recording.Exchange) {
+	t.Helper()
 	for path, recorded := range status {
 		if path == "/is_paused" {
 			continue
@@ -140,6 +149,7 @@ func ending(e recording.Exchange) string {
 }
 
 func compareNames(t *testing.T, what string, got, recorded recording.Exchange) {
+	t.Helper()
 	known := namesIn(recorded.Body)
 	if invented := slices.DeleteFunc(namesIn(got.Body), func(name string) bool { return slices.Contains(known, name) }); len(invented) > 0 {
 		t.Errorf("%s: the real server has no %q", what, invented)
