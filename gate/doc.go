@@ -38,6 +38,6 @@
 //
 // # API
 //
-// Settings and its parts are for programs that embed a node, as part of node.Config. The other
-// exported names connect the gate to package node.
+// Settings and its parts are a supported API for programs that embed a node, as part of node.Config.
+// The other exported names connect the gate to package node, and are not meant for other programs.
 package gate

@@ -4,6 +4,7 @@ package gate
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"net/http"
 	"strings"
@@ -11,6 +12,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // fullPool is a pool of six places whose requests run until the test ends them.
@@ -81,10 +84,12 @@ func TestQueue_KeysTakeTurns(t *testing.T) {
 	p := newFullPool(t, shortHold)
 	p.enqueue(4, "k1", "batch")
 	p.enqueue(2, "k3", "other")
-	<-time.After(2 * 50 * time.Millisecond) // twice the hold time
-	if len(p.arrived)+len(p.responses) > 0 {
-		t.Fatalf("%d requests reached a full server, and %d were refused", len(p.arrived), len(p.responses))
-	}
+	wait.Holds(t, 2*50*time.Millisecond, func() error { // twice the hold time
+		if len(p.arrived)+len(p.responses) > 0 {
+			return fmt.Errorf("%d requests reached a full server, and %d were refused", len(p.arrived), len(p.responses))
+		}
+		return nil
+	})
 	var order []string
 	for range 6 {
 		p.finish <- struct{}{}

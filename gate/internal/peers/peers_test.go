@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // scripted returns a set whose requests end with the errors sent to results.
@@ -77,7 +78,7 @@ func TestCheck_ACallersTimeoutIsNoFailedProbe(t *testing.T) {
 		if synctest.Wait(); !s.Unreachable("n1") {
 			t.Error("the failure is not recorded")
 		}
-		if <-time.After(failureTTL); s.Unreachable("n1") {
+		if wait.Elapse(failureTTL); s.Unreachable("n1") {
 			t.Error("the failure does not expire")
 		}
 	})
@@ -94,7 +95,7 @@ func TestPoll_KeepsTheLastResult(t *testing.T) {
 			if r, silent := s.Report("n1", "g"), s.Silent("n1", "g", time.Hour); r.Accepting != (err == nil) || silent != (err != nil) {
 				t.Errorf("after %v: %+v, silent %v", err, r, silent)
 			}
-			<-time.After(time.Second)
+			wait.Elapse(time.Second)
 		}
 		if *calls != 4 {
 			t.Errorf("%d polls", *calls)
@@ -115,7 +116,7 @@ func TestPoll_SlowsDownWhileNothingChanges(t *testing.T) {
 			for range d / (time.Second / 4) {
 				running += change
 				s.Poll("n1", "g", time.Second/4, 5*time.Second)
-				<-time.After(time.Second / 4)
+				wait.Elapse(time.Second / 4)
 			}
 			return polls
 		}
