@@ -66,7 +66,7 @@ func (m *Machine) readAhead(entry *pb.Entry) {
 		return
 	}
 	defer func() { _ = file.Close() }() // only read
-	a := ahead{disk: boltfile.Disk{File: file}, bucket: boltfile.Bucket{PageSize: tx.DB().Info().PageSize}}
+	a := ahead{tx: tx, disk: boltfile.Disk{File: file}, bucket: boltfile.Bucket{PageSize: tx.DB().Info().PageSize}}
 	err = faultless(func() error {
 		a.bucket.Root = uint64(tx.Bucket(bucketNames[state.TableSessions]).Root())
 		return nil
@@ -109,6 +109,7 @@ func (m *Machine) onlyInFile(ops []named) (places []place, tx *bolt.Tx) {
 
 // ahead reads the state file past bbolt and its mapping, while a transaction keeps the pages in their places.
 type ahead struct {
+	tx     *bolt.Tx
 	disk   boltfile.Disk
 	bucket boltfile.Bucket
 }
@@ -123,8 +124,12 @@ func (a *ahead) find(at place, read func(b []byte, off int64) bool) (off int64, 
 
 // inMemory reports whether a session can be read without the disk. Its first page tells of the others.
 func (a *ahead) inMemory(at place) bool {
-	off, found := a.find(at, a.disk.ReadCached)
-	return found && a.disk.ReadCached(make([]byte, min(int(at.bytes), a.bucket.PageSize)), off)
+	// ReadCached alone starts a read, and succeeds if the disk finishes it before this thread runs again.
+	cached := func(b []byte, off int64) bool {
+		return boltfile.InPageCache(a.tx, off, len(b)) && a.disk.ReadCached(b, off)
+	}
+	off, found := a.find(at, cached)
+	return found && cached(make([]byte, min(int(at.bytes), a.bucket.PageSize)), off)
 }
 
 // read waits until the disk has read all sessions, or as many as there is room for.

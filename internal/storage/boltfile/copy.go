@@ -87,7 +87,7 @@ func (c *Copy) Next() ([]byte, error) {
 }
 
 func (c *Copy) read(part []byte) error {
-	if c.direct != nil && !c.inMemory(len(part)) {
+	if c.direct != nil && !InPageCache(c.tx, c.off, len(part)) {
 		if _, err := c.direct.ReadAt(part, c.off); err == nil {
 			return nil
 		}
@@ -97,10 +97,13 @@ func (c *Copy) read(part []byte) error {
 	return err
 }
 
-// inMemory reports whether the next bytes are in the page cache, or nobody knows. Unlike Disk.ReadCached it makes the kernel read nothing.
-func (c *Copy) inMemory(size int) bool {
-	pages := make([]byte, (size-1)/os.Getpagesize()+1)
-	_, _, errno := unix.Syscall(unix.SYS_MINCORE, c.tx.DB().Info().Data+uintptr(c.off), uintptr(size), uintptr(unsafe.Pointer(&pages[0])))
+// InPageCache reports whether size bytes of the file, from off on, are in the page cache, or true if
+// the kernel cannot tell. Unlike Disk.ReadCached, it starts no read.
+func InPageCache(tx *bolt.Tx, off int64, size int) bool {
+	before := int(off) % os.Getpagesize()
+	pages := make([]byte, (before+size-1)/os.Getpagesize()+1)
+	start := tx.DB().Info().Data + uintptr(off) - uintptr(before)
+	_, _, errno := unix.Syscall(unix.SYS_MINCORE, start, uintptr(before+size), uintptr(unsafe.Pointer(&pages[0])))
 	return errno != 0 || !slices.ContainsFunc(pages, func(p byte) bool { return p&1 == 0 })
 }
 

@@ -125,7 +125,7 @@ func TestCopy_LeavesThePageCache(t *testing.T) {
 	tx, file, _ := toCopy(t, os.Getpagesize(), 200, 128<<10)
 	cached := func() (size int64) {
 		for c := (Copy{tx: tx}); c.off+partBytes <= tx.Size(); c.off += partBytes {
-			if c.inMemory(partBytes) {
+			if InPageCache(c.tx, c.off, partBytes) {
 				size += partBytes
 			}
 		}
