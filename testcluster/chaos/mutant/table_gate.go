@@ -25,7 +25,7 @@ var gateMutants = []Mutant{
 	{
 		Name:      "cut-stream-ends-cleanly",
 		What:      "The gate ends a stream without an error when its server dies.",
-		Changes:   []Change{{File: "gate/resume.go", Old: `io.EOF)); whole {`, New: `io.EOF)); whole || lost != nil {`}},
+		Changes:   []Change{{File: "gate/resume.go", Old: `if whole {`, New: `if whole || lost != nil {`}},
 		Guarantee: "G5", Check: Stream, Gates: true, Faults: "crash-engine", Limit: time.Minute,
 		How:      "A client receives part of the text and no error.",
 		UnitTest: "./gate TestResume",
