@@ -61,3 +61,15 @@ func TestRequestFields_UnknownOneMakesTheServerStartOver(t *testing.T) {
 		t.Errorf("the client got %q, %v", out, err)
 	}
 }
+
+func TestRequestFields_NoWordOfARestartReachesTheClient(t *testing.T) {
+	for last, want := range map[string]string{" a time": "", " a hill": textChunk("Once") + textChunk(" upon") + textChunk(" a hill")} {
+		s := chatStream(`,"new_turn":true`, Policy{}, continuesAll)
+		must(s.Feed([]byte(openingChunk)))
+		must(s.Next(nil))
+		got, err := s.Feed([]byte(textChunk("Once") + textChunk(" upon") + textChunk(last)))
+		if string(got) != want || (err != nil) != (want == "") {
+			t.Errorf("Once upon%s: the client got %q, %v", last, got, err)
+		}
+	}
+}

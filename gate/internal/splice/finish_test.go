@@ -74,13 +74,16 @@ func TestEventWithSeveralTokens(t *testing.T) {
 
 // Text waits for the probe of its server, but not also for that server's next token.
 func TestUnblocked(t *testing.T) {
-	for sent, want := range map[string]string{textChunk("So"): textChunk("So"), textChunk("So") + toolChunk: ""} {
+	for sent, want := range map[string]string{textChunk("So"): textChunk("So"), textChunk("So") + toolChunk: textChunk("So"), toolChunk: ""} {
 		s := chatStream("", Policy{Hold: true}, prefill.Support{})
 		if got := string(must(s.Feed([]byte(sent)))) + s.Unblocked(); got != "" {
 			t.Errorf("before the probe, the client has %s", got)
 		}
 		if s.SetSupport(tagged); s.Unblocked() != want {
 			t.Errorf("after the probe, the client lacks %q", want)
+		}
+		if got := want + string(must(s.Feed([]byte(stopChunk)))); got != sent+stopChunk {
+			t.Errorf("in the end, the client has %s", got)
 		}
 	}
 }

@@ -271,24 +271,47 @@ func (s *Stream) reconcile(e *event) error {
 	return nil
 }
 
+var errStartedOver = errors.New("the next primary started a new response instead of continuing")
+
+// repeatsOpening compares the held start of a continuation with the client's opening words, if the
+// server might ignore the text that it was asked to continue. undecided means that they match so far.
+func (s *Stream) repeatsOpening() (repeats, undecided bool) {
+	// A shorter opening may recur by chance.
+	const minOpening, maxOpening = 8, 48
+	text, n := s.tracks[dialect.Text].text, s.server.prefilled
+	if n == 0 || s.released || len(text) > n || s.support.Server != prefill.Unknown && !s.request.UnknownFields {
+		return false, false
+	}
+	opening := bytes.TrimSpace(text[:min(n, maxOpening)])
+	if len(opening) < minOpening {
+		return false, false
+	}
+	var start []byte
+	for _, e := range s.server.held {
+		for _, d := range e.Deltas {
+			if d.Track == dialect.Text {
+				start = append(start, d.Text...)
+			}
+		}
+	}
+	start = bytes.TrimSpace(start)
+	return bytes.HasPrefix(start, opening), bytes.HasPrefix(opening, start)
+}
+
 // checkContinuation looks for signs that a server did not continue the text, which includes e's.
 // A rendered prompt says nothing about the server's output parser or grammar.
 func (s *Stream) checkContinuation(e *event) error {
-	// A shorter opening may recur by chance.
-	const minOpening, maxOpening = 8, 48
 	text, n := s.tracks[dialect.Text].text, s.server.prefilled
 	if n == 0 && !s.server.answers || s.released {
 		return nil
 	}
-	opening := bytes.TrimSpace(text[:min(n, maxOpening)])
-	repeats := (s.support.Server == prefill.Unknown || s.request.UnknownFields) && len(opening) >= minOpening && bytes.HasPrefix(bytes.TrimSpace(text[n:]), opening)
 	switch {
-	case repeats, slices.ContainsFunc(e.Deltas, func(d dialect.Delta) bool { return d.Track == dialect.Reasoning }):
-		return errors.New("the next primary started a new response instead of continuing")
+	case slices.ContainsFunc(e.Deltas, func(d dialect.Delta) bool { return d.Track == dialect.Reasoning }):
+		return errStartedOver
 	case !e.Finish || e.Truncated || s.request.Exhausted(s.tokens):
 	case s.owesTool && !s.server.received.tool:
 		return errors.New("the next primary did not repeat the interrupted tool call")
-	case s.request.JSON && bytes.IndexAny(opening, "{[") == 0 && !jsonscan.ValidBytes(text):
+	case s.request.JSON && bytes.IndexAny(bytes.TrimSpace(text[:n]), "{[") == 0 && !jsonscan.ValidBytes(text):
 		return errors.New("the next primary did not continue the JSON value")
 	}
 	return nil

@@ -14,6 +14,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/maphash"
+	"slices"
 	"strings"
 	"unicode"
 
@@ -308,7 +309,11 @@ func (s *Stream) accept(framed []byte) error {
 	e.Finish = e.Finish && !s.request.Multiple
 	s.server.received.add(&e)
 	s.server.held, s.server.heldBytes = append(s.server.held, e), s.server.heldBytes+len(framed)
-	if !s.holds(&e) {
+	repeats, undecided := s.repeatsOpening()
+	if repeats {
+		return errStartedOver
+	}
+	if !s.holds(&e) && (!undecided || e.Finish || e.Done) {
 		return s.flush()
 	}
 	s.server.holdsOutput = s.server.holdsOutput || e.hasOutput()
@@ -333,9 +338,6 @@ func (s *Stream) flush() error {
 	held := s.server.held
 	defer clear(held)
 	s.server.held, s.server.heldBytes, s.server.holdsOutput = held[:0], 0, false
-	if cap(held) > 64 {
-		s.server.held = nil // Kept no longer counts it
-	}
 	if cap(held) > 8 {
 		s.server.held = nil // Kept would go on counting it
 	}
@@ -413,12 +415,27 @@ func (s *Stream) release(reason string) {
 // Unblocked returns the held output that can be continued after all, now that SetSupport was called.
 // Otherwise it would wait for the server's next output.
 func (s *Stream) Unblocked() string {
-	held := s.server.held
-	if len(held) == 0 || s.server.later || !held[len(held)-1].hasOutput() || s.holds(&held[len(held)-1]) {
+	if s.server.later {
 		return ""
 	}
-	s.out = s.out[:0]
+	held, ready := s.server.held, 0
+	s.server.received = s.delivered
+	for i := range held {
+		if s.server.received.add(&held[i]); held[i].hasOutput() && !s.holds(&held[i]) {
+			ready = i + 1
+		}
+	}
+	if ready == 0 {
+		return ""
+	}
+	rest := slices.Clone(held[ready:]) // such as a tool call that has begun since
+	s.out, s.server.held = s.out[:0], held[:ready]
 	_ = s.flush() // it fails only for a later server
+	for _, e := range rest {
+		s.server.received.add(&e)
+		s.server.held, s.server.heldBytes = append(s.server.held, e), s.server.heldBytes+len(e.head)+len(e.data)+len(e.tail)
+		s.server.holdsOutput = s.server.holdsOutput || e.hasOutput()
+	}
 	return string(s.out)
 }
 
