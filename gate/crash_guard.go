@@ -121,6 +121,10 @@ func (c *crashGuard) admit(x *exchange, t target, req *http.Request) *failure {
 		return f
 	}
 	context.AfterFunc(req.Context(), func() { c.running.CompareAndDelete(x.Group, attempt) })
+	// The previous suspect may have crashed the server just now, and this one would be blamed.
+	if c.g.sideChannel(t, req).health(req.Context()) >= http.StatusInternalServerError {
+		return failureIf(true, "the model server's engine has failed")
+	}
 	return nil
 }
 

@@ -3,6 +3,7 @@
 package gate
 
 import (
+	"context"
 	"io"
 	"net/http"
 	"strings"
@@ -35,8 +36,10 @@ func newCrashingPool(t *testing.T, change ...func(*Config)) *crashingPool {
 			p.crashes.Add(1)
 			down.Store(id, true)
 			panic(http.ErrAbortHandler)
-		} else if _, crashed := down.Load(id); crashed && strings.HasPrefix(r.URL.Path, "/health") {
-			w.WriteHeader(http.StatusServiceUnavailable)
+		} else if strings.HasPrefix(r.URL.Path, "/health") {
+			if _, crashed := down.Load(id); crashed && !p.cured.Load() {
+				w.WriteHeader(http.StatusServiceUnavailable)
+			}
 		} else if hold := p.hold.Load(); hold != nil {
 			(*hold)()
 		}
@@ -114,17 +117,50 @@ func TestCrashGuard_BystandersAreServed(t *testing.T) {
 	}
 }
 
+func TestCrashGuard_AClientThatLeavesCrashesNothing(t *testing.T) {
+	arrived := make(chan struct{})
+	nodes := newPool(t, BalanceSpread, func(_ string, _ http.ResponseWriter, r *http.Request) {
+		if _, _ = io.Copy(io.Discard, r.Body); r.URL.Path == "/v1/embeddings" {
+			arrived <- struct{}{}
+			<-r.Context().Done()
+		}
+	})
+	entry, client := nodes[0], &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	for range 20 { // each goes to a random server
+		ctx, cancel := context.WithCancel(t.Context())
+		var clients sync.WaitGroup
+		clients.Go(func() {
+			req, _ := http.NewRequestWithContext(ctx, "POST", "http://"+entry.address+"/v1/embeddings", strings.NewReader(`{"input":"slow"}`))
+			if res, err := client.Do(req); err == nil {
+				res.Body.Close()
+				t.Error(res.Status)
+			}
+		})
+		<-arrived
+		cancel()
+		clients.Wait()
+		until(t, equals("requests", entry.gate.requests.Load, 0))
+		if got := entry.gate.Warnings(); len(got) > 0 {
+			t.Fatalf("warnings: %q", got)
+		}
+	}
+}
+
 func TestCrashGuard_WithoutBalancing(t *testing.T) {
 	w := newWorld(t)
 	var crashes atomic.Int64
+	var down atomic.Bool
 	var nodes []*node
 	server := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		if r.URL.Path == chatPath {
 			n := crashes.Add(1)
+			down.Store(true)
 			w.serve(nodes[n%2], uint64(7+n))
 		}
-		panic(http.ErrAbortHandler)
+		if down.Load() {
+			panic(http.ErrAbortHandler)
+		}
 	})
 	nodes = []*node{w.add("n1", server), w.add("n2", server)}
 	entry := w.add("n3", nil, inferenceGroup, func(c *Config) { c.Limits.HoldTime = time.Second })
@@ -135,6 +171,7 @@ func TestCrashGuard_WithoutBalancing(t *testing.T) {
 		crashes  int64
 	}{{nil, 502, 2}, {nil, 503, 2}, {[]string{"n2"}, 502, 3}, {[]string{"n1"}, 400, 3}} {
 		w.setStandbys(want.standbys...)
+		down.Store(false) // the servers have restarted
 		if res, text := ask(t, entry, "POST", chatPath, poison); res.StatusCode != want.status || crashes.Load() != want.crashes {
 			t.Fatalf("request %d: %d %s after %d crashes", i, res.StatusCode, text, crashes.Load())
 		}

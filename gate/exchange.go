@@ -230,7 +230,9 @@ const cooldown = 500 * time.Millisecond
 // again notes that a server was lost with a request, and reports whether another may get it.
 func (x *exchange) again() bool {
 	x.lost++
-	x.noteCrash(x.at)
+	if x.out.Context().Err() == nil { // otherwise the client has left
+		x.noteCrash(x.at)
+	}
 	x.pause = x.cooldown / 2 // hold doubles it
 	return x.lost < maxLost && x.repeatable()
 }

@@ -24,7 +24,12 @@ func (g *Gate) hold(ctx context.Context, x *exchange, failed target, f *failure)
 	}
 	if x.fallback != nil {
 		x.fallback.avoid(failed)
-		if began.After(x.until) { // targets that fail slowly could alternate forever
+		x.mu.Lock()
+		racing := x.racing()
+		x.mu.Unlock()
+		if racing { // its rival may have the response already
+			return nil
+		} else if began.After(x.until) { // targets that fail slowly could alternate forever
 			return holdTimeout(f, limits.HoldTime)
 		} else if t, none := g.choose(x); none == nil && (t.fallback != "" || t.balanced) {
 			return nil

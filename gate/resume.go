@@ -288,6 +288,7 @@ func (s *resumable) ownError() string {
 	if x.fault == nil || errors.Is(s.end, io.EOF) || x.fault.Event == "" || s.g.sideChannel(x.by, s.sent).health(s.out.Context()) != http.StatusOK {
 		return ""
 	}
+	x.crash.id = "" // nothing has crashed
 	return x.fault.Event
 }
 

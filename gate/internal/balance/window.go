@@ -2,10 +2,7 @@
 
 package balance
 
-import (
-	"cmp"
-	"time"
-)
+import "time"
 
 // windowSample is the time between two samples of a Window. It exceeds the default interval of health checks.
 const windowSample = 600 * time.Millisecond
@@ -42,7 +39,8 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 }
 
 // Bound is the number of requests above which further ones wait at their gates, or 0 if there is none.
-func (r Report) Bound() int { return cmp.Or(r.Window, r.Capacity) }
+// A server on 0.3.0 has none: gates of that release keep it overfull, so no place would ever be free.
+func (r Report) Bound() int { return r.Window }
 
 // HasRoom reports whether the server can take another request from the gate that got the report,
 // which now has own requests there.
