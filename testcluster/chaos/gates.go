@@ -33,7 +33,7 @@ type streamReport struct {
 }
 
 // startStreams starts the clients of a chapter, if the run has gates.
-func (r *run) startStreams(ctx context.Context) (stop func() []record.Stream) {
+func (r *run) startStreams(ctx context.Context) (await func(), stop func() []record.Stream) {
 	var gates []string
 	if r.o.gates {
 		for _, h := range r.stage.rig.Hosts() {

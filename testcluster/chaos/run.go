@@ -156,7 +156,7 @@ func (r *run) chapter(ctx context.Context) (more bool, err error) {
 	if err != nil {
 		return false, fmt.Errorf("start the load: %w", err)
 	}
-	stopStreams := r.startStreams(ctx)
+	awaitStreams, stopStreams := r.startStreams(ctx)
 	stop := sync.OnceValue(func() error {
 		timeout := stopTimeout
 		if r.broken() {
@@ -179,6 +179,9 @@ func (r *run) chapter(ctx context.Context) (more bool, err error) {
 		if err := r.round(ctx); err != nil && ctx.Err() == nil {
 			r.violate("convergence", "%v\n%s", err, r.stage.tails())
 			break
+		}
+		if r.o.init {
+			awaitStreams() // so that no request meets the faults of two rounds
 		}
 	}
 	streams := stopStreams()

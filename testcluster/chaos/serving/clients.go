@@ -42,10 +42,11 @@ const (
 	unstreamed = "unstreamed"
 )
 
-// StartClients streams completions through each gate, without retries. stop waits for the running
-// streams and returns all that reached a gate. With a key, the gates have the "hactl init" settings,
-// and the clients also send tool calls, requests that are not streamed, and prompts worth warming.
-func StartClients(ctx context.Context, gates []string, secure *tls.Config, key string) (stop func() []record.Stream) {
+// StartClients streams completions through each gate, without retries. With a key, the gates have the
+// "hactl init" settings, and the clients also send tool calls, requests that are not streamed, and
+// prompts worth warming. await waits for the requests that are running when it is called. stop also
+// ends the clients, and returns all requests that reached a gate.
+func StartClients(ctx context.Context, gates []string, secure *tls.Config, key string) (await func(), stop func() []record.Stream) {
 	kinds, padding := []string{chat, completion}, ""
 	if key != "" {
 		kinds, padding = append(kinds, toolCall, unstreamed), strings.Repeat(" Take your time.", 160)
@@ -55,6 +56,7 @@ func StartClients(ctx context.Context, gates []string, secure *tls.Config, key s
 		stopped atomic.Bool
 		mu      sync.Mutex
 		streams []record.Stream
+		running sync.Map // has a channel for each request, which is closed when it ends
 	)
 	for g, gate := range gates {
 		for i, tokens := range lengths {
@@ -66,13 +68,17 @@ func StartClients(ctx context.Context, gates []string, secure *tls.Config, key s
 				for n := 0; retry.Sleep(ctx, 100*time.Millisecond) == nil && !stopped.Load(); n++ {
 					s := record.Stream{Gate: gate, Kind: kinds[(n+g)%len(kinds)], Call: clock.Boot{}.Now()}
 					question := fmt.Sprintf("Tell me story %d-%d-%d.%s", g, i, n, padding) // each is a conversation of its own
+					done := make(chan struct{})
+					running.Store(done, nil)
 					err := request(ctx, client, &s, key, question, tokens)
+					s.Return = clock.Boot{}.Now()
+					running.Delete(done)
+					close(done)
 					if op := (*net.OpError)(nil); errors.As(err, &op) && op.Op == "dial" {
 						continue
 					} else if err != nil {
 						s.Error = err.Error()
 					}
-					s.Return = clock.Boot{}.Now()
 					mu.Lock()
 					streams = append(streams, s)
 					mu.Unlock()
@@ -80,7 +86,16 @@ func StartClients(ctx context.Context, gates []string, secure *tls.Config, key s
 			})
 		}
 	}
-	return func() []record.Stream {
+	await = func() {
+		var pending []chan struct{}
+		for done := range running.Range {
+			pending = append(pending, done.(chan struct{}))
+		}
+		for _, done := range pending {
+			<-done // within streamTimeout
+		}
+	}
+	return await, func() []record.Stream {
 		stopped.Store(true)
 		clients.Wait()
 		return streams
