@@ -3,7 +3,7 @@
 version: "2"
 
 run:
-  timeout: 20m
+  timeout: 60m # CI lints at the lowest priority, beside the process tests
   tests: true
 
 linters:

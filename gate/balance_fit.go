@@ -99,7 +99,7 @@ func (p *pool) primaryVersion(all []balance.Server) string {
 func (p *pool) canContinue(from balance.Report, others []balance.Server) func(x *exchange, version string) bool {
 	return func(x *exchange, version string) bool {
 		return slices.ContainsFunc(others, func(s balance.Server) bool {
-			return p.version(s.Node) == version && !(from.Lists(x.ModelName) && s.Lacks(x.ModelName))
+			return p.version(s.Node) == version && (!from.Lists(x.ModelName) || !s.Lacks(x.ModelName))
 		})
 	}
 }

@@ -63,8 +63,11 @@ func TestFit_ServersDiffer(t *testing.T) {
 		model, server, text string
 		padding, status     int
 	}{
-		{"listed", "n2", "", 0, 200}, {"unlisted", "n3", "", 0, 200}, {"base", "n3", "", 500, 200},
-		{"base", "n3", "the limit is 1000", 2000, 400}, {"typo", "", "no such model", 0, 404},
+		{"listed", "n2", "", 0, 200},
+		{"unlisted", "n3", "", 0, 200},
+		{"base", "n3", "", 500, 200},
+		{"base", "n3", "the limit is 1000", 2000, 400},
+		{"typo", "", "no such model", 0, 404},
 	} {
 		for i := range 8 {
 			res, text := ask(t, nodes[0], "POST", chatPath, chatWith(c.model, i)+strings.Repeat(" ", c.padding))
