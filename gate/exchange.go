@@ -211,6 +211,8 @@ func (x *exchange) take(s *resumable) error {
 	err := x.attempt.Cause()
 	if err == nil {
 		x.answered.Store(true)
+	}
+	if err == nil && x.stream != s { // a continuation writes nothing: the request's goroutine may be reading the field
 		x.stream = s
 	}
 	return err

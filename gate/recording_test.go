@@ -27,8 +27,7 @@ func TestRecordings(t *testing.T) {
 		scenes := recording.Load(t, kind).Scenes
 		for fault, scene := range scenes {
 			for _, mode := range []resume.Mode{"", resume.Always} {
-				t.Run(fmt.Sprint(kind, "/", fault, "/", mode), func(t *testing.T) {
-					t.Parallel()
+				t.Run(fmt.Sprint(kind, "/", fault, "/", mode), func(t *testing.T) { // not in parallel: a scene keeps all cores busy
 					undisturbed := scenes[recording.Undisturbed]
 					responses, retries := replayScene(t, kind, mode, scene, undisturbed)
 					if fault == recording.Undisturbed && retries > 0 {

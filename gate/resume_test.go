@@ -116,8 +116,11 @@ func plain(t *testing.T, stream string) string {
 	if len(names) != 2 {
 		t.Errorf("one answer has the names %v", names)
 	}
-	return changing.ReplaceAllString(stream, `"$1":0`)
+	return changing.ReplaceAllString(keepAliveChunk.ReplaceAllString(stream, ""), `"$1":0`)
 }
+
+// keepAliveChunk is what the gate adds to a stream whose next server takes seconds to respond.
+var keepAliveChunk = regexp.MustCompile(`data: \{.*"choices":\[\{"index":0,("delta":\{\}|"text":""),"finish_reason":null\}\]\}\n\n`)
 
 func routed(mode resume.Mode) func(*Config) {
 	return func(c *Config) { c.Routes = []Route{{Resume: mode}} }
