@@ -40,7 +40,7 @@ func (r *run) startStreams(ctx context.Context) (await func(), stop func() []rec
 			gates = append(gates, h.Gate())
 		}
 	}
-	return serving.StartClients(ctx, gates, r.stage.tls, r.stage.rig.ClientKey())
+	return serving.Start(ctx, gates, r.stage.tls, r.stage.rig.ClientKey())
 }
 
 // checkStreams judges what the clients of a chapter received.

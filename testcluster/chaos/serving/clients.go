@@ -42,11 +42,17 @@ const (
 	unstreamed = "unstreamed"
 )
 
-// StartClients streams completions through each gate, without retries. With a key, the gates have the
+// StartClients is Start without a key.
+func StartClients(ctx context.Context, gates []string, secure *tls.Config) (stop func() []record.Stream) {
+	_, stop = Start(ctx, gates, secure, "")
+	return stop
+}
+
+// Start streams completions through each gate, without retries. With a key, the gates have the
 // "hactl init" settings, and the clients also send tool calls, requests that are not streamed, and
 // prompts worth warming. await waits for the requests that are running when it is called. stop also
 // ends the clients, and returns all requests that reached a gate.
-func StartClients(ctx context.Context, gates []string, secure *tls.Config, key string) (await func(), stop func() []record.Stream) {
+func Start(ctx context.Context, gates []string, secure *tls.Config, key string) (await func(), stop func() []record.Stream) {
 	kinds, padding := []string{chat, completion}, ""
 	if key != "" {
 		kinds, padding = append(kinds, toolCall, unstreamed), strings.Repeat(" Take your time.", 160)
