@@ -3,7 +3,7 @@
 // Package responses keeps the state of the OpenAI Responses API in the cluster, so that model servers need none.
 //
 // A chain of responses is a thread: one conversation with a record for each response. A response ID
-// names its thread. docs/conversations.md specifies the layout.
+// names its thread. docs/reference/conversation-layout.md specifies the layout.
 package responses
 
 import (

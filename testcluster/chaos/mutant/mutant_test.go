@@ -32,13 +32,13 @@ var faults = strings.Fields(`kill-node kill-model kill-host kill-all pause-node 
 var checks = []string{Linearizability, OnePrimary, ExactlyOnce, Watch, Convergence, Promotion, History, FalseFailover, Durability, Availability, Stream, Fence, Restart, "report"}
 
 func TestChaosDoc_ListsEveryMutant(t *testing.T) {
-	doc, err := os.ReadFile(filepath.Join(root(t), "docs", "chaos.md"))
+	doc, err := os.ReadFile(filepath.Join(root(t), "docs", "testing", "chaos.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, m := range List() {
 		if !strings.Contains(string(doc), "| "+m.Guarantee+" | "+m.Name+" |") {
-			t.Errorf("docs/chaos.md does not list %s under %s", m.Name, m.Guarantee)
+			t.Errorf("docs/testing/chaos.md does not list %s under %s", m.Name, m.Guarantee)
 		}
 	}
 }
