@@ -19,8 +19,9 @@ test-sglang: $(CLIENTS)/node_modules/.package-lock.json ## the same with SGLang;
 	@env=$$($(call server_env,sglang,$(SGLANG_ENV))) && $(ISOLATED_TEST) -run '^TestSGLang$$/$(RUN)' $(MATRIX_ARGS) -sglang-env "$$env"
 
 APPLICATIONS := testcluster/applications
+# The lock file lacks some optional packages for other platforms, which npm ci refuses.
 $(APPLICATIONS)/node_modules/.package-lock.json: $(APPLICATIONS)/package-lock.json | nodejs
-	cd $(APPLICATIONS) && npm ci --ignore-scripts --no-audit --no-fund
+	cd $(APPLICATIONS) && npm install --no-save --ignore-scripts --no-audit --no-fund
 
 test-applications: $(APPLICATIONS)/node_modules/.package-lock.json ## Claude Code, Codex, opencode and Qwen Code while llama.cpp or vLLM is killed: tables; RUN=vllm/slow
 	@llama='$(LLAMA_SERVER)'; llama=$${llama:-$$(scripts/model-server.sh llama-server)} && env=$$($(call server_env,vllm,$(VLLM_ENV))) && \
