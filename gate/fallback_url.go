@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/reqinfo"
 )
 
 // viaFallback marks a request to a fallback URL. If the URL is another gate, that one does not send it to its
@@ -151,6 +152,8 @@ func urlRequest(ctx context.Context, x *exchange, out *http.Request) (*http.Requ
 		if body, err = withModel(body, x.Fallback.Model); err != nil {
 			return nil, err
 		}
+	} else if x.alias != "" { // Route.ServedModel is a name of this cluster's servers
+		body = reqinfo.WithModel(out.Header.Get("Content-Type"), body, x.alias)
 	}
 	req.Body, req.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
 	return req, nil

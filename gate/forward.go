@@ -20,6 +20,8 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 	x := exchangeOf(out.Context())
 	if format, ok := listFormats[out.URL.Path]; ok && x.byModel != nil && out.Method == http.MethodGet {
 		return g.listModels(x, out, format), nil
+	} else if x.alias != "" && out.Method == http.MethodGet && strings.HasPrefix(x.ServerPath, modelPath) {
+		return g.describeAlias(x, out), nil
 	}
 	if out.Body != nil && x.body == nil {
 		x.body = &body{src: out.Body, length: x.length, limit: g.cfg.Limits.KeptBody, total: g.keptBytesFor(x), budget: &g.kept}
@@ -31,6 +33,9 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 	res, err := g.reach(x, out)
 	if err == nil && x.stream != nil {
 		res.Body = x.stream.start(out, res.Body)
+	}
+	if err == nil {
+		x.restoreAlias(res, g.cfg.Limits.KeptBody)
 	}
 	return res, err
 }

@@ -142,6 +142,8 @@ type bodyState struct {
 	copies reservation
 	// replaced is set if body is not the client's, and pathChanged if ServerPath is not.
 	replaced, pathChanged bool
+	// alias is the model that the client named, if the server gets Route.ServedModel instead.
+	alias string
 	// stored is set if the request is for the gate's response store.
 	stored *storedCall
 	// transport wraps Gate.RoundTrip, unless it is nil.

@@ -9,6 +9,7 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"sync"
@@ -17,6 +18,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/gate/internal/jsonscan"
+	"github.com/hastate/hastate/gate/internal/reqinfo"
 )
 
 // listTimeout is how long a list of models waits for a group.
@@ -38,6 +40,16 @@ func (f listFormat) entry(name string) json.RawMessage {
 	return jsonLine(map[string]any{"name": name, "model": name, "digest": strings.Repeat("0", 64), "size": 0, "details": struct{}{}})
 }
 
+// aliasEntry describes an alias as the server's list describes the model behind it.
+func (f listFormat) aliasEntry(alias, served string, list []byte) json.RawMessage {
+	for _, entry := range gjson.GetBytes(list, f.array).Array() {
+		if served != "" && jsonscan.Valid(entry.Raw) && fitsModel(served, entry.Get(f.name).Str) {
+			return reqinfo.WithString(reqinfo.WithString([]byte(entry.Raw), f.name, alias), "model", alias)
+		}
+	}
+	return f.entry(alias)
+}
+
 // groupList is one group's response. status is 0 if there was none.
 type groupList struct {
 	status int
@@ -47,6 +59,28 @@ type groupList struct {
 
 func (l *groupList) refused() bool {
 	return l.status == http.StatusUnauthorized || l.status == http.StatusForbidden
+}
+
+func (l *groupList) response(out *http.Request) *http.Response {
+	return &http.Response{
+		StatusCode: l.status, Header: l.header, Request: out,
+		Body: io.NopCloser(bytes.NewReader(l.body)), ContentLength: int64(len(l.body)),
+	}
+}
+
+// corsHeaders pass from a server's list to the gate's.
+var corsHeaders = []string{"Access-Control-Allow-Origin", "Access-Control-Allow-Credentials", "Vary"}
+
+// describeAlias responds to GET /v1/models/NAME from the server's list, because most servers lack that endpoint.
+func (g *Gate) describeAlias(x *exchange, out *http.Request) *http.Response {
+	req := out.Clone(out.Context())
+	req.URL = &url.URL{Path: "/v1/models"}
+	list := g.fetchList(x, x.Route, req)
+	if !list.refused() {
+		list = groupList{http.StatusOK, copyHeaders(list.header, corsHeaders), openAIList.aliasEntry(x.alias, x.ServedModel, list.body)}
+		list.header.Set("Content-Type", "application/json")
+	}
+	return list.response(out)
 }
 
 // listModels responds with the models of all routes that a client can select by name.
@@ -65,16 +99,13 @@ func (g *Gate) listModels(x *exchange, out *http.Request, format listFormat) *ht
 	merged := &groupList{http.StatusOK, http.Header{"Content-Type": {"application/json"}}, jsonLine(map[string]any{"object": "list", format.array: entries})}
 	all := slices.Collect(maps.Values(lists))
 	for _, list := range all {
-		maps.Copy(merged.header, copyHeaders(list.header, []string{"Access-Control-Allow-Origin", "Access-Control-Allow-Credentials", "Vary"}))
+		maps.Copy(merged.header, copyHeaders(list.header, corsHeaders))
 	}
 	accepted := slices.ContainsFunc(all, func(l *groupList) bool { return l.status == http.StatusOK })
 	if i := slices.IndexFunc(all, (*groupList).refused); i >= 0 && !accepted {
 		merged = all[i]
 	}
-	return &http.Response{
-		StatusCode: merged.status, Header: merged.header, Request: out,
-		Body: io.NopCloser(bytes.NewReader(merged.body)), ContentLength: int64(len(merged.body)),
-	}
+	return merged.response(out)
 }
 
 // merge keeps the models that are routed to the group that lists them. A route's exact name is
@@ -89,7 +120,7 @@ func (f listFormat) merge(routes []Route, lists map[string]*groupList) []json.Ra
 			}
 		}
 		if len(entries) == before && r.Model != "" && !strings.HasSuffix(r.Model, "*") && routeFor(routes, r.Model) == i && !list.refused() {
-			entries = append(entries, f.entry(r.Model))
+			entries = append(entries, f.aliasEntry(r.Model, r.ServedModel, list.body))
 		}
 	}
 	return entries

@@ -8,8 +8,17 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/tidwall/gjson"
+
 	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
+)
+
+const (
+	// modelPath precedes a model's name in a request for its description.
+	modelPath = "/v1/models/"
+	// ollamaShow is Ollama's form of that request. The Ollama CLI puts the model in the field "name".
+	ollamaShow = "/api/show"
 )
 
 // fitsModel reports whether a route's Model matches a name. Ollama's default tag is optional.
@@ -48,7 +57,7 @@ func (s *screening) routeByModel() *failure {
 // findModel returns the model that a request names in its path, its query or its body, or "".
 func (s *screening) findModel() (model string, _ *failure) {
 	x, r := s.x, s.r
-	if model, ok := strings.CutPrefix(x.ServerPath, "/v1/models/"); ok {
+	if model, ok := strings.CutPrefix(x.ServerPath, modelPath); ok {
 		return model, nil
 	}
 	var err error
@@ -62,6 +71,9 @@ func (s *screening) findModel() (model string, _ *failure) {
 	}
 	missing := func() bool {
 		model, err = s.fields.Model(r.Header.Get("Content-Type"), x.body.kept)
+		if model == "" && x.ServerPath == ollamaShow {
+			model = gjson.GetBytes(x.body.kept, "name").Str
+		}
 		return model == "" && err == nil
 	}
 	switch f := s.readBody(missing); {

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strings"
 
+	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
 	"github.com/hastate/hastate/gate/internal/responses"
 	"github.com/hastate/hastate/internal/servers"
@@ -139,7 +140,7 @@ func (t *signingTransport) RoundTrip(out *http.Request) (*http.Response, error) 
 	}
 	signer, limit := t.signer(), t.gate.cfg.Limits.KeptBody
 	if strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {
-		return rewriteEvents(res, limit, func(data []byte) ([]byte, error) { return signer.Event(data, t.stored), nil }), nil
+		return rewriteEvents(res, dialect.SSE, limit, func(data []byte) ([]byte, error) { return signer.Event(data, t.stored), nil }), nil
 	}
 	data, err := t.x.readResponse(res, limit)
 	if err != nil {

@@ -30,6 +30,8 @@ func (r Route) validateChoice() error {
 		return errors.New("balance already uses the standbys: remove standbys")
 	case strings.Contains(strings.TrimSuffix(r.Model, "*"), "*"):
 		return fmt.Errorf("model %q may have * only at its end", r.Model)
+	case strings.ContainsAny(r.ServedModel, "*\r\n"):
+		return fmt.Errorf("served_model %q must be the one name that the server knows: put patterns in model", r.ServedModel)
 	}
 	return nil
 }

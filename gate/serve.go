@@ -73,7 +73,7 @@ type screening struct {
 func (s *screening) screen() *failure {
 	for _, check := range [...]func(*screening) *failure{
 		(*screening).refuse, (*screening).authenticate, (*screening).routeByModel, (*screening).admit,
-		(*screening).checkOwner, (*screening).inspect, (*screening).checkCrashes,
+		(*screening).renameModel, (*screening).checkOwner, (*screening).inspect, (*screening).checkCrashes,
 	} {
 		if f := check(s); f != nil {
 			return f

@@ -139,7 +139,7 @@ func (s *storedCall) create(out *http.Request) (*http.Response, error) {
 		return res, err
 	}
 	if strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {
-		return rewriteEvents(res, s.cfg.Limits.KeptBody, func(data []byte) ([]byte, error) {
+		return rewriteEvents(res, dialect.SSE, s.cfg.Limits.KeptBody, func(data []byte) ([]byte, error) {
 			ctx, cancel := s.withTimeout(out)
 			defer cancel()
 			return turn.Event(ctx, data)
@@ -216,6 +216,7 @@ func storeFailure(err error, started bool) error {
 // storedStream rewrites the events of a stream, and holds the final one until the response is committed.
 type storedStream struct {
 	io.Closer
+	framing dialect.Framing
 	events  *bufio.Scanner
 	rewrite func(data []byte) ([]byte, error)
 	// ready is for the client, and err follows it.
@@ -224,11 +225,11 @@ type storedStream struct {
 }
 
 // rewriteEvents passes the data of each event of a response through rewrite. limit is the size of an event.
-func rewriteEvents(res *http.Response, limit int64, rewrite func(data []byte) ([]byte, error)) *http.Response {
+func rewriteEvents(res *http.Response, framing dialect.Framing, limit int64, rewrite func(data []byte) ([]byte, error)) *http.Response {
 	events := bufio.NewScanner(res.Body)
 	events.Buffer(nil, int(limit))
 	events.Split(func(p []byte, atEOF bool) (int, []byte, error) {
-		if n := dialect.SSE.EventEnd(p); n > 0 {
+		if n := framing.EventEnd(p); n > 0 {
 			return n, p[:n], nil
 		} else if atEOF && len(p) > 0 {
 			return len(p), p, nil
@@ -236,7 +237,7 @@ func rewriteEvents(res *http.Response, limit int64, rewrite func(data []byte) ([
 		return 0, nil, nil
 	})
 	res.Header.Del("Content-Length")
-	res.Body, res.ContentLength = &storedStream{Closer: res.Body, events: events, rewrite: rewrite}, -1
+	res.Body, res.ContentLength = &storedStream{Closer: res.Body, framing: framing, events: events, rewrite: rewrite}, -1
 	return res
 }
 
@@ -246,7 +247,7 @@ func (s *storedStream) Read(p []byte) (int, error) {
 			return 0, cmp.Or(s.err, s.events.Err(), io.EOF)
 		}
 		event := s.events.Bytes()
-		start, end := dialect.SSE.Data(event)
+		start, end := s.framing.Data(event)
 		if data, err := s.rewrite(event[start:end]); err != nil {
 			s.err = storeFailure(err, true)
 			s.ready = dialect.Responses.ErrorEvent("the response was not stored: "+s.err.Error(), event[start:end])

@@ -88,6 +88,7 @@ type routeOptions struct {
 	Path            string        `yaml:"path"`
 	Group           string        `yaml:"group"`
 	Model           string        `yaml:"model"`
+	ServedModel     string        `yaml:"served_model"`
 	Balance         string        `yaml:"balance"`
 	StripPath       bool          `yaml:"strip_path"`
 	Standbys        bool          `yaml:"standbys"`
@@ -196,7 +197,7 @@ func (o gateOptions) config() (node.GateConfig, error) {
 func (o routeOptions) route() (gate.Route, error) {
 	r := gate.Route{Host: o.Host, Path: o.Path, Group: o.Group, StripPath: o.StripPath, Standbys: o.Standbys, Resume: o.Resume, Warm: o.Warm, Protect: o.Protect}
 	r.Model, r.Balance = strings.TrimSpace(o.Model), gate.Balance(input.Keyword(o.Balance))
-	r.StoreResponses = o.StoreResponses
+	r.ServedModel, r.StoreResponses = strings.TrimSpace(o.ServedModel), o.StoreResponses
 	if o.Client != (clientOptions{}) {
 		r.Clients = new(gate.ClientLimits(o.Client))
 	}

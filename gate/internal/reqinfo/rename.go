@@ -1,0 +1,54 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package reqinfo
+
+import (
+	"bytes"
+	"encoding/json"
+	"mime"
+	"mime/multipart"
+	"strings"
+
+	"github.com/hastate/hastate/gate/internal/jsonscan"
+)
+
+// WithModel returns a copy of a whole JSON body or form that names another model. All other bytes stay.
+func WithModel(contentType string, body []byte, model string) []byte {
+	if kind, params, _ := mime.ParseMediaType(contentType); kind == "multipart/form-data" {
+		return formWithModel(body, params["boundary"], model)
+	}
+	return WithString(body, "model", model)
+}
+
+// WithString returns a copy of a JSON object with another value in each top-level string of that name.
+func WithString(body []byte, name, value string) []byte {
+	raw, _ := json.Marshal(value) //nolint:errchkjson // a string always encodes
+	out, copied := make([]byte, 0, len(body)+len(raw)), 0
+	scanner := jsonscan.Scanner{OnField: func(f jsonscan.Field) error {
+		if !strings.EqualFold(jsonscan.View(f.Name).Str, name) {
+			return nil
+		}
+		if old := jsonscan.View(body[f.Offset:]).Raw; strings.HasPrefix(old, `"`) { // f.Value may be cut
+			out, copied = append(append(out, body[copied:f.Offset]...), raw...), f.Offset+len(old)
+		}
+		return nil
+	}}
+	_ = scanner.Scan(body) // the server judges a malformed body
+	return append(out, body[copied:]...)
+}
+
+func formWithModel(body []byte, boundary, model string) []byte {
+	delimiter := []byte("--" + boundary)
+	parts := bytes.Split(body, delimiter)
+	for i, raw := range parts {
+		header, value, found := bytes.Cut(raw, []byte("\r\n\r\n"))
+		if i == 0 || !found || len(value) > jsonscan.MaxToken {
+			continue
+		}
+		alone := bytes.Join([][]byte{nil, raw, []byte("--")}, delimiter)
+		if part, err := multipart.NewReader(bytes.NewReader(alone), boundary).NextRawPart(); err == nil && part.FormName() == "model" {
+			parts[i] = []byte(string(header) + "\r\n\r\n" + model + "\r\n")
+		}
+	}
+	return bytes.Join(parts, delimiter)
+}

@@ -1,0 +1,130 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"bytes"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/jsonscan"
+	"github.com/hastate/hastate/gate/internal/reqinfo"
+)
+
+// renameModel puts Route.ServedModel in place of the model that a request names.
+func (s *screening) renameModel() *failure {
+	x, r := s.x, s.r
+	if x.ServedModel == "" || x.grpc {
+		return nil
+	}
+	model, f := s.findModel()
+	if model == "" || model == x.ServedModel {
+		return f
+	}
+	x.alias, x.ModelName = model, x.ServedModel
+	r.Header.Del("Accept-Encoding") // the response is rewritten
+	if x.body == nil {              // the name is in the URL
+		if query := r.URL.Query(); query.Has("model") {
+			query.Set("model", x.ServedModel)
+			r.URL.RawQuery = query.Encode()
+		}
+		return nil
+	}
+	if f := s.readBody(nil); f != nil {
+		return f
+	}
+	data, whole := x.body.whole(x.length)
+	if !whole {
+		return s.notBuffered(x.body, "a request for a model alias")
+	}
+	data = reqinfo.WithModel(r.Header.Get("Content-Type"), data, x.ServedModel)
+	if x.ServerPath == ollamaShow {
+		data = reqinfo.WithString(data, "name", x.ServedModel)
+	}
+	renamed := wholeBody(data, &s.kept)
+	renamed.once = x.body.once
+	x.replaceBody(renamed)
+	s.fields = new(reqinfo.Fields) // their offsets have changed
+	if err := s.fields.Scan(data); err != nil {
+		return badRequest(err)
+	}
+	return nil
+}
+
+// restoreAlias makes a response name the model that the client asked for. Agents compare the two,
+// and look up the context size and the prices by it.
+func (x *exchange) restoreAlias(res *http.Response, eventLimit int64) {
+	if x.alias == "" || res.StatusCode != http.StatusOK || res.Header.Get("Content-Encoding") != "" {
+		return
+	}
+	name := bytes.TrimSpace(jsonLine(x.alias))
+	rename := func(data []byte) ([]byte, error) {
+		for _, path := range []string{"model", "response.model", "message.model"} {
+			if old := jsonscan.View(data).Get(path); old.Type == gjson.String && old.Index > 0 {
+				return slices.Concat(data[:old.Index], name, data[old.Index+len(old.Raw):]), nil
+			}
+		}
+		return data, nil
+	}
+	switch kind := res.Header.Get("Content-Type"); {
+	case strings.HasPrefix(kind, "text/event-stream"):
+		rewriteEvents(res, dialect.SSE, eventLimit, rename)
+	case strings.HasPrefix(kind, "application/x-ndjson"):
+		rewriteEvents(res, dialect.NDJSON, eventLimit, rename)
+	case isJSON(res):
+		res.Header.Del("Content-Length")
+		res.Body, res.ContentLength = newRenamedDocument(res.Body, name), -1
+	}
+}
+
+// renamedDocument replaces the top-level model of a JSON document. It does not buffer the
+// document, because a batch of embeddings can have hundreds of megabytes.
+type renamedDocument struct {
+	io.ReadCloser
+	scanner jsonscan.Scanner
+	// held is what was read and not yet returned. It starts at offset in the document, and err follows it.
+	held    []byte
+	offset  int
+	err     error
+	renamed bool
+}
+
+func newRenamedDocument(src io.ReadCloser, name []byte) *renamedDocument {
+	d := &renamedDocument{ReadCloser: src}
+	d.scanner.OnField = func(f jsonscan.Field) error {
+		at := f.Offset - d.offset
+		if !d.renamed && at >= 0 && string(f.Name) == `"model"` && len(f.Value) < jsonscan.MaxToken && bytes.HasPrefix(f.Value, []byte(`"`)) {
+			d.held, d.renamed = slices.Replace(d.held, at, at+len(f.Value), name...), true
+		}
+		return nil
+	}
+	return d
+}
+
+func (d *renamedDocument) Read(p []byte) (int, error) {
+	const lookBack = 2 * jsonscan.MaxToken // the scanner reports a field at its end
+	for !d.renamed && d.err == nil && len(d.held) <= lookBack {
+		n, err := d.ReadCloser.Read(p)
+		d.held, d.err = append(d.held, p[:n]...), err
+		if d.scanner.Scan(p[:n]) != nil {
+			d.renamed = true // it is nested too deeply, and passes unchanged
+		}
+	}
+	ready := d.held
+	switch {
+	case len(ready) == 0 && d.err != nil:
+		return 0, d.err
+	case len(ready) == 0:
+		return d.ReadCloser.Read(p)
+	case !d.renamed && d.err == nil:
+		ready = ready[:len(ready)-lookBack]
+	}
+	n := copy(p, ready)
+	d.held, d.offset = d.held[:copy(d.held, d.held[n:])], d.offset+n
+	return n, nil
+}
