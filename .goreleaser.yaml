@@ -42,6 +42,10 @@ archives:
       - {src: deploy/packages/hanode.service, dst: systemd/hanode.service}
       - {src: deploy/packages/hanode-nvidia.service, dst: systemd/hanode-nvidia.service}
       - {src: deploy/packages/gpu.conf, dst: systemd/gpu.conf}
+      - {src: deploy/packages/docker.conf, dst: systemd/docker.conf}
+      - {src: deploy/packages/podman.conf, dst: systemd/podman.conf}
+      - {src: deploy/packages/hanode-podman.socket, dst: systemd/hanode-podman.socket}
+      - {src: deploy/packages/hanode-podman.service, dst: systemd/hanode-podman.service}
       - {src: deploy/packages/hanode.yaml, dst: hanode.yaml}
   - id: hactl
     ids: [hactl-desktop]
@@ -61,6 +65,10 @@ nfpms:
       - {src: deploy/packages/hanode.service, dst: /usr/lib/systemd/system/hanode.service}
       - {src: deploy/packages/hanode-nvidia.service, dst: /usr/lib/systemd/system/hanode-nvidia.service}
       - {src: deploy/packages/gpu.conf, dst: /usr/share/hastate/gpu.conf}
+      - {src: deploy/packages/docker.conf, dst: /usr/share/hastate/docker.conf}
+      - {src: deploy/packages/podman.conf, dst: /usr/share/hastate/podman.conf}
+      - {src: deploy/packages/hanode-podman.socket, dst: /usr/lib/systemd/system/hanode-podman.socket}
+      - {src: deploy/packages/hanode-podman.service, dst: /usr/lib/systemd/system/hanode-podman.service}
       - {src: deploy/packages/needrestart.conf, dst: /etc/needrestart/conf.d/hanode.conf, type: config|noreplace}
       - {src: bin/THIRD_PARTY_NOTICES, dst: /usr/share/hastate/THIRD_PARTY_NOTICES}
       - {dst: /usr/share/hastate, type: dir}

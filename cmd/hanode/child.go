@@ -25,6 +25,7 @@ import (
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/asyncwriter"
 	"github.com/hastate/hastate/internal/process/child"
+	"github.com/hastate/hastate/internal/process/container"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -134,6 +135,13 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 	// The gate of a node that hangs forwards nothing, so the keeper need not kill a server that it fences.
 	if s.gateFenced = cfg.FenceOf(*in) == instance.FenceGate; !s.gateFenced {
 		in.OnLease = s.tellKeeper
+	}
+	if s.InContainer() && !s.gateFenced {
+		return nil, errors.Join(errors.New("a model server in a container needs the fence 'gate', because its runtime may fail to kill it in time: "+
+			"add --gate-listen and --instance-fence gate, and publish the server's port on 127.0.0.1 only"), s.close())
+	}
+	if !s.InContainer() && container.IsWrapped(c.Command) {
+		cfg.Logger.Warn("hanode cannot stop a container that a shell or another wrapper starts: make 'docker run' or 'podman run' the command itself")
 	}
 	return s, nil
 }

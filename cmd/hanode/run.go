@@ -53,6 +53,9 @@ systemd, use KillMode=mixed. For example:
     --instance-target http://127.0.0.1:8000 \
     --instance-address 10.0.0.5:8000 -- vllm serve MODEL
 
+COMMAND may be 'docker run' or 'podman run' if the node has a gate. The node then
+removes the container whenever it would kill the server.
+
 {name}, {version} and {digest} in the arguments are replaced with the group's desired
 model, so that 'hactl rollout start' can change it:
 

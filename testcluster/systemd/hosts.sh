@@ -2,7 +2,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # Boots Debian hosts with systemd as PID 1, as 10.0.0.N on a private bridge with no route to the outside.
 #
-#   hosts.sh image      build the root file system $IMAGE, unless it exists
+#   hosts.sh image      build the root file system $IMAGE, unless it exists; PACKAGES=A,B adds packages
 #   hosts.sh lan        hold the bridge until standard input ends; every host dies with this process
 #   hosts.sh boot N...  boot hosts and wait for them; `systemctl reboot` works, and disks are overlays in $HOSTS
 #   hosts.sh on N CMD   run a shell command on a host as root;  op N CMD: as the user op, who can ssh and sudo everywhere
@@ -20,8 +20,9 @@ shift
 build_image() {
   local packages=systemd,systemd-sysv,dbus,keepalived,curl,sudo,iproute2,procps,openssh-server,openssh-client
   packages+=,libsqlite3-0,libreadline8,libnuma1,libgomp1 # for the Python of vLLM
+  packages+=${PACKAGES:+,$PACKAGES}
   rm -rf "$IMAGE.new"
-  unshare --mount --pid --fork --mount-proc mmdebstrap --quiet --variant=apt --include=$packages \
+  unshare --mount --pid --fork --mount-proc mmdebstrap --quiet --variant=apt --include="$packages" \
     --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/locale/*' --dpkgopt='path-exclude=/usr/share/man/*' \
     "$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)" "$IMAGE.new" http://deb.debian.org/debian </dev/null
   chroot "$IMAGE.new" sh -e <<'SETUP'

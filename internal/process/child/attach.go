@@ -139,7 +139,7 @@ func (a *attached) view(seen instance.Status, s State) instance.Status {
 	case Gone, Failed:
 		return gone(seen, s)
 	case Unclear:
-		seen.State, seen.Reason = pb.InstanceState_INSTANCE_STATE_DOWN, "killing model server processes left by a previous hanode"
+		seen.State, seen.Reason = pb.InstanceState_INSTANCE_STATE_DOWN, cmp.Or(s.Reason, "killing model server processes left by a previous hanode")
 		return seen
 	case Ending:
 		seen.State, seen.Reason = pb.InstanceState_INSTANCE_STATE_DOWN, s.Reason

@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"os/exec"
+	"path/filepath"
 	"sync"
 	"syscall"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/process/container"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -33,7 +35,7 @@ const (
 
 // Config says what is run and how. Zero values of Crashes, Window and StopTimeout stand for their defaults.
 type Config struct {
-	// Command and its arguments. It must stay in the foreground, and run the server itself: docker run does not. Placeholders in it stand for the
+	// Command and its arguments. It must run the server in the foreground, or be docker run or podman run. Placeholders in it stand for the
 	// model that it is started with: Model until Use says another.
 	Command []string
 	Model   *pb.ModelRef
@@ -107,6 +109,8 @@ type Child struct {
 	cfg  Config
 	path string
 	log  *slog.Logger
+	// container is set if the command starts one.
+	container *container.Run
 	// again has a token when the next start must not wait.
 	again chan struct{}
 	// tail has the end of the current life's output.
@@ -155,19 +159,33 @@ func New(cfg Config) (*Child, error) {
 	if !TakesModel(cfg.Command) {
 		cfg.Model = nil
 	}
+	run, err := container.Parse(cfg.Command)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, err)
+	}
 	mayEndAll := syscall.Kill(1, 0) == nil // the first process is root's, mostly
-	if err := runsHere(cfg.Command, mayEndAll); err != nil {
+	if err := refuseOtherUser(cfg.Command, mayEndAll); err != nil {
 		return nil, err
 	}
 	path, err := exec.LookPath(cfg.Command[0])
 	if err != nil {
 		return nil, fmt.Errorf("%w: model server: %w: check that the binary exists and is executable", hastate.ErrInvalid, err)
 	}
-	c := &Child{cfg: cfg, path: path, model: cfg.Model, log: cfg.Logger, again: make(chan struct{}, 1), news: make(chan struct{})}
+	c := &Child{cfg: cfg, path: path, container: run, model: cfg.Model, log: cfg.Logger, again: make(chan struct{}, 1), news: make(chan struct{})}
 	if cfg.Cold {
 		c.state.Suspended, c.state.Model = true, cfg.Model
 	}
 	return c, nil
+}
+
+// refuseOtherUser refuses a command that runs the server as another user, unless this node may kill
+// the processes of all users. The error matches hastate.ErrInvalid.
+func refuseOtherUser(command []string, mayEndAll bool) error {
+	if name := filepath.Base(command[0]); (name == "sudo" || name == "doas") && !mayEndAll {
+		return fmt.Errorf("%w: %s runs the model server as another user, so this node is not permitted to kill it when the lease is lost: "+
+			"run hanode as that user, or as root, and specify the server's own command", hastate.ErrInvalid, name)
+	}
+	return nil
 }
 
 // State is how the server stands; changed is closed at the next change.
@@ -312,7 +330,7 @@ func (c *Child) clear(ctx context.Context) bool {
 		wait := retry.Delay(tries, time.Millisecond, time.Second)
 		left, err := marked(c.cfg.Mark)
 		if err == nil && len(left) == 0 {
-			return true
+			return c.container == nil || c.removeContainers(ctx)
 		}
 		for _, p := range left {
 			err = errors.Join(err, end(p))

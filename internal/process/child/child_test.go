@@ -315,17 +315,12 @@ func TestNew_Refuses(t *testing.T) {
 // What a daemon or another host runs does not end with the process that was started here.
 func TestNew_RefusesClients(t *testing.T) {
 	for _, mayEndAll := range []bool{true, false} {
-		if err := runsHere([]string{"/usr/bin/sudo", "server"}, mayEndAll); mayEndAll != (err == nil) || err != nil && !errors.Is(err, hastate.ErrInvalid) {
+		if err := refuseOtherUser([]string{"/usr/bin/sudo", "server"}, mayEndAll); mayEndAll != (err == nil) || err != nil && !errors.Is(err, hastate.ErrInvalid) {
 			t.Errorf("sudo, and the node may end processes of all users: %t: %v", mayEndAll, err)
 		}
 	}
-	for option, fits := range map[string]bool{"--wait": false, "--scope": true} {
-		if err := runsHere([]string{"/usr/bin/systemd-run", option, "server"}, true); fits != (err == nil) {
-			t.Errorf("systemd-run %s: %v", option, err)
-		}
-	}
 	dir := t.TempDir()
-	for name, fits := range map[string]bool{"docker": false, "podman": false, "ctr": false, "ssh": false, "docker-entrypoint.sh": true} {
+	for name, fits := range map[string]bool{"docker-compose": false, "nerdctl": false, "ctr": false, "ssh": false, "docker-entrypoint.sh": true} {
 		path := filepath.Join(dir, name)
 		if err := os.WriteFile(path, []byte("#!/bin/sh\n"), 0o700); err != nil { //nolint:gosec // it is a program
 			t.Fatal(err)

@@ -25,4 +25,7 @@
 //
 // The server has to stay in the foreground: once the process that was started ends, all others are ended. It has to
 // be a process of this host: New refuses the usual clients of those who run it elsewhere.
+//
+// A container is the exception. Its runtime ends it, on behalf of the keeper or else of the node, and it is gone when
+// the runtime lists no container with the node's label.
 package child

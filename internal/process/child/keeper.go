@@ -21,6 +21,7 @@ import (
 
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/process/container"
 	"github.com/hastate/hastate/internal/process/procgroup"
 )
 
@@ -70,6 +71,8 @@ type keeper struct {
 	// until is the end of the lease, 0 for none; leased has a token when there is one after none.
 	until  atomic.Int64
 	leased chan struct{}
+	// inContainer is set if the process that is started is a container runtime's client.
+	inContainer bool
 
 	// mu guards group: the server's process group, 0 once the server has ended. Its number may
 	// pass to another one then.
@@ -87,7 +90,16 @@ func Keep(args []string) (code int, kept bool) {
 	unix.CloseOnExec(ordersFD)
 	unix.CloseOnExec(reportsFD)
 	k := &keeper{reports: os.NewFile(reportsFD, "reports"), leased: make(chan struct{}, 1)}
-	if err := k.keep(os.NewFile(ordersFD, "orders"), args[1], args[2], args[3], args[4:]); err != nil {
+	keep := func(argv []string) error {
+		return k.keep(os.NewFile(ordersFD, "orders"), args[1], args[2], args[3], argv)
+	}
+	run, err := container.Parse(args[4:])
+	if k.inContainer = run != nil; k.inContainer {
+		err = k.keepContainer(run, args[1], keep)
+	} else if err == nil {
+		err = keep(args[4:])
+	}
+	if err != nil {
 		k.report("failed", err)
 		return 1, true
 	}
@@ -104,8 +116,11 @@ func (k *keeper) keep(orders io.Reader, mark, nice, path string, argv []string) 
 	// Whoever ends all processes of the node's service by a signal must not end this one first.
 	// They are not ignored, as the server would inherit that.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGQUIT)
-	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
-		return fmt.Errorf("become the subreaper: %w", err)
+	// What Podman leaves behind is not ours to kill: it cleans up, and may serve other containers.
+	if !k.inContainer {
+		if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
+			return fmt.Errorf("become the subreaper: %w", err)
+		}
 	}
 	pid, err := k.start(mark, nice, path, argv)
 	if err != nil {
@@ -145,10 +160,14 @@ func (k *keeper) start(mark, nice, path string, argv []string) (int, error) {
 	for len(files) < procgroup.FD {
 		files = append(files, closed)
 	}
-	attr := &syscall.ProcAttr{
+	environ := serverEnviron(argv)
+	if !k.inContainer {
 		// Python's setproctitle writes its titles over the environment, and the mark with it, unless it is
 		// told not to.
-		Env: append(serverEnviron(argv), markVariable+"="+mark, "SPT_NOENV=1"), Files: append(files, k.killPipe.Far().Fd()),
+		environ = append(environ, markVariable+"="+mark, "SPT_NOENV=1")
+	}
+	attr := &syscall.ProcAttr{
+		Env: environ, Files: append(files, k.killPipe.Far().Fd()),
 		// In a session of its own it has the processor like any other service: that of the node comes first.
 		Sys: &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL},
 	}
@@ -204,6 +223,7 @@ func (k *keeper) watchLease() {
 		case left <= 0:
 			k.report("expired", "")
 			k.endAll()
+			return
 		default:
 			<-time.After(min(left, lastLook))
 		}
@@ -222,6 +242,10 @@ func (k *keeper) signal(s syscall.Signal) {
 // endAll kills what is there, again and again: until keep has nothing left to wait for, and this
 // process ends. Who is born during a round is found in the next.
 func (k *keeper) endAll() {
+	if k.inContainer {
+		k.signal(syscall.SIGKILL) // keepContainer does the rest, with processes that must live
+		return
+	}
 	k.ending.Do(func() {
 		told := false
 		for tries := 0; ; tries++ {

@@ -145,10 +145,12 @@ func (c *Child) supervise(ctx context.Context, l *life, outdated bool) (how *End
 	}
 	none := true
 	exit, err := l.keeper.Wait()
-	if err != nil { // an adopted keeper is not our child
-		none = c.clear(ctx)
-	} else if !exit.Success() { // 0 says that nothing is left
+	ended, _ := c.State() // clear may replace the reason
+	switch {
+	case err == nil && !exit.Success(): // 0 says that no process is left
 		c.log.Warn("the hanode watchdog process failed; killing the remaining model server processes", "error", exit.String())
+		none = c.clear(ctx)
+	case err != nil, c.container != nil: // an adopted keeper is not our child
 		none = c.clear(ctx)
 	}
 	_, _, _ = l.orders.Close(), l.reports.Close(), l.output.Close()
@@ -156,8 +158,8 @@ func (c *Child) supervise(ctx context.Context, l *life, outdated bool) (how *End
 	if err == nil {
 		c.spent += exit.UserTime() + exit.SystemTime()
 	}
-	if ordered = c.state.Ordered; !ordered && c.state.Phase == Ending {
-		how.Reason = c.state.Reason // why it was ended, if it was
+	if ordered = c.state.Ordered; !ordered && ended.Phase == Ending {
+		how.Reason = ended.Reason // why it was ended, if it was
 	}
 	if none {
 		c.now = nil

@@ -49,6 +49,9 @@ func (m *collector) Collect(ch chan<- prometheus.Metric) {
 	send(m.up, prometheus.GaugeValue, one(s.Phase == Running))
 	send(m.failed, prometheus.GaugeValue, one(s.Phase == Failed))
 	send(m.starts, prometheus.CounterValue, float64(s.Life))
+	if m.child.InContainer() {
+		return // the processes below the keeper are only the runtime's client
+	}
 	send(m.memory, prometheus.GaugeValue, float64(u.memory))
 	send(m.cpu, prometheus.CounterValue, u.cpu.Seconds())
 	send(m.threads, prometheus.GaugeValue, float64(u.threads))
