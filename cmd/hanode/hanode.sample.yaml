@@ -246,8 +246,8 @@ log:
 # exactly one instance below, and it needs no demote hook.
 child:
   # Command and arguments as a list, such as [vllm, serve, MODEL]. It must stay in the foreground.
-  # A command that has a daemon run the server, such as docker, is refused, because hanode could
-  # not kill the server. {name}, {version} and {digest} are replaced with the group's desired model
+  # It may be docker run or podman run if the fence is gate. Other clients of a daemon, such as
+  # kubectl, are refused. {name}, {version} and {digest} are replaced with the group's desired model
   # (at first the instance's version), and the server is restarted when that changes.
   command: []
   # Whether to restart it when it exits: always, or never (the node hands over and exits too).

@@ -40,3 +40,4 @@ $(TOOLS)/actionlint-$(ACTIONLINT_VERSION):
 	scripts/tool.sh github.com/rhysd/actionlint/cmd/actionlint $(ACTIONLINT_VERSION)
 
 include testcluster/systemd/systemd.mk
+include testcluster/systemd/containers.mk
