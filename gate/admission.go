@@ -46,18 +46,21 @@ func (l *ClientLimits) newTable(s *Settings) (*clientlimit.Table, error) {
 
 // admission is the state of the checks that a client's request passes before it is forwarded.
 type admission struct {
-	clients         map[*ClientLimits]*clientlimit.Table
+	clients map[*ClientLimits]*clientlimit.Table
+	// support has the tables for the support requests of guests.
+	support         map[*ClientLimits]*clientlimit.Table
 	allowed, denied inference.Rules
 }
 
 // newAdmission expects settings that are valid.
 func newAdmission(s *Settings) admission {
-	a := admission{clients: map[*ClientLimits]*clientlimit.Table{}}
+	a := admission{clients: map[*ClientLimits]*clientlimit.Table{}, support: map[*ClientLimits]*clientlimit.Table{}}
 	a.allowed, _ = inference.Parse(s.AllowPaths...)
 	a.denied, _ = inference.Parse(s.DenyPaths...)
 	for _, r := range s.allRoutes() {
 		if r.Clients != nil {
 			a.clients[r.Clients], _ = r.Clients.newTable(s)
+			a.support[r.Clients], _ = supportLimits(r.Clients).newTable(s)
 		}
 	}
 	return a
@@ -70,7 +73,7 @@ func (a admission) countClients() (n int64) {
 	return n
 }
 
-// admit applies the route's path rule and client limits. A request from another gate has passed them there.
+// admit applies the route's path rule and client limits. A request from another member's gate has passed them there.
 func (s *screening) admit() *failure {
 	g, x, r := s.Gate, s.x, s.r
 	x.stored = s.storedCall()
@@ -84,6 +87,10 @@ func (s *screening) admit() *failure {
 	if x.Clients == nil {
 		return nil
 	}
+	clients := g.admission.clients[x.Clients]
+	if x.guest != nil && x.guest.support {
+		clients, x.Clients = g.admission.support[x.Clients], supportLimits(x.Clients)
+	}
 	switch limit := x.Clients.BodyBytes; {
 	case limit > 0 && (x.length > limit || x.body != nil && x.body.read > limit):
 		return g.tooLarge(x)
@@ -93,7 +100,7 @@ func (s *screening) admit() *failure {
 		r.Body = http.MaxBytesReader(nil, r.Body, limit)
 	}
 	var refusal *clientlimit.Refusal
-	if clients := g.admission.clients[x.Clients]; isPreflight(r) || x.Unrated {
+	if isPreflight(r) || x.Unrated {
 		x.client, refusal = clients.AdmitUnrated(r)
 	} else {
 		x.client, refusal = clients.Admit(r, x.began)

@@ -60,10 +60,10 @@ func (g *Gate) reloadKeys(ctx context.Context) {
 // server's web page need no key, because load balancers and browsers send none.
 func (s *screening) authenticate() *failure {
 	g, x, r := s.Gate, s.x, s.r
-	if x.peer {
+	if x.trusted() {
 		x.keyName = r.Header.Get(headerClient)
 	}
-	if x.peer || g.cfg.APIKeys == nil {
+	if x.trusted() || g.cfg.APIKeys == nil {
 		return nil
 	}
 	for _, header := range keyHeaders {

@@ -124,7 +124,7 @@ func (w *reply) WriteHeader(code int) {
 	// Content-Length. net/http removes the evidence, so every request that could be one of them closes.
 	// After an unread body net/http would read the rest and the next request at once, and panic.
 	w.closing = old || len(w.request.TransferEncoding) > 0 && !w.gate.fromGate(w.request) || x.unread()
-	if w.closing || w.gate.last(x) || x.peer && !w.gate.fromGate(w.request) { // a gate that reached the wrong node must dial again
+	if w.closing || w.gate.last(x) || x.trusted() && !w.gate.fromGate(w.request) { // a gate that reached the wrong node must dial again
 		h.Set("Connection", "close")
 	}
 	w.ResponseWriter.WriteHeader(code)

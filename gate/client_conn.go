@@ -6,10 +6,7 @@ import (
 	"context"
 	"io"
 	"net"
-	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 type connKey struct{}
@@ -36,23 +33,6 @@ func (a *admitted) reset() {
 		_ = tcp.SetLinger(0) // fails only if it is closed already
 	}
 	_ = a.Conn.Close()
-}
-
-// poll reports, without blocking, whether the client has sent unread data and whether it has closed.
-func (a *admitted) poll() (readable, closed bool) {
-	conn, ok := a.Conn.(syscall.Conn)
-	if !ok {
-		return false, false
-	}
-	fds := []unix.PollFd{{Events: unix.POLLIN | unix.POLLRDHUP}}
-	raw, err := conn.SyscallConn()
-	if err == nil {
-		err = raw.Control(func(fd uintptr) {
-			fds[0].Fd = int32(fd)    //nolint:gosec // file descriptors are small
-			_, _ = unix.Poll(fds, 0) // after an error no event is set
-		})
-	}
-	return fds[0].Revents&unix.POLLIN != 0, err != nil || fds[0].Revents&^unix.POLLIN != 0
 }
 
 // unread reports whether an HTTP/1 request has a body that was not read to its end.

@@ -258,6 +258,10 @@ type Config struct {
 	ClusterID func() string
 	// Traffic receives the outcomes of requests. Package node sets it; it may be nil.
 	Traffic *traffic.Meter
+	// Revoked reports whether the certificate of an application gate is revoked. It must not block, and may be nil.
+	Revoked func(certificateID string) bool
+	// app is set in the gates of an AppGate.
+	app *AppGate
 	// connections of clients that are open at most; 0: maxConnections. Only tests have another limit.
 	connections int
 	// lastCall and cooldown are the constants if they are 0. Only tests have others.

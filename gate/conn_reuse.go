@@ -5,7 +5,6 @@ package gate
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"net"
 	"net/http"
 	"os"
@@ -68,26 +67,7 @@ func (w *observed) Read(p []byte) (int, error) {
 	if w.paused {
 		return 0, os.ErrDeadlineExceeded
 	}
-	_ = w.raw.Read(func(fd uintptr) bool { // the read below meets the same error
-		waiting := nothingIn(fd)
-		w.note(&w.waiting, waiting)
-		return !waiting
-	})
-	w.note(&w.waiting, false) // after an error
-	return w.Conn.Read(p)
-}
-
-// empty reports whether there is nothing to read, also while somebody waits for that.
-func (w *observed) empty() (is bool) {
-	_ = w.raw.Control(func(fd uintptr) { is = nothingIn(fd) }) // a connection that is closed says so
-	return is
-}
-
-// nothingIn reports whether a socket has neither data nor an end nor an error to read.
-func nothingIn(fd uintptr) bool {
-	var b [1]byte
-	_, _, err := syscall.Recvfrom(int(fd), b[:], syscall.MSG_PEEK|syscall.MSG_DONTWAIT)
-	return errors.Is(err, syscall.EAGAIN)
+	return w.read(p)
 }
 
 // Close implements net.Conn.

@@ -59,16 +59,31 @@ func (s *screening) checkCrashes() *failure {
 		id, level, _ := strings.Cut(s.r.Header.Get(headerRequest), ";")
 		known, _ := strconv.Atoi(level)
 		x.crash = crashState{id: id, level: suspects.Level(known)}
-		return nil
 	}
-	if !x.Kept || !x.RunsModel && !x.ModelSpecific || x.body == nil {
+	if x.trusted() || !x.Kept || !x.RunsModel && !x.ModelSpecific || x.body == nil {
 		return nil
 	}
 	body, _ := x.body.whole(x.length)
 	digest := xxhash.NewWithSeed(xxhash.Sum64String(x.Group + x.CleanPath))
 	_, _ = digest.Write(body) // it never fails
-	x.crash.id = strconv.FormatUint(digest.Sum64(), 16)
+	id := strconv.FormatUint(digest.Sum64(), 16)
+	if x.peer {
+		return s.crashes.checkGuest(x, id)
+	}
+	x.crash.id = id
 	return s.crashes.update(x)
+}
+
+// checkGuest applies what members know about a guest's request, whatever the guest says about it. id
+// differs from the guest's if that continues a stream, or has added a history.
+func (c *crashGuard) checkGuest(x *exchange, id string) *failure {
+	level := c.table.Get(id, time.Now()).Level()
+	if level == suspects.Convicted || level == suspects.Suspect && id != x.crash.id {
+		x.crash.id = id
+		return c.update(x)
+	}
+	x.crash.level = min(x.crash.level, suspects.Suspect)
+	return nil
 }
 
 // update applies a request's record to its exchange at the client's gate.
@@ -114,13 +129,16 @@ func (c *crashGuard) admit(x *exchange, t target, req *http.Request) *failure {
 	if t.local == nil {
 		return nil
 	}
-	attempt := x.attempt
-	if _, busy := c.running.LoadOrStore(x.Group, attempt); busy {
+	attempt, turn := x.attempt, x.Group
+	if x.guest != nil && c.table.Get(x.crash.id, time.Now()).Level() == suspects.Clear {
+		turn += " " + x.guest.name // on a guest's word, only its own requests wait
+	}
+	if _, busy := c.running.LoadOrStore(turn, attempt); busy {
 		f := refuseAs(refusedTurn, "another request that may crash the model server is running")
 		c.refused(x, f)
 		return f
 	}
-	context.AfterFunc(req.Context(), func() { c.running.CompareAndDelete(x.Group, attempt) })
+	context.AfterFunc(req.Context(), func() { c.running.CompareAndDelete(turn, attempt) })
 	// The previous suspect may have crashed the server just now, and this one would be blamed.
 	if c.g.sideChannel(t, req).health(req.Context()) >= http.StatusInternalServerError {
 		return failureIf(true, "the model server's engine has failed")
@@ -173,7 +191,7 @@ func (c *crashGuard) settle(ctx context.Context, x *exchange, complete, broken b
 		}
 		r.Convicted = r.Convicted || x.crash.server != nil && x.crash.server.health(ctx) >= http.StatusInternalServerError
 	}
-	if c.table.Put(r, now); r.Level() != old.Level() {
+	if c.table.Put(r, now); r.Level() != old.Level() && c.g.cfg.app == nil { // members take no guest's word
 		c.publish(ctx, x.Group, r, old.Nodes)
 	}
 }

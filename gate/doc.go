@@ -36,6 +36,10 @@
 // process gives only to the members of its cluster. Anyone who can read the traffic between nodes
 // or between gates can pose as a gate, so use TLS for both.
 //
+// An AppGate runs beside an application and is no member. It gets passes that are derived from those
+// secrets and name its certificate. With one it may choose a request's server, but the gate there
+// routes the request again and applies every check that it would apply to a client.
+//
 // # API
 //
 // Settings and its parts are a supported API for programs that embed a node, as part of node.Config.

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -94,6 +95,9 @@ func (d drain) askAll(ctx context.Context, running map[string]int, action string
 func (d drain) ask(ctx context.Context, node, action string) int {
 	if node == d.g.cfg.Node {
 		return d.server.raise(d.g.drainEvent(d.server.Group, action)).movable()
+	}
+	if strings.HasPrefix(node, guestPrefix) {
+		return d.g.guestDrains.ask(attempts.Server{Group: d.server.Group, Node: node}, action)
 	}
 	return d.g.peerClient.askToMove(ctx, node, d.server.Group, action)
 }

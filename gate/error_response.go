@@ -41,7 +41,12 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 	}
 	x.goOn(false)
 	h := w.Header()
-	if x.peer {
+	if x.guest != nil && (!x.peer || f.status < http.StatusInternalServerError) {
+		if f.status < http.StatusInternalServerError {
+			h.Set(headerRefusal, refusedClient)
+		}
+		h.Set(headerReason, f.reason)
+	} else if x.peer {
 		h.Set(headerOutcome, outcomeOf(f))
 		h.Set(headerReason, f.reason)
 		if f.refusal != "" {

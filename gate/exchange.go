@@ -49,6 +49,8 @@ type requestInfo struct {
 	// peer is set if another gate sent the request, under epoch (0 for a standby) or as a fallback.
 	peer, asFallback bool
 	epoch            uint64
+	// guest is set if an application gate sent the request. So is peer, unless it has asked for a relay.
+	guest *guest
 	// peerResends is set if that gate would send the request to another server.
 	peerResends bool
 	// rewriteHost is set if either gate has Settings.RewriteHost, or the client named no host.
@@ -126,6 +128,8 @@ type result struct {
 	by     target
 	spans  *spans
 	sample *sample
+	// turnedAway is set at an application gate if the response is a member's refusal of its client.
+	turnedAway bool
 }
 
 type exchangeKey struct{}

@@ -37,7 +37,7 @@ type Fallback struct {
 	// Targets are tried in order: FallbackStandby, FallbackLocal, and last the base URL of another server.
 	Targets []string
 	// Authorization returns the Authorization header for the URL. If it is nil, none is sent.
-	Authorization func() string
+	Authorization func() string `json:"-"`
 	// Model replaces the model name in requests to the URL, unless it is empty.
 	Model string
 }

@@ -115,6 +115,9 @@ func (g *Gate) try(x *exchange, t target, out *http.Request) (*http.Response, *f
 func (g *Gate) forward(ctx context.Context, x *exchange, t target, out *http.Request) (*http.Response, *failure) {
 	if t.fallback == fallbackURL {
 		x.spans.try(t.name(g.cfg.Node), 0, &http.Request{Method: out.Method, Header: http.Header{}}) // the URL gets no trace headers
+		if g.cfg.app != nil {
+			return relayFallback(ctx, g, x, t, out)
+		}
 		return g.sendToURL(ctx, x, t, out)
 	}
 	req, f := g.request(x, t, out)
@@ -222,7 +225,9 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 	if t.local == nil && res.Header.Get(headerOutcome) != "" {
 		_ = res.Body.Close() // there is none
 		f := peerFailure(res.Header)
-		g.crashes.refused(x, f)
+		if g.crashes.refused(x, f); g.cfg.app != nil {
+			explainOldMember(t.node, f)
+		}
 		if f.refusal == refusedPass && !res.Close {
 			// It may be another node's gate, and release 0.1.0 keeps the connection open.
 			g.peers.close()
@@ -233,6 +238,7 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 		_ = res.Body.Close()
 		return nil, failed(errors.New("invalid status or unrequested protocol switch"))
 	}
+	x.turnedAway = t.local == nil && res.Header.Get(headerRefusal) == refusedClient
 	if x.owner != nil {
 		return res, x.prefetch(req, res)
 	}

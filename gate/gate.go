@@ -50,6 +50,8 @@ type Gate struct {
 	admission  admission
 	crashes    crashGuard
 	prefills   prefillProbes
+	// guestDrains is how drains reach application gates.
+	guestDrains guestDrains
 	// healthChecks are those of side channels.
 	healthChecks singleflight.Group
 	// buffers are those that answers are copied with.

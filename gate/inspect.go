@@ -17,7 +17,7 @@ import (
 // inspect completes the request's Info. It reads the body only if the route acts on its content.
 func (s *screening) inspect() *failure {
 	x := s.x
-	if !x.peer && x.Repeatable && x.Resume == resume.Off && (x.Balance != "" || s.cfg.Inference != nil && s.cfg.Inference(x.Group)) {
+	if !x.trusted() && x.Repeatable && x.Resume == resume.Off && (x.Balance != "" || s.cfg.Inference != nil && s.cfg.Inference(x.Group)) {
 		x.Resume = resume.Auto
 	}
 	moves := x.Resume != resume.Off && x.Resume != resume.Never || x.Fallback != nil || x.Balance != "" || x.balanced != nil
@@ -26,7 +26,7 @@ func (s *screening) inspect() *failure {
 	if x.length == 0 || x.body == nil && !required && (!used || s.r.Header.Get("Upgrade") != "" || x.peer && x.expects) {
 		return nil
 	}
-	if f := s.readBody(nil); f != nil && !x.peer { // a peer's request fails at its attempt
+	if f := s.readBody(nil); f != nil && !x.trusted() { // a peer's request fails at its attempt
 		return f
 	} else if x.Clients != nil && x.Clients.BodyBytes > 0 && x.length > x.Clients.BodyBytes {
 		return s.tooLarge(x)
@@ -105,7 +105,7 @@ func (s *screening) newBody(src io.Reader, length int64) *body {
 func (s *screening) decompress() *failure {
 	x := s.x
 	compressed, whole := x.body.whole(x.length)
-	if !whole || x.peer { // the client's gate has tried
+	if !whole || x.trusted() { // the client's gate has tried
 		s.unreadable = s.notBuffered(x.body, "a compressed request")
 		return nil
 	}
@@ -200,7 +200,7 @@ func (s *screening) scanned(src io.Reader) io.Reader {
 		switch refusal := fields.Scan(p[:n]); {
 		case refusal == nil:
 			return n, err
-		case s.x.peer: // the client's gate has not inspected it, and would send it again
+		case s.x.trusted(): // the client's gate has not inspected it, and would send it again
 			fields, s.unreadable = nil, badRequest(refusal)
 			return n, err
 		case errors.Is(refusal, reqinfo.ErrLateReference):

@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 )
 
@@ -65,16 +64,6 @@ func (i *idleness) long() bool {
 	}
 	i.CompareAndSwap(free, stillFree)
 	return false
-}
-
-// maxConnections is a third of the files that the process may have. As many may lead on to model servers, and the node needs some for its
-// log and its peers.
-func maxConnections() int {
-	var files syscall.Rlimit
-	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); err != nil {
-		files.Cur = 1024 // what most systems begin with
-	}
-	return int(min(files.Cur, 1<<20) / 3) //nolint:gosec // it is small
 }
 
 func newLimited(l net.Listener, most int) *limited {

@@ -36,6 +36,7 @@ type GroupRouting struct {
 	Standbys, Candidates, Members []string
 	Models                        map[string]string
 	Inference                     bool
+	Kind                          string `json:",omitempty"`
 }
 
 // Reloader lets a gate outlive its node, to finish its requests while another process takes over.
@@ -123,10 +124,15 @@ func (c switchedCluster) Changed() <-chan struct{} {
 // Table returns the routes for a retiring gate of this node. peers must include this gate, unless
 // it is the one that retires.
 func (r *Reloader) Table(groups []string, peers map[string]Peer) *RoutingTable {
+	return r.copyTable(groups, peers, successorSuffix)
+}
+
+// copyTable appends suffix to this node's name.
+func (r *Reloader) copyTable(groups []string, peers map[string]Peer, suffix string) *RoutingTable {
 	c, t := &r.g.cfg, &RoutingTable{Groups: map[string]GroupRouting{}, Peers: map[string]Peer{}}
 	alias := func(node string) string {
 		if node == c.Node {
-			return node + successorSuffix
+			return node + suffix
 		}
 		return node
 	}
@@ -143,9 +149,13 @@ func (r *Reloader) Table(groups []string, peers map[string]Peer) *RoutingTable {
 			peer.Certificate = hex.EncodeToString([]byte(peer.Certificate))
 			t.Peers[alias(node)], models[alias(node)] = peer, c.Model(group, node)
 		}
+		kind := ""
+		if c.Kind != nil {
+			kind = c.Kind(group)
+		}
 		t.Groups[group] = GroupRouting{
 			Primary: p, Standbys: aliases(c.Cluster.Standbys(group)), Candidates: aliases(c.Candidates(group)), Members: aliases(c.Members(group)),
-			Models: models, Inference: c.Inference(group),
+			Models: models, Inference: c.Inference(group), Kind: kind,
 		}
 	}
 	return t

@@ -18,7 +18,7 @@ func (s *screening) checkOwner() *failure {
 	x := s.x
 	id, ok := x.ResponseID(s.r.Method)
 	switch {
-	case !ok || x.peer || x.keyName == "" || x.stored != nil || s.r.Method == http.MethodOptions:
+	case !ok || x.trusted() || x.keyName == "" || x.stored != nil || s.r.Method == http.MethodOptions:
 		return nil
 	case !s.cfg.APIKeys.file.HasOther(x.keyName) || s.storesNothing():
 		return s.unsign(id)

@@ -23,11 +23,12 @@ import (
 //  3. relay runs the reverse proxy, whose RoundTrip chooses a target, holds, retries and resumes.
 //  4. done releases its resources and records the result.
 func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if g.serveWarming(w, r) || g.serveDrain(w, r) || g.serveReport(w, r) || g.crashes.serve(r) {
+	visitor := guestOf(&g.cfg, g.pass, r)
+	if g.serveGuest(w, r, visitor) || g.serveWarming(w, r) || g.serveDrain(w, r) || g.serveReport(w, r) || g.crashes.serve(r) {
 		return
 	}
 	client, complete := r.Context(), false
-	x, r, reply := g.open(w, r)
+	x, r, reply := g.open(w, r, visitor)
 	defer func() {
 		broken := !complete && client.Err() == nil
 		g.crashes.settle(client, x, complete, broken)
@@ -42,8 +43,11 @@ func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // open starts an exchange. The returned request carries it in its context.
-func (g *Gate) open(w http.ResponseWriter, r *http.Request) (*exchange, *http.Request, *reply) {
-	x := newExchange(r, &g.cfg.Settings, r.Header.Get(headerPass) != "")
+func (g *Gate) open(w http.ResponseWriter, r *http.Request, visitor *guest) (*exchange, *http.Request, *reply) {
+	x := newExchange(r, &g.cfg.Settings, visitor == nil && r.Header.Get(headerPass) != "")
+	if x.guest = visitor; visitor != nil { // it is routed like a client's request, and then served like a peer's
+		x.peer = visitor.relay == "" || visitor.refusal != nil
+	}
 	x.spans = beginSpans(g.cfg.Tracer, r, x)
 	ctx, cancel := context.WithCancelCause(context.WithValue(r.Context(), exchangeKey{}, x))
 	x.all, x.cooldown = cancel, cmp.Or(g.cfg.cooldown, cooldown)
@@ -72,8 +76,8 @@ type screening struct {
 
 func (s *screening) screen() *failure {
 	for _, check := range [...]func(*screening) *failure{
-		(*screening).refuse, (*screening).authenticate, (*screening).routeByModel, (*screening).admit,
-		(*screening).renameModel, (*screening).checkOwner, (*screening).inspect, (*screening).checkCrashes,
+		(*screening).refuse, (*screening).authenticate, (*screening).selectRoute, (*screening).admit,
+		(*screening).renameModel, (*screening).checkOwner, (*screening).inspect, (*screening).checkTarget, (*screening).checkCrashes,
 	} {
 		if f := check(s); f != nil {
 			return f
@@ -119,13 +123,15 @@ func (g *Gate) fromGate(r *http.Request) bool {
 
 // refuse rejects what no route accepts.
 func (s *screening) refuse() *failure {
-	g, r, pass := s.Gate, s.r, s.r.Header.Get(headerPass)
+	g, r := s.Gate, s.r
 	if up := r.Header.Get("Upgrade"); up != "" && (!strings.EqualFold(up, "websocket") || !r.ProtoAtLeast(1, 1)) {
 		// A server may ignore the wish. One that became h2c would carry requests past this gate.
 		r.Header.Del("Upgrade")
 	}
 	switch {
-	case pass != "" && !g.fromGate(r):
+	case s.x.guest != nil && s.x.guest.refusal != nil:
+		return s.x.guest.refusal
+	case s.x.trusted() && !g.fromGate(r):
 		return refuseAs(refusedPass, "node "+g.cfg.Node+" "+unknownGate+": it was restarted, or the request is not from a cluster member")
 	case !httpguts.ValidHeaderFieldName(r.Method): // over HTTP/2 it could hold a whole request line
 		return &failure{status: http.StatusBadRequest, reason: "the method is malformed", final: true}
@@ -148,7 +154,10 @@ func (g *Gate) rewrite(p *httputil.ProxyRequest) {
 	if x.keyName != "" {
 		p.Out.Header.Set(headerClient, x.keyName)
 	}
-	g.cfg.forwarded(p.In, p.Out.Header, x.peer)
+	if g.cfg.app != nil {
+		x.describeRoute(p.Out.Header, g.cfg.Node)
+	}
+	g.cfg.forwarded(p.In, p.Out.Header, x.trusted())
 	p.Out.Header.Del("Expect") // the client is told to go on when its body is read
 	dropReserved(p.In.Trailer) // the announced names; upload.Read drops the values
 	p.Out.Trailer = p.In.Trailer
@@ -170,6 +179,9 @@ func (g *Gate) done(x *exchange, r *http.Request, w *reply, broken bool) {
 	x.all(nil)
 	defer g.requests.Add(-1)
 	if x.client != nil {
+		if x.peer && !x.Unrated && w.Header().Get(headerOutcome) == notStarted {
+			x.client.Refund() // the guest will send it again
+		}
 		x.client.Done()
 	}
 	if r.ProtoMajor == 1 {

@@ -45,9 +45,9 @@ func (s *Settings) validateResponses() error {
 	return nil
 }
 
-// openResponses returns nil if no route stores responses.
+// openResponses returns nil if no route stores responses, or members do it for this gate.
 func openResponses(c *Config) (*responses.Store, error) {
-	if !c.StoresResponses() {
+	if !c.StoresResponses() || c.app != nil {
 		return nil, nil
 	} else if c.Client == nil {
 		return nil, fmt.Errorf("%w: gate: storing responses needs a Client", hastate.ErrInvalid)
@@ -71,9 +71,12 @@ func (s *screening) storedCall() *storedCall {
 	rest, found := strings.CutPrefix(strings.TrimPrefix(x.CleanPath, "/v1"), "/responses")
 	id, hasID := strings.CutPrefix(rest, "/")
 	creates := rest == "" && method == http.MethodPost && x.StoreResponses
+	if x.guest != nil { // it asks for the steps one by one
+		creates = x.guest.support && x.guest.relay != relayRequest && rest == ""
+	}
 	// A request for an ID names no model, so it may not get the route that stored it.
 	names := hasID && (method == http.MethodGet || method == http.MethodDelete) && (x.StoreResponses || strings.HasPrefix(id, responses.IDPrefix))
-	if s.responses == nil || x.peer || !found || !creates && !names {
+	if stores := s.responses != nil || s.cfg.app != nil && found && s.cfg.StoresResponses(); !stores || x.peer || !found || !creates && !names {
 		return nil
 	}
 	call := &storedCall{Gate: s.Gate, x: x, id: id, owner: responses.Owner{Key: x.keyName}}
@@ -102,7 +105,7 @@ func (s *storedCall) caller() responses.Caller {
 
 // RoundTrip implements http.RoundTripper.
 func (s *storedCall) RoundTrip(out *http.Request) (*http.Response, error) {
-	if s.id == "" {
+	if s.id == "" && s.x.guest == nil {
 		return s.create(out)
 	}
 	if strings.Contains(s.id, "/") || out.URL.Query().Get("stream") == "true" {
@@ -110,11 +113,7 @@ func (s *storedCall) RoundTrip(out *http.Request) (*http.Response, error) {
 	}
 	ctx, cancel := s.withTimeout(out)
 	defer cancel()
-	call := s.responses.Get
-	if out.Method == http.MethodDelete {
-		call = s.responses.Delete
-	}
-	data, err := call(ctx, s.caller(), s.id)
+	data, err := s.call(ctx, out)
 	if err != nil {
 		return nil, storeFailure(err, false)
 	}
@@ -122,6 +121,20 @@ func (s *storedCall) RoundTrip(out *http.Request) (*http.Response, error) {
 	s.x.copies.add(len(data))
 	header := http.Header{"Content-Type": {"application/json"}, "Cache-Control": {"no-store"}}
 	return withBody(&http.Response{StatusCode: http.StatusOK, Header: header}, data), nil
+}
+
+// call serves a request that runs no model.
+func (s *storedCall) call(ctx context.Context, out *http.Request) ([]byte, error) {
+	switch {
+	case s.cfg.app != nil:
+		return s.viaMember(out)(ctx, relayRequest, nil)
+	case s.id == "":
+		body, _ := s.x.body.whole(s.x.length) // see inspect
+		return s.responses.Serve(ctx, s.caller(), s.x.guest.relay, body)
+	case out.Method == http.MethodDelete:
+		return s.responses.Delete(ctx, s.caller(), s.id)
+	}
+	return s.responses.Get(ctx, s.caller(), s.id)
 }
 
 // withTimeout lets a request wait as long for a quorum as for a primary.
@@ -163,7 +176,11 @@ func (s *storedCall) expand(out *http.Request) (*responses.Turn, error) {
 	data, _ := x.body.whole(x.length) // see inspect
 	ctx, cancel := s.withTimeout(out)
 	defer cancel()
-	turn, data, err := s.responses.Begin(ctx, s.caller(), data)
+	begin := s.responses.Begin
+	if s.cfg.app != nil {
+		begin = s.viaMember(out).Begin
+	}
+	turn, data, err := begin(ctx, s.caller(), data)
 	if err != nil {
 		return nil, storeFailure(err, false)
 	}

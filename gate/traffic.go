@@ -17,12 +17,12 @@ import (
 
 // countsTraffic reports whether a request belongs in this gate's request counts.
 func (g *Gate) countsTraffic(x *exchange) bool {
-	return g.cfg.Traffic != nil && !x.peer && !x.HealthCheck
+	return g.cfg.Traffic != nil && !x.peer && x.guest == nil && !x.HealthCheck
 }
 
 // countTraffic records a client request by what the client got.
 func (g *Gate) countTraffic(x *exchange, code int, firstByte time.Time, broken bool) {
-	if !g.countsTraffic(x) || x.slow.Load() {
+	if !g.countsTraffic(x) || x.slow.Load() || x.turnedAway {
 		return
 	}
 	var outcome pb.RequestCounts
@@ -75,7 +75,7 @@ func (g *Gate) newSample(x *exchange, r *http.Request) *sample {
 		return nil
 	}
 	s := &sample{
-		server: g.cfg.Traffic.Server(x.Group), client: clientlimit.Address(r, g.cfg.TrustedProxies, x.peer),
+		server: g.cfg.Traffic.Server(x.Group), client: clientlimit.Address(r, g.cfg.TrustedProxies, x.trusted()),
 		readOnly: x.RunsModel || r.Method == http.MethodGet,
 	}
 	s.hash.SetSeed(fingerprintSeed)

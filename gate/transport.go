@@ -14,10 +14,7 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"sync"
-	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 const (
@@ -150,13 +147,7 @@ func peerTransports(cfg *Config, silent *silences) transports {
 // dialPeer connects to other gates. What they do not confirm within limit ends the connection; 0: see silences.
 func dialPeer(cfg *Config, silent *silences, protocol string, limit time.Duration) dialFunc {
 	dialer := &net.Dialer{Timeout: dialTimeout, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: pingAfter, Interval: time.Second, Count: 5}}
-	dialer.Control = func(_, _ string, conn syscall.RawConn) error {
-		var err error
-		gone := conn.Control(func(fd uintptr) {
-			err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(limit.Milliseconds()))
-		})
-		return errors.Join(gone, err)
-	}
+	limitUnconfirmed(dialer, limit)
 	return func(ctx context.Context, network, node string) (net.Conn, error) {
 		node, _, err := net.SplitHostPort(node)
 		if err != nil {

@@ -65,7 +65,7 @@ func (n *Node) openGate() error {
 	cfg := gate.Config{Settings: n.cfg.Gate.Settings, Node: n.cfg.NodeID, Cluster: groupsSeen{n}, Logger: n.log, Candidates: groupsSeen{n}.candidates}
 	cfg.Inference, cfg.Model = groupsSeen{n}.inference, groupsSeen{n}.model
 	cfg.Members, cfg.Kind = groupsSeen{n}.members, groupsSeen{n}.kind
-	cfg.Traffic, cfg.ClusterID = &n.traffic, n.dir.Identity.ClusterID
+	cfg.Traffic, cfg.ClusterID, cfg.Revoked = &n.traffic, n.dir.Identity.ClusterID, n.machine.CertificateRevoked
 	// Waiting for a restore is not a loss of quorum: the local instance may have the wrong model.
 	cfg.Quorum = func() bool { _, leader := n.Leader(); return leader != "" || n.discovery.CheckRestored() != nil }
 	for _, in := range n.cfg.Instances {

@@ -97,6 +97,7 @@ func (n *Node) openServices() error {
 		NodeID: n.cfg.NodeID, Version: n.cfg.Version, Dir: n.dir, Raft: n.raft, LeaderlessAfter: staleLeases * n.cfg.Profile.Lease,
 		NotLeader: n.notLeader, Clock: n.cfg.Clock, Logger: n.log,
 	}}
+	appGates := n.newAppGates()
 	var err error
 	if n.services, err = api.New(api.Config{
 		NodeID: n.cfg.NodeID, Version: n.cfg.Version, Profile: n.cfg.Profile, State: api.Machine{Machine: n.machine}, Proposer: n.proposer,
@@ -104,7 +105,7 @@ func (n *Node) openServices() error {
 		Snapshots: archives, Policy: n.machine, Greeter: n.discovery, Holders: holders{n}, Clock: n.cfg.Clock, Address: n.discovery.AddressOf,
 		InTouch: n.inTouch, Current: n.shownNew, Problems: func() []string { return slices.Concat(space.Problems(), n.Problems()) }, OtherProfiles: n.discovery.OtherProfiles,
 		CheckRoutes: n.routes.CheckAll, Ineligible: n.unusableStandby, SilenceCause: n.discovery.SilenceCause, Suspended: n.discovery.Suspended,
-		Traffic: n.traffic.LastMinute, Outages: n.outages,
+		Traffic: n.traffic.LastMinute, Outages: n.outages, AppGates: appGates.List,
 		HasGate: n.hasGate, Gates: n.knownGates, ClientIdle: fsm.ClientIdle, Logger: n.log,
 	}); err != nil {
 		return err
@@ -122,6 +123,7 @@ func (n *Node) openServices() error {
 		return err
 	}
 	pb.RegisterLeaseServiceServer(n.grpcServer, leaseServer{n: n})
+	pb.RegisterAppGateServiceServer(n.grpcServer, appGates)
 	n.openRecovery()
 	n.openDrills()
 	n.openAvailability()

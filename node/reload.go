@@ -92,11 +92,15 @@ func (n *Node) RoutingTable() *gate.RoutingTable {
 }
 
 func (n *Node) routingTable(peers map[string]gate.Peer) *gate.RoutingTable {
+	return n.gateReloader.Table(n.routedGroups(), peers)
+}
+
+func (n *Node) routedGroups() []string {
 	groups := n.gate.Groups() // failed storage lists none
 	for _, g := range n.machine.Groups() {
 		groups = append(groups, g.GetName())
 	}
-	return n.gateReloader.Table(groups, peers)
+	return groups
 }
 
 // Pending returns what keeps this node or one of its model servers from being ready, or "".

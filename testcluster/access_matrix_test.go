@@ -67,13 +67,16 @@ var mayCall = map[string]string{
 
 	"hastate.v1.AvailabilityService/GetAvailability": "node admin operator reader legacy",
 
+	"hastate.v1.AppGateService/GetRoutes":     "node admin gate legacy",
+	"hastate.v1.AppGateService/ReportAppGate": "node admin gate legacy",
+
 	"hastate.v1.DrillService/StartDrill": "node admin legacy",
 	"hastate.v1.DrillService/GetDrill":   "node admin operator reader legacy",
 
 	"hastate.v1.ErasureService/PurgeSessions": "node admin operator legacy",
 	"hastate.v1.ErasureService/GetErasure":    "node admin operator legacy",
 
-	"hastate.v1.AuthService/WhoAmI":      "node admin operator reader app limited legacy",
+	"hastate.v1.AuthService/WhoAmI":      "node admin operator reader app limited gate legacy",
 	"hastate.v1.AuthService/Enforce":     "node admin legacy",
 	"hastate.v1.AuthService/Revoke":      "node admin legacy",
 	"hastate.v1.AuthService/Unrevoke":    "node admin legacy",
@@ -247,7 +250,7 @@ func TestAccess_Matrix(t *testing.T) {
 			"node": c.issue("n9", auth.Node), "admin": c.admin, "operator": c.issue("operator", auth.Operator), "reader": c.issue("reader", auth.Reader),
 			"app": c.issue("app", auth.App), "limited": c.issue("limited", auth.App, "other"), "legacy": c.sign("legacy", "", x509.ExtKeyUsageClientAuth),
 			"revoked": c.issue("revoked", auth.Admin), "revoked-node": c.issue("n8", auth.Node), "unknown-role": c.sign("root", "hastate://role/root"),
-			"other-ca": newTestCA(t).issue("admin", auth.Admin),
+			"other-ca": newTestCA(t).issue("admin", auth.Admin), "gate": c.issue("gate", auth.Gate),
 		}
 		c.revoke(certs["revoked"])
 		c.revoke(certs["revoked-node"])

@@ -19,6 +19,7 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -74,6 +75,9 @@ func withResponseStore(t *testing.T, test func(*testing.T, *responseStore)) {
 			c.Gate.StoreResponses, c.Gate.Protect, c.Gate.Responses = true, true, gate.ResponseLimits{TTL: time.Minute, Quota: 1 << 20}
 			c.Gate.Routes = []gate.Route{{Path: "/plain", StripPath: true}}
 			c.Gate.Fallback = &gate.Fallback{Targets: []string{"local"}}
+			if strings.HasPrefix(t.Name(), "TestAppGate") {
+				c.Gate.Resume = resume.Auto // it has no local server to fall back on
+			}
 			if strings.HasPrefix(t.Name(), "TestStoredResponses_ByModelWithAFullBuffer") {
 				c.Gate.Routes = append(c.Gate.Routes, gate.Route{Model: "*", StoreResponses: true, Fallback: c.Gate.Fallback})
 				c.Gate.StoreResponses, c.Gate.Fallback, c.Gate.Limits.KeptBytes = false, nil, 1

@@ -72,16 +72,16 @@ advertised host. A node certificate is also valid for loopback and for the name
   hactl cert issue chat --role app --group llm --dir certs`,
 		RunE: func(_ *cobra.Command, args []string) error {
 			if role == "" {
-				return usagef("--role is required: node, admin, operator, app or reader")
+				return usagef("--role is required: node, admin, operator, app, reader or gate")
 			}
 			r.Name, r.Role, r.Hosts = args[0], auth.Role(input.Keyword(role)), input.List(strings.Join(r.Hosts, ","))
 			return a.issueCert(*dir, r)
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&role, "role", "", "`role`: node, admin, operator, app or reader")
+	f.StringVar(&role, "role", "", "`role`: node, admin, operator, app, reader or gate")
 	f.StringArrayVar(&r.Hosts, "host", nil, "DNS name or IP `address` of the node; repeatable")
-	f.StringSliceVar(&r.Groups, "group", nil, "limit an app to this `group`; repeatable (default all groups)")
+	f.StringSliceVar(&r.Groups, "group", nil, "limit an app to this `group`; repeatable (default all groups but gate-responses, which has the stored prompts)")
 	f.DurationVar(&r.ValidFor, "valid-for", 365*day, "validity period, such as 90d; at most that of the CA")
 	f.BoolVar(&r.Replace, "force", false, "replace the existing files of NAME")
 	// An empty value, as from an unset shell variable, must not mean all groups.

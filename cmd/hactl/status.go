@@ -90,6 +90,7 @@ func statusTable(t table, resp *pb.StatusResponse) {
 	groupsTable(t, resp.GetGroups(), resp.GetPrimaries(), resp.GetDrains())
 	t.line("")
 	instancesTable(t, resp.GetInstances())
+	appGatesTable(t, resp.GetAppGates())
 	redundancyLines(t, resp)
 	resumeLines(t, resp.GetResumeSupport())
 	replicaLines(t, resp.GetReplicas())

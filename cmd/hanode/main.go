@@ -119,11 +119,6 @@ func complain(w io.Writer, err error) {
 	}
 }
 
-// usageError is a mistake in flags, environment or file.
-type usageError struct{ error }
-
-func (e usageError) Unwrap() error { return e.error }
-
 func newRoot() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "hanode",
@@ -143,7 +138,7 @@ func newRoot() *cobra.Command {
 	root.Flags().Bool("version", false, "print the version")
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageError{err} })
 	root.AddCommand(groupFlags(newRunCommand(), runFlagGroups...), newInstallCommand(), newInstallCheckCommand(), newInstallApplyCommand())
-	root.AddCommand(newReloadCommand(), newDemoCommand(), newTextserverCommand(), newConfigCommand(), newMigrateLogCommand(), newCopyCommand(), newVersionCommand())
+	root.AddCommand(newAppGateCommand(), newReloadCommand(), newDemoCommand(), newTextserverCommand(), newConfigCommand(), newMigrateLogCommand(), newCopyCommand(), newVersionCommand())
 	return root
 }
 

@@ -2,15 +2,46 @@
 
 //go:build !linux
 
+// Command hanode runs only "hanode gate" on systems other than Linux.
 package main
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"os"
+	"os/signal"
 	"runtime"
+	"syscall"
+
+	"github.com/spf13/cobra"
+
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/base/build"
 )
 
 func main() {
-	fmt.Fprintf(os.Stderr, "hanode needs Linux, and this is %s: run it in a Linux container or virtual machine\n", runtime.GOOS)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	context.AfterFunc(ctx, stop) // the next signal has its default effect
+	root := &cobra.Command{
+		Use: "hanode", Short: "On " + runtime.GOOS + ", hanode runs only a gate beside an application", Version: build.Version(),
+		SilenceErrors: true, SilenceUsage: true, CompletionOptions: cobra.CompletionOptions{HiddenDefaultCmd: true},
+	}
+	root.SetVersionTemplate("hanode {{.Version}}\n")
+	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageError{err} })
+	root.AddCommand(newAppGateCommand(), &cobra.Command{
+		Use: "version", Short: "Print the version", Run: func(*cobra.Command, []string) { fmt.Println("hanode", root.Version) },
+	})
+	cmd, err := root.ExecuteContextC(ctx)
+	if err == nil {
+		return
+	}
+	if cmd == root {
+		err = fmt.Errorf("everything but 'hanode gate' needs Linux, and this is %s: run it in a Linux container or virtual machine", runtime.GOOS)
+	}
+	fmt.Fprintln(os.Stderr, "hanode:", hastate.Reason(err))
+	if _, ok := errors.AsType[usageError](err); ok {
+		os.Exit(2)
+	}
 	os.Exit(1)
 }

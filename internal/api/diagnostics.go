@@ -28,6 +28,9 @@ func (c *Config) completeDiagnostics() {
 	if c.Traffic == nil {
 		c.Traffic = func() *pb.GateTraffic { return nil }
 	}
+	if c.AppGates == nil {
+		c.AppGates = func() []*pb.AppGateStatus { return nil }
+	}
 	if c.Outages == nil {
 		c.Outages = func(*pb.Group, []*pb.Transition, pb.ReadLevel) (map[uint64]*pb.Outage, []*pb.Outage) { return nil, nil }
 	}

@@ -77,6 +77,8 @@ type Config struct {
 	Ineligible func(group string) string
 	// Traffic returns the recent requests of this node's gate; nil: there are none.
 	Traffic func() *pb.GateTraffic
+	// AppGates returns the application gates that report to this node; nil: there are none.
+	AppGates func() []*pb.AppGateStatus
 	// Outages returns the outages that transitions of a group ended, by number, and the others; nil: none are known.
 	Outages func(g *pb.Group, history []*pb.Transition, level pb.ReadLevel) (map[uint64]*pb.Outage, []*pb.Outage)
 	// Suspended reports whether this node takes no part in Raft; nil: never.

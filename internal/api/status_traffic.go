@@ -27,6 +27,7 @@ func (s *Services) addTraffic(res *pb.StatusResponse, there surroundings) {
 		}
 		slices.SortFunc(res.Gates, func(a, b *pb.GateStatus) int { return cmp.Compare(a.GetNodeId(), b.GetNodeId()) })
 	}
+	s.addAppGates(res, there)
 	res.FailingPrimaries = map[string]string{}
 	for _, g := range res.GetGroups() {
 		if primary := there.candidates[g.GetHolder()][g.GetName()]; primary.GetImpaired() != "" {
@@ -36,6 +37,30 @@ func (s *Services) addTraffic(res *pb.StatusResponse, there surroundings) {
 		}
 		if line := leaseLosses(s.cfg.State.History(g.GetName(), defaultHistory)); line != "" {
 			res.Warnings = append(res.Warnings, line)
+		}
+	}
+}
+
+// addAppGates lists each application gate once, and warns of certificates that expire soon.
+func (s *Services) addAppGates(res *pb.StatusResponse, there surroundings) {
+	const expiresSoon = 14 * 24 * time.Hour
+	all := s.cfg.AppGates()
+	for _, response := range there.responses {
+		all = append(all, response.GetAppGates()...)
+	}
+	identity := func(a, b *pb.AppGateStatus) int {
+		return cmp.Or(cmp.Compare(a.GetName(), b.GetName()), cmp.Compare(a.GetCertificateId(), b.GetCertificateId()), cmp.Compare(a.GetId(), b.GetId()))
+	}
+	slices.SortFunc(all, func(a, b *pb.AppGateStatus) int {
+		return cmp.Or(identity(a, b), cmp.Compare(a.GetReportedAgoMs(), b.GetReportedAgoMs()))
+	})
+	res.AppGates = slices.CompactFunc(all, func(a, b *pb.AppGateStatus) bool { return identity(a, b) == 0 })
+	warned := map[string]bool{"": true}
+	for _, g := range res.GetAppGates() {
+		if expires := time.UnixMilli(g.GetCertificateExpiresUnixMs()); !warned[g.GetCertificateId()] && time.Until(expires) < expiresSoon {
+			warned[g.GetCertificateId()] = true
+			res.Warnings = append(res.Warnings, fmt.Sprintf("the certificate of application gate %q expires on %s: issue a new one with the role gate, and replace its files",
+				g.GetName(), expires.UTC().Format(time.DateOnly)))
 		}
 	}
 }

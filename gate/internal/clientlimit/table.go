@@ -149,6 +149,13 @@ func (c *Client) Done() {
 	}
 }
 
+// Refund gives back the rate that Admit has used.
+func (c *Client) Refund() {
+	if c.bucket != nil {
+		c.bucket.AllowN(time.Now(), -1)
+	}
+}
+
 // Running returns the number of the client's requests in progress.
 func (c *Client) Running() int {
 	c.table.mu.Lock()

@@ -23,7 +23,7 @@ var stateless = mustParse(
 	// vLLM, SGLang, llama.cpp and TGI
 	"POST /chat/completions", "POST /completions", "POST /completion", "POST /infill", "POST /embedding", "POST /embeddings",
 	"POST /rerank", "POST /reranking", "POST /v2/rerank", "POST /score", "POST /pooling", "POST /classify", "POST /encode",
-	"POST /tokenize", "POST /detokenize", "POST /apply-template", "POST /generate", "POST /generate_stream", "GET /models",
+	"POST /tokenize", "POST /detokenize", "POST /apply-template", "POST /chat_tokenize", "POST /generate", "POST /generate_stream", "GET /models",
 	"POST /v2/embed", "POST /v1/chat/completions/batch", "POST /v1/classify", "POST /cohere/v2/chat",
 	"POST /generative_scoring", "POST /v1/decisions", "POST /v1/systemone", "POST /vertex_generate", "POST /inference/v1/generate",
 	"PUT /generate", "PUT /encode", "PUT /classify", "PUT /v1/rerank", "POST /separate_reasoning", "POST /parse_function_call",

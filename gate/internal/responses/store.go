@@ -21,11 +21,12 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/security/auth"
 )
 
 const (
 	// Group holds the sessions of all routes, because a request for a stored response names no model.
-	Group = "gate-responses"
+	Group = auth.StoredResponses
 	// IDPrefix starts the ID of each stored response. The thread and a random part follow.
 	IDPrefix = "resp_ha"
 

@@ -68,14 +68,20 @@ func parseRequest(body []byte) (*request, error) {
 		return nil, invalid("background is not supported on a route that stores responses")
 	case r.Conversation != nil:
 		return nil, invalid("conversation is not supported: use previous_response_id")
-	case r.Store && (len(r.User) > hastate.MaxTextBytes || strings.ContainsFunc(r.User, unicode.IsControl)):
+	case r.Store && !validUser(r.User):
 		return nil, invalid("user and safety_identifier must have at most %d bytes, and no control characters", hastate.MaxTextBytes)
 	}
 	return r, nil
 }
 
+func validUser(user string) bool {
+	return len(user) <= hastate.MaxTextBytes && !strings.ContainsFunc(user, unicode.IsControl)
+}
+
 // Turn is one request that creates a response.
 type Turn struct {
+	// remote is set in place of store at an application gate.
+	remote   Remote
 	store    *Store
 	owner    Caller
 	thread   string
@@ -93,6 +99,10 @@ func (s *Store) Begin(ctx context.Context, o Caller, body []byte) (*Turn, []byte
 	if err != nil {
 		return nil, nil, err
 	}
+	return s.begin(ctx, o, r)
+}
+
+func (s *Store) begin(ctx context.Context, o Caller, r *request) (_ *Turn, _ []byte, err error) {
 	if err := s.resolve(ctx, o, r); err != nil {
 		return nil, nil, err
 	}
@@ -187,18 +197,29 @@ func (t *Turn) Finish(ctx context.Context, response []byte) ([]byte, error) {
 		return nil, errMalformed
 	}
 	t.record.Response = response
+	if err := t.commit(ctx); err != nil {
+		return nil, err
+	}
+	return response, nil
+}
+
+func (t *Turn) commit(ctx context.Context) error {
+	if t.remote != nil {
+		_, err := t.remote(ctx, StepCommit, encode(remoteTurn{t.thread, t.previous, t.record}))
+		return err
+	}
 	item, conversation := encode(t.record), t.store.conversation(t.owner.Owner, t.thread, t.record.User)
 	if _, err := conversation.Append(ctx, item); err != nil {
-		return nil, err
+		return err
 	}
 	size := int64(len(item))
 	if t.record.Parent == "" {
 		size += threadCharge
 	} else if err := t.checkHistory(ctx, conversation); err != nil {
-		return nil, err
+		return err
 	}
 	t.store.account(t.owner.Owner).bytes.Add(size)
-	return response, nil
+	return nil
 }
 
 // Event returns the data of a stream's event as the client must get it. It commits before it returns the final one.

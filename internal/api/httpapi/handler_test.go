@@ -60,6 +60,8 @@ var withoutRoute = map[string]string{
 	pb.ClusterService_SaveSnapshot_FullMethodName:    "an archive is binary: use hactl snapshot save",
 	pb.ClusterService_RestoreSnapshot_FullMethodName: "an archive is binary: use hactl snapshot restore",
 	pb.BackupService_ReadBackup_FullMethodName:       "an archive is binary: use hactl backup",
+	pb.AppGateService_GetRoutes_FullMethodName:       "only hanode gate calls it",
+	pb.AppGateService_ReportAppGate_FullMethodName:   "only hanode gate calls it",
 	pb.SessionService_SharedWatch_FullMethodName:     "a bidirectional stream: use WatchSessions",
 	pb.SessionService_Pipeline_FullMethodName:        "a bidirectional stream: use the single writes or Batch",
 }

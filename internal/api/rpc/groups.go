@@ -19,6 +19,8 @@ import (
 func (c *Caller) checkGroup(group string) error {
 	if group = cmp.Or(group, hastate.DefaultGroup); c.who.InGroup(group) {
 		return nil
+	} else if len(c.who.Groups) == 0 {
+		return c.deny(nil, "may not use group %s, which has the stored prompts of all clients: that needs a certificate issued with --group %[1]s", group)
 	}
 	return c.deny(nil, "is limited to the groups %s, and may not use group %.128q", strings.Join(c.who.Groups, ", "), group)
 }
@@ -54,9 +56,9 @@ func (check ItemCheck) Allow(group string) error {
 	return check(group)
 }
 
-func (c *Caller) limited() bool { return c != nil && len(c.who.Groups) > 0 }
+func (c *Caller) limited() bool { return c != nil && c.who.Role == auth.App }
 
-// limitRequest holds a request to the caller's groups. A request of an unknown kind is denied.
+// limitRequest holds a request to the caller's groups. If it lists groups, a request of an unknown kind is denied.
 func (c *Caller) limitRequest(m *Method, req proto.Message) error {
 	if !c.limited() {
 		return nil
@@ -91,6 +93,9 @@ func (c *Caller) limitRequest(m *Method, req proto.Message) error {
 	case *pb.OpenClientRequest, *pb.CloseClientRequest, *pb.WhoAmIRequest:
 		return nil
 	}
+	if len(c.who.Groups) == 0 {
+		return nil
+	}
 	return c.deny(nil, "is limited to groups, and %s is not", shortName(m))
 }
 
@@ -108,7 +113,7 @@ func (c *Caller) tailorReply(reply any) {
 	case *pb.StatusResponse:
 		if c.who.Role == auth.App { // enough to find the leader, and to tell why there is none
 			r.Groups, r.Instances, r.Primaries, r.Drains, r.Standbys, r.Problems, r.Warnings = nil, nil, nil, nil, nil, nil, nil
-			r.ResumeSupport = nil
+			r.ResumeSupport, r.AppGates = nil, nil
 		} else if len(r.GetMembers()) > 0 && !c.s.cfg.Policy.AuthEnforced() {
 			r.Warnings = append(r.Warnings, c.s.roleWarning())
 		}

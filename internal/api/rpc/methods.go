@@ -65,7 +65,7 @@ type Method struct {
 	Leaderless bool
 }
 
-// everyone admits every role.
+// everyone admits every role but that of an application gate.
 var everyone = []auth.Role{auth.Reader, auth.App}
 
 // methods has one row for each method of the server. A method without a row is refused.
@@ -90,7 +90,7 @@ var methods = []Method{
 	write(pb.RecoveryService_Recover_FullMethodName, auth.Admin).within(archiveDeadline).leaderless(),
 
 	read(pb.AuditService_ListAudit_FullMethodName, auth.Admin),
-	read(pb.AuthService_WhoAmI_FullMethodName, auth.Reader, auth.App),
+	read(pb.AuthService_WhoAmI_FullMethodName, auth.Reader, auth.App, auth.Gate),
 	read(pb.AuthService_ListRevoked_FullMethodName, auth.Admin),
 	write(pb.AuthService_Enforce_FullMethodName, auth.Admin),
 	write(pb.AuthService_Revoke_FullMethodName, auth.Admin),
@@ -126,6 +126,9 @@ var methods = []Method{
 
 	write(pb.ErasureService_PurgeSessions_FullMethodName, auth.Operator).within(10 * time.Minute),
 	read(pb.ErasureService_GetErasure_FullMethodName, auth.Operator),
+
+	read(pb.AppGateService_GetRoutes_FullMethodName, auth.Gate),
+	read(pb.AppGateService_ReportAppGate_FullMethodName, auth.Gate), // its counts reach the log as this node's own
 
 	read(pb.SessionService_Get_FullMethodName, auth.App),
 	read(pb.SessionService_List_FullMethodName, auth.App),

@@ -194,7 +194,8 @@ func (p *Plan) Write() error {
 			return err
 		}
 	}
-	return nil
+	_, err = writeGateBundle(p.dir, p.Endpoints())
+	return err
 }
 
 // writeOperatorFiles writes the settings last. After that no key is created again, so the operator may move keys away.

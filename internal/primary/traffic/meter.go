@@ -40,11 +40,23 @@ func (m *Meter) Count(group string, outcome *pb.RequestCounts, firstToken time.D
 	if s.unix != now {
 		*s = second{unix: now}
 	}
-	add(&s.counts, outcome)
+	Add(&s.counts, outcome)
 	if firstToken > 0 {
 		s.firstTokens += firstToken
 		s.timed++
 	}
+	m.keep(group, outcome)
+}
+
+// Add records the requests of an application gate. They are not part of LastMinute.
+func (m *Meter) Add(group string, counts *pb.RequestCounts) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.keep(group, counts)
+}
+
+// keep adds to what Take returns. It needs mu.
+func (m *Meter) keep(group string, outcome *pb.RequestCounts) {
 	if m.unreported == nil {
 		m.unreported = map[string]*pb.RequestCounts{}
 	}
@@ -54,7 +66,7 @@ func (m *Meter) Count(group string, outcome *pb.RequestCounts, firstToken time.D
 		}
 		m.unreported[group] = &pb.RequestCounts{}
 	}
-	add(m.unreported[group], outcome)
+	Add(m.unreported[group], outcome)
 }
 
 // Begin counts a client request as in flight until End.
@@ -99,7 +111,7 @@ func (m *Meter) LastMinute() *pb.GateTraffic {
 	defer m.mu.Unlock()
 	for i := range m.recent {
 		if s := &m.recent[i]; s.unix <= now && now-s.unix < int64(len(m.recent)) {
-			add(&sum.counts, &s.counts)
+			Add(&sum.counts, &s.counts)
 			sum.firstTokens += s.firstTokens
 			sum.timed += s.timed
 		}
@@ -124,7 +136,8 @@ func (m *Meter) Server(group string) *Server {
 	return m.servers[group]
 }
 
-func add(sum, more *pb.RequestCounts) {
+// Add adds more to sum.
+func Add(sum, more *pb.RequestCounts) {
 	sum.Served += more.GetServed()
 	sum.Saved += more.GetSaved()
 	sum.Failed += more.GetFailed()

@@ -30,10 +30,12 @@ const (
 	App Role = "app"
 	// Reader reads status and history, but no session values.
 	Reader Role = "reader"
+	// Gate is an application gate. It reads routes and reports its request counts, and nothing else.
+	Gate Role = "gate"
 )
 
 // Roles lists the roles that a certificate can have.
-func Roles() []Role { return []Role{Node, Admin, Operator, App, Reader} }
+func Roles() []Role { return []Role{Node, Admin, Operator, App, Reader, Gate} }
 
 // Includes reports whether r has all rights of other. Node includes Admin, Admin includes all
 // other roles, and Operator includes Reader.
@@ -45,7 +47,7 @@ func (r Role) Includes(other Role) bool {
 		return other != Node
 	case Operator:
 		return other == Operator || other == Reader
-	case App, Reader:
+	case App, Reader, Gate:
 		return other == r
 	case NoRole:
 	}
@@ -55,7 +57,7 @@ func (r Role) Includes(other Role) bool {
 // ParseRole returns the role with the given name.
 func ParseRole(name string) (Role, error) {
 	if !slices.Contains(Roles(), Role(name)) {
-		return NoRole, fmt.Errorf("unknown role %q: use node, admin, operator, app or reader", name)
+		return NoRole, fmt.Errorf("unknown role %q: use node, admin, operator, app, reader or gate", name)
 	}
 	return Role(name), nil
 }

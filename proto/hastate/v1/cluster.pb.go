@@ -499,6 +499,8 @@ type StatusResponse struct {
 	FailingPrimaries map[string]string `protobuf:"bytes,41,rep,name=failing_primaries,json=failingPrimaries,proto3" json:"failing_primaries,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// One for each checked chat server, sorted by group and node ID. It needs ask_others.
 	ResumeSupport []*ResumeSupport `protobuf:"bytes,45,rep,name=resume_support,json=resumeSupport,proto3" json:"resume_support,omitempty"`
+	// The application gates that have reported in the last seconds, sorted by name. The whole list needs ask_others.
+	AppGates      []*AppGateStatus `protobuf:"bytes,60,rep,name=app_gates,json=appGates,proto3" json:"app_gates,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -725,6 +727,13 @@ func (x *StatusResponse) GetFailingPrimaries() map[string]string {
 func (x *StatusResponse) GetResumeSupport() []*ResumeSupport {
 	if x != nil {
 		return x.ResumeSupport
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetAppGates() []*AppGateStatus {
+	if x != nil {
+		return x.AppGates
 	}
 	return nil
 }
@@ -1956,6 +1965,112 @@ func (x *GateStatus) GetTraffic() *GateTraffic {
 	return nil
 }
 
+// AppGateStatus describes an application gate: a "hanode gate" process, which is not a member.
+type AppGateStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A random ID that changes when the process restarts.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The gate chooses its name, which is its host name by default.
+	Name    string       `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Version string       `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
+	Traffic *GateTraffic `protobuf:"bytes,4,opt,name=traffic,proto3" json:"traffic,omitempty"`
+	// The IP address from which it reports.
+	Address string `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`
+	// What to revoke. It is empty without TLS.
+	CertificateId            string `protobuf:"bytes,6,opt,name=certificate_id,json=certificateId,proto3" json:"certificate_id,omitempty"`
+	CertificateExpiresUnixMs int64  `protobuf:"varint,7,opt,name=certificate_expires_unix_ms,json=certificateExpiresUnixMs,proto3" json:"certificate_expires_unix_ms,omitempty"`
+	// The age of its last report.
+	ReportedAgoMs uint64 `protobuf:"varint,8,opt,name=reported_ago_ms,json=reportedAgoMs,proto3" json:"reported_ago_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AppGateStatus) Reset() {
+	*x = AppGateStatus{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AppGateStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AppGateStatus) ProtoMessage() {}
+
+func (x *AppGateStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AppGateStatus.ProtoReflect.Descriptor instead.
+func (*AppGateStatus) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *AppGateStatus) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *AppGateStatus) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *AppGateStatus) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *AppGateStatus) GetTraffic() *GateTraffic {
+	if x != nil {
+		return x.Traffic
+	}
+	return nil
+}
+
+func (x *AppGateStatus) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *AppGateStatus) GetCertificateId() string {
+	if x != nil {
+		return x.CertificateId
+	}
+	return ""
+}
+
+func (x *AppGateStatus) GetCertificateExpiresUnixMs() int64 {
+	if x != nil {
+		return x.CertificateExpiresUnixMs
+	}
+	return 0
+}
+
+func (x *AppGateStatus) GetReportedAgoMs() uint64 {
+	if x != nil {
+		return x.ReportedAgoMs
+	}
+	return 0
+}
+
 // GateTraffic describes the client requests that ended at a gate in the last minute.
 type GateTraffic struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -1968,7 +2083,7 @@ type GateTraffic struct {
 
 func (x *GateTraffic) Reset() {
 	*x = GateTraffic{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1980,7 +2095,7 @@ func (x *GateTraffic) String() string {
 func (*GateTraffic) ProtoMessage() {}
 
 func (x *GateTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1993,7 +2108,7 @@ func (x *GateTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateTraffic.ProtoReflect.Descriptor instead.
 func (*GateTraffic) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GateTraffic) GetRequests() *RequestCounts {
@@ -2048,7 +2163,8 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"ask_others\x18\x02 \x01(\bR\taskOthers\x12\x1f\n" +
 	"\vonly_leader\x18\x03 \x01(\bR\n" +
-	"onlyLeader\"\xfb\t\n" +
+	"onlyLeader\"\xb3\n" +
+	"\n" +
 	"\x0eStatusResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -2081,7 +2197,8 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\breplicas\x18\x1c \x03(\v2\x16.hastate.v1.ReplicaLagR\breplicas\x12,\n" +
 	"\x05gates\x18( \x03(\v2\x16.hastate.v1.GateStatusR\x05gates\x12]\n" +
 	"\x11failing_primaries\x18) \x03(\v20.hastate.v1.StatusResponse.FailingPrimariesEntryR\x10failingPrimaries\x12@\n" +
-	"\x0eresume_support\x18- \x03(\v2\x19.hastate.v1.ResumeSupportR\rresumeSupport\x1aC\n" +
+	"\x0eresume_support\x18- \x03(\v2\x19.hastate.v1.ResumeSupportR\rresumeSupport\x126\n" +
+	"\tapp_gates\x18< \x03(\v2\x19.hastate.v1.AppGateStatusR\bappGates\x1aC\n" +
 	"\x15FailingPrimariesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x88\x01\n" +
@@ -2164,7 +2281,16 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"GateStatus\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x10\n" +
 	"\x03url\x18\x02 \x01(\tR\x03url\x121\n" +
-	"\atraffic\x18\x03 \x01(\v2\x17.hastate.v1.GateTrafficR\atraffic\"j\n" +
+	"\atraffic\x18\x03 \x01(\v2\x17.hastate.v1.GateTrafficR\atraffic\"\xa8\x02\n" +
+	"\rAppGateStatus\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\tR\aversion\x121\n" +
+	"\atraffic\x18\x04 \x01(\v2\x17.hastate.v1.GateTrafficR\atraffic\x12\x18\n" +
+	"\aaddress\x18\x05 \x01(\tR\aaddress\x12%\n" +
+	"\x0ecertificate_id\x18\x06 \x01(\tR\rcertificateId\x12=\n" +
+	"\x1bcertificate_expires_unix_ms\x18\a \x01(\x03R\x18certificateExpiresUnixMs\x12&\n" +
+	"\x0freported_ago_ms\x18\b \x01(\x04R\rreportedAgoMs\"j\n" +
 	"\vGateTraffic\x125\n" +
 	"\brequests\x18\x01 \x01(\v2\x19.hastate.v1.RequestCountsR\brequests\x12$\n" +
 	"\x0efirst_token_ms\x18\x02 \x01(\x04R\ffirstTokenMs*Y\n" +
@@ -2199,7 +2325,7 @@ func file_hastate_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_hastate_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                    // 0: hastate.v1.MemberRole
 	(*UpgradeClusterRequest)(nil),      // 1: hastate.v1.UpgradeClusterRequest
@@ -2230,75 +2356,78 @@ var file_hastate_v1_cluster_proto_goTypes = []any{
 	(*RestoreSnapshotRequest)(nil),     // 26: hastate.v1.RestoreSnapshotRequest
 	(*RestoreSnapshotResponse)(nil),    // 27: hastate.v1.RestoreSnapshotResponse
 	(*GateStatus)(nil),                 // 28: hastate.v1.GateStatus
-	(*GateTraffic)(nil),                // 29: hastate.v1.GateTraffic
-	nil,                                // 30: hastate.v1.FeatureLevels.MembersEntry
-	nil,                                // 31: hastate.v1.StatusResponse.FailingPrimariesEntry
-	nil,                                // 32: hastate.v1.Standbys.ModesEntry
-	(*ReplyHeader)(nil),                // 33: hastate.v1.ReplyHeader
-	(*Group)(nil),                      // 34: hastate.v1.Group
-	(*Instance)(nil),                   // 35: hastate.v1.Instance
-	(*Primary)(nil),                    // 36: hastate.v1.Primary
-	(*Drain)(nil),                      // 37: hastate.v1.Drain
-	(ReadLevel)(0),                     // 38: hastate.v1.ReadLevel
-	(*RequestCounts)(nil),              // 39: hastate.v1.RequestCounts
+	(*AppGateStatus)(nil),              // 29: hastate.v1.AppGateStatus
+	(*GateTraffic)(nil),                // 30: hastate.v1.GateTraffic
+	nil,                                // 31: hastate.v1.FeatureLevels.MembersEntry
+	nil,                                // 32: hastate.v1.StatusResponse.FailingPrimariesEntry
+	nil,                                // 33: hastate.v1.Standbys.ModesEntry
+	(*ReplyHeader)(nil),                // 34: hastate.v1.ReplyHeader
+	(*Group)(nil),                      // 35: hastate.v1.Group
+	(*Instance)(nil),                   // 36: hastate.v1.Instance
+	(*Primary)(nil),                    // 37: hastate.v1.Primary
+	(*Drain)(nil),                      // 38: hastate.v1.Drain
+	(ReadLevel)(0),                     // 39: hastate.v1.ReadLevel
+	(*RequestCounts)(nil),              // 40: hastate.v1.RequestCounts
 }
 var file_hastate_v1_cluster_proto_depIdxs = []int32{
-	33, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
-	30, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
+	34, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
+	31, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
 	0,  // 2: hastate.v1.Member.role:type_name -> hastate.v1.MemberRole
-	33, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
+	34, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 4: hastate.v1.StatusResponse.members:type_name -> hastate.v1.Member
-	34, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
-	35, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
-	36, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
-	37, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
+	35, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
+	36, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
+	37, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
+	38, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
 	9,  // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
 	10, // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
 	3,  // 11: hastate.v1.StatusResponse.feature_levels:type_name -> hastate.v1.FeatureLevels
 	8,  // 12: hastate.v1.StatusResponse.replicas:type_name -> hastate.v1.ReplicaLag
 	28, // 13: hastate.v1.StatusResponse.gates:type_name -> hastate.v1.GateStatus
-	31, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
+	32, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
 	7,  // 15: hastate.v1.StatusResponse.resume_support:type_name -> hastate.v1.ResumeSupport
-	11, // 16: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
-	32, // 17: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
-	38, // 18: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
-	33, // 19: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 20: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
-	33, // 21: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 22: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
-	33, // 23: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	33, // 24: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	33, // 25: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	33, // 26: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
-	38, // 27: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
-	33, // 28: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
-	29, // 29: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	39, // 30: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
-	5,  // 31: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
-	12, // 32: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
-	14, // 33: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
-	16, // 34: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
-	18, // 35: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
-	20, // 36: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
-	22, // 37: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
-	24, // 38: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
-	26, // 39: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
-	1,  // 40: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
-	6,  // 41: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
-	13, // 42: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
-	15, // 43: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
-	17, // 44: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
-	19, // 45: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
-	21, // 46: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
-	23, // 47: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
-	25, // 48: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
-	27, // 49: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
-	2,  // 50: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
-	41, // [41:51] is the sub-list for method output_type
-	31, // [31:41] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	29, // 16: hastate.v1.StatusResponse.app_gates:type_name -> hastate.v1.AppGateStatus
+	11, // 17: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
+	33, // 18: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
+	39, // 19: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
+	34, // 20: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 21: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
+	34, // 22: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 23: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
+	34, // 24: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	34, // 25: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	34, // 26: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	34, // 27: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
+	39, // 28: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
+	34, // 29: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
+	30, // 30: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
+	30, // 31: hastate.v1.AppGateStatus.traffic:type_name -> hastate.v1.GateTraffic
+	40, // 32: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
+	5,  // 33: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
+	12, // 34: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
+	14, // 35: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
+	16, // 36: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
+	18, // 37: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
+	20, // 38: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
+	22, // 39: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
+	24, // 40: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
+	26, // 41: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
+	1,  // 42: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
+	6,  // 43: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
+	13, // 44: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
+	15, // 45: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
+	17, // 46: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
+	19, // 47: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
+	21, // 48: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
+	23, // 49: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
+	25, // 50: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
+	27, // 51: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
+	2,  // 52: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
+	43, // [43:53] is the sub-list for method output_type
+	33, // [33:43] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_cluster_proto_init() }
@@ -2315,7 +2444,7 @@ func file_hastate_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_cluster_proto_rawDesc), len(file_hastate_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   32,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

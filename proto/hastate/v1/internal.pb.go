@@ -2811,6 +2811,8 @@ type DrainsResponse struct {
 	Members []*Member `protobuf:"bytes,31,rep,name=members,proto3" json:"members,omitempty"`
 	// Of the node's own model servers.
 	ResumeSupport []*ResumeSupport `protobuf:"bytes,35,rep,name=resume_support,json=resumeSupport,proto3" json:"resume_support,omitempty"`
+	// The application gates that report to this node.
+	AppGates      []*AppGateStatus `protobuf:"bytes,60,rep,name=app_gates,json=appGates,proto3" json:"app_gates,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2904,6 +2906,13 @@ func (x *DrainsResponse) GetMembers() []*Member {
 func (x *DrainsResponse) GetResumeSupport() []*ResumeSupport {
 	if x != nil {
 		return x.ResumeSupport
+	}
+	return nil
+}
+
+func (x *DrainsResponse) GetAppGates() []*AppGateStatus {
+	if x != nil {
+		return x.AppGates
 	}
 	return nil
 }
@@ -3411,7 +3420,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x06serves\x18\x01 \x01(\bR\x06serves\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"2\n" +
 	"\rDrainsRequest\x12!\n" +
-	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\"\x9c\x05\n" +
+	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\"\xd4\x05\n" +
 	"\x0eDrainsResponse\x12)\n" +
 	"\x06drains\x18\x01 \x03(\v2\x11.hastate.v1.DrainR\x06drains\x124\n" +
 	"\tcancelled\x18\x02 \x03(\v2\x16.hastate.v1.TransitionR\tcancelled\x12\x1a\n" +
@@ -3423,7 +3432,8 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\bwarnings\x18\x11 \x03(\tR\bwarnings\x121\n" +
 	"\atraffic\x18\x1e \x01(\v2\x17.hastate.v1.GateTrafficR\atraffic\x12,\n" +
 	"\amembers\x18\x1f \x03(\v2\x12.hastate.v1.MemberR\amembers\x12@\n" +
-	"\x0eresume_support\x18# \x03(\v2\x19.hastate.v1.ResumeSupportR\rresumeSupport\x1aZ\n" +
+	"\x0eresume_support\x18# \x03(\v2\x19.hastate.v1.ResumeSupportR\rresumeSupport\x126\n" +
+	"\tapp_gates\x18< \x03(\v2\x19.hastate.v1.AppGateStatusR\bappGates\x1aZ\n" +
 	"\x0fCandidatesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x121\n" +
 	"\x05value\x18\x02 \x01(\v2\x1b.hastate.v1.CanvassResponseR\x05value:\x028\x01\x1aD\n" +
@@ -3536,8 +3546,9 @@ var file_hastate_v1_internal_proto_goTypes = []any{
 	(*GateTraffic)(nil),             // 51: hastate.v1.GateTraffic
 	(*Member)(nil),                  // 52: hastate.v1.Member
 	(*ResumeSupport)(nil),           // 53: hastate.v1.ResumeSupport
-	(*Command)(nil),                 // 54: hastate.v1.Command
-	(*Result)(nil),                  // 55: hastate.v1.Result
+	(*AppGateStatus)(nil),           // 54: hastate.v1.AppGateStatus
+	(*Command)(nil),                 // 55: hastate.v1.Command
+	(*Result)(nil),                  // 56: hastate.v1.Result
 }
 var file_hastate_v1_internal_proto_depIdxs = []int32{
 	0,  // 0: hastate.v1.RaftLog.type:type_name -> hastate.v1.RaftLogType
@@ -3571,50 +3582,51 @@ var file_hastate_v1_internal_proto_depIdxs = []int32{
 	51, // 28: hastate.v1.DrainsResponse.traffic:type_name -> hastate.v1.GateTraffic
 	52, // 29: hastate.v1.DrainsResponse.members:type_name -> hastate.v1.Member
 	53, // 30: hastate.v1.DrainsResponse.resume_support:type_name -> hastate.v1.ResumeSupport
-	54, // 31: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
-	55, // 32: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
-	28, // 33: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
-	5,  // 34: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
-	3,  // 35: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
-	7,  // 36: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
-	9,  // 37: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
-	11, // 38: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
-	13, // 39: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
-	15, // 40: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
-	18, // 41: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
-	21, // 42: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
-	23, // 43: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
-	25, // 44: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
-	27, // 45: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
-	29, // 46: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
-	31, // 47: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
-	33, // 48: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
-	35, // 49: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
-	37, // 50: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
-	39, // 51: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
-	6,  // 52: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
-	4,  // 53: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
-	8,  // 54: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
-	10, // 55: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
-	12, // 56: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
-	14, // 57: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
-	17, // 58: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
-	20, // 59: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
-	22, // 60: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
-	24, // 61: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
-	26, // 62: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
-	28, // 63: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
-	30, // 64: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
-	32, // 65: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
-	34, // 66: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
-	36, // 67: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
-	38, // 68: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
-	40, // 69: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
-	52, // [52:70] is the sub-list for method output_type
-	34, // [34:52] is the sub-list for method input_type
-	34, // [34:34] is the sub-list for extension type_name
-	34, // [34:34] is the sub-list for extension extendee
-	0,  // [0:34] is the sub-list for field type_name
+	54, // 31: hastate.v1.DrainsResponse.app_gates:type_name -> hastate.v1.AppGateStatus
+	55, // 32: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
+	56, // 33: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
+	28, // 34: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
+	5,  // 35: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
+	3,  // 36: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
+	7,  // 37: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
+	9,  // 38: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
+	11, // 39: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
+	13, // 40: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
+	15, // 41: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
+	18, // 42: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
+	21, // 43: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
+	23, // 44: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
+	25, // 45: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
+	27, // 46: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
+	29, // 47: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
+	31, // 48: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
+	33, // 49: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
+	35, // 50: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
+	37, // 51: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
+	39, // 52: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
+	6,  // 53: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
+	4,  // 54: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
+	8,  // 55: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
+	10, // 56: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
+	12, // 57: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
+	14, // 58: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
+	17, // 59: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
+	20, // 60: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
+	22, // 61: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
+	24, // 62: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
+	26, // 63: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
+	28, // 64: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
+	30, // 65: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
+	32, // 66: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
+	34, // 67: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
+	36, // 68: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
+	38, // 69: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
+	40, // 70: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
+	53, // [53:71] is the sub-list for method output_type
+	35, // [35:53] is the sub-list for method input_type
+	35, // [35:35] is the sub-list for extension type_name
+	35, // [35:35] is the sub-list for extension extendee
+	0,  // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_internal_proto_init() }

@@ -92,7 +92,7 @@ class StatusRequest(_message.Message):
     def __init__(self, with_hash: _Optional[bool] = ..., ask_others: _Optional[bool] = ..., only_leader: _Optional[bool] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("header", "raft_state", "leader_id", "leader_address", "last_log_index", "commit_index", "applied_index", "leader_contact_ms", "state_hash", "members", "groups", "instances", "primaries", "version", "uptime_ms", "profile", "problems", "hash_index", "leader_known", "drains", "quorum", "standbys", "feature_levels", "warnings", "replicas", "gates", "failing_primaries", "resume_support")
+    __slots__ = ("header", "raft_state", "leader_id", "leader_address", "last_log_index", "commit_index", "applied_index", "leader_contact_ms", "state_hash", "members", "groups", "instances", "primaries", "version", "uptime_ms", "profile", "problems", "hash_index", "leader_known", "drains", "quorum", "standbys", "feature_levels", "warnings", "replicas", "gates", "failing_primaries", "resume_support", "app_gates")
     class FailingPrimariesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -128,6 +128,7 @@ class StatusResponse(_message.Message):
     GATES_FIELD_NUMBER: _ClassVar[int]
     FAILING_PRIMARIES_FIELD_NUMBER: _ClassVar[int]
     RESUME_SUPPORT_FIELD_NUMBER: _ClassVar[int]
+    APP_GATES_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ReplyHeader
     raft_state: str
     leader_id: str
@@ -156,7 +157,8 @@ class StatusResponse(_message.Message):
     gates: _containers.RepeatedCompositeFieldContainer[GateStatus]
     failing_primaries: _containers.ScalarMap[str, str]
     resume_support: _containers.RepeatedCompositeFieldContainer[ResumeSupport]
-    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., raft_state: _Optional[str] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., last_log_index: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., leader_contact_ms: _Optional[int] = ..., state_hash: _Optional[str] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[_group_pb2.Group, _Mapping]]] = ..., instances: _Optional[_Iterable[_Union[_group_pb2.Instance, _Mapping]]] = ..., primaries: _Optional[_Iterable[_Union[_group_pb2.Primary, _Mapping]]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., profile: _Optional[str] = ..., problems: _Optional[_Iterable[str]] = ..., hash_index: _Optional[int] = ..., leader_known: _Optional[bool] = ..., drains: _Optional[_Iterable[_Union[_group_pb2.Drain, _Mapping]]] = ..., quorum: _Optional[_Union[Quorum, _Mapping]] = ..., standbys: _Optional[_Iterable[_Union[Standbys, _Mapping]]] = ..., feature_levels: _Optional[_Union[FeatureLevels, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., replicas: _Optional[_Iterable[_Union[ReplicaLag, _Mapping]]] = ..., gates: _Optional[_Iterable[_Union[GateStatus, _Mapping]]] = ..., failing_primaries: _Optional[_Mapping[str, str]] = ..., resume_support: _Optional[_Iterable[_Union[ResumeSupport, _Mapping]]] = ...) -> None: ...
+    app_gates: _containers.RepeatedCompositeFieldContainer[AppGateStatus]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., raft_state: _Optional[str] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., last_log_index: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., leader_contact_ms: _Optional[int] = ..., state_hash: _Optional[str] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[_group_pb2.Group, _Mapping]]] = ..., instances: _Optional[_Iterable[_Union[_group_pb2.Instance, _Mapping]]] = ..., primaries: _Optional[_Iterable[_Union[_group_pb2.Primary, _Mapping]]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., profile: _Optional[str] = ..., problems: _Optional[_Iterable[str]] = ..., hash_index: _Optional[int] = ..., leader_known: _Optional[bool] = ..., drains: _Optional[_Iterable[_Union[_group_pb2.Drain, _Mapping]]] = ..., quorum: _Optional[_Union[Quorum, _Mapping]] = ..., standbys: _Optional[_Iterable[_Union[Standbys, _Mapping]]] = ..., feature_levels: _Optional[_Union[FeatureLevels, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., replicas: _Optional[_Iterable[_Union[ReplicaLag, _Mapping]]] = ..., gates: _Optional[_Iterable[_Union[GateStatus, _Mapping]]] = ..., failing_primaries: _Optional[_Mapping[str, str]] = ..., resume_support: _Optional[_Iterable[_Union[ResumeSupport, _Mapping]]] = ..., app_gates: _Optional[_Iterable[_Union[AppGateStatus, _Mapping]]] = ...) -> None: ...
 
 class ResumeSupport(_message.Message):
     __slots__ = ("group", "node_id", "model", "verified", "detail")
@@ -352,6 +354,26 @@ class GateStatus(_message.Message):
     url: str
     traffic: GateTraffic
     def __init__(self, node_id: _Optional[str] = ..., url: _Optional[str] = ..., traffic: _Optional[_Union[GateTraffic, _Mapping]] = ...) -> None: ...
+
+class AppGateStatus(_message.Message):
+    __slots__ = ("id", "name", "version", "traffic", "address", "certificate_id", "certificate_expires_unix_ms", "reported_ago_ms")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    TRAFFIC_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    CERTIFICATE_ID_FIELD_NUMBER: _ClassVar[int]
+    CERTIFICATE_EXPIRES_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    REPORTED_AGO_MS_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    name: str
+    version: str
+    traffic: GateTraffic
+    address: str
+    certificate_id: str
+    certificate_expires_unix_ms: int
+    reported_ago_ms: int
+    def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., traffic: _Optional[_Union[GateTraffic, _Mapping]] = ..., address: _Optional[str] = ..., certificate_id: _Optional[str] = ..., certificate_expires_unix_ms: _Optional[int] = ..., reported_ago_ms: _Optional[int] = ...) -> None: ...
 
 class GateTraffic(_message.Message):
     __slots__ = ("requests", "first_token_ms")

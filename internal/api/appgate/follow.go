@@ -1,0 +1,236 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package appgate
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/sockets"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+const (
+	// watchers is how many members a gate polls at once, so that the loss of one delays no news.
+	watchers = 3
+	// pollTimeout is for one call of GetRoutes, and redial the pause after a failed one.
+	pollTimeout, redial = longPoll + 2*time.Second, 250 * time.Millisecond
+	// maxLeaderless is for how many polls a watcher stays with a member without a quorum, if there are others.
+	maxLeaderless = 3
+)
+
+// errRefused is wrapped by the errors of members that will respond in the same way again.
+var errRefused = errors.New("refused")
+
+// member is an address that the gate may poll.
+type member struct {
+	address string
+	// seed is set if it is from the bundle, and is therefore never forgotten.
+	seed, watched bool
+	tried         time.Time
+	// err is why the last watch ended, until another succeeds.
+	err error
+	// table and client are set while it responds. changed is when the table arrived.
+	table   *gate.AppTable
+	client  pb.AppGateServiceClient
+	changed time.Time
+}
+
+func (m *member) host() string {
+	host, _, _ := net.SplitHostPort(m.address)
+	return host
+}
+
+// follower keeps a gate's table current.
+type follower struct {
+	cfg  Config
+	gate *gate.AppGate
+	// giveUp ends a gate that cannot start.
+	giveUp context.CancelCauseFunc
+
+	// mu guards the fields below, and those of the members.
+	mu      sync.Mutex
+	members []*member
+	// source is the table whose settings are in use.
+	source *gate.AppTable
+}
+
+// learn replaces the members that are not from the bundle. It needs mu.
+func (f *follower) learn(addresses []string, seed bool) {
+	f.members = slices.DeleteFunc(f.members, func(m *member) bool { return !m.seed && !m.watched && !slices.Contains(addresses, m.address) })
+	for _, address := range addresses {
+		if !slices.ContainsFunc(f.members, func(m *member) bool { return m.address == address }) {
+			f.members = slices.Insert(f.members, rand.IntN(len(f.members)+1), &member{address: address, seed: seed}) //nolint:gosec // it spreads the gates
+		}
+	}
+}
+
+// take returns the member that was tried longest ago, preferably on a host that no watcher has, or nil.
+func (f *follower) take() *member {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	free := slices.DeleteFunc(slices.Clone(f.members), func(m *member) bool { return m.watched })
+	if len(free) == 0 {
+		return nil
+	}
+	shared := func(m *member) bool {
+		return slices.ContainsFunc(f.members, func(other *member) bool { return other.watched && other.host() == m.host() })
+	}
+	m := slices.MinFunc(free, func(a, b *member) int { return cmp.Or(compareBool(shared(a), shared(b)), a.tried.Compare(b.tried)) })
+	m.watched, m.tried = true, time.Now()
+	return m
+}
+
+func compareBool(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case a:
+		return 1
+	}
+	return -1
+}
+
+// run is one watcher.
+func (f *follower) run(ctx context.Context) {
+	for {
+		if m := f.take(); m != nil {
+			if err := f.watch(ctx, m); ctx.Err() == nil {
+				f.release(m, err)
+			}
+		}
+		if retry.Sleep(ctx, redial) != nil {
+			return
+		}
+	}
+}
+
+// watch polls a member until that fails, or another may know more.
+func (f *follower) watch(ctx context.Context, m *member) error {
+	conn, err := grpc.NewClient("passthrough:///"+m.address, grpc.WithTransportCredentials(f.cfg.Credentials), grpc.WithNoProxy(), sockets.GRPCDialer())
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close() }()
+	client, version := pb.NewAppGateServiceClient(conn), ""
+	for leaderless := 0; leaderless < maxLeaderless; {
+		poll, cancel := context.WithTimeout(ctx, pollTimeout)
+		res, err := client.GetRoutes(poll, &pb.GetRoutesRequest{KnownVersion: version})
+		if cancel(); err == nil && res.GetVersion() != version {
+			version, err = res.GetVersion(), f.update(m, client, res)
+		}
+		if err != nil {
+			return explain(err)
+		}
+		f.mu.Lock()
+		if leaderless++; m.table.Quorum || len(f.members) <= watchers {
+			leaderless = 0
+		}
+		f.mu.Unlock()
+	}
+	return nil
+}
+
+func explain(err error) error {
+	switch s := status.Convert(err); {
+	case s.Code() == codes.Unimplemented, s.Code() == codes.PermissionDenied && strings.Contains(s.Message(), `unknown role "gate"`):
+		return fmt.Errorf("%w: it runs hastate 0.3.0 or older, which does not support application gates: upgrade the cluster", errRefused)
+	case s.Code() == codes.PermissionDenied:
+		return fmt.Errorf("%w: %s", errRefused, s.Message())
+	case strings.Contains(s.Message(), "tls: ") || strings.Contains(s.Message(), "x509: "):
+		return fmt.Errorf("%w: TLS failed, so check that the bundle is this cluster's: %s", errRefused, s.Message())
+	default:
+		return errors.New(s.Message())
+	}
+}
+
+// update takes a member's new table.
+func (f *follower) update(m *member, client pb.AppGateServiceClient, res *pb.GetRoutesResponse) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.learn(res.GetMembers(), false)
+	table := &gate.AppTable{}
+	if len(res.GetTable()) == 0 {
+		return errors.New("it has no gate (--gate-listen)")
+	} else if err := json.Unmarshal(res.GetTable(), table); err != nil {
+		return fmt.Errorf("read its routes: %w", err)
+	}
+	if m.err != nil || f.source == nil {
+		f.cfg.Logger.Info("following a member", "member", m.address, "node", table.Node)
+	}
+	m.table, m.client, m.changed, m.err = table, client, time.Now(), nil
+	f.apply()
+	return nil
+}
+
+// release ends a watch. A gate that all members refuse at its start gives up.
+func (f *follower) release(m *member, err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if err != nil && (m.err == nil || errors.Is(err, errRefused) != errors.Is(m.err, errRefused)) {
+		f.cfg.Logger.Warn("cannot get routes from a member", "member", m.address, "error", err)
+	}
+	m.watched, m.table, m.client, m.err = false, nil, nil, err
+	f.apply()
+	if f.source == nil && errors.Is(err, errRefused) && !slices.ContainsFunc(f.members, func(m *member) bool { return m.err == nil }) {
+		f.giveUp(fmt.Errorf("member %s %w", m.address, err))
+	}
+}
+
+// responding returns the members that have a table, the best informed first. It needs mu.
+func (f *follower) responding() []*member {
+	epochs := func(m *member) (sum uint64) {
+		for _, g := range m.table.Groups {
+			sum += g.Primary.Epoch
+		}
+		return sum
+	}
+	members := slices.DeleteFunc(slices.Clone(f.members), func(m *member) bool { return m.table == nil })
+	// A member that hangs sends no news, so the latest change is from one that does not.
+	slices.SortFunc(members, func(a, b *member) int {
+		return cmp.Or(compareBool(b.table.Quorum, a.table.Quorum), cmp.Compare(epochs(b), epochs(a)), b.changed.Compare(a.changed))
+	})
+	return members
+}
+
+// apply gives the gate the best table. If no member responds, it keeps the last one. It needs mu.
+func (f *follower) apply() {
+	members := f.responding()
+	if len(members) == 0 {
+		return
+	}
+	table := *members[0].table
+	f.chooseSettings(members)
+	table.Settings = f.source.Settings
+	if err := f.gate.Follow(&table); err != nil {
+		f.cfg.Logger.Error("cannot use a member's gate settings: upgrade this gate", "node", f.source.Node, "error", err)
+	}
+}
+
+// chooseSettings keeps the settings while any member has them, so that a rolling change switches them
+// once. Members with a model server come first, because they check the requests.
+func (f *follower) chooseSettings(members []*member) {
+	if f.source != nil && f.source.HasServer || slices.ContainsFunc(members, func(m *member) bool { return m.table.HasServer }) {
+		members = slices.DeleteFunc(members, func(m *member) bool { return !m.table.HasServer })
+	}
+	same := slices.IndexFunc(members, func(m *member) bool { return f.source != nil && reflect.DeepEqual(m.table.Settings, f.source.Settings) })
+	if len(members) > 0 {
+		f.source = members[max(0, same)].table
+	}
+}

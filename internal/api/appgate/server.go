@@ -1,0 +1,186 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package appgate connects application gates, which "hanode gate" runs, to the members of a cluster. Server
+// is a member's side, and Run is the gate's.
+package appgate
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net"
+	"strconv"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/api/rpc"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/primary/traffic"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+const (
+	// longPoll is how long GetRoutes waits for a change, and tableAge how often it looks. A primary
+	// becomes overdue by the clock, so no event would do.
+	longPoll, tableAge = time.Second, 50 * time.Millisecond
+	// passLife is how long a gate can go on without reaching any member's API. It also bounds the
+	// passes of a certificate whose CA is no longer trusted.
+	passLife = 24 * time.Hour
+
+	// reportInterval is how often a gate reports, and listedFor how long it stays in status without that.
+	reportInterval, listedFor = 2 * time.Second, 10 * time.Second
+	// maxListed bounds the gates of one certificate that a member lists, and maxCount each count in a report.
+	maxListed, maxCount = 256, 1 << 24
+	maxText             = 128
+)
+
+// Server implements pb.AppGateServiceServer.
+type Server struct {
+	pb.UnimplementedAppGateServiceServer
+	// Table returns nil if the node has no gate. Members returns the addresses of all members.
+	Table   func() *gate.AppTable
+	Members func() []string
+	// Traffic gets the counts of the groups for which Exists is true.
+	Traffic *traffic.Meter
+	Exists  func(group string) bool
+
+	// mu guards the fields below.
+	mu     sync.Mutex
+	cached snapshot
+	// gates are the latest reports, by certificate and ID.
+	gates map[string]map[string]report
+}
+
+// snapshot is shared by all callers.
+type snapshot struct {
+	at      time.Time
+	table   *gate.AppTable
+	members []string
+	digest  string
+}
+
+type report struct {
+	at     time.Time
+	status *pb.AppGateStatus
+}
+
+func (s *Server) snapshot() snapshot {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if time.Since(s.cached.at) >= tableAge/2 {
+		s.cached = snapshot{at: time.Now(), table: s.Table(), members: s.Members()}
+		digest := sha256.New()
+		_ = json.NewEncoder(digest).Encode([]any{s.cached.table, s.cached.members}) // GetRoutes reports the error
+		s.cached.digest = fmt.Sprintf("%.16x", digest.Sum(nil))
+	}
+	return s.cached
+}
+
+// certificate returns the caller's certificate ID and when it expires. Both are zero without TLS.
+func certificate(ctx context.Context) (id string, expires time.Time) {
+	if c := rpc.CallerOf(ctx); c != nil && len(c.State.PeerCertificates) > 0 {
+		return c.Principal().CertID, c.State.PeerCertificates[0].NotAfter
+	}
+	return "", time.Time{}
+}
+
+// GetRoutes implements pb.AppGateServiceServer.
+func (s *Server) GetRoutes(ctx context.Context, req *pb.GetRoutesRequest) (*pb.GetRoutesResponse, error) {
+	id, notAfter := certificate(ctx)
+	expires := time.Now().Truncate(time.Hour).Add(passLife)
+	if id != "" && notAfter.Before(expires) {
+		expires = notAfter
+	}
+	var now snapshot
+	res := &pb.GetRoutesResponse{}
+	changed := retry.PollFor(ctx, longPoll, tableAge, func() bool {
+		now = s.snapshot()
+		res.Version = now.digest + "-" + strconv.FormatInt(expires.Unix(), 10) + id
+		return res.GetVersion() != req.GetKnownVersion()
+	})
+	if !changed {
+		return &pb.GetRoutesResponse{Version: req.GetKnownVersion()}, nil
+	}
+	var err error
+	if res.Members = now.members; now.table != nil {
+		res.Table, err = json.Marshal(now.table.WithPasses(id, expires))
+	}
+	return res, err
+}
+
+// ReportAppGate implements pb.AppGateServiceServer.
+func (s *Server) ReportAppGate(ctx context.Context, req *pb.ReportAppGateRequest) (*pb.ReportAppGateResponse, error) {
+	for _, c := range req.GetCounts() {
+		if max(c.GetServed(), c.GetFailed(), c.GetServerErrors()) > maxCount || c.GetSaved() > c.GetServed() {
+			return nil, fmt.Errorf("%w: a report has at most %d requests of each kind, and no more saved than served ones", hastate.ErrInvalid, maxCount)
+		}
+	}
+	for group, counts := range req.GetCounts() {
+		if s.Exists(group) {
+			s.Traffic.Add(group, counts)
+		}
+	}
+	said := req.GetGate()
+	status := &pb.AppGateStatus{
+		Id: input.Clean(said.GetId(), maxText), Name: input.Clean(said.GetName(), maxText), Version: input.Clean(said.GetVersion(), maxText),
+		Traffic: &pb.GateTraffic{FirstTokenMs: said.GetTraffic().GetFirstTokenMs(), Requests: &pb.RequestCounts{}},
+	}
+	traffic.Add(status.GetTraffic().GetRequests(), said.GetTraffic().GetRequests()) // without unknown fields, which could be large
+	if from, ok := peer.FromContext(ctx); ok {
+		status.Address, _, _ = net.SplitHostPort(from.Addr.String())
+	}
+	if id, expires := certificate(ctx); id != "" {
+		status.CertificateId, status.CertificateExpiresUnixMs = id, expires.UnixMilli()
+	}
+	s.record(status, req.GetStopped())
+	return &pb.ReportAppGateResponse{}, nil
+}
+
+func (s *Server) record(status *pb.AppGateStatus, stopped bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.expire()
+	if s.gates == nil {
+		s.gates = map[string]map[string]report{}
+	}
+	own := s.gates[status.GetCertificateId()]
+	if own == nil {
+		own = map[string]report{}
+		s.gates[status.GetCertificateId()] = own
+	}
+	if delete(own, status.GetId()); !stopped && len(own) < maxListed {
+		own[status.GetId()] = report{time.Now(), status}
+	}
+}
+
+// expire needs mu.
+func (s *Server) expire() {
+	maps.DeleteFunc(s.gates, func(_ string, own map[string]report) bool {
+		maps.DeleteFunc(own, func(_ string, r report) bool { return time.Since(r.at) > listedFor })
+		return len(own) == 0
+	})
+}
+
+// List returns the gates that report to this member, in no order.
+func (s *Server) List() (list []*pb.AppGateStatus) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.expire()
+	for _, own := range s.gates {
+		for _, r := range own {
+			status := proto.CloneOf(r.status)
+			status.ReportedAgoMs = clock.Millis(time.Since(r.at))
+			list = append(list, status)
+		}
+	}
+	return list
+}

@@ -1,0 +1,43 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package node
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/api/appgate"
+)
+
+// newAppGates returns the service that application gates call.
+func (n *Node) newAppGates() *appgate.Server {
+	return &appgate.Server{
+		Table: n.appTable, Members: n.memberAddresses, Traffic: &n.traffic,
+		Exists: func(group string) bool { _, ok := n.machine.Group(group); return ok },
+	}
+}
+
+// appTable returns what this node knows, also if that is only what it had on disk.
+func (n *Node) appTable() *gate.AppTable {
+	if n.gate == nil || n.gateReloader.Retiring() {
+		return nil
+	}
+	own := n.helloToMember().GetGate()
+	peers := map[string]gate.Peer{n.cfg.NodeID: {Address: own.GetAddress(), Pass: own.GetPass(), Certificate: string(own.GetCertificateSha256())}}
+	maps.Copy(peers, n.gates.all())
+	t := n.gateReloader.AppTable(n.routedGroups(), peers)
+	_, caughtUp := n.reads.FreshAsOf()
+	t.Quorum = t.Quorum && caughtUp
+	return t
+}
+
+func (n *Node) memberAddresses() (addresses []string) {
+	for _, m := range n.members.Members() {
+		if m.GetAddress() != "" {
+			addresses = append(addresses, m.GetAddress())
+		}
+	}
+	slices.Sort(addresses)
+	return addresses
+}
