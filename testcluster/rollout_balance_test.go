@@ -14,6 +14,7 @@ import (
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -126,6 +127,33 @@ func TestBalance_ErrorsOfTheFirstUpgradedServerRollBack(t *testing.T) {
 		})
 		if r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK || len(upgraded) != 1 || !strings.Contains(r.GetReason(), upgraded[0]+" failed") {
 			t.Errorf("after upgrading %v, the rollout is %v", upgraded, r)
+		}
+	})
+}
+
+func TestElection_PrefersTheLastPrimarysModel(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		all := map[string]*fake.Engine{}
+		c := New(t, Options{Configure: func(c *node.Config) {
+			model, priority := "chat", map[string]int32{"n1": 3, "n2": 2, "n3": 1}[c.NodeID]
+			if c.NodeID == "n2" {
+				model = "embed"
+			}
+			e := fake.New(fake.Config{Dialect: "vllm", Models: []string{model}})
+			if err := e.Start(); err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { e.Kill(); <-e.Done() })
+			<-e.Loaded()
+			all[c.NodeID], c.Gate.Listen = e, newAddress(t)
+			c.Instances[0] = node.InstanceConfig{Address: strings.TrimPrefix(e.URL(), "http://"), Tags: &pb.InstanceTags{Priority: priority}, Attach: instance.Config{Kind: "vllm", Target: e.URL()}}
+		}})
+		epoch := makePrimary(t, c, c.Member("n1"))
+		c.expectLeaseLoss()
+		all["n1"].Kill()
+		if next, _ := c.WaitPrimary(epoch); next.ID == "n2" {
+			t.Error("the server of another model took over")
 		}
 	})
 }

@@ -88,6 +88,8 @@ type Config struct {
 	// LoggedBy is by when, on the wall clock of a leader, an entry was in the log that this node found there when it was started;
 	// the zero time: it came later, or nothing is known. nil: it never is.
 	LoggedBy func(index uint64) time.Time
+	// LastModel returns the name of the model with which a group was last served, or "". It may be nil.
+	LastModel func(group string) string
 	// OffSite returns the off-site replicas; nil: there are none.
 	OffSite  func() eligibility.OffSite
 	Proposer Proposer

@@ -130,6 +130,7 @@ func (c *Coordinator) elect(ctx context.Context, g *pb.Group, ch choice) (uint64
 	ranked, refusals := c.rank(g, candidates, ch)
 	if ch.first == "" {
 		demoteFailedGrants(ranked, c.cfg.State.History(g.GetName(), grantHistory))
+		c.preferLastModel(g, ranked)
 	}
 	for _, cand := range ranked {
 		to, number, err := c.ask(ctx, g, cand, ch)
@@ -328,6 +329,7 @@ func (c *Coordinator) rank(g *pb.Group, candidates []election.Candidate, ch choi
 		}
 	}
 	ranked = election.PutLast(ranked, ch.last)
+	c.preferLastModel(g, ranked)
 	i := slices.IndexFunc(ranked, func(cand election.Candidate) bool {
 		return cand.NodeID == ch.first && cand.State == pb.InstanceState_INSTANCE_STATE_READY
 	})

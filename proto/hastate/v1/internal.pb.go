@@ -2063,8 +2063,8 @@ type CanvassResponse struct {
 	Tags *InstanceTags `protobuf:"bytes,7,opt,name=tags,proto3" json:"tags,omitempty"`
 	// The node would refuse a nomination or cannot serve: see unwilling_reason.
 	Unwilling bool `protobuf:"varint,8,opt,name=unwilling,proto3" json:"unwilling,omitempty"`
-	// Requests that the instance got as the primary through the gate beside it since
-	// count_since, and how many of them it failed.
+	// Requests that the instance got through its gate since count_since, as the primary or
+	// as a member of a balanced pool, and how many of them it failed.
 	Requests uint64 `protobuf:"varint,9,opt,name=requests,proto3" json:"requests,omitempty"`
 	Failed   uint64 `protobuf:"varint,10,opt,name=failed,proto3" json:"failed,omitempty"`
 	// How long ago the trouble began over which the node gives up its lease; 0: it does not.
