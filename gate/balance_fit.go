@@ -72,7 +72,17 @@ func (p *pool) fitting(x *exchange, all []balance.Server) []balance.Server {
 	if version := p.upgraded.Get(x.balanced.key); version != "" {
 		prefer(func(s balance.Server) bool { return s.Incoming && p.version(s.Node) == version })
 	}
+	if x.Generates && twoVersions(all) {
+		// All gates agree on a conversation's first choice, and a rollout upgrades that server once.
+		incoming := balance.First(all, x.balanced.key).Incoming
+		prefer(func(s balance.Server) bool { return s.Incoming == incoming })
+	}
 	return all
+}
+
+// twoVersions reports whether a rollout has reached some of the servers, but not all.
+func twoVersions(all []balance.Server) bool {
+	return slices.ContainsFunc(all, func(s balance.Server) bool { return s.Incoming != all[0].Incoming })
 }
 
 // needsOneVersion reports whether a client may compare a request's result with others, as with vectors and scores.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -152,6 +153,33 @@ func TestFit_BothVersionsServe(t *testing.T) {
 	}
 	if stayed == 0 {
 		t.Error("no conversation has moved to the new version")
+	}
+}
+
+// A gate that has never seen a conversation must keep it on the version that another gate has given it.
+func TestFit_AllGatesGiveAConversationTheSameVersion(t *testing.T) {
+	fresh := func() *pool { return &pool{cfg: &Config{}} }
+	pool := []balance.Server{{Node: "n1"}, {Node: "n2"}, {Node: "n3"}, {Node: "n4"}}
+	for _, mode := range []Balance{BalanceSpread, BalanceSpill} {
+		upgraded := map[byte]bool{}
+		for step := range len(pool) + 1 {
+			for i := range pool {
+				pool[i].Weight, pool[i].Incoming = 1, i >= len(pool)-step
+			}
+			for conversation := range byte(64) {
+				x := &exchange{}
+				x.Balance, x.Generates, x.fallback, x.balanced = mode, true, &fallbackState{}, &balanceState{key: balance.Key{conversation}}
+				servers := fresh().candidates(x, slices.Clone(pool))
+				if twoVersions(servers) || upgraded[conversation] && !servers[0].Incoming {
+					t.Fatalf("%s, step %d: conversation %d may go to %v", mode, step, conversation, servers)
+				} else if servers[0].Incoming {
+					upgraded[conversation] = true
+				}
+			}
+			if share := 64 * step / len(pool); len(upgraded) < share-12 || len(upgraded) > share+12 {
+				t.Errorf("%s, step %d: %d of 64 conversations have the new version", mode, step, len(upgraded))
+			}
+		}
 	}
 }
 

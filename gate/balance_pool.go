@@ -24,7 +24,7 @@ const (
 	// that has had no request for idleInterval slows down to that while the reports do not change.
 	queuedInterval, reportInterval, idleInterval = 50 * time.Millisecond, 250 * time.Millisecond, 5 * time.Second
 	// A gate that sends no report within silenceTime is avoided, and its requests are raced. After
-	// reportTimeout it gets no requests until it does.
+	// reportTimeout it gets no requests until it does, and its requests go first in the queue.
 	silenceTime, reportTimeout = 300 * time.Millisecond, time.Second
 	// loadWindow is the time constant of a pool's average load.
 	loadWindow = 30 * time.Second
@@ -92,6 +92,11 @@ func (p *pool) report(node string) balance.Report {
 // silent reports whether another node's gate is late with its report.
 func (p *pool) silent(node string) bool {
 	return p.gates.Silent(node, p.group, cmp.Or(p.cfg.probeTimeout, silenceTime))
+}
+
+// lost reports whether another node's gate has failed to send its report.
+func (p *pool) lost(node string) bool {
+	return p.gates.Silent(node, p.group, max(reportTimeout, p.cfg.probeTimeout))
 }
 
 // servers returns the members that accept requests, in priority order. It leaves out silent ones,

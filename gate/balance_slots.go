@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/servers"
 )
 
@@ -42,12 +43,21 @@ func (b *localServer) status() InstanceStatus {
 type slots struct {
 	// withdrawn counts the calls of Withdraw that are in effect.
 	withdrawn atomic.Int64
+	// probeWanted wakes probeLoad.
+	probeWanted chan struct{}
 
 	// mu guards the fields below, and serializes admissions.
 	mu       sync.Mutex
 	meter    balance.Meter
 	overflow balance.Overflow
 	window   balance.Window
+}
+
+func newSlots(in Instance) slots {
+	if in.Capacity > 0 || servers.Of(in.Kind).Capacity.LoadPath == "" {
+		return slots{}
+	}
+	return slots{probeWanted: make(chan struct{}, 1), window: balance.SlowStart()}
 }
 
 // awaitBalanced waits until the server has no balanced attempts.
@@ -124,7 +134,10 @@ func (b *localServer) observe(now time.Time) {
 	status := b.status()
 	b.slots.mu.Lock()
 	defer b.slots.mu.Unlock()
-	b.slots.window.Observe(now, status.Running, status.Queued, b.count().Load())
+	count := b.count()
+	if b.slots.window.Observe(now, status.Running, status.Queued, count.Load()); count.Slots > 0 && b.slots.window.WantsProbe(count.Load()) {
+		retry.Wake(b.slots.probeWanted)
+	}
 }
 
 // admits reports whether the server has room for a request. It needs slots.mu.
@@ -149,6 +162,7 @@ func (b *localServer) takeSlot(x *exchange) *failure {
 		return refuseAs(refusedFull, reasonFull)
 	}
 	b.attempts.Add(x.attempt)
+	s.window.Admit()
 	s.mu.Unlock()
 	b.observe(time.Now())
 	if x.balanced.began = time.Now(); capacity > 0 && running >= capacity {

@@ -3,8 +3,11 @@
 package gate
 
 import (
+	"context"
 	"fmt"
+	"io"
 	"net/http"
+	"sync/atomic"
 	"testing"
 )
 
@@ -36,6 +39,51 @@ func TestCapacity_ByServerKind(t *testing.T) {
 				b.detectCapacity(t.Context(), sideChannel{through: g.instances.http1, address: b.Address, header: http.Header{}, limit: bufferBytes})
 				return int64(b.capacity())
 			}, int64(c.want)))
+		})
+	}
+}
+
+func TestCapacity_TheFirstBurstWaitsAtTheGate(t *testing.T) {
+	t.Parallel()
+	const capacity, burst = 20, 60
+	for name, c := range map[string]struct {
+		kind, path, format string
+		// most is how many requests may reach the server.
+		most int64
+	}{
+		"vLLM":       {"vllm", "/metrics", "vllm:num_requests_running{engine=\"0\"} %d.0\nvllm:num_requests_waiting{engine=\"0\"} %d.0\n", capacity * 3 / 2},
+		"SGLang":     {"sglang", "/v1/loads", `{"loads":[{"num_running_reqs":%d,"num_waiting_reqs":%d}]}`, capacity * 3 / 2},
+		"no metrics": {"vllm", "/metrics", "other{running=\"%d\"} %d\n", burst},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var arrived atomic.Int64
+			server, w := http.NewServeMux(), newWorld(t)
+			server.HandleFunc(c.path, func(w http.ResponseWriter, _ *http.Request) {
+				n := arrived.Load()
+				fmt.Fprintf(w, c.format, min(n, capacity), max(0, n-capacity))
+			})
+			server.HandleFunc("/v1/embeddings", func(_ http.ResponseWriter, r *http.Request) {
+				_, _ = io.Copy(io.Discard, r.Body)
+				arrived.Add(1)
+				<-r.Context().Done()
+			})
+			n := w.add("n1", server, func(cfg *Config) { cfg.Balance, cfg.Instances[0].Kind = BalanceSpread, c.kind })
+			w.serve(n, 7)
+			ctx, leave := context.WithCancel(t.Context())
+			clients := &fullPool{t: t, responses: make(chan *http.Response, burst)}
+			defer clients.clients.Wait()
+			defer leave()
+			for range burst {
+				clients.send(ctx, n, "", "{}")
+			}
+			until(t, func() error {
+				got, queued := arrived.Load(), int64(n.gate.pools["default"].queue.length())
+				if got+queued < burst || got <= capacity || got > c.most || c.most == burst && queued > 0 {
+					return fmt.Errorf("%d requests are at the server, and %d at the gate", got, queued)
+				}
+				return nil
+			})
 		})
 	}
 }

@@ -104,7 +104,7 @@ func New(cfg Config) (*Gate, error) {
 		roles: make(chan struct{}),
 	}
 	for _, in := range cfg.Instances {
-		g.local[in.Group] = &localServer{Instance: in, attempts: &g.attempts, aborts: aborts.New(in.Kind), capacityWanted: make(chan struct{}, 1)}
+		g.local[in.Group] = &localServer{Instance: in, attempts: &g.attempts, aborts: aborts.New(in.Kind), capacityWanted: make(chan struct{}, 1), slots: newSlots(in)}
 	}
 	g.admission, g.external, g.urlWarning.Interval = newAdmission(&g.cfg.Settings), newURLTransport(), warnEvery
 	g.prefills.byKey = map[prefillKey]*prefillProbe{}
@@ -166,6 +166,7 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 	wait.Go(func() { g.reloadKeys(ctx) })
 	for _, b := range g.local {
 		wait.Go(func() { g.watchCapacity(ctx, b) })
+		wait.Go(func() { b.probeLoad(ctx, g.instances.http1) })
 	}
 	g.server.BaseContext = func(net.Listener) context.Context { return ctx } // connections that were taken over, too
 	defer g.instances.close()

@@ -94,11 +94,16 @@ func (g *Gate) next(x *exchange, out *http.Request) (target, *failure) {
 			g.metrics.rejections.WithLabelValues(x.label(), "queue").Inc()
 			return target{}, err
 		case server.Node != "":
-			x.place = place{pool: p, node: server.Node}
-			x.balanced.limit, x.balanced.choice, x.balanced.waited = server.Bound(), choiceQueued, true
-			return g.assign(x, server.Node, p.candidates(x, p.servers())), nil
+			return p.occupy(g, x, server), nil
 		}
 	}
+}
+
+// occupy takes the place that await has returned.
+func (p *pool) occupy(g *Gate, x *exchange, server balance.Server) target {
+	x.place = place{pool: p, node: server.Node}
+	x.balanced.limit, x.balanced.choice, x.balanced.waited = server.Bound(), choiceQueued, true
+	return g.assign(x, server.Node, p.candidates(x, p.servers()))
 }
 
 // await queues a request, and returns the server that has a place for it. There is none if the
@@ -109,7 +114,7 @@ func (p *pool) await(x *exchange, out *http.Request) (balance.Server, *failure) 
 		t.home = servers[0].Node
 	}
 	refused := x.balanced.waited // it has had its turn, and reports must first catch up
-	p.enqueue(t, x.queueKey(out, p.cfg), refused || x.retries > 0 || x.stream != nil)
+	p.enqueue(t, x.queueKey(out, p.cfg), refused || x.retries > 0 || x.stream != nil || x.owner != nil)
 	if !refused {
 		p.dispatch()
 	}
@@ -209,9 +214,8 @@ func (p *pool) grant(servers []balance.Server, open func(balance.Server) bool) b
 	return true
 }
 
-// hasRoom reports whether a responsive server has a free place that no request waits for.
+// hasRoom reports whether one of the servers has a free place that no request waits for.
 func (p *pool) hasRoom(servers []balance.Server) bool {
-	servers = slices.DeleteFunc(slices.Clone(servers), func(s balance.Server) bool { return p.silent(s.Node) })
 	p.queue.mu.Lock()
 	defer p.queue.mu.Unlock()
 	return p.queue.waiting.Len() == 0 && slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Bound() == 0 || s.Running < s.Bound() })

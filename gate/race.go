@@ -40,6 +40,8 @@ type rival struct {
 	first        *liveAttempt
 	waitingSince int64
 	stream       *resumable
+	// mayWait is set if it waits for a place at the front of the queue, and not only takes a free one.
+	mayWait bool
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -94,12 +96,18 @@ func (x *exchange) stalled(a *liveAttempt, since int64) bool {
 	return a == x.attempt && a.Active() && since != 0 && a.WaitingSince() == since && reading
 }
 
-// newRival returns a rival for a stalled attempt, or nil if it may have none now.
-func newRival(a *liveAttempt, now time.Time) *rival {
+// newRival returns a rival for a stalled attempt, or nil if it may have none now. A stream that has all
+// of its output needs none, and its attempt is canceled: the gate writes the closing events itself.
+func newRival(a *liveAttempt, now time.Time, mayWait bool) *rival {
 	x, since := a.Request, a.WaitingSince()
 	s, unlock := x.lockWithStream()
 	defer unlock()
 	if x.rival != nil || x.races >= maxRaces || now.Before(x.nextRace) || !x.stalled(a, since) {
+		return nil
+	}
+	if s != nil && s.stream.Finished() {
+		s.active = false
+		a.Cancel(errMoved)
 		return nil
 	}
 	placed := *x.balanced
@@ -112,7 +120,7 @@ func newRival(a *liveAttempt, now time.Time) *rival {
 	if s != nil {
 		y.stream = &resumable{g: s.g, x: y, request: s.request, stream: s.stream.Fork(), model: s.model}
 	}
-	r := &rival{x: y, first: a, waitingSince: since, stream: s, won: make(chan struct{}), lost: make(chan struct{})}
+	r := &rival{x: y, first: a, waitingSince: since, stream: s, mayWait: mayWait, won: make(chan struct{}), lost: make(chan struct{})}
 	r.ctx, r.cancel = context.WithCancel(x.out.Context())
 	x.rival, x.nextRace = r, now.Add(raceRetry)
 	return r
@@ -146,8 +154,8 @@ func (r *rival) run(g *Gate) {
 	close(r.lost)
 }
 
-// send reports whether a server has taken the request, or it must not be tried again. A rival uses
-// only free capacity, so that an overloaded pool gets no extra load.
+// send reports whether a server has taken the request, or it must not be tried again. A rival needs a
+// place like any request, so that an overloaded pool gets no extra load.
 func (r *rival) send(g *Gate) (sent bool) {
 	defer func() { // as net/http does for a handler
 		if p := recover(); p != nil {
@@ -155,13 +163,23 @@ func (r *rival) send(g *Gate) (sent bool) {
 			sent, r.failure = true, &failure{final: true}
 		}
 	}()
-	y, p := r.x, g.pools[r.x.Group]
+	y, p, out := r.x, g.pools[r.x.Group], r.x.out.WithContext(r.ctx)
 	for {
 		t, ok := g.chooseBalanced(y)
-		if !ok || p.silent(t.node) || !p.tryPlace(y, t) {
+		if !ok || p.silent(t.node) {
 			return false
 		}
-		_, f := g.try(y, t, y.out.WithContext(r.ctx)) //nolint:bodyclose // it is in y.prefetched
+		if !p.tryPlace(y, t) {
+			if !r.mayWait {
+				return false
+			}
+			server, _ := p.await(y, out) // the queue never refuses it
+			if server.Node == "" {
+				return false
+			}
+			t = p.occupy(g, y, server)
+		}
+		_, f := g.try(y, t, out) //nolint:bodyclose // it is in y.prefetched
 		if f == nil || f.started || f.final {
 			r.failure = f
 			return true

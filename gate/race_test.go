@@ -151,6 +151,50 @@ func TestRace_AStreamContinuesOnTheSecondServer(t *testing.T) {
 	}
 }
 
+func TestRace_ARequestOnALostHostGoesFirstInTheQueue(t *testing.T) {
+	t.Parallel()
+	first, second := newManual("n1"), newManual("n2")
+	s := newStalling(t, first, second)
+	queued := func() int64 { return int64(s.entry.gate.pools["default"].queue.length()) }
+	client := visit(t, s.entry)
+	client.send(request("POST", chatPath, "{}"))
+	<-first.arrived
+	visit(t, s.entry).send(request("POST", chatPath, "{}"))
+	<-second.arrived
+	visit(t, s.entry).send(request("POST", chatPath, "{}"))
+	until(t, equals("queued", queued, 1))
+	s.stall()
+	until(t, equals("queued", queued, 2))
+	if len(first.canceled) > 0 {
+		t.Fatal("the first attempt was canceled")
+	}
+	second.respond <- struct{}{}
+	<-second.arrived
+	second.respond <- struct{}{}
+	client.receives("POST", "n2")
+}
+
+func TestRace_AFinishedStreamDoesNotWaitForASilentHost(t *testing.T) {
+	t.Parallel()
+	sent := make(chan struct{})
+	s := newStalling(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if body, _ := io.ReadAll(r.Body); !strings.Contains(string(body), "finish me") {
+			return
+		}
+		w.Header().Set("Content-Type", "text/event-stream")
+		_, _ = io.WriteString(w, `data: {"id":"a","choices":[{"index":0,"delta":{"content":"done"},"finish_reason":"stop"}]}`+"\n\n")
+		_ = http.NewResponseController(w).Flush()
+		close(sent)
+		<-r.Context().Done()
+	}), http.NotFoundHandler())
+	go func() { <-sent; s.stalled.Lock() }()
+	s.thaw = sync.OnceFunc(s.stalled.Unlock)
+	_, got := ask(t, s.entry, "POST", chatPath, `{"stream":true,"messages":[{"role":"user","content":"finish me"}]}`)
+	if !strings.Contains(got, `"done"`) || !strings.HasSuffix(got, "data: [DONE]\n\n") {
+		t.Errorf("got %q", got)
+	}
+}
+
 // awaitProbes waits until the gate knows what the servers of its streams can continue.
 func (n *node) awaitProbes(ctx context.Context) error {
 	c := &n.gate.prefills

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
+	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
@@ -162,13 +163,15 @@ func (w *watcher) checkMember(p *pool, server attempts.Server, running []*liveAt
 	}
 	switch others := p.servers(); {
 	case silent:
-		room := p.hasRoom(others)
+		others = slices.DeleteFunc(others, func(s balance.Server) bool { return p.silent(s.Node) })
+		mayWait := len(others) > 0 && p.lost(server.Node)
+		room := mayWait || p.hasRoom(others)
 		e := event{Event: attempts.Silent, alternative: func(*exchange) bool { return room }}
 		for _, a := range running {
 			if !a.Waited(now, silenceTime) || g.attempts.apply(a, e) != attempts.Race {
 				continue
 			}
-			if r := newRival(a, now); r != nil {
+			if r := newRival(a, now, mayWait); r != nil {
 				w.rivals.Go(func() { r.run(g) })
 			}
 		}

@@ -16,13 +16,38 @@ type Capacity struct {
 	Read func(gjson.Result) int64
 	// Fixed is set if the server has that many slots. Others may run out of KV cache below their limit.
 	Fixed bool
+	// LoadPath is where a server whose capacity shows only in its queue reports its current requests.
+	// ReadLoad reads that response. Both are negative if it has no counts.
+	LoadPath string
+	ReadLoad func(response []byte) (running, queued int)
+}
+
+var (
+	vllmCapacity   = Capacity{LoadPath: "/metrics", ReadLoad: vllmLoad}
+	sglangCapacity = Capacity{Paths: []string{"/server_info", "/get_server_info"}, Read: sglangLimit, LoadPath: "/v1/loads", ReadLoad: sglangLoad}
+)
+
+func vllmLoad(metrics []byte) (running, queued int) {
+	// The brace keeps vllm:num_requests_waiting_by_reason out.
+	return int(SumMetric(metrics, "vllm:num_requests_running{", "")), int(SumMetric(metrics, "vllm:num_requests_waiting{", ""))
+}
+
+func sglangLoad(response []byte) (running, queued int) {
+	workers := gjson.GetBytes(response, "loads").Array()
+	if len(workers) == 0 {
+		return -1, -1
+	}
+	for _, worker := range workers {
+		running, queued = running+int(worker.Get("num_running_reqs").Int()), queued+int(worker.Get("num_waiting_reqs").Int())
+	}
+	return running, queued
 }
 
 func field(name string) func(gjson.Result) int64 {
 	return func(info gjson.Result) int64 { return info.Get(name).Int() }
 }
 
-func sglangCapacity(info gjson.Result) int64 {
+func sglangLimit(info gjson.Result) int64 {
 	limit := info.Get("max_running_requests").Int()
 	if limit == 0 { // SGLang then derives a limit in the thousands, which says nothing about its capacity
 		return 0

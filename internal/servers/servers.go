@@ -78,7 +78,7 @@ const (
 var table = []Kind{
 	{
 		Name: "vllm", OpenAI: true, Owners: []string{"vllm", "vllm-frontend-rs"}, HiddenAborts: vllmAborts,
-		StoreVariable: "VLLM_ENABLE_RESPONSES_API_STORE",
+		StoreVariable: "VLLM_ENABLE_RESPONSES_API_STORE", Capacity: vllmCapacity,
 		Init: Init{
 			ProbePath: chatPath, LoopbackFlag: "--host",
 			Launchers: []string{"vllm serve", "vllm.entrypoints.openai.api_server"}, AbortFlag: []string{"--shutdown-timeout", "5"},
@@ -86,7 +86,7 @@ var table = []Kind{
 	},
 	{
 		Name: "sglang", OpenAI: true, Owners: []string{"sglang"}, HidesSleep: true, HiddenAborts: sglangAborts,
-		Capacity: Capacity{Paths: []string{"/server_info", "/get_server_info"}, Read: sglangCapacity},
+		Capacity: sglangCapacity,
 		Init: Init{
 			ProbePath: chatPath, MetricsFlag: "--enable-metrics",
 			Launchers: []string{"sglang serve", "sglang.launch_server"}, AbortFlag: []string{"--enable-metrics"},

@@ -3,15 +3,14 @@
 package aborts
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"net/http"
-	"strconv"
 	"sync/atomic"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/servers"
 )
 
 const (
@@ -76,8 +75,8 @@ func (d *Detector) scrape(ctx context.Context, get Get, last *reading) *reading 
 		r.timeouts = last.timeouts + 1
 	}
 	if err == nil && status == http.StatusOK {
-		r.counts = sum(metrics, d.server.Enabled, "") >= 0
-		r.aborted, r.finished = max(sum(metrics, d.server.Aborted, d.server.AbortedLabel), 0), sum(metrics, d.server.Finished, "")
+		r.counts = servers.SumMetric(metrics, d.server.Enabled, "") >= 0
+		r.aborted, r.finished = max(servers.SumMetric(metrics, d.server.Aborted, d.server.AbortedLabel), 0), servers.SumMetric(metrics, d.server.Finished, "")
 	}
 	return r
 }
@@ -108,18 +107,4 @@ func isGone(err error) bool {
 		Timeout() bool
 	}](err)
 	return err != nil && (!ok || !timeout.Timeout())
-}
-
-// sum adds up the samples whose name starts with prefix and that have a label, or returns -1 if there is none.
-func sum(metrics []byte, prefix, label string) float64 {
-	total := -1.0
-	for line := range bytes.Lines(metrics) {
-		if !bytes.HasPrefix(line, []byte(prefix)) || !bytes.Contains(line, []byte(label)) {
-			continue
-		}
-		if value, err := strconv.ParseFloat(string(bytes.TrimSpace(line[bytes.LastIndexByte(line, ' ')+1:])), 64); err == nil && value >= 0 { // a gauge may be NaN
-			total = max(total, 0) + value
-		}
-	}
-	return total
 }

@@ -63,13 +63,18 @@ func (s Server) penalized(value float64) float64 {
 type Key = [sha256.Size]byte
 
 // Spread sorts servers by weighted rendezvous hashing. Removing one keeps the order of the others.
-func Spread(servers []Server, key Key) {
+func Spread(servers []Server, key Key) { slices.SortFunc(servers, byPreference(key)) }
+
+// First returns the server that Spread would put first. There must be one.
+func First(servers []Server, key Key) Server { return slices.MinFunc(servers, byPreference(key)) }
+
+func byPreference(key Key) func(a, b Server) int {
 	score := func(s Server) float64 {
 		sum := sha256.Sum256(append(key[:], s.Node...))
 		uniform := (float64(binary.BigEndian.Uint32(sum[:])) + 0.5) / (1 << 32)
 		return -math.Log(uniform) / s.penalized(s.Weight)
 	}
-	slices.SortFunc(servers, func(a, b Server) int { return cmp.Compare(score(a), score(b)) })
+	return func(a, b Server) int { return cmp.Compare(score(a), score(b)) }
 }
 
 // Spill keeps the order of servers, but puts the degraded ones last.

@@ -4,38 +4,92 @@ package balance
 
 import "time"
 
-// windowSample is the time between two samples of a Window. It exceeds the default interval of health checks.
-const windowSample = 600 * time.Millisecond
+const (
+	// windowSample is the time between two samples of a Window. It exceeds the default interval of health checks.
+	windowSample = 600 * time.Millisecond
+	// initialWindow is where a slow start begins.
+	initialWindow = 16
+)
 
 // Window finds how many requests keep a server full whose capacity shows only in its queue. It aims
 // for a short queue at the server, because without one it could not tell that the server is full.
 // The caller synchronizes it.
 type Window struct {
-	// Size is 0 until the server has been full.
+	// Size is 0 while there is no limit. The zero Window has none until the server has been full.
 	Size int
 
-	sampled time.Time
-	// running and queued are those of the last sample, and peak is the highest load since.
-	running, queued, peak int
+	// probed is set if the caller calls Probe, and wasFull once the server has been full.
+	probed, wasFull bool
+	// settled is set from when the server is full until it takes more requests.
+	settled bool
+	// lastProbe is more current than a health check.
+	lastProbe, last reading
+	// peak is the highest load since the last sample, and admitted counts the requests since then.
+	peak, admitted int
 }
 
-// Observe takes what the server last reported, and the number of requests that gates have sent to it.
+// reading is what a server has reported.
+type reading struct {
+	at              time.Time
+	running, queued int
+}
+
+// enough is the size that gives the server a short queue.
+func (r reading) enough() int { return r.running + max(1, r.running/16) }
+
+// SlowStart returns a window that starts small, and grows as fast as Probe shows that the server runs
+// its requests. So even the first burst waits at the gates.
+func SlowStart() Window { return Window{Size: initialWindow, probed: true} }
+
+// WantsProbe reports whether the window may be holding back requests that the server could run.
+func (w *Window) WantsProbe(load int) bool { return w.probed && !w.settled && load >= w.Size }
+
+// Admit counts a request that the server is sent.
+func (w *Window) Admit() { w.admitted++ }
+
+// Probe takes what the server reports right now.
+func (w *Window) Probe(now time.Time, running, queued int) {
+	w.lastProbe = reading{now, running, queued}
+	w.grow(w.lastProbe)
+}
+
+// grow keeps a window that has not settled ahead of the server.
+func (w *Window) grow(r reading) {
+	size := r.enough() // it may still be reading the prompts of a burst
+	if r.queued == 0 && (!w.wasFull || r.running >= w.Size) {
+		size = r.running + r.running/2
+	}
+	if w.probed && !w.settled && size > w.Size {
+		w.Size, w.last, w.peak, w.admitted = size, r, 0, 0
+	}
+}
+
+// Observe takes the result of the last health check, and the number of requests that gates have sent to the server.
 func (w *Window) Observe(now time.Time, running, queued, load int) {
-	elapsed := now.Sub(w.sampled)
+	r := reading{now, running, queued}
+	if now.Sub(w.lastProbe.at) < windowSample {
+		r.running, r.queued = w.lastProbe.running, w.lastProbe.queued
+	} else if !w.wasFull {
+		w.grow(r)
+	}
+	elapsed := now.Sub(w.last.at)
 	if w.peak = max(w.peak, load); elapsed < windowSample {
 		return
 	}
-	enough, hadQueue := running+max(1, running/16), w.queued > 0 && elapsed < 3*windowSample
-	switch {
-	case queued > 0 && hadQueue && running > 0 && running <= w.running:
-		w.Size = enough
+	switch hadQueue := w.last.queued > 0 && elapsed < 3*windowSample; {
+	case r.queued > 0 && hadQueue && r.running > 0 && r.running <= w.last.running:
+		w.Size, w.wasFull, w.settled = r.enough(), true, true
 	case w.Size == 0:
-	case queued > 0: // it may still be reading the prompts of a burst
-		w.Size = max(w.Size, enough)
-	case running >= w.Size, w.peak >= w.Size && !hadQueue:
-		w.Size = 2 * max(w.Size, running)
+	case r.queued > 0:
+		w.Size = max(w.Size, r.enough())
+	case r.running < w.Size && (w.peak < w.Size || hadQueue): // the window is not what limits the server
+	case w.probed && (r.running > w.Size/2 || w.admitted < 2*w.Size):
+		// It is nearly full, or its requests have not reached the scheduler yet. Probes will show if it has room.
+		w.Size, w.settled = max(w.Size, r.running)+max(1, w.Size/16), false
+	default: // short requests spend most of their time outside the scheduler
+		w.Size, w.settled = 2*max(w.Size, r.running), false
 	}
-	w.sampled, w.running, w.queued, w.peak = now, running, queued, load
+	w.last, w.peak, w.admitted = r, load, 0
 }
 
 // Bound is the number of requests above which further ones wait at their gates, or 0 if there is none.

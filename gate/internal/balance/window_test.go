@@ -40,11 +40,56 @@ func TestWindow_AServerThatStillAdmitsRequestsIsNotFull(t *testing.T) {
 	}
 }
 
+// The server's health checks lag by half a second, as they do by default.
+func TestWindow_SlowStartKeepsTheFirstBurstAtTheGates(t *testing.T) {
+	const step, lag = 50 * time.Millisecond, 10
+	for _, capacity := range []int{4, 16, 24, 100, 256} {
+		w, now := SlowStart(), time.Now()
+		var running, queued [lag]int
+		for i := range 200 {
+			load := min(3*capacity, w.Size)
+			if load > max(initialWindow, capacity+capacity/2) || i >= 10 && load < capacity || i >= 60 && load > capacity+max(1, capacity/16) {
+				t.Fatalf("capacity %d: %d requests are at the server after %v", capacity, load, time.Duration(i)*step)
+			}
+			now = now.Add(step)
+			w.Observe(now, running[i%lag], queued[i%lag], load)
+			running[i%lag], queued[i%lag] = min(load, capacity), max(0, load-capacity)
+			if w.WantsProbe(load) {
+				w.Probe(now, running[i%lag], queued[i%lag])
+			}
+		}
+		if w.WantsProbe(w.Size) {
+			t.Errorf("capacity %d: the probes do not end", capacity)
+		}
+	}
+}
+
+// A full server's queue is empty while the next requests are on their way.
+func TestWindow_GrowsLittleWhenAFullServerHasNoQueue(t *testing.T) {
+	w := Window{Size: 34, probed: true, wasFull: true, settled: true}
+	w.Observe(time.Now(), 31, 0, 34)
+	if w.Size != 36 || !w.WantsProbe(36) {
+		t.Errorf("%+v", w)
+	}
+}
+
 // Short requests spend most of their time outside the server's scheduler.
 func TestWindow_GrowsWhileTheServerHasNoQueue(t *testing.T) {
 	w, now := Window{Size: 4}, time.Now()
 	w.Observe(now, 1, 0, 4)
 	if w.Size != 8 {
 		t.Errorf("size %d", w.Size)
+	}
+}
+
+func TestWindow_DoublesForShortRequestsButNotForABusyFrontEnd(t *testing.T) {
+	for admitted, want := range map[int]int{initialWindow: initialWindow + 1, 100: 2 * initialWindow} {
+		w := SlowStart()
+		for range admitted {
+			w.Admit()
+		}
+		if w.Observe(time.Now(), 1, 0, initialWindow); w.Size != want {
+			t.Errorf("after %d requests: size %d, want %d", admitted, w.Size, want)
+		}
 	}
 }
