@@ -215,8 +215,13 @@ bench-fallback: ## time until a gate serves a new request after a host is lost o
 bench-saturation: ## do primaries keep their leases for an hour while processor and disk are busy? ARGS="-time 10m -timings lan,lan:2s"
 	@cd bench && go build -o ../bin/bench . && ../bin/bench saturate $(ARGS)
 
-bench-balance: ## a balanced route beside the primary alone and HAProxy; ARGS=-faults or ARGS="-llama-server /PATH/PROGRAM"
+bench-balance: ## a balanced route beside the primary alone and HAProxy; ARGS=-faults, ARGS="-overload -baseline /PATH/HANODE" or ARGS="-llama-server /PATH/PROGRAM"
 	@cd bench && go build -o ../bin/bench . && ../bin/bench balance $(ARGS)
+
+.PHONY: bench-balance-vllm
+bench-balance-vllm: ## the overload scene of bench-balance on real vLLM's scheduler; VLLM_ENV, ARGS="-baseline /PATH/HANODE"
+	@go build -o bin/ ./cmd/hanode && go build -C bench -o ../bin/bench . && env=$$($(call server_env,vllm,$(VLLM_ENV))) && \
+		$(SCRIPTED)/isolated.sh bin/bench balance -hanode bin/hanode -vllm-env "$$env" -scripted $(SCRIPTED) $(ARGS)
 
 bench-gate: ## what the gate costs, beside HAProxy and nginx; ARGS="-work small -clients 1 -repetitions 9"
 	@cd bench && go build -o ../bin/bench . && ../bin/bench gate $(ARGS)

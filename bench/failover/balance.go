@@ -47,6 +47,10 @@ type BalanceOptions struct {
 	HAProxy, LlamaServer string
 	// Faults counts failed requests during faults instead of measuring speed.
 	Faults bool
+	// Overload runs only the overload scene.
+	Overload bool
+	// VLLM, if not nil, replaces Options.Model with real vLLM, and implies Overload.
+	VLLM *ScriptedVLLM
 }
 
 // balanceRun is a cluster with HAProxy in front of the same servers.
@@ -78,18 +82,25 @@ func Balance(ctx context.Context, o Options, dir string, b BalanceOptions) (map[
 			}
 		}
 	}
+	kind, slots, promptTokens := "llamacpp", imitatedSlots, 1200
+	if b.VLLM != nil {
+		kind, slots, promptTokens = "vllm", vllmSlots, 60 // the scripted model has a token for each letter
+		server = func(h *host) []string { return b.VLLM.command(h, dir) }
+	}
 	g := gated{
 		routes: "[{path: /spread, strip_path: true, balance: spread}, {path: /always, strip_path: true, balance: spread, resume: always}, " +
-			"{path: /fair, strip_path: true, balance: spread, clients: {key: 'header:X-Client'}}]",
+			"{path: /fair, strip_path: true, balance: spread, client: {key: 'header:X-Client', concurrent: 1000}}]",
 		instance: func(c *cluster, h *host) []string {
 			return append([]string{
-				"--instance-kind", "llamacpp", "--instance-target", "http://" + h.web, "--instance-version", "chat:v1", "--",
+				"--instance-kind", kind, "--instance-target", "http://" + h.web, "--instance-version", "chat:v1", "--",
 				"sh", "-c", `echo $$ >"$0" && exec "$@"`, c.pidFile(h),
 			}, server(h)...)
 		},
 	}
 	return r.found, withGates(ctx, o, dir, g, func(c *cluster) (err error) {
-		r.cluster = c
+		if r.cluster = c; b.Overload || b.VLLM != nil {
+			return errors.Join(retry.Sleep(ctx, settleTime), r.overload(ctx, slots, promptTokens))
+		}
 		haproxy, err := r.startHAProxy(b.HAProxy)
 		if err != nil {
 			return err
@@ -106,14 +117,14 @@ func Balance(ctx context.Context, o Options, dir string, b BalanceOptions) (map[
 		if b.LlamaServer != "" {
 			return ctx.Err()
 		}
-		return r.overload(ctx)
+		return r.overload(ctx, slots, promptTokens)
 	})
 }
 
 func (r *balanceRun) record(name string, s Served) {
 	r.found[name] = s
-	fmt.Fprintf(r.o.Progress, "%-24s %5.1f requests/s, first token %4.0f ms, %d of %d later turns cached, %d of %d failed %s\n",
-		name, s.PerSecond, s.FirstTokenMs, s.CachedTurns, s.LaterTurns, s.Failed, s.Requests, s.FirstError)
+	fmt.Fprintf(r.o.Progress, "%-24s %5.1f requests/s, first token %4.0f ms (longest %4.0f), %d of %d later turns cached, %d of %d failed %s\n",
+		name, s.PerSecond, s.FirstTokenMs, s.LongestFirstTokenMs, s.CachedTurns, s.LaterTurns, s.Failed, s.Requests, s.FirstError)
 }
 
 func only(address string) func() string { return func() string { return "http://" + address } }

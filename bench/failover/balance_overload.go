@@ -4,6 +4,7 @@ package failover
 
 import (
 	"context"
+	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -14,19 +15,27 @@ import (
 const OverloadIdle, OverloadBatch, OverloadOther = "overload-idle", "overload-batch", "overload-other"
 
 const (
-	// poolSlots is the capacity of the three imitated servers.
-	poolSlots = 48
-	// The batch runs alone for overloadRamp, and then for overloadTime beside the other client.
-	overloadRamp, overloadTime = 3 * time.Second, 20 * time.Second
+	// imitatedSlots is the capacity of an imitated server.
+	imitatedSlots = 16
+	// The batch runs alone for overloadRamp, and then for overloadTime beside the other client. The ramp
+	// is shorter than a response, so the other client meets the pool's first overload.
+	overloadRamp, overloadTime = 500 * time.Millisecond, 20 * time.Second
 )
 
 // overload runs one client beside another's batch of three times the pool's capacity.
-func (r *balanceRun) overload(ctx context.Context) error {
-	other := workload{client: "other", conversations: 1, turns: 1, system: 200, first: 1000}
+func (r *balanceRun) overload(ctx context.Context, slots, promptTokens int) error {
+	other := workload{client: "other", conversations: 1, turns: 1, system: promptTokens / 6, first: promptTokens * 5 / 6}
 	batch := other
-	batch.client, batch.conversations = "batch", 3*poolSlots
+	batch.client, batch.conversations = "batch", 3*hosts*slots
+	// Short responses give more samples, and those of equal length would end in waves.
+	other.tokens = func() int { return 2 }
+	batch.tokens = func() int { return responseTokens + rand.N(responseTokens) } //nolint:gosec // not a secret
 	gates := r.gates("/fair")
-	r.record(OverloadIdle, other.run(ctx, gates, func(n int) bool { return n < 5 }))
+	for _, h := range r.hosts { // the first request of a server and of a gate is slow
+		other.run(ctx, only(h.web), func(n int) bool { return n < 1 })
+		other.run(ctx, only(h.role+"/fair"), func(n int) bool { return n < 1 })
+	}
+	r.record(OverloadIdle, other.run(ctx, gates, func(n int) bool { return n < 10 }))
 
 	end := time.Now().Add(overloadRamp + overloadTime)
 	running := func(int) bool { return time.Now().Before(end) }

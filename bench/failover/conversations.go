@@ -33,6 +33,8 @@ type workload struct {
 	conversations, turns int
 	// These are the tokens of the system prompt, of the first message and of each later one.
 	system, first, later int
+	// tokens returns the length of a response. If it is nil, that is responseTokens.
+	tokens func() int
 }
 
 // Served is what the clients of a workload saw.
@@ -42,7 +44,8 @@ type Served struct {
 	FirstError string  `json:"first_error,omitempty"`
 	PerSecond  float64 `json:"requests_per_second"`
 	// FirstTokenMs is the mean.
-	FirstTokenMs float64 `json:"first_token_ms"`
+	FirstTokenMs        float64 `json:"first_token_ms"`
+	LongestFirstTokenMs float64 `json:"longest_first_token_ms"`
 	// CachedTurns are the LaterTurns for which the server had 95% of the previous turn's prompt.
 	LaterTurns  int `json:"later_turns"`
 	CachedTurns int `json:"cached_turns"`
@@ -91,6 +94,7 @@ func (s *Served) add(t turnResult, previous int, err error) {
 		return
 	}
 	s.FirstTokenMs += (ms(t.firstToken) - s.FirstTokenMs) / float64(s.Requests-s.Failed)
+	s.LongestFirstTokenMs = max(s.LongestFirstTokenMs, ms(t.firstToken))
 	if previous > 0 {
 		if s.LaterTurns++; t.cached*100 >= previous*95 {
 			s.CachedTurns++
@@ -100,7 +104,11 @@ func (s *Served) add(t turnResult, previous int, err error) {
 
 // chat streams one turn, without retries.
 func (w workload) chat(ctx context.Context, web *http.Client, base string, id int, messages []front.Message) (t turnResult, err error) {
-	body, err := json.Marshal(map[string]any{"messages": messages, "max_tokens": responseTokens, "stream": true})
+	tokens := responseTokens
+	if w.tokens != nil {
+		tokens = w.tokens()
+	}
+	body, err := json.Marshal(map[string]any{"messages": messages, "max_tokens": tokens, "stream": true})
 	if err != nil {
 		return t, err
 	}

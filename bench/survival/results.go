@@ -21,8 +21,10 @@ type Result struct {
 	Failed  int `json:"failed"`
 	Retried int `json:"retried"`
 	// PauseMs is the longest time that a stream had no output.
-	PauseMs    float64 `json:"longest_pause_ms"`
-	FirstError string  `json:"first_error,omitempty"`
+	PauseMs float64 `json:"longest_pause_ms"`
+	// TextPauseMs leaves out the streams with a tool call, which resume: always buffers even without a fault.
+	TextPauseMs float64 `json:"longest_text_pause_ms"`
+	FirstError  string  `json:"first_error,omitempty"`
 }
 
 // Results may have several entries for a fault and setup.
@@ -61,7 +63,7 @@ func (all Results) Totals() (totals Results) {
 		}
 		t := &totals[i]
 		t.Requests, t.Failed, t.Retried = t.Requests+r.Requests, t.Failed+r.Failed, t.Retried+r.Retried
-		t.PauseMs, t.FirstError = max(t.PauseMs, r.PauseMs), cmp.Or(t.FirstError, r.FirstError)
+		t.PauseMs, t.TextPauseMs, t.FirstError = max(t.PauseMs, r.PauseMs), max(t.TextPauseMs, r.TextPauseMs), cmp.Or(t.FirstError, r.FirstError)
 	}
 	return totals
 }
@@ -97,7 +99,10 @@ func (all Results) WriteTable(w io.Writer) {
 			if r.Retried > 0 {
 				fmt.Fprintf(w, " %d retried,", r.Retried)
 			}
-			fmt.Fprintf(w, " %.1f s |", r.PauseMs/1000)
+			if fmt.Fprintf(w, " %.1f s", r.PauseMs/1000); r.TextPauseMs > 0 && r.PauseMs-r.TextPauseMs >= 500 {
+				fmt.Fprintf(w, " (text %.1f s)", r.TextPauseMs/1000)
+			}
+			fmt.Fprint(w, " |")
 		}
 		fmt.Fprintln(w)
 	}

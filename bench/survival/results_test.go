@@ -10,7 +10,7 @@ import (
 )
 
 const reports = `sending
-{"setup":"init","longest_pause_ms":1200}
+{"setup":"init","longest_pause_ms":1200,"longest_text_pause_ms":600}
 {"setup":"lone","failed":1,"first_error":"terminated","longest_pause_ms":5000}
 {"setup":"defaults","longest_pause_ms":2500}
 {"setup":"haproxy","retried":1,"longest_pause_ms":100}
@@ -24,7 +24,7 @@ func TestResults_TableAndChart(t *testing.T) {
 	all := slices.Concat(round, round)
 	var table strings.Builder
 	all.WriteTable(&table)
-	if want := "| Host hangs | 2 | 2 failed, 5.0 s | 0 failed, 2 retried, 0.1 s | 0 failed, 2.5 s | 0 failed, 1.2 s |\n"; !strings.HasSuffix(table.String(), want) {
+	if want := "| Host hangs | 2 | 2 failed, 5.0 s | 0 failed, 2 retried, 0.1 s | 0 failed, 2.5 s | 0 failed, 1.2 s (text 0.6 s) |\n"; !strings.HasSuffix(table.String(), want) {
 		t.Errorf("got\n%swant\n%s", &table, want)
 	}
 	var chart struct {

@@ -48,7 +48,8 @@ async function send(c, number, setup, url) {
     outcome = { failed: 1, first_error: `${c.api}, ${c.shape}: ${error.message}`.replace(/\s+/g, " ").slice(0, 400) };
   }
   output();
-  return { setup, started, api: c.api, shape: c.shape, attempts, longest_pause_ms: Math.round(pause), ...outcome };
+  const pauses = { longest_pause_ms: Math.round(pause), longest_text_pause_ms: c.tools ? 0 : Math.round(pause) };
+  return { setup, started, api: c.api, shape: c.shape, attempts, ...pauses, ...outcome };
 }
 
 const targets = process.argv.slice(2).map((target) => target.split("="));

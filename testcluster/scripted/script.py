@@ -21,7 +21,7 @@ ASSISTANT = "<|im_start|>assistant\n"
 END = "<|im_end|>"
 PASSAGES = ("text", "thought", "json", "arg", "intro")
 WORDS = 12
-STEP_SECONDS = 0.01
+STEP_SECONDS = float(os.environ.get("SCRIPT_STEP_SECONDS", "0.01"))
 
 
 def passage(word: str) -> str:

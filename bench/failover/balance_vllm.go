@@ -1,0 +1,82 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package failover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/hastate/hastate/internal/process/proc"
+)
+
+const (
+	// vllmSlots is vLLM's --max-num-seqs. The gates are not told.
+	vllmSlots = 20
+	// importTimeout allows for cold caches.
+	importTimeout = 10 * time.Minute
+)
+
+// ScriptedVLLM starts real vLLM servers whose tokens come from testcluster/scripted.
+type ScriptedVLLM struct {
+	python, rig, dir string
+	forks            *proc.Process
+}
+
+// StartScriptedVLLM imports vLLM once for all servers. env is a Python environment, rig the path of
+// testcluster/scripted, and dir an empty directory.
+func StartScriptedVLLM(ctx context.Context, env, rig, dir string) (_ *ScriptedVLLM, err error) {
+	v := &ScriptedVLLM{python: filepath.Join(env, "bin/python"), dir: dir}
+	if v.rig, err = filepath.Abs(rig); err != nil {
+		return nil, err
+	}
+	variables := []string{
+		"PYTHONPATH=" + v.rig, "PYTHONDONTWRITEBYTECODE=", "PYTHONWARNINGS=ignore", "HOME=" + dir, "TMPDIR=" + dir, "HF_HUB_OFFLINE=1",
+		"VLLM_NO_USAGE_STATS=1", "VLLM_HOST_IP=127.0.0.1", "VLLM_WORKER_MULTIPROC_METHOD=fork", "TOKENIZERS_PARALLELISM=false", "OMP_NUM_THREADS=1",
+		"SCRIPT_STEP_SECONDS=0.2", // so that the scheduler is the limit, and not the CPU
+	}
+	makeModel := exec.CommandContext(ctx, v.python, filepath.Join(v.rig, "make_model.py"), filepath.Join(dir, "model"))
+	makeModel.Env = append(os.Environ(), variables...)
+	if out, err := makeModel.CombinedOutput(); err != nil {
+		return nil, fmt.Errorf("write the scripted model: %w: %s", err, out)
+	}
+	args := []string{filepath.Join(v.rig, "forkserver.py"), "listen", filepath.Join(dir, "socket"), "scripted_vllm.launch"}
+	if v.forks, err = proc.Start(proc.Spec{Name: "fork server", Path: v.python, Env: variables, Args: args}); err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, importTimeout)
+	defer cancel()
+	err = poll(ctx, "the import of vLLM", func() error {
+		if !v.forks.Running() {
+			return fmt.Errorf("%w: %s", errGivenUp, v.forks.Tail())
+		} else if !strings.Contains(v.forks.Tail(), "listening") {
+			return errors.New(v.forks.Tail())
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, errors.Join(err, v.Stop())
+	}
+	return v, nil
+}
+
+// Stop ends the process that starts the servers.
+func (v *ScriptedVLLM) Stop() error { return v.forks.Kill() }
+
+// command starts a host's server.
+func (v *ScriptedVLLM) command(h *host, dir string) []string {
+	ip, port, _ := net.SplitHostPort(h.web) // start has joined them
+	return slices.Concat(
+		[]string{"env", "SCRIPT_DIR=" + dir, v.python, "-S", filepath.Join(v.rig, "forkserver.py"), "run", filepath.Join(v.dir, "socket")},
+		[]string{"serve", filepath.Join(v.dir, "model"), "--served-model-name", "{name}-{version}", "--host", ip, "--port", port},
+		[]string{"--enforce-eager", "--max-num-seqs", strconv.Itoa(vllmSlots), "--disable-uvicorn-access-log"},
+	)
+}
