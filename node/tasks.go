@@ -66,6 +66,7 @@ func (n *Node) addTasks() error {
 		Limit: n.slowDisk(), Latency: n.dir.Log.Latency, Leading: n.Leading, PossibleLeaders: n.consensus.PossibleLeaders, Transfer: n.members.Transfer, Logger: n.log,
 	}.Run)
 	add(tasks.NodeOptional, "remember the primaries' models", n.watchLastModels)
+	add(tasks.NodeOptional, "remove former instances", n.removeFormerInstances)
 	add(tasks.NodeOptional, "store audit entries", n.storeAudit)
 	if n.moved {
 		add(tasks.NodeOptional, "record the host", func(ctx context.Context) error { return n.dir.NotePlace(ctx, n.fingerprint(), n.opened) })

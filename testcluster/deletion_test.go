@@ -95,3 +95,25 @@ func TestDeleteGroup(t *testing.T) {
 		}
 	})
 }
+
+func TestFormerInstanceIsRemoved(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{})
+		recorded := func(want int) {
+			t.Helper()
+			wait.Until(t, Patience, func() error {
+				if all := c.Member("n1").Node().Machine().Instances(hastate.DefaultGroup); len(all) != want {
+					return fmt.Errorf("instances %v, want %d", all, want)
+				}
+				return nil
+			})
+		}
+		recorded(3)
+		third := c.Member("n3")
+		third.Stop()
+		third.Config().Instances[0].Group = "side"
+		third.Start()
+		recorded(2)
+	})
+}
