@@ -40,6 +40,7 @@ archives:
       - README.md
       - {src: bin/completions, dst: completions}
       - {src: deploy/packages/hanode.service, dst: systemd/hanode.service}
+      - {src: deploy/packages/hanode@.service, dst: systemd/hanode@.service}
       - {src: deploy/packages/hanode-nvidia.service, dst: systemd/hanode-nvidia.service}
       - {src: deploy/packages/gpu.conf, dst: systemd/gpu.conf}
       - {src: deploy/packages/docker.conf, dst: systemd/docker.conf}
@@ -63,6 +64,7 @@ nfpms:
     section: net
     contents:
       - {src: deploy/packages/hanode.service, dst: /usr/lib/systemd/system/hanode.service}
+      - {src: deploy/packages/hanode@.service, dst: /usr/lib/systemd/system/hanode@.service}
       - {src: deploy/packages/hanode-nvidia.service, dst: /usr/lib/systemd/system/hanode-nvidia.service}
       - {src: deploy/packages/gpu.conf, dst: /usr/share/hastate/gpu.conf}
       - {src: deploy/packages/docker.conf, dst: /usr/share/hastate/docker.conf}

@@ -4,34 +4,37 @@ package main
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate/instance/preset"
-	"github.com/hastate/hastate/internal/backup/backupstore"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/cluster/provision"
 )
 
 func (a *app) initCmd() *cobra.Command {
 	var r provision.Request
-	var credentials string
+	var dryRun bool
 	cmd := &cobra.Command{
-		Use:   "init --hosts A,B [--witness C] --preset PRESET --dir DIR [flags] [-- SERVER COMMAND]",
+		Use:   "init --dir DIR [--hosts A,B --witness C --preset PRESET [flags] -- SERVER COMMAND]",
 		Short: "Write the configuration and certificates of a production cluster, offline",
-		Long: `Write a directory for each host, an admin context and a client key, and print the next
-commands. The configuration has mutual TLS, and a protected HTTPS gate with API keys,
-resumed streams, balancing and cache warming. The hosts use ports 7001, 7101 and 8443.
+		Long: `Read DIR/fleet.yaml, which describes the hosts and the models. Write a directory for each
+host, an admin context and a client key, and print the next commands. The configuration
+has mutual TLS, and a protected HTTPS gate with API keys, resumed streams, balancing and
+cache warming. The context is named after DIR, or by --context.
 
-Run it again with the same --dir to add or replace a host. It reuses the settings of the
-first run and overwrites nothing. The context is named after DIR, or by --context.`,
-		Example: `  hactl init --hosts gpu1,gpu2 --witness small1 --preset vllm --dir prod \
+After a change to the file, run it again. It shows what changes, keeps edits that were
+made by hand in the hosts' directories, and prints the commands in a safe order.
+
+The flags are a shorthand. They write the file for one model with one server on each
+host, and later add or replace hosts in it.`,
+		Example: `  hactl init --dir prod
+  hactl init --hosts gpu1,gpu2 --witness small1 --preset vllm --dir prod \
     -- /opt/vllm/bin/vllm serve /srv/models/llama --host 127.0.0.1
   hactl init --dir prod --hosts gpu3 --replace gpu2`,
 		RunE: func(cmd *cobra.Command, command []string) error {
@@ -50,7 +53,7 @@ first run and overwrites nothing. The context is named after DIR, or by --contex
 			}
 			r.Command, r.Preset = command, input.Keyword(r.Preset, preset.Names()...)
 			r.Hosts, r.Witnesses = input.List(strings.Join(r.Hosts, ",")), input.List(strings.Join(r.Witnesses, ","))
-			return a.initCluster(r, credentials)
+			return a.initCluster(r, dryRun)
 		},
 	}
 	f := cmd.Flags()
@@ -65,34 +68,29 @@ first run and overwrites nothing. The context is named after DIR, or by --contex
 	f.StringVar(&r.VIP, "vip", "", "virtual IP `address` for clients, in the hosts' subnet; the hosts need keepalived and curl")
 	f.StringVar(&r.BackupTo, "backup-to", "", "`location` of hourly encrypted backups: s3://BUCKET/PREFIX, or a directory that all hosts mount")
 	f.StringVar(&r.S3Endpoint, "s3-endpoint", "", "`URL` of the S3 server (default: Amazon S3)")
-	f.StringVar(&credentials, "s3-credentials-file", "", "AWS credentials `file` for backups, copied to every host (default: the hosts' instance role)")
+	f.StringVar(&r.S3Credentials, "s3-credentials-file", "", "AWS credentials `file` for backups, copied to every host (default: the hosts' instance role)")
 	f.StringVar(&r.Replace, "replace", "", "`host` that leaves the cluster; its directory moves to DIR/replaced")
+	f.BoolVar(&dryRun, "dry-run", false, "show what would change, and write nothing")
 	return cmd
 }
 
-func (a *app) initCluster(r provision.Request, credentials string) error {
+func (a *app) initCluster(r provision.Request, dryRun bool) error {
 	cfg, err := loadConfig()
 	if err != nil {
 		return err
 	}
-	if credentials != "" {
-		if r.S3Credentials, err = os.ReadFile(credentials); err != nil {
-			return usageError{err}
-		}
-	}
 	plan, err := provision.NewPlan(r)
 	if err != nil {
-		return usageError{err}
-	}
-	if err := checkInitBackups(plan.Settings, credentials); err != nil {
 		return usageError{err}
 	}
 	name, err := cfg.addAdminContext(a.contextName, plan)
 	if err != nil {
 		return err
 	}
-	if err = plan.Write(); err == nil {
-		err = cfg.save()
+	if !dryRun {
+		if err = plan.Write(); err == nil {
+			err = cfg.save()
+		}
 	}
 	if err != nil {
 		return adviceError{err, "fix that, and run init again: it keeps what it has written"}
@@ -102,15 +100,22 @@ func (a *app) initCluster(r provision.Request, credentials string) error {
 	}
 	steps := nextSteps(plan, name)
 	if !a.forPeople() {
-		return a.printValue(map[string]any{"context": name, "url": plan.URL(), "hosts": plan.Hosts, "steps": steps}, nil)
+		return a.printValue(map[string]any{"context": name, "url": plan.URL(), "hosts": plan.Hosts, "steps": steps, "changes": append([]provision.Change{}, plan.Changes...)}, nil)
+	}
+	// Not a table, which would wrap the commands.
+	text := describeChanges(plan.Changes)
+	if dryRun {
+		_, err = fmt.Fprint(a.out, text, "Nothing was written. Run it without --dry-run to write that, and to get the commands.\n")
+		return err
 	}
 	secrets := plan.Path("ca.key")
 	if plan.BackupTo != "" {
 		secrets += " and " + plan.Path(provision.IdentityFile)
 	}
-	// Not a table, which would wrap the commands.
-	text := fmt.Sprintf("Hosts in %s: %d, of which %d new. The admin context is %s.\nKeep %s safe and off the hosts.\nClients use %s, with the API key in %s and the CA %s.\n",
-		r.Dir, len(plan.Hosts), len(plan.Added), name, secrets, plan.URL(), plan.Path(provision.ClientKeyFile), plan.Path("ca.pem"))
+	text += fmt.Sprintf("Hosts in %s: %d, of which %d new. The admin context is %s.\nKeep %s safe and off the hosts.\nClients use %s, with the API key in %s and the CA %s.\n",
+		r.Dir, len(plan.Hosts), len(plan.Added), name, secrets, plan.URL(), cmp.Or(plan.KeyFile, plan.Path(provision.FleetFile)), plan.Path("ca.pem"))
+	text += fmt.Sprintf("For a gate beside an application, copy %s to its host, run 'hanode gate %s' there, and use %s/v1.\n",
+		plan.Path(provision.GateBundleDir), provision.GateBundleDir, provision.GateBundleURL)
 	for _, step := range steps {
 		text += "\n" + step.Title + ":\n  " + strings.Join(step.Commands, "\n  ") + "\n"
 	}
@@ -118,19 +123,26 @@ func (a *app) initCluster(r provision.Request, credentials string) error {
 	return err
 }
 
-// checkInitBackups validates the backup settings without a connection to the store.
-func checkInitBackups(s provision.Settings, credentials string) error {
-	s3 := backupstore.IsS3(s.BackupTo)
-	switch {
-	case !s3 && s.S3Endpoint+credentials != "":
-		return errors.New("--s3-endpoint and --s3-credentials-file need --backup-to s3://BUCKET/PREFIX")
-	case s.BackupTo == "":
-		return nil
-	case !s3 && !strings.HasPrefix(strings.TrimPrefix(s.BackupTo, "file://"), "/"), strings.HasPrefix(s.BackupTo+"/", "/var/lib/hanode/"):
-		return errors.New("--backup-to must be s3://BUCKET/PREFIX, or an absolute path on the hosts outside /var/lib/hanode")
+// describeChanges indents no line, so that only commands are indented.
+func describeChanges(changes []provision.Change) string {
+	const maxPaths = 4
+	var text strings.Builder
+	for _, c := range changes {
+		paths := strings.Join(c.Paths, ", ")
+		if len(c.Paths) > maxPaths {
+			paths = fmt.Sprintf("%s and %d more", strings.Join(c.Paths[:maxPaths-1], ", "), len(c.Paths)-maxPaths+1)
+		}
+		text.WriteString(paths + ":")
+		for _, line := range c.Lines {
+			if strings.HasPrefix(line, "+") || strings.HasPrefix(line, "-") {
+				text.WriteString("\n" + line[:2] + oneLine(line[2:]))
+			} else {
+				text.WriteString(" " + oneLine(line))
+			}
+		}
+		text.WriteString("\n")
 	}
-	_, err := backupstore.Open(backupstore.Config{Location: s.BackupTo, Endpoint: s.S3Endpoint, CredentialsFile: credentials})
-	return err
+	return cmp.Or(text.String(), "No changes.\n") + "\n"
 }
 
 // addAdminContext adds the cluster's context or updates its endpoints, and returns its name. Contexts of other clusters stay as they are.
@@ -173,39 +185,71 @@ type initStep struct {
 
 func nextSteps(plan *provision.Plan, context string) (steps []initStep) {
 	hactl := "hactl --context " + shellWord(context)
-	if plan.Replaced != "" {
-		steps = append(steps, initStep{"Make sure that the old host is off, and remove it", []string{
-			hactl + " member remove " + plan.Replaced,
-			hactl + " auth revoke " + shellWord(filepath.Join(plan.ReplacedDir, plan.Replaced+".pem")),
-		}})
+	add := func(title string, commands []string) {
+		if len(commands) > 0 {
+			steps = append(steps, initStep{title, commands})
+		}
 	}
-	install, hosts := initStep{Title: "Install the hastate package on each new host, then run"}, plan.Added
+	each := func(verb string, names []string) (commands []string) {
+		for _, name := range names {
+			commands = append(commands, hactl+" "+verb+" "+shellWord(name))
+		}
+		return commands
+	}
+	for _, h := range plan.Leaving {
+		if h.Replaced { // the new host may have its address
+			add("Make sure that the old host is off, and remove it", append(each("member remove", h.Nodes), each("auth revoke", h.Certificates)...))
+		}
+	}
+	add(installCommands(plan))
+	for _, h := range plan.Promote {
+		add("Give "+h.Address+" a vote", each("member promote", []string{h.ID}))
+	}
+	for _, h := range plan.Leaving {
+		if !h.Replaced {
+			add(fmt.Sprintf("Remove %s. If it is off, replace the first command with 'hactl member remove' for each of %s", h.Address, strings.Join(h.Nodes, ", ")),
+				append([]string{"ssh -t " + shellWord(h.Address) + " sudo hanode install --remove"}, each("auth revoke", h.Certificates)...))
+		}
+	}
+	add("Delete the groups of the removed models", each("group delete", plan.DeadGroups))
+	if len(plan.Added) == 0 && len(plan.Changes) > 0 {
+		add("Check the result", []string{hactl + " status"})
+		return steps
+	}
+	d := plan.Drill()
+	drill := fmt.Sprintf("%s --fault %s --probe %s --probe-key-file %s", strings.TrimSpace(hactl+" drill "+d.Group), d.Fault, shellWord(d.URL), shellWord(cmp.Or(plan.KeyFile, "KEY_FILE")))
+	if d.Model != "" && streamBase(d.URL) != "" {
+		drill += " --probe-model " + shellWord(d.Model)
+	}
+	add("When status shows a primary and an eligible standby, test a failover", []string{hactl + " status", drill})
+	return steps
+}
+
+func installCommands(plan *provision.Plan) (title string, commands []string) {
+	hosts, packages := plan.Install, "the hastate package"
 	if plan.VIP != "" {
-		install.Title = "Install the packages hastate, keepalived and curl on each new host, then run"
+		packages = "the packages hastate, keepalived and curl"
 	}
-	if len(hosts) == 0 && plan.Replaced == "" {
-		hosts = plan.Hosts
+	switch {
+	case len(hosts) == 0 && len(plan.Leaving) == 0:
+		hosts, title = plan.Hosts, "To install the hosts again, run these one after another"
+	case len(plan.Added) == 0:
+		title = "Run these one after another, and stop if one fails"
+	default:
+		title = "Install " + packages + " on each new host, then run these one after another"
 	}
 	for _, h := range hosts {
-		remote := h.Address
+		remote, force := h.Address, "--force "
 		if strings.Contains(remote, ":") {
 			remote = "[" + remote + "]"
 		}
-		install.Commands = append(install.Commands, fmt.Sprintf("scp -r %s %s && ssh -t %s sudo hanode install %s",
-			shellWord(plan.Path(h.ID)), shellWord(remote+":"), shellWord(h.Address), shellWord(h.ID)))
+		if slices.Contains(plan.Added, h) {
+			force = ""
+		}
+		commands = append(commands, fmt.Sprintf("scp -r %s %s && ssh -t %s sudo hanode install %s%s",
+			shellWord(plan.Path(h.ID)), shellWord(remote+":"), shellWord(h.Address), force, shellWord(h.ID)))
 	}
-	if len(hosts) > 0 {
-		steps = append(steps, install)
-	}
-	fault := "kill-server"
-	if len(plan.Command) == 0 {
-		fault = "switchover"
-	}
-	drill := fmt.Sprintf("%s drill --fault %s --probe %s --probe-key-file %s", hactl, fault, shellWord(plan.ProbeURL()), shellWord(plan.Path(provision.ClientKeyFile)))
-	if plan.Model != "" && streamBase(plan.ProbeURL()) != "" {
-		drill += " --probe-model " + shellWord(plan.Model)
-	}
-	return append(steps, initStep{"When status shows a primary and an eligible standby, test a failover", []string{hactl + " status", drill}})
+	return title, commands
 }
 
 var plainWord = regexp.MustCompile(`^[\w./:@=-]+$`)

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"io/fs"
 	"maps"
 	"os"
@@ -81,7 +82,7 @@ func TestInit_Again(t *testing.T) {
 	runInit(t, exitOK, "--dir prod --hosts c.test")
 	out, files := runInit(t, exitOK, "--dir prod --hosts b.test --replace b.test")
 	for path, data := range first {
-		if files[strings.Replace(path, "/b.test/", "/replaced/b.test.1/", 1)] != data {
+		if files[strings.Replace(path, "/b.test/", "/replaced/b.test.1/", 1)] != data && path != "prod/fleet.yaml" && path != "prod/init.yaml" {
 			t.Errorf("%s was overwritten", path)
 		}
 	}
@@ -119,15 +120,51 @@ func TestInit_Refused(t *testing.T) {
 	inEmptyDir(t)
 	for args, want := range map[string]string{
 		"--hosts ../x": "DNS name", "--hosts c.test:7001": "port", "--hosts 10.0.0.256": "IP address", "--hosts 0.0.0.0": "IP address",
-		"--hosts W.test": "twice", "--hosts ca": "reserved", "--hosts c,d,e,f,g,h,i": "limit of 9", "c.test": "commas",
+		"--hosts W.test": "twice", "--hosts ca": "reserved", "c.test": "commas",
 		"--preset tcp": "use one of", "--preset openai": "--target", "-- server --port 8443": "port",
 		"--vip llm.test": "--vip", "--hosts 192.0.2.1 --vip 192.0.2.1": "own address",
 		"--preset vllm -- vllm serve m": "add --host 127.0.0.1", "-- llama-server --host 0.0.0.0": "--allow-exposed-server", "-- llama-server --host=::": "beyond loopback",
 		"--preset sglang -- sglang serve --host 10.0.0.1": "beyond loopback", "--preset ollama -- OLLAMA_HOST=:11434 ollama serve": "beyond loopback",
+		"-- server {version}": "version: NAME:VERSION", "-- docker compose up": "docker run", "-- docker run -p 8080:8080 image": "beyond loopback",
 		"--backup-to backups": "absolute", "--s3-endpoint http://127.0.0.1:1": "need --backup-to",
 	} {
 		if out, files := runInit(t, exitUsage, firstInit+" "+args); !strings.Contains(out, want) || len(files) > 0 {
 			t.Errorf("%s: %d files, want none and %q: %s", args, len(files), want, out)
 		}
 	}
+}
+
+func TestInit_FromTheFile(t *testing.T) {
+	inEmptyDir(t)
+	edit := func(text string) {
+		t.Helper()
+		if err := cmp.Or(os.MkdirAll("prod", 0o700), os.WriteFile("prod/fleet.yaml", []byte(text), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	expect := func(out string, inOrder ...string) {
+		t.Helper()
+		for rest, found := out, true; len(inOrder) > 0; inOrder = inOrder[1:] {
+			if _, rest, found = strings.Cut(rest, inOrder[0]); !found {
+				t.Fatalf("want %q next in:\n%s", inOrder[0], out)
+			}
+		}
+	}
+	const chat = "models:\n  chat: {preset: vllm, command: vllm serve /m, gpus: [0, 1], env: {HF_TOKEN: secret-1}}\n"
+	edit("hosts: [a, b, c]\n" + chat + "  old: {preset: ollama, command: ollama serve}")
+	out, first := runInit(t, exitOK, "--dir prod")
+	expect(out, "a, b, c: new server chat-gpu1 at http://127.0.0.1:7303", "sudo hanode install a\n", "drill chat --fault kill-server", "--probe-model chat")
+
+	edit("hosts: [a, b, d]\n" + strings.Replace(chat, "secret-1", "secret-2", 1))
+	first["prod/fleet.yaml"] = ""
+	out, files := runInit(t, exitOK, "--dir prod --dry-run")
+	if files["prod/fleet.yaml"] = ""; !maps.Equal(files, first) || strings.Contains(out, "secret") || strings.Contains(out, "scp") {
+		t.Errorf("a dry run wrote files, or printed a secret or a command:\n%s", out)
+	}
+	expect(out, "a/old-1: removed server", "-     - {model: old,", "- HF_TOKEN=(hidden)\n+ HF_TOKEN=(hidden)\n", "Nothing was written")
+	out, _ = runInit(t, exitOK, "--dir prod")
+	expect(out, "hanode install d\n", "hanode install --force a\n", "hanode install --force b\n",
+		"ssh -t c sudo hanode install --remove", "auth revoke "+filepath.Join("prod", "replaced", "c.1", "c.pem"), "group delete old")
+	out, _ = runInit(t, exitOK, "--dir prod")
+	expect(out, "No changes.")
 }

@@ -21,40 +21,48 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/cluster/provision"
 )
 
 // Where the packages have their files.
 const (
-	service        = "hanode.service"
 	configDir      = "/etc/hanode"
-	dropInDir      = "/etc/systemd/system/hanode.service.d"
-	gpuDropIn      = "/usr/share/hastate/gpu.conf"
+	unitDir        = "/etc/systemd/system"
+	shareDir       = "/usr/share/hastate"
 	keepalivedPath = "/etc/keepalived/keepalived.conf"
 	// manifestPath lists the installed files, so that a purge removes no others.
 	manifestPath = configDir + "/.installed"
+	// editedDir gets the files that were edited on the host, before --force replaces them.
+	editedDir = "/var/backups/hanode"
 )
 
 func newInstallCommand() *cobra.Command {
-	var force bool
+	var force, upgrade, remove bool
 	cmd := &cobra.Command{
-		Use:   "install DIR",
-		Short: "Install a host's directory from 'hactl init', and start the service",
-		Long: `Check DIR as the service's user and in its sandbox, copy its files to /etc/hanode, and enable
-and start hanode.service, or reload it if it is running. It needs root and the hastate package.
+		Use:   "install DIR | --upgrade | --remove",
+		Short: "Install a host's directory from 'hactl init', and start its nodes",
+		Long: `Check DIR as the service's user and in its sandbox, and copy its files to /etc/hanode. Then start
+or reload the host's nodes, one at a time: hanode.service, and a hanode@NAME.service for each
+model server in DIR. The nodes of servers that are no longer in DIR stop and leave the cluster.
+It needs root and the hastate package.
 
-It returns when the model server is up, however long that takes. If the server exits instead,
+It returns when the model servers are up, however long that takes. If a server exits instead,
 it prints the server's last lines, restores the previous configuration, and exits with 1.
 After Ctrl-C, all that continues in hanode-install.service.
 
-The service gets access to GPUs, to the backup directory, and to the cache directories that
-DIR/node.env names. If DIR has a keepalived.conf, keepalived is configured and started too.`,
+A node gets access to GPUs, to the backup directory, and to the cache directories that its
+node.env names. If DIR has a keepalived.conf, keepalived is configured and started too.`,
 		Args: func(_ *cobra.Command, args []string) error {
-			if len(args) != 1 || args[0] == "" {
+			switch {
+			case upgrade && remove, (upgrade || remove) && len(args) > 0:
+				return usageError{errors.New("install takes only one of a directory, --upgrade and --remove")}
+			case !upgrade && !remove && (len(args) != 1 || args[0] == ""):
 				return usageError{fmt.Errorf("install takes one directory, got %q", args)}
 			}
 			return nil
@@ -62,45 +70,68 @@ DIR/node.env names. If DIR has a keepalived.conf, keepalived is configured and s
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if os.Geteuid() != 0 {
 				return errors.New("install needs root: run it with sudo")
+			} else if remove {
+				return applier{out: cmd.OutOrStdout()}.removeHost(cmd.Context(), force)
 			}
-			return install(cmd.Context(), args[0], force, cmd.OutOrStdout(), cmd.ErrOrStderr())
+			defer syscall.Umask(syscall.Umask(0o022)) // the service must be able to enter new directories
+			work, err := os.MkdirTemp("/run", "hanode-install-")
+			if err != nil {
+				return err
+			}
+			defer func() { _ = os.RemoveAll(work) }()
+			if upgrade {
+				return upgradeHost(cmd.Context(), work, cmd.OutOrStdout())
+			}
+			return install(cmd.Context(), args[0], work, force, cmd.OutOrStdout(), cmd.ErrOrStderr())
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "replace installed files that differ")
+	cmd.Flags().BoolVar(&force, "force", false, "replace installed files that differ; with --remove, accept that one more failure loses the quorum")
+	cmd.Flags().BoolVar(&upgrade, "upgrade", false, "reload the host's running nodes one at a time, to switch them to the installed binary")
+	cmd.Flags().BoolVar(&remove, "remove", false, "stop the host's nodes, and remove them from the cluster")
 	return cmd
 }
 
-func install(ctx context.Context, dir string, force bool, stdout, stderr io.Writer) error {
-	defer syscall.Umask(syscall.Umask(0o022)) // the service must be able to enter new directories
-	work, err := os.MkdirTemp("/run", "hanode-install-")
-	if err != nil {
-		return err
-	}
-	defer func() { _ = os.RemoveAll(work) }()
-	in, err := planInstall(ctx, dir, stderr)
+func install(ctx context.Context, dir, work string, force bool, stdout, stderr io.Writer) error {
+	h, err := planInstall(ctx, dir, stderr)
 	if err == nil && !force {
-		err = in.checkConflicts()
+		err = h.checkConflicts()
+	}
+	var next change
+	if err == nil {
+		next = h.change(ctx)
+		err = h.check(ctx, next.Order, work, stderr)
 	}
 	if err == nil {
-		err = in.check(ctx, work, stderr)
+		err = h.saveEdits(stderr)
 	}
 	if err != nil {
 		return fmt.Errorf("%w\nnothing was installed", cmp.Or(context.Cause(ctx), err))
 	}
-	if err := in.applyDetached(ctx, work, stdout); err != nil {
+	if err := applyDetached(ctx, next, work, stdout); err != nil {
 		return err
 	}
-	started := "hanode"
-	if _, ok := in.files[keepalivedPath]; ok {
+	started, logs := "hanode", "hanode"
+	if len(h.nodes) > 1 {
+		started, logs = fmt.Sprintf("%d nodes", len(h.nodes)), "'hanode*'"
+	}
+	if _, ok := h.files[keepalivedPath]; ok {
 		started += " and keepalived"
 	}
-	fmt.Fprintf(stdout, "installed to %s, and started %s. Logs: journalctl -u hanode\n%s has private keys: remove this host's copy of it\n", configDir, started, dir)
+	fmt.Fprintf(stdout, "installed to %s, and started %s. Logs: journalctl -u %s\n%s has private keys: remove this host's copy of it\n", configDir, started, logs, dir)
 	return nil
 }
 
-// installation is what "hanode install" changes on the host.
+// hostInstallation is what "hanode install" changes on the host.
+type hostInstallation struct {
+	// files are contents by destination. A nil one is removed.
+	files map[string][]byte
+	// nodes begin with the host's own.
+	nodes []*installation
+}
+
+// installation is one node of a hostInstallation, whose files it shares.
 type installation struct {
-	// files are contents by destination.
+	unit    nodeUnit
 	files   map[string][]byte
 	options options
 	// variables are those of node.env, and writable the result of writablePaths.
@@ -110,30 +141,44 @@ type installation struct {
 
 func (in *installation) variable(name string) string { return in.variables[name] }
 
-// check finds what would keep the service from running on this host.
-func (in *installation) check(ctx context.Context, work string, stderr io.Writer) error {
-	var installed options
-	_ = readFile(filepath.Join(configDir, provision.ConfigFile), &installed) // there may be none
-	if err := checkTarget(in.options, installed, stderr); err != nil {
-		return err
+// check finds what would keep the nodes from running on this host.
+func (h *hostInstallation) check(ctx context.Context, units []nodeUnit, work string, stderr io.Writer) (err error) {
+	for _, in := range h.nodes {
+		if !slices.Contains(units, in.unit) {
+			continue
+		}
+		installed := in.unit.installedOptions()
+		if err := checkTarget(in.options, installed, stderr); err != nil {
+			return in.unit.explain(err)
+		}
+		if err := in.checkNeighbors(ctx, installed, stderr); err != nil {
+			return in.unit.explain(err)
+		}
 	}
-	if err := in.checkNeighbors(ctx, stderr); err != nil {
-		return err
+	for _, in := range h.nodes {
+		if !slices.Contains(units, in.unit) {
+			continue
+		}
+		var undo func()
+		if undo, err = in.createDirectories(ctx, stderr); err == nil {
+			err = in.checkInSandbox(ctx, work, stderr)
+		}
+		defer func() {
+			if err != nil {
+				undo()
+			}
+		}()
+		if err != nil {
+			return in.unit.explain(err)
+		}
 	}
-	undo, err := in.createDirectories(ctx, stderr)
-	if err == nil {
-		err = in.checkInSandbox(ctx, work, stderr)
-	}
-	if err != nil {
-		undo()
-	}
-	return err
+	return nil
 }
 
 // readOptions reads the configuration as the service will, and validates it as root.
 func (in *installation) readOptions(ctx context.Context, dir string, stderr io.Writer) (err error) {
 	path := filepath.Join(dir, envFile)
-	if installed := filepath.Join(configDir, envFile); !isFile(path) && isFile(installed) {
+	if installed := filepath.Join(in.unit.configDir(), envFile); !isFile(path) && isFile(installed) {
 		fmt.Fprintf(stderr, "hanode: warning: %s has no %s, so %s stays in effect\n", dir, envFile, installed)
 		path = installed
 	}
@@ -147,7 +192,7 @@ func (in *installation) readOptions(ctx context.Context, dir string, stderr io.W
 	}
 	in.options = o.normalized()
 	in.writable = writablePaths(in.options, in.variable)
-	if err := checkHost(in.options, in.writable); err != nil {
+	if err := in.checkHost(); err != nil {
 		return err
 	}
 	defer setEnv(in.variables)()
@@ -157,39 +202,52 @@ func (in *installation) readOptions(ctx context.Context, dir string, stderr io.W
 }
 
 // planInstall validates the directory, and changes nothing.
-func planInstall(ctx context.Context, dir string, stderr io.Writer) (*installation, error) {
+func planInstall(ctx context.Context, dir string, stderr io.Writer) (*hostInstallation, error) {
 	if isFile(filepath.Join(dir, "ca.key")) {
 		return nil, fmt.Errorf("%s has the CA key, which must stay off the hosts: copy and install only this host's subdirectory", dir)
 	}
-	in := &installation{files: map[string][]byte{}}
-	if err := in.readOptions(ctx, dir, stderr); err != nil {
-		return nil, err
-	}
-	entries, err := os.ReadDir(dir)
+	servers, err := readServerList(dir)
 	if err != nil {
 		return nil, err
 	}
+	h := &hostInstallation{files: map[string][]byte{}}
+	for _, unit := range append([]nodeUnit{hostUnit}, servers...) {
+		in, from := &installation{unit: unit, files: h.files}, filepath.Join(dir, string(unit))
+		if err := in.readOptions(ctx, from, stderr); err != nil {
+			return nil, unit.explain(err)
+		}
+		if err := cmp.Or(in.readFiles(from), in.addDropIns(stderr)); err != nil {
+			return nil, unit.explain(err)
+		}
+		h.nodes = append(h.nodes, in)
+	}
+	installed, _ := os.ReadFile(manifestPath) // there is none at first
+	h.files[manifestPath] = manifest(string(installed), h.files)
+	return h, nil
+}
+
+// readFiles adds the files of the node's directory.
+func (in *installation) readFiles(dir string) error {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return err
+	}
 	for _, entry := range entries {
-		if strings.HasPrefix(entry.Name(), ".") {
+		if strings.HasPrefix(entry.Name(), ".") || isFile(filepath.Join(dir, entry.Name(), provision.ConfigFile)) {
 			continue
 		}
-		to := filepath.Join(configDir, entry.Name())
+		to := filepath.Join(in.unit.configDir(), entry.Name())
 		data, err := os.ReadFile(filepath.Join(dir, entry.Name()))
 		if err == nil && entry.Name() == provision.KeepalivedFile {
 			to = keepalivedPath
 			data, err = completeKeepalived(data)
 		}
 		if err != nil {
-			return nil, err
+			return err
 		}
-		in.files[to] = data
+		in.files[to] = append([]byte{}, data...)
 	}
-	if err := in.addDropIns(); err != nil {
-		return nil, err
-	}
-	installed, _ := os.ReadFile(manifestPath) // there is none at first
-	in.files[manifestPath] = manifest(string(installed), in.files)
-	return in, nil
+	return nil
 }
 
 // manifest adds files to a list in the format of sha256sum.
@@ -201,16 +259,23 @@ func manifest(earlier string, files map[string][]byte) (list []byte) {
 		}
 	}
 	for _, path := range slices.Sorted(maps.Keys(files)) {
-		list = fmt.Appendf(list, "%x  %s\n", sha256.Sum256(files[path]), path)
+		if files[path] != nil {
+			list = append(list, manifestLine(path, files[path])...)
+		}
 	}
 	return list
+}
+
+func manifestLine(path string, data []byte) string {
+	return fmt.Sprintf("%x  %s\n", sha256.Sum256(data), path)
 }
 
 // relativePath matches an argument that is clearly a relative path. A word like org/model may be a name.
 var relativePath = regexp.MustCompile(`^(?:[\w-]+=)?(?:\.\.?|~)/`)
 
 // checkHost refuses another host's directory, and paths that root can use but the service cannot.
-func checkHost(o options, writable []string) error {
+func (in *installation) checkHost() error {
+	o, command := in.options, hostCommand(in.options)
 	if host, _, err := net.SplitHostPort(o.Listen); err == nil && net.ParseIP(host) != nil {
 		if l, err := net.Listen("tcp", net.JoinHostPort(host, "0")); err == nil {
 			_ = l.Close()
@@ -218,15 +283,15 @@ func checkHost(o options, writable []string) error {
 			return fmt.Errorf("the directory is for %s, which is not an address of this host", host)
 		}
 	}
-	if isFile(filepath.Join(dropInDir, "override.conf")) {
+	if isFile(filepath.Join(in.unit.dropInDir(), "override.conf")) || in.unit != hostUnit && isFile(unitDir+"/hanode@.service.d/override.conf") {
 		return nil // "systemctl edit" may have opened the sandbox
 	}
-	for _, word := range slices.Concat([]string{backupDirOf(o)}, o.Child.Command, writable) {
+	for _, word := range slices.Concat([]string{backupDirOf(o)}, command, in.writable) {
 		if m := sandboxedPath.FindStringSubmatch(word); m != nil {
-			return fmt.Errorf("the service's sandbox hides %s: use a path under /opt or /srv in %s or %s, or open the sandbox with 'systemctl edit hanode'", m[1], provision.ConfigFile, envFile)
+			return fmt.Errorf("the service's sandbox hides %s: use a path under /opt or /srv in %s or %s, or open the sandbox with 'systemctl edit %s'", m[1], provision.ConfigFile, envFile, in.unit.editName())
 		}
 	}
-	for i, word := range o.Child.Command {
+	for i, word := range command {
 		if relativePath.MatchString(word) || i == 0 && strings.Index(word, "/") > 0 {
 			return fmt.Errorf("the path in %s is relative, but the service has another working directory: use an absolute path under /opt or /srv in %s", word, provision.ConfigFile)
 		}
@@ -270,19 +335,49 @@ func completeKeepalived(config []byte) ([]byte, error) {
 	return nil, fmt.Errorf("the virtual address %s is in none of this host's subnets: if it is right, name the interface in %s", m[1], provision.KeepalivedFile)
 }
 
-// checkConflicts refuses to replace a file, except for the package's configuration, which has no node ID.
-func (in *installation) checkConflicts() error {
-	var errs []error
-	for _, path := range slices.Sorted(maps.Keys(in.files)) {
-		if path == manifestPath || filepath.Dir(path) == dropInDir { // they are generated
+// replaced returns the paths of the installed files that the installation changes, except for
+// generated ones and for the package's configuration, which has no node ID.
+func (h *hostInstallation) replaced() (paths []string) {
+	for _, path := range slices.Sorted(maps.Keys(h.files)) {
+		if path == manifestPath || strings.HasPrefix(path, unitDir+"/") {
 			continue
 		}
 		if o := (options{}); filepath.Base(path) == provision.ConfigFile && readFile(path, &o) == nil && o.NodeID == "" && len(o.Join)+len(o.Instances) == 0 {
 			continue
 		}
-		if old, err := os.ReadFile(path); err == nil && !bytes.Equal(old, in.files[path]) {
-			errs = append(errs, fmt.Errorf("%s exists and differs: use --force to replace it", path))
+		if old, err := os.ReadFile(path); err == nil && !bytes.Equal(old, h.files[path]) {
+			paths = append(paths, path)
 		}
 	}
+	return paths
+}
+
+func (h *hostInstallation) checkConflicts() error {
+	var errs []error
+	for _, path := range h.replaced() {
+		errs = append(errs, fmt.Errorf("%s exists and differs: use --force to replace it", path))
+	}
 	return errors.Join(errs...)
+}
+
+// saveEdits keeps a copy of each file that is replaced or removed, unless it is as it was installed.
+func (h *hostInstallation) saveEdits(stderr io.Writer) error {
+	paths, dir := h.replaced(), filepath.Join(editedDir, time.Now().UTC().Format("20060102T150405Z"))
+	for _, unit := range h.removed() {
+		files, _ := filepath.Glob(unit.configDir() + "/*")
+		paths = append(paths, files...)
+	}
+	installed, _ := os.ReadFile(manifestPath) // release 0.3.0 wrote none
+	for _, path := range paths {
+		old, err := os.ReadFile(path)
+		if err != nil || strings.Contains(string(installed), manifestLine(path, old)) {
+			continue
+		}
+		to := filepath.Join(dir, path)
+		if err := cmp.Or(os.MkdirAll(filepath.Dir(to), 0o700), fsutil.WriteFile(to, old)); err != nil {
+			return err
+		}
+		fmt.Fprintf(stderr, "hanode: warning: %s may have been edited on this host: its content is now in %s\n", path, to)
+	}
+	return nil
 }

@@ -14,6 +14,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -40,17 +41,24 @@ const (
 
 // hostState is a configuration of the host.
 type hostState struct {
-	Files           map[string]*hostFile
-	Active, Enabled bool
+	Files map[string]*hostFile
+	Units map[nodeUnit]unitState
+}
+
+type unitState struct{ Active, Enabled bool }
+
+// change is the work of applyService.
+type change struct {
+	hostState
+	// Order has the units to start, reload or stop, one at a time. A stopped one leaves the cluster.
+	Order []nodeUnit
+	// Watching are the units whose servers hanode does not start, and cannot wait for.
+	Watching []nodeUnit
 }
 
 // applyDetached has applyService make the change, and relays its output. It replaces an earlier
-// change that still waits for its server.
-func (in *installation) applyDetached(ctx context.Context, work string, stdout io.Writer) error {
-	next := hostState{Files: map[string]*hostFile{}, Active: true, Enabled: true}
-	for path, data := range in.files {
-		next.Files[path] = installedFile(path, data)
-	}
+// change that still waits for a server.
+func applyDetached(ctx context.Context, next change, work string, stdout io.Writer) error {
 	self, err := os.Executable()
 	log, logErr := os.Create(filepath.Join(work, "apply.log"))
 	if err = cmp.Or(err, logErr, writeJSON(filepath.Join(work, "next.json"), next), ctx.Err()); err != nil {
@@ -90,7 +98,7 @@ func newInstallApplyCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "install-apply DIR", Hidden: true, Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var next hostState
+			var next change
 			log, err := os.OpenFile(filepath.Join(args[0], "apply.log"), os.O_WRONLY|os.O_APPEND, 0)
 			if err = cmp.Or(err, readJSON(filepath.Join(args[0], "next.json"), &next)); err != nil {
 				return err
@@ -111,29 +119,54 @@ type applier struct{ out io.Writer }
 
 var errSuperseded = errors.New("stopped waiting, because another install has begun or the host is shutting down")
 
-// apply moves to the next configuration, and back to the last one that worked if that fails.
-func (a applier) apply(ctx context.Context, next hostState) error {
-	uninterrupted := context.WithoutCancel(ctx)
-	before, err := nodeStatus(uninterrupted)
-	previous := hostState{Files: map[string]*hostFile{}, Active: err == nil, Enabled: serviceProperty(uninterrupted, service, "UnitFileState") == "enabled"}
-	previous.Active = previous.Active || serviceProperty(uninterrupted, service, "ActiveState") != "inactive"
-	wasReady, unconfirmed := err == nil && before.Pending == "", false
-	if !wasReady && (before.Server == nil || !before.Server.Up) {
-		unconfirmed = readJSON(rollbackFile, &previous) == nil
+// snapshot returns the state to go back to, and the nodes that are ready. unconfirmed is set if
+// that is not the current state, because an earlier change has not worked yet.
+func snapshot(ctx context.Context, next change) (previous hostState, ready map[nodeUnit]bool, unconfirmed bool, err error) {
+	previous, ready = hostState{Files: map[string]*hostFile{}, Units: map[nodeUnit]unitState{}}, map[nodeUnit]bool{}
+	works := true
+	for _, unit := range next.Order {
+		status, err := unit.status(ctx)
+		previous.Units[unit] = unitState{Active: err == nil || unit.property(ctx, "ActiveState") != "inactive", Enabled: unit.property(ctx, "UnitFileState") == "enabled"}
+		ready[unit] = err == nil && status.Pending == ""
+		works = works && (ready[unit] || status.Server != nil && status.Server.Up)
 	}
+	unconfirmed = !works && readJSON(rollbackFile, &previous) == nil
 	for path := range next.Files {
 		if _, saved := previous.Files[path]; !saved {
 			if previous.Files[path], err = readHostFile(path); err != nil {
-				return err
+				return previous, nil, false, err
 			}
 		}
 	}
-	if err := writeJSON(rollbackFile, previous); err != nil {
+	return previous, ready, unconfirmed, writeJSON(rollbackFile, previous)
+}
+
+// apply moves to the next configuration, and back to the last one that worked if that fails.
+func (a applier) apply(ctx context.Context, next change) error {
+	uninterrupted := context.WithoutCancel(ctx)
+	if next.Files == nil {
+		return a.reloadAll(ctx, next)
+	}
+	previous, ready, unconfirmed, err := snapshot(uninterrupted, next)
+	if err != nil {
 		return err
 	}
-	untouched, err := a.activate(uninterrupted, next)
-	if err == nil {
-		err = a.await(ctx, wasReady)
+	fmt.Fprintln(a.out, "writing the files")
+	newSandbox, err := writeFiles(next.Files)
+	var touched []nodeUnit
+	for _, unit := range next.Order {
+		if err != nil {
+			break
+		}
+		var refused bool
+		if refused, err = a.activate(uninterrupted, unit, next.Units[unit], newSandbox[unit.dropInDir()]); !refused {
+			touched = append(touched, unit)
+		}
+		if err == nil && next.Units[unit].Active {
+			joins := !previous.Units[unit].Active && ready[hostUnit] && !slices.Contains(next.Watching, unit)
+			err = a.await(ctx, unit, ready[unit] || joins)
+		}
+		err = unit.explain(err)
 	}
 	if _, ok := next.Files[keepalivedPath]; ok && err == nil {
 		if _, err = systemctl(uninterrupted, "reload-or-restart", "keepalived"); err == nil {
@@ -142,83 +175,114 @@ func (a applier) apply(ctx context.Context, next hostState) error {
 			defer func() { _, _ = systemctl(uninterrupted, "reload-or-restart", "keepalived") }() // after the rollback
 		}
 	}
-	if errors.Is(err, errSuperseded) {
+	switch {
+	case errors.Is(err, errSuperseded):
 		return err
-	}
-	if err == nil {
-		return os.Remove(rollbackFile)
+	case err == nil:
+		return cmp.Or(os.Remove(rollbackFile), a.removeServers(uninterrupted, slices.DeleteFunc(touched, func(u nodeUnit) bool { return next.Units[u].Active })))
+	case unconfirmed:
+		touched = next.Order
 	}
 	complain(a.out, err)
-	return a.rollBack(ctx, previous, untouched && !unconfirmed)
+	return a.rollBack(ctx, previous, touched, ready[hostUnit])
 }
 
-// rollBack always returns an error, which says what runs now. With filesOnly, the node has never left the previous configuration.
-func (a applier) rollBack(ctx context.Context, previous hostState, filesOnly bool) (err error) {
-	if filesOnly {
-		_, err = writeFiles(previous.Files)
-	} else {
+// reloadAll makes a change without files, which cannot be undone.
+func (a applier) reloadAll(ctx context.Context, next change) error {
+	for _, unit := range next.Order {
+		before, statusErr := unit.status(ctx)
+		_, err := a.activate(context.WithoutCancel(ctx), unit, next.Units[unit], false)
+		if err == nil {
+			err = a.await(ctx, unit, statusErr == nil && before.Pending == "")
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w\nthe nodes after it were not reloaded", unit.service(), err)
+		}
+	}
+	return nil
+}
+
+// rollBack always returns an error, which says what runs now. touched are the units that have left
+// the previous configuration. With inCluster, new servers may have become members.
+func (a applier) rollBack(ctx context.Context, previous hostState, touched []nodeUnit, inCluster bool) error {
+	uninterrupted := context.WithoutCancel(ctx)
+	if len(touched) > 0 {
 		fmt.Fprintln(a.out, "undoing the change")
-		_, err = a.activate(context.WithoutCancel(ctx), previous)
 	}
-	if err == nil {
+	var errs []error
+	var running []nodeUnit
+	for _, unit := range slices.Backward(touched) { // new servers first free their GPUs
+		if previous.Units[unit].Active {
+			running = append(running, unit)
+			continue
+		}
+		_, err := a.activate(uninterrupted, unit, previous.Units[unit], false)
+		if old, saved := previous.Files[unit.configFile()]; err == nil && inCluster && unit != hostUnit && saved && old == nil {
+			err = a.removeServers(uninterrupted, []nodeUnit{unit})
+		}
+		errs = append(errs, unit.explain(err))
+	}
+	newSandbox, err := writeFiles(previous.Files)
+	_, reloadErr := systemctl(uninterrupted, "daemon-reload")
+	errs = append(errs, err, reloadErr)
+	for _, unit := range running {
+		_, err := a.activate(uninterrupted, unit, previous.Units[unit], newSandbox[unit.dropInDir()])
+		if err == nil {
+			err = a.await(ctx, unit, false)
+		}
+		errs = append(errs, unit.explain(err))
+	}
+	if err = errors.Join(errs...); err == nil {
 		err = os.Remove(rollbackFile)
-	}
-	if err == nil && previous.Active {
-		err = a.await(ctx, false)
 	}
 	switch {
 	case err != nil:
 		return fmt.Errorf("the change failed, and the previous configuration is not running either: %w", err)
-	case previous.Active:
+	case previous.Units[hostUnit].Active:
 		return errors.New("the change failed; the previous configuration is running")
 	}
 	return errors.New("the service did not start; nothing was installed")
 }
 
-// activate writes the files, and has the service use them. untouched is set if the node has refused them.
-func (a applier) activate(ctx context.Context, state hostState) (untouched bool, err error) {
-	fmt.Fprintln(a.out, "writing the files")
-	began := time.Now()
-	newSandbox, err := writeFiles(state.Files)
-	if err != nil {
-		return false, err
-	}
+// activate has a unit use its files. refused is set if the node has kept its configuration.
+func (a applier) activate(ctx context.Context, unit nodeUnit, state unitState, newSandbox bool) (refused bool, err error) {
+	began, service := time.Now(), unit.service()
 	if _, err := systemctl(ctx, map[bool]string{true: "enable", false: "disable"}[state.Enabled], service); err != nil { // it includes a daemon-reload
 		return false, err
 	}
-	verb := "reload"
-	switch current := serviceProperty(ctx, service, "ActiveState"); {
+	verb, doing := "reload", "reloading "+service
+	switch current := unit.property(ctx, "ActiveState"); {
 	case !state.Active:
-		verb = "stop"
+		verb, doing = "stop", "stopping "+service
 	case current != "active" && current != "reloading":
-		verb = "restart"
+		verb, doing = "restart", "starting "+service
 	case newSandbox:
-		verb = "restart"
-		fmt.Fprintln(a.out, "restarting hanode, because its systemd settings have changed")
+		verb, doing = "restart", "restarting "+service+", because its systemd settings have changed"
 	case current == "reloading":
 		// That reload only waits for the server, and systemd would merge this one into it.
 		_, _ = systemctl(ctx, "kill", "--kill-who=control", service)
-		retry.PollFor(ctx, time.Minute, 100*time.Millisecond, func() bool { return serviceProperty(ctx, service, "ActiveState") != "reloading" })
+		retry.PollFor(ctx, time.Minute, 100*time.Millisecond, func() bool { return unit.property(ctx, "ActiveState") != "reloading" })
 	}
+	fmt.Fprintln(a.out, doing)
 	if _, err := systemctl(ctx, verb, service); err != nil {
-		return verb == "reload", fmt.Errorf("'systemctl %s hanode' failed:%s", verb, journalSince(ctx, began))
+		return verb == "reload", fmt.Errorf("'systemctl %s %s' failed:%s", verb, strings.TrimSuffix(service, ".service"), unit.journalSince(ctx, began))
 	}
 	return false, nil
 }
 
 // await returns when the model server is up, however long that takes, and with ready also the node.
-func (a applier) await(ctx context.Context, ready bool) error {
-	began, restarts := time.Now(), serviceProperty(ctx, service, "NRestarts")
+func (a applier) await(ctx context.Context, unit nodeUnit, ready bool) error {
+	began, restarts := time.Now(), unit.property(ctx, "NRestarts")
 	reported, upSince := began, time.Time{}
 	for ; ; _ = retry.Sleep(ctx, 200*time.Millisecond) {
-		status, err := nodeStatus(ctx)
+		status, err := unit.status(ctx)
 		starting := status.Server != nil && !status.Server.Up
 		waitingFor := "the node: " + status.Pending
 		switch {
 		case ctx.Err() != nil:
 			return errSuperseded
-		case err != nil && (serviceProperty(ctx, service, "NRestarts") != restarts || serviceProperty(ctx, service, "MainPID") == "0"):
-			return fmt.Errorf("hanode exited:%s", journalSince(ctx, began))
+		case err != nil && (unit.property(ctx, "NRestarts") != restarts || unit.property(ctx, "MainPID") == "0"):
+			return fmt.Errorf("hanode exited:%s", unit.journalSince(ctx, began))
 		case err != nil:
 			waitingFor = "the node: " + err.Error()
 		case status.serverFailure() != nil:
@@ -237,7 +301,7 @@ func (a applier) await(ctx context.Context, ready bool) error {
 		case upSince.IsZero():
 			upSince = time.Now()
 		case time.Since(upSince) > rejoinTimeout:
-			return fmt.Errorf("the node was ready before the change, but is not after %v: %s", rejoinTimeout, status.Pending)
+			return fmt.Errorf("the node is not ready %v after the change: %s", rejoinTimeout, status.Pending)
 		}
 		if time.Since(reported) >= progressEvery {
 			reported = time.Now()
@@ -246,8 +310,8 @@ func (a applier) await(ctx context.Context, ready bool) error {
 	}
 }
 
-func nodeStatus(ctx context.Context) (res controlResponse, err error) {
-	pid, _ := strconv.Atoi(serviceProperty(ctx, service, "MainPID")) // no process has the PID 0
+func (u nodeUnit) status(ctx context.Context) (res controlResponse, err error) {
+	pid, _ := strconv.Atoi(u.property(ctx, "MainPID")) // no process has the PID 0
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	err = reload.Call(ctx, pid, controlRequest{Startup: true}, &res)
@@ -255,17 +319,18 @@ func nodeStatus(ctx context.Context) (res controlResponse, err error) {
 }
 
 // journalSince returns the service's last log lines, each after a line break.
-func journalSince(ctx context.Context, since time.Time) string {
+func (u nodeUnit) journalSince(ctx context.Context, since time.Time) string {
 	_, _ = runTool(ctx, "journalctl", "--sync")
-	text, _ := runTool(ctx, "journalctl", "--quiet", "--output=cat", "--lines=15", fmt.Sprintf("--since=@%d", since.Unix()), "_SYSTEMD_UNIT="+service)
-	return strings.ReplaceAll("\n"+cmp.Or(text, "see 'systemctl status hanode'"), "\n", "\n  | ")
+	text, _ := runTool(ctx, "journalctl", "--quiet", "--output=cat", "--lines=15", fmt.Sprintf("--since=@%d", since.Unix()), "_SYSTEMD_UNIT="+u.service())
+	return strings.ReplaceAll("\n"+cmp.Or(text, "see 'systemctl status "+u.service()+"'"), "\n", "\n  | ")
 }
 
-// writeFiles reports whether a drop-in has changed, which a reload would not apply.
-func writeFiles(files map[string]*hostFile) (newSandbox bool, err error) {
+// writeFiles returns the directories in which a drop-in has changed, which a reload would not apply.
+func writeFiles(files map[string]*hostFile) (newSandbox map[string]bool, err error) {
+	newSandbox = map[string]bool{}
 	for path, file := range files {
-		if old, _ := os.ReadFile(path); filepath.Dir(path) == dropInDir && !bytes.Equal(old, cmp.Or(file, &hostFile{}).Data) {
-			newSandbox = true
+		if old, _ := os.ReadFile(path); strings.HasPrefix(path, unitDir+"/") && !bytes.Equal(old, cmp.Or(file, &hostFile{}).Data) {
+			newSandbox[filepath.Dir(path)] = true
 		}
 		err = errors.Join(err, file.write(path))
 	}

@@ -14,6 +14,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -49,7 +50,7 @@ ExecReload=
 ExecStop=
 ExecStopPost=
 ExecStart=
-ExecStart=/usr/bin/hanode install-check --config /etc/hanode/hanode.yaml
+ExecStart=/usr/bin/hanode install-check --config %[3]s/hanode.yaml
 BindReadOnlyPaths=%[1]s:/etc/hanode
 StandardOutput=append:%[2]s
 StandardError=inherit
@@ -59,13 +60,13 @@ StandardError=inherit
 // sandbox, including the operator's own drop-ins. work is a private directory.
 func (in *installation) checkInSandbox(ctx context.Context, work string, stderr io.Writer) error {
 	stage, output := filepath.Join(work, "etc"), filepath.Join(work, "check.log")
-	defer func() { _ = os.RemoveAll(stage) }()
+	defer func() { _, _ = os.RemoveAll(stage), os.Remove(output) }()
 	if _, err := runTool(ctx, "cp", "-a", configDir+"/.", stage); err != nil {
 		return fmt.Errorf("install the hastate package first: %w", err)
 	}
 	for path, data := range in.files {
-		if filepath.Dir(path) == configDir {
-			if err := installedFile(path, data).write(filepath.Join(stage, filepath.Base(path))); err != nil {
+		if name, ok := strings.CutPrefix(path, configDir+"/"); ok {
+			if err := installedFile(path, data).write(filepath.Join(stage, name)); err != nil {
 				return err
 			}
 		}
@@ -74,8 +75,10 @@ func (in *installation) checkInSandbox(ctx context.Context, work string, stderr 
 	if err != nil {
 		return err
 	}
-	text = strings.ReplaceAll(text, filepath.Join(configDir, envFile), filepath.Join(stage, envFile)) + fmt.Sprintf(checkOverrides, stage, output)
-	name := filepath.Base(work) + "-check.service"
+	text = strings.NewReplacer("%%", "%%", "%i", string(in.unit)).Replace(text)
+	text = strings.ReplaceAll(text, filepath.Join(in.unit.configDir(), envFile), filepath.Join(stage, string(in.unit), envFile))
+	text += fmt.Sprintf(checkOverrides, stage, output, in.unit.configDir())
+	name := filepath.Base(work) + "-check" + string(in.unit) + ".service"
 	path := filepath.Join("/run/systemd/system", name)
 	defer func() {
 		ctx := context.WithoutCancel(ctx)
@@ -104,13 +107,14 @@ func (in *installation) unitText(ctx context.Context) (string, error) {
 	if _, err := systemctl(ctx, "daemon-reload"); err != nil {
 		return "", err
 	}
+	service := in.unit.service()
 	fragment := serviceProperty(ctx, service, "FragmentPath")
 	if state := serviceProperty(ctx, service, "LoadState"); state != "loaded" {
-		return "", fmt.Errorf("%s is %s: install the hastate package, or see 'systemctl status hanode'", service, state)
+		return "", fmt.Errorf("%s is %s: install the hastate package, or see 'systemctl status %[1]s'", service, state)
 	}
 	dropIns := map[string]string{} // systemd applies them in the order of their names
 	for _, path := range append(strings.Fields(serviceProperty(ctx, service, "DropInPaths")), slices.Collect(maps.Keys(in.files))...) {
-		if _, planned := in.files[path]; !planned || filepath.Dir(path) == dropInDir {
+		if _, planned := in.files[path]; !planned || filepath.Dir(path) == in.unit.dropInDir() {
 			dropIns[filepath.Base(path)] = path
 		}
 	}
@@ -141,6 +145,9 @@ func checkTarget(o, installed options, stderr io.Writer) error {
 		}
 		return nil
 	}
+	if containerOf(o) != nil { // the port in its command may be inside the container
+		return nil
+	}
 	ports := func(o options) (command, target string) {
 		if len(o.Instances) > 0 {
 			_, target, _ = net.SplitHostPort(addressOf(o.Instances[0].Target))
@@ -162,11 +169,14 @@ func checkTarget(o, installed options, stderr io.Writer) error {
 // ollamaService and ollamaStore are those of Ollama's own installer.
 const ollamaService, ollamaStore = "ollama.service", "/usr/share/ollama/.ollama/models"
 
+// ownService matches the nodes' units, and containerService those that hold the port of a container.
+var ownService, containerService = regexp.MustCompile(`^hanode(?:@.+)?\.service$`), regexp.MustCompile(`docker|podman|conmon`)
+
 // checkNeighbors refuses ports that another service has, or will take at the next boot.
-func (in *installation) checkNeighbors(ctx context.Context, stderr io.Writer) error {
+func (in *installation) checkNeighbors(ctx context.Context, installed options, stderr io.Writer) error {
 	o := in.options
 	for _, address := range []string{o.Listen, o.HTTPListen, o.APIListen, o.Gate.Listen} {
-		if owner := portOwner(address); owner != "" && owner != service {
+		if owner := portOwner(address); owner != "" && !ownService.MatchString(owner) {
 			return fmt.Errorf("%s is in use by %s: stop it, or choose another port in %s", address, owner, provision.ConfigFile)
 		}
 	}
@@ -175,7 +185,8 @@ func (in *installation) checkNeighbors(ctx context.Context, stderr io.Writer) er
 	}
 	address := addressOf(o.Instances[0].Target)
 	owner, isOllama := portOwner(address), o.Instances[0].Kind == "ollama"
-	if owner == service {
+	published := containerOf(o) != nil && (containerService.MatchString(owner) || slices.ContainsFunc(installed.Instances, func(i instanceOptions) bool { return addressOf(i.Target) == address }))
+	if ownService.MatchString(owner) || published {
 		owner = ""
 	}
 	if owner == "" && isOllama && strings.HasSuffix(address, ":11434") && serviceProperty(ctx, ollamaService, "UnitFileState") == "enabled" {

@@ -28,7 +28,9 @@ type hostFile struct {
 
 // installedFile gives data the owner and mode for its destination. Only the service may read /etc/hanode.
 func installedFile(path string, data []byte) *hostFile {
-	if _, gid, err := serviceAccount(); err == nil && filepath.Dir(path) == configDir {
+	if data == nil {
+		return nil
+	} else if _, gid, err := serviceAccount(); err == nil && strings.HasPrefix(path, configDir+"/") {
 		return &hostFile{Data: data, Mode: 0o640, GID: gid}
 	}
 	return &hostFile{Data: data, Mode: 0o644}
@@ -50,7 +52,11 @@ func readHostFile(path string) (*hostFile, error) {
 
 func (f *hostFile) write(path string) error {
 	if f == nil {
-		return os.RemoveAll(path)
+		err := os.RemoveAll(path)
+		if dir := filepath.Dir(path); filepath.Dir(dir) == configDir || filepath.Dir(dir) == unitDir {
+			_ = os.Remove(dir) // unless it has other files
+		}
+		return err
 	}
 	return cmp.Or(os.MkdirAll(filepath.Dir(path), 0o755), fsutil.WriteFile(path, f.Data), os.Chown(path, f.UID, f.GID), os.Chmod(path, f.Mode))
 }

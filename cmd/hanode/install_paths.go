@@ -20,6 +20,7 @@ import (
 
 	"github.com/hastate/hastate/internal/backup/backupstore"
 	"github.com/hastate/hastate/internal/process/child"
+	"github.com/hastate/hastate/internal/process/container"
 )
 
 var (
@@ -41,6 +42,22 @@ var (
 	// modelFile matches the files of a model directory that a server reads.
 	modelFile = regexp.MustCompile(`\.(?:safetensors|gguf|bin|pt|onnx|json|model)$`)
 )
+
+// containerOf returns nil unless the server is a container.
+func containerOf(o options) *container.Run {
+	run, _ := container.Parse(o.Child.Command) // checkOptions reports an error
+	return run
+}
+
+// hostCommand is the part of the server's command whose paths the service opens itself. Those of a
+// container are inside it, or are opened by its runtime.
+func hostCommand(o options) []string {
+	if containerOf(o) == nil {
+		return o.Child.Command
+	}
+	_, program := child.Unwrap(o.Child.Command)
+	return program[:1]
+}
 
 // pathsAfter returns the absolute paths that a command gives to any of the flags.
 func pathsAfter(command, flags []string) (paths []string) {
@@ -77,7 +94,7 @@ func serverVariable(command []string, getenv func(string) string, name string) s
 
 // logFiles returns the files that the server's output goes to.
 func logFiles(o options) []string {
-	return append(pathsAfter(o.Child.Command, outputFileFlags), filepath.Clean(o.Child.Log))
+	return append(pathsAfter(hostCommand(o), outputFileFlags), filepath.Clean(o.Child.Log))
 }
 
 // logPath returns what the service may write to for a log file: its directory if that is new or the
@@ -92,15 +109,17 @@ func logPath(file string) string {
 }
 
 // providedPath matches what the unit already lets the service write to.
-var providedPath = regexp.MustCompile(`^/(?:tmp|var/tmp|dev|proc|var/lib/hanode|var/cache/hanode)?(?:/|$)`)
+var providedPath = regexp.MustCompile(`^/(?:tmp|var/tmp|dev|proc|var/lib/hanode(?:-servers)?|var/cache/hanode)?(?:/|$)`)
 
 // writablePaths returns what the configuration has the node or its server write to, apart from
 // backups and from what the unit provides.
 func writablePaths(o options, getenv func(string) string) []string {
-	paths := append(pathsAfter(o.Child.Command, outputDirFlags), o.DataDir)
+	paths := append(pathsAfter(hostCommand(o), outputDirFlags), o.DataDir)
 	if len(o.Child.Command) > 0 {
 		for _, name := range cacheVariables {
-			paths = append(paths, serverVariable(o.Child.Command, getenv, name))
+			if containerOf(o) == nil {
+				paths = append(paths, serverVariable(o.Child.Command, getenv, name))
+			}
 		}
 		for _, file := range logFiles(o) {
 			paths = append(paths, logPath(file))
@@ -125,7 +144,7 @@ func isKnownServer(command []string) bool {
 // A read-only cache may have all that the server needs, and backups are optional, so those are warnings.
 func checkAccess(ctx context.Context, o options, stderr io.Writer) error {
 	var errs []error
-	for _, path := range modelPaths(o.Child.Command) {
+	for _, path := range modelPaths(hostCommand(o)) {
 		if _, err := os.Stat(path); errors.Is(err, os.ErrNotExist) && !isKnownServer(o.Child.Command) {
 			fmt.Fprintln(stderr, "hanode: warning:", unreadable(path, err)) // a wrapper may download it, or mean a path in a container
 			continue

@@ -32,13 +32,16 @@ const (
 )
 
 // addDropIns opens the sandbox for the GPUs, and for the directories that the node and its server write to.
-func (in *installation) addDropIns() error {
-	o := in.options
+func (in *installation) addDropIns(stderr io.Writer) error {
+	o, dropInDir := in.options, in.unit.dropInDir()
+	if err := in.addRuntimeDropIn(stderr); err != nil {
+		return err
+	}
 	var settings, dependencies []string
 	if len(o.Child.Command) > 0 {
 		to := filepath.Join(dropInDir, "gpu.conf")
 		if old, err := os.ReadFile(to); err != nil || fmt.Sprintf("%x", sha256.Sum256(old)) == gpuDropIn030 {
-			if in.files[to], err = os.ReadFile(gpuDropIn); err != nil {
+			if in.files[to], err = os.ReadFile(filepath.Join(shareDir, "gpu.conf")); err != nil {
 				return fmt.Errorf("install the hastate package first: %w", err)
 			}
 		}
@@ -56,7 +59,7 @@ func (in *installation) addDropIns() error {
 		// With the dash, and with Wants in place of Requires, a missing mount does not keep the node down.
 		settings = append(settings, "ReadWritePaths="+strconv.Quote("-"+strings.ReplaceAll(dir, "%", "%%")))
 	}
-	for _, path := range slices.Concat(writable, modelPaths(o.Child.Command)) {
+	for _, path := range slices.Concat(writable, modelPaths(hostCommand(o))) {
 		if point, _ := backupstore.MountOf(path); point != "/" {
 			mount := unit.UnitNamePathEscape(point) + ".mount"
 			dependencies = append(dependencies, "Wants="+mount, "After="+mount)
@@ -69,6 +72,30 @@ func (in *installation) addDropIns() error {
 	// Any change restarts the service, so a host that needs no settings gets no file.
 	if to := filepath.Join(dropInDir, "install.conf"); len(settings)+len(dependencies) > 0 || isFile(to) {
 		in.files[to] = []byte(strings.Join(slices.Concat([]string{"# Written by `hanode install`."}, dependencies, []string{"[Service]"}, settings, []string{""}), "\n"))
+	}
+	return nil
+}
+
+// addRuntimeDropIn gives access to the container runtime that the server needs, and takes it away from any other.
+func (in *installation) addRuntimeDropIn(stderr io.Writer) (err error) {
+	run := containerOf(in.options)
+	for _, runtime := range []string{"docker", "podman"} {
+		to := filepath.Join(in.unit.dropInDir(), runtime+".conf")
+		if run == nil || run.Runtime != runtime {
+			if isFile(to) && slices.Contains(installedPaths(), to) {
+				in.files[to] = nil
+			}
+			continue
+		}
+		if _, err := user.LookupGroup("docker"); err != nil && runtime == "docker" {
+			return errors.New("the group docker does not exist, so the service could not use Docker: install Docker's package first")
+		}
+		if in.files[to], err = os.ReadFile(filepath.Join(shareDir, runtime+".conf")); err != nil {
+			return fmt.Errorf("install the hastate package first: %w", err)
+		}
+		if !isFile(to) {
+			fmt.Fprintf(stderr, "hanode: warning: %s gets access to %s, which is equivalent to root\n", in.unit.service(), runtime)
+		}
 	}
 	return nil
 }

@@ -71,7 +71,7 @@ func TestInstall_Conflicts(t *testing.T) {
 		t.Fatal(err)
 	}
 	path := filepath.Join(t.TempDir(), provision.ConfigFile)
-	in := installation{files: map[string][]byte{path: []byte("node_id: a")}}
+	in := hostInstallation{files: map[string][]byte{path: []byte("node_id: a")}}
 	for old, conflict := range map[string]bool{string(packaged): false, "node_id: a": false, "node_id: b": true, "join: [a:1]": true, "[": true} {
 		if err := os.WriteFile(path, []byte(old), 0o600); err != nil {
 			t.Fatal(err)
@@ -84,11 +84,11 @@ func TestInstall_Conflicts(t *testing.T) {
 
 func TestInstall_GeneratedFiles(t *testing.T) {
 	in := installation{files: map[string][]byte{}, options: options{DataDir: "/var/lib/hanode"}}
-	if err := in.addDropIns(); err != nil || len(in.files) > 0 && !isFile(filepath.Join(dropInDir, "install.conf")) {
+	if err := in.addDropIns(io.Discard); err != nil || len(in.files) > 0 && !isFile(filepath.Join(hostUnit.dropInDir(), "install.conf")) {
 		t.Errorf("a witness without backups got %q, %v", in.files, err)
 	}
 	const empty = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
-	if got := string(manifest("1  /old key\n2  /a\n", map[string][]byte{"/a": nil})); got != "1  /old key\n"+empty+"  /a\n" {
+	if got := string(manifest("1  /old key\n2  /a\n", map[string][]byte{"/a": {}, "/removed": nil})); got != "1  /old key\n"+empty+"  /a\n" {
 		t.Errorf("manifest %q", got)
 	}
 }

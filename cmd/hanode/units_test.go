@@ -18,7 +18,7 @@ import (
 
 func TestUnits_ReloadAndOutlastTheLongestStop(t *testing.T) {
 	examples, _ := filepath.Glob("../../examples/*/*.service")
-	for _, path := range append(examples, "../../deploy/packages/hanode.service") {
+	for _, path := range append(examples, "../../deploy/packages/hanode.service", "../../deploy/packages/hanode@.service") {
 		unit, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
@@ -37,5 +37,18 @@ func TestUnits_ReloadAndOutlastTheLongestStop(t *testing.T) {
 		if !strings.Contains(string(unit), "\nExecReload=/usr/bin/hanode reload --env $MAINPID\n") {
 			t.Errorf("%s cannot reload", path)
 		}
+	}
+}
+
+func TestUnits_TemplateHasTheSameSettings(t *testing.T) {
+	settings := func(name string) string {
+		unit, err := os.ReadFile("../../deploy/packages/" + name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return regexp.MustCompile(`(?m)^(#|Description=).*\n|(-servers)?/%i| hanode\.service$`).ReplaceAllString(string(unit), "")
+	}
+	if plain, template := settings("hanode.service"), settings("hanode@.service"); plain != template {
+		t.Errorf("hanode.service has\n%s\nbut hanode@.service has\n%s", plain, template)
 	}
 }

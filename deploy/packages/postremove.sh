@@ -1,7 +1,7 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
 # On a purge, removes the files that `hanode install` wrote, unless they have changed since, and lists what stays.
-keepalived=/etc/keepalived/keepalived.conf dropins=/etc/systemd/system/hanode.service.d manifest=/etc/hanode/.installed
+keepalived=/etc/keepalived/keepalived.conf units=/etc/systemd/system manifest=/etc/hanode/.installed
 
 if [ "$1" = purge ]; then
   [ ! -f $manifest ] || while read -r sum path; do
@@ -11,12 +11,14 @@ if [ "$1" = purge ]; then
     fi
     rm -f "$path"
   done <$manifest
-  rm -f $manifest $dropins/install.conf /run/hanode-rollback.json
-  rmdir /etc/hanode $dropins 2>/dev/null
+  rm -f $manifest $units/hanode.service.d/install.conf /run/hanode-rollback.json
+  rmdir /etc/hanode/*/ /etc/hanode $units/hanode.service.d $units/hanode@*.service.d 2>/dev/null
   kept() { [ ! -e "$1" ] || echo "hastate: kept $1 ($2)"; }
-  for path in /etc/hanode/* "$dropins"/*; do kept "$path" "added or changed on this host; it may have secrets"; done
+  for path in /etc/hanode/* "$units"/hanode.service.d/* "$units"/hanode@*.service.d/*; do kept "$path" "added or changed on this host; it may have secrets"; done
   ! grep -qs hanode $keepalived || kept $keepalived "changed on this host; remove its hastate parts"
   kept /var/lib/hanode "the cluster's state"
+  kept /var/lib/hanode-servers "copies of that state"
+  kept /var/backups/hanode "files that were edited on this host, and then replaced; they may have secrets"
   kept /var/cache/hanode "the model server's downloads and caches"
   echo "hastate: kept the user hanode, its groups, and any backups"
 fi

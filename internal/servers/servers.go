@@ -61,6 +61,12 @@ type Init struct {
 	AbortFlag, Launchers []string
 	// QuietFlag keeps an idle server from logging each canary. It is added like AbortFlag.
 	QuietFlag []string
+	// NameFlags set the name under which the server has its model. The first is added like AbortFlag.
+	NameFlags []string
+	// Image is part of the name of the container images that count as Launchers.
+	Image string
+	// AddressVariable sets the listen address of a server that has no flags for it.
+	AddressVariable string
 	// BlindCanary is set if only a canary request can detect a hang.
 	BlindCanary bool
 	// NeedsModel is set if the server keeps no model loaded unless it is told which.
@@ -82,6 +88,7 @@ var table = []Kind{
 		Init: Init{
 			ProbePath: chatPath, LoopbackFlag: "--host",
 			Launchers: []string{"vllm serve", "vllm.entrypoints.openai.api_server"}, AbortFlag: []string{"--shutdown-timeout", "5"},
+			NameFlags: []string{"--served-model-name"}, Image: "vllm-openai",
 		},
 	},
 	{
@@ -90,6 +97,7 @@ var table = []Kind{
 		Init: Init{
 			ProbePath: chatPath, MetricsFlag: "--enable-metrics",
 			Launchers: []string{"sglang serve", "sglang.launch_server"}, AbortFlag: []string{"--enable-metrics"},
+			NameFlags: []string{"--served-model-name"},
 		},
 	},
 	{
@@ -104,11 +112,14 @@ var table = []Kind{
 	{
 		Name: "llamacpp", OpenAI: true, Owners: []string{"llamacpp"}, StoresNothing: true, NoActingTools: true, WebPage: true,
 		Capacity: Capacity{Paths: []string{"/props"}, Read: field("total_slots"), Fixed: true},
-		Init:     Init{ProbePath: chatPath, MetricsFlag: "--metrics", Launchers: []string{"llama-server"}, QuietFlag: []string{"--log-verbosity", "2"}},
+		Init: Init{
+			ProbePath: chatPath, MetricsFlag: "--metrics", Launchers: []string{"llama-server"}, QuietFlag: []string{"--log-verbosity", "2"},
+			NameFlags: []string{"--alias", "-a"}, Image: "llama.cpp:server",
+		},
 	},
 	{
 		Name: "ollama", OpenAI: true, Owners: []string{"library"}, StoresNothing: true, NoActingTools: true, LocalHostOnly: true,
-		Init: Init{ProbePath: chatPath, BlindCanary: true, NeedsModel: true},
+		Init: Init{ProbePath: chatPath, BlindCanary: true, NeedsModel: true, AddressVariable: "OLLAMA_HOST"},
 	},
 	{Name: "mlserver", GRPC: GRPCPort{Port: "8081", HTTPPort: "8080", Flag: "MLSERVER_GRPC_PORT"}, Init: Init{ProbePath: oipReadyPath}},
 	{Name: "torchserve", GRPC: GRPCPort{Port: "7070", HTTPPort: "8080"}, Init: Init{ProbePath: "/ping"}},

@@ -180,10 +180,11 @@ func (s *site) upgradeAndReboot() {
 
 var streamedWord = regexp.MustCompile(`"content": ?"[^"]`)
 
-// stream requests one completion after another through the virtual address, without retries, until
-// stop is called. Any that is not whole fails the test.
-func (s *site) stream() (stop func()) {
-	roots, pid, key := x509.NewCertPool(), s.pid(operatorHost), s.on(operatorHost, "cat prod/client-key")
+// sitePost sends a request from the operator's machine to the virtual address, without retries.
+type sitePost func(key, path, body string) (response string, err error)
+
+func (s *site) newPost() sitePost {
+	roots, pid := x509.NewCertPool(), s.pid(operatorHost)
 	roots.AppendCertsFromPEM([]byte(s.on(operatorHost, "cat prod/ca.pem")))
 	client := &http.Client{Timeout: patience, Transport: &http.Transport{
 		TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true,
@@ -191,28 +192,41 @@ func (s *site) stream() (stop func()) {
 			return inNetworkOf(pid, net.Dial, address)
 		},
 	}}
-	complete := func(n int) error {
-		body := fmt.Sprintf(`{"model": "%s:%s", "stream": true, "max_tokens": 60, "messages": [{"role": "user", "content": "Story %d"}]}`, realModel, realTag, n)
-		req, _ := http.NewRequestWithContext(s.t.Context(), http.MethodPost, "https://10.0.0.100:8443/v1/chat/completions", strings.NewReader(body))
+	return func(key, path, body string) (string, error) {
+		req, _ := http.NewRequestWithContext(s.t.Context(), http.MethodPost, "https://10.0.0.100:8443"+path, strings.NewReader(body))
 		req.Header = http.Header{"Authorization": {"Bearer " + key}, "Content-Type": {"application/json"}}
 		resp, err := client.Do(req)
 		if err != nil {
-			return err
+			return "", err
 		}
 		defer resp.Body.Close()
 		data, err := io.ReadAll(resp.Body)
-		if text := string(data); err != nil || !streamedWord.MatchString(text) || !strings.Contains(text, "data: [DONE]") || strings.Contains(text, `"error"`) || strings.Contains(text, `"abort"`) {
-			return fmt.Errorf("%s, %w: %s", resp.Status, err, text)
+		if err != nil || resp.StatusCode != http.StatusOK {
+			return "", fmt.Errorf("%s, %w: %s", resp.Status, err, data)
 		}
-		return nil
+		return string(data), nil
 	}
+}
+
+// story returns an error unless a streamed completion is whole.
+func (post sitePost) story(key, model string, n int) error {
+	text, err := post(key, "/v1/chat/completions", fmt.Sprintf(`{"model": %q, "stream": true, "max_tokens": 60, "messages": [{"role": "user", "content": "Story %d"}]}`, model, n))
+	if err == nil && (!streamedWord.MatchString(text) || !strings.Contains(text, "data: [DONE]") || strings.Contains(text, `"error"`) || strings.Contains(text, `"abort"`)) {
+		err = fmt.Errorf("the stream is not whole: %s", text)
+	}
+	return err
+}
+
+// stream requests one completion after another until stop is called. Any that is not whole fails the test.
+func (s *site) stream() (stop func()) {
+	post, key := s.newPost(), s.on(operatorHost, "cat prod/client-key")
 	ctx, cancel := context.WithCancel(s.t.Context())
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		n, failed := 0, 0
 		for ; ctx.Err() == nil && failed < 10; n++ {
-			if err := complete(n); err != nil && s.t.Context().Err() == nil {
+			if err := post.story(key, realModel+":"+realTag, n); err != nil && s.t.Context().Err() == nil {
 				failed++
 				s.t.Errorf("stream %d: %v", n, err)
 			}

@@ -28,7 +28,7 @@ const maxYAMLErrors = 10
 // The error is one line that gives the line number and the key of each mistake.
 //
 // Durations, booleans and integers take the same forms as flags. An integer takes size units if
-// its key ends in "_bytes". A field's "input" tag adds a form:
+// its key ends in "_bytes". A field's "input" tag adds a form, also to the values of a map:
 //
 //	size     an integer with size units
 //	list     a []string that may be one string; see List
@@ -107,7 +107,7 @@ func (d *decoder) decode(n *yaml.Node, v reflect.Value, path, form string) {
 			v.SetZero()
 		}
 	case kind == reflect.Struct || kind == reflect.Map:
-		d.mapping(n, v, path)
+		d.mapping(n, v, path, form)
 	case kind == reflect.Slice:
 		d.list(n, v, path, form)
 	case n.Kind != yaml.ScalarNode:
@@ -119,7 +119,7 @@ func (d *decoder) decode(n *yaml.Node, v reflect.Value, path, form string) {
 	}
 }
 
-func (d *decoder) mapping(n *yaml.Node, v reflect.Value, path string) {
+func (d *decoder) mapping(n *yaml.Node, v reflect.Value, path, itemForm string) {
 	var values map[string]yaml.Node // the library resolves merge keys
 	if n.Kind != yaml.MappingNode || n.Decode(&values) != nil {
 		d.failf(n, path, `expected a mapping ("key: value" lines)`)
@@ -133,7 +133,7 @@ func (d *decoder) mapping(n *yaml.Node, v reflect.Value, path string) {
 		value, below := values[key], strings.TrimPrefix(path+"."+key, ".")
 		if v.Kind() == reflect.Map {
 			item := reflect.New(v.Type().Elem()).Elem()
-			d.decode(&value, item, below, "")
+			d.decode(&value, item, below, itemForm)
 			v.SetMapIndex(reflect.ValueOf(key), item)
 			continue
 		}

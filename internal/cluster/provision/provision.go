@@ -1,26 +1,29 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package provision writes the directory of "hactl init": the operator's keys at the top, and a
-// subdirectory for each host. It never changes an existing file, so the subdirectories are the list
-// of hosts, and an interrupted run can be repeated.
+// Package provision turns the operator's FleetFile into the directory of "hactl init": the
+// operator's keys at the top, and a subdirectory for each host.
+//
+// Each host has a node of its own, with the host's vote and its client port, and one node without a
+// vote for each model server. The state of a run is written last, so an interrupted one can be repeated.
 package provision
 
 import (
 	"bytes"
 	"cmp"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"time"
 
-	"filippo.io/age"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/hastate/hastate/internal/backup/backupstore"
 	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/security/auth"
@@ -28,26 +31,28 @@ import (
 	"github.com/hastate/hastate/internal/servers"
 )
 
-// Files of the operator, and files in a host's directory.
+// Files of the operator, files in a host's directory, and directories on a host.
 const (
+	FleetFile     = "fleet.yaml"
 	ClientKeyFile = "client-key"
 	IdentityFile  = "backup-identity"
-	settingsFile  = "init.yaml"
+	stateFile     = "init.yaml"
 	replacedDir   = "replaced"
 
 	ConfigFile      = "hanode.yaml"
 	KeepalivedFile  = "keepalived.conf"
+	ServersFile     = "servers.yaml"
+	envFile         = "node.env"
 	gateKeysFile    = "client-keys"
 	credentialsFile = "s3-credentials"
+
+	dataDir       = "/var/lib/hanode"
+	ServerDataDir = "/var/lib/hanode-servers"
 )
 
-const (
-	year = 365 * 24 * time.Hour
-	// maxHosts is the largest bootstrap_expect.
-	maxHosts = 9
-)
+const year = 365 * 24 * time.Hour
 
-// Request is one run. Hosts that already have a directory are left alone.
+// Request is one run. Its flags write FleetFile if there is none, and otherwise add or replace hosts in it.
 type Request struct {
 	Settings
 	Dir              string
@@ -56,219 +61,214 @@ type Request struct {
 	Replace string
 	// AllowExposed accepts a command whose server listens beyond loopback.
 	AllowExposed bool
-	// S3Credentials is the content of an AWS credentials file.
-	S3Credentials []byte
+	// S3Credentials is an AWS credentials file.
+	S3Credentials string
 }
 
 // Plan is a validated request.
 type Plan struct {
-	Settings
-	// Hosts is the whole cluster after the run, and Added are those that get a directory.
-	Hosts, Added []Host
-	// Replaced is the ID of the host that leaves, and ReplacedDir is where its directory goes.
-	Replaced, ReplacedDir string
-	Warnings              []string
+	File
+	Outcome
+	// Hosts is the whole cluster after the run.
+	Hosts    []Host
+	Warnings []string
+	// KeyFile has a client's key. It is empty if FleetFile has the keys themselves.
+	KeyFile string
 
-	dir         string
+	dir          string
+	layout       *layout
+	before, next state
+	// replaced is the host of Request.Replace.
+	replaced    string
 	credentials []byte
+	// What Write does, with paths relative to dir.
+	moves        [][2]string
+	writes       map[string]string
+	certificates []pki.Request
 }
 
 // NewPlan checks a request against the directory, and writes nothing.
 func NewPlan(r Request) (*Plan, error) {
-	p := &Plan{dir: r.Dir, credentials: r.S3Credentials}
-	if err := p.planHosts(r); err != nil {
+	p := &Plan{dir: r.Dir, writes: map[string]string{}}
+	if err := p.readCredentials(r.S3Credentials); err != nil {
 		return nil, err
 	}
-	switch data, err := os.ReadFile(p.Path(settingsFile)); {
-	case errors.Is(err, fs.ErrNotExist) && len(p.Added) == len(p.Hosts):
-		p.Settings = r.Settings
-		for _, h := range p.Hosts {
-			p.Founders = append(p.Founders, h.Address)
-		}
-	case err != nil:
+	adopted, err := p.readState()
+	if err != nil {
 		return nil, err
-	default:
-		if err = input.DecodeYAML(data, &p.Settings); err == nil {
-			err = p.validate()
-		}
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", p.Path(settingsFile), err)
-		}
-		if p.Settings, err = p.merge(r.Settings, len(p.Added) > 0); err != nil {
-			return nil, err
-		}
-		if len(p.Added) > 0 && (!exists(p.Path("ca.key")) || !exists(p.Path("ca.pem"))) {
-			return nil, fmt.Errorf("a new host needs a certificate: put ca.key and ca.pem back into %s", p.dir)
-		}
 	}
-	if old, err := os.ReadFile(p.Path(credentialsFile)); err == nil && p.credentials != nil && !bytes.Equal(old, p.credentials) {
-		return nil, fmt.Errorf("--s3-credentials-file differs from %s, and init overwrites nothing: replace that file and the hosts' copies", p.Path(credentialsFile))
+	if p.layout, err = p.readFile(r, adopted); err != nil {
+		return nil, err
 	}
-	if slices.ContainsFunc(p.Hosts, func(h Host) bool { return h.Address == p.vip().String() }) {
-		return nil, fmt.Errorf("--vip %s is a host's own address: use a free one", p.VIP)
+	p.File = p.layout.File
+	warnings, err := p.layout.check(r.AllowExposed)
+	if err = cmp.Or(err, p.checkBackups(r.S3Credentials)); err != nil {
+		return nil, err
 	}
-	// A command that an earlier run has accepted gets only a warning.
-	if why := p.exposure(); why != "" && !r.AllowExposed && len(r.Command) > 0 && len(p.Added) > 0 {
-		return nil, cmp.Or(p.validate(), errors.New(why+", or pass --allow-exposed-server if a firewall or the server's own settings close the port"))
+	p.Warnings = append(p.Warnings, warnings...)
+	p.next = state{Recipient: p.before.Recipient, KeyFiles: map[string]string{}}
+	if err := p.render(p.layout, KeepalivedFile+".tmpl"); err != nil {
+		return nil, err
 	}
-	p.Warnings = append(p.Warnings, p.warnings()...)
-	return p, p.validate()
+	return p, p.compare()
 }
 
-func (p *Plan) planHosts(r Request) (err error) {
-	if p.Hosts, err = readHosts(p.dir); err != nil {
+func (p *Plan) readCredentials(given string) (err error) {
+	if p.credentials, err = os.ReadFile(p.Path(credentialsFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
+	} else if given == "" {
+		return nil
 	}
-	find := func(h Host) int { return slices.IndexFunc(p.Hosts, func(o Host) bool { return o.ID == h.ID }) }
-	if r.Replace != "" {
-		old, err := parseHost(r.Replace)
-		if err != nil || find(old) < 0 || len(p.Hosts) == 1 {
-			return fmt.Errorf("--replace is %q: use a host that has a directory in %s, and is not the only one", r.Replace, p.dir)
-		}
-		p.Replaced, p.Hosts = old.ID, slices.Delete(p.Hosts, find(old), find(old)+1)
-		for n := 1; p.ReplacedDir == "" || exists(p.ReplacedDir); n++ {
-			p.ReplacedDir = p.Path(replacedDir, fmt.Sprintf("%s.%d", old.ID, n))
-		}
+	data, err := os.ReadFile(given)
+	if err == nil && p.credentials != nil && !bytes.Equal(data, p.credentials) {
+		return fmt.Errorf("--s3-credentials-file differs from %s: replace that file, and run init without the flag", p.Path(credentialsFile))
 	}
-	listed := map[string]bool{}
-	for i, text := range slices.Concat(r.Hosts, r.Witnesses) {
-		h, err := parseHost(text)
-		h.Witness = i >= len(r.Hosts)
-		switch at := find(h); {
-		case err != nil:
-			return err
-		case listed[h.ID]:
-			return fmt.Errorf("host %s is listed twice", h.Address)
-		case at >= 0 && p.Hosts[at].Witness != h.Witness:
-			return fmt.Errorf("host %s already has another role: add --replace %[1]s", h.Address)
-		case at < 0 && h.ID != p.Replaced && exists(p.Path(h.ID)):
-			return fmt.Errorf("%s exists, but has no %s for that host: move it away", p.Path(h.ID), ConfigFile)
-		case at < 0:
-			p.Hosts, p.Added = append(p.Hosts, h), append(p.Added, h)
-		}
-		listed[h.ID] = true
+	p.credentials, p.writes[credentialsFile] = data, string(data)
+	return err
+}
+
+// readState also returns the file that describes a directory of release 0.3.0.
+func (p *Plan) readState() (adopted []byte, err error) {
+	data, err := os.ReadFile(p.Path(stateFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
 	}
-	modelServers := 0
-	for _, h := range p.Hosts {
-		if !h.Witness {
-			modelServers++
-		}
-		if !listed[h.ID] && len(listed) > len(p.Added) {
-			p.Warnings = append(p.Warnings, fmt.Sprintf("%s is not listed, but stays in the cluster: if it is gone, run init with --replace %[1]s", h.Address))
-		}
+	var format struct{ Version int }
+	switch err = cmp.Or(err, yaml.Unmarshal(input.Text(data), &format)); {
+	case err != nil:
+	case format.Version == 0:
+		return p.adopt(data)
+	case format.Version != stateVersion:
+		err = fmt.Errorf("it has version %d, and this hactl reads %d: upgrade hactl", format.Version, stateVersion)
+	default:
+		err = yaml.Unmarshal(input.Text(data), &p.before)
 	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", p.Path(stateFile), err)
+	}
+	return nil, nil
+}
+
+// readFile returns the layout of FleetFile, as the flags write or change it.
+func (p *Plan) readFile(r Request, adopted []byte) (*layout, error) {
+	text, err := os.ReadFile(p.Path(FleetFile))
 	switch {
-	case modelServers == 0:
-		return errors.New("--hosts is required: list the hosts that run a model server")
-	case len(p.Hosts) > maxHosts:
-		return fmt.Errorf("%d hosts are more than the limit of %d: use several clusters of three or five", len(p.Hosts), maxHosts)
-	case len(p.Hosts) < 3 || modelServers < 2:
-		p.Warnings = append(p.Warnings, "this cluster cannot survive the loss of a host: that takes two --hosts, and a third one or a --witness for the quorum")
+	case !errors.Is(err, fs.ErrNotExist):
+	case adopted != nil:
+		text, err, p.writes[FleetFile] = adopted, nil, string(adopted)
+	case p.before.Hosts != nil:
+		return nil, fmt.Errorf("%s is missing: put it back", p.Path(FleetFile))
+	case len(r.Hosts) == 0:
+		return nil, fmt.Errorf("--hosts is required, unless %s describes the deployment", p.Path(FleetFile))
+	case r.Replace != "":
+		return nil, fmt.Errorf("--replace is %q, but %s has no hosts yet", r.Replace, p.dir)
+	default:
+		text = r.file(r.Hosts, r.Witnesses, r.AllowExposed).text()
+		p.writes[FleetFile] = string(text)
+		return newLayout("", text, p.before)
+	}
+	if err != nil {
+		return nil, err
+	}
+	l, err := newLayout(p.Path(FleetFile), text, p.before)
+	if err != nil {
+		return nil, err
+	}
+	edited, err := p.applyFlags(l, text, r)
+	if err != nil || bytes.Equal(edited, text) && p.replaced == "" {
+		return l, err
+	}
+	if _, err := l.check(r.AllowExposed); err != nil {
+		return nil, err
+	}
+	p.writes[FleetFile] = string(edited)
+	remaining := state{Hosts: maps.Clone(p.before.Hosts)}
+	delete(remaining.Hosts, p.replaced)
+	return newLayout("", edited, remaining)
+}
+
+// checkBackups validates the backup settings without a connection to the store.
+func (p *Plan) checkBackups(credentials string) error {
+	if !backupstore.IsS3(p.BackupTo) && credentials != "" {
+		return errors.New("--s3-endpoint and --s3-credentials-file need --backup-to s3://BUCKET/PREFIX")
+	} else if !backupstore.IsS3(p.BackupTo) {
+		p.credentials = nil
+	} else if credentials == "" && p.credentials != nil {
+		credentials = p.Path(credentialsFile)
+	}
+	if p.BackupTo == "" {
+		return nil
+	}
+	if _, err := backupstore.Open(backupstore.Config{Location: p.BackupTo, Endpoint: p.S3Endpoint, CredentialsFile: credentials}); err != nil {
+		return p.layout.root.key("backup_to").errorf("%w", err)
 	}
 	return nil
 }
 
-// Write creates what is missing.
-func (p *Plan) Write() error {
-	if !exists(p.Path(settingsFile)) {
-		if err := p.writeOperatorFiles(); err != nil {
-			return err
-		}
-	}
-	if p.credentials != nil {
-		if err := p.create(credentialsFile, p.credentials); err != nil {
-			return err
-		}
-	}
-	shared, err := p.sharedFiles()
-	if err != nil {
+// render generates the hosts' files, and records them in the next state.
+func (p *Plan) render(l *layout, keepalivedTemplate string) (err error) {
+	r := renderer{layout: l, dir: p.dir, credentials: p.credentials, keepalivedTemplate: keepalivedTemplate}
+	if r.clientKeys, err = p.clientKeys(l); err != nil {
 		return err
 	}
-	if p.Replaced != "" {
-		if err := cmp.Or(os.MkdirAll(p.Path(replacedDir), 0o700), os.Rename(p.Path(p.Replaced), p.ReplacedDir)); err != nil {
+	if l.BackupTo != "" {
+		if p.next.Recipient, err = p.backupRecipient(); err != nil {
 			return err
 		}
 	}
-	for _, h := range p.Added {
-		if err := p.writeHost(h, shared); err != nil {
-			return err
-		}
+	r.recipient, p.next.Version, p.next.Hosts = p.next.Recipient, stateVersion, map[string]hostRecord{}
+	err = r.render()
+	for _, h := range l.hosts {
+		p.next.Hosts[h.ID] = h.hostRecord
 	}
-	_, err = writeGateBundle(p.dir, p.Endpoints())
 	return err
 }
 
-// writeOperatorFiles writes the settings last. After that no key is created again, so the operator may move keys away.
-func (p *Plan) writeOperatorFiles() error {
-	if !exists(p.Path("ca.pem")) {
+// Write carries the plan out.
+func (p *Plan) Write() error {
+	// Only the first run creates the CA, so the operator may move its key away.
+	if p.before.Hosts == nil && !exists(p.Path("ca.pem")) {
 		if _, err := pki.Init(p.dir, 10*year); err != nil {
 			return err
 		}
 	}
-	if !exists(p.Path("admin.pem")) {
+	if p.before.Hosts == nil && !exists(p.Path("admin.pem")) {
 		if _, err := pki.Issue(p.dir, pki.Request{Name: "admin", Role: auth.Admin, ValidFor: year}); err != nil {
 			return err
 		}
 	}
-	if err := p.create(ClientKeyFile, []byte("ha-"+rand.Text()+"\n")); err != nil {
-		return err
-	}
-	if p.BackupTo != "" {
-		if err := p.createIdentity(); err != nil {
-			return fmt.Errorf("%s: %w", p.Path(IdentityFile), err)
+	for _, move := range p.moves {
+		if err := cmp.Or(os.MkdirAll(p.Path(replacedDir), 0o700), os.Rename(p.Path(move[0]), p.Path(move[1]))); err != nil {
+			return err
 		}
 	}
-	data, err := yaml.Marshal(p.Settings)
-	if err != nil {
-		return err
-	}
-	return p.create(settingsFile, append([]byte("# The settings that `hactl init` gives to hosts that are added later.\n"), data...))
-}
-
-// createIdentity sets Recipient from the backup identity, which it creates if there is none.
-func (p *Plan) createIdentity() error {
-	identity, err := age.GenerateX25519Identity()
-	if err != nil {
-		return err
-	}
-	if err := p.create(IdentityFile, []byte(identity.String()+"\n")); err != nil {
-		return err
-	}
-	data, err := os.ReadFile(p.Path(IdentityFile))
-	for _, word := range bytes.Fields(input.Text(data)) {
-		if identity, err := age.ParseX25519Identity(string(word)); err == nil {
-			p.Recipient = identity.Recipient().String()
-			return nil
+	for _, name := range slices.Sorted(maps.Keys(p.writes)) {
+		if err := p.write(name, []byte(p.writes[name])); err != nil {
+			return err
 		}
 	}
-	return cmp.Or(err, errors.New("it has no age X25519 private key"))
+	for _, request := range p.certificates {
+		if _, err := pki.Issue(p.dir, request); err != nil {
+			return err
+		}
+	}
+	for _, h := range p.Hosts {
+		if name := filepath.Join(h.ID, "ca.pem"); !exists(p.Path(name)) {
+			if ca, err := os.ReadFile(p.Path("ca.pem")); err != nil {
+				return err
+			} else if err := p.write(name, ca); err != nil {
+				return err
+			}
+		}
+	}
+	if _, err := writeGateBundle(p.dir, p.Endpoints()); err != nil {
+		return err
+	}
+	return p.write(stateFile, append([]byte("# What `hactl init` has decided and written. Do not edit it: edit "+FleetFile+".\n"), encodeYAML(p.next)...))
 }
 
-// sharedFiles are the same on all hosts. The gate's keys come from an existing host, because the operator may have changed them.
-func (p *Plan) sharedFiles() (files map[string][]byte, err error) {
-	read := func(path ...string) []byte {
-		data, readErr := os.ReadFile(p.Path(path...))
-		err = cmp.Or(err, readErr)
-		return data
-	}
-	files = map[string][]byte{"ca.pem": read("ca.pem")}
-	if len(p.Hosts) > len(p.Added) {
-		files[gateKeysFile] = read(p.Hosts[0].ID, gateKeysFile)
-	} else {
-		files[gateKeysFile] = fmt.Appendf(nil, "# One NAME: KEY per line, the same on all hosts.\ndefault: %s\n", bytes.TrimSpace(input.Text(read(ClientKeyFile))))
-	}
-	if exists(p.Path(credentialsFile)) {
-		files[credentialsFile] = read(credentialsFile)
-	}
-	return files, err
-}
-
-// create writes a file unless it exists.
-func (p *Plan) create(name string, data []byte) error {
-	if exists(p.Path(name)) {
-		return nil
-	}
-	return fsutil.WriteFile(p.Path(name), data)
+func (p *Plan) write(name string, data []byte) error {
+	return cmp.Or(os.MkdirAll(filepath.Dir(p.Path(name)), 0o700), fsutil.WriteFile(p.Path(name), data))
 }
 
 // Path returns the path of a file in the directory.
@@ -277,7 +277,7 @@ func (p *Plan) Path(names ...string) string { return filepath.Join(p.dir, filepa
 // Endpoints are the gRPC addresses of all hosts, sorted.
 func (p *Plan) Endpoints() (list []string) {
 	for _, h := range p.Hosts {
-		list = append(list, net.JoinHostPort(h.Address, grpcPort))
+		list = append(list, h.endpoint(grpcPorts))
 	}
 	slices.Sort(list)
 	return list
@@ -289,11 +289,31 @@ func (p *Plan) URL() string {
 	if p.VIP != "" {
 		host = p.vip().String()
 	}
-	return "https://" + net.JoinHostPort(host, gatePort)
+	return "https://" + net.JoinHostPort(host, strconv.Itoa(gatePorts))
 }
 
-// ProbeURL is what a drill should probe.
-func (p *Plan) ProbeURL() string { return p.URL() + servers.Of(p.Preset).Init.ProbePath }
+// Drill describes a test of the first model's failover.
+type Drill struct {
+	// Group and Model are empty if there is no choice.
+	Group, Model, Fault, URL string
+}
+
+// Drill returns the test to suggest.
+func (p *Plan) Drill() Drill {
+	group := p.layout.groups[0]
+	m := p.Models[group]
+	d := Drill{Model: m.Model, Fault: "kill-server", URL: p.URL() + servers.Of(m.Preset).Init.ProbePath}
+	if len(m.Command) == 0 {
+		d.Fault = "switchover"
+	}
+	if r := p.layout.routes[slices.IndexFunc(p.layout.routes, func(r route) bool { return r.Group == group })]; r.Name != "*" {
+		d.Model = r.Name
+	}
+	if len(p.Models) > 1 || d.Model != m.Model {
+		d.Group = group
+	}
+	return d
+}
 
 func exists(path string) bool {
 	_, err := os.Lstat(path)

@@ -1,0 +1,276 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package provision
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/url"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/process/container"
+	"github.com/hastate/hastate/internal/servers"
+)
+
+const gpuVariable = "CUDA_VISIBLE_DEVICES"
+
+var (
+	portArgument = regexp.MustCompile(`(?:--port[= ]|--http-port[= ]|LLAMA_ARG_PORT=|OLLAMA_HOST=\S*:)(\d+)`)
+	// verbosityArgument matches a flag or variable with which the operator has chosen a log level.
+	verbosityArgument = regexp.MustCompile(`(?:^| )(?:-l?v(?: |$)|--(?:log-)?verbos|LLAMA_(?:ARG_)?LOG_VERBOSITY=)`)
+	// rolloutPlaceholder matches what hanode replaces with the group's model.
+	rolloutPlaceholder = regexp.MustCompile(`\{(?:name|version|digest)\}`)
+)
+
+// CommandPort returns the port that a server's command names, or "".
+func CommandPort(command []string) string {
+	if m := portArgument.FindStringSubmatch(strings.Join(command, " ")); m != nil {
+		return m[1]
+	}
+	return ""
+}
+
+// hasFlag compares whole words, also inside a shell command. vLLM accepts _ in place of -.
+func hasFlag(command []string, flag string) bool {
+	line := strings.NewReplacer("_", "-", "=", " ", ";", " ").Replace(strings.Join(command, " "))
+	return slices.Contains(strings.Fields(line), flag)
+}
+
+// commandName returns the name that a model's command gives it, or "".
+func (m Model) commandName() string {
+	for i, word := range m.Command {
+		flag, value, joined := strings.Cut(word, "=")
+		if !joined && i+1 < len(m.Command) {
+			value = m.Command[i+1]
+		}
+		if slices.Contains(servers.Of(m.Preset).Init.NameFlags, strings.ReplaceAll(flag, "_", "-")) {
+			name, _, _ := strings.Cut(value, ",")
+			return name
+		}
+	}
+	return ""
+}
+
+// line is the server's variables and command as one string.
+func (s *server) line() string {
+	var words []string
+	for _, name := range slices.Sorted(maps.Keys(s.Env)) {
+		words = append(words, name+"="+s.Env[name])
+	}
+	return strings.Join(append(words, s.Command...), " ")
+}
+
+// takesFlags reports whether words at the end of the command go to the server itself.
+func (s *server) takesFlags() bool {
+	words := "\n"
+	for _, argument := range s.Command {
+		words += path.Base(argument) + "\n"
+	}
+	launches := func(launcher string) bool {
+		return strings.Contains(words, "\n"+strings.ReplaceAll(launcher, " ", "\n")+"\n")
+	}
+	image := s.run != nil && s.kind.Image != "" && strings.Contains(s.run.Image, s.kind.Image) && s.run.Values("--entrypoint") == nil
+	return (image || slices.ContainsFunc(s.kind.Launchers, launches)) && !hasFlag(s.Command, "--config") // a flag would override that file
+}
+
+// bridged reports whether the server is a container with its own network.
+func (s *server) bridged() bool {
+	return s.run != nil && !slices.Contains(s.run.Values("--network", "--net"), "host")
+}
+
+func (s *server) addFlags(words ...string) {
+	s.Command, s.added = slices.Concat(s.Command, words), append(s.added, words...)
+	if s.run != nil {
+		s.run.Args = slices.Concat(s.run.Args, words)
+	}
+}
+
+// addRunOptions adds options of "docker run", before the image.
+func (s *server) addRunOptions(words ...string) {
+	at := len(s.Command) - len(s.run.Args) - 1
+	if s.Command[at-1] == "--" {
+		at--
+	}
+	s.Command = slices.Concat(s.Command[:at], words, s.Command[at:])
+}
+
+// complete derives the server's target, and the rest of its command and environment. With
+// verbatim, the command gets no flags that it could do without.
+func (s *server) complete(verbatim bool) (err error) {
+	s.kind = servers.Of(s.Preset).Init
+	given := s.line()
+	switch {
+	case rolloutPlaceholder.MatchString(strings.Join(s.Command, " ")) && s.Version == "":
+		return s.commandAt.errorf("{name}, {version} and {digest} need the model that it starts with: describe it in %s, with version: NAME:VERSION", FleetFile)
+	case strings.Contains(given, "{gpu}") && s.gpus == "":
+		return s.commandAt.errorf("{gpu} needs gpus")
+	case len(s.Command) > 0 && slices.Contains([]string{"sudo", "doas"}, path.Base(s.Command[0])):
+		return s.commandAt.errorf("remove %s: the service cannot become another user, and 'hanode install' gives it access to GPUs, Docker and Podman", s.Command[0])
+	case len(s.Command) == 0 && (s.gpus != "" || len(s.Env) > 0):
+		return s.commandAt.errorf("it is missing, and gpus and env are only for a server that hanode starts")
+	}
+	port := strconv.Itoa(serverPorts + s.Slot)
+	fill := strings.NewReplacer("{port}", port, "{gpu}", s.gpus).Replace
+	s.Command = slices.Clone(s.Command)
+	for i, word := range s.Command {
+		s.Command[i] = fill(word)
+	}
+	for name, value := range s.Env {
+		s.Env[name] = fill(value)
+	}
+	if s.run, err = container.Parse(s.Command); err != nil {
+		return s.commandAt.errorf("%w", err)
+	}
+	if err := s.selectGPUs(given); err != nil {
+		return err
+	}
+	if s.Target == "" && strings.Contains(given, "{port}") && !s.bridged() {
+		s.Target = "http://127.0.0.1:" + port
+	}
+	if s.Target == "" {
+		s.Target = "http://127.0.0.1:" + s.choosePort(port)
+	}
+	if s.run != nil {
+		for _, name := range slices.Sorted(maps.Keys(s.Env)) {
+			s.addRunOptions("-e", name)
+		}
+	}
+	if !verbatim && s.takesFlags() {
+		s.addServerFlags()
+	}
+	if s.bridged() && hostArgument.MatchString(s.line()) && input.Loopback(hostArgument.FindStringSubmatch(s.line())[2]) {
+		return s.commandAt.errorf("a server on the container's own loopback cannot be reached: use 0.0.0.0 there, or --network host")
+	}
+	return s.checkTarget()
+}
+
+func (s *server) selectGPUs(given string) error {
+	switch {
+	case s.gpus == "" || strings.Contains(given, "{gpu}"):
+	case strings.Contains(given, gpuVariable+"="):
+		return s.commandAt.errorf("gpus sets %s: remove the variable, or give it the value {gpu}", gpuVariable)
+	case s.run == nil || s.run.Values("--gpus", "--device", "--runtime") != nil:
+		// By default CUDA numbers the fastest GPU first, unlike nvidia-smi.
+		s.Env[gpuVariable], s.Env["CUDA_DEVICE_ORDER"] = s.gpus, cmp.Or(s.Env["CUDA_DEVICE_ORDER"], "PCI_BUS_ID")
+	case s.run.Runtime == "docker":
+		s.addRunOptions("--gpus", `"device=`+s.gpus+`"`) // the value is a line of CSV
+	default:
+		for gpu := range strings.SplitSeq(s.gpus, ",") {
+			s.addRunOptions("--device", "nvidia.com/gpu="+gpu)
+		}
+	}
+	return nil
+}
+
+// choosePort returns the port that the command names. Otherwise it makes the server use the free
+// port, if it can, or returns the preset's default.
+func (s *server) choosePort(free string) string {
+	named, usual := CommandPort([]string{s.line()}), ""
+	if p, err := preset.Find(s.Preset); err == nil && p.Port != 0 {
+		usual = strconv.Itoa(p.Port)
+	}
+	switch inner := cmp.Or(named, usual); {
+	case s.bridged():
+		published := s.published()
+		if len(published) == 0 && inner != "" {
+			s.addRunOptions("-p", "127.0.0.1:"+free+":"+inner)
+			return free
+		} else if len(published) == 0 {
+			return ""
+		}
+		return published[max(0, slices.IndexFunc(published, func(p portMapping) bool { return p.inner == inner }))].outer
+	case named != "" || s.Slot == 0 || len(s.Command) == 0:
+		return inner
+	case s.takesFlags():
+		s.addFlags("--port", free)
+	case s.kind.AddressVariable != "" && !strings.Contains(s.line(), s.kind.AddressVariable+"="):
+		s.Env[s.kind.AddressVariable] = "127.0.0.1:" + free
+	default:
+		return inner
+	}
+	return free
+}
+
+// addServerFlags closes the server's port, names its model, makes aborts visible and keeps an idle server quiet.
+func (s *server) addServerFlags() {
+	if s.Slot > 0 && !s.bridged() && s.exposure() != "" && !hostArgument.MatchString(s.line()) {
+		s.addFlags("--host", "127.0.0.1")
+	}
+	if s.needsName() {
+		s.addFlags(s.kind.NameFlags[0], s.served)
+	}
+	if s.kind.AbortFlag != nil && !hasFlag(s.Command, s.kind.AbortFlag[0]) {
+		s.addFlags(s.kind.AbortFlag...)
+	}
+	if !verbosityArgument.MatchString(s.line()) {
+		s.addFlags(s.kind.QuietFlag...)
+	}
+}
+
+// needsName reports whether nothing shows that the server knows its model by the name that it will get.
+func (s *server) needsName() bool {
+	return s.served != "" && s.served != s.Model.Model && len(s.kind.NameFlags) > 0 &&
+		!slices.ContainsFunc(s.kind.NameFlags, func(flag string) bool { return hasFlag(s.Command, flag) })
+}
+
+func (s *server) checkTarget() error {
+	s.Target = strings.TrimSuffix(servers.Target(s.Preset, s.Target), "/")
+	u, err := url.Parse(s.Target)
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.User != nil || strings.ContainsAny(s.Target, "?#") || s.Remote && u.Path != "" {
+		return s.targetAt.errorf("use a URL such as http://%s:8000, without a user or a path", map[bool]string{true: "10.0.0.7", false: "127.0.0.1"}[s.Remote])
+	}
+	if s.Remote && u.Port() == "" {
+		u.Host = strings.TrimSuffix(u.Host, ":") + map[string]string{"http": ":80", "https": ":443"}[u.Scheme]
+		s.Target = u.String()
+	}
+	port, err := strconv.ParseUint(u.Port(), 10, 16)
+	switch s.port = int(port); {
+	case !s.Remote && !input.Loopback(u.Hostname()):
+		return s.targetAt.errorf("it must be on loopback, such as http://127.0.0.1:8000: for a server on another host, use urls in %s", FleetFile)
+	case u.Port() == "":
+		return s.targetAt.errorf("the model server's port is not known: give its URL on loopback here, or put {port} into its command")
+	case err != nil || port == 0:
+		return s.targetAt.errorf("the model server's port is %q: use 1 to 65535", u.Port())
+	}
+	return nil
+}
+
+// warnings lists what keeps the model server from working as the configuration assumes.
+func (s *server) warnings() (list []string) {
+	add := func(condition bool, format string, args ...any) {
+		if condition {
+			list = append(list, fmt.Sprintf(format, args...))
+		}
+	}
+	add(s.kind.NeedsModel && s.ProbeModel() == "", "without --model, no model is kept loaded, so a failover may have to wait for one")
+	add(s.kind.CustomRoutes, "the gate passes only standard inference paths: add your applications' routes to allow_paths in %s", FleetFile)
+	if len(s.Command) == 0 {
+		add(!s.Remote, "no server command was given: run the model server yourself on each of its hosts, at %s", s.Target)
+		add(s.Remote, "hanode cannot restart the servers in urls, and only a firewall keeps clients from bypassing the gate")
+		return list
+	}
+	add(len(s.added) > 0 && s.Slot == 0, "the server's command in each %s also has %s", ConfigFile, strings.Join(s.added, " "))
+	add(hasFlag(s.Command, "--disable-log-stats"), "with --disable-log-stats, hangs and aborted responses cannot be detected: remove it from the server's command")
+	add(s.kind.MetricsFlag != "" && !hasFlag(s.Command, s.kind.MetricsFlag), "hang detection needs %s in the server's command", s.kind.MetricsFlag)
+	add(s.kind.AbortFlag != nil && !hasFlag(s.Command, s.kind.AbortFlag[0]), "an aborted response may pass as complete: start the server with %s", strings.Join(s.kind.AbortFlag, " "))
+	add(s.needsName(), "the server gets requests for the model %q: make sure that it has that name, or set model to the name that it has", s.served)
+	add(s.run == nil && container.IsWrapped(s.Command), "hanode cannot stop a container that a shell starts: make 'docker run' or 'podman run' the command itself")
+	add(s.exposure() != "", "%s", s.exposure())
+	add(strings.Contains(s.line(), "--api-key") && s.APIKeyFile == "", "the gate checks the clients' keys and does not pass them on: remove the server's own key, or set api_key_file in %s", FleetFile)
+	return list
+}
+
+// ProbeModel is the model that the node probes and keeps loaded, or empty for the first that the server lists.
+func (s *server) ProbeModel() string {
+	if s.kind.NeedsModel || s.Remote {
+		return cmp.Or(s.Model.Model, s.served)
+	}
+	return s.Model.Model
+}

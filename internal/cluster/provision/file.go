@@ -1,0 +1,333 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package provision
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/backup/backupstore"
+	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/servers"
+)
+
+// fileVersion is the format of FleetFile, and maxFileBytes its size limit.
+const fileVersion, maxFileBytes = 1, 1 << 20
+
+// File is the content of FleetFile. docs/reference/fleet-file.md describes each key.
+type File struct {
+	Version    int                 `yaml:"version,omitempty"`
+	Hosts      []string            `yaml:"hosts,flow" input:"list"`
+	Witness    []string            `yaml:"witness,flow,omitempty" input:"list"`
+	VIP        string              `yaml:"vip,omitempty"`
+	BackupTo   string              `yaml:"backup_to,omitempty"`
+	S3Endpoint string              `yaml:"s3_endpoint,omitempty"`
+	Profile    string              `yaml:"profile,omitempty"`
+	AccessLog  bool                `yaml:"access_log,omitempty"`
+	AllowPaths []string            `yaml:"allow_paths,flow,omitempty" input:"list"`
+	Keys       map[string][]string `yaml:"keys,flow,omitempty" input:"list"`
+	Models     map[string]Model    `yaml:"models"`
+}
+
+// Model is a group of equal servers.
+type Model struct {
+	Names          []string             `yaml:"names,flow,omitempty" input:"list"`
+	Preset         string               `yaml:"preset"`
+	Command        []string             `yaml:"command,flow,omitempty" input:"command"`
+	Env            map[string]string    `yaml:"env,omitempty"`
+	Hosts          []string             `yaml:"hosts,flow,omitempty" input:"list"`
+	GPUs           []string             `yaml:"gpus,flow,omitempty"`
+	Replicas       int                  `yaml:"replicas,omitempty"`
+	Target         string               `yaml:"target,omitempty"`
+	URLs           []string             `yaml:"urls,omitempty" input:"list"`
+	APIKeyFile     string               `yaml:"api_key_file,omitempty"`
+	CAFile         string               `yaml:"ca_file,omitempty"`
+	Model          string               `yaml:"model,omitempty"`
+	Version        string               `yaml:"version,omitempty"`
+	SinglePrimary  bool                 `yaml:"single_primary,omitempty"`
+	StoreResponses bool                 `yaml:"store_responses,omitempty"`
+	AllowExposed   bool                 `yaml:"allow_exposed,omitempty"`
+	PerHost        map[string]Placement `yaml:"per_host,omitempty"`
+}
+
+// Placement is the part of a Model that may differ between hosts.
+type Placement struct {
+	Command  []string          `yaml:"command,flow,omitempty" input:"command"`
+	Env      map[string]string `yaml:"env,omitempty"`
+	GPUs     []string          `yaml:"gpus,flow,omitempty"`
+	Replicas int               `yaml:"replicas,omitempty"`
+	Target   string            `yaml:"target,omitempty"`
+}
+
+// position is a value in the file, or the closest one that exists. It gives errors their line.
+type position struct {
+	// file is empty if flags have set the values.
+	file, path string
+	line       int
+	// node is nil if the value is missing.
+	node *yaml.Node
+}
+
+// key returns the position of a mapping's value.
+func (p position) key(name string) position {
+	child := position{file: p.file, path: strings.TrimPrefix(p.path+"."+name, "."), line: p.line}
+	var values map[string]yaml.Node // the library resolves aliases and merge keys
+	if p.node == nil || p.node.Decode(&values) != nil {
+		return child
+	}
+	if value, ok := values[name]; ok {
+		child.node, child.line = cmp.Or(value.Alias, &value), value.Line
+	}
+	for i := 0; i < len(p.node.Content); i += 2 {
+		if p.node.Content[i].Value == name {
+			child.line = p.node.Content[i].Line // a nested value starts on a later line
+		}
+	}
+	return child
+}
+
+// item returns the position of a list's item.
+func (p position) item(i int) position {
+	if p.node != nil && i < len(p.node.Content) {
+		p.line = p.node.Content[i].Line
+	}
+	return p
+}
+
+func (p position) errorf(format string, args ...any) error {
+	if p.file != "" {
+		return fmt.Errorf("%s: line %d: %s: %w", p.file, p.line, p.path, fmt.Errorf(format, args...))
+	}
+	flag := "--" + strings.ReplaceAll(p.path[strings.LastIndex(p.path, ".")+1:], "_", "-")
+	return fmt.Errorf("%s: %w", strings.Replace(flag, "--command", "the server's command", 1), fmt.Errorf(format, args...))
+}
+
+// parseFile decodes a file, and checks the values that do not depend on a host.
+func parseFile(name string, text []byte) (f File, root position, err error) {
+	var doc yaml.Node
+	if len(text) > maxFileBytes {
+		return f, root, fmt.Errorf("%s is larger than %d bytes", name, maxFileBytes)
+	}
+	if err := cmp.Or(input.DecodeYAML(text, &f), yaml.Unmarshal(input.Text(text), &doc)); err != nil {
+		return f, root, fmt.Errorf("%s: %w", name, err)
+	}
+	if root = (position{file: name, line: 1}); len(doc.Content) > 0 {
+		root.node = doc.Content[0]
+	}
+	if err := f.check(root); err != nil {
+		return f, root, err
+	}
+	for _, group := range f.groups(root) {
+		m := f.Models[group]
+		if err := m.normalize(group, root.key("models").key(group)); err != nil {
+			return f, root, err
+		}
+		f.Models[group] = m
+	}
+	return f, root, nil
+}
+
+// groups returns the keys of Models in the order of the file.
+func (f File) groups(root position) []string {
+	groups, lines := slices.Sorted(maps.Keys(f.Models)), map[string]int{}
+	for _, group := range groups {
+		lines[group] = root.key("models").key(group).line
+	}
+	slices.SortStableFunc(groups, func(a, b string) int { return lines[a] - lines[b] })
+	return groups
+}
+
+var pathPattern = regexp.MustCompile(`^(?:(?:GET|POST|PUT|PATCH|DELETE):)?(?:(?:/(?:[\w-][\w.-]*|\*))+(?:/\*\*)?|/\*\*|/)$`)
+
+func (f *File) check(root position) error {
+	f.Profile = input.Keyword(f.Profile)
+	_, badProfile := election.ProfileByName(cmp.Or(f.Profile, election.Lan.Name))
+	s3, badPath := backupstore.IsS3(f.BackupTo), slices.IndexFunc(f.AllowPaths, func(path string) bool { return !pathPattern.MatchString(path) })
+	backupDir := strings.TrimPrefix(f.BackupTo, "file://") + "/"
+	switch {
+	case f.Version != 0 && f.Version != fileVersion:
+		return root.key("version").errorf("this hactl reads version %d, not %d: upgrade it", fileVersion, f.Version)
+	case len(f.Hosts) == 0:
+		return root.key("hosts").errorf("it is required: list the hosts that run a model server")
+	case len(f.Models) == 0:
+		return root.key("models").errorf("it is required: describe at least one model")
+	case f.VIP != "" && !f.vip().IsGlobalUnicast():
+		return root.key("vip").errorf("%q is not a free IP address in the hosts' subnet, such as 10.0.0.100", f.VIP)
+	case badProfile != nil:
+		return root.key("profile").errorf("%w", badProfile)
+	case badPath >= 0:
+		return root.key("allow_paths").item(badPath).errorf("write %q like /predict, POST:/models/*/run or GET:/ui/**", f.AllowPaths[badPath])
+	case !s3 && f.S3Endpoint != "":
+		return root.key("s3_endpoint").errorf("the S3 settings need --backup-to s3://BUCKET/PREFIX")
+	case f.BackupTo == "":
+		return nil
+	case !s3 && (backupDir[0] != '/' || strings.HasPrefix(backupDir, dataDir+"/")):
+		return root.key("backup_to").errorf("use s3://BUCKET/PREFIX, or an absolute path on the hosts outside %s", dataDir)
+	}
+	return nil
+}
+
+// vip is the virtual address without its prefix length. It is invalid if there is none.
+func (f File) vip() netip.Addr {
+	if prefix, err := netip.ParsePrefix(f.VIP); err == nil {
+		return prefix.Addr()
+	}
+	addr, _ := netip.ParseAddr(f.VIP)
+	return addr.WithZone("")
+}
+
+var (
+	groupName    = regexp.MustCompile(`^[A-Za-z0-9][\w-]*(?:\.[\w-]+)*$`)
+	modelName    = regexp.MustCompile(`^(?:[^\s\pC\pZ*]+\*?|\*)$`)
+	modelVersion = regexp.MustCompile(`^[\w.-]+:[\w.-]+$`)
+	variableName = regexp.MustCompile(`^[A-Za-z_]\w*$`)
+	gpuSet       = regexp.MustCompile(`^(?:(?:0|[1-9]\d{0,2}|(?:GPU|MIG)-[0-9a-f-]{8,36})(?:,|$))+$`)
+)
+
+// normalize checks a model, and gives each value one spelling.
+func (m *Model) normalize(group string, at position) error {
+	m.Preset = input.Keyword(m.Preset, preset.Names()...)
+	badName := slices.IndexFunc(m.Names, func(name string) bool { return !modelName.MatchString(name) })
+	local := len(m.Command)+len(m.GPUs)+m.Replicas+len(m.PerHost)+len(m.Env)+len(m.Target) > 0
+	switch {
+	case !groupName.MatchString(group):
+		return at.errorf("use letters, digits, '-', '_' and '.' here, and put the name that clients send into names")
+	case servers.Of(m.Preset).Generic:
+		return at.key("preset").errorf("it is %q: use one of %s", m.Preset, strings.Join(servers.InferenceNames(), ", "))
+	case badName >= 0:
+		return at.key("names").item(badName).errorf("%q is not a model name: it may have no spaces, and * only at its end", m.Names[badName])
+	case m.Version != "" && (!modelVersion.MatchString(m.Version) || len(m.Version) > hastate.MaxNameBytes):
+		return at.key("version").errorf("write %q as NAME:VERSION, as it is registered", m.Version)
+	case len(m.URLs) > 0 && local:
+		return at.key("urls").errorf("these servers already run: remove command, env, gpus, replicas, target and per_host")
+	case len(m.URLs) == 0 && m.CAFile != "":
+		return at.key("ca_file").errorf("it is only for urls")
+	case at.key("hosts").node != nil && len(m.Hosts) == 0:
+		return at.key("hosts").errorf("the list is empty: remove it to use all hosts, or remove the model")
+	}
+	base := m.on("")
+	if err := base.normalize(at); err != nil {
+		return err
+	}
+	m.Command, m.GPUs = base.Command, base.GPUs
+	for _, host := range slices.Sorted(maps.Keys(m.PerHost)) {
+		p := m.PerHost[host]
+		if err := p.normalize(at.key("per_host").key(host)); err != nil {
+			return err
+		}
+		m.PerHost[host] = p
+	}
+	return nil
+}
+
+// on returns the model's placement with the values of one key of PerHost.
+func (m Model) on(host string) Placement {
+	own, p := m.PerHost[host], Placement{Command: m.Command, Env: map[string]string{}, GPUs: m.GPUs, Replicas: m.Replicas}
+	maps.Copy(p.Env, m.Env)
+	maps.Copy(p.Env, own.Env)
+	if len(own.Command) > 0 {
+		p.Command = own.Command
+	}
+	if len(own.GPUs)+own.Replicas > 0 {
+		p.GPUs, p.Replicas = own.GPUs, own.Replicas
+	}
+	p.Target = cmp.Or(own.Target, m.Target)
+	return p
+}
+
+func (p *Placement) normalize(at position) (err error) {
+	// DecodeYAML gives a string to /bin/sh, which would hide the server's flags.
+	if node := at.key("command").node; node != nil && node.Kind == yaml.ScalarNode && len(p.Command) == 3 && p.Command[2] == node.Value {
+		if p.Command, err = splitWords(node.Value); err != nil {
+			return at.key("command").errorf("%w", err)
+		}
+	}
+	if len(p.Command) > 0 && strings.Contains(p.Command[0], "=") { // NAME=VALUE PROGRAM, as in a shell
+		p.Command = append([]string{"env"}, p.Command...)
+	}
+	switch {
+	case len(p.Command) > 0 && (p.Command[0] == "" || len(p.Command) == 1 && strings.Contains(p.Command[0], " ")):
+		return at.key("command").errorf("%q is not a program: write the command without quotes or brackets around it", p.Command[0])
+	case strings.Contains(strings.Join(p.Command, ""), "\x00"):
+		return at.key("command").errorf("it has a NUL character")
+	case at.key("replicas").node != nil && (p.Replicas < 1 || p.Replicas > maxSlot):
+		return at.key("replicas").errorf("use 1 to %d servers on each host, and hosts to leave a host out", maxSlot)
+	case at.key("gpus").node != nil && len(p.GPUs) == 0:
+		return at.key("gpus").errorf("the list is empty: use hosts to leave a host out")
+	case len(p.GPUs) > 0 && p.Replicas > 0:
+		return at.key("replicas").errorf("gpus already gives one server for each item: remove one of the two")
+	}
+	for _, name := range slices.Sorted(maps.Keys(p.Env)) {
+		if !variableName.MatchString(name) || strings.HasPrefix(name, "HANODE_") || strings.Contains(p.Env[name], "\x00") {
+			return at.key("env").key(name).errorf("write NAME: VALUE, with letters, digits and _ in a name that does not begin with HANODE_")
+		}
+	}
+	var used []string
+	for i, set := range p.GPUs {
+		if p.GPUs[i] = strings.NewReplacer("+", ",", " ", "").Replace(set); !gpuSet.MatchString(p.GPUs[i]) || strings.HasSuffix(p.GPUs[i], ",") {
+			return at.key("gpus").item(i).errorf("%q is not a GPU's number or UUID: [0, 1] is two servers, and [0+1] one server on two GPUs", set)
+		}
+		for gpu := range strings.SplitSeq(p.GPUs[i], ",") {
+			if slices.Contains(used, gpu) {
+				return at.key("gpus").item(i).errorf("GPU %s is listed twice", gpu)
+			}
+			used = append(used, gpu)
+		}
+	}
+	return nil
+}
+
+var (
+	// shellWord matches one word of a command line, and wordPart its quoted and escaped parts.
+	shellWord   = regexp.MustCompile(`^(?:'[^']*'|"(?:[^"\\]|\\.)*"|\\\S|[^\s'"\\])+`)
+	wordPart    = regexp.MustCompile(`'[^']*'|"(?:[^"\\]|\\.)*"|\\\S`)
+	quoteEscape = regexp.MustCompile(`\\(["\\$])`)
+	// wordGap includes a line continuation, whose line break YAML may have turned into a space.
+	wordGap     = regexp.MustCompile(`^(?:\s|\\(?:\s|$))*`)
+	shellSyntax = regexp.MustCompile("[$`|&;<>]|^[#~]")
+)
+
+// splitWords splits a command line as a shell does, and refuses what only a shell could run.
+func splitWords(line string) (words []string, err error) {
+	if i := strings.IndexAny(line, "\u00a0\u200b“”‘’–—"); i >= 0 {
+		return nil, fmt.Errorf("it has the typographic character %+q: replace it, or write the command as a list", []rune(line[i:])[0])
+	}
+	for {
+		if line = line[len(wordGap.FindString(line)):]; line == "" {
+			return words, nil
+		}
+		word := shellWord.FindString(line)
+		if word == "" {
+			return nil, errors.New("a quote is not closed")
+		}
+		bare := wordPart.ReplaceAllStringFunc(word, func(part string) string {
+			return map[bool]string{true: "$", false: "_"}[part[0] == '"' && strings.Contains(quoteEscape.ReplaceAllString(part, ""), "$")]
+		})
+		if found := shellSyntax.FindString(bare); found != "" {
+			return nil, fmt.Errorf("no shell runs the command, so %s has no effect: write the full value, or put it in single quotes", strconv.Quote(found))
+		}
+		words, line = append(words, wordPart.ReplaceAllStringFunc(word, unquote)), line[len(word):]
+	}
+}
+
+func unquote(part string) string {
+	switch part[0] {
+	case '\\':
+		return part[1:]
+	case '"':
+		part = quoteEscape.ReplaceAllString(part, "$1")
+	}
+	return part[1 : len(part)-1]
+}

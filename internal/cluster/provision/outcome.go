@@ -1,0 +1,283 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package provision
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hastate/hastate/internal/security/auth"
+	"github.com/hastate/hastate/internal/security/pki"
+)
+
+// renewBefore is how long before its expiry a run renews a node's certificate.
+const renewBefore = 90 * 24 * time.Hour
+
+// Outcome is how a run changes the directory, and what is left to do on the hosts.
+type Outcome struct {
+	Changes []Change
+	// Added are the hosts that get a directory.
+	Added []Host
+	// Install are the hosts whose directories change, in an order that keeps each model available.
+	Install []Host
+	// Promote are the hosts that get a vote that has become free.
+	Promote []Host
+	Leaving []LeavingHost
+	// DeadGroups are those of removed models.
+	DeadGroups []string
+}
+
+// Change is one change, with the files or directories that get it.
+type Change struct {
+	Paths []string `json:"paths"`
+	Lines []string `json:"lines"`
+}
+
+// LeavingHost is a host that is no longer in the file.
+type LeavingHost struct {
+	Host
+	// Replaced is set if the host is known to be off.
+	Replaced bool
+	// Nodes are its nodes' IDs, with the host's own last, and Certificates the paths of their certificates.
+	Nodes, Certificates []string
+}
+
+func (p *Plan) note(name string, lines ...string) {
+	if i := slices.IndexFunc(p.Changes, func(c Change) bool { return slices.Equal(c.Lines, lines) }); i >= 0 {
+		p.Changes[i].Paths = append(p.Changes[i].Paths, name)
+	} else {
+		p.Changes = append(p.Changes, Change{[]string{name}, lines})
+	}
+}
+
+// unusedName returns a free path in replacedDir.
+func (p *Plan) unusedName(name string) string {
+	for n := 1; ; n++ {
+		if free := path.Join(replacedDir, fmt.Sprintf("%s.%d", strings.ReplaceAll(name, "/", "-"), n)); !exists(p.Path(free)) {
+			return free
+		}
+	}
+}
+
+// retire moves what is no longer needed out of the way, with any edits, and returns its new path.
+func (p *Plan) retire(name, why string) string {
+	to := p.unusedName(name)
+	if exists(p.Path(name)) {
+		p.moves = append(p.moves, [2]string{name, to})
+		why += "; it moves to " + to
+	}
+	p.note(name, why)
+	return p.Path(to)
+}
+
+// compare finds the differences between the directory and the generated files.
+func (p *Plan) compare() error {
+	if _, ok := p.writes[FleetFile]; ok {
+		p.note(FleetFile, "written")
+	}
+	p.findLeaving()
+	var errs []error
+	var edited []string
+	ranks := map[string]int{}
+	for _, h := range p.layout.hosts {
+		before, known := p.before.Hosts[h.ID]
+		pending := len(p.writes) + len(p.moves) + len(p.certificates)
+		if p.Hosts = append(p.Hosts, h.Host); !known || h.ID == p.replaced {
+			before, p.Added = hostRecord{}, append(p.Added, h.Host)
+		} else if h.Voter && !before.Voter {
+			p.Promote = append(p.Promote, h.Host)
+		}
+		ranks[h.ID] = p.compareServers(h, before)
+		for _, name := range slices.Sorted(maps.Keys(h.Files)) {
+			line, err := p.compareFile(h, name, before)
+			if errs = append(errs, err); line > 0 {
+				edited = append(edited, fmt.Sprintf("%s (line %d)", p.Path(h.ID, name), line))
+			}
+		}
+		if _, generated := h.Files[envFile]; !generated && h.ID != p.replaced && exists(p.Path(h.ID, envFile)) {
+			edited = append(edited, p.Path(h.ID, envFile))
+		}
+		if errs = append(errs, p.planCertificates(h)); len(p.writes)+len(p.moves)+len(p.certificates) > pending {
+			p.Install = append(p.Install, h.Host)
+		}
+	}
+	if len(edited) > 0 {
+		p.Warnings = append(p.Warnings, fmt.Sprintf("edits by hand are kept, but new hosts and servers get only what is in %s: %s", FleetFile, strings.Join(edited, ", ")))
+	}
+	ca, _ := pki.Read(p.Path("ca.pem")) // the first run has none
+	if cert, err := pki.Read(p.Path(GateBundleDir, "gate.pem")); err == nil && needsRenewal(cert, ca) && exists(p.Path("ca.key")) {
+		p.retire(GateBundleDir, "renewed, so copy it to the applications' hosts again")
+	}
+	p.order(ranks)
+	return errors.Join(errs...)
+}
+
+func (p *Plan) findLeaving() {
+	for _, id := range slices.Sorted(maps.Keys(p.before.Hosts)) {
+		h := p.before.Hosts[id]
+		for _, s := range h.Servers {
+			if _, stays := p.Models[s.Group]; !stays && !slices.Contains(p.DeadGroups, s.Group) {
+				p.DeadGroups = append(p.DeadGroups, s.Group)
+			}
+		}
+		if _, stays := p.next.Hosts[id]; stays && id != p.replaced {
+			continue
+		}
+		leaving, dir := LeavingHost{Host: h.Host, Replaced: id == p.replaced}, p.retire(id, "removed host")
+		for _, name := range slices.Sorted(maps.Keys(h.Servers)) {
+			if h.Servers[name].Slot > 0 {
+				leaving.Nodes, leaving.Certificates = append(leaving.Nodes, h.nodeID(name)), append(leaving.Certificates, filepath.Join(dir, name, h.nodeID(name)+".pem"))
+			}
+		}
+		leaving.Nodes, leaving.Certificates = append(leaving.Nodes, id), append(leaving.Certificates, filepath.Join(dir, id+".pem"))
+		if p.Leaving = append(p.Leaving, leaving); h.BootstrapExpect > 0 && !leaving.Replaced {
+			p.Warnings = append(p.Warnings, fmt.Sprintf("a cluster that has never started would wait for %s: in that case, delete everything in %s except %s, and run init again", h.Address, p.dir, FleetFile))
+		}
+	}
+	slices.Sort(p.DeadGroups)
+}
+
+// The ranks of hosts in Outcome.Install. Servers are added before others are removed, and before
+// the gates of other hosts get routes to them.
+const (
+	gains = iota
+	exchanges
+	keeps
+	loses
+)
+
+// compareServers notes the servers that a host gains and loses, and returns its rank.
+func (p *Plan) compareServers(h *placedHost, before hostRecord) int {
+	gained, lost := before.Files == nil, false
+	if gained {
+		p.note(h.ID, "new host")
+	}
+	for _, s := range h.servers {
+		if old, known := before.Servers[s.Name]; !known || old.Slot != s.Slot {
+			gained = true
+			p.note(h.ID, fmt.Sprintf("new server %s at %s", s.Name, s.Target))
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(before.Servers)) {
+		now, stays := h.Servers[name]
+		if old := before.Servers[name]; !stays && old.Slot == 0 {
+			lost = true
+		} else if !stays || now.Slot == 0 && old.Slot > 0 {
+			lost = true
+			p.retire(path.Join(h.ID, name), "removed server")
+		}
+	}
+	if _, had := before.Files[KeepalivedFile]; had && p.VIP == "" {
+		p.retire(path.Join(h.ID, KeepalivedFile), "removed")
+		p.Warnings = append(p.Warnings, fmt.Sprintf("on %s, delete any old copy of its directory before the install, and run 'systemctl disable --now keepalived'", h.Address))
+	}
+	switch {
+	case gained && lost:
+		return exchanges
+	case gained:
+		return gains
+	case lost:
+		return loses
+	}
+	return keeps
+}
+
+// order sorts Install. When one model replaces another, the last host that has the old one waits
+// until the gates of the unchanged hosts no longer route to it.
+func (p *Plan) order(ranks map[string]int) {
+	exchanging := slices.DeleteFunc(slices.Clone(p.Install), func(h Host) bool { return ranks[h.ID] != exchanges })
+	if len(exchanging) > 1 {
+		ranks[exchanging[len(exchanging)-1].ID] = loses
+	}
+	slices.SortStableFunc(p.Install, func(a, b Host) int { return ranks[a.ID] - ranks[b.ID] })
+}
+
+// compareFile plans the write of a generated file. It returns the first line that was edited by hand, or 0.
+func (p *Plan) compareFile(h *placedHost, name string, before hostRecord) (editedLine int, err error) {
+	target, after := path.Join(h.ID, name), lines(h.Files[name])
+	source := target
+	generated, hadFile := before.Files[name]
+	// Clients must be able to use the same keys at a new host, including those added by hand.
+	if name == gateKeysFile && before.Files == nil {
+		if i := slices.IndexFunc(p.layout.hosts, func(o *placedHost) bool { return o.ID != p.replaced && p.before.Hosts[o.ID].Files != nil }); i >= 0 {
+			source, generated = path.Join(p.layout.hosts[i].ID, name), p.before.Hosts[p.layout.hosts[i].ID].Files[name]
+		}
+	}
+	data, err := os.ReadFile(p.Path(source))
+	if errors.Is(err, fs.ErrNotExist) || source == target && h.ID == p.replaced {
+		if p.writes[target] = h.Files[name]; hadFile {
+			p.note(target, append([]string{"written again"}, describeChange(name, lines(generated), after)...)...)
+		} else if before.Files != nil && path.Dir(name) == "." && name != ServersFile {
+			p.note(target, "new file")
+		}
+		return 0, nil
+	} else if err != nil {
+		return 0, err
+	}
+	existing := lines(string(data))
+	m := merge(name, lines(generated), existing, after)
+	switch {
+	case m.conflict && source == target:
+		return 0, fmt.Errorf("%s: line %d was edited by hand, and this change would lose that: put the edit into %s, or move the file away to have it written again",
+			p.Path(target), m.editedLine, FleetFile)
+	case source != target || !slices.Equal(m.text, existing):
+		if p.writes[target] = h.Files[name]; !slices.Equal(m.text, after) {
+			p.writes[target] = strings.Join(append(m.text, ""), "\n")
+		}
+		if source == target && name != ServersFile {
+			p.note(target, describeChange(name, existing, m.text)...)
+		}
+	}
+	return m.editedLine, nil
+}
+
+func needsRenewal(cert, ca pki.Info) bool {
+	return time.Until(cert.Expires) < renewBefore && ca.Expires.After(cert.Expires)
+}
+
+// planCertificates plans those that are missing, lack the virtual address, or expire soon.
+func (p *Plan) planCertificates(h *placedHost) error {
+	requests := []pki.Request{{Name: h.ID, Hosts: []string{h.Address}, OutDir: h.ID}}
+	if p.VIP != "" {
+		requests[0].Hosts = append(requests[0].Hosts, p.vip().String())
+	}
+	for _, s := range h.servers {
+		if s.Slot > 0 {
+			requests = append(requests, pki.Request{Name: h.nodeID(s.Name), Hosts: []string{h.Address}, OutDir: path.Join(h.ID, s.Name)})
+		}
+	}
+	ca, _ := pki.Read(p.Path("ca.pem")) // the first run has none
+	canIssue := p.before.Hosts == nil || exists(p.Path("ca.key")) && exists(p.Path("ca.pem"))
+	for _, r := range requests {
+		name := path.Join(r.OutDir, r.Name+".pem")
+		old, err := pki.Read(p.Path(name))
+		isNew := errors.Is(err, fs.ErrNotExist) || h.ID == p.replaced
+		nodeIsNew := h.ID == p.replaced || !exists(p.Path(r.OutDir, ConfigFile))
+		lacksName := !isNew && p.VIP != "" && r.Name == h.ID && !slices.Contains(old.Hosts, p.vip().String())
+		switch expires := needsRenewal(old, ca); {
+		case err != nil && !isNew:
+			return err
+		case !isNew && !lacksName && !expires:
+			continue
+		case !canIssue && (isNew && nodeIsNew || lacksName):
+			return fmt.Errorf("%s needs a certificate: put ca.key and ca.pem back into %s", r.Name, p.dir)
+		case !canIssue:
+			p.Warnings = append(p.Warnings, fmt.Sprintf("%s is missing or expires soon: put ca.key back into %s, and run init again", p.Path(name), p.dir))
+			continue
+		case !isNew:
+			p.retire(name, "renewed")
+			p.retire(strings.TrimSuffix(name, "pem")+"key", "renewed")
+		}
+		r.Role, r.ValidFor, r.OutDir, r.Replace = auth.Node, year, p.Path(r.OutDir), true
+		p.certificates = append(p.certificates, r)
+	}
+	return nil
+}
