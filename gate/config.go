@@ -64,7 +64,7 @@ type Settings struct {
 	// AccessLog writes a line for each request.
 	AccessLog bool
 	// TLS serves TLS instead of plaintext, nil: plaintext. It needs a certificate in Certificates.
-	TLS *tls.Config
+	TLS *tls.Config `json:"-"`
 	// Tracer makes spans for the traces of clients; nil: nobody does.
 	Tracer trace.Tracer
 }

@@ -209,6 +209,7 @@ func TestAppGate_LearnsRoutesAndMembers(t *testing.T) {
 
 func TestAppGate_StoresResponses(t *testing.T) {
 	withResponseStore(t, func(t *testing.T, s *responseStore) {
+		t.Helper()
 		url := "http://" + startAppGate(t, insecure.NewCredentials(), s.Endpoints()...).address + "/v1/responses"
 		call := func(method, path, body, key string, status int, want string) string {
 			t.Helper()

@@ -13,12 +13,16 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/backup/backupstore"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/cluster/provision"
 )
 
 func (a *app) initCmd() *cobra.Command {
-	var r provision.Request
+	r := provision.Request{CheckStore: func(location, endpoint, credentials string) error {
+		_, err := backupstore.Open(backupstore.Config{Location: location, Endpoint: endpoint, CredentialsFile: credentials})
+		return err
+	}}
 	var dryRun bool
 	cmd := &cobra.Command{
 		Use:   "init --dir DIR [--hosts A,B --witness C --preset PRESET [flags] -- SERVER COMMAND]",

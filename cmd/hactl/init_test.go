@@ -144,7 +144,8 @@ func TestInit_FromTheFile(t *testing.T) {
 	}
 	expect := func(out string, inOrder ...string) {
 		t.Helper()
-		for rest, found := out, true; len(inOrder) > 0; inOrder = inOrder[1:] {
+		for rest := out; len(inOrder) > 0; inOrder = inOrder[1:] {
+			var found bool
 			if _, rest, found = strings.Cut(rest, inOrder[0]); !found {
 				t.Fatalf("want %q next in:\n%s", inOrder[0], out)
 			}

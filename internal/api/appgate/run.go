@@ -54,7 +54,7 @@ func Run(ctx context.Context, cfg Config, l net.Listener) error {
 	r.follower = &follower{cfg: cfg, gate: g, giveUp: stop}
 	r.learn(cfg.Members, true)
 	for range watchers {
-		tasks.Go(func() { r.follower.run(running) })
+		tasks.Go(func() { r.run(running) })
 	}
 	tasks.Go(func() { stop(g.Run(running, l)) })
 	for idle := 0; retry.SleepOrWake(running, reportInterval, ctx.Done()) == nil && ctx.Err() == nil; idle++ {

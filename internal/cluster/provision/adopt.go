@@ -56,7 +56,7 @@ func (p *Plan) adopt(settingsText []byte) (text []byte, err error) {
 		m := l.Models[hastate.DefaultGroup]
 		m.AllowExposed = true
 		l.Models[hastate.DefaultGroup] = m
-		text = l.File.text()
+		text = l.text()
 	}
 	p.next = state{Recipient: s.Recipient, KeyFiles: map[string]string{}}
 	if err := p.render(l, "keepalived-0.3.0.conf.tmpl"); err != nil {

@@ -18,7 +18,6 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance/preset"
-	"github.com/hastate/hastate/internal/backup/backupstore"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/servers"
 )
@@ -154,7 +153,7 @@ var pathPattern = regexp.MustCompile(`^(?:(?:GET|POST|PUT|PATCH|DELETE):)?(?:(?:
 func (f *File) check(root position) error {
 	f.Profile = input.Keyword(f.Profile)
 	_, badProfile := election.ProfileByName(cmp.Or(f.Profile, election.Lan.Name))
-	s3, badPath := backupstore.IsS3(f.BackupTo), slices.IndexFunc(f.AllowPaths, func(path string) bool { return !pathPattern.MatchString(path) })
+	s3, badPath := f.backsUpToS3(), slices.IndexFunc(f.AllowPaths, func(path string) bool { return !pathPattern.MatchString(path) })
 	backupDir := strings.TrimPrefix(f.BackupTo, "file://") + "/"
 	switch {
 	case f.Version != 0 && f.Version != fileVersion:

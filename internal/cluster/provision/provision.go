@@ -18,12 +18,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"strconv"
 	"time"
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/hastate/hastate/internal/backup/backupstore"
 	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/security/auth"
@@ -63,6 +63,8 @@ type Request struct {
 	AllowExposed bool
 	// S3Credentials is an AWS credentials file.
 	S3Credentials string
+	// CheckStore validates a backup location without a connection to it. It may be nil.
+	CheckStore func(location, endpoint, credentialsFile string) error
 }
 
 // Plan is a validated request.
@@ -102,7 +104,7 @@ func NewPlan(r Request) (*Plan, error) {
 	}
 	p.File = p.layout.File
 	warnings, err := p.layout.check(r.AllowExposed)
-	if err = cmp.Or(err, p.checkBackups(r.S3Credentials)); err != nil {
+	if err = cmp.Or(err, p.checkBackups(r)); err != nil {
 		return nil, err
 	}
 	p.Warnings = append(p.Warnings, warnings...)
@@ -187,19 +189,22 @@ func (p *Plan) readFile(r Request, adopted []byte) (*layout, error) {
 	return newLayout("", edited, remaining)
 }
 
+func (f *File) backsUpToS3() bool { return strings.HasPrefix(f.BackupTo, "s3://") }
+
 // checkBackups validates the backup settings without a connection to the store.
-func (p *Plan) checkBackups(credentials string) error {
-	if !backupstore.IsS3(p.BackupTo) && credentials != "" {
+func (p *Plan) checkBackups(r Request) error {
+	credentials := r.S3Credentials
+	if !p.backsUpToS3() && credentials != "" {
 		return errors.New("--s3-endpoint and --s3-credentials-file need --backup-to s3://BUCKET/PREFIX")
-	} else if !backupstore.IsS3(p.BackupTo) {
+	} else if !p.backsUpToS3() {
 		p.credentials = nil
 	} else if credentials == "" && p.credentials != nil {
 		credentials = p.Path(credentialsFile)
 	}
-	if p.BackupTo == "" {
+	if p.BackupTo == "" || r.CheckStore == nil {
 		return nil
 	}
-	if _, err := backupstore.Open(backupstore.Config{Location: p.BackupTo, Endpoint: p.S3Endpoint, CredentialsFile: credentials}); err != nil {
+	if err := r.CheckStore(p.BackupTo, p.S3Endpoint, credentials); err != nil {
 		return p.layout.root.key("backup_to").errorf("%w", err)
 	}
 	return nil

@@ -139,8 +139,11 @@ func (e *fileEditor) compare(given Settings, newHosts bool) error {
 		name    string
 		changed bool
 	}{
-		{"--preset", differs(given.Preset, m.Preset)}, {"--model", differs(given.Model, m.Model)}, {"--vip", differs(given.VIP, e.VIP)},
-		{"--backup-to", differs(given.BackupTo, e.BackupTo)}, {"--s3-endpoint", differs(given.S3Endpoint, e.S3Endpoint)},
+		{"--preset", differs(given.Preset, m.Preset)},
+		{"--model", differs(given.Model, m.Model)},
+		{"--vip", differs(given.VIP, e.VIP)},
+		{"--backup-to", differs(given.BackupTo, e.BackupTo)},
+		{"--s3-endpoint", differs(given.S3Endpoint, e.S3Endpoint)},
 		{"--single-primary", given.SinglePrimary && !m.SinglePrimary},
 		{"--target", (!newHosts || !simple) && differs(given.Target, m.Target)},
 		{"the server's command", (!newHosts || !simple) && len(given.Command) > 0 && !slices.Equal(given.Command, m.Command)},
