@@ -174,6 +174,9 @@ func logAccess(log *slog.Logger, x *exchange, r *http.Request, code int, bytes i
 	if o := x.unprotected; o != nil {
 		log = log.With("unprotected", o.Cause, "unprotected_detail", o.Detail)
 	}
+	if x.buffered != nil {
+		log = log.With("text_buffered", x.buffered.Detail)
+	}
 	if x.restarted {
 		log = log.With("reasoning_restarted", true)
 	}

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/servers/prefill"
 )
@@ -23,6 +24,8 @@ const (
 	// recentPrefill is shorter than a server's restart, and long enough that the streams of one
 	// failure share a probe.
 	recentPrefill = 20 * time.Second
+	// conversionTimeout bounds how long text waits for the check of its request's conversion.
+	conversionTimeout = 2 * time.Second
 	// maxPrefillProbes bounds the cache, whose keys depend on requests.
 	maxPrefillProbes = 256
 )
@@ -45,6 +48,7 @@ type prefillKey struct {
 }
 
 type prefillProbe struct {
+	key    prefillKey
 	began  time.Time
 	cancel context.CancelFunc
 	// done is closed once support and err are set.
@@ -74,8 +78,33 @@ func (p *prefillProbe) wait(ctx context.Context) (prefill.Support, error) {
 // probePrefill returns a probe of the server at t that is running, or succeeded within maxAge. req
 // is the request of an attempt there. It does not block.
 func (g *Gate) probePrefill(group string, t target, req *http.Request, fields string, maxAge time.Duration) *prefillProbe {
-	c, node := &g.prefills, t.name(g.cfg.Node)
+	node := t.name(g.cfg.Node)
 	key := prefillKey{group, node, g.modelOf(group, node), t.epoch, sha256.Sum256([]byte(fields)), exchangeOf(req.Context()).Resume == resume.Always}
+	return g.prefills.start(key, maxAge, func() sideChannel { return g.sideChannel(t, req) }, func(ctx context.Context, server sideChannel) (prefill.Support, error) {
+		return prefill.Probe(server.poster(ctx), fields)
+	})
+}
+
+// checkConversion follows a finished probe with one that shows whether that server keeps the prompt of
+// requests like r when they are converted to chat. It returns nil if r needs no conversion. It does not block.
+func (c *prefillProbes) checkConversion(first *prefillProbe, open func() sideChannel, r *dialect.Request) *prefillProbe {
+	key, support := first.key, first.support
+	kinds := r.Conversion(support)
+	if kinds == "" {
+		return nil
+	}
+	key.fields = sha256.Sum256([]byte(r.ProbeFields + kinds))
+	return c.start(key, prefillTTL, open, func(ctx context.Context, server sideChannel) (prefill.Support, error) {
+		ctx, cancel := context.WithTimeout(ctx, conversionTimeout)
+		defer cancel()
+		// A busy server is assumed to pass. Every continuation is checked again.
+		support.OtherPrompt = dialect.IsObstacle(r.CheckConversion(support, server.poster(ctx)))
+		return support, nil
+	})
+}
+
+// start runs a probe in the background, unless one with that key is running or succeeded within maxAge.
+func (c *prefillProbes) start(key prefillKey, maxAge time.Duration, open func() sideChannel, run func(context.Context, sideChannel) (prefill.Support, error)) *prefillProbe {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if p := c.byKey[key]; p != nil && (!p.finished() || p.err == nil && time.Since(p.began) < maxAge) {
@@ -84,19 +113,19 @@ func (g *Gate) probePrefill(group string, t target, req *http.Request, fields st
 	if len(c.byKey) >= maxPrefillProbes {
 		maps.DeleteFunc(c.byKey, func(_ prefillKey, p *prefillProbe) bool { return p.finished() })
 	}
-	p := &prefillProbe{began: time.Now(), done: make(chan struct{})}
+	p := &prefillProbe{key: key, began: time.Now(), done: make(chan struct{})}
 	if c.closed || len(c.byKey) >= maxPrefillProbes {
 		p.err = errors.New("the gate is stopping, or too many checks are running")
 		close(p.done)
 		return p
 	}
 	ctx, cancel := context.WithCancel(context.Background()) // it outlives the request
-	post := g.sideChannel(t, req).poster(ctx)
+	server := open()
 	p.cancel, c.byKey[key] = cancel, p
 	c.running.Go(func() {
 		defer close(p.done)
 		defer cancel()
-		p.support, p.err = prefill.Probe(post, fields)
+		p.support, p.err = run(ctx, server)
 	})
 	return p
 }

@@ -40,6 +40,8 @@ type resumeState struct {
 	restarted bool
 	// unprotected is the first reason for which the request would not have survived, or nil.
 	unprotected *dialect.Obstacle
+	// buffered is the first reason for which text was held back, or nil.
+	buffered *dialect.Obstacle
 	// refused is why a cut stream is not resumed.
 	refused string
 }
@@ -85,6 +87,8 @@ type resumable struct {
 	model string
 	// probe is the pending check of the current server, or nil.
 	probe *prefillProbe
+	// unchecked reaches that server if a check of the request's conversion has yet to follow the probe.
+	unchecked func() sideChannel
 }
 
 // streamOf returns the resumable stream that a response starts or continues, or nil.
@@ -114,6 +118,10 @@ func (g *Gate) streamOf(x *exchange, t target, res *http.Response) (*resumable, 
 		s.stream.SetSupport(prefill.Support{})
 		if fields := s.stream.ProbeFields(); fields != "" {
 			s.probe = g.probePrefill(x.Group, t, res.Request, fields, prefillTTL)
+			if req := res.Request; x.Resume == resume.Always {
+				s.unchecked = func() sideChannel { return g.sideChannel(t, req) }
+				s.pollProbe() // so that the check runs while the server reads the prompt
+			}
 		}
 	}
 	return s, nil
@@ -224,14 +232,22 @@ func (s *resumable) feed(p []byte, readErr error) {
 	if o != nil && o.Cause == dialect.CauseServer && s.probe != nil {
 		o = nil // not known yet
 	}
+	if s.probe == nil && s.x.buffered == nil {
+		s.x.buffered = s.stream.Buffered()
+	}
 	s.exposed.Store(o != nil)
 	s.x.unprotected = cmp.Or(s.x.unprotected, o)
 }
 
 func (s *resumable) pollProbe() {
-	if s.probe != nil && s.probe.finished() {
-		s.stream.SetSupport(s.probe.support)
-		s.probe = nil
+	for s.probe != nil && s.probe.finished() {
+		done := s.probe
+		if s.probe = nil; s.unchecked != nil {
+			s.probe, s.unchecked = s.g.prefills.checkConversion(done, s.unchecked, s.request), nil
+		}
+		if s.probe == nil {
+			s.stream.SetSupport(done.support)
+		}
 	}
 }
 

@@ -3,9 +3,11 @@
 package dialect
 
 import (
+	"cmp"
 	"fmt"
 	"net/http"
 	"strconv"
+	"unicode/utf8"
 
 	"github.com/tidwall/gjson"
 )
@@ -113,7 +115,8 @@ type chunkWriter struct {
 
 	first    string
 	switched bool
-	tokens   int
+	// tokens and characters measure the output that the current server got as input.
+	tokens, characters int
 }
 
 func (w *chunkWriter) Write(e *Event, data string) (before, after string) {
@@ -132,13 +135,21 @@ func (w *chunkWriter) Write(e *Event, data string) (before, after string) {
 	if n := gjson.Get(data, "timings.predicted_n"); n.Exists() { // llama.cpp counts its output here too
 		data = set(data, "timings.predicted_n", strconv.Itoa(int(n.Int())+w.tokens))
 	}
+	const offsets = "choices.0.logprobs.text_offset"
+	for i, offset := range gjson.Get(data, offsets).Array() {
+		if w.tokens > 0 && offset.Int() >= 0 { // SGLang has -1
+			data = shift(data, offsets+"."+strconv.Itoa(i), w.characters)
+		}
+	}
 	return "", w.usage.correct(data, w.tokens)
 }
 
-func (w *chunkWriter) Switch(p Prefix) { w.switched, w.tokens = true, p.Tokens }
+func (w *chunkWriter) Switch(p Prefix) {
+	w.switched, w.tokens, w.characters = true, p.Tokens, utf8.RuneCountInString(p.Text)
+}
 
 func (w *chunkWriter) KeepAlive(_ Prefix, opening string) string {
-	if w.empty == "" || w.first+opening == "" {
+	if w.empty == "" || !gjson.Get(cmp.Or(w.first, opening), "choices").IsArray() {
 		return ""
 	} else if w.first == "" {
 		w.first, w.switched = opening, true // the client now has an ID, which a retry must keep

@@ -32,6 +32,8 @@ type Continuation struct {
 	Via *Dialect
 	// Tokens is how many tokens of the output Body has as input. If they exhaust the request, Body is empty.
 	Tokens int
+	// Replay is set in place of the rest if the output is only tags, which the server has to generate again.
+	Replay bool
 }
 
 // Path returns the path of a detour, or "".
@@ -51,23 +53,39 @@ func (r *Request) usesTags(s prefill.Support) bool {
 
 // detourSupport narrows a server's support for chat to the detours that this request can take.
 func (r *Request) detourSupport(s prefill.Support) prefill.Support {
-	content := r.content()
-	if content.foreign && (s.Server == prefill.SGLang || r.Dialect == Messages) {
-		return prefill.Support{Server: s.Server}
-	}
-	if s.Server == prefill.VLLM && (content.foreign || content.media) {
+	// vLLM's completions take no images, and have logprobs in another format.
+	if s.Server == prefill.VLLM && (r.logprobs || r.content().media || r.content().specialTools) {
 		s.Reasoning = false
 	}
 	return s
+}
+
+// Conversion returns "" unless a server continues this request's text only as a chat request. The
+// result is then equal for requests with the same kinds of content, which convert equally well.
+func (r *Request) Conversion(s prefill.Support) string {
+	if !s.Text || !r.usesTags(s) || r.Dialect == Chat || r.Dialect == Responses && s.Server == prefill.VLLM {
+		return ""
+	}
+	return r.suffix + " " + r.content().kinds
+}
+
+// CheckConversion returns an Obstacle if the server renders another prompt for the request as a chat request.
+func (r *Request) CheckConversion(s prefill.Support, post prefill.Post) error {
+	_, _, err := r.sameAsChat(s, post)
+	return err
 }
 
 // Continuation returns the request for the output that follows p. post reaches the next server,
 // which has the probed support.
 func (r *Request) Continuation(p Prefix, probed prefill.Support, post prefill.Post) (c Continuation, err error) {
 	var body string
-	if r.usesTags(probed) {
+	switch {
+	case r.usesTags(probed):
 		body, c.Via, err = r.extendWithTags(&p, probed, post)
-	} else {
+	case r.inlineReasoning && probed.Server == prefill.LlamaCpp && p.Reasoning == "":
+		body, err = extendInline(string(r.Body), p, post)
+		c.Replay = body == ""
+	default:
 		body, err = r.extend(r, p, post)
 	}
 	for _, path := range limits {
@@ -176,7 +194,12 @@ func (r *Request) sameAsChat(s prefill.Support, post prefill.Post) (chat string,
 		}
 		tried = append(tried, chat)
 		// A template may refuse one style, and accept the next.
-		if prompt, err = call(post, "/tokenize", unstreamed(chat)); err == nil && prompt.Get("count").Int() == want {
+		prompt, err = call(post, "/tokenize", unstreamed(chat))
+		got := prompt.Get("count").Int()
+		if err == nil && got != want && r.Dialect == Responses && r.content().media {
+			got, err = Chat.Parse([]byte(chat)).countInput(post) // SGLang expands an image only when it generates
+		}
+		if err == nil && got == want {
 			return chat, prompt, nil
 		} else if err != nil && !IsObstacle(err) {
 			return "", prompt, err

@@ -184,6 +184,8 @@ type Prefix struct {
 	Reasoning, Text string
 	// Answering is set if the reasoning has ended, although there may be no text yet.
 	Answering bool
+	// Partial is set for KeepAlive if the client has more output than Reasoning and Text.
+	Partial bool
 	// Tokens estimates how many tokens of it the next server gets as input.
 	Tokens int
 	// InputTokens is the length of the client's input for Close, or 0 if it is unknown.

@@ -55,6 +55,10 @@ var commonFields = fieldRules{}.with(continuable, strings.Join(limits, " ")).
 	with(continuable, `frequency_penalty presence_penalty repetition_penalty repeat_penalty repeat_last_n
 		dry_multiplier dry_base dry_allowed_length dry_penalty_last_n dry_sequence_breakers mirostat mirostat_tau
 		mirostat_eta`).
+	// llama.cpp and vLLM count the reasoning in a continuation's prompt against these.
+	with(continuable, "thinking_token_budget thinking_budget_tokens reasoning_budget_tokens").
+	// Each event has those of its own tokens.
+	with(continuable, "logprobs top_logprobs n_probs post_sampling_probs").
 	// No effect on the text.
 	with(continuable, `stream stream_options user metadata store service_tier safety_identifier prompt_cache_key
 		prompt_cache_retention priority request_id rid cache_salt extra_key cache_prompt n_cache_reuse id_slot
@@ -62,8 +66,7 @@ var commonFields = fieldRules{}.with(continuable, strings.Join(limits, " ")).
 	with(constraining, `guided_json guided_regex guided_choice guided_grammar structured_outputs structural_tag
 		regex ebnf grammar json_schema`).
 	// These enforce a rule over the generated tokens, which a continuation would reset.
-	with(replayable, `bad_words stop_regex repetition_detection n_indent thinking_token_budget
-		thinking_budget_tokens reasoning_budget_tokens`).
+	with(replayable, `bad_words stop_regex repetition_detection n_indent`).
 	// These repeat, truncate or rearrange the prompt, or hide generated tokens from the gate.
 	with(replayable, `echo suffix truncate_prompt_tokens truncation_side n_keep n_discard input_ids chat_template
 		add_generation_prompt continue_final_message include_reasoning separate_reasoning stream_reasoning
@@ -121,7 +124,10 @@ func (r *Request) checkFields(root gjson.Result, rules fieldRules) map[string]gj
 		rule, known := rules.ruleFor(name, value)
 		switch standard, ok := defaults[name]; {
 		case value.Type == gjson.Null, ok && value.Type != gjson.JSON && value.Value() == gjson.Parse(standard).Value():
-		case name == "reasoning_format" && value.Str == "deepseek": // which is what "auto" selects
+		case name == "reasoning_format" && strings.HasPrefix(value.Str, "deepseek"): // these stream like "auto"
+		case name == "reasoning_format" && value.Str == "none" && r.Dialect == Chat:
+			r.inlineReasoning = true
+		case name == "n" && r.oneChoice:
 		case name == "n" || name == "best_of" || name == "n_cmpl":
 			r.Multiple = true
 			refuse("%s is %.20s: only a single response can be continued", name, value.Raw)
@@ -140,17 +146,26 @@ func (r *Request) checkFields(root gjson.Result, rules fieldRules) map[string]gj
 	return values
 }
 
-// maxSwitches bounds the unknown fields in a probe.
-const maxSwitches = 8
+// maxUnknown bounds the unknown fields in a probe, and maxUnknownBytes the value of each.
+const maxUnknown, maxUnknownBytes = 16, 4 << 10
 
-// noteUnknown records a field that a continuation gets unchanged. A boolean one may switch the chat
-// template, as enable_thinking does, so the probe gets it too. Other values often differ in each request.
+// noteUnknown records a field that a continuation gets unchanged.
 func (r *Request) noteUnknown(name string, value gjson.Result) {
 	r.UnknownFields = true
-	plain := strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_") == "" && name != ""
-	if plain && value.IsBool() && len(r.switches) < maxSwitches {
-		r.switches = append(r.switches, strings.Clone(name))
+	plain := strings.Trim(strings.ToLower(name), "abcdefghijklmnopqrstuvwxyz0123456789_-") == "" && name != ""
+	if plain && len(value.Raw) <= maxUnknownBytes && len(r.unknown) < maxUnknown {
+		r.unknown = append(r.unknown, strings.Clone(name))
 	}
+}
+
+// AllProbeFields adds the unknown fields to ProbeFields, so that a probe shows whether one of them makes
+// the server start a new message. Their values often differ in each request, so this is for failures only.
+func (r *Request) AllProbeFields() string {
+	fields := r.ProbeFields
+	for _, name := range r.unknown {
+		fields = set(fields, name, gjson.GetBytes(r.Body, name).Raw)
+	}
+	return fields
 }
 
 // constrainIf records a field that sets a grammar.

@@ -13,7 +13,7 @@ import (
 )
 
 var ollamaFields = fieldRules{}.
-	with(continuable, "model messages prompt system template context raw images tools think stream options keep_alive truncate shift").
+	with(continuable, "model messages prompt system template context raw images tools think stream options keep_alive truncate shift logprobs top_logprobs").
 	with(constraining, "format").with(replayable, "suffix")
 
 // OllamaChat is Ollama's own chat API.

@@ -5,6 +5,7 @@ package dialect
 import (
 	"cmp"
 	"math"
+	"slices"
 	"strings"
 	"sync"
 
@@ -33,9 +34,14 @@ type Request struct {
 	// limit is the lowest limit on generated tokens, or 0.
 	limit int
 	stops []string
-	// constrained is set if the output follows a grammar. switches are the unknown boolean fields.
+	// constrained is set if the output follows a grammar. unknown names the unknown fields.
 	constrained bool
-	switches    []string
+	unknown     []string
+	// inlineReasoning is set if llama.cpp leaves the reasoning in the text, with its tags.
+	inlineReasoning bool
+	logprobs        bool
+	// oneChoice is set for the result of Choices.
+	oneChoice bool
 	// wantsUsage is set if the client asked for a usage chunk.
 	wantsUsage bool
 	// content scans the input when it is first called.
@@ -45,8 +51,10 @@ type Request struct {
 }
 
 // Parse inspects a request. The caller must not change body afterward.
-func (d *Dialect) Parse(body []byte) *Request {
-	r := &Request{Dialect: d, Body: body}
+func (d *Dialect) Parse(body []byte) *Request { return d.parse(body, false) }
+
+func (d *Dialect) parse(body []byte, oneChoice bool) *Request {
+	r := &Request{Dialect: d, Body: body, oneChoice: oneChoice}
 	r.content = sync.OnceValue(r.scanContent)
 	if !jsonscan.ValidBytes(body) {
 		r.Unsupported, r.Multiple = &Obstacle{CauseRequest, "the request is not JSON"}, true
@@ -63,9 +71,12 @@ func (d *Dialect) Parse(body []byte) *Request {
 		sampling = r.values[d.Options].Map()
 	}
 	r.readSampling(sampling)
-	r.wantsUsage = r.values["stream_options"].Get("include_usage").Bool()
+	r.wantsUsage = r.values["stream_options"].Get("include_usage").Bool() && !oneChoice
+	r.logprobs = r.values["logprobs"].Bool()
+	// A boolean field may switch the chat template, as enable_thinking does.
+	switches := slices.DeleteFunc(slices.Clone(r.unknown), func(name string) bool { return !r.values[name].IsBool() })
 	r.Tools, r.ProbeFields = r.values["tools"].Get("0").Exists(), "{}"
-	for _, name := range append([]string{"model", "chat_template_kwargs", "reasoning_effort", "think", "keep_alive"}, r.switches...) {
+	for _, name := range append([]string{"model", "chat_template_kwargs", "reasoning_effort", "think", "keep_alive"}, switches...) {
 		if value := r.values[name]; value.Exists() {
 			r.ProbeFields = set(r.ProbeFields, name, value.Raw)
 		}
@@ -140,6 +151,8 @@ func (r *Request) Obstacle(probed prefill.Support, reasoning, text bool) *Obstac
 		return cmp.Or(r.Unsupported, r.ReplayOnly)
 	case r.JSON && text && s.Server != prefill.LlamaCpp:
 		return restartsGrammar
+	case probed.OtherPrompt:
+		return otherPrompt
 	case !s.Text && r.Dialect == Completions:
 		return unknownLength
 	case !s.Text:

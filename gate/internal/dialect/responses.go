@@ -25,7 +25,7 @@ var Responses = &Dialect{
 			"sequence_number": gjson.GetBytes(last, "sequence_number").Int() + 1,
 		}))
 	},
-	NewWriter: func(*Request) Writer { return new(responsesWriter) },
+	NewWriter: func(r *Request) Writer { return &responsesWriter{request: r.Body} },
 	decode:    decodeResponses,
 	stateful:  usesServerState,
 	inspect: func(r *Request) {
@@ -128,7 +128,7 @@ func decodeResponses(data gjson.Result, e *Event) {
 		if item := data.Get("item.type").Str; item != "message" && item != "reasoning" {
 			e.Tool, e.Opaque = true, toolSent
 		}
-	case "function_call_arguments.delta", "function_call_arguments.done":
+	case "function_call_arguments.delta", "function_call_arguments.done", "custom_tool_call_input.delta", "custom_tool_call_input.done":
 		e.Tool, e.Opaque = true, toolSent
 	case "completed", "incomplete":
 		if status := data.Get("response.status").Str; status == "cancelled" || status == "failed" {

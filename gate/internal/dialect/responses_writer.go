@@ -15,6 +15,9 @@ import (
 // responsesWriter maps the output items of later servers to those that the client has, renumbers
 // their events, and puts the whole text into the events that repeat it.
 type responsesWriter struct {
+	request []byte
+	// delta is the data of the client's latest delta event, until its item is done.
+	delta string
 	// response is the object in response.created, and last is the data of the latest event.
 	response, last string
 	items          []*outputItem
@@ -62,7 +65,7 @@ func (w *responsesWriter) renumber() {
 }
 
 // KeepAlive returns response.in_progress. It has the output so far, because the JavaScript SDK
-// replaces its own record with it.
+// replaces its own record with it. If the text of the open item is unknown, an empty delta serves.
 func (w *responsesWriter) KeepAlive(p Prefix, opening string) string {
 	if w.response == "" {
 		if gjson.Get(opening, "type").Str != "response.created" {
@@ -73,10 +76,15 @@ func (w *responsesWriter) KeepAlive(p Prefix, opening string) string {
 		return "event: response.created\n" + dataEvent(opening)
 	}
 	w.renumber()
+	if p.Partial && w.delta != "" {
+		w.sequence++
+		data := replace(replace(replace(w.delta, "delta", `""`), "logprobs", "[]"), "sequence_number", strconv.FormatInt(w.sequence, 10))
+		return "event: " + gjson.Get(data, "type").Str + "\n" + dataEvent(data)
+	}
 	output := "[]"
 	for _, item := range w.items {
 		current := *item
-		if current.text = item.textIn(p); item.open {
+		if current.text = item.textIn(p); item.open && (!p.Partial || strings.HasSuffix(gjson.Get(w.last, "type").Str, "_part.added")) {
 			current.raw = current.withText()
 		}
 		output = push(output, current.raw)
@@ -105,6 +113,11 @@ func (w *responsesWriter) Write(e *Event, data string) (before, after string) {
 	if w.renumbers && data != "" {
 		w.sequence++
 		data = replace(data, "sequence_number", strconv.FormatInt(w.sequence, 10))
+	}
+	if strings.HasSuffix(e.Type, ".delta") {
+		w.delta = data
+	} else if before != "" || e.Type == "response.output_item.done" {
+		w.delta = ""
 	}
 	return before, data
 }

@@ -5,6 +5,7 @@ package dialect
 import (
 	"cmp"
 	"encoding/json"
+	"maps"
 	"slices"
 	"strings"
 
@@ -24,28 +25,33 @@ type chatStyle struct {
 	oneSystem bool
 	// alwaysReasons is for templates that cannot turn reasoning off.
 	alwaysReasons bool
+	// textOnly is for models without vision, for which SGLang drops the images in tool results.
+	textOnly bool
 }
 
 func chatStyles(server prefill.Server) []chatStyle {
 	if server == prefill.SGLang {
-		return []chatStyle{{sglang: true}, {sglang: true, oneSystem: true}}
+		return []chatStyle{{sglang: true}, {sglang: true, oneSystem: true}, {sglang: true, textOnly: true}, {sglang: true, oneSystem: true, textOnly: true}}
 	}
 	return []chatStyle{{}, {oneSystem: true}, {alwaysReasons: true}, {oneSystem: true, alwaysReasons: true}}
 }
 
-// content is what a request has besides text and function calls.
+// content describes a request's input and tools.
 type content struct {
-	// media is set for images and the like, and foreign for what is not converted.
-	media, foreign bool
-}
-
-// convertible lists the types of the items, blocks, parts and tools that are converted.
-var convertible = map[*Dialect][]string{
-	Messages:  strings.Fields("text image thinking redacted_thinking tool_use tool_result"),
-	Responses: strings.Fields("message reasoning function_call function_call_output input_text output_text text reasoning_text"),
+	// media is set for images and the like, and specialTools for tools that are not converted for vLLM.
+	media, specialTools bool
+	// kinds lists the roles and types that occur.
+	kinds string
 }
 
 func (r *Request) scanContent() (c content) {
+	const maxKinds = 64
+	kinds := map[string]bool{}
+	note := func(kind string) {
+		if len(kinds) < maxKinds {
+			kinds[kind] = true
+		}
+	}
 	var scan func(list gjson.Result, depth int)
 	scan = func(list gjson.Result, depth int) {
 		for _, item := range list.ForEach {
@@ -54,16 +60,18 @@ func (r *Request) scanContent() (c content) {
 			}
 			kind := item.Get("type").Str
 			c.media = c.media || slices.ContainsFunc([]string{"image", "audio", "video", "file", "embeds"}, func(word string) bool { return strings.Contains(kind, word) })
-			c.foreign = c.foreign || r.Dialect != Chat && (kind != "" && !slices.Contains(convertible[r.Dialect], kind) || depth == 0 && item.Get("clear_at").Exists())
+			note(strings.Repeat(">", depth) + kind + item.Get("role").Str + item.Get("clear_at").Str)
 			scan(item.Get("content"), depth+1)
 			scan(item.Get("output"), depth+1)
 		}
 	}
 	scan(gjson.GetBytes(r.Body, r.Input[0]), 0)
-	if r.Dialect == Responses {
-		tools := gjson.GetBytes(r.Body, "tools")
-		c.foreign = c.foreign || tools.Get(`#(type=="custom")`).Exists() || tools.Get(`#(type=="tool_search")`).Exists()
+	for _, tool := range gjson.GetBytes(r.Body, "tools").ForEach {
+		kind := tool.Get("type").Str
+		c.specialTools = c.specialTools || r.Dialect == Responses && (kind == "custom" || kind == "tool_search")
+		note("tool:" + kind + tool.Get("defer_loading").Raw)
 	}
+	c.kinds = strings.Join(slices.Sorted(maps.Keys(kinds)), " ")
 	return c
 }
 
@@ -113,6 +121,17 @@ func (c *chatRequest) addTool(name string, tool, schema gjson.Result) {
 	c.tools = append(c.tools, object{"type": "function", "function": f})
 }
 
+// addCustomTool adds a tool with free-form input as a function with one argument. The wording is part
+// of the prompt, so it has to match SGLang's.
+func (c *chatRequest) addCustomTool(tool gjson.Result) {
+	const schema = `{"type":"object","properties":{"input":{"type":"string","description":"The freeform text payload for this tool."}},"required":["input"],"additionalProperties":false}`
+	if format := tool.Get("format"); format.Get("type").Str == "grammar" {
+		grammar := "The payload must conform to this " + cmp.Or(format.Get("syntax").Str, "lark") + " grammar:\n" + format.Get("definition").Str
+		tool = gjson.Parse(set(tool.Raw, "description", encode(strings.Join(append(texts(tool.Get("description")), grammar), "\n\n"))))
+	}
+	c.addTool(tool.Get("name").Str, tool, gjson.Parse(schema))
+}
+
 func (m *chatMessage) addCall(id, name, arguments string) {
 	m.ToolCalls = append(m.ToolCalls, object{"id": id, "type": "function", "function": object{"name": name, "arguments": arguments}})
 }
@@ -132,7 +151,7 @@ func (c *chatRequest) encode(original gjson.Result, dropped string, more map[str
 	if choice := original.Get("tool_choice"); len(c.tools) > 0 {
 		body = set(set(body, "tools", encode(c.tools)), "tool_choice", encode(cmp.Or(choice.Str, choice.Get("type").Str, "auto")))
 	}
-	for _, name := range []string{"max_tokens", "stop", "reasoning_effort", "chat_template_kwargs", "response_format", "parallel_tool_calls"} {
+	for _, name := range []string{"max_tokens", "stop", "reasoning_effort", "chat_template_kwargs", "response_format", "parallel_tool_calls", "thinking_token_budget"} {
 		if more[name] != "" {
 			body = set(body, name, more[name])
 		}
@@ -156,6 +175,9 @@ func chatParts(blocks ...gjson.Result) (parts []object) {
 		if source := block.Get("source"); block.Get("type").Str == "image" {
 			url := cmp.Or(source.Get("url").Str, "data:"+source.Get("media_type").Str+";base64,"+source.Get("data").Str)
 			parts = append(parts, object{"type": "image_url", "image_url": object{"url": url}})
+		} else if url := block.Get("image_url"); url.Type != gjson.Null {
+			image := object{"url": cmp.Or(url.Str, url.Get("url").Str), "detail": cmp.Or(url.Get("detail").Str, block.Get("detail").Str, "auto")}
+			parts = append(parts, object{"type": "image_url", "image_url": image})
 		} else if text := cmp.Or(block.Str, block.Get("text").Str); text != "" {
 			parts = append(parts, object{"type": "text", "text": text})
 		}
@@ -240,6 +262,8 @@ func messagesToChat(request gjson.Result, style chatStyle) string {
 		more["reasoning_effort"] = `"low"`
 	case off:
 		more["reasoning_effort"] = `"none"`
+	default:
+		more["thinking_token_budget"] = request.Get("thinking.budget_tokens").Raw
 	}
 	return c.encode(request, dropped, more)
 }
@@ -321,9 +345,12 @@ func responsesToChat(request gjson.Result, style chatStyle) string {
 		c.mergeSystem()
 	}
 	for _, tool := range request.Get("tools").Array() {
-		if kind := tool.Get("type").Str; kind == "function" {
+		switch kind := tool.Get("type").Str; {
+		case kind == "function":
 			c.addTool(tool.Get("name").Str, tool, tool.Get("parameters"))
-		} else if kind == "namespace" && !c.sglang {
+		case kind == "custom" && c.sglang:
+			c.addCustomTool(tool)
+		case kind == "namespace" && !c.sglang:
 			for _, member := range tool.Get("tools").Array() {
 				c.addTool(tool.Get("name").Str+"__"+member.Get("name").Str, member, member.Get("parameters"))
 			}
@@ -361,9 +388,11 @@ func (c *chatRequest) addItem(item gjson.Result) {
 			name = namespace + "__" + name
 		}
 		assistant(true).addCall(item.Get("call_id").Str, name, cmp.Or(item.Get("arguments").Str, "{}"))
-	case kind == "function_call_output":
+	case kind == "custom_tool_call":
+		assistant(true).addCall(item.Get("call_id").Str, item.Get("name").Str, `{"input": `+cmp.Or(item.Get("input").Raw, `""`)+"}")
+	case kind == "function_call_output", kind == "custom_tool_call_output":
 		m := c.add(chatMessage{Role: "tool", ToolCallID: item.Get("call_id").Str, Content: simplest(chatParts(item.Get("output").Array()...))})
-		if c.sglang {
+		if c.sglang && (c.textOnly || !item.Get("output.#(image_url)").Exists()) {
 			m.Content = strings.Join(texts(item.Get("output")), "")
 		}
 	case role == "assistant":
@@ -375,7 +404,7 @@ func (c *chatRequest) addItem(item gjson.Result) {
 		}
 	default:
 		parts := chatParts(content.Array()...)
-		if role == "developer" && c.sglang && len(parts) > 0 {
+		if role == "developer" && c.sglang && len(parts) > 0 && parts[0]["type"] == "text" {
 			role, parts[0]["text"] = "system", "Developer instructions:\n"+texts(content)[0]
 		}
 		c.add(chatMessage{Role: role, Content: simplest(parts)})

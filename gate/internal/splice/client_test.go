@@ -18,6 +18,7 @@ import (
 type client struct {
 	reasoning, text, arguments string
 	calls, starts, finishes    int
+	customCalls                int
 	inputTokens, outputTokens  int64
 	problems                   []string
 
@@ -128,19 +129,21 @@ func (c *client) responses(kind string, e gjson.Result) {
 	case "response.output_item.added":
 		if c.open[id] = true; e.Get("item.type").Str == "function_call" {
 			c.calls++
+		} else if e.Get("item.type").Str == "custom_tool_call" {
+			c.customCalls++
 		}
 	case "response.output_item.done":
 		c.open[id] = false
 	case "response.output_text.delta":
 		c.text += delta
-	case "response.function_call_arguments.delta":
+	case "response.function_call_arguments.delta", "response.custom_tool_call_input.delta":
 		c.arguments += delta
 	case "response.completed", "response.incomplete":
 		c.finishes++
 		c.outputTokens = e.Get("response.usage.output_tokens").Int()
 		final := ""
 		for _, item := range e.Get("response.output").Array() {
-			text := cmp.Or(item.Get("content.0.text").Str, item.Get("summary.0.text").Str) + item.Get("arguments").Str
+			text := cmp.Or(item.Get("content.0.text").Str, item.Get("summary.0.text").Str) + item.Get("arguments").Str + item.Get("input").Str
 			c.require(text == c.texts[cmp.Or(item.Get("id").Str, item.Get("call_id").Str)], "a final item differs from its deltas")
 			final += text
 		}
@@ -153,12 +156,12 @@ func (c *client) responses(kind string, e gjson.Result) {
 
 // alignSpace adopts the white space around the tags of another response, which is the template's.
 func (c *client) alignSpace(other *client) {
-	if strings.TrimSpace(c.text) == strings.TrimSpace(other.text) {
+	if strings.EqualFold(strings.TrimSpace(c.text), strings.TrimSpace(other.text)) {
 		c.text = other.text
 	}
 }
 
 // summary is equal for all complete responses to a request. The sampler picks the case of each word.
 func (c *client) summary() string {
-	return strings.ToLower(fmt.Sprintf("%q %q %q, %d calls, %v", c.reasoning, c.text, c.arguments, c.calls, c.problems))
+	return strings.ToLower(fmt.Sprintf("%q %q %q, %d+%d calls, %v", c.reasoning, c.text, c.arguments, c.calls, c.customCalls, c.problems))
 }

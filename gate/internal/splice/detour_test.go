@@ -97,7 +97,7 @@ func TestDetour_OtherPrompt(t *testing.T) {
 	}
 }
 
-// What no detour can carry is known before a failure, so that always still buffers the text.
+// What no detour can carry is known before a failure, so that the log has it.
 func TestDetour_UnconvertibleRequests(t *testing.T) {
 	sglang := tagged
 	sglang.Server = prefill.SGLang
@@ -111,8 +111,9 @@ func TestDetour_UnconvertibleRequests(t *testing.T) {
 		{dialect.Chat, image, tagged, false, true},
 		{dialect.Chat, image, sglang, true, true},
 		{dialect.Responses, custom, tagged, false, true},
-		{dialect.Responses, custom, sglang, false, false},
-		{dialect.Messages, `{"messages":[{"role":"user","content":[{"type":"tool_result","content":[{"type":"document"}]}]}]}`, tagged, false, false},
+		{dialect.Responses, custom, sglang, true, true},
+		{dialect.Messages, `{"messages":[{"role":"user","content":[{"type":"tool_result","content":[{"type":"document"}]}]}]}`, tagged, true, true},
+		{dialect.Chat, `{"messages":[],"logprobs":true}`, tagged, false, true},
 	} {
 		if got := c.api.Parse([]byte(c.body)).Support(c.server); got.Reasoning != c.reasoning || got.Text != c.text {
 			t.Errorf("%s on server %d: %v", c.body, c.server.Server, got)

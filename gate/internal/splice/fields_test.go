@@ -20,7 +20,7 @@ func TestRequestFields_NeverTurnStreamingOff(t *testing.T) {
 		`"client_note":"hello"`: "", `"backend_sampling":false`: "", `"enable_thinking":true`: "", `"thinking":{"type":"enabled"}`: "",
 		`"reasoning_format":"deepseek"`: "", `"prompt_cache_options":{"ttl":"30m"}`: "", `"vllm_xargs":{}`: "", `"return_hidden_states":false`: "",
 		`"vllm_xargs":{"a":1}`: "vllm_xargs", `"new_grammar":"a"`: "new_grammar", `"max_new_tokens":5`: "max_new_tokens", `"Messages":[]`: "Messages",
-		`"logprobs":true`: "logprobs", `"n":2`: "n is 2", `"thinking_budget_tokens":9`: "thinking_budget_tokens",
+		`"logprobs":true`: "", `"n":200`: "n is 200", `"thinking_budget_tokens":9`: "", `"prompt_logprobs":1`: "prompt_logprobs",
 	} {
 		s := chatStream(","+fields, Policy{Hold: true}, continuesAll)
 		if out, err := s.Feed([]byte(openingChunk)); err != nil || !strings.Contains(string(out), "Once upon") {
@@ -39,7 +39,7 @@ func TestRequestFields_NeverTurnStreamingOff(t *testing.T) {
 }
 
 func TestRequestFields_GrammarsStayBuffered(t *testing.T) {
-	for _, fields := range []string{`"grammar":"root ::= x"`, `"tool_choice":"required"`, `"response_format":{"type":"json_object"},"logprobs":true`} {
+	for _, fields := range []string{`"grammar":"root ::= x"`, `"tool_choice":"required"`, `"response_format":{"type":"json_object"},"prompt_logprobs":1`} {
 		if out, err := chatStream(","+fields, Policy{Hold: true}, continuesAll).Feed([]byte(openingChunk)); len(out) > 0 || err != nil {
 			t.Errorf("%s: the client got %q, %v", fields, out, err)
 		}
@@ -54,6 +54,9 @@ func TestRequestFields_UnknownOneMakesTheServerStartOver(t *testing.T) {
 	if _, err := s.Feed([]byte(openingChunk)); err != nil {
 		t.Fatal(err)
 	}
+	if got := s.ProbeFields(); !strings.Contains(got, `"trace":"1"`) {
+		t.Errorf("the probe of the next server has the fields %s", got)
+	}
 	if _, err := s.Next(nil); err != nil {
 		t.Fatal(err)
 	}
@@ -63,7 +66,7 @@ func TestRequestFields_UnknownOneMakesTheServerStartOver(t *testing.T) {
 }
 
 func TestRequestFields_NoWordOfARestartReachesTheClient(t *testing.T) {
-	for last, want := range map[string]string{" a time": "", " a hill": textChunk("Once") + textChunk(" upon") + textChunk(" a hill")} {
+	for last, want := range map[string]string{" a time": "", " A Time": "", " a hill": textChunk("Once") + textChunk(" upon") + textChunk(" a hill")} {
 		s := chatStream(`,"new_turn":true`, Policy{}, continuesAll)
 		must(s.Feed([]byte(openingChunk)))
 		must(s.Next(nil))

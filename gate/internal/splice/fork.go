@@ -11,5 +11,9 @@ func (s *Stream) Fork() *Stream {
 		copied := *t // text only grows, so it can be shared
 		fork.tracks[name] = &copied
 	}
+	fork.choices = nil
+	for _, c := range s.choices {
+		fork.choices = append(fork.choices, c.Fork())
+	}
 	return &fork
 }

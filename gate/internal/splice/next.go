@@ -24,8 +24,15 @@ var (
 
 // ProbeFields returns the fields with which to probe servers, or "" if the result would not matter.
 func (s *Stream) ProbeFields() string {
+	for _, c := range s.choices {
+		if fields := c.ProbeFields(); fields != "" && unfinished(c) {
+			return fields
+		}
+	}
 	if s.policy.ReplayOnly || cmp.Or(s.request.Unsupported, s.request.ReplayOnly, s.delivered.opaque, s.delivered.replayOnly) != nil {
 		return ""
+	} else if s.delivered.any {
+		return s.request.AllProbeFields()
 	}
 	return s.request.ProbeFields
 }
@@ -34,6 +41,9 @@ func (s *Stream) ProbeFields() string {
 func (s *Stream) SetSupport(support prefill.Support) {
 	support.Text = support.Text || s.policy.Trust && support.Server == prefill.Unknown
 	s.support = support
+	for _, c := range s.choices {
+		c.SetSupport(support)
+	}
 }
 
 // continuationObstacle returns why output of a shape cannot be continued, or nil.
@@ -70,6 +80,9 @@ func (s *Stream) Restarted() bool { return s.server.restarting }
 
 // Obstacle returns why the response would fail if its server were lost now, or nil.
 func (s *Stream) Obstacle() *dialect.Obstacle {
+	if s.choices != nil {
+		return s.firstObstacle((*Stream).Obstacle)
+	}
 	if !s.delivered.any || s.replayable() || s.Restartable() || s.policy.Hold && s.Finished() && !s.released {
 		return nil
 	}
@@ -134,6 +147,8 @@ func (s *Stream) Refusal(o *dialect.Obstacle) error {
 func (s *Stream) Next(post prefill.Post) ([]byte, error) {
 	if s.discard(); !s.delivered.any {
 		return s.request.Body, nil
+	} else if s.choices != nil {
+		return s.nextChoice(post)
 	}
 	o := cmp.Or(s.continuationObstacle(&s.delivered), s.cutObstacle())
 	if o == nil {
@@ -158,6 +173,9 @@ func (s *Stream) Path() string { return s.server.path }
 func (s *Stream) discard() {
 	s.owesTool = s.owesTool || s.delivered.text && s.server.received.tool
 	s.server, s.retried = server{later: s.delivered.any, received: s.delivered}, true
+	for _, c := range s.choices {
+		c.discard()
+	}
 }
 
 // continuation prepares for a server that gets the output as input.
@@ -178,6 +196,8 @@ func (s *Stream) continuation(post prefill.Post) ([]byte, error) {
 	c, err := s.request.Continuation(input, s.support, post)
 	if err != nil {
 		return nil, err
+	} else if c.Replay {
+		return s.replay(p), nil
 	}
 	if len(c.Body) == 0 { // the events had more tokens than it seemed
 		s.tokens, s.server.counts = c.Tokens, true
@@ -294,7 +314,7 @@ func (s *Stream) repeatsOpening() (repeats, undecided bool) {
 			}
 		}
 	}
-	start = bytes.TrimSpace(start)
+	start, opening = bytes.ToLower(bytes.TrimSpace(start)), bytes.ToLower(opening)
 	return bytes.HasPrefix(start, opening), bytes.HasPrefix(opening, start)
 }
 

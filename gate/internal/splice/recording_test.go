@@ -47,10 +47,12 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-// recorded returns a server that responds as the real one did to the same request.
-func recorded(t testing.TB, server string) prefill.Post {
+// recorded returns a server that responds as the real one did to the same request. The name is
+// that of the server, with an optional suffix after a hyphen.
+func recorded(t testing.TB, name string) prefill.Post {
 	t.Helper()
-	file, live := filepath.Join("testdata", server+".json.gz"), *recordFrom[server]
+	server, _, _ := strings.Cut(name, "-")
+	file, live := filepath.Join("testdata", name+".json.gz"), *recordFrom[server]
 	responses, used := map[string]recordedResponse{}, map[string]recordedResponse{}
 	if packed, err := os.ReadFile(file); err == nil || live == "" {
 		if err := json.NewDecoder(must(gzip.NewReader(bytes.NewReader(packed)))).Decode(&responses); err != nil {

@@ -25,8 +25,8 @@ import (
 // ErrDiffers means that the server's output does not match what the client has.
 var ErrDiffers = errors.New("the next primary generated a different response, so the stream cannot be continued")
 
-// ErrNextStep means that the server has finished the reasoning, and the rest needs another request.
-var ErrNextStep = errors.New("the reasoning has ended")
+// ErrNextStep means that the server has finished the reasoning or a choice, and the rest needs another request.
+var ErrNextStep = errors.New("the response continues in another request")
 
 // FaultError means that the server aborted or failed the response. Another one may succeed.
 type FaultError struct {
@@ -87,6 +87,10 @@ type Stream struct {
 	released, raw bool
 	// uncounted is set if the closing events wait for the length of the input.
 	uncounted bool
+
+	// choices are set if the request asks for several. turn is the one that a later server generates.
+	choices []*Stream
+	turn    int
 
 	server server
 	out    []byte
@@ -187,6 +191,10 @@ func trimSpace(text string) string { return strings.TrimRightFunc(text, unicode.
 // New returns the stream for a request.
 func New(request *dialect.Request, policy Policy) *Stream {
 	s := &Stream{request: request, policy: policy, writer: request.NewWriter(request), tracks: map[string]*track{dialect.Text: {}, dialect.Reasoning: {}}}
+	each, n := request.Choices()
+	for range n {
+		s.choices = append(s.choices, New(each, policy))
+	}
 	s.SetSupport(prefill.Support{})
 	return s
 }
@@ -219,6 +227,8 @@ func (s *Stream) Feed(p []byte) ([]byte, error) {
 		return s.out, ErrDiffers
 	case len(p) > maxEvent:
 		s.raw = true
+		s.flushChoices()
+		s.choices = nil
 		s.release("the stream has events that are too long")
 		err := s.flush()
 		s.out, s.server.partial = append(s.out, s.server.partial...), nil
@@ -238,15 +248,18 @@ func (s *Stream) Feed(p []byte) ([]byte, error) {
 // receive handles one complete event.
 func (s *Stream) receive(framed []byte) error {
 	start, end := s.request.Data(framed)
-	if start == end {
+	switch {
+	case start == end:
 		s.out = append(s.out, framed...) // a comment
 		return nil
-	} else if s.server.counts {
+	case s.choices != nil:
+		return s.receiveChoice(framed)
+	case s.server.counts:
 		if s.request.InputTokens(framed) > 0 {
 			s.server.counted = bytes.Clone(framed)
 		}
 		return nil
-	} else if s.server.converter != nil {
+	case s.server.converter != nil:
 		return s.convert(string(framed[start:end]))
 	}
 	return s.accept(framed)
@@ -395,7 +408,11 @@ func (s *Stream) record(e *event) {
 // Kept returns how many bytes are recorded or held.
 func (s *Stream) Kept() int {
 	const eventBytes = 256 // about what a decoded event needs besides its text
-	return s.size + s.server.heldBytes + eventBytes*len(s.server.held)
+	kept := s.size + s.server.heldBytes + eventBytes*len(s.server.held)
+	for _, c := range s.choices {
+		kept += c.Kept()
+	}
+	return kept
 }
 
 // Release gives up continuation to free memory. The next Feed returns the held output.
@@ -410,6 +427,9 @@ func (s *Stream) release(reason string) {
 	for _, t := range s.tracks {
 		t.text = nil
 	}
+	for _, c := range s.choices {
+		c.release(reason)
+	}
 }
 
 // Unblocked returns the held output that can be continued after all, now that SetSupport was called.
@@ -417,6 +437,13 @@ func (s *Stream) release(reason string) {
 func (s *Stream) Unblocked() string {
 	if s.server.later {
 		return ""
+	}
+	if s.choices != nil {
+		s.out = s.out[:0]
+		for i, c := range s.choices {
+			_ = s.inChoice(i, func() error { c.Unblocked(); return nil })
+		}
+		return string(s.out)
 	}
 	held, ready := s.server.held, 0
 	s.server.received = s.delivered
@@ -441,10 +468,22 @@ func (s *Stream) Unblocked() string {
 
 // KeepAlive returns an event that shows the client that the response is still in progress.
 func (s *Stream) KeepAlive() string {
-	if s.Finished() || s.released || s.delivered.opaque != nil {
+	if s.raw || s.Finished() && !s.uncounted {
 		return s.request.KeepAlive()
 	}
-	return cmp.Or(s.writer.KeepAlive(s.prefix(), s.opening), s.request.KeepAlive())
+	p := dialect.Prefix{Partial: true}
+	if !s.released && s.delivered.opaque == nil {
+		p = s.prefix()
+	}
+	return cmp.Or(s.writer.KeepAlive(p, s.opening), s.request.KeepAlive())
+}
+
+// Buffered returns why text is being held back, or nil. It does not report tool calls, which always are.
+func (s *Stream) Buffered() *dialect.Obstacle {
+	if !s.server.holdsOutput || s.server.received.tool {
+		return s.firstObstacle((*Stream).Buffered)
+	}
+	return s.continuationObstacle(&s.server.received)
 }
 
 // Fresh reports whether the client has output from the current server.
@@ -455,7 +494,7 @@ func (s *Stream) Delivered() bool { return s.delivered.any }
 
 // Whole reports whether the response is complete if the server now ends it in good order.
 func (s *Stream) Whole() bool {
-	return s.done || s.finished || s.raw || s.server.mayEnd && !s.server.later && (s.server.received.opaque != nil || s.request.Multiple)
+	return s.done || s.finished || s.raw || s.server.mayEnd && !s.server.later && s.choices == nil && (s.server.received.opaque != nil || s.request.Multiple)
 }
 
 // End handles the end of a server's stream, which is clean if HTTP marked it as complete. It
@@ -468,10 +507,13 @@ func (s *Stream) End(clean bool) ([]byte, bool) {
 		start, end := s.request.Data(rest)
 		if e := s.request.Decode(string(rest[start:end])); e.Done || e.Finish {
 			s.server.partial = nil
-			if s.receive(append(rest[:end], s.request.Terminator()...)) != nil {
+			if s.receive(append(rest[:end], s.request.Terminator()...)) != nil && !s.finished {
 				return s.out, false
 			}
 		}
+	}
+	if !s.done {
+		s.endChoices()
 	}
 	switch {
 	case s.done:

@@ -39,6 +39,8 @@ type Support struct {
 	// Open and Close are what the template puts before and after reasoning, on vLLM and SGLang. Open
 	// is empty if the prompt already ends with it, and both are if the template renders no reasoning.
 	Open, Close string
+	// OtherPrompt is set by a caller that has to convert its request to chat, if that changes the prompt.
+	OtherPrompt bool
 }
 
 // String describes the result for operators.

@@ -13,11 +13,11 @@ import (
 
 func TestProbe_Templates(t *testing.T) {
 	for want, template := range map[Support]func(reasoning, text string) string{
-		{Server: LlamaCpp}:                               func(_, text string) string { return text + "<end><assistant>" },
-		{Server: LlamaCpp, Text: true}:                   func(_, text string) string { return strings.TrimSpace(text) },
-		{Server: LlamaCpp, Text: true, KeepsSpace: true}: func(_, text string) string { return text },
-		{LlamaCpp, true, false, true, true, "", ""}:      func(reasoning, text string) string { return reasoning + "</think>" + text },
-		{LlamaCpp, true, true, true, true, "", ""}:       func(reasoning, text string) string { return reasoning + text },
+		{Server: LlamaCpp}:                                 func(_, text string) string { return text + "<end><assistant>" },
+		{Server: LlamaCpp, Text: true}:                     func(_, text string) string { return strings.TrimSpace(text) },
+		{Server: LlamaCpp, Text: true, KeepsSpace: true}:   func(_, text string) string { return text },
+		{LlamaCpp, true, false, true, true, "", "", false}: func(reasoning, text string) string { return reasoning + "</think>" + text },
+		{LlamaCpp, true, true, true, true, "", "", false}:  func(reasoning, text string) string { return reasoning + text },
 	} {
 		got, err := Probe(func(_ string, body []byte) (int, []byte, error) {
 			last := gjson.GetBytes(body, "messages.1")
