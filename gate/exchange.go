@@ -27,6 +27,7 @@ type exchange struct {
 	attemptState
 	resumeState
 	raceState
+	tokenState
 	result
 }
 

@@ -35,6 +35,7 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 		res.Body = x.stream.start(out, res.Body)
 	}
 	if err == nil {
+		x.readUsage(res)
 		x.restoreAlias(res, g.cfg.Limits.KeptBody)
 	}
 	return res, err
@@ -213,6 +214,9 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 	}
 	if f := g.beforeSend(x, t, req); f != nil {
 		return nil, f
+	}
+	if g.cfg.app != nil {
+		x.describePrefill(req.Header)
 	}
 	t.fenceBody(x, req)
 	res := x.takePrefetched(req)

@@ -117,7 +117,9 @@ func New(cfg Config) (*Gate, error) {
 	g.peerClient = peerClient{&g.cfg, g.peers.http1}
 	g.gates = peers.New(peers.Transport{Probe: g.peerClient.probe, Report: g.peerClient.report})
 	g.pools = newPools(&g.cfg, g.local, g.gates)
-	g.metrics = newMetrics(g)
+	if g.metrics = newMetrics(g); cfg.Traffic != nil {
+		cfg.Traffic.SetLoad(groupLoads{g.pools, g.local}.list)
+	}
 	errorLog := slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug)
 	g.proxy = &httputil.ReverseProxy{
 		Transport: g, Rewrite: g.rewrite, ErrorHandler: g.fail, ModifyResponse: sameEnd, ErrorLog: errorLog, BufferPool: &g.buffers,

@@ -12,6 +12,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/warm"
+	"github.com/hastate/hastate/internal/primary/traffic"
 )
 
 // localServer is the model server of a group on this node.
@@ -31,6 +32,8 @@ type localServer struct {
 	storesNothing atomic.Bool
 	// parts counts the parts of responses that show that it works: see Gate.Pulse.
 	parts atomic.Uint64
+	// recent counts its responses, for its share in status.
+	recent traffic.Recent
 }
 
 // key identifies the server in the table of attempts.

@@ -28,6 +28,7 @@ type metrics struct {
 	unprotected *prometheus.CounterVec
 	current     []prometheus.Collector
 	pools       *poolMetrics
+	tokens      *tokenMetrics
 }
 
 func newMetrics(g *Gate) *metrics {
@@ -79,8 +80,8 @@ func newMetrics(g *Gate) *metrics {
 			gauge("hastate_gate_kept_bytes", "Bytes of buffered requests and output that count against gate.limits.kept_bytes.", g.kept.Load),
 		},
 	}
-	m.pools = newPoolMetrics(g.pools)
-	m.current = append(m.current, m.pools)
+	m.pools, m.tokens = newPoolMetrics(g.pools), newTokenMetrics()
+	m.current = append(m.current, m.pools, m.tokens)
 	for _, r := range g.cfg.allRoutes() {
 		m.exportZeros(&r)
 		m.hold.WithLabelValues(r.Group) // so that rate() sees the first failover
@@ -137,7 +138,7 @@ func (x *exchange) outcome(code int, h http.Header) int {
 }
 
 func (m *metrics) count(x *exchange, code int, firstByte time.Time, broken bool) {
-	if x.peer {
+	if m.tokens.count(x); x.peer {
 		return
 	}
 	group := x.label()
@@ -182,6 +183,9 @@ func logAccess(log *slog.Logger, x *exchange, r *http.Request, code int, bytes i
 	}
 	if x.keyName != "" {
 		log = log.With("key_name", x.keyName)
+	}
+	if t := x.tokens; t.Input+t.Output > 0 {
+		log = log.With("model", x.ModelName, "input_tokens", t.Input, "output_tokens", t.Output)
 	}
 	log.Info("request", "group", x.Group, "method", r.Method, "host", r.Host, "path", r.URL.Path, "protocol", r.Proto, "client", r.RemoteAddr,
 		"code", code, "bytes", bytes, "broken", broken, "duration", time.Since(x.began), "held", x.held, "retries", x.retries, "answered_by", x.node, "from_gate", x.peer)

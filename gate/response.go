@@ -32,6 +32,8 @@ func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Re
 	x.node, x.status, x.by = g.cfg.Node, res.StatusCode, t
 	if t.local == nil {
 		x.node, epoch = t.name(g.cfg.Node), res.Header.Get(headerEpoch)
+	} else if x.countsForShare(t) {
+		t.local.recent.Add()
 	}
 	dropOurs(res.Header)
 	dropOurs(res.Trailer)

@@ -47,6 +47,7 @@ func (g *Gate) open(w http.ResponseWriter, r *http.Request, visitor *guest) (*ex
 	x := newExchange(r, &g.cfg.Settings, visitor == nil && r.Header.Get(headerPass) != "")
 	if x.guest = visitor; visitor != nil { // it is routed like a client's request, and then served like a peer's
 		x.peer = visitor.relay == "" || visitor.refusal != nil
+		x.prefilled = r.Header.Get(headerPrefilled)
 	}
 	x.spans = beginSpans(g.cfg.Tracer, r, x)
 	ctx, cancel := context.WithCancelCause(context.WithValue(r.Context(), exchangeKey{}, x))
@@ -78,6 +79,7 @@ func (s *screening) screen() *failure {
 	for _, check := range [...]func(*screening) *failure{
 		(*screening).refuse, (*screening).authenticate, (*screening).selectRoute, (*screening).admit,
 		(*screening).renameModel, (*screening).checkOwner, (*screening).inspect, (*screening).checkTarget, (*screening).checkCrashes,
+		(*screening).askForUsage,
 	} {
 		if f := check(s); f != nil {
 			return f
@@ -193,6 +195,7 @@ func (g *Gate) done(x *exchange, r *http.Request, w *reply, broken bool) {
 		}
 	}
 	code := x.outcome(cmp.Or(w.code, x.status, codeGone), w.Header())
+	x.correctGuestTokens(broken)
 	g.metrics.count(x, code, w.firstByte, broken)
 	g.countTraffic(x, code, w.firstByte, broken)
 	x.spans.end(x, code, broken)

@@ -44,6 +44,7 @@ func (g *Gate) sideChannel(t target, req *http.Request) sideChannel {
 	c.header.Del(headerWarm)
 	c.header.Del(headerBalance)
 	c.header.Del(headerRequest)
+	c.header.Del(headerPrefilled)
 	for _, name := range reqinfo.EncodingHeaders {
 		c.header.Del(name)
 	}

@@ -34,6 +34,8 @@ type Kind struct {
 	NoActingTools bool
 	// WebPage is set if the server has a chat page that it serves without a key.
 	WebPage bool
+	// UsageOnRequest is set if its chat and completion streams count tokens only with stream_options.include_usage.
+	UsageOnRequest bool
 	// HidesSleep is set if the server does not report that it is asleep.
 	HidesSleep bool
 
@@ -83,7 +85,7 @@ const (
 // table is in the order in which kinds are listed and detected: a server comes before the protocol that it speaks.
 var table = []Kind{
 	{
-		Name: "vllm", OpenAI: true, Owners: []string{"vllm", "vllm-frontend-rs"}, HiddenAborts: vllmAborts,
+		Name: "vllm", OpenAI: true, UsageOnRequest: true, Owners: []string{"vllm", "vllm-frontend-rs"}, HiddenAborts: vllmAborts,
 		StoreVariable: "VLLM_ENABLE_RESPONSES_API_STORE", Capacity: vllmCapacity,
 		Init: Init{
 			ProbePath: chatPath, LoopbackFlag: "--host",
@@ -92,7 +94,7 @@ var table = []Kind{
 		},
 	},
 	{
-		Name: "sglang", OpenAI: true, Owners: []string{"sglang"}, HidesSleep: true, HiddenAborts: sglangAborts,
+		Name: "sglang", OpenAI: true, UsageOnRequest: true, Owners: []string{"sglang"}, HidesSleep: true, HiddenAborts: sglangAborts,
 		Capacity: sglangCapacity,
 		Init: Init{
 			ProbePath: chatPath, MetricsFlag: "--enable-metrics",
@@ -105,7 +107,7 @@ var table = []Kind{
 		Init: Init{ProbePath: oipReadyPath, LoopbackFlag: "--http-address"},
 	},
 	{
-		Name: "tgi", OpenAI: true,
+		Name: "tgi", OpenAI: true, UsageOnRequest: true,
 		Capacity: Capacity{Paths: []string{"/info"}, Read: field("max_concurrent_requests")},
 		Init:     Init{ProbePath: chatPath, LoopbackFlag: "--hostname"},
 	},
@@ -118,7 +120,7 @@ var table = []Kind{
 		},
 	},
 	{
-		Name: "ollama", OpenAI: true, Owners: []string{"library"}, StoresNothing: true, NoActingTools: true, LocalHostOnly: true,
+		Name: "ollama", OpenAI: true, UsageOnRequest: true, Owners: []string{"library"}, StoresNothing: true, NoActingTools: true, LocalHostOnly: true,
 		Init: Init{ProbePath: chatPath, BlindCanary: true, NeedsModel: true, AddressVariable: "OLLAMA_HOST"},
 	},
 	{Name: "mlserver", GRPC: GRPCPort{Port: "8081", HTTPPort: "8080", Flag: "MLSERVER_GRPC_PORT"}, Init: Init{ProbePath: oipReadyPath}},

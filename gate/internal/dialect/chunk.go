@@ -134,6 +134,8 @@ func (w *chunkWriter) Write(e *Event, data string) (before, after string) {
 	}
 	if n := gjson.Get(data, "timings.predicted_n"); n.Exists() { // llama.cpp counts its output here too
 		data = set(data, "timings.predicted_n", strconv.Itoa(int(n.Int())+w.tokens))
+		uncached := int(gjson.Get(data, "timings.prompt_n").Int())
+		data = shift(shift(data, "timings.prompt_n", -w.tokens), "timings.cache_n", min(0, uncached-w.tokens))
 	}
 	const offsets = "choices.0.logprobs.text_offset"
 	for i, offset := range gjson.Get(data, offsets).Array() {

@@ -21,6 +21,7 @@ import (
 const (
 	fieldModel = iota
 	fieldStream
+	fieldStreamOptions
 	fieldStore
 	fieldPrevious
 	fieldConversation
@@ -29,7 +30,7 @@ const (
 )
 
 var (
-	fieldNames = [fieldCount]string{"model", "stream", "store", "previous_response_id", "conversation", "request_id"}
+	fieldNames = [fieldCount]string{"model", "stream", "stream_options", "store", "previous_response_id", "conversation", "request_id"}
 	// pinningFields refer to state on one server: an SGLang session, or a disaggregated prefill.
 	pinningFields = strings.Fields("session_params kv_transfer_params ec_transfer_params bootstrap_room")
 )

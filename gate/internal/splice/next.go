@@ -169,6 +169,9 @@ func (s *Stream) Next(post prefill.Post) ([]byte, error) {
 // Path returns the path for the request from Next, or "" if it is the client's.
 func (s *Stream) Path() string { return s.server.path }
 
+// Prefilled returns how many tokens of that request's input are earlier output.
+func (s *Stream) Prefilled() int { return s.server.tokens }
+
 // discard forgets the current server.
 func (s *Stream) discard() {
 	s.owesTool = s.owesTool || s.delivered.text && s.server.received.tool

@@ -29,6 +29,8 @@ import (
 )
 
 const (
+	// maxQueues bounds the queues that status keeps for one gate.
+	maxQueues = 32
 	// longPoll is how long GetRoutes waits for a change, and tableAge how often it looks. A primary
 	// becomes overdue by the clock, so no event would do.
 	longPoll, tableAge = time.Second, 50 * time.Millisecond
@@ -135,6 +137,11 @@ func (s *Server) ReportAppGate(ctx context.Context, req *pb.ReportAppGateRequest
 		Traffic: &pb.GateTraffic{FirstTokenMs: said.GetTraffic().GetFirstTokenMs(), Requests: &pb.RequestCounts{}},
 	}
 	traffic.Add(status.GetTraffic().GetRequests(), said.GetTraffic().GetRequests()) // without unknown fields, which could be large
+	for _, load := range said.GetTraffic().GetGroups() {
+		if load.GetQueued() > 0 && s.Exists(load.GetGroup()) && len(status.Traffic.Groups) < maxQueues {
+			status.Traffic.Groups = append(status.Traffic.Groups, &pb.GroupLoad{Group: load.GetGroup(), Queued: load.GetQueued()})
+		}
+	}
 	if from, ok := peer.FromContext(ctx); ok {
 		status.Address, _, _ = net.SplitHostPort(from.Addr.String())
 	}

@@ -7,6 +7,7 @@ package traffic
 import (
 	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hastate/hastate"
@@ -21,7 +22,11 @@ type Meter struct {
 	inFlight   map[string]uint64
 	recent     [60]second
 	servers    map[string]*Server
+	load       atomic.Pointer[func() []*pb.GroupLoad]
 }
+
+// SetLoad sets the function that returns the gate's current load.
+func (m *Meter) SetLoad(load func() []*pb.GroupLoad) { m.load.Store(&load) }
 
 type second struct {
 	unix   int64
@@ -104,9 +109,13 @@ func (m *Meter) Take() map[string]*pb.RequestCounts {
 	return counts
 }
 
-// LastMinute sums the recent requests of all groups.
+// LastMinute sums the recent requests of all groups, and adds the current load.
 func (m *Meter) LastMinute() *pb.GateTraffic {
 	now, sum := time.Now().Unix(), &second{}
+	t := &pb.GateTraffic{Requests: &sum.counts}
+	if load := m.load.Load(); load != nil {
+		t.Groups = (*load)()
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for i := range m.recent {
@@ -116,7 +125,6 @@ func (m *Meter) LastMinute() *pb.GateTraffic {
 			sum.timed += s.timed
 		}
 	}
-	t := &pb.GateTraffic{Requests: &sum.counts}
 	if sum.timed > 0 {
 		t.FirstTokenMs = max(1, clock.Millis(sum.firstTokens/time.Duration(sum.timed)))
 	}

@@ -2076,7 +2076,9 @@ type GateTraffic struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Requests *RequestCounts         `protobuf:"bytes,1,opt,name=requests,proto3" json:"requests,omitempty"`
 	// Mean time to the first body byte of the served inference requests; 0 if there were none.
-	FirstTokenMs  uint64 `protobuf:"varint,2,opt,name=first_token_ms,json=firstTokenMs,proto3" json:"first_token_ms,omitempty"`
+	FirstTokenMs uint64 `protobuf:"varint,2,opt,name=first_token_ms,json=firstTokenMs,proto3" json:"first_token_ms,omitempty"`
+	// The current load, sorted by group. Releases up to 0.3.0 report none.
+	Groups        []*GroupLoad `protobuf:"bytes,3,rep,name=groups,proto3" json:"groups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2123,6 +2125,157 @@ func (x *GateTraffic) GetFirstTokenMs() uint64 {
 		return x.FirstTokenMs
 	}
 	return 0
+}
+
+func (x *GateTraffic) GetGroups() []*GroupLoad {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+// GroupLoad is the load of a group at one gate.
+type GroupLoad struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// True if the gate spreads the group's requests over its servers.
+	Balanced bool `protobuf:"varint,2,opt,name=balanced,proto3" json:"balanced,omitempty"`
+	// Requests that wait at the gate, because all servers are full.
+	Queued uint32 `protobuf:"varint,3,opt,name=queued,proto3" json:"queued,omitempty"`
+	// Unset unless the gate's node has a model server of the group.
+	Server        *ServerLoad `protobuf:"bytes,4,opt,name=server,proto3" json:"server,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupLoad) Reset() {
+	*x = GroupLoad{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupLoad) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupLoad) ProtoMessage() {}
+
+func (x *GroupLoad) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupLoad.ProtoReflect.Descriptor instead.
+func (*GroupLoad) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *GroupLoad) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *GroupLoad) GetBalanced() bool {
+	if x != nil {
+		return x.Balanced
+	}
+	return false
+}
+
+func (x *GroupLoad) GetQueued() uint32 {
+	if x != nil {
+		return x.Queued
+	}
+	return 0
+}
+
+func (x *GroupLoad) GetServer() *ServerLoad {
+	if x != nil {
+		return x.Server
+	}
+	return nil
+}
+
+// ServerLoad counts the requests that all gates have sent to one model server.
+type ServerLoad struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Running uint32                 `protobuf:"varint,1,opt,name=running,proto3" json:"running,omitempty"`
+	// Requests in the server's own queue.
+	Waiting uint32 `protobuf:"varint,2,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	// Responses that it began in the last minute, without health checks and model lists.
+	Requests uint64 `protobuf:"varint,3,opt,name=requests,proto3" json:"requests,omitempty"`
+	// True if it takes balanced requests.
+	InPool        bool `protobuf:"varint,4,opt,name=in_pool,json=inPool,proto3" json:"in_pool,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServerLoad) Reset() {
+	*x = ServerLoad{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServerLoad) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServerLoad) ProtoMessage() {}
+
+func (x *ServerLoad) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServerLoad.ProtoReflect.Descriptor instead.
+func (*ServerLoad) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *ServerLoad) GetRunning() uint32 {
+	if x != nil {
+		return x.Running
+	}
+	return 0
+}
+
+func (x *ServerLoad) GetWaiting() uint32 {
+	if x != nil {
+		return x.Waiting
+	}
+	return 0
+}
+
+func (x *ServerLoad) GetRequests() uint64 {
+	if x != nil {
+		return x.Requests
+	}
+	return 0
+}
+
+func (x *ServerLoad) GetInPool() bool {
+	if x != nil {
+		return x.InPool
+	}
+	return false
 }
 
 var File_hastate_v1_cluster_proto protoreflect.FileDescriptor
@@ -2290,10 +2443,22 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\aaddress\x18\x05 \x01(\tR\aaddress\x12%\n" +
 	"\x0ecertificate_id\x18\x06 \x01(\tR\rcertificateId\x12=\n" +
 	"\x1bcertificate_expires_unix_ms\x18\a \x01(\x03R\x18certificateExpiresUnixMs\x12&\n" +
-	"\x0freported_ago_ms\x18\b \x01(\x04R\rreportedAgoMs\"j\n" +
+	"\x0freported_ago_ms\x18\b \x01(\x04R\rreportedAgoMs\"\x99\x01\n" +
 	"\vGateTraffic\x125\n" +
 	"\brequests\x18\x01 \x01(\v2\x19.hastate.v1.RequestCountsR\brequests\x12$\n" +
-	"\x0efirst_token_ms\x18\x02 \x01(\x04R\ffirstTokenMs*Y\n" +
+	"\x0efirst_token_ms\x18\x02 \x01(\x04R\ffirstTokenMs\x12-\n" +
+	"\x06groups\x18\x03 \x03(\v2\x15.hastate.v1.GroupLoadR\x06groups\"\x85\x01\n" +
+	"\tGroupLoad\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1a\n" +
+	"\bbalanced\x18\x02 \x01(\bR\bbalanced\x12\x16\n" +
+	"\x06queued\x18\x03 \x01(\rR\x06queued\x12.\n" +
+	"\x06server\x18\x04 \x01(\v2\x16.hastate.v1.ServerLoadR\x06server\"u\n" +
+	"\n" +
+	"ServerLoad\x12\x18\n" +
+	"\arunning\x18\x01 \x01(\rR\arunning\x12\x18\n" +
+	"\awaiting\x18\x02 \x01(\rR\awaiting\x12\x1a\n" +
+	"\brequests\x18\x03 \x01(\x04R\brequests\x12\x17\n" +
+	"\ain_pool\x18\x04 \x01(\bR\x06inPool*Y\n" +
 	"\n" +
 	"MemberRole\x12\x1b\n" +
 	"\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
@@ -2325,7 +2490,7 @@ func file_hastate_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_hastate_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                    // 0: hastate.v1.MemberRole
 	(*UpgradeClusterRequest)(nil),      // 1: hastate.v1.UpgradeClusterRequest
@@ -2358,76 +2523,80 @@ var file_hastate_v1_cluster_proto_goTypes = []any{
 	(*GateStatus)(nil),                 // 28: hastate.v1.GateStatus
 	(*AppGateStatus)(nil),              // 29: hastate.v1.AppGateStatus
 	(*GateTraffic)(nil),                // 30: hastate.v1.GateTraffic
-	nil,                                // 31: hastate.v1.FeatureLevels.MembersEntry
-	nil,                                // 32: hastate.v1.StatusResponse.FailingPrimariesEntry
-	nil,                                // 33: hastate.v1.Standbys.ModesEntry
-	(*ReplyHeader)(nil),                // 34: hastate.v1.ReplyHeader
-	(*Group)(nil),                      // 35: hastate.v1.Group
-	(*Instance)(nil),                   // 36: hastate.v1.Instance
-	(*Primary)(nil),                    // 37: hastate.v1.Primary
-	(*Drain)(nil),                      // 38: hastate.v1.Drain
-	(ReadLevel)(0),                     // 39: hastate.v1.ReadLevel
-	(*RequestCounts)(nil),              // 40: hastate.v1.RequestCounts
+	(*GroupLoad)(nil),                  // 31: hastate.v1.GroupLoad
+	(*ServerLoad)(nil),                 // 32: hastate.v1.ServerLoad
+	nil,                                // 33: hastate.v1.FeatureLevels.MembersEntry
+	nil,                                // 34: hastate.v1.StatusResponse.FailingPrimariesEntry
+	nil,                                // 35: hastate.v1.Standbys.ModesEntry
+	(*ReplyHeader)(nil),                // 36: hastate.v1.ReplyHeader
+	(*Group)(nil),                      // 37: hastate.v1.Group
+	(*Instance)(nil),                   // 38: hastate.v1.Instance
+	(*Primary)(nil),                    // 39: hastate.v1.Primary
+	(*Drain)(nil),                      // 40: hastate.v1.Drain
+	(ReadLevel)(0),                     // 41: hastate.v1.ReadLevel
+	(*RequestCounts)(nil),              // 42: hastate.v1.RequestCounts
 }
 var file_hastate_v1_cluster_proto_depIdxs = []int32{
-	34, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
-	31, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
+	36, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
+	33, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
 	0,  // 2: hastate.v1.Member.role:type_name -> hastate.v1.MemberRole
-	34, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
+	36, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 4: hastate.v1.StatusResponse.members:type_name -> hastate.v1.Member
-	35, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
-	36, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
-	37, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
-	38, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
+	37, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
+	38, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
+	39, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
+	40, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
 	9,  // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
 	10, // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
 	3,  // 11: hastate.v1.StatusResponse.feature_levels:type_name -> hastate.v1.FeatureLevels
 	8,  // 12: hastate.v1.StatusResponse.replicas:type_name -> hastate.v1.ReplicaLag
 	28, // 13: hastate.v1.StatusResponse.gates:type_name -> hastate.v1.GateStatus
-	32, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
+	34, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
 	7,  // 15: hastate.v1.StatusResponse.resume_support:type_name -> hastate.v1.ResumeSupport
 	29, // 16: hastate.v1.StatusResponse.app_gates:type_name -> hastate.v1.AppGateStatus
 	11, // 17: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
-	33, // 18: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
-	39, // 19: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
-	34, // 20: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
+	35, // 18: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
+	41, // 19: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
+	36, // 20: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 21: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
-	34, // 22: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	36, // 22: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 23: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
-	34, // 24: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	34, // 25: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	34, // 26: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	34, // 27: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
-	39, // 28: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
-	34, // 29: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
+	36, // 24: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	36, // 25: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	36, // 26: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	36, // 27: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
+	41, // 28: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
+	36, // 29: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
 	30, // 30: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
 	30, // 31: hastate.v1.AppGateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	40, // 32: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
-	5,  // 33: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
-	12, // 34: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
-	14, // 35: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
-	16, // 36: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
-	18, // 37: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
-	20, // 38: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
-	22, // 39: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
-	24, // 40: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
-	26, // 41: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
-	1,  // 42: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
-	6,  // 43: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
-	13, // 44: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
-	15, // 45: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
-	17, // 46: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
-	19, // 47: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
-	21, // 48: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
-	23, // 49: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
-	25, // 50: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
-	27, // 51: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
-	2,  // 52: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
-	43, // [43:53] is the sub-list for method output_type
-	33, // [33:43] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	42, // 32: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
+	31, // 33: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
+	32, // 34: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
+	5,  // 35: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
+	12, // 36: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
+	14, // 37: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
+	16, // 38: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
+	18, // 39: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
+	20, // 40: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
+	22, // 41: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
+	24, // 42: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
+	26, // 43: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
+	1,  // 44: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
+	6,  // 45: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
+	13, // 46: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
+	15, // 47: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
+	17, // 48: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
+	19, // 49: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
+	21, // 50: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
+	23, // 51: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
+	25, // 52: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
+	27, // 53: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
+	2,  // 54: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
+	45, // [45:55] is the sub-list for method output_type
+	35, // [35:45] is the sub-list for method input_type
+	35, // [35:35] is the sub-list for extension type_name
+	35, // [35:35] is the sub-list for extension extendee
+	0,  // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_cluster_proto_init() }
@@ -2444,7 +2613,7 @@ func file_hastate_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_cluster_proto_rawDesc), len(file_hastate_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   33,
+			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

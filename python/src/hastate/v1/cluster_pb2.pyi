@@ -376,9 +376,35 @@ class AppGateStatus(_message.Message):
     def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., traffic: _Optional[_Union[GateTraffic, _Mapping]] = ..., address: _Optional[str] = ..., certificate_id: _Optional[str] = ..., certificate_expires_unix_ms: _Optional[int] = ..., reported_ago_ms: _Optional[int] = ...) -> None: ...
 
 class GateTraffic(_message.Message):
-    __slots__ = ("requests", "first_token_ms")
+    __slots__ = ("requests", "first_token_ms", "groups")
     REQUESTS_FIELD_NUMBER: _ClassVar[int]
     FIRST_TOKEN_MS_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
     requests: _availability_pb2.RequestCounts
     first_token_ms: int
-    def __init__(self, requests: _Optional[_Union[_availability_pb2.RequestCounts, _Mapping]] = ..., first_token_ms: _Optional[int] = ...) -> None: ...
+    groups: _containers.RepeatedCompositeFieldContainer[GroupLoad]
+    def __init__(self, requests: _Optional[_Union[_availability_pb2.RequestCounts, _Mapping]] = ..., first_token_ms: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[GroupLoad, _Mapping]]] = ...) -> None: ...
+
+class GroupLoad(_message.Message):
+    __slots__ = ("group", "balanced", "queued", "server")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    BALANCED_FIELD_NUMBER: _ClassVar[int]
+    QUEUED_FIELD_NUMBER: _ClassVar[int]
+    SERVER_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    balanced: bool
+    queued: int
+    server: ServerLoad
+    def __init__(self, group: _Optional[str] = ..., balanced: _Optional[bool] = ..., queued: _Optional[int] = ..., server: _Optional[_Union[ServerLoad, _Mapping]] = ...) -> None: ...
+
+class ServerLoad(_message.Message):
+    __slots__ = ("running", "waiting", "requests", "in_pool")
+    RUNNING_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FIELD_NUMBER: _ClassVar[int]
+    REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    IN_POOL_FIELD_NUMBER: _ClassVar[int]
+    running: int
+    waiting: int
+    requests: int
+    in_pool: bool
+    def __init__(self, running: _Optional[int] = ..., waiting: _Optional[int] = ..., requests: _Optional[int] = ..., in_pool: _Optional[bool] = ...) -> None: ...

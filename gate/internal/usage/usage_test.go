@@ -1,0 +1,68 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package usage
+
+import (
+	"errors"
+	"io"
+	"strings"
+	"testing"
+	"testing/iotest"
+
+	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/internal/testutil/recording"
+)
+
+func check(t *testing.T, contentType, body string, want Counts) {
+	t.Helper()
+	for _, r := range []io.Reader{strings.NewReader(body), iotest.OneByteReader(strings.NewReader(body))} {
+		var got Counts
+		counted := got.Document(io.NopCloser(r))
+		if strings.Contains(contentType, "event-stream") {
+			counted = got.Stream(io.NopCloser(r), dialect.SSE, false)
+		} else if strings.Contains(contentType, "ndjson") {
+			counted = got.Stream(io.NopCloser(r), dialect.NDJSON, false)
+		}
+		if passed, err := io.ReadAll(counted); got != want || err != nil || string(passed) != body {
+			t.Errorf("got %+v, want %+v; passed %d of %d bytes, %v: %.200s", got, want, len(passed), len(body), err, body)
+		}
+	}
+}
+
+func TestRecordings(t *testing.T) {
+	for _, server := range []string{"vllm", "sglang"} {
+		requests := recording.Load(t, server).Scenes[recording.Undisturbed].Requests
+		for _, api := range []string{"chat", "responses", "messages"} {
+			for _, name := range []string{": in reasoning", ": reasoning, not streamed"} {
+				check(t, requests[api+name].ContentType, requests[api+name].Body, Counts{43, 31})
+			}
+		}
+	}
+}
+
+func TestOtherServers(t *testing.T) {
+	for _, c := range [][2]string{
+		{"event-stream", `data: {"choices":[{"finish_reason":"stop"}],"timings":{"cache_n":5,"prompt_n":2,"predicted_n":3}}` + "\r\n\r\n"},
+		{"event-stream", `data: {"message":{"usage":{"cache_read_input_tokens":5,"input_tokens":2}}}` + "\n\n" + `data: {"usage":{"output_tokens":3}}` + "\n\n"},
+		{"event-stream", `data: {"response":{"usage":{"input_tokens":7,"output_tokens":3},"tools":[{"usage":{"input_tokens":1}}]}}` + "\n\n"},
+		{"ndjson", `{"response":"a"}` + "\n" + `{"done":true,"prompt_eval_count":7,"eval_count":3}` + "\n"},
+		{"json", `{"text":"a","meta_info":{"prompt_tokens":7,"completion_tokens":3}}`},
+	} {
+		check(t, c[0], c[1], Counts{7, 3})
+	}
+	check(t, "json", `{"data":[`+strings.Repeat("0.5,", 1e4)+`0],"usage":{"total_tokens":7}}`, Counts{7, 0})
+	check(t, "json", `{"usage":{"prompt_tokens":-7}}`, Counts{})
+}
+
+func TestStream_HidesOnlyTheUsageChunk(t *testing.T) {
+	const text = `data: {"choices":[{"text":"a"}],"usage":{"prompt_tokens":7}}` + "\n\n"
+	const chunk = `data: {"choices":[],"usage":{"prompt_tokens":7,"completion_tokens":3}}` + "\n\n"
+	for _, rest := range []string{"data: [DONE]\n\n", "data: cut", strings.Repeat("x", 2*maxEvent)} {
+		var got Counts
+		r := io.MultiReader(iotest.OneByteReader(strings.NewReader(text+chunk)), strings.NewReader(rest), iotest.ErrReader(io.ErrUnexpectedEOF))
+		passed, err := io.ReadAll(got.Stream(io.NopCloser(r), dialect.SSE, true))
+		if string(passed) != text+rest || !errors.Is(err, io.ErrUnexpectedEOF) || got != (Counts{7, 3}) {
+			t.Errorf("%+v, %v: %.200q", got, err, passed)
+		}
+	}
+}

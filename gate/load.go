@@ -1,0 +1,44 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"maps"
+	"slices"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// groupLoads describes a gate's queues and its local servers for status.
+type groupLoads struct {
+	pools map[string]*pool
+	local map[string]*localServer
+}
+
+func (l groupLoads) list() (loads []*pb.GroupLoad) {
+	groups := slices.AppendSeq(slices.Collect(maps.Keys(l.pools)), maps.Keys(l.local))
+	slices.Sort(groups)
+	for _, group := range slices.Compact(groups) {
+		p, b := l.pools[group], l.local[group]
+		load := &pb.GroupLoad{Group: group, Balanced: p != nil}
+		if p != nil {
+			load.Queued = uint32(p.queue.length())
+		}
+		if b != nil {
+			// The gate's count is exact. The server's own figures are as old as its last health check.
+			sent := b.count().Load()
+			waiting := min(sent, max(b.status().Queued, 0))
+			load.Server = &pb.ServerLoad{
+				Running: uint32(sent - waiting), Waiting: uint32(waiting), Requests: b.recent.Sum(),
+				InPool: p != nil && b.report().Accepting && slices.Contains(p.members(), p.cfg.Node),
+			}
+		}
+		loads = append(loads, load)
+	}
+	return loads
+}
+
+// countsForShare tells a client's request to the local server from monitoring and the probes of gates.
+func (x *exchange) countsForShare(t target) bool {
+	return !x.SkipsEngine && (t.balanced || t.epoch != 0 || x.asFallback || !x.peer) && (x.guest == nil || x.prefilled != "")
+}
