@@ -65,6 +65,7 @@ func withAppGate(t *testing.T, balance gate.Balance, test func(*appCluster)) {
 		s := &engines{tb: t, mode: resume.Auto, all: map[string]*fake.Engine{}}
 		c := New(t, Options{Configure: func(c *node.Config) {
 			s.configure(c)
+			c.HTTPListen = newAddress(t)
 			c.Gate.Routes[0].Balance, c.Gate.Protect, c.Gate.IgnoreGroupHeader = balance, true, true
 			c.Instances[0] = node.InstanceConfig{Address: c.Instances[0].Address, Capacity: 2, Attach: instance.Config{Kind: "vllm", Target: s.all[c.NodeID].URL()}}
 		}})

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/observe/describe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -85,7 +86,9 @@ func featureLines(t table, resp *pb.StatusResponse) {
 		}
 		supported = append(supported, m.GetNodeId()+"="+level)
 	}
-	t.line("feature level: %d (supported: %s)", levels.GetCluster(), strings.Join(supported, ", "))
+	if t.wide || !describe.IsFleet(resp) {
+		t.line("feature level: %d (supported: %s)", levels.GetCluster(), strings.Join(supported, ", "))
+	}
 	if levels.GetAvailable() > 0 {
 		t.line("hint: all members support feature level %d: when you no longer need to roll back, run 'hactl cluster upgrade'", levels.GetAvailable())
 	}

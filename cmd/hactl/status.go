@@ -5,6 +5,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"strings"
 	"time"
 
@@ -22,7 +23,10 @@ func (a *app) statusCmd() *cobra.Command {
 		Use: "status", Short: "Show nodes, groups and instances as one node sees them",
 		Long: `Show nodes, groups and instances as the first node that answers sees them. It is
 answered without a leader too, and then exits with 3. The problems are those of all
-nodes that it can reach.`,
+nodes that it can reach.
+
+A fleet is shown by model and host, with each server's running and waiting requests
+and its share of the last minute's requests. -o wide also lists every node.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.status(cmd) },
 	}
@@ -67,13 +71,26 @@ func (a *app) askStatus(cmd *cobra.Command, req *pb.StatusRequest) (*pb.StatusRe
 }
 
 func statusTable(t table, resp *pb.StatusResponse) {
-	h := resp.GetHeader()
 	for _, problem := range resp.GetProblems() {
 		t.line("problem: %s", problem)
 	}
 	if len(resp.GetProblems()) > 0 {
 		t.line("")
 	}
+	if describe.IsFleet(resp) && !t.wide {
+		fleetStatus(t, resp)
+	} else {
+		nodeStatus(t, resp)
+	}
+	featureLines(t, resp)
+	for _, warning := range resp.GetWarnings() {
+		t.line("warning: %s", warning)
+	}
+}
+
+// nodeStatus shows every member, group and instance.
+func nodeStatus(t table, resp *pb.StatusResponse) {
+	h := resp.GetHeader()
 	head := []any{"CLUSTER", "NODE", "RAFT", "LEADER", "TERM", "APPLIED", "VERSION", "UP"}
 	cells := []any{
 		h.GetClusterId(), h.GetNodeId(), resp.GetRaftState(), resp.GetLeaderId(), h.GetTerm(), resp.GetAppliedIndex(), resp.GetVersion(),
@@ -90,14 +107,18 @@ func statusTable(t table, resp *pb.StatusResponse) {
 	groupsTable(t, resp.GetGroups(), resp.GetPrimaries(), resp.GetDrains())
 	t.line("")
 	instancesTable(t, resp.GetInstances())
+	if describe.Balances(resp) {
+		t.line("")
+		serversTable(t, resp)
+	}
 	appGatesTable(t, resp.GetAppGates())
 	redundancyLines(t, resp)
 	resumeLines(t, resp.GetResumeSupport())
 	replicaLines(t, resp.GetReplicas())
-	featureLines(t, resp)
-	for _, warning := range resp.GetWarnings() {
-		t.line("warning: %s", warning)
-	}
+}
+
+func votersText(q *pb.Quorum) string {
+	return fmt.Sprintf("voters: %d of %d reachable, %d can be lost", q.GetReachable(), q.GetVoters(), q.GetCanLose())
 }
 
 // redundancyLines shows how many failures the cluster and each group can survive.
@@ -107,7 +128,7 @@ func redundancyLines(t table, resp *pb.StatusResponse) {
 		return
 	}
 	t.line("")
-	t.line("voters: %d of %d reachable, %d can be lost", q.GetReachable(), q.GetVoters(), q.GetCanLose())
+	t.line("%s", votersText(q))
 	for _, s := range resp.GetStandbys() {
 		names := ""
 		if s.GetEligible() > 0 {
@@ -126,11 +147,15 @@ func redundancyLines(t table, resp *pb.StatusResponse) {
 
 // resumeLines shows what each server can continue. Neighbors with the same result share a line.
 func resumeLines(t table, servers []*pb.ResumeSupport) {
+	const maxNames = 3
 	var nodes []string
 	result := func(s *pb.ResumeSupport) [3]string { return [...]string{s.GetGroup(), s.GetModel(), s.GetDetail()} }
 	for i, s := range servers {
 		nodes = append(nodes, s.GetNodeId())
 		if i+1 == len(servers) || result(servers[i+1]) != result(s) {
+			if len(nodes) > maxNames && !t.wide {
+				nodes = []string{describe.Count(len(nodes), "server")}
+			}
 			t.line("resume in %s on %s (model %s): %s", s.GetGroup(), strings.Join(nodes, ", "), cmp.Or(s.GetModel(), "unknown"), s.GetDetail())
 			nodes = nil
 		}

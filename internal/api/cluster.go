@@ -86,7 +86,7 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 	res.Problems = s.problems(res, there)
 	s.addReplicas(res, there)
 	addBackupSettings(res, there.backups)
-	res.Warnings = append(res.Warnings, there.warnings...)
+	res.Warnings = slices.Concat(res.Warnings, singleHostWarnings(res), there.warnings)
 	res.ResumeSupport = there.resume
 	return res, nil
 }

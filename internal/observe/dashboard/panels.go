@@ -50,6 +50,7 @@ var templates = template.Must(template.New("").Funcs(template.FuncMap{
 	"model":      describe.Model,
 	"memberRole": describe.MemberRole,
 	"lag":        describe.Lag,
+	"notableLag": describe.NotableLag,
 	"step":       describe.RolloutStep,
 	"requests":   describe.Requests,
 	"reason":     describe.TransitionReason,

@@ -121,3 +121,14 @@ func TestStatus_NotWellWhenStaleOrFailing(t *testing.T) {
 		}
 	}
 }
+
+func TestStatusPanel_Fleet(t *testing.T) {
+	st := &pb.StatusResponse{LeaderId: "a", Groups: []*pb.Group{{Name: "chat", Holder: "a-gpu0", Phase: pb.GroupPhase_GROUP_PHASE_SERVING}}}
+	for i, host := range []string{"b", "a"} {
+		load := &pb.GroupLoad{Group: "chat", Balanced: true, Queued: 1, Server: &pb.ServerLoad{Running: 4, Waiting: 2, Requests: uint64(1 + 2*i), InPool: true}}
+		st.Members = append(st.Members, &pb.Member{NodeId: host, Address: host + ":1", Reachable: true}, &pb.Member{NodeId: host + "-gpu0", Address: host + ":2", Reachable: true})
+		st.Instances = append(st.Instances, &pb.Instance{NodeId: host + "-gpu0", Group: "chat", State: pb.InstanceState_INSTANCE_STATE_READY})
+		st.Gates = append(st.Gates, &pb.GateStatus{NodeId: host + "-gpu0", Traffic: &pb.GateTraffic{Groups: []*pb.GroupLoad{load}}})
+	}
+	shows(t, "status", newStatusView(st), "2 of 2 serving, 2 waiting at gates", "a gpu0 serving 4 2 75% primary b gpu0 serving 4 2 25% Switch over", "b 2 of 2 nodes up")
+}

@@ -6,6 +6,8 @@ import (
 	"context"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/hastate/hastate/internal/observe/describe"
 	"github.com/hastate/hastate/internal/security/auth"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -30,6 +32,9 @@ type statusView struct {
 	Caller                  auth.Principal
 	// Locked says why the buttons are disabled. It is empty if they are not.
 	Locked string
+	// Hosts is set for a fleet. ClientGates then leaves out the idle gates of its servers' nodes.
+	Hosts       []*describe.Host
+	ClientGates []*pb.GateStatus
 }
 
 type groupView struct {
@@ -38,6 +43,13 @@ type groupView struct {
 	Level string
 	// Instances has the primary first.
 	Instances []instanceView
+	// Pool is set for a balanced group, and in a fleet. It is shown instead of Instances.
+	Pool *describe.Pool
+}
+
+// IsTarget reports whether a switchover to a node is offered.
+func (v groupView) IsTarget(node string) bool {
+	return slices.ContainsFunc(v.Instances, func(in instanceView) bool { return in.Target && in.GetNodeId() == node })
 }
 
 type instanceView struct {
@@ -60,7 +72,14 @@ func (s *Server) status(ctx context.Context, _ string) (any, error) {
 }
 
 func newStatusView(st *pb.StatusResponse) statusView {
-	v := statusView{StatusResponse: st, Level: good, Headline: "All is well"}
+	v := statusView{StatusResponse: st, Level: good, Headline: "All is well", ClientGates: st.GetGates()}
+	if describe.IsFleet(st) {
+		v.Hosts = describe.Hosts(st)
+		v.ClientGates = slices.DeleteFunc(slices.Clone(st.GetGates()), func(g *pb.GateStatus) bool {
+			first := slices.ContainsFunc(v.Hosts, func(h *describe.Host) bool { return h.Members[0].GetNodeId() == g.GetNodeId() })
+			return !first && proto.Size(g.GetTraffic().GetRequests()) == 0
+		})
+	}
 	var down []string
 	for _, g := range st.GetGroups() {
 		card := newGroupView(g, st)
@@ -99,6 +118,9 @@ func newGroupView(g *pb.Group, st *pb.StatusResponse) groupView {
 		v.Level = good
 	case describe.Draining:
 		v.Level = planned
+	}
+	if pool := describe.NewPool(g, st); pool.Balanced || describe.IsFleet(st) {
+		v.Pool = &pool
 	}
 	serving := v.Level == good
 	if serving && st.GetFailingPrimaries()[g.GetName()] != "" {

@@ -1,0 +1,67 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/hastate/hastate/internal/observe/describe"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// fleetStatus shows a line for each server, and leaves out what is normal.
+func fleetStatus(t table, resp *pb.StatusResponse) {
+	var versions []string
+	reachable := map[string]bool{}
+	for _, m := range resp.GetMembers() {
+		if m.GetReachable() {
+			reachable[m.GetNodeId()], versions = true, append(versions, cmp.Or(m.GetVersion(), "unknown"))
+		}
+	}
+	slices.Sort(versions)
+	serversTable(t, resp)
+	appGatesTable(t, resp.GetAppGates())
+	t.line("")
+	for _, g := range resp.GetGroups() {
+		t.line("%s", poolLine(g, resp))
+	}
+	resumeLines(t, resp.GetResumeSupport())
+	t.line("%s; leader %s", votersText(resp.GetQuorum()), cmp.Or(resp.GetLeaderId(), "none"))
+	t.line("nodes: %d of %d reachable on %s, version %s (details: -o wide)", len(reachable), len(resp.GetMembers()),
+		describe.Count(len(describe.Hosts(resp)), "host"), strings.Join(slices.Compact(versions), " and "))
+	replicaLines(t, slices.DeleteFunc(slices.Clone(resp.GetReplicas()), func(r *pb.ReplicaLag) bool {
+		return !describe.NotableLag(r) || !reachable[r.GetNodeId()] && r.GetOffSiteZone() == "" // that is a problem already
+	}))
+}
+
+func poolLine(g *pb.Group, resp *pb.StatusResponse) string {
+	state := describe.Group(g, resp.GetPrimaries(), resp.GetDrains())
+	line := fmt.Sprintf("%s: %s; primary %s", g.GetName(), describe.NewPool(g, resp).Summary(), cmp.Or(state.Holder, "none"))
+	if state.Phase != describe.Serving {
+		line += " (" + state.Phase + ")"
+	}
+	if state.Automatic != "on" {
+		line += "; automatic failover is " + state.Automatic
+	}
+	if state.Reason != "" {
+		line += ": " + state.Reason
+	}
+	return line
+}
+
+// serversTable shows the load by model, and then by host.
+func serversTable(t table, resp *pb.StatusResponse) {
+	t.head("MODEL", "HOST", "SERVER", "STATE", "RUNNING", "WAITING", "SHARE", "LOADED", prose("REASON"))
+	for _, g := range resp.GetGroups() {
+		for _, s := range describe.NewPool(g, resp).Servers {
+			running, waiting := "", ""
+			if s.Load != nil {
+				running, waiting = fmt.Sprint(s.Load.GetRunning()), fmt.Sprint(s.Load.GetWaiting())
+			}
+			t.row(g.GetName(), s.Host, s.Name, s.Status, running, waiting, s.Share, modelText(s.GetModel()), prose(s.Why))
+		}
+	}
+}

@@ -1,0 +1,62 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"bytes"
+	"fmt"
+	"strings"
+	"testing"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// fleetOf16 has four hosts, each with three chat servers and one for embeddings.
+func fleetOf16() *pb.StatusResponse {
+	st := &pb.StatusResponse{LeaderId: "10.0.0.8", Quorum: &pb.Quorum{Voters: 4, Reachable: 4, CanLose: 1}, Groups: []*pb.Group{
+		{Name: "chat", Holder: "10.0.0.8-chat-gpu0", Phase: pb.GroupPhase_GROUP_PHASE_SERVING},
+		{Name: "embed", Holder: "10.0.0.8-embed-gpu3", Phase: pb.GroupPhase_GROUP_PHASE_SERVING},
+	}}
+	for _, host := range []string{"10.0.0.10", "10.0.0.11", "10.0.0.8", "10.0.0.9"} {
+		st.Members = append(st.Members, &pb.Member{NodeId: host, Address: host + ":7001", Reachable: true, Version: "v1"})
+		st.Gates = append(st.Gates, &pb.GateStatus{NodeId: host, Traffic: &pb.GateTraffic{Groups: []*pb.GroupLoad{{Group: "chat", Balanced: true, Queued: 2}}}})
+		for gpu, group := range []string{"chat", "chat", "chat", "embed"} {
+			id := fmt.Sprintf("%s-%s-gpu%d", host, group, gpu)
+			load := &pb.GroupLoad{Group: group, Balanced: true, Server: &pb.ServerLoad{Running: 4, Waiting: 1, Requests: 30, InPool: true}}
+			st.Members = append(st.Members, &pb.Member{NodeId: id, Address: fmt.Sprint(host, ":701", gpu), Reachable: true, Version: "v1"})
+			st.Instances = append(st.Instances, &pb.Instance{NodeId: id, Group: group, State: pb.InstanceState_INSTANCE_STATE_READY})
+			st.Gates = append(st.Gates, &pb.GateStatus{NodeId: id, Traffic: &pb.GateTraffic{Groups: []*pb.GroupLoad{load}}})
+			st.Replicas = append(st.Replicas, &pb.ReplicaLag{NodeId: id, Known: true, Ms: 900})
+			if group == "chat" {
+				st.ResumeSupport = append(st.ResumeSupport, &pb.ResumeSupport{Group: group, NodeId: id, Model: "qwen3", Detail: "text"})
+			}
+		}
+	}
+	return st
+}
+
+func TestStatus_Fleet(t *testing.T) {
+	st := fleetOf16()
+	show := func(inOrder ...string) string {
+		t.Helper()
+		p := table{&page{out: new(bytes.Buffer), width: 80}}
+		statusTable(p, st)
+		p.flush()
+		rest := strings.Join(strings.Fields(p.out.String()), " ")
+		for _, want := range inOrder {
+			var found bool
+			if _, rest, found = strings.Cut(rest, want); !found {
+				t.Fatalf("want %q next in:\n%s", want, p.out)
+			}
+		}
+		return p.out.String()
+	}
+	out := show("chat 10.0.0.9 chat-gpu2 serving 4 1 8%", "chat 10.0.0.10 chat-gpu0", "embed 10.0.0.8 embed-gpu3 serving 4 1 25%",
+		"chat: 12 of 12 serving, 8 waiting at gates", "resume in chat on 12 servers", "20 of 20 reachable on 4 hosts")
+	if strings.Count(out, "\n") >= 24 {
+		t.Errorf("it does not fit a terminal of 80 by 24:\n%s", out)
+	}
+	st.Members[1].Reachable, st.Gates[1].Traffic = false, nil
+	st.Gates[2].Traffic.Groups[0].Server.InPool, st.Replicas[1].Ms = false, 9000
+	show("chat-gpu0 unreachable", "chat-gpu1 standby", "chat: 10 of 12 serving", "19 of 20 reachable", "lag of replica 10.0.0.10-chat-gpu1")
+}

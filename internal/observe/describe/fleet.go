@@ -1,0 +1,153 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package describe
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// Serving is the state of a Server that takes requests.
+const Serving = "serving"
+
+// Pool is the servers of one group, sorted by host.
+type Pool struct {
+	Servers  []Server
+	Balanced bool
+	Serving  int
+	// Queued counts the requests that wait at all gates.
+	Queued uint64
+}
+
+// Server is a model server and its load.
+type Server struct {
+	*pb.Instance
+	// Name is its node's ID, without the host in front.
+	Host, Name string
+	// Status is Serving, "standby", "unreachable", or the instance's state. Why may explain it.
+	Status, Why string
+	// Load is nil if its node reported none. Share is its part of the last minute's requests, or "-".
+	Load  *pb.ServerLoad
+	Share string
+}
+
+// Host is the members that have one address, voters first.
+type Host struct {
+	Name      string
+	Members   []*pb.Member
+	Reachable int
+}
+
+// Hosts groups the members by host, sorted by name or IP address.
+func Hosts(st *pb.StatusResponse) (hosts []*Host) {
+	byName := map[string]*Host{}
+	for _, m := range st.GetMembers() {
+		name, _, _ := net.SplitHostPort(m.GetAddress()) // addresses are validated when members join
+		h := byName[name]
+		if h == nil {
+			h = &Host{Name: name}
+			byName[name], hosts = h, append(hosts, h)
+		}
+		if h.Members = append(h.Members, m); m.GetReachable() {
+			h.Reachable++
+		}
+	}
+	for _, h := range hosts {
+		slices.SortFunc(h.Members, func(a, b *pb.Member) int {
+			return cmp.Or(cmp.Compare(a.GetRole(), b.GetRole()), cmp.Compare(a.GetNodeId(), b.GetNodeId()))
+		})
+	}
+	slices.SortFunc(hosts, func(a, b *Host) int {
+		x, _ := netip.ParseAddr(a.Name) // all DNS names are the zero address
+		y, _ := netip.ParseAddr(b.Name)
+		return cmp.Or(x.Compare(y), cmp.Compare(a.Name, b.Name))
+	})
+	return hosts
+}
+
+// IsFleet reports whether a cluster with gates has several hosts, some with several nodes, or balances
+// over more servers than it can have voters. It is then shown by model and host instead of by node.
+func IsFleet(st *pb.StatusResponse) bool {
+	const maxVoters = 5
+	hosts := len(Hosts(st))
+	return len(st.GetGates()) > 0 && hosts > 1 && hosts < len(st.GetMembers()) || len(st.GetInstances()) > maxVoters && Balances(st)
+}
+
+// Balances reports whether any gate balances a group.
+func Balances(st *pb.StatusResponse) bool {
+	return slices.ContainsFunc(st.GetGates(), func(g *pb.GateStatus) bool {
+		return slices.ContainsFunc(g.GetTraffic().GetGroups(), (*pb.GroupLoad).GetBalanced)
+	})
+}
+
+// NewPool combines what a status says about the servers of a group.
+func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
+	loads, requests := map[string]*pb.ServerLoad{}, uint64(0)
+	add := func(node string, traffic *pb.GateTraffic) {
+		for _, load := range traffic.GetGroups() {
+			if load.GetGroup() == g.GetName() {
+				loads[node], requests = load.GetServer(), requests+load.GetServer().GetRequests()
+				p.Balanced, p.Queued = p.Balanced || load.GetBalanced(), p.Queued+uint64(load.GetQueued())
+			}
+		}
+	}
+	for _, gate := range st.GetGates() {
+		add(gate.GetNodeId(), gate.GetTraffic())
+	}
+	for _, gate := range st.GetAppGates() {
+		add("", gate.GetTraffic())
+	}
+	instances := map[string]*pb.Instance{}
+	for _, in := range st.GetInstances() {
+		if in.GetGroup() == g.GetName() {
+			instances[in.GetNodeId()] = in
+		}
+	}
+	state := Group(g, st.GetPrimaries(), st.GetDrains())
+	for _, h := range Hosts(st) {
+		for _, m := range h.Members {
+			id := m.GetNodeId()
+			if instances[id] == nil {
+				continue
+			}
+			s := Server{Instance: instances[id], Host: h.Name, Name: strings.TrimPrefix(id, h.Name+"-"), Load: loads[id], Share: "-", Why: instances[id].GetReason()}
+			if s.Load != nil && requests > 0 {
+				s.Share = fmt.Sprintf("%.0f%%", 100*float64(s.Load.GetRequests())/float64(requests))
+			}
+			switch s.Status = InstanceState(s.Instance); {
+			case !m.GetReachable() && s.Load == nil:
+				s.Status, s.Why = "unreachable", ""
+			case id == state.Holder && st.GetFailingPrimaries()[g.GetName()] != "":
+				s.Status = "failing"
+			case s.Load.GetInPool(), id == state.Holder && state.Phase == Serving:
+				s.Status = Serving
+				p.Serving++
+			case s.GetState() == pb.InstanceState_INSTANCE_STATE_READY && (s.Load != nil || !p.Balanced):
+				s.Status = "standby"
+			}
+			p.Servers = append(p.Servers, s)
+		}
+	}
+	return p
+}
+
+// Summary says how many servers serve, and how many requests wait for them.
+func (p Pool) Summary() string {
+	text := fmt.Sprintf("%d of %d serving", p.Serving, len(p.Servers))
+	if p.Balanced {
+		text += fmt.Sprintf(", %d waiting at gates", p.Queued)
+	}
+	return text
+}
+
+// NotableLag reports whether a replica's lag is worth a line in a fleet, where most nodes are replicas.
+func NotableLag(r *pb.ReplicaLag) bool {
+	const normalMillis = 5000
+	return r.GetOffSiteZone() != "" || r.GetMs() > normalMillis
+}
