@@ -33,6 +33,8 @@ const (
 	headerBalance = "X-Ha-Balance"
 	// reasonFull goes with refusedFull. Release 0.3.0 looks for it.
 	reasonFull = "the model server is full"
+	// maxGuesses is the number of refusals after which a request tries only servers that have reported room.
+	maxGuesses = 3
 )
 
 // placement is what the client's gate asks of the gate at a server.
@@ -167,8 +169,9 @@ func (s *balanceState) place(servers []balance.Server, mode Balance) string {
 		if server.Window > 0 && (s.limit == 0 || server.Window < s.limit) {
 			s.limit = server.Window
 		}
-		// A report is a moment old, so only a queue saves asking.
-		if !slices.Contains(s.full, server.Node) && (i == 0 || s.limit == 0 || server.Running <= s.limit) {
+		// A report is a moment old, so a server that was just full may have room now.
+		mayFit := server.Running < s.limit || server.Running == s.limit && len(s.full) < maxGuesses
+		if !slices.Contains(s.full, server.Node) && (i == 0 || s.limit == 0 || mayFit) {
 			return server.Node
 		}
 		s.choice = choiceOverflow

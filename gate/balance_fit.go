@@ -118,7 +118,7 @@ func (p *pool) canContinue(from balance.Report, others []balance.Server) func(x 
 // at every gate.
 func (p *pool) warnings() (lines []string) {
 	all, members := p.servers(), p.members()
-	if len(all) == 0 || slices.IndexFunc(all, func(s balance.Server) bool { return s.Node == p.cfg.Node }) > 0 {
+	if len(all) == 0 || !p.reportsStatus(all) {
 		return nil
 	}
 	for _, difference := range balance.Differences(all) {

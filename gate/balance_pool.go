@@ -20,9 +20,6 @@ import (
 const (
 	// headerReport asks another gate for a balance.Report.
 	headerReport = "X-Ha-Report"
-	// Gates poll each other at reportInterval, and at queuedInterval while they have a queue. A gate
-	// that has had no request for idleInterval slows down to that while the reports do not change.
-	queuedInterval, reportInterval, idleInterval = 50 * time.Millisecond, 250 * time.Millisecond, 5 * time.Second
 	// A gate that sends no report within silenceTime is avoided, and its requests are raced. After
 	// reportTimeout it gets no requests until it does, and its requests go first in the queue.
 	silenceTime, reportTimeout = 300 * time.Millisecond, time.Second
@@ -45,8 +42,9 @@ type pool struct {
 	used atomic.Int64
 	// upgraded are the conversations that the version of a rollout has served.
 	upgraded balance.Versions
-	// refreshed belongs to the watcher.
+	// refreshed and known belong to the watcher. known has the members at that time, with their versions.
 	refreshed time.Time
+	known     map[string]string
 
 	// mu guards load, the average number of running requests.
 	mu   sync.Mutex
@@ -117,39 +115,6 @@ func (p *pool) servers() (servers []balance.Server) {
 	return servers
 }
 
-// poll asks the members for reports that are older than shortest, or up to longest if they do not change.
-func (p *pool) poll(shortest, longest time.Duration) {
-	for _, node := range p.members() {
-		if node != p.cfg.Node {
-			p.gates.Poll(node, p.group, shortest, longest)
-		}
-	}
-}
-
-// refresh is the watcher's round: it serves the queue, polls the members, and updates the average
-// load. It reports whether this gate is using the pool.
-func (p *pool) refresh(now time.Time) (active bool) {
-	queued := p.queue.length()
-	if active = queued > 0 || now.UnixNano()-p.used.Load() < int64(idleInterval); queued > 0 {
-		p.poll(queuedInterval, queuedInterval)
-		p.dispatch()
-	}
-	elapsed := now.Sub(p.refreshed)
-	if elapsed < reportInterval {
-		return active
-	}
-	if p.refreshed = now; active {
-		p.poll(0, reportInterval/2)
-	} else {
-		p.poll(reportInterval/2, idleInterval)
-	}
-	load := balance.Load(p.servers()) + queued
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.load += (float64(load) - p.load) * min(elapsed, 2*reportInterval).Seconds() / loadWindow.Seconds()
-	return active
-}
-
 // serveReport serves another gate's request for a report, and reports whether r is one.
 func (g *Gate) serveReport(w http.ResponseWriter, r *http.Request) bool {
 	if r.Header.Get(headerReport) == "" || !g.fromGate(r) {
@@ -159,11 +124,10 @@ func (g *Gate) serveReport(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-// problems are what an operator should fix. They are the same at every gate, so of the gates that
-// are members only the first reports them.
+// problems are what an operator should fix.
 func (p *pool) problems() (lines []string) {
 	group, servers := p.group, p.servers()
-	if slices.IndexFunc(servers, func(s balance.Server) bool { return s.Node == p.cfg.Node }) > 0 {
+	if !p.reportsStatus(servers) {
 		return nil
 	}
 	for i, s := range servers {

@@ -42,7 +42,7 @@ func (q *queue) length() int {
 }
 
 // release returns a place. If the request had a response, the next one gets it at once. Otherwise
-// the server may have refused it, and the watcher tries again.
+// the server may have refused it, and the watcher tries again with a new report.
 func (p *pool) release(node string, responded bool) {
 	q := &p.queue
 	q.mu.Lock()
@@ -51,7 +51,9 @@ func (p *pool) release(node string, responded bool) {
 	}
 	waiting := q.waiting.Len() > 0
 	q.mu.Unlock()
-	if waiting && responded {
+	if !responded {
+		p.pollMember(node, queuedInterval, queuedInterval)
+	} else if waiting {
 		p.dispatch()
 	}
 }
@@ -173,7 +175,7 @@ func (p *pool) enqueue(t *ticket, client any, urgent bool) {
 // dispatch gives the free places to waiting requests, and then the places that other gates owe this one.
 func (p *pool) dispatch() {
 	q, servers := &p.queue, p.servers()
-	if i := slices.IndexFunc(servers, func(s balance.Server) bool { return s.Node == p.cfg.Node }); i >= 0 {
+	if i := p.rank(servers); i >= 0 {
 		servers[i].Report = p.local.reportTo(localGate)
 	}
 	q.mu.Lock()

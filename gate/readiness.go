@@ -20,10 +20,8 @@ func (g *Gate) Check(ctx context.Context, group string) error {
 	if x.Group = cmp.Or(group, g.cfg.Group); group == "" && byModel != nil {
 		x.Group = r.Group
 	}
-	if p := g.pools[x.Group]; p != nil {
-		if p.poll(reportTimeout, reportTimeout); len(p.servers()) > 0 {
-			return nil
-		}
+	if p := g.pools[x.Group]; p != nil && p.reachable() {
+		return nil
 	}
 	for _, r := range g.cfg.allRoutes() {
 		if r.Group == x.Group && r.Fallback != nil {

@@ -152,7 +152,7 @@ func (w *watcher) hasFallback() func(*exchange) bool {
 func (w *watcher) checkMember(p *pool, server attempts.Server, running []*liveAttempt, now time.Time) {
 	g, silent := w.g, p.silent(server.Node)
 	if server.Node != "" {
-		g.gates.Poll(server.Node, server.Group, reportInterval, reportInterval) // it may be a former member
+		p.pollRunning(server.Node, running, now)
 		for _, a := range running {
 			settleRace(a, silent)
 		}

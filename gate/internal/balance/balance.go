@@ -44,6 +44,13 @@ type Report struct {
 	Pace
 }
 
+// ChangedFrom reports whether r differs from an earlier report in more than what varies with the load.
+// A window counts only while it grows fast, as in a slow start.
+func (r Report) ChangedFrom(old Report) bool {
+	return r.Accepting != old.Accepting || r.Draining != old.Draining || r.Weight != old.Weight || r.Incoming != old.Incoming ||
+		r.StoresNothing != old.StoresNothing || r.Offer != old.Offer || r.Window > old.Window+old.Window/4+1
+}
+
 // Server is a server that accepts requests.
 type Server struct {
 	Node string

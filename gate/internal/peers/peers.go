@@ -8,7 +8,6 @@ package peers
 import (
 	"context"
 	"errors"
-	"reflect"
 	"sync"
 	"time"
 
@@ -54,7 +53,7 @@ type peer struct {
 type report struct {
 	call
 	balance.Report
-	// changed is when a poll last had another result than the one before.
+	// changed is when the report last changed in more than its load.
 	changed time.Time
 }
 
@@ -180,7 +179,7 @@ func (c call) pending(d time.Duration) bool { return c.done != nil && time.Since
 func (c call) failed() bool { return c.err != nil && time.Since(c.ended) < failureTTL }
 
 // Poll fetches a gate's report for a group in the background. The interval between two polls grows
-// from shortest to longest while the report stays the same.
+// from shortest to longest while only the load in the report changes.
 func (s *Set) Poll(node, group string, shortest, longest time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -196,12 +195,22 @@ func (s *Set) Poll(node, group string, shortest, longest time.Duration) {
 			fetched = balance.Report{}
 		}
 		return func() error {
-			if !reflect.DeepEqual(r.Report, fetched) {
-				r.Report, r.changed = fetched, time.Now()
+			if fetched.ChangedFrom(r.Report) {
+				r.changed = time.Now()
 			}
+			r.Report = fetched
 			return err
 		}
 	})
+}
+
+// ExpectChange returns the polls of a gate to their shortest interval.
+func (s *Set) ExpectChange(node, group string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if p := s.peers[node]; p != nil && p.reports[group] != nil {
+		p.reports[group].changed = time.Now()
+	}
 }
 
 func (s *Set) lastReport(node, group string) report {

@@ -105,16 +105,16 @@ func TestPoll_KeepsTheLastResult(t *testing.T) {
 
 func TestPoll_SlowsDownWhileNothingChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var polls, running int
+		var polls, weight int
 		s := New(Transport{Report: func(context.Context, string, string) (balance.Report, error) {
 			polls++
-			return balance.Report{Accepting: true, Running: running}, nil
+			return balance.Report{Accepting: true, Running: polls, Weight: float64(weight)}, nil
 		}})
 		defer s.Close()
 		pollFor := func(d time.Duration, change int) int {
 			polls = 0
 			for range d / (time.Second / 4) {
-				running += change
+				weight += change
 				s.Poll("n1", "g", time.Second/4, 5*time.Second)
 				wait.Elapse(time.Second / 4)
 			}
@@ -122,11 +122,11 @@ func TestPoll_SlowsDownWhileNothingChanges(t *testing.T) {
 		}
 		pollFor(10*time.Second, 0)
 		if n := pollFor(time.Minute, 0); n != 12 {
-			t.Errorf("%d polls in an idle minute", n)
+			t.Errorf("%d polls in a minute in which only the load changes", n)
 		}
 		pollFor(5*time.Second, 1)
 		if n := pollFor(10*time.Second, 1); n != 40 {
-			t.Errorf("%d polls in 10 busy seconds", n)
+			t.Errorf("%d polls in 10 seconds of changes", n)
 		}
 	})
 }

@@ -1,0 +1,123 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"context"
+	"strconv"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/gate/internal/peers"
+)
+
+// polledPool is a pool of full servers, whose load differs in every report. It needs synctest.
+type polledPool struct {
+	*pool
+	nodes    []string
+	polls    atomic.Int64
+	draining atomic.Bool
+}
+
+func newPolledPool(t *testing.T, size int) *polledPool {
+	t.Helper()
+	p := &polledPool{}
+	for i := range size {
+		p.nodes = append(p.nodes, strconv.Itoa(i))
+	}
+	gates := peers.New(peers.Transport{Report: func(context.Context, string, string) (balance.Report, error) {
+		return balance.Report{Accepting: !p.draining.Load(), Weight: 1, Window: 1, Running: int(p.polls.Add(1))}, nil
+	}})
+	t.Cleanup(gates.Close)
+	p.pool = &pool{cfg: &Config{Node: "entry", Members: func(string) []string { return p.nodes }}, gates: gates, queue: queue{sent: map[string]int{}}}
+	return p
+}
+
+// run acts as the watcher for d, and returns the polls per second.
+func (p *polledPool) run(d, step time.Duration, each func(*pool)) float64 {
+	before := p.polls.Load()
+	for range d / step {
+		<-time.After(step)
+		each(p.pool)
+		p.refresh(time.Now())
+		synctest.Wait()
+	}
+	return float64(p.polls.Load()-before) / d.Seconds()
+}
+
+func TestPool_PollsDoNotGrowWithSize(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		step time.Duration
+		most float64
+		each func(*pool)
+	}{
+		"idle":          {time.Second, 0.4, func(*pool) {}},
+		"health checks": {time.Second, 1.4, func(p *pool) { p.reachable() }},
+		"requests":      {reportInterval, 8, func(p *pool) { p.used.Store(time.Now().UnixNano()) }},
+		"streams": {reportInterval, 8, func(p *pool) {
+			for _, node := range p.members() {
+				p.pollRunning(node, nil, time.Now())
+			}
+		}},
+		"queue": {queuedInterval, 40, func(p *pool) { p.enqueue(&ticket{}, nil, true) }},
+	} {
+		for _, size := range []int{2, 32} {
+			synctest.Test(t, func(t *testing.T) {
+				p := newPolledPool(t, size)
+				p.run(320*c.step, c.step, c.each)
+				if got := p.run(320*c.step, c.step, c.each); got == 0 || got > c.most {
+					t.Errorf("%s, %d servers: %v polls per second, want at most %v", name, size, got, c.most)
+				}
+			})
+		}
+	}
+}
+
+func TestPool_PollsSoonAfterChange(t *testing.T) {
+	t.Parallel()
+	for name, change := range map[string]func(*polledPool){
+		"refusal":     func(p *polledPool) { p.release("0", false) },
+		"request":     func(p *polledPool) { p.used.Store(time.Now().UnixNano()) },
+		"new version": func(p *polledPool) { p.cfg.Model = func(_, _ string) string { return "v2" } },
+		"return":      func(p *polledPool) { delete(p.known, "0") },
+		"stall": func(p *polledPool) {
+			p.draining.Store(false)
+			p.poll(0, 0)
+			a := &liveAttempt{}
+			a.BeginWait(time.Now())
+			<-time.After(reportInterval)
+			p.draining.Store(true)
+			p.pollRunning("0", []*liveAttempt{a}, time.Now())
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			p := newPolledPool(t, 32)
+			p.run(100*time.Second, time.Second, func(*pool) {})
+			p.draining.Store(true)
+			change(p)
+			if p.run(reportInterval, reportInterval, func(*pool) {}); p.report("0").Accepting {
+				t.Errorf("%s: the report is out of date", name)
+			}
+		})
+	}
+}
+
+func TestBalance_FullPoolIsNotSearched(t *testing.T) {
+	t.Parallel()
+	servers := make([]balance.Server, 32)
+	for i := range servers {
+		servers[i] = balance.Server{Node: strconv.Itoa(i), Report: balance.Report{Capacity: 4, Window: 4, Running: 4}}
+	}
+	servers[20].Running = 3
+	var s balanceState
+	for node := s.place(servers, BalanceSpill); s.choice != choiceQueued; node = s.place(servers, BalanceSpill) {
+		s.full = append(s.full, node)
+	}
+	if len(s.full) != 4 || s.full[3] != "20" {
+		t.Errorf("the request tried %v, want the first three servers and the one with room", s.full)
+	}
+}
