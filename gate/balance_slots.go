@@ -41,8 +41,8 @@ func (b *localServer) status() InstanceStatus {
 
 // slots is the state with which the local server admits and measures balanced requests from all gates.
 type slots struct {
-	// withdrawn counts the calls of Withdraw that are in effect.
-	withdrawn atomic.Int64
+	// cordoned and withdrawn count the calls of Cordon and Withdraw that are in effect.
+	cordoned, withdrawn atomic.Int64
 	// probeWanted wakes probeLoad.
 	probeWanted chan struct{}
 
@@ -77,7 +77,7 @@ func (b *localServer) report() balance.Report {
 	}
 	r := balance.Report{Running: b.count().Load(), Capacity: b.capacity(), Weight: cmp.Or(b.Weight, 1), StoresNothing: b.storesNothing.Load()}
 	r.Draining = b.demoting() || b.status().Isolated || b.slots.withdrawn.Load() > 0
-	r.Accepting = b.Ready() && !r.Draining
+	r.Accepting = b.Ready() && !r.Draining && b.slots.cordoned.Load() == 0
 	b.describe(&r)
 	b.slots.mu.Lock()
 	defer b.slots.mu.Unlock()
@@ -173,7 +173,19 @@ func (b *localServer) takeSlot(x *exchange) *failure {
 	}
 	// These checks come last, so that no request slips in behind a drain.
 	otherModel := b.Status != nil && b.Status().Model != x.balanced.model
-	return failureIf(s.withdrawn.Load() > 0 || b.demoting() || !b.Ready() || otherModel, "the model server is draining or not ready")
+	return failureIf(s.cordoned.Load() > 0 || s.withdrawn.Load() > 0 || b.demoting() || !b.Ready() || otherModel, "the model server is draining or not ready")
+}
+
+// Cordon keeps new balanced requests from the local instance of a group until restore is called. It
+// waits until the running ones have finished or ctx ends, and neither moves nor cuts them.
+func (g *Gate) Cordon(ctx context.Context, group string) (restore func()) {
+	b := g.local[group]
+	if b == nil {
+		return func() {}
+	}
+	b.slots.cordoned.Add(1)
+	_ = b.awaitBalanced(ctx) // the rest keep running
+	return func() { b.slots.cordoned.Add(-1) }
 }
 
 // Withdraw keeps balanced requests from the local instance of a group until restore is called. It

@@ -139,6 +139,29 @@ func TestQueue_ForgetsAClientThatLeaves(t *testing.T) {
 	p.awaitQueue(p.nodes[1], 0)
 }
 
+func TestCordon_RequestsFinishInPlace(t *testing.T) {
+	t.Parallel()
+	p := newFullPool(t)
+	expired, cancel := context.WithCancel(t.Context())
+	cancel()
+	g := p.nodes[0].gate
+	restore := g.Cordon(expired, "default")
+	if r := g.local["default"].report(); r.Accepting || r.Draining || r.Running != 2 {
+		t.Errorf("a cordoned server reports %+v", r)
+	}
+	served := map[string]int{}
+	for range 6 {
+		p.finish <- struct{}{}
+		served[(<-p.responses).Header.Get(headerServer)]++
+	}
+	if served["n1"] != 2 {
+		t.Errorf("responses by server: %v", served)
+	}
+	if restore(); !g.local["default"].report().Accepting {
+		t.Error("the server stays cordoned")
+	}
+}
+
 func TestQueue_RetriesGoFirst(t *testing.T) {
 	t.Parallel()
 	p := newFullPool(t)

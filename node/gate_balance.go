@@ -70,6 +70,14 @@ func (n *Node) instanceStatus(group string) gate.InstanceStatus {
 
 var _ holder.BalancedRequests = requests{}
 
+// Cordon implements holder.BalancedRequests.
+func (r requests) Cordon(ctx context.Context) (restore func()) {
+	if r.gate == nil {
+		return func() {}
+	}
+	return r.gate.Cordon(ctx, r.group)
+}
+
 // Withdraw implements holder.BalancedRequests.
 func (r requests) Withdraw(ctx context.Context, timeout time.Duration) (restore func()) {
 	if r.gate == nil {

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/hastate/hastate"
@@ -140,8 +141,34 @@ var errOther = errors.New("the instance no longer needs this model, or is busy")
 
 // BalancedRequests is implemented by Requests that also reach the instance while it is a standby.
 type BalancedRequests interface {
+	// Cordon admits none of those requests until restore is called, and waits until they end or ctx does.
+	Cordon(ctx context.Context) (restore func())
 	// Withdraw drains those requests, and admits none until restore is called.
 	Withdraw(ctx context.Context, timeout time.Duration) (restore func())
+}
+
+// cordon lets balanced requests finish in place before a rollout replaces the model. A stream continues
+// only on its own version, so moved streams would pile up on that version's last server, and be cut there.
+// It uses at most half of the rollout's time, and none while the group has no primary.
+func (l *loop) cordon(ctx context.Context, balanced BalancedRequests, stays func(Snapshot) bool) (restore func()) {
+	r := l.Status().Rollout
+	if !rollout.Active(r) {
+		return func() {}
+	}
+	step := time.Duration(r.GetPlan().GetStepMs()) * time.Millisecond
+	share := time.Duration(r.GetPlan().GetWholeMs()) * time.Millisecond / time.Duration(max(1, len(l.cfg.State.Instances(l.cfg.Group))))
+	var watch sync.WaitGroup
+	defer watch.Wait()
+	ctx, cancel := context.WithTimeout(ctx, min(step, share)/2)
+	defer cancel()
+	watch.Go(func() {
+		defer cancel()
+		l.until(ctx, func(s Snapshot) bool {
+			g, _ := l.cfg.State.Group(l.cfg.Group)
+			return !stays(s) || g.GetHolder() == ""
+		})
+	})
+	return balanced.Cordon(ctx)
 }
 
 // bring loads a model and waits until the instance is ready with it.
@@ -158,7 +185,14 @@ func (l *loop) bring(ctx context.Context, want *pb.ModelRef) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+	stays := func(s Snapshot) bool {
+		return s.Wanted.GetDigest() == want.GetDigest() && s.Phase == phaseIdle.String() && !s.Stopping
+	}
 	if balanced, ok := l.cfg.Requests.(BalancedRequests); ok {
+		defer l.cordon(ctx, balanced, stays)()
+		if !stays(l.Status()) {
+			return errOther
+		}
 		g, _ := l.cfg.State.Group(l.cfg.Group)
 		defer balanced.Withdraw(ctx, time.Duration(cmp.Or(g.GetPolicy().GetDrainMs(), hastate.DefaultDrainMillis))*time.Millisecond)()
 	}
@@ -166,9 +200,6 @@ func (l *loop) bring(ctx context.Context, want *pb.ModelRef) error {
 		return errOther // whoever had the turn before has done it
 	}
 	l.log.Info("loading a model", "model", want.GetDigest(), "version", want.GetVersion())
-	stays := func(s Snapshot) bool {
-		return s.Wanted.GetDigest() == want.GetDigest() && s.Phase == phaseIdle.String() && !s.Stopping
-	}
 	if err := l.load(ctx, want, stays); err != nil {
 		return err
 	}
