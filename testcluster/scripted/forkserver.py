@@ -51,7 +51,10 @@ def supervise(connection: socket.socket, main: Callable[[], None]) -> None:
         sys.exit()
     with contextlib.suppress(BrokenPipeError):
         connection.send(b"%d" % pid)
-    select.select([connection, os.pidfd_open(pid)], [], [])
+    # It polls, because some builds of Python have no os.pidfd_open.
+    while not os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+        if select.select([connection], [], [], 0.02)[0]:
+            break
     with contextlib.suppress(ProcessLookupError):
         os.killpg(pid, signal.SIGKILL)
     status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
