@@ -223,8 +223,12 @@ bench-balance-vllm: ## the overload scene of bench-balance on real vLLM's schedu
 	@go build -o bin/ ./cmd/hanode && go build -C bench -o ../bin/bench . && env=$$($(call server_env,vllm,$(VLLM_ENV))) && \
 		$(SCRIPTED)/isolated.sh bin/bench balance -hanode bin/hanode -vllm-env "$$env" -scripted $(SCRIPTED) $(ARGS)
 
-bench-gate: ## what the gate costs, beside HAProxy and nginx; ARGS="-work small -clients 1 -repetitions 9"
-	@cd bench && go build -o ../bin/bench . && ../bin/bench gate $(ARGS)
+ROUTERS ?= $(TOOLS)/routers
+$(ROUTERS)/complete: bench/routers/requirements.txt
+	python3 -m venv $(ROUTERS) && $(ROUTERS)/bin/pip install --quiet -r $< && touch $@
+
+bench-gate: build $(ROUTERS)/complete ## what the gate costs, beside HAProxy, nginx, vllm-router and LiteLLM; ARGS="-work chat,agent -repetitions 9"
+	@go build -C bench -o ../bin/bench . && $(SCRIPTED)/isolated.sh bin/bench gate -hanode $(BIN)/hanode -hactl $(BIN)/hactl -routers $(ROUTERS) $(ARGS)
 
 site-drill: ## as root: measure a second site 50 ms away, lose the main site, recover and move back; ARGS
 	go build -tags chaos -o bin/drill/ ./cmd/hanode ./cmd/hactl ./testcluster/chaos ./testcluster/sitedrill

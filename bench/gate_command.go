@@ -30,6 +30,8 @@ const (
 	workSmall, workUpload, workStream, workEvents, workMemory = "small", "upload", "stream", "events", "memory"
 	// workFirstByte times short streams of one client up to their first event.
 	workFirstByte = "first-byte"
+	// workChat and workAgent do the same for real chat requests, which routers and gates parse.
+	workChat, workAgent = "chat", "agent"
 
 	uploadMiB, streamMiB = 1, 16
 	eventsEach           = 2000
@@ -55,6 +57,7 @@ type gatePlan struct {
 	details        string
 	profiles       string
 	progress       io.Writer
+	rig            front.Rig
 }
 
 // runGate is main of the verb gate.
@@ -82,13 +85,15 @@ func parseGate(args []string, stderr io.Writer) (gatePlan, error) {
 	p := gatePlan{}
 	fs := newFlags("bench gate", stderr)
 	fronts := fs.String("fronts", strings.Join(front.Names(), ","), "what stands before the engine: nothing, the gate beside it, that of another node, others")
-	work := fs.String("work", "small,upload,stream,events,first-byte,memory", "small (requests of 200 bytes), upload (1 MiB each), stream (answers in chunks), events (16 clients read server-sent events), first-byte (time to the first event), memory (of the front during one long answer)")
+	work := fs.String("work", "small,upload,stream,events,first-byte,chat,agent,memory", "small (requests of 200 bytes), upload (1 MiB each), stream (answers in chunks), events (16 clients read server-sent events), first-byte (time to the first event), chat and agent (the same for chat requests of 200 bytes and 100 kB), memory (of the front during one long answer)")
 	clients := fs.String("clients", "1,16,64", "how many clients send small requests at once, one run each")
 	fs.IntVar(&p.repetitions, "repetitions", 5, "how often all is done")
 	fs.DurationVar(&p.duration, "time", 3*time.Second, "of one run")
 	fs.DurationVar(&p.warm, "warm", 500*time.Millisecond, "before each run, not counted")
 	fs.IntVar(&p.longMiB, "long", 2048, "MiB of the long answer")
 	fs.BoolVar(&p.tls, "tls", false, "use TLS on both sides of every front")
+	fs.StringVar(&p.rig.Hactl, "hactl", "", "program that writes the init settings")
+	fs.StringVar(&p.rig.Routers, "routers", "", "Python environment with bench/routers/requirements.txt")
 	fs.StringVar(&p.profiles, "cpuprofile", "", "folder for CPU profiles of the gates, one for each run")
 	if err := parseWith(fs, args, &p.hanode, &p.dir, &p.details); err != nil {
 		return p, err
@@ -100,8 +105,8 @@ func parseGate(args []string, stderr io.Writer) (gatePlan, error) {
 		p.fronts = append(p.fronts, name)
 	}
 	for name := range strings.SplitSeq(*work, ",") {
-		if !slices.Contains([]string{workSmall, workUpload, workStream, workEvents, workFirstByte, workMemory}, name) {
-			return p, fmt.Errorf("work %q is not known: small, upload, stream, events, first-byte or memory", name)
+		if !slices.Contains([]string{workSmall, workUpload, workStream, workEvents, workFirstByte, workChat, workAgent, workMemory}, name) {
+			return p, fmt.Errorf("work %q is not known: small, upload, stream, events, first-byte, chat, agent or memory", name)
 		}
 		p.work = append(p.work, name)
 	}
@@ -132,7 +137,8 @@ func (p *gatePlan) measure(ctx context.Context) (found gateFound, err error) {
 			return found, err
 		}
 	}
-	rig := &front.Rig{Hanode: p.hanode, Dir: dir, PProf: p.profiles != ""}
+	rig := &p.rig
+	rig.Hanode, rig.Dir, rig.PProf = p.hanode, dir, p.profiles != ""
 	defer func() { err = errors.Join(err, rig.Stop()) }()
 	if found.TLS = p.tls; p.tls {
 		if err := rig.UseTLS(); err != nil {
@@ -144,7 +150,7 @@ func (p *gatePlan) measure(ctx context.Context) (found gateFound, err error) {
 	}
 	var fronts []*front.Front
 	for _, name := range p.fronts {
-		if why := front.Missing(name); why != "" {
+		if why := rig.Missing(name); why != "" {
 			found.leaveOut(name, why)
 			fmt.Fprintf(p.progress, "%s is left out: %s\n", name, why)
 			continue
@@ -182,7 +188,7 @@ func (p *gatePlan) clientsOf(work string) []int {
 }
 
 // requestOf is what is sent for some work, and how many units one answer is: requests, MiB or events.
-func requestOf(work string) (q front.Request, units float64) {
+func (p *gatePlan) requestOf(work string) (q front.Request, units float64) {
 	switch work {
 	case workUpload:
 		return front.Upload(uploadMiB << 20), uploadMiB
@@ -192,12 +198,20 @@ func requestOf(work string) (q front.Request, units float64) {
 		return front.Events(eventsEach), eventsEach
 	case workFirstByte:
 		return front.Completion(), 1
+	case workChat:
+		return p.rig.Chat(), 1
+	case workAgent:
+		return p.rig.Agent(), 1
 	}
 	return front.Small(), 1
 }
 
 // one run.
 func (p *gatePlan) one(ctx context.Context, found *gateFound, f *front.Front, work string, clients, repetition int) (err error) {
+	isChat := work == workChat || work == workAgent
+	if front.ChatOnly(f.Name) && !isChat {
+		return nil
+	}
 	if work == workMemory {
 		if f.Name == front.Direct || repetition > 0 {
 			return nil
@@ -211,7 +225,7 @@ func (p *gatePlan) one(ctx context.Context, found *gateFound, f *front.Front, wo
 		}
 		defer func() { err = errors.Join(err, conns[i].Close()) }()
 	}
-	q, units := requestOf(work)
+	q, units := p.requestOf(work)
 	op := func(_ context.Context, client int) error { return conns[client].Ask(q) }
 	if p.warm > 0 {
 		if _, err := loop.Run(ctx, clients, p.warm, op); err != nil {
@@ -219,7 +233,7 @@ func (p *gatePlan) one(ctx context.Context, found *gateFound, f *front.Front, wo
 		}
 	}
 	var waits []time.Duration
-	if work == workFirstByte { // one client
+	if work == workFirstByte || isChat { // one client
 		op = func(context.Context, int) error {
 			err := conns[0].Ask(q)
 			waits = append(waits, conns[0].FirstByte)

@@ -117,10 +117,11 @@ func (f *gateFound) headlines(w io.Writer) {
 	if ratio := f.ratio(place{workEvents, eventClients}, front.Gate, perSecond); ratio > 0 && f.TLS {
 		fmt.Fprintf(w, "events per second with TLS: the gate has %.2fx of HAProxy (goal: at least %.1fx)\n", ratio, eventsGoal)
 	}
-	at := place{workFirstByte, 1}
-	for _, name := range front.Names() {
-		if name != front.Direct && f.median(at, name, p50) > 0 && f.median(at, front.Direct, p50) > 0 {
-			fmt.Fprintf(w, "time to first byte: %s adds %.0f us (p50), %.0f us (p99)\n", name, f.added(at, name, p50), f.added(at, name, p99))
+	for _, at := range []place{{workFirstByte, 1}, {workChat, 1}, {workAgent, 1}} {
+		for _, name := range front.Names() {
+			if name != front.Direct && f.median(at, name, p50) > 0 && f.median(at, front.Direct, p50) > 0 {
+				fmt.Fprintf(w, "time to first byte (%s): %s adds %.0f us (p50), %.0f us (p99)\n", at.work, name, f.added(at, name, p50), f.added(at, name, p99))
+			}
 		}
 	}
 }
@@ -153,6 +154,9 @@ func (f *gateFound) summary() map[string]any {
 			if at.work == workFirstByte && f.median(at, front.Direct, perSecond) > 0 {
 				put("first_byte_p50_added_us", name, clients, f.added(at, name, p50))
 				put("first_byte_p99_added_us", name, clients, f.added(at, name, p99))
+			}
+			if (at.work == workChat || at.work == workAgent) && f.median(at, front.Direct, perSecond) > 0 {
+				put(at.work+"_p50_added_us", name, clients, f.added(at, name, p50))
 			}
 			if at.work != workSmall {
 				continue

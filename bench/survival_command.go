@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hastate/hastate/bench/failover"
 	"github.com/hastate/hastate/bench/survival"
 )
 
@@ -21,8 +22,9 @@ const survivalVerb = "survival"
 // survivalPlan is the parsed command line.
 type survivalPlan struct {
 	survival.Options
-	chart, details string
-	keep           bool
+	chart, details    string
+	keep              bool
+	vllmEnv, scripted string
 }
 
 // runSurvival is main of the verb survival.
@@ -45,6 +47,10 @@ func parseSurvival(args []string, stderr io.Writer) (p survivalPlan, err error) 
 	}
 	fs := newFlags("bench "+survivalVerb, stderr)
 	faults := fs.String("faults", strings.Join(names, ","), "faults to inject")
+	setups := fs.String("setups", strings.Join(survival.SetupNames(), ","), "deployments to compare")
+	fs.StringVar(&p.Routers, "routers", "bin/routers", "Python environment with bench/routers/requirements.txt")
+	fs.StringVar(&p.vllmEnv, "vllm-env", "", "Python environment with vLLM, which then replaces llama.cpp")
+	fs.StringVar(&p.scripted, "scripted", "testcluster/scripted", "directory of vLLM's scripted model")
 	fs.IntVar(&p.Rounds, "rounds", 3, "how often each fault is injected")
 	fs.StringVar(&p.chart, "chart", "", "file for the chart, as SVG")
 	fs.BoolVar(&p.keep, "keep", false, "keep the logs of a successful run too")
@@ -62,6 +68,12 @@ func parseSurvival(args []string, stderr io.Writer) (p survivalPlan, err error) 
 			return p, fmt.Errorf("unknown fault %q: use %s", name, strings.Join(names, ", "))
 		}
 		p.Faults = append(p.Faults, survival.Faults[i])
+	}
+	for name := range strings.SplitSeq(*setups, ",") {
+		if !slices.Contains(survival.SetupNames(), name) || slices.Contains(p.Setups, name) {
+			return p, fmt.Errorf("unknown or repeated setup %q: use %s", name, strings.Join(survival.SetupNames(), ", "))
+		}
+		p.Setups = append(p.Setups, name)
 	}
 	if p.Rounds < 1 || p.Rounds > 1000 {
 		return p, fmt.Errorf("%d rounds: use 1 to 1000", p.Rounds)
@@ -82,6 +94,12 @@ func parseSurvival(args []string, stderr io.Writer) (p survivalPlan, err error) 
 func (p *survivalPlan) run(ctx context.Context, stdout io.Writer) (err error) {
 	if p.Dir, err = os.MkdirTemp(p.Dir, "hastate-survival-"); err != nil {
 		return err
+	}
+	if p.vllmEnv != "" {
+		if p.VLLM, err = failover.StartScriptedVLLM(ctx, p.vllmEnv, p.scripted, p.Dir, "SCRIPT_STEP_SECONDS=0.05"); err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, p.VLLM.Stop()) }()
 	}
 	results, err := survival.Run(ctx, &p.Options)
 	if err == nil {

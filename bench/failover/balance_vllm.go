@@ -32,8 +32,8 @@ type ScriptedVLLM struct {
 }
 
 // StartScriptedVLLM imports vLLM once for all servers. env is a Python environment, rig the path of
-// testcluster/scripted, and dir an empty directory.
-func StartScriptedVLLM(ctx context.Context, env, rig, dir string) (_ *ScriptedVLLM, err error) {
+// testcluster/scripted, and dir an empty directory. overrides are environment variables.
+func StartScriptedVLLM(ctx context.Context, env, rig, dir string, overrides ...string) (_ *ScriptedVLLM, err error) {
 	v := &ScriptedVLLM{python: filepath.Join(env, "bin/python"), dir: dir}
 	if v.rig, err = filepath.Abs(rig); err != nil {
 		return nil, err
@@ -43,6 +43,7 @@ func StartScriptedVLLM(ctx context.Context, env, rig, dir string) (_ *ScriptedVL
 		"VLLM_NO_USAGE_STATS=1", "VLLM_HOST_IP=127.0.0.1", "VLLM_WORKER_MULTIPROC_METHOD=fork", "TOKENIZERS_PARALLELISM=false", "OMP_NUM_THREADS=1",
 		"SCRIPT_STEP_SECONDS=0.2", // so that the scheduler is the limit, and not the CPU
 	}
+	variables = append(variables, overrides...)
 	makeModel := exec.CommandContext(ctx, v.python, filepath.Join(v.rig, "make_model.py"), filepath.Join(dir, "model"))
 	makeModel.Env = append(os.Environ(), variables...)
 	if out, err := makeModel.CombinedOutput(); err != nil {
@@ -73,10 +74,15 @@ func (v *ScriptedVLLM) Stop() error { return v.forks.Kill() }
 
 // command starts a host's server.
 func (v *ScriptedVLLM) command(h *host, dir string) []string {
-	ip, port, _ := net.SplitHostPort(h.web) // start has joined them
+	return v.Command(h.web, dir, "{name}-{version}")
+}
+
+// Command starts a server at address, which writes its pid to dir/pid.
+func (v *ScriptedVLLM) Command(address, dir, model string) []string {
+	ip, port, _ := net.SplitHostPort(address) // vLLM reports a wrong one
 	return slices.Concat(
 		[]string{"env", "SCRIPT_DIR=" + dir, v.python, "-S", filepath.Join(v.rig, "forkserver.py"), "run", filepath.Join(v.dir, "socket")},
-		[]string{"serve", filepath.Join(v.dir, "model"), "--served-model-name", "{name}-{version}", "--host", ip, "--port", port},
+		[]string{"serve", filepath.Join(v.dir, "model"), "--served-model-name", model, "--host", ip, "--port", port},
 		[]string{"--enforce-eager", "--max-num-seqs", strconv.Itoa(vllmSlots), "--disable-uvicorn-access-log"},
 	)
 }

@@ -23,6 +23,8 @@ type Request struct {
 	bytes []byte
 	// want is how long the body of the answer must be.
 	want int64
+	// word, if set, must be in the body instead: routers rewrite it.
+	word []byte
 }
 
 func newRequest(method, target string, body []byte, want int64) Request {
@@ -106,14 +108,14 @@ func (c *Conn) Ask(q Request) error {
 		if got == 0 {
 			c.FirstByte = time.Since(began)
 		}
-		if got += int64(n); res.StatusCode != http.StatusOK {
+		if got += int64(n); res.StatusCode != http.StatusOK || q.word != nil {
 			begin += string(c.buf[:n])
 		}
 	}
 	switch {
 	case !errors.Is(err, io.EOF):
 		return fmt.Errorf("after %d bytes of the answer: %w", got, err)
-	case res.StatusCode != http.StatusOK || got != q.want:
+	case res.StatusCode != http.StatusOK || q.word == nil && got != q.want || !bytes.Contains([]byte(begin), q.word):
 		return fmt.Errorf("answer %s with %d bytes, not %d: %.500s", res.Status, got, q.want, begin)
 	case res.Close:
 		return errors.New("the connection is not kept: every request would pay for a new one")

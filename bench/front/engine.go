@@ -54,6 +54,7 @@ func engine() http.Handler {
 		w.Header().Set("Content-Type", "application/json")
 		_, _ = io.WriteString(w, smallAnswer) // so it has here
 	}
+	mux.HandleFunc("/", chatEngine())
 	mux.HandleFunc(smallPath, small)
 	mux.HandleFunc("/v1/completions", small)
 	mux.HandleFunc(uploadPath, func(w http.ResponseWriter, r *http.Request) {

@@ -17,6 +17,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/hastate/hastate/bench/initdir"
+	"github.com/hastate/hastate/bench/routers"
 	"github.com/hastate/hastate/bench/system"
 	"github.com/hastate/hastate/internal/process/proc"
 )
@@ -38,7 +40,7 @@ const (
 )
 
 // Names are all, in the order in which they are measured.
-func Names() []string { return []string{Direct, Gate, TwoGates, HAProxy, Nginx} }
+func Names() []string { return append([]string{Direct, Gate, TwoGates, HAProxy, Nginx}, chatFronts...) }
 
 // Missing says what has to be installed for a front to run here; empty: nothing.
 func Missing(name string) string {
@@ -67,6 +69,11 @@ type Rig struct {
 	// Hanode is the program of the gates, Dir where processes keep files. PProf lets gates be profiled.
 	Hanode, Dir string
 	PProf       bool
+	// Hactl is that program, and Routers a Python environment. Only the fronts for chat need them.
+	Hactl, Routers string
+
+	init       initdir.Dir
+	initFronts map[string]*Front
 
 	engine string
 	// cert is the certificate file that all servers use, and client trusts it; empty: plaintext.
@@ -122,6 +129,10 @@ func (r *Rig) Start(ctx context.Context, name string) (*Front, error) {
 			err = r.node(f, "n2", "--replica", "--join", r.cluster)
 			f.Profiles, f.procs = append(f.Profiles, r.first.Profiles...), append(f.procs, r.first.procs...)
 		}
+	case Init, Witness, AppGate:
+		f, err = r.startInit(ctx, name)
+	case routers.VLLM, routers.LiteLLM:
+		err = r.startRouter(f)
 	case HAProxy:
 		err = r.other(f, haproxyConfig, "-db", "-f")
 	case Nginx:
@@ -205,7 +216,7 @@ func (r *Rig) await(ctx context.Context, f *Front) error {
 	for {
 		conn, err := f.Dial(ctx)
 		if err == nil {
-			err = errors.Join(conn.Ask(Small()), conn.Close())
+			err = errors.Join(conn.Ask(r.Chat()), conn.Close())
 		}
 		if err == nil {
 			return nil

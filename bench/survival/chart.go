@@ -9,11 +9,11 @@ import (
 
 // The chart's layout, in pixels.
 const (
-	chartLeft, chartTop = 130, 66
-	panelWidth          = 330
-	longestBar          = 270
-	barPitch, rowGap    = 14, 14
-	legendPitch         = 165
+	chartLeft, chartTop        = 150, 86
+	panelWidth                 = 330
+	longestBar                 = 270
+	barPitch, rowGap           = 14, 14
+	legendPitch, legendColumns = 165, 4
 )
 
 // Chart draws the totals as SVG: a row for each fault, with failed requests and the longest pause side by side.
@@ -26,14 +26,16 @@ func (all Results) Chart() []byte {
 		fmt.Fprintf(&b, `<rect x="%d" y="%d" width="%d" height="%d" fill="%s"/>`+"\n", x, y, width, height, color)
 	}
 	const bold, small = `font-weight="bold"`, `font-size="11"`
+	setups := all.setups()
 	rows, rowHeight := all.rows(), len(setups)*barPitch+rowGap
 	width, height := chartLeft+2*panelWidth, chartTop+len(rows)*rowHeight
 	fmt.Fprintf(&b, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %[1]d %[2]d" font-family="sans-serif" font-size="13">`+"\n", width, height)
 	fmt.Fprintln(&b, "<title>Failed requests and the longest pause during faults. Shorter bars are better.</title>")
 	rect(0, 0, width, height, "white") // for dark themes
 	for i, s := range setups {
-		rect(chartLeft+i*legendPitch, 12, 12, 12, s.color)
-		text(chartLeft+i*legendPitch+18, 23, "", s.title)
+		x, y := chartLeft+i%legendColumns*legendPitch, 12+i/legendColumns*20
+		rect(x, y, 12, 12, s.color)
+		text(x+18, y+11, "", s.title)
 	}
 	for i, row := range rows {
 		y := chartTop + i*rowHeight

@@ -16,7 +16,7 @@ import (
 // withClients runs during while the SDKs send to all deployments, and returns their report lines.
 func withClients(ctx context.Context, o *Options, all []*deployment, during func() error) (_ string, err error) {
 	var output strings.Builder
-	spec := proc.Spec{Name: "SDKs", Path: o.NodeJS, Args: []string{o.Clients}, Output: &output}
+	spec := proc.Spec{Name: "SDKs", Path: o.NodeJS, Args: []string{o.Clients}, Env: []string{"SERVER=" + o.preset()}, Output: &output}
 	for _, d := range all {
 		spec.Args, spec.Env = append(spec.Args, d.name+"="+d.url), append(spec.Env, d.clientEnv...)
 	}

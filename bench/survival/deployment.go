@@ -4,21 +4,24 @@ package survival
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
+	"strings"
 	"syscall"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/hastate/hastate/bench/initdir"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/process/proc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -29,7 +32,9 @@ type host struct {
 	// ip is a loopback address, and the ID of the host's node.
 	ip string
 	// server is the address of its model server, or empty.
-	server  string
+	server string
+	// pidFile has the pid of that server.
+	pidFile string
 	service proc.Spec
 	process *proc.Process
 	log     *os.File
@@ -48,10 +53,11 @@ type deployment struct {
 	dir string
 	// controlled gives nodes the socket that injects disk and network faults.
 	controlled bool
-	// hosts are those with servers, then the one that clients connect to. nodes is hosts, or nil without hastate.
-	hosts, nodes []*host
-	url          string
-	clientEnv    []string
+	// hosts are those with servers, then any with an application gate, then that of the proxy or witness.
+	// nodes are the members, or nil without hastate.
+	hosts, nodes    []*host
+	url, healthPath string
+	clientEnv       []string
 	// admin is nil if the nodes use plaintext.
 	admin *tls.Config
 }
@@ -59,7 +65,11 @@ type deployment struct {
 func (d *deployment) file(h *host, suffix string) string { return filepath.Join(d.dir, h.ip+suffix) }
 
 func (d *deployment) serverCommand(h *host) []string {
-	return []string{d.o.Bench, ServerVerb, h.server, d.file(h, ".pid"), d.o.LlamaServer, d.o.model()}
+	if d.o.VLLM != nil {
+		const flags = "--reasoning-parser qwen3 --enable-auto-tool-choice --tool-call-parser hermes"
+		return append(d.o.VLLM.Command(h.server, d.file(h, ""), modelName), strings.Fields(flags)...)
+	}
+	return []string{d.o.Bench, ServerVerb, h.server, h.pidFile, d.o.LlamaServer, d.o.model()}
 }
 
 // start returns when every server is ready. Call stop even if it fails.
@@ -68,11 +78,15 @@ func (d *deployment) start(ctx context.Context) error {
 	if err = errors.Join(err, os.MkdirAll(d.dir, 0o700)); err != nil {
 		return err
 	}
-	// hactl init uses fixed ports, so each host needs its own address.
-	subnet := fmt.Sprintf("127.%d.%d.", 1+rand.N(254), rand.N(256))
+	subnet := initdir.Subnet()
 	for i, server := range append(servers, "") {
 		h := &host{ip: fmt.Sprint(subnet, i+1), server: server}
-		h.service = proc.Spec{Path: d.o.Bench, Args: d.serverCommand(h)[1:]}
+		h.pidFile = d.file(h, "/pid")
+		if err := os.Mkdir(d.file(h, ""), 0o700); err != nil {
+			return err
+		}
+		command := d.serverCommand(h)
+		h.service = proc.Spec{Path: command[0], Args: command[1:]}
 		d.hosts = append(d.hosts, h)
 	}
 	if err := d.configure(d, ctx); err != nil {
@@ -107,9 +121,9 @@ func (d *deployment) waitReady(ctx context.Context) (*host, error) {
 
 func (d *deployment) ready(ctx context.Context) (*host, error) {
 	if d.nodes == nil {
-		err := healthy(ctx, d.url)
+		err := healthy(ctx, d.url+cmp.Or(d.healthPath, "/health"))
 		for _, h := range d.hosts[:len(d.hosts)-1] {
-			err = errors.Join(err, healthy(ctx, "http://"+h.server))
+			err = errors.Join(err, healthy(ctx, "http://"+h.server+"/health"))
 		}
 		return d.hosts[0], err
 	}
@@ -143,7 +157,7 @@ func (d *deployment) status(ctx context.Context) (*pb.StatusResponse, error) {
 func (d *deployment) front() *host { return d.hosts[len(d.hosts)-1] }
 
 func healthy(ctx context.Context, url string) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url+"/health", http.NoBody)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, http.NoBody)
 	if err != nil {
 		return err
 	}
@@ -187,7 +201,24 @@ func (h *host) signalAll(signal syscall.Signal) {
 			children[parent] = append(children[parent], pid)
 		}
 	}
-	for queue := []int{h.process.Pid()}; len(queue) > 0; queue = append(queue[1:], children[queue[0]]...) {
+	queue := []int{h.process.Pid()}
+	// vLLM is a child of the fork server. A stale pid must not hit a process that the benchmark has not started.
+	if pid, err := h.serverPid(); err == nil && descends(children, os.Getpid(), pid) {
+		queue = append(queue, pid)
+	}
+	for ; len(queue) > 0; queue = append(queue[1:], children[queue[0]]...) {
 		_ = syscall.Kill(queue[0], signal) // it may have exited with its parent
 	}
+}
+
+func descends(children map[int][]int, ancestor, pid int) bool {
+	return slices.ContainsFunc(children[ancestor], func(child int) bool { return child == pid || descends(children, child, pid) })
+}
+
+func (h *host) serverPid() (int, error) {
+	text, err := os.ReadFile(h.pidFile)
+	if err != nil {
+		return 0, err
+	}
+	return strconv.Atoi(string(text))
 }

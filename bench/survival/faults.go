@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
 	"strconv"
 	"syscall"
@@ -20,6 +19,8 @@ const (
 	hangTime, slowDiskTime, quorumLossTime = 5 * time.Second, 8 * time.Second, 3 * time.Second
 	// diskLatency is longer than the default lease.
 	diskLatency = 1500 * time.Millisecond
+
+	proxyLost = "proxy-lost"
 )
 
 // Fault is one event that every setup goes through.
@@ -34,6 +35,7 @@ var Faults = []Fault{
 	{"none", "No fault", func(*deployment, context.Context) error { return nil }, false},
 	{"server-killed", "Server killed", (*deployment).killServer, false},
 	{"host-hung", "Host hangs", (*deployment).hangHost, false},
+	{proxyLost, "Proxy's host lost", func(d *deployment, ctx context.Context) error { return d.front().hang(ctx) }, false},
 	{"slow-disks", "Slow disks", (*deployment).slowDisks, true},
 	{"quorum-lost", "Quorum lost", (*deployment).loseQuorum, true},
 	{"upgrade", "Proxy upgrade", (*deployment).upgrade, false},
@@ -47,23 +49,23 @@ func (d *deployment) killServer(ctx context.Context) error {
 	if d.nodes == nil { // restart it at once, as a service manager would
 		return errors.Join(h.process.Kill(), h.boot())
 	}
-	text, err := os.ReadFile(d.file(h, ".pid"))
-	if err != nil {
-		return err
-	}
-	pid, err := strconv.Atoi(string(text))
+	pid, err := h.serverPid()
 	if err != nil {
 		return err
 	}
 	return syscall.Kill(pid, syscall.SIGKILL)
 }
 
-// hangHost freezes a host and then resets it, as a hardware watchdog would.
 func (d *deployment) hangHost(ctx context.Context) error {
 	h, err := d.waitReady(ctx)
 	if err != nil {
 		return err
 	}
+	return h.hang(ctx)
+}
+
+// hang freezes a host and then resets it, as a hardware watchdog would.
+func (h *host) hang(ctx context.Context) error {
 	h.signalAll(syscall.SIGSTOP)
 	if err := retry.Sleep(ctx, hangTime); err != nil {
 		return err
@@ -104,7 +106,8 @@ func (d *deployment) impairNodes(ctx context.Context, duration time.Duration, fa
 	return err
 }
 
-// upgrade replaces each process of HAProxy or hanode, as `systemctl reload` does. A lone server has neither.
+// upgrade replaces each process of HAProxy or hanode, as `systemctl reload` does. The routers have no
+// reload, and are left alone: their users upgrade one of several replicas at a time.
 func (d *deployment) upgrade(ctx context.Context) error {
 	if d.name == haproxySetup {
 		return d.front().process.Signal(syscall.SIGUSR2)

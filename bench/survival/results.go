@@ -31,10 +31,10 @@ type Result struct {
 type Results []Result
 
 // tally sums the lines of survival.js, each of which is the Result of one request.
-func tally(fault, output string) (Results, error) {
+func tally(fault string, setups []string, output string) (Results, error) {
 	var all Results
-	for _, s := range setups {
-		all = append(all, Result{Fault: fault, Setup: s.name})
+	for _, name := range setups {
+		all = append(all, Result{Fault: fault, Setup: name})
 	}
 	for line := range strings.Lines(output) {
 		if !strings.HasPrefix(line, "{") {
@@ -68,10 +68,11 @@ func (all Results) Totals() (totals Results) {
 	return totals
 }
 
-// Check returns an error if a request failed with the settings of hactl init, or without a fault.
+// Check returns an error if a request failed with the settings of hactl init, or without a fault. Only an
+// application gate has to survive the loss of the proxy's host.
 func (all Results) Check() (err error) {
 	for _, r := range all.Totals() {
-		if r.Failed > 0 && (r.Setup == initSetup || r.Fault == Faults[0].Name) {
+		if r.Failed > 0 && (r.Setup == appGateSetup || r.Setup == initSetup && r.Fault != proxyLost || r.Fault == Faults[0].Name) {
 			err = errors.Join(err, fmt.Errorf("%s, fault %s: %d requests failed, the first with: %s", r.Setup, r.Fault, r.Failed, r.FirstError))
 		}
 	}
@@ -79,7 +80,19 @@ func (all Results) Check() (err error) {
 }
 
 // rows has the totals of each fault, in the order of setups.
-func (all Results) rows() []Results { return slices.Collect(slices.Chunk(all.Totals(), len(setups))) }
+func (all Results) rows() []Results {
+	return slices.Collect(slices.Chunk(all.Totals(), len(all.setups())))
+}
+
+// setups returns those that have results.
+func (all Results) setups() (ran []setup) {
+	for _, r := range all.Totals() {
+		if r.Fault == all[0].Fault {
+			ran = append(ran, setupOf(r.Setup))
+		}
+	}
+	return ran
+}
 
 func (r Result) faultTitle() string {
 	return Faults[slices.IndexFunc(Faults, func(f Fault) bool { return f.Name == r.Fault })].title
@@ -87,6 +100,7 @@ func (r Result) faultTitle() string {
 
 // WriteTable writes the totals in Markdown.
 func (all Results) WriteTable(w io.Writer) {
+	setups := all.setups()
 	fmt.Fprint(w, "| Fault | Requests |")
 	for _, s := range setups {
 		fmt.Fprintf(w, " %s |", s.title)

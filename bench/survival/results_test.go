@@ -16,8 +16,10 @@ const reports = `sending
 {"setup":"haproxy","retried":1,"longest_pause_ms":100}
 `
 
+var reported = []string{"lone", "haproxy", "defaults", "init"}
+
 func TestResults_TableAndChart(t *testing.T) {
-	round, err := tally("host-hung", reports)
+	round, err := tally("host-hung", reported, reports)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,14 +37,14 @@ func TestResults_TableAndChart(t *testing.T) {
 	if err := xml.Unmarshal(all.Chart(), &chart); err != nil {
 		t.Fatal(err)
 	}
-	if pauses := chart.Rects[len(chart.Rects)-len(setups):]; pauses[0].Width != longestBar || pauses[2].Width != longestBar/2 {
+	if pauses := chart.Rects[len(chart.Rects)-len(reported):]; pauses[0].Width != longestBar || pauses[2].Width != longestBar/2 {
 		t.Errorf("the bars of 5, 0.1, 2.5 and 1.2 s are %v", pauses)
 	}
 }
 
 func TestTally_RefusesIncompleteReports(t *testing.T) {
 	for _, output := range []string{"", reports + `{"setup":"lone"}`, reports + `{"setup":`} {
-		if _, err := tally("none", output); err == nil {
+		if _, err := tally("none", reported, output); err == nil {
 			t.Errorf("accepted %q", output)
 		}
 	}
@@ -50,10 +52,12 @@ func TestTally_RefusesIncompleteReports(t *testing.T) {
 
 func TestResults_Check(t *testing.T) {
 	for r, fails := range map[Result]bool{
-		{Fault: "upgrade", Setup: "init"}:               false,
-		{Fault: "upgrade", Setup: "init", Failed: 1}:    true,
-		{Fault: "upgrade", Setup: "haproxy", Failed: 1}: false,
-		{Fault: "none", Setup: "haproxy", Failed: 1}:    true,
+		{Fault: "upgrade", Setup: "init"}:                   false,
+		{Fault: "upgrade", Setup: "init", Failed: 1}:        true,
+		{Fault: "upgrade", Setup: "haproxy", Failed: 1}:     false,
+		{Fault: "proxy-lost", Setup: "init", Failed: 1}:     false,
+		{Fault: "proxy-lost", Setup: "app-gate", Failed: 1}: true,
+		{Fault: "none", Setup: "haproxy", Failed: 1}:        true,
 	} {
 		if err := (Results{r}).Check(); (err != nil) != fails {
 			t.Errorf("%+v: %v", r, err)

@@ -43,7 +43,7 @@ func Serve(ctx context.Context, args []string) error {
 	}
 	port := strconv.Itoa(ports[0])
 	llama, err := proc.Start(proc.Spec{Name: "llama-server", Path: program, Args: []string{
-		"--model", model, "--alias", "tiny:v1", "--host", "127.0.0.1", "--port", port,
+		"--model", model, "--alias", modelName, "--host", "127.0.0.1", "--port", port,
 		"--metrics", "--offline", "--threads", "1", "--parallel", "16", "--ctx-size", "16384", "--cache-ram", "0",
 	}})
 	if err != nil {

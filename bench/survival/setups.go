@@ -4,16 +4,14 @@ package survival
 
 import (
 	"context"
-	"crypto/tls"
-	"crypto/x509"
-	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 
+	"github.com/hastate/hastate/bench/initdir"
+	"github.com/hastate/hastate/bench/routers"
 	"github.com/hastate/hastate/internal/process/proc"
 )
 
@@ -25,17 +23,30 @@ type setup struct {
 }
 
 const (
-	haproxySetup, initSetup = "haproxy", "init"
-	// These are the ports that hactl init chooses.
-	grpcPort, frontPort = ":7001", ":8443"
+	haproxySetup, initSetup, appGateSetup = "haproxy", "init", "app-gate"
+	grpcPort, frontPort                   = initdir.GRPCPort, initdir.GatePort
 )
 
 var setups = []setup{
 	{"lone", "Lone server", "#999999", (*deployment).configureLone},
 	{haproxySetup, "HAProxy, tuned", "#e69f00", (*deployment).configureHAProxy},
+	{routers.VLLM, "vllm-router", "#d55e00", (*deployment).configureRouter},
+	{routers.LiteLLM, "LiteLLM", "#cc79a7", (*deployment).configureRouter},
 	{"defaults", "hastate, defaults", "#56b4e9", (*deployment).configureDefaults},
 	{initSetup, "hastate, hactl init", "#005a9c", (*deployment).configureInit},
+	{appGateSetup, "init + hanode gate", "#009e73", (*deployment).configureInit},
 }
+
+// SetupNames lists all setups, in the chart's order.
+func SetupNames() (names []string) {
+	for _, s := range setups {
+		names = append(names, s.name)
+	}
+	return names
+}
+
+// setupOf takes one of SetupNames.
+func setupOf(name string) setup { return setups[slices.Index(SetupNames(), name)] }
 
 // haproxyConfig retries every request that has no response yet on the other server, detects a hang
 // in about the second that a gate needs, and reloads without closing a connection under a client.
@@ -87,32 +98,39 @@ func (d *deployment) configureDefaults(context.Context) error {
 			"--bootstrap-expect", "3", "--join", strings.Join(join, ","),
 		}
 		if h.server != "" {
-			flags = append(flags, "--instance-kind", "llamacpp")
+			flags = append(flags, "--instance-kind", d.o.preset())
 		}
 		d.addNode(h, flags...)
 	}
 	return nil
 }
 
+func (d *deployment) configureRouter(context.Context) (err error) {
+	front := d.front()
+	d.url = "http://" + front.ip + frontPort
+	if d.name == routers.LiteLLM {
+		d.healthPath = "/health/readiness"
+	}
+	front.service, err = routers.Config{
+		Env: d.o.Routers, Dir: d.dir, Listen: front.ip + frontPort, Model: modelName, Servers: []string{d.hosts[0].server, d.hosts[1].server},
+	}.Spec(d.name)
+	return err
+}
+
 func (d *deployment) configureInit(ctx context.Context) error {
-	path := func(name string) string { return filepath.Join(d.dir, "cluster", name) }
-	cmd := exec.CommandContext(ctx, d.o.Hactl, "init", "--hosts", d.hosts[0].ip+","+d.hosts[1].ip, "--witness", d.front().ip,
-		"--preset", "llamacpp", "--dir", path(""))
-	cmd.Env = []string{"HACTL_CONFIG=" + filepath.Join(d.dir, "hactl.yaml")}
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("hactl init: %w: %s", err, out)
-	}
+	dir, err := initdir.Write(ctx, d.o.Hactl, d.dir, "--hosts", d.hosts[0].ip+","+d.hosts[1].ip, "--witness", d.front().ip, "--preset", d.o.preset())
 	for _, h := range d.hosts {
-		d.addNode(h, "--config", path(h.ip+"/hanode.yaml"))
+		d.addNode(h, "--config", dir.Path(h.ip+"/hanode.yaml"))
 	}
-	key, keyErr := os.ReadFile(path("client-key"))
-	ca, caErr := os.ReadFile(path("ca.pem"))
-	admin, adminErr := tls.LoadX509KeyPair(path("admin.pem"), path("admin.key"))
-	d.admin = &tls.Config{Certificates: []tls.Certificate{admin}, RootCAs: x509.NewCertPool()}
-	d.admin.RootCAs.AppendCertsFromPEM(ca)
-	d.url = "https://" + d.front().ip + frontPort
-	d.clientEnv = []string{"NODE_EXTRA_CA_CERTS=" + path("ca.pem"), "GATE_API_KEY=" + strings.TrimSpace(string(key))}
-	return errors.Join(keyErr, caErr, adminErr)
+	d.admin, d.clientEnv = dir.Admin, []string{"API_KEY_" + d.name + "=" + dir.Key}
+	if d.name == initSetup {
+		d.url, d.clientEnv = "https://"+d.front().ip+frontPort, append(d.clientEnv, "NODE_EXTRA_CA_CERTS="+dir.Path("ca.pem"))
+		return err
+	}
+	app := &host{ip: initdir.Subnet() + "1"}
+	app.service = proc.Spec{Path: d.o.Hanode, Args: []string{"gate", dir.Path("app-gate"), "--listen", app.ip + frontPort}}
+	d.url, d.hosts = "http://"+app.ip+frontPort, slices.Insert(d.hosts, 2, app)
+	return err
 }
 
 // addNode makes hanode the host's service, with the paths and ports that must differ on one machine.

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package survival counts the requests that stock SDKs lose during faults, with a lone model server,
-// HAProxy and hastate. docs/performance.md describes the method.
+// HAProxy, two routers and hastate. docs/performance.md describes the method.
 package survival
 
 import (
@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"github.com/hastate/hastate/bench/failover"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/testcluster/gguf"
 )
@@ -24,21 +25,36 @@ import (
 const (
 	// The clients send for at least leadTime before a fault, and for at least faultWindow from its start.
 	leadTime, faultWindow = 3 * time.Second, 11 * time.Second
-	trialTimeout          = 3 * time.Minute
+	trialTimeout          = 6 * time.Minute
 	pollInterval          = 50 * time.Millisecond
+
+	modelName = "tiny:v1"
 )
 
-// Options configure Run. All fields are required.
+// Options configure Run. All fields but VLLM are required.
 type Options struct {
 	// These are paths of programs. Hanode is built with the tag chaos, and Bench has ServerVerb.
 	Hanode, Hactl, HAProxy, LlamaServer, NodeJS, Bench string
 	// Clients is the path of testcluster/clients/survival.js.
 	Clients string
+	// Routers is a Python environment for package routers.
+	Routers string
+	// VLLM takes the place of LlamaServer.
+	VLLM *failover.ScriptedVLLM
+	// Setups are some of SetupNames.
+	Setups []string
 	// Dir is an empty directory for data and logs.
 	Dir      string
 	Faults   []Fault
 	Rounds   int
 	Progress io.Writer
+}
+
+func (o *Options) preset() string {
+	if o.VLLM != nil {
+		return "vllm"
+	}
+	return "llamacpp"
 }
 
 func (o *Options) model() string { return filepath.Join(o.Dir, "scripted.gguf") }
@@ -57,7 +73,7 @@ func Run(ctx context.Context, o *Options) (Results, error) {
 				return all, fmt.Errorf("%s, round %d: %w", f.Name, round, err)
 			}
 			for _, r := range results {
-				fmt.Fprintf(o.Progress, "round %d  %-14s %-9s %2d of %d failed, %d retried, longest pause %.0f ms  %s\n",
+				fmt.Fprintf(o.Progress, "round %d  %-14s %-11s %2d of %d failed, %d retried, longest pause %.0f ms  %s\n",
 					round, r.Fault, r.Setup, r.Failed, r.Requests, r.Retried, r.PauseMs, r.FirstError)
 			}
 			all = append(all, results...)
@@ -71,8 +87,8 @@ func trial(ctx context.Context, o *Options, f Fault, dir string) (_ Results, err
 	ctx, cancel := context.WithTimeout(ctx, trialTimeout)
 	defer cancel()
 	var all []*deployment
-	for _, s := range setups {
-		all = append(all, &deployment{setup: s, o: o, dir: filepath.Join(dir, s.name), controlled: f.needsControl})
+	for _, name := range o.Setups {
+		all = append(all, &deployment{setup: setupOf(name), o: o, dir: filepath.Join(dir, name), controlled: f.needsControl})
 	}
 	each := func(do func(*deployment, context.Context) error) error {
 		g, ctx := errgroup.WithContext(ctx)
@@ -107,5 +123,5 @@ func trial(ctx context.Context, o *Options, f Fault, dir string) (_ Results, err
 	if err := os.WriteFile(filepath.Join(dir, "requests.jsonl"), []byte(output), 0o600); err != nil {
 		return nil, err
 	}
-	return tally(f.Name, output)
+	return tally(f.Name, o.Setups, output)
 }

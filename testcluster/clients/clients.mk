@@ -22,10 +22,11 @@ test-clients: lint-clients ## real SDKs through a gate while a real llama-server
 		go test -count=1 -tags process -timeout 15m -run '^TestClients$$/($(RUN))' -v ./testcluster/process \
 		-args -nodejs "$$(command -v node)" -llama-server "$$llama" -ollama "$$ollama"
 
-bench-survival: $(CLIENTS)/node_modules/.package-lock.json ## requests that SDKs lose in five faults: a lone server, HAProxy and hastate; ARGS="-rounds 1 -faults host-hung"
+bench-survival: $(CLIENTS)/node_modules/.package-lock.json $(ROUTERS)/complete ## requests that SDKs lose in faults, beside HAProxy, vllm-router and LiteLLM; VLLM=1, ARGS="-rounds 1 -faults host-hung"
 	@go build -tags chaos -o bin/survival/ ./cmd/hanode ./cmd/hactl && go build -C bench -o ../bin/bench .
-	@llama='$(LLAMA_SERVER)'; llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \
-		bin/bench survival -hanode bin/survival/hanode -hactl bin/survival/hactl -llama-server "$$llama" -chart bin/survival.svg $(ARGS)
+	@llama='$(LLAMA_SERVER)'; llama=$${llama:-$$(scripts/model-server.sh llama-server)} && vllm=$(if $(VLLM),$$($(call server_env,vllm,$(VLLM_ENV)))) && \
+		$(SCRIPTED)/isolated.sh bin/bench survival -hanode bin/survival/hanode -hactl bin/survival/hactl -routers $(ROUTERS) \
+		-llama-server "$$llama" -vllm-env "$$vllm" -chart bin/survival.svg $(ARGS)
 
 .PHONY: test-agents bench-conversations
 AGENTS_PYTHON ?= $(TOOLS)/python-agents/bin/python

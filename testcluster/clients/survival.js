@@ -11,6 +11,8 @@ const sdkDefaultRetries = 2;
 const apis = ["OpenAI chat", "Anthropic Messages"];
 const shapes = ["in text", "in reasoning", "in a tool call", "tool call, not streamed"];
 const mix = [...cases("llamacpp")].filter((c) => apis.includes(c.api) && shapes.includes(c.shape));
+// LiteLLM reports its own estimates, and the tokenizer of the scripted vLLM spells out markup.
+const checksUsage = (setup) => setup !== "litellm" && process.env.SERVER !== "vllm";
 
 async function send(c, number, setup, url) {
   const started = new Date();
@@ -31,7 +33,7 @@ async function send(c, number, setup, url) {
     url,
     prompt: `${number}. ${c.prompt}`, // a conversation of its own
     headers: { "X-Test-Case": String(number) },
-    options: { apiKey: process.env.GATE_API_KEY ?? "test-key", maxRetries: sdkDefaultRetries, fetch: countedFetch },
+    options: { apiKey: process.env[`API_KEY_${setup}`] ?? "test-key", maxRetries: sdkDefaultRetries, fetch: countedFetch },
     onArguments: output,
   };
   const streamed = { reasoning: "", text: "" };
@@ -42,7 +44,9 @@ async function send(c, number, setup, url) {
       if (text) output();
     });
     const timeout = sleep(timeoutMs).then(() => Promise.reject(new Error("timed out")));
-    check(c, await Promise.race([response, timeout]), streamed);
+    const result = await Promise.race([response, timeout]);
+    if (!checksUsage(setup)) delete result.tokens;
+    check(c, result, streamed);
     outcome = { retried: Number(attempts.length > 1) };
   } catch (error) {
     outcome = { failed: 1, first_error: `${c.api}, ${c.shape}: ${error.message}`.replace(/\s+/g, " ").slice(0, 400) };

@@ -1,0 +1,84 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package front
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"path/filepath"
+	"slices"
+
+	"github.com/hastate/hastate/bench/initdir"
+	"github.com/hastate/hastate/bench/routers"
+	fake "github.com/hastate/hastate/examples/fakeengine/engine"
+	"github.com/hastate/hastate/internal/process/proc"
+)
+
+// The gates of a cluster with the settings of hactl init: beside the engine, on the witness, and beside the client.
+const Init, Witness, AppGate = "init", "witness", "app-gate"
+
+var chatFronts = []string{Init, Witness, AppGate, routers.VLLM, routers.LiteLLM}
+
+// ChatOnly reports whether a front passes only inference requests.
+func ChatOnly(name string) bool { return slices.Contains(chatFronts, name) }
+
+// Missing says why a front cannot run in this rig, or is empty.
+func (r *Rig) Missing(name string) string {
+	switch isRouter := name == routers.VLLM || name == routers.LiteLLM; {
+	case !ChatOnly(name):
+		return Missing(name)
+	case r.cert != "":
+		return "it needs an engine without TLS"
+	case isRouter && r.Routers == "", !isRouter && r.Hactl == "":
+		return "it needs -hactl and -routers: use make bench-gate"
+	}
+	return ""
+}
+
+func (r *Rig) key() string { return cmp.Or(r.init.Key, "none") }
+
+func (r *Rig) startRouter(f *Front) error {
+	at, err := proc.Addresses(1)
+	if err != nil {
+		return err
+	}
+	f.Address = at[0]
+	spec, err := routers.Config{Env: r.Routers, Dir: r.Dir, Listen: f.Address, Model: fake.DefaultModel, Servers: []string{r.engine}}.Spec(f.Name)
+	if err != nil {
+		return err
+	}
+	return r.run(f, "env", slices.Concat(spec.Env, []string{spec.Path}, spec.Args)...)
+}
+
+// startInit starts the whole cluster when the first of its gates is wanted.
+func (r *Rig) startInit(ctx context.Context, name string) (_ *Front, err error) {
+	if f := r.initFronts[name]; f != nil {
+		return f, nil
+	}
+	subnet := initdir.Subnet()
+	r.init, err = initdir.Write(ctx, r.Hactl, r.Dir, "--hosts", subnet+"1", "--witness", subnet+"2", "--preset", "vllm", "--target", "http://"+r.engine)
+	if err != nil {
+		return nil, err
+	}
+	r.initFronts = map[string]*Front{}
+	for gate, ip := range map[string]string{Init: subnet + "1", Witness: subnet + "2", AppGate: subnet + "3"} {
+		f := &Front{Name: gate, Address: ip + initdir.GatePort}
+		args := []string{"gate", r.init.Path("app-gate"), "--listen", f.Address}
+		if gate != AppGate {
+			f.client = &tls.Config{RootCAs: r.init.Admin.RootCAs}
+			args = []string{"run", "--config", r.init.Path(ip + "/hanode.yaml"), "--data-dir", filepath.Join(r.Dir, ip), "--nice", "0"}
+			if r.PProf {
+				f.Profiles, args = []string{ip + ":7101"}, append(args, "--pprof")
+			}
+		}
+		if err := r.run(f, r.Hanode, args...); err != nil {
+			return nil, err
+		}
+		r.initFronts[gate] = f
+	}
+	for _, gate := range []string{Witness, AppGate} {
+		r.initFronts[gate].procs = append(r.initFronts[gate].procs, r.initFronts[Init].procs...)
+	}
+	return r.initFronts[name], nil
+}
