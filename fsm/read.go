@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 
 	bolt "go.etcd.io/bbolt"
@@ -306,7 +307,28 @@ func (m *Machine) GroupsAt() (groups []*pb.Group, revision uint64) {
 
 // Instances returns the instances of a group, or all if the name is empty.
 func (m *Machine) Instances(group string) []*pb.Instance {
-	return many[*pb.Instance](m, state.TableInstances, prefixOf(group))
+	m.mu.RLock()
+	cached, _ := m.decoded.Load(group)
+	list, ok := cached.(instanceList)
+	ok = ok && list.applied == m.applied && m.failed == nil
+	m.mu.RUnlock()
+	if !ok {
+		list = instanceList{}
+		m.haltOn(m.read(func(v *view) (err error) {
+			list.applied = m.applied
+			if list.all, err = records[*pb.Instance](v, state.TableInstances, prefixOf(group)); err == nil && list.all != nil {
+				m.decoded.Store(group, list)
+			}
+			return err
+		}))
+	}
+	return slices.Clone(list.all)
+}
+
+// instanceList is in Machine.decoded under its group's name, because a gate lists the instances several times per request.
+type instanceList struct {
+	applied uint64
+	all     []*pb.Instance
 }
 
 // Instance returns that of a group beside a node.

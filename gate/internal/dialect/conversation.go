@@ -28,7 +28,9 @@ const subagentHeader = "X-Claude-Code-Agent-Id"
 // Conversation returns a digest that all turns of a conversation share: that of prompt_cache_key,
 // of the client's session ID, or of the input before the model's first response.
 func (d *Dialect) Conversation(header http.Header, body []byte) [sha256.Size]byte {
-	key := gjson.GetBytes(body, "prompt_cache_key").Str
+	field := d.Input[len(d.Input)-1]
+	fields := pick(jsonscan.View(body).Raw, "prompt_cache_key", field)
+	key := gjson.Parse(fields[0]).Str
 	for _, name := range sessionHeaders {
 		if id := header.Get(name); key == "" && id != "" {
 			key = id + header.Get(subagentHeader)
@@ -37,8 +39,7 @@ func (d *Dialect) Conversation(header http.Header, body []byte) [sha256.Size]byt
 	if key != "" {
 		return sha256.Sum256([]byte(key))
 	}
-	field, hash := d.Input[len(d.Input)-1], sha256.New()
-	input, asked := jsonscan.View(body).Get(field), false
+	input, asked, hash := gjson.Parse(fields[1]), false, sha256.New()
 	switch {
 	case field == "prompt":
 		return sha256.Sum256([]byte(firstTurn(input.String())))

@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/gate/internal/jsonscan"
 )
 
 // fieldRule says how a stream can be resumed when its request sets a field.
@@ -115,8 +117,8 @@ func (r *Request) checkFields(root gjson.Result, rules fieldRules) map[string]gj
 			r.Unsupported = &Obstacle{CauseRequest, fmt.Sprintf(format, args...)}
 		}
 	}
-	for key, value := range root.ForEach {
-		name := key.Str
+	for name, raw := range jsonscan.Members(root.Raw) {
+		value := gjson.Parse(raw)
 		if values[name].Exists() {
 			refuse("the request has the field %.40q twice", name)
 		}

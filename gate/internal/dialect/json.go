@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/gate/internal/jsonscan"
 )
 
 // The functions in this file edit JSON text in place. Decoding and encoding it again would reorder
@@ -22,6 +24,17 @@ func encode(v any) string {
 		return "null" // unreachable: raw values come from validated JSON
 	}
 	return string(text)
+}
+
+// pick returns the raw values of the named fields of an object, in one pass. Missing ones are empty.
+func pick(data string, names ...string) []string {
+	values := make([]string, len(names))
+	for name, value := range jsonscan.Members(data) {
+		if i := slices.Index(names, name); i >= 0 {
+			values[i] = value
+		}
+	}
+	return values
 }
 
 // replace sets the value at path, if there is one and raw is not empty.

@@ -44,6 +44,8 @@ type Request struct {
 	oneChoice bool
 	// wantsUsage is set if the client asked for a usage chunk.
 	wantsUsage bool
+	// input and tools are those parts of Body.
+	input, tools string
 	// content scans the input when it is first called.
 	content func() content
 	// values are the top-level fields. They are kept only during Parse.
@@ -66,6 +68,7 @@ func (d *Dialect) parse(body []byte, oneChoice bool) *Request {
 		return r
 	}
 	r.values = r.checkFields(root, d.fields)
+	r.input, r.tools = r.values[d.Input[0]].Raw, r.values["tools"].Raw
 	sampling := r.values
 	if d.Options != "" {
 		sampling = r.values[d.Options].Map()
@@ -113,8 +116,8 @@ func (r *Request) replayIf(condition bool, reason string) {
 // checkConversation requires a list to which an assistant message can be added.
 func (r *Request) checkConversation(list gjson.Result) {
 	var last gjson.Result
-	for _, message := range list.ForEach {
-		last = message
+	for _, message := range jsonscan.Members(list.Raw) {
+		last = gjson.Parse(message)
 	}
 	r.replayIf(!list.IsArray(), "the request has no messages")
 	r.replayIf(last.Get("role").Str == "assistant" || last.Get("type").Str == "reasoning", "the request already continues an assistant message")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
+	"github.com/hastate/hastate/gate/internal/jsonscan"
 	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
@@ -52,24 +53,26 @@ func (r *Request) scanContent() (c content) {
 			kinds[kind] = true
 		}
 	}
-	var scan func(list gjson.Result, depth int)
-	scan = func(list gjson.Result, depth int) {
-		for _, item := range list.ForEach {
-			if !list.IsArray() || depth > 2 { // a message, its tool result, and the parts of that
-				return
-			}
-			kind := item.Get("type").Str
+	var scan func(list string, depth int)
+	scan = func(list string, depth int) {
+		if !strings.HasPrefix(list, "[") || depth > 2 { // a message, its tool result, and the parts of that
+			return
+		}
+		for _, item := range jsonscan.Members(list) {
+			fields := pick(item, "type", "role", "clear_at", "content", "output")
+			kind := gjson.Parse(fields[0]).Str
 			c.media = c.media || slices.ContainsFunc([]string{"image", "audio", "video", "file", "embeds"}, func(word string) bool { return strings.Contains(kind, word) })
-			note(strings.Repeat(">", depth) + kind + item.Get("role").Str + item.Get("clear_at").Str)
-			scan(item.Get("content"), depth+1)
-			scan(item.Get("output"), depth+1)
+			note(strings.Repeat(">", depth) + kind + gjson.Parse(fields[1]).Str + gjson.Parse(fields[2]).Str)
+			scan(fields[3], depth+1)
+			scan(fields[4], depth+1)
 		}
 	}
-	scan(gjson.GetBytes(r.Body, r.Input[0]), 0)
-	for _, tool := range gjson.GetBytes(r.Body, "tools").ForEach {
-		kind := tool.Get("type").Str
+	scan(r.input, 0)
+	for _, tool := range jsonscan.Members(r.tools) {
+		fields := pick(tool, "type", "defer_loading")
+		kind := gjson.Parse(fields[0]).Str
 		c.specialTools = c.specialTools || r.Dialect == Responses && (kind == "custom" || kind == "tool_search")
-		note("tool:" + kind + tool.Get("defer_loading").Raw)
+		note("tool:" + kind + fields[1])
 	}
 	c.kinds = strings.Join(slices.Sorted(maps.Keys(kinds)), " ")
 	return c

@@ -1,0 +1,44 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package jsonscan
+
+import (
+	"iter"
+	"strings"
+	"unsafe"
+
+	"github.com/tidwall/gjson"
+)
+
+// Members yields the names and raw values of a valid JSON object, or the values of an array with
+// empty names. Unlike gjson, it does not decode the strings, which are most of a prompt.
+func Members(container string) iter.Seq2[string, string] {
+	return func(yield func(name, value string) bool) {
+		if container == "" || container[0] != '{' && container[0] != '[' {
+			return
+		}
+		var s Scanner
+		p := unsafe.Slice(unsafe.StringData(container), len(container)) //nolint:gosec // it is only read
+		name, start, depth := "", 1, 1
+		for i := 1; i < len(p) && depth > 0; i++ {
+			switch c := p[i]; c {
+			case '"':
+				i += s.skipString(p[i+1:])
+			case '{', '[':
+				depth++
+			case ':', ',', '}', ']':
+				if depth == 1 {
+					token := strings.Trim(container[start:i], space)
+					if start = i + 1; c == ':' {
+						name = gjson.Parse(token).Str
+					} else if token != "" && !yield(name, token) {
+						return
+					}
+				}
+				if c == '}' || c == ']' {
+					depth--
+				}
+			}
+		}
+	}
+}
