@@ -331,6 +331,10 @@ func (n *fakeNode) Switchover(ctx context.Context, req *pb.SwitchoverRequest) (*
 	if time.Until(time.UnixMilli(req.GetAtUnixMs())) > time.Minute { // a node waits, and looks for the group only then
 		return nil, hastate.ToStatus(fmt.Errorf("%w: nobody waits that long in a test", hastate.ErrInvalid))
 	}
+	if req.GetGroup() == "stalled" {
+		n.asked()
+		return nil, n.trouble("unknown")
+	}
 	if req.GetGroup() == "slow" {
 		if n.asked != nil {
 			n.asked()

@@ -129,10 +129,15 @@ func (a *app) switchover(cmd *cobra.Command, req *pb.SwitchoverRequest, at strin
 			}
 			return switchoverWaits(group, req)
 		})()
-		return c.Call(ctx, client.Once, func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
+		err = c.Call(ctx, client.Once, func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
 			resp, err = pb.NewGroupServiceClient(cc).Switchover(ctx, req)
 			return err
 		})
+		// Before a scheduled switchover, the group may have changed for other reasons.
+		if errors.Is(err, hastate.ErrOutcomeUnknown) && at == "" && group.GetGroup() != nil {
+			resp, err = awaitSwitchover(ctx, c, req, group.GetGroup(), err)
+		}
+		return err
 	})
 	if (cmd.Context().Err() != nil || errors.Is(err, hastate.ErrOutcomeUnknown)) && time.Now().Before(begin) {
 		return adviceError{

@@ -152,3 +152,20 @@ func TestStatus_ShowsADrain(t *testing.T) {
 		t.Errorf("%s", lines[2])
 	}
 }
+
+func TestSwitchover_WaitsForALostOutcome(t *testing.T) {
+	t.Parallel()
+	for holder, want := range map[string]int{"n2": exitOK, "n1": 1, "n3": 1} {
+		n := newFakeNode()
+		n.asked = func() {
+			n.mu.Lock()
+			defer n.mu.Unlock()
+			n.group.Holder, n.group.Epoch = holder, transition("", "n2").GetEpoch()
+		}
+		var out bytes.Buffer
+		code := run(t.Context(), []string{"switchover", "stalled", "--to", "n2", "--endpoints", n.serve(t)}, strings.NewReader(""), &out, &out)
+		if code != want || !strings.Contains(out.String(), holder) {
+			t.Errorf("with %s as the primary: exit %d, want %d: %s", holder, code, want, &out)
+		}
+	}
+}
