@@ -18,7 +18,7 @@ ROUNDS ?= 50
 .PHONY: test-chart test-kubernetes site-drill help build test exhaustive govulncheck race process test-serving test-ollama test-llamacpp test-traffic lint fmt proto verify breaking compat golden docs tidy soak soak-steady chaos chaos-mutants demo fuzz tools flaky bench bench-failover bench-first-token bench-fallback bench-balance bench-saturation bench-gate bench-compare
 
 help: ## this list
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
+	@awk -f scripts/make-help.awk $(MAKEFILE_LIST)
 
 # The go command records the commit by itself, but not in a linked worktree or if GOFLAGS has -buildvcs=false.
 CHECKOUT = $(if $(wildcard .git),$(shell git rev-parse HEAD)$(if $(shell git status --porcelain),+dirty))
@@ -30,8 +30,9 @@ test: ## all tests, uncached
 	go test -count=1 ./...
 
 .PHONY: test-release
-test-release: ## as root: all that .ci/run samples, in full, and the packaging and Kubernetes tests; installs what it needs
-	.ci/run release
+PARTS ?= core servers applications deployment kubernetes chaos mutants
+test-release: ## as root: all that a release needs, in parts that each install what they need; PARTS="core servers"
+	@for part in $(PARTS); do echo "== $$part" && .ci/run $$part || exit; done
 
 exhaustive: ## the full runs of the tests that otherwise run a sample; ARGS=-v
 	@scripts/exhaustive.sh $(ARGS)
