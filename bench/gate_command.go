@@ -188,7 +188,7 @@ func (p *gatePlan) clientsOf(work string) []int {
 }
 
 // requestOf is what is sent for some work, and how many units one answer is: requests, MiB or events.
-func (p *gatePlan) requestOf(work string) (q front.Request, units float64) {
+func requestOf(f *front.Front, work string) (q front.Request, units float64) {
 	switch work {
 	case workUpload:
 		return front.Upload(uploadMiB << 20), uploadMiB
@@ -199,9 +199,9 @@ func (p *gatePlan) requestOf(work string) (q front.Request, units float64) {
 	case workFirstByte:
 		return front.Completion(), 1
 	case workChat:
-		return p.rig.Chat(), 1
+		return f.Chat(), 1
 	case workAgent:
-		return p.rig.Agent(), 1
+		return f.Agent(), 1
 	}
 	return front.Small(), 1
 }
@@ -225,7 +225,7 @@ func (p *gatePlan) one(ctx context.Context, found *gateFound, f *front.Front, wo
 		}
 		defer func() { err = errors.Join(err, conns[i].Close()) }()
 	}
-	q, units := p.requestOf(work)
+	q, units := requestOf(f, work)
 	op := func(_ context.Context, client int) error { return conns[client].Ask(q) }
 	if p.warm > 0 {
 		if _, err := loop.Run(ctx, clients, p.warm, op); err != nil {

@@ -4,6 +4,7 @@ package front
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"io"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/hastate/hastate/bench/routers"
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
 )
 
@@ -22,10 +24,10 @@ const (
 )
 
 // Chat is a streamed chat request of about 200 bytes.
-func (r *Rig) Chat() Request { return r.chat("", "") }
+func (f *Front) Chat() Request { return f.chat("", "") }
 
 // Agent is a streamed chat request of about 100 kB, like a coding agent's: 20 tools, and 30 calls that returned source code.
-func (r *Rig) Agent() Request {
+func (f *Front) Agent() Request {
 	var tools, turns []string
 	for i := range 20 {
 		tools = append(tools, fmt.Sprintf(`{"type":"function","function":{"name":"tool%d","description":%q,`+
@@ -37,14 +39,14 @@ func (r *Rig) Agent() Request {
 			`"function":{"name":"tool0","arguments":"{\"path\":\"main.go\"}"}}]},{"role":"tool","tool_call_id":"call%[1]d","content":%q}`,
 			i, strings.Repeat("\tif err := open(name); err != nil {\n\t\treturn fmt.Errorf(\"open the file: %w\", err)\n\t}\n", 22)))
 	}
-	return r.chat(strings.Join(turns, ""), `,"tools":[`+strings.Join(tools, ",")+`]`)
+	return f.chat(strings.Join(turns, ""), `,"tools":[`+strings.Join(tools, ",")+`]`)
 }
 
-func (r *Rig) chat(turns, fields string) Request {
+func (f *Front) chat(turns, fields string) Request {
 	body := fmt.Appendf(nil, `{"model":%q,"messages":[{"role":"system","content":%q},{"role":"user","content":"Fix the failing test."}%s]%s,`+
 		`"stream":true,"stream_options":{"include_usage":true}}`, fake.DefaultModel, chatMarker, turns, fields)
 	q := newRequest(http.MethodPost, chatPath, body, 0)
-	q.bytes, q.word = bytes.Replace(q.bytes, []byte("Host: bench.example\r\n"), []byte("Host: localhost\r\nAuthorization: Bearer "+r.key()+"\r\n"), 1), []byte(lastWord)
+	q.bytes, q.word = bytes.Replace(q.bytes, []byte("Host: bench.example\r\n"), []byte("Host: localhost\r\nAuthorization: Bearer "+cmp.Or(f.key, routers.Key)+"\r\n"), 1), []byte(lastWord)
 	return q
 }
 

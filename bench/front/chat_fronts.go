@@ -3,7 +3,6 @@
 package front
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"path/filepath"
@@ -36,8 +35,6 @@ func (r *Rig) Missing(name string) string {
 	return ""
 }
 
-func (r *Rig) key() string { return cmp.Or(r.init.Key, "none") }
-
 func (r *Rig) startRouter(f *Front) error {
 	at, err := proc.Addresses(1)
 	if err != nil {
@@ -52,22 +49,22 @@ func (r *Rig) startRouter(f *Front) error {
 }
 
 // startInit starts the whole cluster when the first of its gates is wanted.
-func (r *Rig) startInit(ctx context.Context, name string) (_ *Front, err error) {
+func (r *Rig) startInit(ctx context.Context, name string) (*Front, error) {
 	if f := r.initFronts[name]; f != nil {
 		return f, nil
 	}
 	subnet := initdir.Subnet()
-	r.init, err = initdir.Write(ctx, r.Hactl, r.Dir, "--hosts", subnet+"1", "--witness", subnet+"2", "--preset", "vllm", "--target", "http://"+r.engine)
+	dir, err := initdir.Write(ctx, r.Hactl, r.Dir, "--hosts", subnet+"1", "--witness", subnet+"2", "--preset", "vllm", "--target", "http://"+r.engine)
 	if err != nil {
 		return nil, err
 	}
 	r.initFronts = map[string]*Front{}
 	for gate, ip := range map[string]string{Init: subnet + "1", Witness: subnet + "2", AppGate: subnet + "3"} {
-		f := &Front{Name: gate, Address: ip + initdir.GatePort}
-		args := []string{"gate", r.init.Path("app-gate"), "--listen", f.Address}
+		f := &Front{Name: gate, Address: ip + initdir.GatePort, key: dir.Key}
+		args := []string{"gate", dir.Path("app-gate"), "--listen", f.Address}
 		if gate != AppGate {
-			f.client = &tls.Config{RootCAs: r.init.Admin.RootCAs}
-			args = []string{"run", "--config", r.init.Path(ip + "/hanode.yaml"), "--data-dir", filepath.Join(r.Dir, ip), "--nice", "0"}
+			f.client = &tls.Config{RootCAs: dir.Admin.RootCAs}
+			args = []string{"run", "--config", dir.Path(ip + "/hanode.yaml"), "--data-dir", filepath.Join(r.Dir, ip), "--nice", "0"}
 			if r.PProf {
 				f.Profiles, args = []string{ip + ":7101"}, append(args, "--pprof")
 			}

@@ -17,7 +17,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/hastate/hastate/bench/initdir"
 	"github.com/hastate/hastate/bench/routers"
 	"github.com/hastate/hastate/bench/system"
 	"github.com/hastate/hastate/internal/process/proc"
@@ -62,6 +61,8 @@ type Front struct {
 	procs []*proc.Process
 	// client is how clients speak TLS to it; nil: plaintext.
 	client *tls.Config
+	// key is the API key of a gate that checks them.
+	key string
 }
 
 // Rig is an engine and what stands in front of it. Its owner calls Stop.
@@ -72,7 +73,6 @@ type Rig struct {
 	// Hactl is that program, and Routers a Python environment. Only the fronts for chat need them.
 	Hactl, Routers string
 
-	init       initdir.Dir
 	initFronts map[string]*Front
 
 	engine string
@@ -216,7 +216,7 @@ func (r *Rig) await(ctx context.Context, f *Front) error {
 	for {
 		conn, err := f.Dial(ctx)
 		if err == nil {
-			err = errors.Join(conn.Ask(r.Chat()), conn.Close())
+			err = errors.Join(conn.Ask(f.Chat()), conn.Close())
 		}
 		if err == nil {
 			return nil

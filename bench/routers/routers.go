@@ -5,6 +5,7 @@
 package routers
 
 import (
+	"crypto/rand"
 	"fmt"
 	"net"
 	"os"
@@ -17,6 +18,9 @@ import (
 
 // The names of the routers, and of their programs.
 const VLLM, LiteLLM = "vllm-router", "litellm"
+
+// Key is the API key for clients. LiteLLM does not start without one.
+var Key = "sk-" + rand.Text() + rand.Text()
 
 // Config describes one router.
 type Config struct {
@@ -50,7 +54,7 @@ func (c Config) Spec(name string) (proc.Spec, error) {
 	}
 	spec := proc.Spec{Name: name, Path: filepath.Join(c.Env, "bin", name), Args: []string{"--host", host, "--port", port}, Env: []string{
 		"HOME=" + c.Dir, "PYTHONDONTWRITEBYTECODE=", "DO_NOT_TRACK=1", "HF_HUB_OFFLINE=1", "LITELLM_LOCAL_MODEL_COST_MAP=True",
-		"LITELLM_LOCAL_ANTHROPIC_BETA_HEADERS=True", "LITELLM_MODE=PRODUCTION", "LITELLM_LOG=ERROR",
+		"LITELLM_LOCAL_ANTHROPIC_BETA_HEADERS=True", "LITELLM_MODE=PRODUCTION", "LITELLM_LOG=ERROR", "LITELLM_MASTER_KEY=" + Key,
 	}}
 	if name == VLLM {
 		metrics, err := proc.Ports(1)

@@ -109,7 +109,7 @@ func (d *deployment) configureRouter(context.Context) (err error) {
 	front := d.front()
 	d.url = "http://" + front.ip + frontPort
 	if d.name == routers.LiteLLM {
-		d.healthPath = "/health/readiness"
+		d.healthPath, d.clientEnv = "/health/readiness", []string{"API_KEY_" + d.name + "=" + routers.Key}
 	}
 	front.service, err = routers.Config{
 		Env: d.o.Routers, Dir: d.dir, Listen: front.ip + frontPort, Model: modelName, Servers: []string{d.hosts[0].server, d.hosts[1].server},
