@@ -78,7 +78,7 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 	}
 	switch hadQueue := w.last.queued > 0 && elapsed < 3*windowSample; {
 	case r.queued > 0 && hadQueue && r.running > 0 && r.running <= w.last.running:
-		w.Size, w.wasFull, w.settled = r.enough(), true, true
+		w.Size, w.wasFull, w.settled = w.last.enough(), true, true // r may lack requests that have just ended
 	case w.Size == 0:
 	case r.queued > 0:
 		w.Size = max(w.Size, r.enough())

@@ -93,3 +93,12 @@ func TestWindow_DoublesForShortRequestsButNotForABusyFrontEnd(t *testing.T) {
 		}
 	}
 }
+
+// vLLM reports its running requests before it has replaced those that ended in the same step.
+func TestWindow_OneLowReadingDoesNotStarveTheServer(t *testing.T) {
+	w, now := Window{Size: 23}, time.Now()
+	w.Observe(now, 20, 2, 23)
+	if w.Observe(now.Add(windowSample), 17, 1, 23); w.Size != 21 {
+		t.Errorf("size %d for a server that runs 20", w.Size)
+	}
+}
