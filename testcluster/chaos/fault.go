@@ -69,7 +69,7 @@ type broken struct {
 
 // faults are all, by family.
 func faults() []fault {
-	return slices.Concat(processFaults(), networkFaults(), diskFaults(), clockFaults(), memberFaults(), lateFaults(), modelFaults(), operatorFaults(), recoveryFaults(), failsafeFaults(), grayFaults())
+	return slices.Concat(processFaults(), networkFaults(), diskFaults(), clockFaults(), memberFaults(), lateFaults(), modelFaults(), operatorFaults(), recoveryFaults(), failsafeFaults(), grayFaults(), hostFaults())
 }
 
 // chosen are the faults that a flag names: "all", "none", kinds, families, or

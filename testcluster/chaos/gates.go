@@ -34,6 +34,9 @@ type streamReport struct {
 
 // startStreams starts the clients of a chapter, if the run has gates.
 func (r *run) startStreams(ctx context.Context) (await func(), stop func() []record.Stream) {
+	if r.o.appGate { // as many clients as with a gate on each host
+		return serving.Start(ctx, slices.Repeat([]string{r.stage.appGate}, r.o.nodes), nil, r.stage.rig.ClientKey())
+	}
 	var gates []string
 	if r.o.gates {
 		for _, h := range r.stage.rig.Hosts() {

@@ -113,6 +113,8 @@ type options struct {
 	gates bool
 	// init adds the gate settings of "hactl init": keys, balancing, buffering and warming.
 	init bool
+	// appGate adds "hanode gate" beside the clients, which then use no other gate.
+	appGate bool
 	// burn is how many processes keep a core busy each, burnDisk likewise a disk.
 	burn, burnDisk int
 	watchdogOff    bool
@@ -145,6 +147,7 @@ func parse(args []string) (options, error) {
 	fs.StringVar(&o.profile, "profile", election.Lan.Name, "timeouts: fast, lan or wan")
 	fs.BoolVar(&o.gates, "gates", false, "run one group of vLLM imitations behind gates, with TLS and streaming clients")
 	fs.BoolVar(&o.init, "init", false, "like -gates, with the settings that 'hactl init' writes")
+	fs.BoolVar(&o.appGate, "app-gate", false, "like -init, with 'hanode gate' beside the clients; -faults all then means the family host")
 	fs.IntVar(&o.chapter, "chapter", 8, "rounds after which everything is checked")
 	fs.BoolVar(&o.pairs, "pairs", true, "break two things at once now and then")
 	fs.IntVar(&o.burn, "burn", 0, "processes that keep a core busy each, meanwhile")
@@ -162,6 +165,9 @@ func parse(args []string) (options, error) {
 	verbose := fs.Bool("v", false, "tell what is done, on standard error")
 	if err := fs.Parse(args); err != nil {
 		return o, err
+	}
+	if o.init = o.init || o.appGate; o.appGate && o.faults == "all" {
+		o.faults = hostFamily
 	}
 	if o.root, o.gates = *root, o.gates || o.init; o.gates {
 		o.groups = 1

@@ -38,6 +38,8 @@ type stage struct {
 	groups []string
 	// tls is that of clients; nil in a run without gates.
 	tls *tls.Config
+	// appGate is the address of the gate beside the clients, if there is one.
+	appGate string
 	// members are the hosts whose nodes belong to the cluster; the others are
 	// spare.
 	members []*rig.Host
@@ -113,7 +115,7 @@ func addresses(hosts []*rig.Host) []string {
 }
 
 // start brings the cluster up for the first time.
-func (s *stage) start(ctx context.Context) error {
+func (s *stage) start(ctx context.Context) (err error) {
 	for _, h := range s.members {
 		if err := s.startHost(h); err != nil {
 			return err
@@ -127,7 +129,10 @@ func (s *stage) start(ctx context.Context) error {
 			return fmt.Errorf("configure %s: %w", g, err)
 		}
 	}
-	return nil
+	if s.o.appGate {
+		s.appGate, err = s.rig.StartAppGate(ctx)
+	}
+	return err
 }
 
 // neverHold switches off the hold after repeated failovers: here they repeat.

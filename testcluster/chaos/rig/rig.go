@@ -74,6 +74,8 @@ type Rig struct {
 	// initGate is the gate section of "hactl init", and clientKey the key that it accepts.
 	initGate  map[string]any
 	clientKey string
+	// appGate is nil until StartAppGate.
+	appGate *proc.Process
 }
 
 // Open makes the hosts and starts nothing. With Root it takes about 0.2 s per
@@ -238,6 +240,9 @@ func (r *Rig) Close() error {
 			errs = append(errs, h.disk.thaw())
 		}
 		processes = append(processes, h.processes()...)
+	}
+	if r.appGate != nil {
+		processes = append(processes, r.appGate)
 	}
 	errs = append(errs, Kill(processes))
 	r.logs.Wait()

@@ -51,11 +51,16 @@ func StartClients(ctx context.Context, gates []string, secure *tls.Config) (stop
 // Start streams completions through each gate, without retries. With a key, the gates have the
 // "hactl init" settings, and the clients also send tool calls, requests that are not streamed, and
 // prompts worth warming. await waits for the requests that are running when it is called. stop also
-// ends the clients, and returns all requests that reached a gate.
+// ends the clients, and returns all requests that reached a gate. Without TLS, the gates are beside the
+// clients and never down, so a refused connection is a failed request too.
 func Start(ctx context.Context, gates []string, secure *tls.Config, key string) (await func(), stop func() []record.Stream) {
 	kinds, padding := []string{chat, completion}, ""
 	if key != "" {
 		kinds, padding = append(kinds, toolCall, unstreamed), strings.Repeat(" Take your time.", 160)
+	}
+	scheme := "https://"
+	if secure == nil {
+		scheme = "http://"
 	}
 	var (
 		clients sync.WaitGroup
@@ -76,11 +81,11 @@ func Start(ctx context.Context, gates []string, secure *tls.Config, key string) 
 					question := fmt.Sprintf("Tell me story %d-%d-%d.%s", g, i, n, padding) // each is a conversation of its own
 					done := make(chan struct{})
 					running.Store(done, nil)
-					err := request(ctx, client, &s, key, question, tokens)
+					err := request(ctx, client, &s, scheme, key, question, tokens)
 					s.Return = clock.Boot{}.Now()
 					running.Delete(done)
 					close(done)
-					if op := (*net.OpError)(nil); errors.As(err, &op) && op.Op == "dial" {
+					if op := (*net.OpError)(nil); errors.As(err, &op) && op.Op == "dial" && secure != nil {
 						continue
 					} else if err != nil {
 						s.Error = err.Error()
@@ -108,7 +113,7 @@ func Start(ctx context.Context, gates []string, secure *tls.Config, key string) 
 	}
 }
 
-func request(ctx context.Context, client *http.Client, s *record.Stream, key, question string, tokens int) error {
+func request(ctx context.Context, client *http.Client, s *record.Stream, scheme, key, question string, tokens int) error {
 	path, input, prompt := "/v1/completions", `"prompt":"`+question+`"`, question
 	if s.Kind != completion {
 		list := `[{"role":"user","content":"` + question + `"}]`
@@ -125,7 +130,7 @@ func request(ctx context.Context, client *http.Client, s *record.Stream, key, qu
 		input += greedy
 	}
 	body := fmt.Sprintf(`{"model":%q,%s,"stream":%t,"max_tokens":%d}`, engine.DefaultModel, input, s.Kind != unstreamed, tokens)
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+s.Gate+path, strings.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, scheme+s.Gate+path, strings.NewReader(body))
 	if err != nil {
 		return err
 	}
