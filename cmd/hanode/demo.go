@@ -21,10 +21,10 @@ import (
 
 func newDemoCommand() *cobra.Command {
 	o := demo.Options{Profile: election.Lan.Name}
-	fault := "kill-host-gate"
+	fault := "kill-each-host"
 	cmd := &cobra.Command{
 		Use:   "demo",
-		Short: "Show a stream that survives the loss of its primary: three nodes and three model servers on this machine",
+		Short: "Show a stream that survives the loss of each host: three nodes and three model servers on this machine",
 		Args:  noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o.Profile = input.Keyword(o.Profile)
@@ -55,7 +55,7 @@ func newDemoCommand() *cobra.Command {
 		},
 	}
 	fs := cmd.Flags()
-	fs.StringVar(&fault, "fault", fault, "faults to inject, comma-separated: kill-model, kill-host, kill-host-gate (an ordinary HTTP client streams through a gate), hang-model, kill-leader, switchover; or all")
+	fs.StringVar(&fault, "fault", fault, "faults to inject, comma-separated: kill-model, kill-host, kill-host-gate (an ordinary HTTP client streams through a gate), kill-each-host (all three in turn, with a gate beside the client), hang-model, kill-leader, switchover; or all")
 	fs.BoolVar(&o.JSON, "json", false, "print one JSON object per fault and nothing else")
 	fs.BoolVar(&o.Keep, "keep", false, "leave the cluster running until Ctrl-C")
 	fs.StringVar(&o.Profile, "profile", o.Profile, "timeout profile: fast, lan or wan")

@@ -3,6 +3,7 @@
 package demo
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -38,12 +40,15 @@ type host struct {
 	node, model                      *proc.Process
 }
 
+func (h *host) kill() error { return errors.Join(h.node.Kill(), h.model.Kill()) }
+
 // cluster is three hosts on loopback.
 type cluster struct {
 	options Options
 	dir     string
-	// gated: each node serves its gate on nodeHTTP, in place of its HTTP endpoints.
-	gated    bool
+	// With fault.gated, each node serves its gate on nodeHTTP, in place of its HTTP endpoints.
+	fault    fault
+	join     string
 	timeline *timeline
 	hosts    []*host
 	client   *client.Client
@@ -53,6 +58,14 @@ type cluster struct {
 	// newLeaderAt is when another leader than the killed one was first seen; set
 	// by a call in background.
 	newLeaderAt time.Time
+	// laterFaults is the error of faults that are injected in background.
+	laterFaults error
+	// appGate is the gate beside the client, if there is one.
+	appGate    *proc.Process
+	appGateURL string
+	// streamed counts the tokens through a gate, and resumes their changes of primary.
+	streamed, resumes atomic.Int32
+	streamEnded       atomic.Bool
 }
 
 func (c *cluster) say(format string, args ...any) {
@@ -80,8 +93,9 @@ func (c *cluster) start(ctx context.Context) error {
 	if c.client, err = client.Dial(client.Options{Endpoints: join, AttemptTimeout: 300 * time.Millisecond, Name: "demo"}); err != nil {
 		return err
 	}
+	c.join = strings.Join(join, ",")
 	for _, h := range c.hosts {
-		if err := c.startHost(h, strings.Join(join, ",")); err != nil {
+		if err := c.startHost(h); err != nil {
 			return err
 		}
 	}
@@ -105,10 +119,10 @@ func (c *cluster) ports() ([]int, error) {
 	return ports, nil
 }
 
-func (c *cluster) startHost(h *host, join string) (err error) {
+func (c *cluster) startHost(h *host) (err error) {
 	model := proc.Spec{Name: "model server of " + h.id, Path: c.options.Textserver, Args: []string{
-		"--http", h.http, "--grpc", h.instanceRP, "--hastate", h.grpc + "," + join, "--name", h.id,
-		"--seed", strconv.Itoa(seed), "--token-delay", pace.String(), "--allow-faults",
+		"--http", h.http, "--grpc", h.instanceRP, "--hastate", h.grpc + "," + c.join, "--name", h.id,
+		"--seed", strconv.Itoa(seed), "--token-delay", cmp.Or(c.fault.pace, pace).String(), "--allow-faults",
 	}}
 	if model.Path == "" {
 		model.Path, model.Args = c.options.Hanode, append([]string{"textserver"}, model.Args...)
@@ -118,11 +132,11 @@ func (c *cluster) startHost(h *host, join string) (err error) {
 	}
 	args := []string{
 		"run", "--node-id", h.id, "--data-dir", filepath.Join(c.dir, h.id), "--listen", h.grpc,
-		"--bootstrap-expect", strconv.Itoa(nodes), "--join", join, "--profile", c.options.Profile,
+		"--bootstrap-expect", strconv.Itoa(nodes), "--join", c.join, "--profile", c.options.Profile,
 		"--instance-kind", "grpc", "--instance-target", h.instanceRP, "--instance-address", h.http,
 		"--instance-interval", "100ms",
 	}
-	if c.gated {
+	if c.fault.gated {
 		args = append(args, "--http-listen", "", "--gate-listen", h.nodeHTTP, "--gate-resume", "same")
 	} else {
 		args = append(args, "--http-listen", h.nodeHTTP)
@@ -295,7 +309,7 @@ func (c *cluster) watchLeader(ctx context.Context) {
 
 // phases fills in the milliseconds of the transition that followed the fault,
 // from the cluster's own history; its wall clock is ours, on one machine.
-func (c *cluster) phases(ctx context.Context, r *Result, faulted time.Time) error {
+func (c *cluster) phases(ctx context.Context, r *Result, epoch uint64, faulted time.Time) error {
 	if !faults[r.Fault].moves {
 		c.background.Wait()
 		ms := c.newLeaderAt.Sub(faulted).Milliseconds()
@@ -311,7 +325,7 @@ func (c *cluster) phases(ctx context.Context, r *Result, faulted time.Time) erro
 				return err
 			}
 			for _, t := range reply.GetTransitions() {
-				if t.GetEpoch() == r.EpochAfter && t.GetOutcome() == pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING {
+				if t.GetEpoch() == epoch && t.GetOutcome() == pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING {
 					zero := faulted.UnixMilli()
 					r.GrantedMillis = t.GetGrantedUnixMs() - zero
 					r.DetectedMillis = max(r.GrantedMillis-int64(t.GetGrantMs()), 0) //nolint:gosec // a duration
@@ -338,6 +352,9 @@ func (c *cluster) keep(ctx context.Context) error {
 	}
 	w, hactl := c.options.Out, c.options.Hactl
 	fmt.Fprintf(w, "\nDashboard: %s\n", server.URL())
+	if c.appGateURL != "" {
+		fmt.Fprintf(w, "Base URL for OpenAI clients: %s/v1\n", c.appGateURL)
+	}
 	fmt.Fprintf(w, "\nThe cluster is left running; Ctrl-C stops it. Three things to try:\n")
 	fmt.Fprintf(w, "  export HACTL_ENDPOINTS=%s\n", strings.Join(up, ","))
 	fmt.Fprintf(w, "  %s status\n  %s history\n  %s switchover\n", hactl, hactl, hactl)
@@ -351,6 +368,9 @@ func (c *cluster) stop() error {
 		errs = append(errs, c.client.Close())
 	}
 	c.background.Wait()
+	if c.appGate != nil {
+		errs = append(errs, c.appGate.Kill())
+	}
 	if c.web != nil {
 		c.web.CloseIdleConnections()
 	}

@@ -3,6 +3,7 @@
 package demo
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -56,7 +57,7 @@ type Result struct {
 	Fault string `json:"fault"`
 	// Milliseconds from the fault: until the cluster had decided that the primary
 	// was lost, until the grant, until the new primary served. For kill-leader
-	// until a new leader was there: primaryship does not move.
+	// until a new leader was there: primaryship does not move. For kill-each-host, they are of the first kill.
 	DetectedMillis int64 `json:"detected_ms"`
 	GrantedMillis  int64 `json:"granted_ms"`
 	ServingMillis  int64 `json:"serving_ms"`
@@ -115,7 +116,7 @@ func runOne(ctx context.Context, o Options, fault string, keep bool) (err error)
 	if err != nil {
 		return fmt.Errorf("create a temporary directory: %w", err)
 	}
-	c := &cluster{options: o, dir: dir, gated: faults[fault].gated, timeline: newTimeline()}
+	c := &cluster{options: o, dir: dir, fault: faults[fault], timeline: newTimeline()}
 	defer func() {
 		err = errors.Join(err, c.stop())
 		if err != nil && ctx.Err() == nil {
@@ -170,11 +171,11 @@ func show(ctx context.Context, c *cluster, fault string) (Result, error) {
 	s := newStream(c)
 	var faulted time.Time
 	run := s.run
-	if c.gated {
+	if c.fault.gated {
 		run = s.runThroughGate
 	}
 	err = run(ctx, func(received int) error {
-		if received != faultAt {
+		if received != cmp.Or(c.fault.at, faultAt) {
 			return nil
 		}
 		faulted = time.Now() // on a busy machine the next one serves before we know that a process has ended
@@ -186,6 +187,10 @@ func show(ctx context.Context, c *cluster, fault string) (Result, error) {
 	if err != nil {
 		return r, err
 	}
+	c.streamEnded.Store(true)
+	if c.background.Wait(); c.laterFaults != nil {
+		return r, c.laterFaults
+	}
 	after, err := c.waitServing(ctx, faults[fault].newEpochAfter(r.EpochBefore))
 	if err != nil {
 		return r, err
@@ -195,7 +200,7 @@ func show(ctx context.Context, c *cluster, fault string) (Result, error) {
 	if r.Lost, r.Repeated, err = s.compare(); err != nil {
 		return r, err
 	}
-	if err := c.phases(ctx, &r, faulted); err != nil {
+	if err := c.phases(ctx, &r, cmp.Or(s.firstResume, r.EpochAfter), faulted); err != nil {
 		return r, err
 	}
 	return r, nil
@@ -203,7 +208,7 @@ func show(ctx context.Context, c *cluster, fault string) (Result, error) {
 
 // Faults are the names of what can be broken, in the order of All.
 func Faults() []string {
-	return []string{"kill-model", "kill-host", "kill-host-gate", "hang-model", "kill-leader", "switchover"}
+	return []string{"kill-model", "kill-host", "kill-host-gate", "kill-each-host", "hang-model", "kill-leader", "switchover"}
 }
 
 // ParseFaults turns a flag into names.

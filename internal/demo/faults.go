@@ -4,7 +4,6 @@ package demo
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"time"
@@ -25,6 +24,9 @@ type fault struct {
 	moves bool
 	// gated: the nodes run gates, and the client streams through one.
 	gated bool
+	// at and pace replace faultAt and pace, unless they are 0.
+	at   int
+	pace time.Duration
 }
 
 func (f fault) newEpochAfter(epoch uint64) uint64 {
@@ -40,6 +42,7 @@ var faults = map[string]fault{
 	"kill-model":     {prepare: nothing, inject: killModel, moves: true},
 	"kill-host":      {prepare: nothing, inject: killHost, moves: true},
 	"kill-host-gate": {prepare: nothing, inject: killHost, moves: true, gated: true},
+	"kill-each-host": {prepare: startAppGate, inject: killEachHost, moves: true, gated: true, at: 10, pace: 50 * time.Millisecond},
 	"hang-model":     {prepare: nothing, inject: hangModel, moves: true},
 	"kill-leader":    {prepare: leaderElsewhere, inject: killLeader},
 	"switchover":     {prepare: shortDrain, inject: switchover, moves: true},
@@ -58,7 +61,7 @@ func killHost(ctx context.Context, c *cluster) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return "SIGKILL to node and model server of " + h.id + ", as if the host were lost", errors.Join(h.node.Kill(), h.model.Kill())
+	return "SIGKILL to node and model server of " + h.id + ", as if the host were lost", h.kill()
 }
 
 func hangModel(ctx context.Context, c *cluster) (string, error) {

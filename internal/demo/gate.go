@@ -4,6 +4,7 @@ package demo
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,8 +16,8 @@ import (
 	"github.com/hastate/hastate/examples/textserver/textserver"
 )
 
-// runThroughGate streams the completion as an ordinary HTTP client would: one request to the gate of
-// a standby's host, no hastate headers and no retry. It calls on after each token.
+// runThroughGate streams the completion as an ordinary HTTP client would: one request to its own gate or
+// that of a standby's host, no hastate headers and no retry. It calls on after each token.
 func (s *stream) runThroughGate(ctx context.Context, on func(received int) error) error {
 	primary, err := s.c.primaryHost(ctx)
 	if err != nil {
@@ -26,11 +27,15 @@ func (s *stream) runThroughGate(ctx context.Context, on func(received int) error
 	if entry == primary {
 		entry = s.c.hosts[1]
 	}
-	url := "http://" + entry.nodeHTTP + "/v1/chat/completions"
-	s.c.say("an ordinary HTTP client sends one request to the gate of %s and never retries: POST %s", entry.id, url)
+	gate, url, user := "the gate of "+entry.id, "http://"+entry.nodeHTTP, ""
+	if s.c.appGateURL != "" {
+		gate, url, user = "the gate beside it", s.c.appGateURL, sessionID // the model server replays a user's response without delay
+	}
+	url += "/v1/chat/completions"
+	s.c.say("an ordinary HTTP client sends one request to %s and never retries: POST %s", gate, url)
 	// The seed makes the answer repeatable, which --gate-resume same requires.
-	body := fmt.Sprintf(`{"model":%q,"stream":true,"seed":%d,"max_tokens":%d,"messages":[{"role":"user","content":%q}]}`,
-		textserver.ModelName, seed, tokens, prompt)
+	body := fmt.Sprintf(`{"model":%q,"stream":true,"seed":%d,"max_tokens":%d,"user":%q,"messages":[{"role":"user","content":%q}]}`,
+		textserver.ModelName, seed, tokens, user, prompt)
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, strings.NewReader(body))
 	if err != nil {
 		return err
@@ -43,7 +48,7 @@ func (s *stream) runThroughGate(ctx context.Context, on func(received int) error
 	}
 	defer func() { _ = resp.Body.Close() }()
 	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("the gate of %s responded %s", entry.id, resp.Status)
+		return fmt.Errorf("%s responded %s", gate, resp.Status)
 	}
 	if err := s.readInOrder(resp.Body, on); err != nil {
 		return fmt.Errorf("the stream stopped at token %d of %d: %w", len(s.received), tokens, err)
@@ -56,14 +61,13 @@ func (s *stream) runThroughGate(ctx context.Context, on func(received int) error
 func (s *stream) readInOrder(body io.Reader, on func(int) error) error {
 	lines := bufio.NewScanner(body)
 	lines.Buffer(nil, maxLine)
-	resumed := false
 	for lines.Scan() {
 		data, ok := strings.CutPrefix(lines.Text(), "data: ")
 		if !ok {
 			continue
 		}
 		if data == "[DONE]" {
-			if !resumed {
+			if s.firstResume == 0 {
 				return errors.New("no token came from the next primary")
 			}
 			return nil
@@ -78,8 +82,9 @@ func (s *stream) readInOrder(body io.Reader, on func(int) error) error {
 			return fmt.Errorf("the next token has number %d", token.index)
 		}
 		s.received = append(s.received, token)
-		if !resumed && token.epoch != s.received[0].epoch {
-			resumed = true
+		if s.c.streamed.Add(1) > 1 && token.epoch != s.received[token.index-1].epoch {
+			s.firstResume = cmp.Or(s.firstResume, token.epoch)
+			s.c.resumes.Add(1)
 			s.c.timeline.add(token.at, "the same response continues with token %d: the gate replayed the request and verified the tokens before it", token.index)
 		}
 		if err := on(len(s.received)); err != nil {

@@ -36,6 +36,8 @@ type stream struct {
 	// received are the tokens in order of arrival.
 	received []received
 	faultAt  time.Time
+	// firstResume is the epoch under which a gate first continued the stream.
+	firstResume uint64
 	// updates is the watch of the primary, known what it last said.
 	updates <-chan client.Primary
 	known   client.Primary

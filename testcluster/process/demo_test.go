@@ -65,7 +65,7 @@ func TestDemo(t *testing.T) {
 		t.Run(fault, func(t *testing.T) {
 			s := newScene(t)
 			args := []string{"demo", "--dir", s.dir, "--json"}
-			if fault != "kill-host-gate" { // the default
+			if fault != "kill-each-host" { // the default
 				args = append(args, "--fault", fault)
 			}
 			if fault == "kill-leader" { // the lease must outlast the election, also on a machine that is busy
@@ -88,6 +88,9 @@ func TestDemo(t *testing.T) {
 			}
 			if moves := fault != "kill-leader"; moves != (got.EpochAfter > got.EpochBefore) {
 				t.Errorf("epoch %d, then %d", got.EpochBefore, got.EpochAfter)
+			}
+			if fault == "kill-each-host" && got.EpochAfter < got.EpochBefore+2 {
+				t.Errorf("two primaries were killed, but the epoch went from %d to %d", got.EpochBefore, got.EpochAfter)
 			}
 			for _, field := range []string{"fault", "detected_ms", "granted_ms", "serving_ms", "client_gap_ms", "lost", "repeated", "epoch_before", "epoch_after"} {
 				if !strings.Contains(r.stdout, strconv.Quote(field)) {
