@@ -30,6 +30,9 @@ builds:
     main: ./cmd/hactl
     binary: hactl
     targets: [darwin_amd64_v1, darwin_arm64_v8.0, windows_amd64_v1]
+  - <<: *build
+    id: hanode-desktop # for hanode gate
+    targets: [darwin_amd64_v1, darwin_arm64_v8.0, windows_amd64_v1]
 
 archives:
   - id: hastate
@@ -41,6 +44,7 @@ archives:
       - {src: bin/completions, dst: completions}
       - {src: deploy/packages/hanode.service, dst: systemd/hanode.service}
       - {src: deploy/packages/hanode@.service, dst: systemd/hanode@.service}
+      - {src: deploy/packages/hanode-gate.service, dst: systemd/hanode-gate.service}
       - {src: deploy/packages/hanode-nvidia.service, dst: systemd/hanode-nvidia.service}
       - {src: deploy/packages/gpu.conf, dst: systemd/gpu.conf}
       - {src: deploy/packages/docker.conf, dst: systemd/docker.conf}
@@ -49,7 +53,7 @@ archives:
       - {src: deploy/packages/hanode-podman.service, dst: systemd/hanode-podman.service}
       - {src: deploy/packages/hanode.yaml, dst: hanode.yaml}
   - id: hactl
-    ids: [hactl-desktop]
+    ids: [hactl-desktop, hanode-desktop]
     name_template: "hactl_{{ .Version }}_{{ .Os }}_{{ .Arch }}"
     format_overrides: [{goos: windows, formats: [zip]}]
     files: [LICENSE, {src: bin/THIRD_PARTY_NOTICES, strip_parent: true}]
@@ -65,6 +69,7 @@ nfpms:
     contents:
       - {src: deploy/packages/hanode.service, dst: /usr/lib/systemd/system/hanode.service}
       - {src: deploy/packages/hanode@.service, dst: /usr/lib/systemd/system/hanode@.service}
+      - {src: deploy/packages/hanode-gate.service, dst: /usr/lib/systemd/system/hanode-gate.service}
       - {src: deploy/packages/hanode-nvidia.service, dst: /usr/lib/systemd/system/hanode-nvidia.service}
       - {src: deploy/packages/gpu.conf, dst: /usr/share/hastate/gpu.conf}
       - {src: deploy/packages/docker.conf, dst: /usr/share/hastate/docker.conf}

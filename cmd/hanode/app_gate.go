@@ -18,6 +18,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/coreos/go-systemd/v22/daemon"
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/credentials/insecure"
 
@@ -186,5 +187,8 @@ func (o *appGateOptions) run(ctx context.Context, stderr io.Writer) error {
 		return fmt.Errorf("%w: choose another address with --listen", err)
 	}
 	cfg.Logger.Info("the gate is listening", "url", "http://"+l.Addr().String())
+	if _, err := daemon.SdNotify(true, daemon.SdNotifyReady); err != nil {
+		cfg.Logger.Warn("cannot notify systemd; it will stop this gate at its start timeout", "error", err)
+	}
 	return appgate.Run(ctx, cfg, l)
 }

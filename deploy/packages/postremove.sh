@@ -16,6 +16,7 @@ if [ "$1" = purge ]; then
   kept() { [ ! -e "$1" ] || echo "hastate: kept $1 ($2)"; }
   for path in /etc/hanode/* "$units"/hanode.service.d/* "$units"/hanode@*.service.d/*; do kept "$path" "added or changed on this host; it may have secrets"; done
   ! grep -qs hanode $keepalived || kept $keepalived "changed on this host; remove its hastate parts"
+  kept /etc/hanode-gate "the bundle of hanode gate; it has a private key"
   kept /var/lib/hanode "the cluster's state"
   kept /var/lib/hanode-servers "copies of that state"
   kept /var/backups/hanode "files that were edited on this host, and then replaced; they may have secrets"
