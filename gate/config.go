@@ -19,6 +19,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/cluster/vip"
 	"github.com/hastate/hastate/internal/primary/traffic"
 )
 
@@ -258,6 +259,8 @@ type Config struct {
 	ClusterID func() string
 	// Traffic receives the outcomes of requests. Package node sets it; it may be nil.
 	Traffic *traffic.Meter
+	// VirtualAddress follows the connections to an address that keepalived moves. Package node sets it; it may be nil.
+	VirtualAddress *vip.Address
 	// Revoked reports whether the certificate of an application gate is revoked. It must not block, and may be nil.
 	Revoked func(certificateID string) bool
 	// app is set in the gates of an AppGate.

@@ -155,7 +155,7 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	clients := newLimited(l, cmp.Or(g.cfg.connections, maxConnections()))
-	l = clients
+	l, clients.address = clients, g.cfg.VirtualAddress
 	g.mu.Lock()
 	g.clients = clients
 	g.mu.Unlock()
@@ -165,6 +165,7 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 		_ = g.server.Close()
 	})
 	wait.Go(func() { newWatcher(g).run(ctx) })
+	wait.Go(func() { g.cfg.VirtualAddress.Run(ctx, g.sendClients) })
 	wait.Go(func() { g.reloadKeys(ctx) })
 	for _, b := range g.local {
 		wait.Go(func() { g.watchCapacity(ctx, b) })
@@ -208,7 +209,9 @@ func (g *Gate) checkConnections(now time.Time, clients *limited) {
 }
 
 // last reports whether an answer is the last one on its connection, so that another client gets that. Other gates keep theirs.
-func (g *Gate) last(x *exchange) bool { return g.ending.Load() || g.full.Load() && !x.peer }
+func (g *Gate) last(x *exchange) bool {
+	return g.ending.Load() || !x.peer && (g.full.Load() || g.cfg.VirtualAddress.Releasing())
+}
 
 // awaitNone waits until count returns 0, or ctx ends.
 func awaitNone(ctx context.Context, count func() int64) error {
@@ -229,13 +232,23 @@ func (g *Gate) Shutdown(ctx context.Context) error {
 		if err := clients.Close(); err != nil {
 			g.log.Warn("failed to close the gate's listener", "error", err)
 		}
-		soon, cancel := context.WithTimeout(ctx, cmp.Or(g.cfg.lastCall, lastCall))
-		defer cancel()
-		_ = awaitNone(soon, func() int64 { return int64(len(clients.slots)) }) // the rest is closed below
+		g.awaitLastCall(ctx, clients)
 	}
 	// net/http does not wait for connections that were taken over, such as WebSockets.
 	if err := errors.Join(g.server.Shutdown(ctx), awaitNone(ctx, g.requests.Load)); err != nil {
 		return fmt.Errorf("wait for the gate's requests to finish: %w", err)
 	}
 	return nil
+}
+
+// awaitLastCall waits until the clients have closed their connections, or the last call is over. In a reload, that counts from the
+// end of the last request: a response that began earlier has promised its client that the connection stays open.
+func (g *Gate) awaitLastCall(ctx context.Context, clients *limited) {
+	since := time.Now()
+	_ = retry.Poll(ctx, 5*time.Millisecond, func() bool {
+		if g.retiring.Load() && g.requests.Load() > 0 {
+			since = time.Now()
+		}
+		return len(clients.slots) == 0 || time.Since(since) >= cmp.Or(g.cfg.lastCall, lastCall)
+	})
 }

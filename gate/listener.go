@@ -11,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/hastate/hastate/internal/cluster/vip"
 )
 
 // warnEvery is the time between two warnings of the same.
@@ -27,6 +29,8 @@ type limited struct {
 	close     context.CancelFunc
 	// warned is when somebody last said that it is crowded. It belongs to Gate.tick.
 	warned time.Time
+	// address may be nil.
+	address *vip.Address
 
 	// mu guards open.
 	mu   sync.Mutex
@@ -84,7 +88,9 @@ func (l *limited) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	a := &admitted{Conn: conn, listening: l.listening}
+	untrack := l.address.Track(conn)
 	a.leave = sync.OnceFunc(func() {
+		untrack()
 		l.mu.Lock()
 		delete(l.open, a)
 		l.mu.Unlock()

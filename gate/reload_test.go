@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -193,4 +194,21 @@ func TestRoutingTable_SurvivesJSON(t *testing.T) {
 	if want := []any{peer, "n1" + successorSuffix, []string{"n2"}, []string{"n2"}, "v1", true}; !reflect.DeepEqual(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
+}
+
+// A response that began before a reload has told its client to keep the connection, however late it ends.
+func TestReload_KeepsTheConnectionOfALongResponse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, clients := &Gate{cfg: Config{lastCall: reloadLastCall}}, newLimited(newIdleListener(), 1)
+		defer clients.Close()
+		clients.slots <- struct{}{}
+		g.retiring.Store(true)
+		g.requests.Add(1)
+		time.AfterFunc(time.Minute, func() { g.requests.Add(-1) })
+		began := time.Now()
+		g.awaitLastCall(t.Context(), clients)
+		if got, want := time.Since(began).Round(time.Second), time.Minute+reloadLastCall; got != want {
+			t.Errorf("connections are closed after %v, want %v", got, want)
+		}
+	})
 }

@@ -24,7 +24,7 @@ import (
 //  4. done releases its resources and records the result.
 func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	visitor := guestOf(&g.cfg, g.pass, r)
-	if g.serveGuest(w, r, visitor) || g.serveWarming(w, r) || g.serveDrain(w, r) || g.serveReport(w, r) || g.crashes.serve(r) {
+	if g.serveGuest(w, r, visitor) || g.serveWarming(w, r) || g.serveDrain(w, r) || g.serveReport(w, r) || g.serveClients(w, r) || g.crashes.serve(r) {
 		return
 	}
 	client, complete := r.Context(), false
@@ -34,7 +34,9 @@ func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		g.crashes.settle(client, x, complete, broken)
 		g.done(x, r, reply, broken)
 	}()
-	if f := (&screening{Gate: g, x: x, r: r, w: reply}).screen(); f != nil {
+	s := &screening{Gate: g, x: x, r: r, w: reply, leaveAddress: func() {}}
+	defer func() { s.leaveAddress() }()
+	if f := s.screen(); f != nil {
 		g.fail(reply, r, f)
 	} else {
 		g.relay(x, r, reply)
@@ -73,11 +75,13 @@ type screening struct {
 	// unreadable is why the gate cannot tell what the body means, or nil. Such a request is refused if its
 	// route or owner depends on that. Otherwise it goes to the primary as it is, and only once.
 	unreadable *failure
+	// leaveAddress tells the virtual address that the request has ended.
+	leaveAddress func()
 }
 
 func (s *screening) screen() *failure {
 	for _, check := range [...]func(*screening) *failure{
-		(*screening).refuse, (*screening).authenticate, (*screening).selectRoute, (*screening).admit,
+		(*screening).refuse, (*screening).authenticate, (*screening).checkAddress, (*screening).selectRoute, (*screening).admit,
 		(*screening).renameModel, (*screening).checkOwner, (*screening).inspect, (*screening).checkTarget, (*screening).checkCrashes,
 		(*screening).askForUsage,
 	} {

@@ -121,7 +121,7 @@ func (w *watcher) checkPrimary(server attempts.Server, running []*liveAttempt, n
 	if p.Silent && p.Node == server.Node && g.primaryUnresponsive(p.Node) {
 		w.raiseIfWaited(running, now, 0, event{Event: attempts.Overdue, alternative: w.hasFallback()})
 	}
-	if g.retiring.Load() { // a draining primary's request to move streams reaches only this gate's successor
+	if g.retiring.Load() || g.ending.Load() { // without its port, this gate gets no draining primary's request to move streams
 		g.gates.Poll(server.Node, server.Group, moveGrace, moveGrace)
 		if g.gates.Report(server.Node, server.Group).Draining {
 			g.attempts.raise(server, g.drainEvent(server.Group, drainMove))

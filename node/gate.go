@@ -35,6 +35,9 @@ type GateConfig struct {
 	Advertise string
 	// Certificate is what Settings.TLS serves, if that can change; nil: it cannot.
 	Certificate *Certificate
+	// StopTimeout is how long requests through the gate may run after the node is told to stop. They always
+	// get as long as the handover may take: the longest drain timeout of any group, plus 5 s.
+	StopTimeout time.Duration
 	gate.Settings
 }
 
@@ -43,6 +46,9 @@ func (c GateConfig) validate(allowPlaintext bool) []error {
 		return nil
 	}
 	errs := []error{checkAddress("gate listen", c.Listen, true)}
+	if c.StopTimeout < 0 {
+		errs = append(errs, fmt.Errorf("gate stop timeout %v must not be negative", c.StopTimeout))
+	}
 	if c.Advertise != "" {
 		errs = append(errs, checkAddress("gate advertise", c.Advertise, false))
 	}
@@ -66,6 +72,8 @@ func (n *Node) openGate() error {
 	cfg.Inference, cfg.Model = groupsSeen{n}.inference, groupsSeen{n}.model
 	cfg.Members, cfg.Kind = groupsSeen{n}.members, groupsSeen{n}.kind
 	cfg.Traffic, cfg.ClusterID, cfg.Revoked = &n.traffic, n.dir.Identity.ClusterID, n.machine.CertificateRevoked
+	n.virtualAddress = n.newVirtualAddress()
+	cfg.VirtualAddress = n.virtualAddress
 	// Waiting for a restore is not a loss of quorum: the local instance may have the wrong model.
 	cfg.Quorum = func() bool { _, leader := n.Leader(); return leader != "" || n.discovery.CheckRestored() != nil }
 	for _, in := range n.cfg.Instances {

@@ -29,6 +29,7 @@ var errNobodyLeft = errors.New("no node is available for a handover")
 // leave hands over what this node has: first primaryship, while it can still
 // drain and the cluster is whole, then leadership.
 func (n *Node) leave(cause error) {
+	began := time.Now()
 	limited, cancel := context.WithTimeout(context.Background(), n.leaveTimeout())
 	defer cancel()
 	ctx, end := context.WithCancelCause(limited)
@@ -67,15 +68,33 @@ func (n *Node) leave(cause error) {
 	if n.gate != nil && reloading {
 		n.detachGate(ctx)
 		n.reportLastRequests()
-	} else if n.gate != nil {
-		if err := n.gate.Shutdown(ctx); err != nil {
-			n.log.Warn("aborting in-flight requests through this node's gate", "error", err)
-		}
-		n.reportLastRequests()
 	}
 	if ctx.Err() == nil {
 		n.log.Info("handover finished")
 	}
+	end(nil)
+	if n.gate != nil && !reloading {
+		timeout := n.leaveTimeout()
+		if !errors.Is(cause, ErrServerEnded) { // otherwise the server's restart waits for this process
+			timeout = max(timeout, n.cfg.Gate.StopTimeout)
+		}
+		n.drainGate(began.Add(timeout))
+	}
+}
+
+// drainGate gives up the virtual address and the gate's port, and lets running requests finish on other nodes' servers.
+func (n *Node) drainGate(deadline time.Time) {
+	n.virtualAddress.Release(context.Background(), time.Until(deadline))
+	ctx, cancel := context.WithDeadline(context.Background(), deadline)
+	defer cancel()
+	notice := time.AfterFunc(time.Second, func() {
+		n.log.Info("stopping: waiting for the requests through this node's gate; a second signal cuts them", "timeout", time.Until(deadline).Round(time.Second))
+	})
+	defer notice.Stop()
+	if err := n.gate.Shutdown(ctx); err != nil {
+		n.log.Warn("aborting in-flight requests through this node's gate", "error", err)
+	}
+	n.reportLastRequests()
 }
 
 // awaitHopeless waits until a hand-over would gain nothing any more, and returns false if ctx ends before: no instance counts on
@@ -130,7 +149,7 @@ func drainOf(g *pb.Group) time.Duration {
 	return min(time.Duration(cmp.Or(g.GetPolicy().GetDrainMs(), hastate.DefaultDrainMillis))*time.Millisecond, maxStopDrain)
 }
 
-// leaveTimeout bounds an orderly stop. All groups count: the gate of this node may have requests of each, whoever is their primary.
+// leaveTimeout bounds the handover. All groups count: the gate of this node may have requests of each, whoever is their primary.
 func (n *Node) leaveTimeout() time.Duration {
 	longest := drainOf(nil)
 	for _, g := range n.machine.Groups() {

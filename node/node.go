@@ -29,6 +29,7 @@ import (
 	"github.com/hastate/hastate/internal/cluster/discovery"
 	"github.com/hastate/hastate/internal/cluster/member"
 	"github.com/hastate/hastate/internal/cluster/recovery"
+	"github.com/hastate/hastate/internal/cluster/vip"
 	"github.com/hastate/hastate/internal/consensus/propose"
 	"github.com/hastate/hastate/internal/consensus/raftnode"
 	"github.com/hastate/hastate/internal/consensus/readindex"
@@ -99,6 +100,9 @@ type Node struct {
 	impairment *impairment.Monitor
 	// reportLastRequests is nil without a gate.
 	reportLastRequests func()
+
+	// virtualAddress is nil without a gate.
+	virtualAddress *vip.Address
 
 	gateReloader *gate.Reloader
 	stopGate     func() error

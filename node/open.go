@@ -139,7 +139,7 @@ func (n *Node) openProbes() error {
 		HealthyPeer: n.healthyPeer, Servers: map[string]instance.Config{},
 	}
 	if n.gate != nil {
-		cfg.Collectors, cfg.Gate = n.gate.Collectors(), n.gate.Check
+		cfg.Collectors, cfg.Gate, cfg.VirtualAddress = n.gate.Collectors(), n.gate.Check, n.virtualAddress
 	}
 	for _, in := range n.cfg.Instances {
 		cfg.Servers[in.Group] = in.Attach

@@ -25,6 +25,7 @@ type gateOptions struct {
 	TLS               gateTLSOptions   `yaml:"tls"`
 	Group             string           `yaml:"group"`
 	AccessLog         bool             `yaml:"access_log"`
+	StopTimeout       time.Duration    `yaml:"stop_timeout"`
 	Resume            string           `yaml:"resume"`
 	Warm              bool             `yaml:"warm"`
 	StoreResponses    bool             `yaml:"store_responses"`
@@ -105,7 +106,10 @@ type routeOptions struct {
 func defaultGateOptions() gateOptions {
 	limits := gateLimitOptions(gate.DefaultLimits)
 	limits.Requests, limits.KeptBytes = 0, 0 // they follow the memory limit
-	return gateOptions{Limits: limits, Routes: []routeOptions{}, TrustedProxies: []string{}, Fallback: []string{}, AllowPaths: []string{}, DenyPaths: []string{}}
+	return gateOptions{
+		Limits: limits, Routes: []routeOptions{}, TrustedProxies: []string{}, Fallback: []string{}, AllowPaths: []string{}, DenyPaths: []string{},
+		StopTimeout: 150 * time.Second, // the systemd units allow 180 s
+	}
 }
 
 func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
@@ -114,6 +118,7 @@ func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
 	fs.StringVar(&o.TLS.Cert, "gate-tls-cert", o.TLS.Cert, "TLS certificate that the gate presents to clients, PEM")
 	fs.StringVar(&o.TLS.Key, "gate-tls-key", o.TLS.Key, "private key of that certificate, PEM, unencrypted")
 	fs.StringVar(&o.Group, "gate-group", o.Group, "group for requests that name none and match no route (default: the group of this node's only instance, otherwise default)")
+	fs.DurationVar(&o.StopTimeout, "gate-stop-timeout", o.StopTimeout, "how long requests through the gate may run after SIGINT or SIGTERM")
 	fs.BoolVar(&o.AccessLog, "gate-access-log", o.AccessLog, "log each request through the gate")
 	fs.StringVar(&o.Resume, "gate-resume", o.Resume, "how running inference requests survive a failover: auto (retry or continue), always (also buffer tool calls and other output that cannot be continued), off, same (only replay) or any (trust unverified servers); default: auto for model server presets, otherwise off")
 	fs.StringVar(&o.Balance, "gate-balance", o.Balance, "serve stateless inference on all ready servers: spread (each conversation stays on one) or spill (fill them by --priority); gives up one server at a time (default route)")
@@ -148,6 +153,7 @@ func (o gateOptions) unused() bool {
 // config turns what people wrote into what the node takes.
 func (o gateOptions) config() (node.GateConfig, error) {
 	c := node.GateConfig{Listen: o.Listen, Advertise: o.Advertise}
+	c.StopTimeout = o.StopTimeout
 	c.Group, c.AccessLog, c.Limits = o.Group, o.AccessLog, gate.Limits(o.Limits)
 	c.Resume, c.RewriteHost = resume.Mode(o.Resume), o.RewriteHost
 	c.StoreResponses, c.Responses = o.StoreResponses, gate.ResponseLimits{TTL: o.ResponsesTTL, Quota: o.ResponsesQuota}

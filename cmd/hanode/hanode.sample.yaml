@@ -39,6 +39,9 @@ gate:
   group: ""
   # Log each request.
   access_log: false
+  # How long requests through the gate may run after SIGINT or SIGTERM. Keep it
+  # 30s below the time after which systemd or the container runtime kills the node.
+  stop_timeout: 2m30s
   # How running inference requests survive a failover: auto (retry or continue), always (also buffer
   # output that cannot be continued, such as tool calls), off, same (only replay) or any (trust
   # unverified servers). Empty: auto for model server presets, otherwise off. A route may set its own.

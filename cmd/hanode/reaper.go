@@ -43,7 +43,11 @@ func superviseAsInit(argv []string) (code int, err error) {
 }
 
 // supervisor stands in for a child process: as PID 1, or after a reload.
-type supervisor struct{ signals, exits chan os.Signal }
+type supervisor struct {
+	signals, exits chan os.Signal
+	// stopped is when the last SIGINT or SIGTERM arrived.
+	stopped time.Time
+}
 
 func newSupervisor() *supervisor {
 	p := &supervisor{signals: make(chan os.Signal, len(forwarded)), exits: make(chan os.Signal, 1)}
@@ -66,13 +70,16 @@ func (p *supervisor) wait(current func() int) (code int, err error) {
 		}
 		select {
 		case s := <-p.signals:
+			if s == syscall.SIGTERM || s == syscall.SIGINT {
+				p.stopped = time.Now()
+			}
 			_ = syscall.Kill(current(), s.(syscall.Signal)) // the PID is valid until reap returns it
 		case <-p.exits:
 		}
 	}
 }
 
-// stopDrain is how long a stop waits for requests that began before a reload.
+// stopDrain is the least time that a stop waits for requests that began before a reload.
 const stopDrain = 10 * time.Second
 
 // exitError is the exit code of a child that has reported its own failure.
@@ -81,13 +88,13 @@ type exitError int
 func (e exitError) Error() string { return fmt.Sprintf("exit code %d", int(e)) }
 
 // superviseReloaded is wait for a process whose own gate, and whose other children, may still drain.
-func (p *supervisor) superviseReloaded(current func() int, drained func() bool) error {
+func (p *supervisor) superviseReloaded(current func() int, drained func() bool, stopTimeout time.Duration) error {
 	if code, err := p.wait(current); err != nil {
 		return err
 	} else if code != exitOK {
 		return exitError(code)
 	}
-	retry.PollFor(context.Background(), stopDrain, 10*time.Millisecond, func() bool {
+	retry.PollFor(context.Background(), max(stopDrain, time.Until(p.stopped.Add(stopTimeout))), 10*time.Millisecond, func() bool {
 		_, err := syscall.Wait4(-1, nil, syscall.WNOHANG, nil)
 		return errors.Is(err, syscall.ECHILD) && drained()
 	})

@@ -290,7 +290,7 @@ func (r *reloader) replace(ctx context.Context, n *node.Node) error {
 	}
 	var drained atomic.Bool
 	go func() { drain(retireTimeout); drained.Store(true); debug.FreeOSMemory() }()
-	return parent.superviseReloaded(r.Current, drained.Load)
+	return parent.superviseReloaded(r.Current, drained.Load, r.options.Gate.StopTimeout)
 }
 
 // routes returns those of the current process, or nil.

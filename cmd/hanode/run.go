@@ -36,8 +36,8 @@ func newRunCommand() *cobra.Command {
 		Use:   "run [flags] [-- COMMAND [ARGS]]",
 		Short: "Run a node",
 		Long: `Run a node until SIGINT, SIGTERM or SIGHUP. It then hands over the primary role and
-Raft leadership, and exits. A second signal exits immediately. The node remains
-a cluster member until 'hactl member remove'.
+Raft leadership, lets its gate's requests finish, and exits. A second signal exits
+immediately. The node remains a cluster member until 'hactl member remove'.
 
 A node with an empty data directory joins the cluster that it finds through --join
 as a replica, and becomes a voter when it has caught up, unless --replica is given.

@@ -30,7 +30,8 @@ func TestUnits_ReloadAndOutlastTheLongestStop(t *testing.T) {
 			return value
 		}
 		const handoverAndKill = 10 * time.Second
-		longest := hastate.MaxStopDrainMillis*time.Millisecond + seconds("--child-stop-timeout ", child.DefaultStopTimeout) + handoverAndKill + stopDrain
+		drain := max(hastate.MaxStopDrainMillis*time.Millisecond+stopDrain, defaultOptions().Gate.StopTimeout)
+		longest := drain + seconds("--child-stop-timeout ", child.DefaultStopTimeout) + handoverAndKill
 		if got := seconds("TimeoutStopSec=", 0); got <= longest {
 			t.Errorf("%s allows %v, but a stop may take %v", path, got, longest)
 		}
@@ -46,7 +47,7 @@ func TestUnits_TemplateHasTheSameSettings(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return regexp.MustCompile(`(?m)^(#|Description=).*\n|(-servers)?/%i| hanode\.service$`).ReplaceAllString(string(unit), "")
+		return regexp.MustCompile(`(?m)^(#|Description=|After=keepalived|\w+=CAP_NET_RAW$).*\n|(-servers)?/%i| hanode\.service$`).ReplaceAllString(string(unit), "")
 	}
 	if plain, template := settings("hanode.service"), settings("hanode@.service"); plain != template {
 		t.Errorf("hanode.service has\n%s\nbut hanode@.service has\n%s", plain, template)

@@ -32,7 +32,7 @@ x-node: &node
     interval: 5s
     start_period: 30s
   restart: unless-stopped
-  stop_grace_period: 90s
+  stop_grace_period: 180s
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

@@ -20,7 +20,7 @@ services:
     init: true
     restart: always
     # hanode hands over first, and then ends the server.
-    stop_grace_period: 90s
+    stop_grace_period: 180s
     env_file: .env
     # The image's own check requests port 8080 without TLS, which is the gate here and not the server.
     healthcheck:

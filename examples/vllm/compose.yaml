@@ -21,7 +21,7 @@ services:
     init: true
     restart: always
     # hanode hands over first, and then ends the server.
-    stop_grace_period: 120s
+    stop_grace_period: 210s
     env_file: .env
     # So that a host whose cores are all busy does not lose its lease.
     cap_add: [SYS_NICE]

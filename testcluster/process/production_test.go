@@ -113,12 +113,24 @@ func (s *site) loseTheWitness(request string) {
 	s.on(witnessHost, "systemctl stop hanode")
 	measure("without the witness's node, the address served", operatorHost, request, "200")
 	s.on(witnessHost, "systemctl start hanode")
+	s.returnAddress()
 	measure("the address returned", witnessHost, "ip address", "10.0.0.100")
 	const blockPeers = " to 10.0.0.0/29 ipproto 6 prohibit" // TCP, but not VRRP
 	s.on(witnessHost, "ip rule add"+blockPeers)
 	measure("with the witness cut off from the other nodes, the address served", operatorHost, request, "200")
 	s.on(witnessHost, "ip rule delete"+blockPeers)
+	s.returnAddress()
 	s.await(witnessHost, "ip address", "10.0.0.100")
 	s.powerOff(witnessHost)
 	measure("without the witness's host, the address served", operatorHost, request, "200")
+}
+
+// returnAddress takes the address from its holder, which would keep it for minutes after its last client.
+func (s *site) returnAddress() {
+	s.awaitHealthy()
+	for _, host := range s.hosts {
+		if host != witnessHost && strings.Contains(s.try(host, "ip address").stdout, "10.0.0.100") {
+			s.on(host, "systemctl restart keepalived")
+		}
+	}
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/cluster/vip"
 	"github.com/hastate/hastate/internal/consensus/raftnode"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/security/tlscert"
@@ -33,6 +34,8 @@ type Config struct {
 	Holders map[string]*holder.Holder
 	// Gate returns why the gate cannot serve a group. It is nil on a node without a gate.
 	Gate func(ctx context.Context, group string) error
+	// VirtualAddress is nil on a node without a gate.
+	VirtualAddress *vip.Address
 	// Ready and Leader are the methods of node.Node.
 	Ready  func() (bool, string)
 	Leader func() (address, id string)
@@ -90,6 +93,7 @@ func (s *Server) handler() http.Handler {
 	mux.HandleFunc("GET /livez", s.probeLive)
 	mux.HandleFunc("GET /readyz", s.probeReady)
 	mux.HandleFunc("GET /gate", s.probeGate)
+	mux.HandleFunc("GET /address-in-use", s.probeAddressInUse)
 	mux.HandleFunc("GET /primary", func(w http.ResponseWriter, r *http.Request) { s.probeRole(w, r, true) })
 	mux.HandleFunc("GET /standby", func(w http.ResponseWriter, r *http.Request) { s.probeRole(w, r, false) })
 	mux.Handle("GET /metrics", promhttp.HandlerFor(s.Registry, promhttp.HandlerOpts{MaxRequestsInFlight: MaxConnections}))
@@ -108,9 +112,14 @@ const MaxConnections = 128
 
 // probeLive answers whether the process is of use at all: restarting it would
 // help if it is not. A restart does not fix a disk, so storage trouble does not count.
-func (s *Server) probeLive(w http.ResponseWriter, _ *http.Request) {
+func (s *Server) probeLive(w http.ResponseWriter, r *http.Request) {
 	p := s.newProbe()
 	p.OK, p.Reason = true, "running"
+	if r.URL.Query().Has("address") {
+		if err := s.checkAddress(r); err != nil {
+			p.OK, p.Reason = false, err.Error()
+		}
+	}
 	writeProbe(w, p)
 }
 

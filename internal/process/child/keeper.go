@@ -177,6 +177,8 @@ func (k *keeper) start(mark, nice, path string, argv []string) (int, error) {
 		_ = unix.Setpriority(unix.PRIO_PROCESS, 0, normal) // a server at a wrong priority is better than none
 		// Linux' own value: threads of a node may have another one, and pass it on.
 		_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr((50 * time.Microsecond).Nanoseconds()), 0, 0, 0)
+		// Raw sockets are for the node's virtual address. This fails only where there are no ambient capabilities.
+		_ = unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_LOWER, unix.CAP_NET_RAW, 0, 0)
 		pid, err := syscall.ForkExec(path, argv, attr)
 		k.group = pid
 		started <- err

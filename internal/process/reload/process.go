@@ -121,7 +121,9 @@ func (p *Process) Listen(name, network, address string) (l net.Listener, err err
 		p.kept[name] = file
 		return net.FileListener(file)
 	}
-	if l, err = net.Listen(network, address); err != nil {
+	var config net.ListenConfig
+	config.SetMultipathTCP(false) // such sockets take no filter, which a stopping gate needs
+	if l, err = config.Listen(context.Background(), network, address); err != nil {
 		return nil, err
 	}
 	if err := p.Keep(name, l.(syscall.Conn)); err != nil {
