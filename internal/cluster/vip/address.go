@@ -26,9 +26,10 @@ const idleTime = 5 * time.Minute
 
 // Address is the state of one gate's virtual address. It does nothing until Set.
 type Address struct {
-	log  *slog.Logger
-	host host
-	port uint16
+	log     *slog.Logger
+	host    host
+	port    uint16
+	created time.Time
 	// peers returns the nodes that could take the address.
 	peers func() []string
 	// ip is nil until known is closed.
@@ -86,7 +87,7 @@ func IsLocal(ip netip.Addr) bool {
 // New takes the gate's listener, and a function that returns the other nodes whose gates have the same port.
 func New(l net.Listener, peers func() []string, log *slog.Logger) *Address {
 	return &Address{
-		log: log, host: kernel{l}, port: endpoint(l.Addr()).Port(), peers: peers, known: make(chan struct{}), arrived: make(chan struct{}),
+		log: log, created: time.Now(), host: kernel{l}, port: endpoint(l.Addr()).Port(), peers: peers, known: make(chan struct{}), arrived: make(chan struct{}),
 		conns: map[*connection]struct{}{}, reports: map[string]*report{}, stop: stopState{released: make(chan struct{})},
 	}
 }
@@ -101,10 +102,10 @@ func (a *Address) Set(ip netip.Addr) {
 	if ip = ip.Unmap(); a.ip.Swap(&ip) != nil {
 		return
 	}
-	if a.host.holds(ip) { // after a reload: the previous process knew when it was last used
+	if a.host.holds(ip) { // after a reload: the previous process may have clients, and has not reported them yet
 		a.held.Store(true)
 		a.mu.Lock()
-		a.used = time.Now()
+		a.used, a.inherited = time.Now(), time.Now()
 		a.mu.Unlock()
 	}
 	close(a.known)
@@ -113,6 +114,11 @@ func (a *Address) Set(ip netip.Addr) {
 func (a *Address) is(ip netip.Addr) bool {
 	own := a.ip.Load()
 	return own != nil && *own == ip
+}
+
+// mayBe is like is, but true until keepalived's first check is due. After a reload, clients arrive before that.
+func (a *Address) mayBe(ip netip.Addr) bool {
+	return a.is(ip) || a.ip.Load() == nil && time.Since(a.created) < 3*interval
 }
 
 // Track records a connection that the gate has accepted, until closed is called. a may be nil.

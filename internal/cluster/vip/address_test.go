@@ -182,6 +182,21 @@ func TestRelease(t *testing.T) {
 	}
 }
 
+func TestRelease_WaitsForARequestFromBeforeTheFirstCheck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := &fakeHost{}
+		h.Address = New(h, nil, slog.New(slog.DiscardHandler))
+		h.host = h
+		h.has.Store(true)
+		done, _ := h.Admit(t.Context(), client{}, false)
+		running := time.AfterFunc(30*time.Second, done)
+		h.Set(virtual.Addr())
+		if h.Release(t.Context(), 150*time.Second); running.Stop() {
+			t.Error("the address was released during the request")
+		}
+	})
+}
+
 func TestReceive_RefusesBadInput(t *testing.T) {
 	a := New(&fakeHost{}, nil, nil)
 	if a.Receive(strings.NewReader(`{"Clients": ["host"]}`), false) == nil {

@@ -50,7 +50,7 @@ type stopState struct {
 // and returns false: the client's retry will reach the next holder. New requests never wait for an endless
 // one, such as a WebSocket. a may be nil.
 func (a *Address) Admit(ctx context.Context, conn net.Conn, endless bool) (done func(), ok bool) {
-	if a == nil || !a.is(endpoint(conn.LocalAddr()).Addr()) {
+	if a == nil || !a.mayBe(endpoint(conn.LocalAddr()).Addr()) {
 		return func() {}, true
 	}
 	a.mu.Lock()
