@@ -26,8 +26,15 @@ func TestProduction_Address(t *testing.T) {
 	s.expect(1, "grep CapEff /proc/$("+serverPID+")/status", 0, "0000000000800000") // CAP_SYS_NICE alone
 	s.on(op, "sudo install -D -o hanode -m 600 -t /etc/hanode-gate prod/app-gate/*; sudo systemctl enable --now hanode-gate")
 
-	// The stream began before a reload, and the next request follows it at once.
-	ended := s.startStreams("reboot", virtual, 25, 1)
+	// The next request follows at once, while the address moves.
+	ended := s.startStreams("restart", virtual, 5, 1)
+	s.on(witnessHost, "systemctl restart hanode")
+	s.expectWhole(<-ended, 2)
+	s.returnAddress()
+	s.await(witnessHost, "ip address", "10.0.0.100")
+
+	// The same for a stream that began before a reload.
+	ended = s.startStreams("reboot", virtual, 25, 1)
 	s.on(witnessHost, "systemctl reload hanode")
 	s.reboot(witnessHost)
 	s.expectWhole(<-ended, 2)

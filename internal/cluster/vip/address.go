@@ -65,15 +65,17 @@ type host interface {
 	holds(ip netip.Addr) bool
 	// reset ends the clients' connections to server, except those that this host has.
 	reset(server netip.AddrPort, clients []netip.AddrPort) error
-	// deferConnections makes the listener ignore new connections to ip, or accept them again.
+	// deferConnections makes the listener ignore new connections, or accept them again.
 	// Clients repeat their SYN, and so reach whichever host holds the address then.
-	deferConnections(ip netip.Addr, on bool) error
+	deferConnections(on bool) error
 }
 
 // kernel implements host.
 type kernel struct{ listener net.Listener }
 
 func (kernel) holds(ip netip.Addr) bool { return IsLocal(ip) }
+
+func (k kernel) deferConnections(on bool) error { return ignorePackets(k.listener, on) }
 
 // IsLocal reports whether an interface of this host has the address.
 func IsLocal(ip netip.Addr) bool {
@@ -129,6 +131,9 @@ func (a *Address) Track(conn net.Conn) (closed func()) {
 	c := &connection{local: endpoint(conn.LocalAddr()).Addr(), client: endpoint(conn.RemoteAddr()), opened: time.Now()}
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	if a.stop.phase >= deferring {
+		_ = ignorePackets(conn, false) // a handshake that was under way has inherited it from the listener
+	}
 	a.accepted++
 	c.number, a.conns[c] = a.accepted, struct{}{}
 	if a.is(c.local) {

@@ -34,7 +34,7 @@ type fakeHost struct {
 func (h *fakeHost) Addr() net.Addr        { return net.TCPAddrFromAddrPort(virtual) }
 func (h *fakeHost) holds(netip.Addr) bool { return h.has.Load() && !h.Released() }
 
-func (h *fakeHost) deferConnections(_ netip.Addr, on bool) error {
+func (h *fakeHost) deferConnections(on bool) error {
 	h.deferring.Store(on)
 	return nil
 }

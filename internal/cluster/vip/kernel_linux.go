@@ -47,46 +47,24 @@ func synAck(from, to netip.AddrPort) []byte {
 	return segment
 }
 
-// deferConnections uses a socket filter, which needs no privilege.
-func (k kernel) deferConnections(ip netip.Addr, on bool) error {
-	listener, ok := k.listener.(syscall.Conn)
+// ignorePackets makes a socket drop what it receives, or accept it again. It demands the highest TTL (RFC 5082), which
+// ordinary clients do not send. Unlike a socket filter, that needs no privilege.
+func ignorePackets(socket any, on bool) error {
+	conn, ok := socket.(syscall.Conn)
 	if !ok {
 		return errors.ErrUnsupported
 	}
-	raw, err := listener.SyscallConn()
+	raw, err := conn.SyscallConn()
 	if err != nil {
 		return err
 	}
-	filter := []unix.SockFilter{keepPacket}
+	minimum := 0
 	if on {
-		filter = dropSYNs(ip)
+		minimum = 255
 	}
-	program := &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]} //nolint:gosec // it is short
 	closed := raw.Control(func(fd uintptr) {
-		err = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, program)
+		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_MINTTL, minimum)
+		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_MINHOPCOUNT, minimum) // an IPv4 socket has no such option
 	})
 	return cmp.Or(closed, err)
-}
-
-var keepPacket = unix.SockFilter{Code: unix.BPF_RET, K: 1<<32 - 1}
-
-// dropSYNs returns a filter that drops the first packet of each connection to ip.
-func dropSYNs(ip netip.Addr) []unix.SockFilter {
-	const ipHeader = 1<<32 - 0x100000 // SKF_NET_OFF; other offsets count from the TCP header
-	keepUnless := func(value uint32) []unix.SockFilter {
-		return []unix.SockFilter{{Code: unix.BPF_JMP | unix.BPF_JEQ, K: value, Jt: 1}, keepPacket}
-	}
-	filter := append([]unix.SockFilter{
-		{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: flagsOffset}, {Code: unix.BPF_ALU | unix.BPF_AND, K: flagSYN | flagACK},
-	}, keepUnless(flagSYN)...)
-	destination := uint32(ipHeader + 16)
-	if ip.Is6() {
-		destination = ipHeader + 24
-	}
-	for word := range slices.Chunk(ip.AsSlice(), 4) {
-		filter = append(filter, unix.SockFilter{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: destination})
-		filter = append(filter, keepUnless(binary.BigEndian.Uint32(word))...)
-		destination += 4
-	}
-	return append(filter, unix.SockFilter{Code: unix.BPF_RET})
 }

@@ -71,13 +71,13 @@ func TestKernel_ResetsOnlyUnknownConnections(t *testing.T) {
 func TestKernel_DefersConnections(t *testing.T) {
 	onLoopback(t, func(t *testing.T, k kernel, address netip.AddrPort) {
 		t.Helper()
-		must(t, k.deferConnections(address.Addr().Next(), true))
-		connect(t, k)
-		must(t, k.deferConnections(address.Addr(), true))
+		if err := k.deferConnections(true); err != nil {
+			t.Fatal(err)
+		}
 		if _, err := net.DialTimeout("tcp", address.String(), 100*time.Millisecond); !os.IsTimeout(err) {
 			t.Errorf("got %v, want neither a connection nor a refusal", err)
 		}
-		must(t, k.deferConnections(address.Addr(), false))
+		must(t, k.deferConnections(false))
 		connect(t, k)
 	})
 }

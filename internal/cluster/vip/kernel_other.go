@@ -13,4 +13,4 @@ import (
 
 func (kernel) reset(netip.AddrPort, []netip.AddrPort) error { return errors.ErrUnsupported }
 
-func (kernel) deferConnections(netip.Addr, bool) error { return errors.ErrUnsupported }
+func ignorePackets(any, bool) error { return errors.ErrUnsupported }

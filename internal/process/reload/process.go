@@ -122,7 +122,7 @@ func (p *Process) Listen(name, network, address string) (l net.Listener, err err
 		return net.FileListener(file)
 	}
 	var config net.ListenConfig
-	config.SetMultipathTCP(false) // such sockets take no filter, which a stopping gate needs
+	config.SetMultipathTCP(false) // such sockets lack IP_MINTTL, which a stopping gate needs
 	if l, err = config.Listen(context.Background(), network, address); err != nil {
 		return nil, err
 	}
