@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/servers"
 )
 
@@ -65,11 +66,15 @@ func (d *Detector) RoundTrip(next http.RoundTripper, req *http.Request, get Get)
 		}
 	}
 	c.began, c.before = time.Now(), d.latest.Load()
+	stop := c.watch()
 	res, err := next.RoundTrip(req)
+	if err == nil && res.StatusCode == http.StatusOK && dialect.SSE.Frames(res) {
+		res.Body = &stream{check: c, ReadCloser: res.Body, stop: stop}
+		return res, nil
+	}
+	defer stop()
 	switch {
 	case err != nil || res.StatusCode != http.StatusOK:
-	case dialect.SSE.Frames(res):
-		res.Body = &stream{check: c, ReadCloser: res.Body}
 	case res.ContentLength > 0 && res.ContentLength <= maxHeld && strings.HasPrefix(res.Header.Get("Content-Type"), "application/json"):
 		return c.document(res)
 	}
@@ -93,6 +98,21 @@ func (c *check) keepFresh() <-chan struct{} {
 		return nil
 	}
 	return c.refresh(c.ctx, c.get)
+}
+
+// watch keeps the readings fresh until stop is called or the request ends, also while the response is
+// silent. The closer a reading is to an abort, the fewer requests finish in between.
+func (c *check) watch() (stop func()) {
+	if !c.server.CountsDisconnects {
+		return func() {}
+	}
+	ctx, cancel := context.WithCancel(c.ctx)
+	go func() {
+		for retry.Sleep(ctx, maxBaselineAge/4) == nil {
+			c.keepFresh()
+		}
+	}()
+	return cancel
 }
 
 // aborted judges an ending that looks like a success.
@@ -177,6 +197,12 @@ type stream struct {
 	partial []byte
 	// usedTool is set once a Messages stream has started a tool call.
 	usedTool bool
+	stop     func()
+}
+
+func (s *stream) Close() error {
+	s.stop()
+	return s.ReadCloser.Close()
 }
 
 func (s *stream) Read(p []byte) (int, error) {
@@ -193,9 +219,7 @@ func (s *stream) Read(p []byte) (int, error) {
 			s.out.Write(rest)
 			rest, s.err = nil, err
 		}
-		if s.partial = append(s.partial[:0], rest...); s.err == nil && s.server.CountsDisconnects {
-			s.keepFresh() // the closer a reading is to an abort, the fewer requests finish in between
-		}
+		s.partial = append(s.partial[:0], rest...)
 	}
 	if s.out.Len() == 0 {
 		return 0, s.err

@@ -227,3 +227,28 @@ func TestOtherEndingsCostNothing(t *testing.T) {
 		}
 	})
 }
+
+// A request that finished long before an abort does not hide it, even if the response was silent since.
+func TestSilentResponse(t *testing.T) {
+	for _, body := range []string{endTurn, events(messageDelta)} {
+		synctest.Test(t, func(t *testing.T) {
+			s := new(server)
+			count := func(counter *int) {
+				s.mu.Lock()
+				defer s.mu.Unlock()
+				*counter++
+			}
+			if !wasAborted(t, New("sglang"), s, body, func() {
+				count(&s.finished)
+				wait.Elapse(3 * time.Second)
+				count(&s.aborted)
+			}) {
+				t.Errorf("%s passed as complete", body)
+			}
+			scrapes := s.scrapes
+			if wait.Elapse(time.Minute); s.scrapes != scrapes {
+				t.Error("the readings continue after the response")
+			}
+		})
+	}
+}
