@@ -34,7 +34,8 @@ func losingHost(kind, verb string, root bool, steps ...func(context.Context, *st
 		for _, step := range steps {
 			err = errors.Join(err, step(ctx, s, h))
 		}
-		return broken{what: fmt.Sprintf("%s %s (%v)", h.NodeID(), verb, hold.Round(time.Millisecond)), hold: hold}, err
+		wake := func(context.Context) error { return s.signal(syscall.SIGCONT, true, true, h) } // healing talks to the node
+		return broken{what: fmt.Sprintf("%s %s (%v)", h.NodeID(), verb, hold.Round(time.Millisecond)), hold: hold, then: wake}, err
 	}
 	return fault{kind: kind, family: hostFamily, root: root, alone: true, what: "any one host " + verb, inject: inject}
 }
