@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -17,18 +18,24 @@ import (
 	"github.com/hastate/hastate/transport"
 )
 
-// handshakeEvery is how often a new connection to each member is tried.
+// handshakeEvery is how often a new connection to each member is tried. In a large cluster, the
+// members whose last check has passed take turns.
 const handshakeEvery = 5 * time.Second
 
 // handshakes has what the last new connections to the members have shown.
 type handshakes struct {
 	// rejected maps a raft.ServerID to the cause, a string.
 	rejected sync.Map
-	due      chan struct{}
+	// passed maps a raft.ServerID to the value of changes when its last check began, if that succeeded.
+	passed sync.Map
+	// changes counts the changes of this node's certificate.
+	changes atomic.Int64
+	due     chan struct{}
 }
 
 // CertificateChanged shows this node's new certificate to the members at once.
 func (d *Discovery) CertificateChanged() {
+	d.handshakes.changes.Add(1)
 	retry.Wake(d.handshakes.due)
 	d.GreetSoon()
 }
@@ -37,11 +44,13 @@ func (d *Discovery) CertificateChanged() {
 // the certificates they were made with, so only a new one shows whether two nodes still trust each
 // other. It also tells the member's revocation guard which certificate this node uses now.
 func (d *Discovery) CheckHandshakes(ctx context.Context) error {
-	for retry.SleepOrWake(ctx, timeralign.In(handshakeEvery), d.handshakes.due) == nil {
+	for round := 0; retry.SleepOrWake(ctx, timeralign.In(handshakeEvery), d.handshakes.due) == nil; round++ {
 		configuration, _ := d.machine.Configuration()
 		var checks sync.WaitGroup
-		for _, server := range configuration.Servers {
-			if string(server.ID) != d.cfg.NodeID && !d.Suspended() {
+		for i, server := range configuration.Servers {
+			passed, _ := d.handshakes.passed.Load(server.ID)
+			due := passed != d.handshakes.changes.Load() || InTurn(round, i, len(configuration.Servers))
+			if due && string(server.ID) != d.cfg.NodeID && !d.Suspended() {
 				checks.Go(func() { d.checkHandshake(ctx, server.ID) })
 			}
 		}
@@ -53,6 +62,8 @@ func (d *Discovery) CheckHandshakes(ctx context.Context) error {
 func (d *Discovery) checkHandshake(ctx context.Context, id raft.ServerID) {
 	ctx, cancel := context.WithTimeout(transport.Outgoing(ctx, d.identity.ClusterID(), raft.ServerID(d.cfg.NodeID), id), 2*helloTimeout)
 	defer cancel()
+	changes := d.handshakes.changes.Load()
+	d.handshakes.passed.Delete(id)
 	conn, err := d.DialMember(id)
 	if err != nil {
 		return
@@ -62,6 +73,7 @@ func (d *Discovery) checkHandshake(ctx context.Context, id raft.ServerID) {
 	_, err = healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{})
 	if err == nil {
 		d.handshakes.rejected.Delete(id)
+		d.handshakes.passed.Store(id, changes)
 	} else if cause := neterr.RejectedHandshake(err); cause != "" {
 		if _, known := d.handshakes.rejected.Swap(id, cause); !known {
 			d.log.Error("new TLS connections to a member fail: fix the certificates before any node restarts", "member", id, "error", cause)

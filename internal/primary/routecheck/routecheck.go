@@ -11,6 +11,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -51,6 +52,8 @@ type Checker struct {
 	Report func(ctx context.Context, node string, reachable bool)
 
 	routes routeResults
+	// requested counts the calls of CheckAll.
+	requested atomic.Uint32
 }
 
 // route is a connection that the gate of this node needs: to a local instance, or to the gate of
@@ -122,8 +125,26 @@ func (c *Checker) neededRoutes() []route {
 	return routes
 }
 
-// CheckAll checks all routes until ctx ends.
-func (c *Checker) CheckAll(ctx context.Context) { c.checkEach(ctx, c.neededRoutes()) }
+// CheckAll runs an extra round of checks until ctx ends.
+func (c *Checker) CheckAll(ctx context.Context) {
+	if c != nil {
+		c.checkEach(ctx, c.due(c.neededRoutes(), c.State.Groups(), int(c.requested.Add(1))))
+	}
+}
+
+// due returns the routes to check in a round. In a large cluster, working routes to standbys take turns.
+func (c *Checker) due(routes []route, groups []*pb.Group, round int) (due []route) {
+	always := map[string]bool{c.NodeID: true}
+	for _, g := range groups {
+		always[g.GetHolder()] = true
+	}
+	for i, r := range routes {
+		if always[r.node] || !c.routes.get(r).works || discovery.InTurn(round, i, len(routes)) {
+			due = append(due, r)
+		}
+	}
+	return due
+}
 
 func (c *Checker) checkEach(ctx context.Context, routes []route) {
 	var checks sync.WaitGroup
@@ -139,7 +160,7 @@ func (c *Checker) Run(ctx context.Context) error {
 	for round := 0; retry.Sleep(ctx, timeralign.In(routeInterval)) == nil; round++ {
 		routes := c.neededRoutes()
 		c.routes.keep(routes)
-		c.checkEach(ctx, slices.DeleteFunc(routes, func(r route) bool {
+		c.checkEach(ctx, slices.DeleteFunc(c.due(routes, c.State.Groups(), round), func(r route) bool {
 			return r.node == c.NodeID && round%instanceRounds != 0 && c.routes.get(r).works
 		}))
 	}

@@ -5,6 +5,7 @@ package routecheck
 import (
 	"context"
 	"errors"
+	"strconv"
 	"testing"
 	"time"
 
@@ -31,6 +32,26 @@ func TestCheckRoute_Inconclusive(t *testing.T) {
 		}
 		if c.checkRoute(t.Context(), r); c.routes.get(r) != (routeResult{}) {
 			t.Errorf("node down after %+v: %+v", last, c.routes.get(r))
+		}
+	}
+}
+
+func TestDue_OnlyWorkingStandbysTakeTurns(t *testing.T) {
+	const self, primary, broken, rounds = "0", "1", "2", 5
+	c, checks := &Checker{NodeID: self}, map[string]int{}
+	routes := make([]route, 32)
+	for i := range routes {
+		routes[i].node = strconv.Itoa(i)
+		c.routes.update(routes[i], func(r *routeResult) { r.works = routes[i].node != broken })
+	}
+	for round := range rounds {
+		for _, r := range c.due(routes, []*pb.Group{{Holder: primary}}, round) {
+			checks[r.node]++
+		}
+	}
+	for _, r := range routes {
+		if want := max(1, map[string]int{self: rounds, primary: rounds, broken: rounds}[r.node]); checks[r.node] != want {
+			t.Errorf("node %s was checked %d times, want %d", r.node, checks[r.node], want)
 		}
 	}
 }
