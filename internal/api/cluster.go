@@ -102,9 +102,11 @@ func (s *Services) nameLeader(res *pb.StatusResponse) {
 func (s *Services) problems(st *pb.StatusResponse, there surroundings) []string {
 	var out []string
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
-	out = slices.Concat(there.cuts.problems(), s.ownProblems(), there.problems)
+	hostLines, lost := lostHosts(there, st.GetInstances(), s.cfg.SilenceCause)
+	out = slices.Concat(there.cuts.problems(), s.ownProblems(), there.problems, hostLines)
+	var slow []*pb.Member
 	for _, m := range there.members {
-		if there.cuts.involve(m.GetNodeId()) {
+		if there.cuts.involve(m.GetNodeId()) || lost[m.GetNodeId()] {
 			continue
 		}
 		if by, cause := there.missedBy[m.GetNodeId()], s.cfg.SilenceCause(m.GetNodeId()); by != "" && cause != "" {
@@ -114,9 +116,10 @@ func (s *Services) problems(st *pb.StatusResponse, there surroundings) []string 
 		} else if by != "" {
 			add("member %s at %s does not respond to %s: check that it is running and reachable, or remove it", m.GetNodeId(), m.GetAddress(), by)
 		} else if slices.Contains(there.silent, m.GetNodeId()) {
-			add("health query to member %s timed out: check it with 'hactl --endpoints %s status'", m.GetNodeId(), m.GetAddress())
+			slow = append(slow, m)
 		}
 	}
+	out = append(out, slowMembers(slow)...)
 	switch {
 	case st.GetLeaderId() == "" && len(there.missedBy) == 0 && len(s.cfg.Problems()) > 0:
 		add("no leader is known to %s", s.cfg.NodeID) // the others are there, and it says itself what it lacks
@@ -132,7 +135,7 @@ func (s *Services) problems(st *pb.StatusResponse, there surroundings) []string 
 			add("group %s: primary %s does not serve clients: %s", g.GetName(), g.GetHolder(), why)
 		}
 		instances := instancesOf(g.GetName(), st.GetInstances())
-		for _, line := range append(s.groupProblems(g, instances, st.GetQuorum()), failoverProblems(st, g, instances, st.GetStandbys()[i])...) {
+		for _, line := range append(s.groupProblems(g, instances, st.GetQuorum(), lost), failoverProblems(st, g, instances, st.GetStandbys()[i])...) {
 			add("group %s%s", g.GetName(), line)
 		}
 	}
@@ -164,8 +167,8 @@ func instancesOf(group string, all []*pb.Instance) []*pb.Instance {
 	return out
 }
 
-// groupProblems is what is wrong with one group: what follows its name.
-func (s *Services) groupProblems(g *pb.Group, instances []*pb.Instance, q *pb.Quorum) []string {
+// groupProblems is what is wrong with one group: what follows its name. It omits the instances on lost hosts.
+func (s *Services) groupProblems(g *pb.Group, instances []*pb.Instance, q *pb.Quorum, lost map[string]bool) []string {
 	var out []string
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	switch {
@@ -199,6 +202,7 @@ func (s *Services) groupProblems(g *pb.Group, instances []*pb.Instance, q *pb.Qu
 	if r.GetPaused() {
 		add(": its rollout to %s is paused: %s: resume it with 'hactl rollout resume %s'", nameOf(r.GetTarget()), cmp.Or(r.GetPauseReason(), "no reason given"), g.GetName())
 	}
+	instances = slices.DeleteFunc(slices.Clone(instances), func(in *pb.Instance) bool { return lost[in.GetNodeId()] })
 	return append(out, instanceProblems(g, instances, r)...)
 }
 

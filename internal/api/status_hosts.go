@@ -32,3 +32,45 @@ func singleHostWarnings(st *pb.StatusResponse) (lines []string) {
 	}
 	return lines
 }
+
+// lostHosts returns one line for each host whose nodes are all gone, and the IDs of those nodes. It
+// leaves out a host with one node, and one about which more is known.
+func lostHosts(there surroundings, instances []*pb.Instance, cause func(node string) string) (lines []string, lost map[string]bool) {
+	nodesOf, lost := map[string][]string{}, map[string]bool{}
+	for _, m := range there.members {
+		host, _, _ := net.SplitHostPort(m.GetAddress())
+		nodesOf[host] = append(nodesOf[host], m.GetNodeId())
+	}
+	mayRun := func(id string) bool {
+		return there.missedBy[id] == "" || there.responses[id] != nil || there.cuts.involve(id) || cause(id) != ""
+	}
+	for _, host := range slices.Sorted(maps.Keys(nodesOf)) {
+		nodes, servers := nodesOf[host], 0
+		if host == "" || len(nodes) < 2 || slices.ContainsFunc(nodes, mayRun) {
+			continue
+		}
+		for _, id := range nodes {
+			lost[id] = true
+		}
+		for _, in := range instances {
+			if slices.Contains(nodes, in.GetNodeId()) {
+				servers++
+			}
+		}
+		lines = append(lines, fmt.Sprintf("host %s, with %d of the %d model servers, does not respond to %s: check that it is running and reachable, or replace it",
+			host, servers, len(instances), there.missedBy[nodes[0]]))
+	}
+	return lines, lost
+}
+
+// slowMembers describes the members that did not answer a health query in time. Many share one line.
+func slowMembers(slow []*pb.Member) (lines []string) {
+	const maxLines = 2
+	if len(slow) > maxLines {
+		return []string{fmt.Sprintf("health query to member %s and %d others timed out: check it with 'hactl --endpoints %s status'", slow[0].GetNodeId(), len(slow)-1, slow[0].GetAddress())}
+	}
+	for _, m := range slow {
+		lines = append(lines, fmt.Sprintf("health query to member %s timed out: check it with 'hactl --endpoints %s status'", m.GetNodeId(), m.GetAddress()))
+	}
+	return lines
+}

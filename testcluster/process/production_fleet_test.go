@@ -54,6 +54,7 @@ func TestProduction_Fleet(t *testing.T) {
 
 	s.powerOff(1)
 	s.await(operatorHost, "hactl status", "2 of 3")
+	s.await(operatorHost, "hactl status", "problem: host 10.0.0.1, with 3 of the 6 model servers,")
 	load.proceed()
 	s.must(s.run("boot", "1"))
 	s.awaitServers(6, 9)
