@@ -225,7 +225,7 @@ func nextSteps(plan *provision.Plan, context string) (steps []initStep) {
 	if d.Model != "" && streamBase(d.URL) != "" {
 		drill += " --probe-model " + shellWord(d.Model)
 	}
-	add("When status shows a primary and an eligible standby, test a failover", []string{hactl + " status", drill})
+	add("When the models have loaded and status shows no problem, test a failover", []string{hactl + " status", drill})
 	return steps
 }
 

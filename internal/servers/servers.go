@@ -65,6 +65,8 @@ type Init struct {
 	QuietFlag []string
 	// NameFlags set the name under which the server has its model. The first is added like AbortFlag.
 	NameFlags []string
+	// MemoryFlag limits a server that by default takes most of a GPU's memory.
+	MemoryFlag string
 	// Image is part of the name of the container images that count as Launchers.
 	Image string
 	// AddressVariable sets the listen address of a server that has no flags for it.
@@ -90,7 +92,7 @@ var table = []Kind{
 		Init: Init{
 			ProbePath: chatPath, LoopbackFlag: "--host",
 			Launchers: []string{"vllm serve", "vllm.entrypoints.openai.api_server"}, AbortFlag: []string{"--shutdown-timeout", "5"},
-			NameFlags: []string{"--served-model-name"}, Image: "vllm-openai",
+			NameFlags: []string{"--served-model-name"}, Image: "vllm-openai", MemoryFlag: "--gpu-memory-utilization",
 		},
 	},
 	{
@@ -99,7 +101,7 @@ var table = []Kind{
 		Init: Init{
 			ProbePath: chatPath, MetricsFlag: "--enable-metrics",
 			Launchers: []string{"sglang serve", "sglang.launch_server"}, AbortFlag: []string{"--enable-metrics"},
-			NameFlags: []string{"--served-model-name"},
+			NameFlags: []string{"--served-model-name"}, MemoryFlag: "--mem-fraction-static",
 		},
 	},
 	{

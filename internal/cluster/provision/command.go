@@ -156,7 +156,9 @@ func (s *server) selectGPUs(given string) error {
 	case s.gpus == "" || strings.Contains(given, "{gpu}"):
 	case strings.Contains(given, gpuVariable+"="):
 		return s.commandAt.errorf("gpus sets %s: remove the variable, or give it the value {gpu}", gpuVariable)
-	case s.run == nil || s.run.Values("--gpus", "--device", "--runtime") != nil:
+	case s.run != nil && s.picksGPUs():
+		return s.commandAt.errorf("gpus gives each container its GPUs: remove the command's own choice, or write {gpu} there")
+	case s.run == nil || s.getsGPUs():
 		// By default CUDA numbers the fastest GPU first, unlike nvidia-smi.
 		s.Env[gpuVariable], s.Env["CUDA_DEVICE_ORDER"] = s.gpus, cmp.Or(s.Env["CUDA_DEVICE_ORDER"], "PCI_BUS_ID")
 	case s.run.Runtime == "docker":
@@ -202,6 +204,9 @@ func (s *server) choosePort(free string) string {
 func (s *server) addServerFlags() {
 	if s.Slot > 0 && !s.bridged() && s.exposure() != "" && !hostArgument.MatchString(s.line()) {
 		s.addFlags("--host", "127.0.0.1")
+	}
+	if s.bridged() && s.kind.LoopbackFlag == "" && !hostArgument.MatchString(s.line()) {
+		s.addFlags("--host", "0.0.0.0") // its default is the container's own loopback
 	}
 	if s.needsName() {
 		s.addFlags(s.kind.NameFlags[0], s.served)

@@ -45,6 +45,7 @@ func TestServerCommand_GetsItsPortAndGPUs(t *testing.T) {
 		{"ollama", "ollama serve", cuda + "OLLAMA_HOST=127.0.0.1:7302 ollama serve", "7302"},
 		{"openai", `start 127.0.0.1:{port} --gpus={gpu} 'a  b'"\"c" d\'`, `start 127.0.0.1:7302 --gpus=2,3 a  b"c d'`, "7302"},
 		{"vllm", "docker run vllm/vllm-openai /m", `docker run --gpus "device=2,3" -p 127.0.0.1:7302:8000 vllm/vllm-openai /m` + vllmFlags, "7302"},
+		{"sglang", "docker run --device /dev/infiniband i sglang serve", `docker run --device /dev/infiniband --gpus "device=2,3" -p 127.0.0.1:7302:30000 i sglang serve --host 0.0.0.0 --served-model-name m --enable-metrics`, "7302"},
 		{"openai", "podman run -- i --port 80", "podman run --device nvidia.com/gpu=2 --device nvidia.com/gpu=3 -p 127.0.0.1:7302:80 -- i --port 80", "7302"},
 		{"openai", "docker run --gpus all -p 127.0.0.1:{port}:80 i --host 0.0.0.0", cuda + "docker run --gpus all -p 127.0.0.1:7302:80 -e CUDA_DEVICE_ORDER -e CUDA_VISIBLE_DEVICES i --host 0.0.0.0", "7302"},
 		{"vllm", "docker run --gpus={gpu} -p 127.0.0.1:1:2 -p 127.0.0.1:9000:8000 i", "docker run --gpus=2,3 -p 127.0.0.1:1:2 -p 127.0.0.1:9000:8000 i", "9000"},

@@ -120,6 +120,9 @@ func parseFile(name string, text []byte) (f File, root position, err error) {
 		return f, root, fmt.Errorf("%s is larger than %d bytes", name, maxFileBytes)
 	}
 	if err := cmp.Or(input.DecodeYAML(text, &f), yaml.Unmarshal(input.Text(text), &doc)); err != nil {
+		if before, _, fenced := strings.Cut("\n"+string(input.Text(text)), "\n```"); fenced {
+			err = fmt.Errorf("line %d: remove the lines with ```, which are Markdown", strings.Count(before, "\n")+1)
+		}
 		return f, root, fmt.Errorf("%s: %w", name, err)
 	}
 	if root = (position{file: name, line: 1}); len(doc.Content) > 0 {

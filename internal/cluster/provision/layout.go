@@ -326,7 +326,9 @@ func (h *placedHost) assignPorts(ids map[string]bool) error {
 		}
 		if s.Remote {
 			continue
-		} else if user := ports[s.port]; user != "" {
+		} else if user := ports[s.port]; user != "" && s.bridged() {
+			return s.commandAt.errorf("on %s, %s already has the port %d: remove -p, and init gives each container its own", h.Address, user, s.port)
+		} else if user != "" {
 			return s.commandAt.errorf("on %s, %s already has the port %d: write {port} in place of the server's port", h.Address, user, s.port)
 		}
 		ports[s.port] = s.Name
@@ -366,7 +368,7 @@ func (l *layout) check(allowExposed bool) (warnings []string, err error) {
 				return nil, s.commandAt.errorf("%s, or %s if a firewall or the server's own settings close the port", why, how)
 			}
 			hostsOf[s.Group] = slices.Compact(append(hostsOf[s.Group], h.Address))
-			for _, warning := range s.warnings() {
+			for _, warning := range append(s.warnings(), s.gpuWarnings(h.servers)...) {
 				if len(l.groups) > 1 {
 					warning = "model " + s.Group + ": " + warning
 				}

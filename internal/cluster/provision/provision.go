@@ -18,8 +18,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"strconv"
+	"strings"
 	"time"
 
 	"go.yaml.in/yaml/v3"
@@ -112,6 +112,7 @@ func NewPlan(r Request) (*Plan, error) {
 	if err := p.render(p.layout, KeepalivedFile+".tmpl"); err != nil {
 		return nil, err
 	}
+	p.writes[targetsFile] = p.layout.metricsTargets()
 	return p, p.compare()
 }
 

@@ -101,12 +101,26 @@ func TestPlan_AChangeMovesNothingElse(t *testing.T) {
 		t.Errorf("install %v, and the other servers have:\n%s", p.Install, after)
 	}
 	expect(t, get(dir, "a/servers.yaml"), "chat-gpu2", "!chat-gpu1")
+	expect(t, get(dir, targetsFile), "- targets:\n    - \"a:7101\"\n", `"a:7104"`, "!a:7103", `"b:7106"`, `"w:7101"`)
 	expect(t, get(dir, "replaced/a-chat-gpu1.1/hanode.yaml"), "a-chat-gpu1")
 	apply(t, dir, twoModels)
 	expect(t, get(dir, "a/chat-gpu1/hanode.yaml"), "a:7006") // not the port of the member that may still be leaving
 
 	if p = apply(t, dir, strings.Replace(twoModels, "  chat:", "  talk:", 1)); ids(p.Install) != "awb" || !slices.Equal(p.DeadGroups, []string{"chat"}) {
 		t.Errorf("a renamed model: install %v, dead groups %q", p.Install, p.DeadGroups)
+	}
+}
+
+func TestPlan_WarnsAboutGPUs(t *testing.T) {
+	for _, c := range []struct{ flags, gpus, want string }{
+		{"--tensor_parallel_size=2", "[0, 1]", "needs 2 GPUs, but gets 1"},
+		{"-tp 4", "[0+1]", "needs 4 GPUs, but gets 2"},
+		{"-tp 2", "[0+1]", "!GPU"},
+		{"-tp 2", "[2+3]", "model chat: it shares GPU 3 with model embed"},
+		{"--gpu-memory-utilization 0.6", "[3]", "!GPU"},
+	} {
+		p := apply(t, t.TempDir(), strings.NewReplacer("/m", "/m "+c.flags, "[0, 1, 2]", c.gpus).Replace(twoModels))
+		expect(t, strings.Join(p.Warnings, "\n"), c.want)
 	}
 }
 
@@ -218,6 +232,7 @@ func TestPlan_ErrorsNameTheLine(t *testing.T) {
 	for _, c := range []struct{ from, to, want string }{
 		{"witness: w", "witnes: w", `line 2: top level: key "witnes"`},
 		{"witness: w", "witness:\n  - w\n  - A", "line 4: witness: host a is listed twice"},
+		{"hosts:", "```yaml\nhosts:", "line 1: remove the lines with ```"},
 		{"witness: w", "version: 2", "line 2: version: this hactl reads version 1"},
 		{"witness: w", "profile: slow", "line 2: profile: unknown"},
 		{"witness: w", "keys: {app: short}", "line 2: keys.app: use a key"},
@@ -232,6 +247,9 @@ func TestPlan_ErrorsNameTheLine(t *testing.T) {
 		{"serve /m", "serve /m --host 0.0.0.0", "allow_exposed: true"},
 		{"serve /m", "serve /{version}", "line 7: models.chat.command: {name}"},
 		{"vllm serve /m", "ssh gpu vllm serve /m", "line 7: models.chat.command: ssh"},
+		{"vllm serve /m", "docker run -p 8000:8000 i", "remove -p"},
+		{"vllm serve /m", "docker run --gpus device=1 i", "remove the command's own choice"},
+		{"vllm serve /m", "podman run --device nvidia.com/gpu=1 i", "remove the command's own choice"},
 		{"vllm serve /m", "docker run --name x i", "remove --name"},
 		{"vllm serve /m", "docker run -p {port}:8000 i", "beyond loopback"},
 		{"vllm serve /m", "docker run --network host i --port {port}", "all interfaces"},
