@@ -31,7 +31,11 @@ func newPolledPool(t *testing.T, size int) *polledPool {
 	gates := peers.New(peers.Transport{Report: func(context.Context, string, string) (balance.Report, error) {
 		return balance.Report{Accepting: !p.draining.Load(), Weight: 1, Window: 1, Running: int(p.polls.Add(1))}, nil
 	}})
-	t.Cleanup(gates.Close)
+	t.Cleanup(func() {
+		if gates.Close(); gates.Sent() != int64(p.polls.Load()) {
+			t.Errorf("%d of %d polls were counted", gates.Sent(), p.polls.Load())
+		}
+	})
 	p.pool = &pool{cfg: &Config{Node: "entry", Members: func(string) []string { return p.nodes }}, gates: gates, queue: queue{sent: map[string]int{}}}
 	return p
 }

@@ -78,6 +78,9 @@ func newMetrics(g *Gate) *metrics {
 			gauge("hastate_gate_requests", "Requests in progress, including those forwarded by other gates.", g.requests.Load),
 			gauge("hastate_gate_held_requests", "Requests waiting for a primary.", g.held.Load),
 			gauge("hastate_gate_kept_bytes", "Bytes of buffered requests and output that count against gate.limits.kept_bytes.", g.kept.Load),
+			prometheus.NewCounterFunc(prometheus.CounterOpts{
+				Name: "hastate_gate_polls_total", Help: "Requests to other gates for their load or for a sign of life.",
+			}, func() float64 { return float64(g.gates.Sent()) }),
 		},
 	}
 	m.pools, m.tokens = newPoolMetrics(g.pools), newTokenMetrics()

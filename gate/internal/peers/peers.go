@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/balance"
@@ -38,6 +39,7 @@ type Set struct {
 	ctx       context.Context
 	cancel    context.CancelFunc
 	running   sync.WaitGroup
+	sent      atomic.Int64
 
 	// mu guards peers and all that is in them.
 	mu    sync.Mutex
@@ -81,6 +83,9 @@ func (s *Set) Close() {
 	s.running.Wait()
 }
 
+// Sent returns the number of probes and polls so far.
+func (s *Set) Sent() int64 { return s.sent.Load() }
+
 // peer needs mu.
 func (s *Set) peer(node string) *peer {
 	p, now := s.peers[node], time.Now()
@@ -104,6 +109,7 @@ func (s *Set) start(c *call, interval time.Duration, do func() (store func() err
 		return
 	}
 	c.began, c.done = time.Now(), make(chan struct{})
+	s.sent.Add(1)
 	s.running.Go(func() {
 		store := do()
 		s.mu.Lock()
