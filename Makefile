@@ -231,6 +231,10 @@ $(ROUTERS)/complete: bench/routers/requirements.txt
 bench-gate: build $(ROUTERS)/complete ## what the gate costs, beside HAProxy, nginx, vllm-router and LiteLLM; ARGS="-work chat,agent -repetitions 9"
 	@go build -C bench -o ../bin/bench . && $(SCRIPTED)/isolated.sh bin/bench gate -hanode $(BIN)/hanode -hactl $(BIN)/hactl -routers $(ROUTERS) $(ARGS)
 
+.PHONY: bench-fleet
+bench-fleet: ## 32 imitated servers on eight hosts, beside three nodes; ARGS="-sizes 2x1,4x4"
+	@go build -o bin/ ./cmd/hanode ./cmd/hactl ./examples/fakeengine && go build -C bench -o ../bin/bench . && $(SCRIPTED)/isolated.sh bin/bench fleet $(ARGS)
+
 site-drill: ## as root: measure a second site 50 ms away, lose the main site, recover and move back; ARGS
 	go build -tags chaos -o bin/drill/ ./cmd/hanode ./cmd/hactl ./testcluster/chaos ./testcluster/sitedrill
 	bin/drill/sitedrill -bin bin/drill $(ARGS)

@@ -9,6 +9,7 @@
 // With first-token and fallback it compares a route with and without warming or a fallback.
 // With balance it compares a balanced route with the primary alone and with HAProxy.
 // With survival it counts the requests that stock SDKs lose during faults.
+// With fleet it compares the cost of 32 servers with that of three nodes.
 package main
 
 import (
@@ -40,7 +41,7 @@ import (
 const exitUsage = 2
 
 // verbs are those for people.
-const verbs = failoverVerb + ", " + saturateVerb + ", " + gateVerb + ", " + firstTokenVerb + ", " + fallbackVerb + ", " + balanceVerb + ", " + survivalVerb + " and " + plotVerb
+const verbs = failoverVerb + ", " + saturateVerb + ", " + gateVerb + ", " + firstTokenVerb + ", " + fallbackVerb + ", " + balanceVerb + ", " + survivalVerb + ", " + fleetVerb + " and " + plotVerb
 
 // legend stands between the table and the line of JSON.
 const legend = `server us: processor time of all nodes together for one operation.
@@ -84,6 +85,8 @@ func main() {
 			fmt.Fprintf(os.Stderr, "bench %s: %v\n", verb, err)
 			code = 1
 		}
+	case fleetVerb:
+		code = runFleet(ctx, rest, os.Stdout, os.Stderr)
 	case plotVerb:
 		code = runPlot(rest, os.Stdout, os.Stderr)
 	case modelVerb:

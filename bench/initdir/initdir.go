@@ -48,3 +48,12 @@ func Write(ctx context.Context, hactl, parent string, args ...string) (Dir, erro
 	d.Admin.RootCAs.AppendCertsFromPEM(ca)
 	return d, errors.Join(keyErr, caErr, adminErr)
 }
+
+// WriteFleet is Write for the text of a fleet.yaml.
+func WriteFleet(ctx context.Context, hactl, parent, text string) (Dir, error) {
+	root := filepath.Join(parent, "cluster")
+	if err := errors.Join(os.MkdirAll(root, 0o700), os.WriteFile(filepath.Join(root, "fleet.yaml"), []byte(text), 0o600)); err != nil {
+		return Dir{}, err
+	}
+	return Write(ctx, hactl, parent)
+}

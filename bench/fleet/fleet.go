@@ -1,0 +1,102 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package fleet measures how the cost of a cluster from hactl init grows with its number of servers.
+package fleet
+
+import (
+	"context"
+	"errors"
+	"os"
+	"syscall"
+	"time"
+
+	"github.com/hastate/hastate/internal/base/retry"
+)
+
+// Options describe one run.
+type Options struct {
+	// Bin has hanode, hactl and fakeengine. Dir is where the data goes.
+	Bin, Dir, Profile string
+	Hosts, PerHost    int
+	// Time is the length of each measurement.
+	Time time.Duration
+}
+
+// Cost is the mean CPU and memory of a node, and the polls and probes of all gates together.
+type Cost struct {
+	CPUPercent     float64 `json:"cpu_percent"`
+	MemoryMiB      float64 `json:"memory_mib"`
+	PollsPerSecond float64 `json:"polls_per_second"`
+}
+
+// Result is what one run has measured. The pauses are the longest of any stream, in seconds.
+type Result struct {
+	Servers       int     `json:"servers"`
+	Nodes         int     `json:"nodes"`
+	Idle          Cost    `json:"idle"`
+	NotStreamed   Cost    `json:"not_streamed"`
+	Streamed      Cost    `json:"streamed"`
+	HealthyPause  float64 `json:"healthy_pause"`
+	LostHostPause float64 `json:"lost_host_pause"`
+	Requests      int     `json:"requests"`
+}
+
+// Run starts a cluster, measures it, and freezes one host. It fails if any request does.
+func Run(ctx context.Context, o Options) (r Result, err error) {
+	c := &cluster{Options: o}
+	if c.Dir, err = os.MkdirTemp(o.Dir, "hastate-fleet-"); err != nil {
+		return r, err
+	}
+	defer func() { err = errors.Join(err, c.stop()) }()
+	if err := c.start(ctx); err != nil {
+		return r, err
+	}
+	for _, h := range c.hosts {
+		r.Servers, r.Nodes = r.Servers+len(h.servers), r.Nodes+len(h.nodes)
+	}
+	// Polls slow down only after reports have stopped changing.
+	if r.Idle, err = c.measure(ctx, 4*o.Time, r.Nodes); err != nil {
+		return r, err
+	}
+	l := c.startLoad(ctx, false)
+	r.NotStreamed, err = c.measure(ctx, o.Time/2, r.Nodes)
+	if err = errors.Join(err, l.stop(&r)); err != nil {
+		return r, err
+	}
+	l = c.startLoad(ctx, true)
+	if r.Streamed, err = c.measure(ctx, o.Time/2, r.Nodes); err == nil {
+		r.HealthyPause = l.takePause()
+		err = c.loseHost(ctx, l)
+	}
+	err = errors.Join(err, l.stop(&r))
+	r.LostHostPause = l.takePause()
+	return r, err
+}
+
+func (c *cluster) measure(ctx context.Context, settle time.Duration, nodes int) (Cost, error) {
+	_ = retry.Sleep(ctx, settle) // totals reports the end of ctx
+	began := time.Now()
+	before, err := c.totals(ctx)
+	if err = errors.Join(err, retry.Sleep(ctx, c.Time)); err != nil {
+		return Cost{}, err
+	}
+	elapsed := time.Since(began).Seconds()
+	after, err := c.totals(ctx)
+	rate := func(name string) float64 { return (after[name] - before[name]) / elapsed }
+	return Cost{
+		CPUPercent:     100 * rate("process_cpu_seconds_total") / float64(nodes),
+		MemoryMiB:      after["process_resident_memory_bytes"] / (1 << 20) / float64(nodes),
+		PollsPerSecond: rate("hastate_gate_polls_total"),
+	}, err
+}
+
+// loseHost freezes the first host during a stream. As after a power cut, its connections stay open.
+func (c *cluster) loseHost(ctx context.Context, l *load) (err error) {
+	if !retry.PollFor(ctx, time.Minute, time.Second, func() bool { return l.atFirstHost.Load() > 0 }) {
+		return errors.New("the first host got no stream")
+	}
+	for _, p := range append(c.hosts[0].nodes, c.hosts[0].servers...) {
+		err = errors.Join(err, p.Signal(syscall.SIGSTOP))
+	}
+	return errors.Join(err, retry.Sleep(ctx, c.Time))
+}
