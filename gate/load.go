@@ -25,9 +25,8 @@ func (l groupLoads) list() (loads []*pb.GroupLoad) {
 			load.Queued = uint32(p.queue.length())
 		}
 		if b != nil {
-			// The gate's count is exact. The server's own figures are as old as its last health check.
 			sent := b.count().Load()
-			waiting := min(sent, max(b.status().Queued, 0))
+			waiting := waitingOf(sent, b.status())
 			load.Server = &pb.ServerLoad{
 				Running: uint32(sent - waiting), Waiting: uint32(waiting), Requests: b.recent.Sum(),
 				InPool: p != nil && b.report().Accepting && slices.Contains(p.members(), p.cfg.Node),
@@ -36,6 +35,12 @@ func (l groupLoads) list() (loads []*pb.GroupLoad) {
 		loads = append(loads, load)
 	}
 	return loads
+}
+
+// waitingOf estimates how many of the requests at a server wait there. The server's own figures are as old
+// as its last health check, and requests that have ended since then have made room.
+func waitingOf(sent int, last InstanceStatus) int {
+	return max(0, min(last.Queued, sent-max(1, last.Running)))
 }
 
 // countsForShare tells a client's request to the local server from monitoring and the probes of gates.
