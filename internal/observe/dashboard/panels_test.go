@@ -132,3 +132,12 @@ func TestStatusPanel_Fleet(t *testing.T) {
 	}
 	shows(t, "status", newStatusView(st), "2 of 2 serving, 2 waiting at gates", "a gpu0 serving 4 2 75% primary b gpu0 serving 4 2 25% Switch over", "b 2 of 2 nodes up")
 }
+
+func TestStatus_SumsRequests(t *testing.T) {
+	traffic := &pb.GateTraffic{Requests: &pb.RequestCounts{Served: 7, Saved: 3, Failed: 2, ServerErrors: 1}}
+	st := &pb.StatusResponse{
+		Gates:    []*pb.GateStatus{{NodeId: "n1", Traffic: traffic}, {NodeId: "n2", Traffic: &pb.GateTraffic{}}, {NodeId: "n3"}},
+		AppGates: []*pb.AppGateStatus{{Traffic: traffic}},
+	}
+	shows(t, "status", newStatusView(st), "last minute: 14 served (6 saved", "4 failed at a gate, 2 failed by", "n2 no requests", "n3 no data")
+}

@@ -37,6 +37,22 @@ type statusView struct {
 	ClientGates []*pb.GateStatus
 }
 
+// Requests sums the last minute's requests of the gates that have reported.
+func (v statusView) Requests() *pb.RequestCounts {
+	sum := &pb.RequestCounts{}
+	add := func(c *pb.RequestCounts) {
+		sum.Served, sum.Saved = sum.GetServed()+c.GetServed(), sum.GetSaved()+c.GetSaved()
+		sum.Failed, sum.ServerErrors = sum.GetFailed()+c.GetFailed(), sum.GetServerErrors()+c.GetServerErrors()
+	}
+	for _, g := range v.GetGates() {
+		add(g.GetTraffic().GetRequests())
+	}
+	for _, g := range v.GetAppGates() {
+		add(g.GetTraffic().GetRequests())
+	}
+	return sum
+}
+
 type groupView struct {
 	*pb.Group
 	State describe.GroupState
