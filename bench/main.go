@@ -9,7 +9,7 @@
 // With first-token and fallback it compares a route with and without warming or a fallback.
 // With balance it compares a balanced route with the primary alone and with HAProxy.
 // With survival it counts the requests that stock SDKs lose during faults.
-// With fleet it compares the cost of 32 servers with that of three nodes.
+// With fleet it compares the cost of many servers with that of three nodes.
 package main
 
 import (

@@ -81,18 +81,28 @@ func (c *cluster) start(ctx context.Context) (err error) {
 		}
 		config := c.dir.Path(h.ip + "/hanode.yaml")
 		run(&h.nodes, "hanode", "run", "-c", config, "--data-dir", config+".data", "--gate-listen", h.ip+initdir.GatePort)
+	}
+	// One at a time, as hanode install does. Nodes without a cluster all search each other, which overloads one machine.
+	for _, h := range c.hosts {
 		others, _ := filepath.Glob(c.dir.Path(h.ip + "/*/hanode.yaml")) // the pattern is valid
 		for _, config := range others {
+			if err = errors.Join(err, c.awaitReady(ctx)); err != nil {
+				return err
+			}
 			run(&h.nodes, "hanode", "run", "-c", config, "--data-dir", config+".data")
 		}
 	}
 	if err != nil {
 		return err
 	}
+	return c.awaitReady(ctx)
+}
+
+func (c *cluster) awaitReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	for {
-		if _, err := c.getAll(ctx, "/readyz"); err == nil || retry.Sleep(ctx, time.Second) != nil {
+		if _, err := c.getAll(ctx, "/readyz"); err == nil || retry.Sleep(ctx, 200*time.Millisecond) != nil {
 			return err
 		}
 	}
