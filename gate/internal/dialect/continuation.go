@@ -183,6 +183,9 @@ func reasoningRequest(chat string, prompt, output gjson.Result, s prefill.Suppor
 // sameAsChat returns a chat request for which the server renders as many tokens as for the client's
 // request, and its response from /tokenize.
 func (r *Request) sameAsChat(s prefill.Support, post prefill.Post) (chat string, prompt gjson.Result, err error) {
+	if s.Server == prefill.SGLang && r.Dialect == Responses && gjson.Get(r.tools, `#(type=="custom")`).Exists() {
+		return "", prompt, otherPrompt // SGLang describes these tools in its own words, and renders no Responses prompt
+	}
 	want, err := r.countInput(post)
 	if err != nil {
 		return "", prompt, err

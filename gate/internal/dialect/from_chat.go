@@ -141,17 +141,12 @@ func (m *messagesEmitter) end(reason, stop string, usage gjson.Result) string {
 
 type responsesEmitter struct {
 	response, reasoningType string
-	// custom has the names of the tools with free-form input.
-	custom map[string]bool
 	// item is the open item, or nil. Its text is the arguments of a call.
 	item *outputItem
 }
 
 func (w *responsesWriter) emitter() emitter {
-	e := &responsesEmitter{response: cmp.Or(w.response, "{}"), reasoningType: "response.reasoning_text.delta", custom: map[string]bool{}}
-	for _, name := range gjson.GetBytes(w.request, `tools.#(type=="custom")#.name`).Array() {
-		e.custom[name.Str] = true
-	}
+	e := &responsesEmitter{response: cmp.Or(w.response, "{}"), reasoningType: "response.reasoning_text.delta"}
 	for _, item := range w.items {
 		if item.kind == "reasoning" {
 			e.reasoningType = cmp.Or(item.deltaType, e.reasoningType)
@@ -183,28 +178,11 @@ func (r *responsesEmitter) stop(status string) string {
 	switch r.item = nil; {
 	case item == nil:
 		return ""
-	case item.kind == "custom_tool_call":
-		return r.finishCustom(item, status)
 	case item.kind != "function_call":
 		return item.finish(status, r.event)
 	}
 	done := json.RawMessage(replace(replace(item.raw, arguments, encode(string(item.text))), "status", encode(status)))
 	return r.event("response.function_call_arguments.done", object{"item_id": item.id, "output_index": 0, "name": gjson.Get(item.raw, "name").Str, arguments: string(item.text)}) +
-		r.event("response.output_item.done", object{"output_index": 0, "item": done})
-}
-
-// finishCustom sends the input of a custom tool, which is the only argument of its function.
-func (r *responsesEmitter) finishCustom(item *outputItem, status string) string {
-	input := string(item.text)
-	values := gjson.Parse(input).Map()
-	for name, value := range values {
-		if value.Type == gjson.String && (name == "input" || len(values) == 1) {
-			input = value.Str
-		}
-	}
-	done := json.RawMessage(replace(replace(item.raw, "input", encode(input)), "status", encode(status)))
-	return r.event(item.deltaType, object{"item_id": item.id, "output_index": 0, "delta": input}) +
-		r.event("response.custom_tool_call_input.done", object{"item_id": item.id, "output_index": 0, "input": input}) +
 		r.event("response.output_item.done", object{"output_index": 0, "item": done})
 }
 
@@ -216,9 +194,6 @@ func (r *responsesEmitter) delta(track, text string) (events string) {
 	switch {
 	case track == Reasoning && open != "reasoning":
 		events = r.start("rs_", r.reasoningType, object{"type": "reasoning", "summary": []object{}, "content": []object{}})
-	case track == arguments && open == "custom_tool_call":
-		r.item.text = append(r.item.text, text...)
-		return ""
 	case track == arguments && open != "function_call":
 		return ""
 	case track == Text && open != "message":
@@ -236,9 +211,6 @@ func (r *responsesEmitter) delta(track, text string) (events string) {
 }
 
 func (r *responsesEmitter) call(id, name string) string {
-	if r.custom[name] {
-		return r.start("ctc_", "response.custom_tool_call_input.delta", object{"type": "custom_tool_call", "call_id": id, "name": name, "input": ""})
-	}
 	return r.start("fc_", "response.function_call_arguments.delta", object{"type": "function_call", "call_id": id, "name": name, arguments: ""})
 }
 

@@ -25,7 +25,7 @@ var Responses = &Dialect{
 			"sequence_number": gjson.GetBytes(last, "sequence_number").Int() + 1,
 		}))
 	},
-	NewWriter: func(r *Request) Writer { return &responsesWriter{request: r.Body} },
+	NewWriter: func(*Request) Writer { return new(responsesWriter) },
 	decode:    decodeResponses,
 	stateful:  usesServerState,
 	inspect: func(r *Request) {

@@ -15,7 +15,6 @@ import (
 // responsesWriter maps the output items of later servers to those that the client has, renumbers
 // their events, and puts the whole text into the events that repeat it.
 type responsesWriter struct {
-	request []byte
 	// delta is the data of the client's latest delta event, until its item is done.
 	delta string
 	// response is the object in response.created, and last is the data of the latest event.

@@ -124,17 +124,6 @@ func (c *chatRequest) addTool(name string, tool, schema gjson.Result) {
 	c.tools = append(c.tools, object{"type": "function", "function": f})
 }
 
-// addCustomTool adds a tool with free-form input as a function with one argument. The wording is part
-// of the prompt, so it has to match SGLang's.
-func (c *chatRequest) addCustomTool(tool gjson.Result) {
-	const schema = `{"type":"object","properties":{"input":{"type":"string","description":"The freeform text payload for this tool."}},"required":["input"],"additionalProperties":false}`
-	if format := tool.Get("format"); format.Get("type").Str == "grammar" {
-		grammar := "The payload must conform to this " + cmp.Or(format.Get("syntax").Str, "lark") + " grammar:\n" + format.Get("definition").Str
-		tool = gjson.Parse(set(tool.Raw, "description", encode(strings.Join(append(texts(tool.Get("description")), grammar), "\n\n"))))
-	}
-	c.addTool(tool.Get("name").Str, tool, gjson.Parse(schema))
-}
-
 func (m *chatMessage) addCall(id, name, arguments string) {
 	m.ToolCalls = append(m.ToolCalls, object{"id": id, "type": "function", "function": object{"name": name, "arguments": arguments}})
 }
@@ -351,8 +340,6 @@ func responsesToChat(request gjson.Result, style chatStyle) string {
 		switch kind := tool.Get("type").Str; {
 		case kind == "function":
 			c.addTool(tool.Get("name").Str, tool, tool.Get("parameters"))
-		case kind == "custom" && c.sglang:
-			c.addCustomTool(tool)
 		case kind == "namespace" && !c.sglang:
 			for _, member := range tool.Get("tools").Array() {
 				c.addTool(tool.Get("name").Str+"__"+member.Get("name").Str, member, member.Get("parameters"))

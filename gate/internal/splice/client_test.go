@@ -18,7 +18,6 @@ import (
 type client struct {
 	reasoning, text, arguments string
 	calls, starts, finishes    int
-	customCalls                int
 	inputTokens, outputTokens  int64
 	problems                   []string
 
@@ -129,14 +128,12 @@ func (c *client) responses(kind string, e gjson.Result) {
 	case "response.output_item.added":
 		if c.open[id] = true; e.Get("item.type").Str == "function_call" {
 			c.calls++
-		} else if e.Get("item.type").Str == "custom_tool_call" {
-			c.customCalls++
 		}
 	case "response.output_item.done":
 		c.open[id] = false
 	case "response.output_text.delta":
 		c.text += delta
-	case "response.function_call_arguments.delta", "response.custom_tool_call_input.delta":
+	case "response.function_call_arguments.delta":
 		c.arguments += delta
 	case "response.completed", "response.incomplete":
 		c.finishes++
@@ -163,5 +160,5 @@ func (c *client) alignSpace(other *client) {
 
 // summary is equal for all complete responses to a request. The sampler picks the case of each word.
 func (c *client) summary() string {
-	return strings.ToLower(fmt.Sprintf("%q %q %q, %d+%d calls, %v", c.reasoning, c.text, c.arguments, c.calls, c.customCalls, c.problems))
+	return strings.ToLower(fmt.Sprintf("%q %q %q, %d calls, %v", c.reasoning, c.text, c.arguments, c.calls, c.problems))
 }

@@ -27,10 +27,7 @@ const (
 
 func optionScenarios(server string) []scenario {
 	const (
-		request = `{"model":"m","stream":true,`
-		custom  = `"tools":[{"type":"tool_search","execution":"client"},{"type":"custom","name":"record","description":"Records.","format":{"type":"grammar","syntax":"lark","definition":"start: /.+/"}}],` +
-			`"input":[{"role":"user","content":"Go."},{"type":"custom_tool_call","call_id":"a","name":"record","input":"<é>\n"},{"type":"custom_tool_call_output","call_id":"a",` +
-			`"output":[{"type":"input_text","text":"ok"},{"type":"input_image","image_url":"data:image/png;base64,AA=="}]},{"role":"user","content":`
+		request  = `{"model":"m","stream":true,`
 		document = `"max_tokens":2000,"thinking":{"type":"enabled","budget_tokens":1024},"messages":[{"role":"user","content":"Go."},{"role":"assistant","content":[{"type":"tool_use","id":"a","name":"read","input":{}}]},` +
 			`{"role":"user","content":[{"type":"tool_result","tool_use_id":"a","content":[{"type":"document","source":{"type":"text","data":"One."}}]},{"type":"text","text":"#reason."}]}]}`
 	)
@@ -43,10 +40,6 @@ func optionScenarios(server string) []scenario {
 		"vllm": {
 			{"budget", chatPath, reasoningChat + `,"thinking_token_budget":99}`, "", true},
 			{"document", "/v1/messages", request + document, "", true},
-		},
-		"sglang": {
-			{"custom tool", "/v1/responses", request + custom + `"#reason."}]}`, "", true},
-			{"custom call", "/v1/responses", request + custom + `"#explain."}]}`, dialect.CauseTool, true},
 		},
 	}[server]
 }
@@ -66,6 +59,16 @@ func TestCutAnywhere_Options(t *testing.T) {
 				cutChoices(t, post, strings.Replace(reasoningChat, "#reason", "Go", 1)+`,"n":2,"max_tokens":4,"chat_template_kwargs":{"enable_thinking":false}}`)
 			})
 		})
+	}
+}
+
+func TestCustomToolsAreNotConverted(t *testing.T) {
+	request := dialect.Responses.Parse([]byte(`{"model":"m","stream":true,"input":"Go.","tools":[{"type":"custom","name":"record"}]}`))
+	sameCount := func(string, []byte) (int, []byte, error) {
+		return http.StatusOK, []byte(`{"count":5,"usage":{"input_tokens":5}}`), nil
+	}
+	if err := request.CheckConversion(prefill.Support{Server: prefill.SGLang, Text: true}, sameCount); !dialect.IsObstacle(err) {
+		t.Errorf("got %v, want an obstacle", err)
 	}
 }
 
