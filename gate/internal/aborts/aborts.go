@@ -100,19 +100,44 @@ func (c *check) keepFresh() <-chan struct{} {
 	return c.refresh(c.ctx, c.get)
 }
 
-// watch keeps the readings fresh until stop is called or the request ends, also while the response is
-// silent. The closer a reading is to an abort, the fewer requests finish in between.
+// watch gets a reading from after the start of the request. With CountsDisconnects, it then keeps the readings
+// fresh until stop is called or the request ends, also while the response is silent. The closer a reading is to
+// an abort, the fewer requests finish in between.
 func (c *check) watch() (stop func()) {
-	if !c.server.CountsDisconnects {
-		return func() {}
-	}
 	ctx, cancel := context.WithCancel(c.ctx)
 	go func() {
 		for retry.Sleep(ctx, maxBaselineAge/4) == nil {
-			c.keepFresh()
+			switch {
+			case c.latest.Load().began.Before(c.began):
+				c.refresh(c.ctx, c.get)
+			case c.server.CountsDisconnects:
+				c.keepFresh()
+			default:
+				return
+			}
 		}
 	}()
 	return cancel
+}
+
+// abortedAll reports whether a call has aborted all requests since this one began. Requests that
+// finish meanwhile cannot hide that.
+func (c *check) abortedAll(after *reading) bool {
+	var base *reading
+	for r := c.before; r != nil && r != after; r = r.next.Load() {
+		if r.counts && !r.began.Before(c.began) && r.calls < after.calls {
+			base = r
+		}
+	}
+	if base == nil {
+		return false
+	}
+	// SGLang's shortest streams look cut too, so count only until the second reading that has the call.
+	end := base.next.Load()
+	if end != after {
+		end = end.next.Load()
+	}
+	return end.abortedAllSince(base)
 }
 
 // aborted judges an ending that looks like a success.
@@ -130,6 +155,9 @@ func (c *check) aborted(e dialect.Ending) bool {
 	after := c.read(c.ctx, c.get)
 	if !after.counts {
 		return after.gone || c.unavailable()
+	}
+	if c.abortedAll(after) {
+		return true
 	}
 	// base is a reading that cannot include this response as finished.
 	base, adds := c.before, float64(e.Tokens)

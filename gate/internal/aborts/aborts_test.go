@@ -29,6 +29,7 @@ const (
 type server struct {
 	mu                          sync.Mutex
 	aborted, finished, canaries int
+	calls, callBytes, cut       int
 	scrapes                     int
 	noCounters, paused          bool
 	delay                       time.Duration
@@ -57,7 +58,12 @@ vllm:request_generation_tokens_sum{engine="0",model_name="a b"} %[3]d.0
 sglang:fwd_occupancy{model_name="m"} NaN
 sglang:num_aborted_requests_total{model_name="m"} %[1]d.0
 sglang:request_time_per_output_token_seconds_count{is_streaming="true"} %[4]d.0
-`, s.aborted, s.finished+s.canaries, 9*s.finished+s.canaries, s.finished), s.err
+sglang:num_requests_total{is_streaming="true"} %[5]d.0
+sglang:num_requests_total{is_streaming="false"} %[6]d.0
+sglang:http_responses_total{endpoint="/abort_request",method="POST",status_code="200"} %[7]d.0
+http_requests_total{handler="/abort_requests",method="POST",status="2xx"} %[7]d.0
+http_request_size_bytes_sum{handler="/abort_requests"} %[8]d.0
+`, s.aborted, s.finished+s.canaries, 9*s.finished+s.canaries, s.finished, s.finished+s.cut, s.canaries, s.calls, s.callBytes), s.err
 }
 
 type transport func() *http.Response
@@ -177,6 +183,44 @@ func TestBusyServer(t *testing.T) {
 				s.aborted, s.finished = 1, s.finished+finishes
 			}); got != want {
 				t.Errorf("with %d more finished: aborted is %v", finishes, got)
+			}
+		})
+	}
+}
+
+// Finished requests do not hide a call that aborts all requests, and no other call fails a response.
+func TestAbortCalls(t *testing.T) {
+	for name, c := range map[string]struct {
+		kind                           string
+		calls, callBytes, aborted, cut int
+		earlier, want                  bool
+	}{
+		"vLLM, all":            {kind: "vllm", calls: 1, callBytes: len(`{"request_ids": []}`), want: true},
+		"vLLM, all, earlier":   {kind: "vllm", calls: 1, callBytes: 2, earlier: true},
+		"vLLM, another":        {kind: "vllm", calls: 1, callBytes: len(`{"request_ids":["x"]}`)},
+		"vLLM, unknown size":   {kind: "vllm", calls: 1},
+		"vLLM, refused":        {kind: "vllm", callBytes: 2},
+		"SGLang, all":          {kind: "sglang", calls: 1, aborted: 1, cut: 2, want: true},
+		"SGLang, all, earlier": {kind: "sglang", calls: 1, aborted: 1, cut: 2, earlier: true},
+		"SGLang, another":      {kind: "sglang", calls: 1, aborted: 1, cut: 1},
+		"SGLang, a disconnect": {kind: "sglang", aborted: 1, cut: 2},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			d, s := New(c.kind), new(server)
+			body := map[string]string{"vllm": fmt.Sprintf(completed, ""), "sglang": endTurn}[c.kind]
+			call := func() { s.calls, s.callBytes, s.aborted, s.cut = c.calls, c.callBytes, c.aborted, c.cut }
+			wasAborted(t, d, s, body, func() { s.finished++ })
+			if wait.Elapse(time.Millisecond); c.earlier {
+				call()
+			}
+			if got := wasAborted(t, d, s, body, func() {
+				wait.Elapse(maxBaselineAge / 3)
+				s.mu.Lock()
+				defer s.mu.Unlock()
+				call()
+				s.finished, s.canaries = s.finished+3, 3
+			}); got != c.want {
+				t.Errorf("%s: aborted is %v", name, got)
 			}
 		})
 	}

@@ -36,8 +36,19 @@ type reading struct {
 	aborted  float64
 	// finished is negative if the server does not export that counter.
 	finished float64
+	// calls and callBytes describe the calls of the abort endpoint. cutStreams counts the streams that ended unfinished.
+	calls, callBytes, cutStreams float64
 
 	next atomic.Pointer[reading]
+}
+
+// abortedAllSince reports whether a call has aborted all requests, rather than named ones, since an earlier reading.
+func (r *reading) abortedAllSince(base *reading) bool {
+	const shortestWithID = float64(len(`{"request_ids":["x"]}`))
+	calls, size := r.calls-base.calls, r.callBytes-base.callBytes
+	// SGLang counts one abort for a call, however many streams it ends.
+	aborts, cut := r.aborted-base.aborted, r.cutStreams-base.cutStreams
+	return calls > 0 && (size > 0 && size < calls*shortestWithID || aborts > 0 && cut > aborts)
 }
 
 // refresh starts a reading unless one is in progress. It returns a channel that is closed when that
@@ -77,6 +88,14 @@ func (d *Detector) scrape(ctx context.Context, get Get, last *reading) *reading 
 	if err == nil && status == http.StatusOK {
 		r.counts = servers.SumMetric(metrics, d.server.Enabled, "") >= 0
 		r.aborted, r.finished = max(servers.SumMetric(metrics, d.server.Aborted, d.server.AbortedLabel), 0), servers.SumMetric(metrics, d.server.Finished, "")
+		sum := func(prefix, label string) float64 { return max(servers.SumMetric(metrics, prefix, label), 0) }
+		r.calls = sum(d.server.Calls, "")
+		if d.server.CallBytes != "" {
+			r.callBytes = sum(d.server.CallBytes, "")
+		}
+		if d.server.Ended != "" {
+			r.cutStreams = sum(d.server.Ended, d.server.StreamLabel) - sum(d.server.Finished, d.server.StreamLabel)
+		}
 	}
 	return r
 }
