@@ -17,6 +17,7 @@ import (
 
 	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/testutil/recording"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -294,5 +295,20 @@ func TestSilentResponse(t *testing.T) {
 				t.Error("the readings continue after the response")
 			}
 		})
+	}
+}
+
+// The real servers' metrics show a call that aborts all requests, and no other fault looks like one.
+func TestRecordedAbortCalls(t *testing.T) {
+	for _, kind := range []string{"vllm", "sglang"} {
+		read := func(e recording.Exchange) *reading {
+			get := func(context.Context, string) (int, []byte, error) { return e.Status, []byte(e.Body), nil }
+			return New(kind).scrape(t.Context(), get, new(reading))
+		}
+		for fault, scene := range recording.Load(t, kind).Scenes {
+			if got := read(scene.After["/metrics"]).abortedAllSince(read(scene.Before["/metrics"])); got != (fault == "abort") {
+				t.Errorf("%s, %s: all aborted is %v", kind, fault, got)
+			}
+		}
 	}
 }
