@@ -175,7 +175,7 @@ func (o *appGateOptions) run(ctx context.Context, stderr io.Writer) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if o.TLS.Cert != "" {
-		cert, err := tlscert.Open(tlscert.Files{Cert: o.TLS.Cert, Key: o.TLS.Key, CA: o.TLS.CA}, checkGateRole)
+		cert, err := tlscert.OpenClient(tlscert.Files{Cert: o.TLS.Cert, Key: o.TLS.Key, CA: o.TLS.CA}, checkGateRole)
 		if err != nil {
 			return usageError{err}
 		}

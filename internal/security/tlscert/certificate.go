@@ -41,6 +41,7 @@ type Certificate struct {
 	now   atomic.Pointer[credential]
 	// unloadable is why the files cannot be reloaded, as a string.
 	unloadable atomic.Value
+	clientOnly bool
 }
 
 // credential is what was read at one time. It never changes.
@@ -58,7 +59,15 @@ type credential struct {
 
 // Open reads the files for the first time; see node.OpenCertificate.
 func Open(files Files, check func(leaf *x509.Certificate) error) (*Certificate, error) {
-	c := &Certificate{files: files, check: check}
+	return open(&Certificate{files: files, check: check})
+}
+
+// OpenClient is Open for a certificate that never serves, and so needs no serverAuth.
+func OpenClient(files Files, check func(leaf *x509.Certificate) error) (*Certificate, error) {
+	return open(&Certificate{files: files, check: check, clientOnly: true})
+}
+
+func open(c *Certificate) (*Certificate, error) {
 	c.now.Store(&credential{})
 	if _, err := c.renew(); err != nil {
 		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, err)
@@ -84,7 +93,7 @@ func (c *Certificate) renew() (bool, error) {
 	if now := c.now.Load(); bytes.Equal(next.cert, now.cert) && bytes.Equal(next.key, now.key) && bytes.Equal(next.ca, now.ca) {
 		return false, nil
 	}
-	if err := next.parse(c.files); err != nil {
+	if err := next.parse(c.files, c.clientOnly); err != nil {
 		return false, err
 	}
 	if c.check != nil {
@@ -97,7 +106,7 @@ func (c *Certificate) renew() (bool, error) {
 }
 
 // parse makes of the contents what connections need.
-func (c *credential) parse(files Files) error {
+func (c *credential) parse(files Files, clientOnly bool) error {
 	var err error
 	if c.pair, err = input.KeyPair(c.cert, c.key); err != nil {
 		return fmt.Errorf("tls certificate %s with the key %s: %w", files.Cert, files.Key, err)
@@ -113,7 +122,7 @@ func (c *credential) parse(files Files) error {
 	if c.until = validUntil(c.pair, roots, now); !now.Before(c.until) && !files.EvenExpired {
 		return fmt.Errorf("tls certificate %s or its CA expired on %s: issue a new one", files.Cert, c.until.UTC().Format(time.RFC3339))
 	}
-	c.rejection = rejection(files, c.pair, roots, now)
+	c.rejection = rejection(files, clientOnly, c.pair, roots, now)
 	own := []tls.Certificate{c.pair}
 	mutual := &tls.Config{
 		Certificates: own, RootCAs: roots, ClientCAs: roots, ClientAuth: tls.RequireAndVerifyClientCert, MinVersion: tls.VersionTLS13,
@@ -137,13 +146,16 @@ func intermediates(pair tls.Certificate) *x509.CertPool {
 
 // rejection says why a peer that trusts roots would reject the certificate, or returns "". It is
 // no reason to refuse to start: during a CA rotation the peers may have another CA file.
-func rejection(files Files, pair tls.Certificate, roots *x509.CertPool, now time.Time) string {
+func rejection(files Files, clientOnly bool, pair tls.Certificate, roots *x509.CertPool, now time.Time) string {
 	needed := map[string]x509.ExtKeyUsage{"serverAuth": x509.ExtKeyUsageServerAuth}
 	if files.CA == "" { // the gate's: only a server, and its clients have their own CAs
 		roots = x509.NewCertPool()
 		roots.AddCert(pair.Leaf)
 	} else {
 		needed["clientAuth"] = x509.ExtKeyUsageClientAuth
+	}
+	if clientOnly {
+		delete(needed, "serverAuth")
 	}
 	verify := func(usage x509.ExtKeyUsage) error {
 		_, err := pair.Leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates(pair), KeyUsages: []x509.ExtKeyUsage{usage}, CurrentTime: now})
