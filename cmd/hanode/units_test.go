@@ -41,6 +41,20 @@ func TestUnits_ReloadAndOutlastTheLongestStop(t *testing.T) {
 	}
 }
 
+func TestChart_OutlastsTheGatesStop(t *testing.T) {
+	pod, err := os.ReadFile("../../deploy/helm/hastate/templates/_pod.tpl")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var allowed time.Duration
+	if m := regexp.MustCompile(`terminationGracePeriodSeconds: \D+(\d+)`).FindSubmatch(pod); m != nil {
+		allowed, _ = time.ParseDuration(string(m[1]) + "s")
+	}
+	if want := defaultOptions().Gate.StopTimeout; allowed < want {
+		t.Errorf("the grace period has %v for the gate, which may take %v before the model server is stopped", allowed, want)
+	}
+}
+
 func TestUnits_TemplateHasTheSameSettings(t *testing.T) {
 	settings := func(name string) string {
 		unit, err := os.ReadFile("../../deploy/packages/" + name)

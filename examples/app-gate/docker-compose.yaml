@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# An application with a gate beside it. Copy the directory app-gate from `hactl init` next to this file, and run:
+# An application with a gate beside it. Copy app-gate and client-key from `hactl init` next to this file, and run:
 #
 #   GATE_USER=$(id -u) GATE_API_KEY=$(cat client-key) APP_IMAGE=your/application docker compose up -d
 

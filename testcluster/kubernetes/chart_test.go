@@ -80,8 +80,8 @@ const (
 	config  = "ConfigMap/llm data.hanode/yaml"
 	witness = "StatefulSet/llm-witness spec.template."
 	absent  = "<nil>"
-	// stopSeconds is the longest drain, the handoff, and the margin for killing the model server.
-	stopSeconds = hastate.MaxStopDrainMillis/1000 + 5 + 5
+	// stopSeconds is the gate's stop timeout, which includes the drain and the handoff, and the margin for killing the model server.
+	stopSeconds = max(150, hastate.MaxStopDrainMillis/1000+5) + 5
 )
 
 func TestChart_Lint(t *testing.T) {
