@@ -35,7 +35,7 @@ type AppGate struct {
 	cfg   AppConfig
 	front *Gate
 	table atomic.Pointer[AppTable]
-	// current is nil until ready is closed.
+	// current is set before ready is closed.
 	current atomic.Pointer[Reloader]
 	ready   chan struct{}
 
@@ -90,7 +90,7 @@ func (a *AppGate) start(t *AppTable) error {
 	}
 	a.gates = append(a.gates, r)
 	if a.current.Swap(r) == nil {
-		close(a.ready)
+		a.running.Go(func() { awaitFirstReports(a.ctx, g); close(a.ready) })
 	}
 	ctx, cancel := context.WithCancel(a.ctx)
 	a.running.Go(func() { _ = g.Run(ctx, newIdleListener()) }) // it has no connections that could fail
@@ -110,9 +110,22 @@ func (a *AppGate) start(t *AppTable) error {
 	return nil
 }
 
+// awaitFirstReports waits for the polls of a new gate. Until they return, its pools are empty, and every request goes to the primary.
+func awaitFirstReports(ctx context.Context, g *Gate) {
+	ctx, cancel := context.WithTimeout(ctx, silenceTime)
+	defer cancel()
+	for _, p := range g.pools {
+		for _, node := range p.members() {
+			_ = retry.Poll(ctx, time.Millisecond, func() bool { return !p.gates.Silent(node, p.group, 0) || p.silent(node) })
+		}
+	}
+}
+
 // ServeHTTP implements http.Handler. It holds requests until a member has responded.
 func (a *AppGate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if a.current.Load() == nil {
+	select {
+	case <-a.ready:
+	default:
 		ctx, cancel := context.WithTimeout(r.Context(), DefaultLimits.HoldTime)
 		defer cancel()
 		select {

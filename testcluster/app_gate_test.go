@@ -258,3 +258,29 @@ func TestAppGate_ExplainsAnOldCluster(t *testing.T) {
 		}
 	})
 }
+
+func TestAppGate_BalancesItsFirstRequests(t *testing.T) {
+	withAppGate(t, gate.BalanceSpread, func(c *appCluster) {
+		var clients sync.WaitGroup
+		client := httpClient(c.t)
+		for i := range 6 { // as many as the servers have room for
+			clients.Go(func() {
+				if err := c.ask(within(c.t), client, c.gate.address, fmt.Sprint("burst ", i), new(atomic.Int64)); err != nil {
+					c.t.Error(err)
+				}
+			})
+		}
+		clients.Wait()
+		for name, engine := range c.all {
+			got := 0
+			for _, r := range engine.Requests().Requests {
+				if strings.HasPrefix(r.Prompt, "burst ") {
+					got++
+				}
+			}
+			if got != 2 {
+				c.t.Errorf("%s got %d of the 6 requests, want 2", name, got)
+			}
+		}
+	})
+}
