@@ -162,7 +162,11 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 		}
 	}
 	me := d.Introduce()
-	known := d.identity.Addresses()
+	known := map[string]string{}
+	// Only a survey reads the addresses, and it calls no node by its ID. The members' exchange does, once a second.
+	if _, _, to := transport.Incoming(ctx); to == "" {
+		known = d.identity.Addresses()
+	}
 	if moved {
 		// It has moved, or it is another node with the same id: then it has to find that one.
 		known[req.GetNodeId()] = before

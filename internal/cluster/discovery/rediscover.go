@@ -95,6 +95,21 @@ func (d *Discovery) missesMember() bool {
 	})
 }
 
+// needNotAsk returns the addresses of the members that respond, except for a random few, who may know where
+// the others are. Each address in a survey costs a TLS handshake, and all nodes search for a missing member at once.
+func (d *Discovery) needNotAsk() (addresses []string) {
+	known := d.identity.Addresses()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for id, address := range known {
+		if time.Since(d.progress[id].reached) <= 3*d.GreetEvery && !slices.Contains(d.cfg.Join, address) {
+			addresses = append(addresses, address)
+		}
+	}
+	const sample = 4 // all other nodes of a cluster of five
+	return addresses[min(sample, len(addresses)):]
+}
+
 // search runs a survey and, if yield is set, suspends or resumes this node by its result.
 func (d *Discovery) search(ctx context.Context, yield bool) (*survey, error) {
 	before := d.conflict.Load()
@@ -102,7 +117,11 @@ func (d *Discovery) search(ctx context.Context, yield bool) (*survey, error) {
 	if before != nil && d.conflictIn(d.helloAt(ctx, before.at)) != nil {
 		return &survey{}, nil
 	}
-	s, err := d.askAround(ctx)
+	var skip []string
+	if !yield {
+		skip = d.needNotAsk()
+	}
+	s, err := d.askAround(ctx, skip...)
 	// Silence resolves no conflict, unless there is no other member to ask.
 	sole := len(d.raft.GetConfiguration().Configuration().Servers) == 1
 	if err == nil && yield && (s.conflict != nil || len(s.answers) > 0 || sole) {

@@ -64,8 +64,9 @@ func (s *survey) trouble() string {
 }
 
 // askAround says hello to the join list, to every address known for a member, and to the nodes
-// that the responses name. It learns where each responder is. The error is a local one.
-func (d *Discovery) askAround(ctx context.Context) (*survey, error) {
+// that the responses name. It learns where each responder is. It leaves out the addresses in skip.
+// The error is a local one.
+func (d *Discovery) askAround(ctx context.Context, skip ...string) (*survey, error) {
 	s := &survey{answers: map[string]*pb.HelloResponse{}, joinClusters: map[string]string{}}
 	asked := map[string]bool{d.cfg.Advertise: true}
 	next := slices.Concat(d.cfg.Join, slices.Sorted(maps.Values(d.identity.Addresses())))
@@ -75,7 +76,7 @@ func (d *Discovery) askAround(ctx context.Context) (*survey, error) {
 	for len(next) > 0 {
 		var wave []string
 		for _, address := range next {
-			if !asked[address] && len(asked) < maxJoin {
+			if !asked[address] && !slices.Contains(skip, address) && len(asked) < maxJoin {
 				asked[address], wave = true, append(wave, address)
 			}
 		}

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -126,4 +127,17 @@ func TestSearch_SuspensionEnds(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+func TestSearch_AsksFewOfTheMembersThatRespond(t *testing.T) {
+	n := opens(t, config{Config{NodeID: "n", BootstrapExpect: 3, AllowPlaintext: true}, t.TempDir()})
+	n.learn("lost", "127.0.0.1:1")
+	for i := range 40 {
+		id := fmt.Sprint("n", i)
+		n.learn(id, fmt.Sprint("127.0.0.1:", 100+i))
+		n.progress[id] = progress{reached: time.Now().Add(time.Hour)}
+	}
+	if skip := n.needNotAsk(); len(skip) != 36 || slices.Contains(skip, "127.0.0.1:1") {
+		t.Errorf("it leaves out %v, want all but four and the lost one", skip)
+	}
 }
