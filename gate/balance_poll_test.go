@@ -32,7 +32,7 @@ func newPolledPool(t *testing.T, size int) *polledPool {
 		return balance.Report{Accepting: !p.draining.Load(), Weight: 1, Window: 1, Running: int(p.polls.Add(1))}, nil
 	}})
 	t.Cleanup(func() {
-		if gates.Close(); gates.Sent() != int64(p.polls.Load()) {
+		if gates.Close(); gates.Sent() != p.polls.Load() {
 			t.Errorf("%d of %d polls were counted", gates.Sent(), p.polls.Load())
 		}
 	})
