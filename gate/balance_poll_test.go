@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/peers"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // polledPool is a pool of full servers, whose load differs in every report. It needs synctest.
@@ -44,7 +45,7 @@ func newPolledPool(t *testing.T, size int) *polledPool {
 func (p *polledPool) run(d, step time.Duration, each func(*pool)) float64 {
 	before := p.polls.Load()
 	for range d / step {
-		<-time.After(step)
+		wait.Elapse(step)
 		each(p.pool)
 		p.refresh(time.Now())
 		synctest.Wait()
@@ -93,7 +94,7 @@ func TestPool_PollsSoonAfterChange(t *testing.T) {
 			p.poll(0, 0)
 			a := &liveAttempt{}
 			a.BeginWait(time.Now())
-			<-time.After(reportInterval)
+			wait.Elapse(reportInterval)
 			p.draining.Store(true)
 			p.pollRunning("0", []*liveAttempt{a}, time.Now())
 		},

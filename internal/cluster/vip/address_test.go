@@ -17,6 +17,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 var virtual = netip.MustParseAddrPort("192.0.2.100:8443")
@@ -81,7 +83,7 @@ func (c client) LocalAddr() net.Addr {
 }
 
 // pass advances the bubble's clock.
-func pass(d time.Duration) { <-time.After(d); synctest.Wait() }
+func pass(d time.Duration) { wait.Elapse(d); synctest.Wait() }
 
 func TestNextHolderResetsConnections(t *testing.T) {
 	for _, powerCut := range []bool{true, false} {
@@ -154,7 +156,7 @@ func TestRelease(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			h, stop, got := newHost(t, true), time.Now().Add(time.Minute), make([]string, len(test.requests))
-			until := func(s float64) { <-time.After(time.Until(stop) + time.Duration(s*float64(time.Second))) }
+			until := func(s float64) { wait.Elapse(time.Until(stop) + time.Duration(s*float64(time.Second))) }
 			var clients sync.WaitGroup
 			for i, r := range test.requests {
 				clients.Go(func() {
