@@ -15,6 +15,7 @@ spec:
     metadata:
       labels: {app: app}
     spec:
+      terminationGracePeriodSeconds: 600 # for running responses
       initContainers:
         - name: gate
           image: localhost/hastate:dev
