@@ -1,7 +1,7 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
 # exhaustive.sh [GO TEST FLAGS]: runs in full the tests that by default run a sample. These are the tests that call
-# internal/testutil/exhaustive; if a helper calls it, all tests of the helper's file.
+# internal/testutil/exhaustive; if a helper calls it, all tests of the helper's file, or of its package if the file has none.
 set -eu
 cd "$(dirname "$0")/.."
 files=$(find . -path ./bin -prune -o -name '*_test.go' -exec grep -lE 'exhaustive\.(Pick|Enabled)' {} + | sort)
@@ -12,7 +12,7 @@ tests=$(for file in $files; do
     /^func Test/ { test = $2; sub(/\(.*/, "", test); all[test] }
     /exhaustive\.(Pick|Enabled)/ { if (test != "") chosen[test]; else helper = 1 }
     END { for (test in all) if (helper || test in chosen) { print test; found = 1 } if (!found) exit 1 }
-  ' "$file" || { echo "exhaustive: $file calls internal/testutil/exhaustive but has no test: call it from the tests" >&2; exit 1; }
+  ' "$file" || sed -n 's/^func \(Test[^(]*\)(.*/\1/p' "$(dirname "$file")"/*_test.go
 done)
 packages=$(for file in $files; do dirname "$file"; done | sort -u)
 # shellcheck disable=SC2086 # one argument each
