@@ -7,6 +7,7 @@ import (
 	"errors"
 	"log/slog"
 	"net/http"
+	"os"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -30,7 +31,12 @@ func (a *app) chartCmd() *cobra.Command {
 	}
 	cmd := noun("chart", "Commands that the Helm chart runs", &cobra.Command{
 		Use: "prepare [NODE...]", Short: "Check that an upgrade may remove these nodes, and demote them", Args: cobra.ArbitraryArgs, PreRunE: inPod,
-		RunE: func(cmd *cobra.Command, leaving []string) error { return u.Prepare(cmd.Context(), leaving) },
+		RunE: func(cmd *cobra.Command, leaving []string) error {
+			if err := u.CheckClaims(cmd.Context(), os.Getenv("CLAIM_TEMPLATES")); err != nil {
+				return err
+			}
+			return u.Prepare(cmd.Context(), leaving)
+		},
 	}, &cobra.Command{
 		Use: "update CHECKSUM", Short: "Replace outdated pods whenever that is safe", Args: cobra.ExactArgs(1), PreRunE: inPod,
 		RunE: func(cmd *cobra.Command, args []string) error { return runUpdater(cmd.Context(), u, args[0]) },

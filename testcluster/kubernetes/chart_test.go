@@ -137,6 +137,9 @@ func TestChart_Values(t *testing.T) {
 		"root keeps its home": {"--set server.securityContext.runAsUser=0,server.securityContext.runAsNonRoot=false", map[string]any{
 			pod + "initContainers.0.securityContext.runAsUser": 65532, server + "env.4": absent,
 		}},
+		"ephemeral models": {"--set models.size=1Gi,models.ephemeral=true", map[string]any{
+			"StatefulSet/llm spec.volumeClaimTemplates.1": absent, pod + "volumes.4.ephemeral.volumeClaimTemplate.spec.resources.requests.storage": "1Gi",
+		}},
 		"shared models": {"--set models.existingClaim=weights", map[string]any{
 			pod + "volumes.4.persistentVolumeClaim.claimName": "weights", server + "volumeMounts.5.mountPath": "/models",
 		}},

@@ -32,6 +32,7 @@ func TestKubernetes(t *testing.T) {
 		{"delete-primary", r.deletePrimary},
 		{"delete-all", r.deleteAll},
 		{"upgrade", r.rollingUpgrade},
+		{"restart", r.restart},
 		{"dead-servers", r.deadServers},
 		{"scale", r.scale},
 		{"scale-again", r.scaleAgain},

@@ -80,11 +80,57 @@ func (r *release) deadServers(t *testing.T) {
 			wantUnready(t, standbys[0])
 			wantUnready(t, standbys[1])
 		})
+		run(t, "kubectl", "wait", "--for", "condition=Available=false", "deployment/llm-updater") // it has seen the dead servers
 		run(t, "kubectl", "rollout", "restart", "statefulset/llm")
-		run(t, "kubectl", "wait", "--for", "condition=Available=false", "deployment/llm-updater")
 		awaitUpdate(t)
 		r.settled(t, 3)
 	})
+}
+
+// restart uses the documented commands on a healthy release, whose updater is ready at first.
+func (r *release) restart(t *testing.T) {
+	t.Helper()
+	awaitUpdate(t)
+	before := pods(t, ".metadata.uid")
+	r.underLoad(t, func() {
+		run(t, "kubectl", "rollout", "restart", "statefulset,deployment", "-l", "app.kubernetes.io/instance=llm")
+		awaitUpdate(t)
+		if slices.ContainsFunc(pods(t, ".metadata.uid"), func(uid string) bool { return slices.Contains(before, uid) }) {
+			t.Error("rollout status succeeded before all pods were replaced")
+		}
+		r.settled(t, 3)
+	})
+}
+
+// wantClaimsKept renders the release without a cluster and runs its hook, as Argo CD does. The values ask
+// for other claims than the StatefulSet has.
+func wantClaimsKept(t *testing.T) {
+	t.Helper()
+	values := run(t, "helm", "get", "values", "llm", "-o", "yaml")
+	apply := func(template, set string, kubectl ...string) {
+		objects, err := try(t, values, "helm", "template", "llm", chart, "-f", "-", "--set", set, "--show-only", "templates/"+template)
+		if template == "updater.yaml" {
+			hooks := slices.DeleteFunc(strings.Split(objects, "---\n"), func(object string) bool { return !strings.Contains(object, "helm.sh/hook") })
+			objects = strings.Join(hooks, "---\n")
+		}
+		if err == nil {
+			_, err = try(t, objects, "kubectl", append(kubectl, "-f", "-")...)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	apply("updater.yaml", "", "replace", "--force")
+	run(t, "kubectl", "wait", "--for", "condition=Failed", "--timeout", patience.String(), "job/llm-prepare")
+	log := run(t, "kubectl", "logs", "job/llm-prepare")
+	_, advice, found := strings.Cut(log, "set these values: ")
+	if !found {
+		t.Fatalf("the hook said: %s", log)
+	}
+	advice = strings.Fields(advice)[0]
+	apply("updater.yaml", advice, "replace", "--force")
+	run(t, "kubectl", "wait", "--for", "condition=Complete", "--timeout", patience.String(), "job/llm-prepare")
+	apply("statefulset.yaml", advice, "apply", "--dry-run=server")
 }
 
 // fromRelease upgrades a release of 0.2.0 with its values: first the chart alone, then the image.
@@ -102,6 +148,7 @@ func (r *release) fromRelease(t *testing.T) {
 		t.Errorf("the images are %v", got)
 	}
 	run(t, "kubectl", "get", "deployment/llm-updater", "pvc/llm-0-models")
+	wantClaimsKept(t)
 	wantSession(t)
 	if _, err := try(t, "", "helm", "upgrade", "llm", chart, "--reuse-values", "--set", "fullnameOverride=other"); err == nil || !strings.Contains(err.Error(), "cannot change") {
 		t.Errorf("renaming the release: %v", err)

@@ -122,6 +122,8 @@ persistence:
 models:
   size: ""
   storageClass: ""
+  # With size: the volume lasts only as long as its pod. Only such a volume can be added after the install.
+  ephemeral: false
   existingClaim: ""
 
 # required: one pod per topology domain. preferred: pods may share one, and then fail together.

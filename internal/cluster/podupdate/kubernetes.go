@@ -24,7 +24,10 @@ const (
 	maxObjectBytes = 4 << 20
 )
 
-var errNotFound = errors.New("not found")
+var (
+	errNotFound = errors.New("not found")
+	errInvalid  = errors.New("invalid")
+)
 
 // Kubernetes is a client for the few API calls that an update needs.
 type Kubernetes struct {
@@ -60,6 +63,7 @@ type statefulSet struct {
 	Spec     struct {
 		Replicas, MinReadySeconds int
 		UpdateStrategy            struct{ RollingUpdate *struct{} }
+		VolumeClaimTemplates      []claimTemplate
 	}
 	Status struct {
 		ObservedGeneration int64
@@ -165,6 +169,9 @@ func (k *Kubernetes) call(ctx context.Context, method, path, body string, into a
 	case resp.StatusCode >= http.StatusMultipleChoices:
 		var status struct{ Message string }
 		_ = decoder.Decode(&status) // the status code is enough
+		if resp.StatusCode == http.StatusUnprocessableEntity {
+			return fmt.Errorf("%s %s: %w: %s", method, path, errInvalid, status.Message)
+		}
 		return fmt.Errorf("%s %s: %s: %s", method, path, resp.Status, status.Message)
 	case into == nil:
 		return nil

@@ -36,8 +36,9 @@ type Cluster interface {
 type Updater struct {
 	Kubernetes *Kubernetes
 	Cluster    Cluster
-	Sets       []string
-	Log        *slog.Logger
+	// Sets are the servers' StatefulSet, and then the witness's.
+	Sets []string
+	Log  *slog.Logger
 
 	complete atomic.Bool
 }

@@ -101,7 +101,7 @@ true
 {{- end -}}
 
 {{- /*
-The spec of a pod that runs hactl. It ends inside the container, so that the caller can add to that.
+The spec of a pod that runs hactl. It ends inside the container's env, so that the caller can add to both.
 The volumes are optional because a hook may run before they exist.
 */ -}}
 {{- define "hastate.hactlPod" -}}
@@ -119,12 +119,12 @@ volumes:
 containers:
   - name: hactl
     {{- include "hastate.toolContainer" . | nindent 4 }}
-    env:
-      - {name: HACTL_CONFIG, value: /etc/hanode/config/hactl.yaml}
     terminationMessagePolicy: FallbackToLogsOnError
     volumeMounts:
       - {name: config, mountPath: /etc/hanode/config, readOnly: true}
       {{- if ne .Values.tls.mode "none" }}
       - {name: tls, mountPath: /etc/hanode/tls, readOnly: true}
       {{- end }}
+    env:
+      - {name: HACTL_CONFIG, value: /etc/hanode/config/hactl.yaml}
 {{- end -}}

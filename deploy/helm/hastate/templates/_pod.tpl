@@ -1,14 +1,5 @@
 {{- /* SPDX-License-Identifier: Apache-2.0 */ -}}
 
-{{- define "hastate.claim" -}}
-accessModes: [ReadWriteOnce]
-{{- with .storageClass }}
-storageClassName: {{ quote . }}
-{{- end }}
-resources:
-  requests: {storage: {{ quote .size }}}
-{{- end -}}
-
 {{- /*
 The values of the witness's pod. It has its own placement and resources. Of the server's settings, it
 keeps what hanode may need: the environment, and volumes with keys or configuration.

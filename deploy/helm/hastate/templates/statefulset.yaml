@@ -2,19 +2,7 @@
 {{- range $witness := ternary (list false true) (list false) (not (empty (.Values.witness).enabled)) }}
 {{- with $ }}
 {{- $name := printf "%s%s" (include "hastate.name" .) (ternary "-witness" "" $witness) }}
-{{- $claims := dict "data" (deepCopy .Values.persistence) }}
-{{- if and (not $witness) (.Values.models).size }}
-{{- $_ := set $claims "models" (deepCopy .Values.models) }}
-{{- end }}
-{{- /* Claim templates are immutable, so an existing StatefulSet keeps its claims and their sizes. */}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- $wanted := $claims }}
-{{- $claims = dict }}
-{{- range .spec.volumeClaimTemplates }}
-{{- $claim := get $wanted .metadata.name | default (dict "storageClass" .spec.storageClassName) }}
-{{- $_ := set $claims .metadata.name (set $claim "size" .spec.resources.requests.storage) }}
-{{- end }}
-{{- end }}
+{{- $claims := include "hastate.claims" (list . $witness) | fromJson }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -48,13 +36,6 @@ spec:
     {{- $values := .Values }}
     {{- if $witness }}{{ $values = include "hastate.witnessValues" . | fromJson }}{{ end }}
     {{- include "hastate.pod" (dict "Values" $values "Release" .Release "Chart" .Chart "witness" $witness "claims" $claims) | trim | nindent 4 }}
-  volumeClaimTemplates:
-    {{- range $claim, $settings := $claims }}
-    - apiVersion: v1
-      kind: PersistentVolumeClaim
-      metadata:
-        name: {{ $claim }}
-      spec: {{- include "hastate.claim" $settings | nindent 8 }}
-    {{- end }}
+  {{- include "hastate.claimTemplates" $claims | nindent 2 }}
 {{- end }}
 {{- end }}

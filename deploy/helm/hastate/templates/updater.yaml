@@ -1,5 +1,5 @@
 {{- /* SPDX-License-Identifier: Apache-2.0 */ -}}
-{{- /* The updater replaces outdated pods, and its hook guards a scale-down: see internal/cluster/podupdate. */ -}}
+{{- /* The updater replaces outdated pods, and its hook guards a scale-down and the claims: see internal/cluster/podupdate. */ -}}
 {{- if include "hastate.hasUpdater" . }}
 {{- $name := include "hastate.name" . }}
 {{- $sets := list $name (printf "%s-witness" $name) }}
@@ -55,6 +55,12 @@ spec:
       restartPolicy: Never
       serviceAccountName: {{ $name }}-prepare
       {{- include "hastate.hactlPod" . | trim | nindent 6 }}
+            {{- $specs := dict }}
+            {{- range $i, $set := ternary $sets (list $name) (not (empty (.Values.witness).enabled)) }}
+            {{- $_ := include "hastate.claims" (list $ (eq $i 1)) | fromJson | include "hastate.claimTemplates" | fromYaml | set $specs $set }}
+            {{- end }}
+            # Not a flag, because the image may be that of 0.3.0.
+            - {name: CLAIM_TEMPLATES, value: {{ toJson $specs | quote }}}
           command: [/usr/local/bin/hactl, chart, prepare, "--statefulsets={{ join "," $sets }}"]
           args: {{- include "hastate.nonMembers" . | nindent 12 }}
 ---
