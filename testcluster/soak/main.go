@@ -1,12 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Command soak kills real nodes at random under a load of session writes, now and
-// then all at once, and counts what was lost or applied twice. Run it with
-// `make soak`. A killed process leaves what it has written with the kernel: this
-// is not a test of power loss.
-//
-// With -steady it kills nothing, and looks for as long as it is told whether memory, files or latencies grow under a load
-// of all kinds of operations: `make soak-steady`.
+// Command soak runs three real nodes under a steady load, and fails if memory, files or latencies
+// grow: make soak-steady. Its state is bounded and has expiring sessions, unlike that of the chaos
+// suite, so its limits are tighter.
 package main
 
 import (
@@ -16,17 +12,12 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"os/signal"
 	"path/filepath"
 	"syscall"
 	"time"
-
-	"golang.org/x/term"
-
-	"github.com/hastate/hastate"
 )
 
 // maxRate bounds -rate: a ticker is no better.
@@ -39,29 +30,18 @@ func main() {
 func run() int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	o := options{progress: io.Discard}
-	flag.IntVar(&o.rounds, "rounds", 50, "how many kills")
-	flag.IntVar(&o.writers, "writers", 8, "sessions written to, each by one writer")
-	flag.Uint64Var(&o.seed, "seed", uint64(time.Now().UnixNano()), "kill the same nodes as an earlier run") //nolint:gosec // any number will do
+	o := options{progress: os.Stderr}
 	flag.StringVar(&o.hanode, "hanode", "", "program to test (default: built from this module)")
 	flag.StringVar(&o.profile, "profile", "lan", "timeouts")
-	flag.DurationVar(&o.timeout, "timeout", 10*time.Minute, "longest run")
-	flag.DurationVar(&o.steady, "steady", 0, "kill nothing: a steady load for so long, and a look whether memory, files or latencies grow")
-	flag.IntVar(&o.rate, "rate", 250, "operations a second of a steady load")
+	flag.DurationVar(&o.steady, "steady", time.Hour, "duration of the load")
+	flag.IntVar(&o.rate, "rate", 250, "operations per second")
 	flag.Parse()
-	if o.rounds < 1 || o.writers < 1 || o.rate < 1 || o.rate > maxRate || o.steady < 0 || flag.NArg() > 0 {
-		fmt.Fprintf(os.Stderr, "soak: -rounds, -writers and -rate must be at least 1, -rate at most %d, and there are no arguments\n", maxRate)
+	if o.rate < 1 || o.rate > maxRate || o.steady <= 0 || flag.NArg() > 0 {
+		fmt.Fprintf(os.Stderr, "soak: -rate must be 1 to %d, -steady must be positive, and there are no arguments\n", maxRate)
 		return 2
 	}
-	if o.steady > 0 {
-		o.progress = os.Stderr
-		report, err := steady(ctx, o)
-		return finish(report, errors.Join(err, growthTable(os.Stderr, report.Growth)))
-	}
-	if term.IsTerminal(int(os.Stderr.Fd())) {
-		o.progress = os.Stderr
-	}
-	return finish(soak(ctx, o))
+	report, err := steady(ctx, o)
+	return finish(report, errors.Join(err, growthTable(os.Stderr, report.Growth)))
 }
 
 // finish prints the report and returns the exit code.
@@ -77,53 +57,11 @@ func finish(report any, err error) int {
 }
 
 type options struct {
-	rounds, writers int
-	seed            uint64
 	hanode, profile string
-	timeout         time.Duration
-	// steady is how long a steady load lasts, of rate operations a second; 0: nodes are killed.
-	steady time.Duration
-	rate   int
-	// progress is shown there, on one line.
+	// steady is the duration of the load, and rate its operations per second.
+	steady   time.Duration
+	rate     int
 	progress io.Writer
-}
-
-// report is the one line that a run ends with.
-type report struct {
-	Seed uint64 `json:"seed"`
-	// Kills counts the rounds, LeaderKills those that hit the leader, AllKills
-	// those that hit all nodes at once.
-	Kills        int `json:"kills"`
-	LeaderKills  int `json:"leader_kills"`
-	AllKills     int `json:"all_kills"`
-	Acknowledged int `json:"acknowledged"`
-	Unknown      int `json:"unknown"`
-	// Watched counts the changes that a reader was told of meanwhile.
-	Watched      int `json:"watched"`
-	Lost         int `json:"lost"`
-	AppliedTwice int `json:"applied_twice"`
-	Seconds      int `json:"seconds"`
-	// HashesEqual: all three nodes hold the same state at the end.
-	HashesEqual bool `json:"hashes_equal"`
-}
-
-// soak runs with a folder of its own, which is left for a look if something was
-// wrong.
-func soak(ctx context.Context, o options) (r report, err error) {
-	timed, cancel := context.WithTimeout(ctx, o.timeout)
-	defer cancel()
-	dir, err := os.MkdirTemp("", "hastate-soak-")
-	if err != nil {
-		return r, fmt.Errorf("make a scratch folder: %w", err)
-	}
-	r, err = soakIn(timed, o, dir)
-	switch {
-	case ctx.Err() != nil:
-		return r, errors.Join(errors.New("interrupted"), os.RemoveAll(dir))
-	case err != nil:
-		return r, fmt.Errorf("%w (the data is left in %s)", err, dir)
-	}
-	return r, os.RemoveAll(dir)
 }
 
 // build builds hanode into a folder.
@@ -133,51 +71,4 @@ func build(ctx context.Context, dir string) (string, error) {
 		return "", fmt.Errorf("build hanode: %w: %s", err, out)
 	}
 	return path, nil
-}
-
-// soakIn starts the cluster and the load, kills, and checks.
-func soakIn(ctx context.Context, o options, dir string) (r report, err error) {
-	started := time.Now()
-	r.Seed = o.seed
-	if o.hanode == "" {
-		if o.hanode, err = build(ctx, dir); err != nil {
-			return r, err
-		}
-	}
-	c, err := startCluster(ctx, o, dir)
-	if err != nil {
-		return r, err
-	}
-	defer func() { err = errors.Join(err, c.stop()) }()
-
-	l, err := startLoad(ctx, c.client.Sessions(hastate.DefaultGroup), o.writers)
-	if err == nil {
-		err = c.rounds(ctx, l, &r)
-	}
-	l.stop()
-	r.Seconds = int(time.Since(started).Seconds())
-	if err := errors.Join(err, ctx.Err(), l.check(ctx, &r)); err != nil {
-		return r, err
-	}
-	if r.HashesEqual, err = c.hashesEqual(ctx); err != nil {
-		return r, err
-	}
-	if !r.HashesEqual {
-		return r, errors.New("the nodes hold different states")
-	}
-	return r, nil
-}
-
-// rounds kills and starts again.
-func (c *cluster) rounds(ctx context.Context, l *load, r *report) error {
-	defer func() { fmt.Fprintln(c.o.progress) }()
-	rng := rand.New(rand.NewPCG(c.o.seed, c.o.seed)) //nolint:gosec // repeatable, not secret
-	for r.Kills < c.o.rounds && ctx.Err() == nil {
-		if err := c.round(ctx, rng, l, r); err != nil {
-			return fmt.Errorf("round %d: %w", r.Kills+1, err)
-		}
-		r.Kills++
-		fmt.Fprintf(c.o.progress, "\rkills %d of %d, acknowledged %d ", r.Kills, c.o.rounds, l.acked.Load())
-	}
-	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/client"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -120,11 +121,7 @@ func (c *cluster) observe(ctx context.Context, m *mix, r *steadyReport) error {
 func (c *cluster) move(ctx context.Context, turn int, r *steadyReport) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	leader, err := c.waitLeader(ctx, -1)
-	if err != nil {
-		return err
-	}
-	return c.at(leader, func(cc *grpc.ClientConn) error {
+	return c.client.Call(ctx, client.Once, func(ctx context.Context, cc grpc.ClientConnInterface) error {
 		if turn%2 == 0 {
 			_, err := pb.NewClusterServiceClient(cc).TransferLeadership(ctx, &pb.TransferLeadershipRequest{})
 			if err == nil {
