@@ -362,24 +362,25 @@ func TestCertificate_OfTheGate(t *testing.T) {
 	served := make(chan error, 1)
 	go func() { served <- n.gate.Run(t.Context(), n.gateListener) }()
 	t.Cleanup(func() { <-served })
-	shows := func(want *signer) {
+	shows := func(want *signer, protocols ...string) {
 		t.Helper()
-		conn, err := tls.Dial("tcp", n.GateAddress(), &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}}) //nolint:gosec // it is compared below
+		conn, err := tls.Dial("tcp", n.GateAddress(), &tls.Config{InsecureSkipVerify: true, NextProtos: protocols}) //nolint:gosec // it is compared below
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer func() { _ = conn.Close() }()
 		state := conn.ConnectionState()
-		if !state.PeerCertificates[0].Equal(want.cert) || state.NegotiatedProtocol != "h2" {
+		if !state.PeerCertificates[0].Equal(want.cert) || state.NegotiatedProtocol != protocols[0] {
 			t.Errorf("certificate %v with %q", state.PeerCertificates[0].SerialNumber, state.NegotiatedProtocol)
 		}
 		if sum := sha256.Sum256(want.cert.Raw); !bytes.Equal(n.helloToMember().GetGate().GetCertificateSha256(), sum[:]) {
 			t.Error("the hash is of another certificate")
 		}
 	}
-	shows(first)
+	shows(first, "h2")
 	writes(t, files.Cert, second.certPEM())
 	writes(t, files.Key, second.keyPEM(t))
 	n.reloader().Reload()
-	shows(second)
+	shows(second, "h2", "http/1.1")
+	shows(second, "http/1.1", "h2") // as Node.js offers them
 }

@@ -241,10 +241,20 @@ func (c *Certificate) Expiry() (file string, at time.Time) { return c.files.Cert
 // Mutual are credentials with which both sides show a certificate that CA has signed.
 func (c *Certificate) Mutual() credentials.TransportCredentials { return renewed{c} }
 
-// Serving is for a server of HTTP that asks its clients for no certificate.
+// Serving is for an HTTP server that asks its clients for no certificate.
+//
+// Clients that list HTTP/1.1 before HTTP/2, as Node.js and httpx do, get HTTP/1.1. A gate that reloads
+// ends an HTTP/2 connection with GOAWAY, and Node.js fails a request that crosses that frame.
 func (c *Certificate) Serving() *tls.Config {
 	first := c.now.Load().serving.Clone()
-	first.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return c.now.Load().serving, nil }
+	first.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		config := c.now.Load().serving
+		if len(hello.SupportedProtos) > 1 && hello.SupportedProtos[0] == "http/1.1" {
+			config = config.Clone()
+			config.NextProtos = []string{"http/1.1"}
+		}
+		return config, nil
+	}
 	return first
 }
 
