@@ -7,6 +7,10 @@ import (
 	"errors"
 	"io"
 	"testing"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/hastate/hastate/internal/state"
 )
 
 // TestInstance_IsNeverOfBefore: what was decoded of the file does not outlast a change of it, be that by a flush or by a restore.
@@ -48,4 +52,39 @@ func TestInstance_IsNeverOfBefore(t *testing.T) {
 	is("")
 	flush(t, m)
 	is("")
+}
+
+func TestRollout_ReplacesCachedAbsence(t *testing.T) {
+	m := newMachine(t)
+	must(t, m, registerModel("m", "1", digestA), registerModel("m", "2", digestB), report("g", "n1"), wantModel("g", "1"))
+	flush(t, m)
+	for _, group := range []string{"g", "g", "unknown"} {
+		if r, found := m.Rollout(group); found {
+			t.Fatalf("%s has the rollout %v", group, r)
+		}
+	}
+	if _, cached := m.decoded.Load(recordKey{state.TableRollouts, "unknown"}); cached {
+		t.Error("the cache grows with the names of unknown groups")
+	}
+	must(t, m, cmdStart("g", "2"))
+	for range 2 {
+		if _, found := m.Rollout("g"); !found {
+			t.Fatal("the new rollout is hidden")
+		}
+		flush(t, m)
+	}
+}
+
+func TestConfiguration_IsCurrentAndACopy(t *testing.T) {
+	m := newMachine(t)
+	for i, id := range []raft.ServerID{"n1", "n2"} {
+		m.StoreConfiguration(uint64(i+1), raft.Configuration{Servers: []raft.Server{{ID: id}}})
+		for range 2 {
+			c, _ := m.Configuration()
+			if c.Servers[0].ID != id {
+				t.Fatalf("got %v, want %s", c, id)
+			}
+			c.Servers[0].ID = "changed by the caller"
+		}
+	}
 }

@@ -176,9 +176,11 @@ type Machine struct {
 	reached atomic.Pointer[position]
 	// settings is state.settings for readers that take no lock.
 	settings atomic.Pointer[pb.ClusterSettings]
-	// decoded has the groups and instances that were read from the file, by recordKey: each question for a primary needs them. It is added to
+	// decoded has the groups, instances and rollouts that were read from the file, by recordKey: each question for a primary needs them. It is added to
 	// with mu held for reading, and cleared with mu held when the file has others: until then the sealed layer hides those.
 	decoded sync.Map
+	// lastConfiguration is the latest result of Configuration.
+	lastConfiguration atomic.Pointer[decodedConfiguration]
 	// behind is what Behind says.
 	behind atomic.Bool
 	// fileView is for those who hold mu for reading. viewing is held by the one who makes it.

@@ -173,7 +173,18 @@ func (m *Machine) Configuration() (raft.Configuration, uint64) {
 	if len(m.configuration) == 0 {
 		return raft.Configuration{}, m.configurationIndex
 	}
-	return raft.DecodeConfiguration(bytes.Clone(m.configuration)), m.configurationIndex
+	c := m.lastConfiguration.Load()
+	if c == nil || !bytes.Equal(c.encoded, m.configuration) {
+		c = &decodedConfiguration{raft.DecodeConfiguration(bytes.Clone(m.configuration)), m.configuration}
+		m.lastConfiguration.Store(c)
+	}
+	return c.Clone(), m.configurationIndex
+}
+
+// decodedConfiguration is cached because a gate reads the configuration for each balanced request.
+type decodedConfiguration struct {
+	raft.Configuration
+	encoded []byte
 }
 
 // store is the Machine as the Store of its state. mu is held for writing.

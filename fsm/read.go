@@ -174,14 +174,21 @@ func (m *Machine) record(t state.Table, key string) (rec proto.Message, err erro
 		return rec, nil
 	}
 	if rec, known := m.decoded.Load(recordKey{t, key}); known {
-		return rec.(proto.Message), nil
+		message, _ := rec.(proto.Message) // nil for a group without a rollout
+		return message, nil
 	}
 	tx, err := m.db.Begin(false)
 	if err != nil {
 		return nil, fmt.Errorf("read the state file: %w", err)
 	}
 	defer func() { err = errors.Join(err, tx.Rollback()) }()
-	if rec, err = inFile(tx, t, key); err == nil && rec != nil && (t == state.TableGroups || t == state.TableInstances) {
+	rec, err = inFile(tx, t, key)
+	cached := rec != nil && (t == state.TableGroups || t == state.TableInstances)
+	if t == state.TableRollouts && err == nil {
+		group, _ := inFile(tx, state.TableGroups, key)
+		cached = group != nil // callers may name any number of other groups
+	}
+	if cached && err == nil {
 		m.decoded.Store(recordKey{t, key}, rec)
 	}
 	return rec, err

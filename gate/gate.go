@@ -50,6 +50,8 @@ type Gate struct {
 	admission  admission
 	crashes    crashGuard
 	prefills   prefillProbes
+	// resumeLog limits how often resumed streams are logged.
+	resumeLog rate.Sometimes
 	// guestDrains is how drains reach application gates.
 	guestDrains guestDrains
 	// healthChecks are those of side channels.
@@ -101,7 +103,7 @@ func New(cfg Config) (*Gate, error) {
 	cfg.Limits, cfg.Group = cfg.Limits.withDefaults(), groupOf(cfg)
 	g := &Gate{
 		cfg: cfg, log: cfg.Logger, pass: rand.Text(), local: map[string]*localServer{},
-		roles: make(chan struct{}),
+		roles: make(chan struct{}), resumeLog: rate.Sometimes{Interval: time.Second},
 	}
 	for _, in := range cfg.Instances {
 		g.local[in.Group] = &localServer{Instance: in, attempts: &g.attempts, aborts: aborts.New(in.Kind), capacityWanted: make(chan struct{}, 1), slots: newSlots(in)}

@@ -12,6 +12,8 @@ import (
 // keepAliveInterval is below the read timeouts of common clients; that of httpx is 5 s.
 const keepAliveInterval = 3 * time.Second
 
+var keepAliveBuffers buffers
+
 // silentReader is a stream that may have nothing to say for a long time.
 type silentReader interface {
 	io.ReadCloser
@@ -53,7 +55,7 @@ func (k *keepAlive) Read(p []byte) (int, error) {
 		if !k.src.mayWait() {
 			return k.src.Read(p)
 		}
-		k.buffer, k.results, k.due = make([]byte, bufferBytes), make(chan readResult, 1), time.Now().Add(keepAliveInterval)
+		k.buffer, k.results, k.due = keepAliveBuffers.Get(), make(chan readResult, 1), time.Now().Add(keepAliveInterval)
 	}
 	for len(k.ready) == 0 {
 		if k.err != nil {
@@ -98,6 +100,10 @@ func (k *keepAlive) Close() error {
 		k.interrupt()
 		<-k.results
 		k.reading = false
+	}
+	if k.buffer != nil {
+		defer keepAliveBuffers.Put(k.buffer)
+		k.buffer, k.ready, k.err = nil, nil, io.ErrClosedPipe
 	}
 	return k.src.Close()
 }

@@ -294,6 +294,9 @@ func (s *resumable) switchServer(lost error) error {
 		s.ready = append(s.ready, ": "+headerFallback+": "+x.by.fallback+"\n\n"...) // the headers were sent long ago
 	}
 	g.metrics.resumes.WithLabelValues(x.label(), resumeDone).Inc()
+	g.resumeLog.Do(func() {
+		g.log.Info("resumed a stream; more within a second are not logged", "group", x.Group, "server", x.node)
+	})
 	return nil
 }
 

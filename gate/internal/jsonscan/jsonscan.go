@@ -122,7 +122,10 @@ func (s *Scanner) skipString(p []byte) (n int) {
 			s.escaped, n = false, n+1
 			continue
 		}
-		text, _, closed := bytes.Cut(p[n:], []byte{'"'})
+		text, closed := p[n:], false
+		if end := bytes.IndexByte(text, '"'); end >= 0 {
+			text, closed = text[:end], true
+		}
 		backslashes := 0
 		for backslashes < len(text) && text[len(text)-1-backslashes] == '\\' {
 			backslashes++
