@@ -13,7 +13,6 @@ GOVULNCHECK_VERSION := v1.10.0
 RELEASES := 59b1506 493affa9 a08b2259
 VERSION := $(shell cat internal/base/build/VERSION)
 SEED ?=
-ROUNDS ?= 50
 
 .PHONY: test-chart test-kubernetes site-drill help build test exhaustive govulncheck race process test-serving test-ollama test-llamacpp test-traffic lint fmt proto verify breaking compat golden docs tidy soak soak-steady chaos chaos-mutants demo fuzz tools flaky bench bench-failover bench-first-token bench-fallback bench-balance bench-saturation bench-gate bench-compare
 
@@ -30,7 +29,7 @@ test: ## all tests, uncached
 	go test -count=1 ./...
 
 .PHONY: test-release
-PARTS ?= core servers applications deployment kubernetes chaos mutants
+PARTS ?= core servers applications deployment kubernetes chaos mutants fuzz
 test-release: ## as root: all that a release needs, in parts that each install what they need; PARTS="core servers"
 	@for part in $(PARTS); do echo "== $$part" && .ci/run $$part || exit; done
 
@@ -105,8 +104,8 @@ test-python-oldest: ## pytest with the oldest supported Python, grpcio and proto
 proto-python: ## regenerate the Python stubs
 	@python=$$(python/scripts/environment.sh) && "$$python" python/scripts/stubs.py
 
-soak: ## three real processes, ROUNDS kill -9 under load, SEED to repeat a run
-	go run ./testcluster/soak -rounds $(ROUNDS) $(if $(SEED),-seed $(SEED))
+soak: ## chaos with only kill -9, of one node or all; DURATION, SEED
+	@$(MAKE) -s chaos FAULTS=kill-node,restart-node,kill-all
 
 STEADY ?= 1h
 soak-steady: ## three real processes under a steady load for STEADY: do memory, files or latencies grow? A table and a line of JSON
@@ -122,7 +121,7 @@ chaos: ## break real clusters for DURATION and check histories; SEED, FAULTS, NO
 chaos-mutants: ## show that the chaos suite catches seeded bugs; ARGS="-only NAME,... -quick"
 	@$(CHAOS) mutants -v $(if $(SEED),-seed $(SEED)) $(ARGS)
 
-demo: ## the main job: a stream that survives the death of its primary
+demo: ## the main job: a stream that survives the loss of each host in turn
 	go run ./cmd/hanode demo
 
 fmt: tools ## format

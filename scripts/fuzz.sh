@@ -20,7 +20,7 @@ case $time in
 esac
 
 log=$(mktemp) || exit 1
-trap 'rm -f "$log"' EXIT
+trap 'rm -f "$log" "$log.test"' EXIT
 trap 'exit 130' INT TERM
 # idle is for how many seconds the number of executions has not grown at the end.
 idle() {
@@ -42,17 +42,16 @@ idle() {
 
 targets=0 total=0 failed=
 for package in $(go list $packages); do
-	# Listing links the test binary, so skip packages without a target.
-	grep -qs '^func Fuzz' "$(go list -find -f '{{.Dir}}' "$package")"/*_test.go || continue
-	names=$(go test -list '^Fuzz' "$package") || { echo "$names"; failed="$failed $package"; continue; }
-	names=$(echo "$names" | grep '^Fuzz' | grep -E "$pattern")
-	# Built before, so that the time of a target is its own.
-	[ -z "$names" ] || go test -c -fuzz . -o /dev/null "$package" || { failed="$failed $package"; continue; }
-	for name in $names; do
+	dir=$(go list -find -f '{{.Dir}}' "$package")
+	sed -n 's/^func \(Fuzz[^(]*\)(.*/\1/p' "$dir"/*_test.go 2>/dev/null | grep -qE "$pattern" || continue
+	# One binary for all targets, because linking takes longer than a short run.
+	go test -c -vet=off -ldflags=-w -fuzz . -o "$log.test" "$package" && names=$(cd "$dir" && "$log.test" -test.list '^Fuzz') ||
+		{ failed="$failed $package"; continue; }
+	for name in $(echo "$names" | grep '^Fuzz' | grep -E "$pattern"); do
 		# Making an input smaller is bounded: by default it may take a minute each, in
 		# which nothing is tried.
-		timeout -k 10 "$limit" go test "$package" -run '^$' -fuzz "^$name\$" -fuzztime "$time" \
-			-fuzzminimizetime 100x -parallel "$parallel" >"$log" 2>&1
+		(cd "$dir" && timeout -k 10 "$limit" "$log.test" -test.run '^$' -test.fuzz "^$name\$" -test.fuzztime "$time" \
+			-test.fuzzminimizetime 100x -test.parallel "$parallel" -test.fuzzcachedir "$(go env GOCACHE)/fuzz/$package") >"$log" 2>&1
 		code=$?
 		last=$(grep '^fuzz: elapsed: .*execs: ' "$log" | tail -1)
 		execs=$(echo "$last" | sed -n 's/.*execs: \([0-9]*\).*/\1/p')

@@ -98,7 +98,7 @@ func Build(ctx context.Context, m Mutant, out string) error {
 		return fmt.Errorf("build mutant %s: %w", m.Name, err)
 	}
 	return withOverlay(ctx, m, func(root, overlay string) error {
-		_, err := goCommand(ctx, root, "build", "-overlay", overlay, "-tags", "chaos", "-o", out, "./cmd/hanode")
+		_, err := goCommand(ctx, root, "build", "-overlay", overlay, "-tags", "chaos", "-ldflags=-w", "-o", out, "./cmd/hanode")
 		return err
 	})
 }

@@ -16,8 +16,8 @@ import (
 	"time"
 )
 
-// refute is off by default: it builds a program and runs a test for each mutant.
-var refute = flag.Bool("refute", false, "build every mutant, and see its unit test fail")
+// refute is off by default: it builds and runs a test for each mutant.
+var refute = flag.Bool("refute", false, "see the unit test of every mutant fail")
 
 // faults are the kinds that the chaos suite has.
 var faults = strings.Fields(`kill-node kill-model kill-host kill-all pause-node pause-model pause-host restart-node crash-loop
@@ -198,12 +198,9 @@ func TestRefute(t *testing.T) {
 		}
 		t.Run(m.Name, func(t *testing.T) {
 			pkg, test, _ := strings.Cut(m.UnitTest, " ")
-			args := []string{"test", "-count=1", "-timeout", "3m", "-run", "^" + test + "$", pkg}
+			args := []string{"test", "-count=1", "-vet=off", "-ldflags=-w", "-timeout", "3m", "-run", "^" + test + "$", pkg}
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 			defer cancel()
-			if err := Build(ctx, m, filepath.Join(t.TempDir(), "hanode")); err != nil {
-				t.Fatal(err)
-			}
 			if out, err := goCommand(ctx, dir, append(args, "-v")...); err != nil || !strings.Contains(out, "--- PASS: "+test) {
 				t.Fatalf("%s fails without the mutant, or there is none: %v\n%s", test, err, out)
 			}
