@@ -73,7 +73,7 @@ func (a *app) onlyGroup(does effect, names []string, naming string) (string, err
 	if len(names) > 1 {
 		return "", adviceError{
 			fmt.Errorf("group %q %w, and no other was named: there are %s", hastate.DefaultGroup, hastate.ErrNotFound, listed(names)),
-			fmt.Sprintf("name one: %s %s", naming, names[0]),
+			fmt.Sprintf("name one, and keep your other arguments: %s %s ...", naming, names[0]),
 		}
 	}
 	if does == changes {

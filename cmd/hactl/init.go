@@ -118,6 +118,9 @@ func (a *app) initCluster(r provision.Request, dryRun bool) error {
 	}
 	text += fmt.Sprintf("Hosts in %s: %d, of which %d new. The admin context is %s.\nKeep %s safe and off the hosts.\nClients use %s, with the API key in %s and the CA %s.\n",
 		r.Dir, len(plan.Hosts), len(plan.Added), name, secrets, plan.URL(), cmp.Or(plan.KeyFile, plan.Path(provision.FleetFile)), plan.Path("ca.pem"))
+	if cfg.Current != name {
+		text += fmt.Sprintf("The current context is still %s. To switch, run: hactl context use %s\n", oneLine(cfg.Current), shellWord(name))
+	}
 	text += fmt.Sprintf("For a gate beside an application, copy %s to its host, run 'hanode gate %s' there, and use %s/v1.\n",
 		plan.Path(provision.GateBundleDir), provision.GateBundleDir, provision.GateBundleURL)
 	for _, step := range steps {

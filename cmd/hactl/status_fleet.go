@@ -54,7 +54,7 @@ func poolLine(g *pb.Group, resp *pb.StatusResponse) string {
 
 // serversTable shows the load by model, and then by host.
 func serversTable(t table, resp *pb.StatusResponse) {
-	t.head("MODEL", "HOST", "SERVER", "STATE", "RUNNING", "WAITING", "SHARE", "LOADED", prose("REASON"))
+	t.head("GROUP", "HOST", "SERVER", "STATE", "RUNNING", "WAITING", "SHARE", "LOADED", prose("REASON"))
 	for _, g := range resp.GetGroups() {
 		for _, s := range describe.NewPool(g, resp).Servers {
 			running, waiting := "", ""

@@ -45,7 +45,7 @@ var applications = []application{
 		configure: func(url, key, idle string) ([]string, map[string]string) {
 			return []string{
 				"ANTHROPIC_BASE_URL=" + url, "ANTHROPIC_AUTH_TOKEN=" + key, "ANTHROPIC_MODEL=" + realModel, "ANTHROPIC_DEFAULT_HAIKU_MODEL=" + realModel,
-				"CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC=1", "DISABLE_AUTOUPDATER=1", "DISABLE_TELEMETRY=1",
+				"CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC=1", "DISABLE_AUTOUPDATER=1", "DISABLE_TELEMETRY=1", "CLAUDE_CODE_MAX_CONTEXT_TOKENS=131072",
 				unlessEmpty(idle, "CLAUDE_STREAM_IDLE_TIMEOUT_MS="), unlessEmpty(idle, "CLAUDE_BYTE_STREAM_IDLE_TIMEOUT_MS="),
 			}, nil
 		},
@@ -56,6 +56,7 @@ var applications = []application{
 		configure: func(url, key, idle string) ([]string, map[string]string) {
 			return []string{"GATE_API_KEY=" + key}, map[string]string{".codex/config.toml": fmt.Sprintf(`model = %q
 model_provider = "gate"
+model_context_window = 131072
 check_for_update_on_startup = false
 analytics.enabled = false
 [model_providers.gate]
@@ -86,7 +87,7 @@ wire_api = "responses"
 		command: []string{".bin/qwen", "--output-format", "stream-json", "--approval-mode", "yolo", "-p"},
 		configure: func(url, key, idle string) ([]string, map[string]string) {
 			env := []string{"OPENAI_BASE_URL=" + url + "/v1", "OPENAI_API_KEY=" + key, "OPENAI_MODEL=" + realModel, unlessEmpty(idle, "QWEN_STREAM_IDLE_TIMEOUT_MS=")}
-			return env, map[string]string{".qwen/settings.json": `{"privacy": {"usageStatisticsEnabled": false},
+			return env, map[string]string{".qwen/settings.json": `{"privacy": {"usageStatisticsEnabled": false}, "model": {"generationConfig": {"contextWindowSize": 131072}},
 "general": {"enableAutoUpdate": false}, "security": {"auth": {"selectedType": "openai"}}}`}
 		},
 	},

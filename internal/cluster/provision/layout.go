@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/process/container"
 	"github.com/hastate/hastate/internal/servers"
 )
@@ -123,6 +124,11 @@ func newLayout(name string, text []byte, before state) (l *layout, err error) {
 		ids[h.ID] = true
 	}
 	for _, h := range l.hosts {
+		for _, other := range l.hosts {
+			if input.Loopback(h.Address) && input.Loopback(other.Address) && h.hasNewServer() {
+				h.LastSlot = max(h.LastSlot, other.LastSlot) // they are one machine, so their servers share its ports
+			}
+		}
 		if err := h.assignPorts(ids); err != nil {
 			return nil, err
 		}
@@ -288,6 +294,13 @@ func placeURLs(base server, hosts []*placedHost, at position) {
 		h := slices.MinFunc(hosts, func(a, b *placedHost) int { return rank(a) - rank(b) })
 		h.servers = append(h.servers, &s)
 	}
+}
+
+func (h *placedHost) hasNewServer() bool {
+	return slices.ContainsFunc(h.servers, func(s *server) bool {
+		_, known := h.Servers[s.Name]
+		return !known
+	})
 }
 
 // assignPorts gives each server a slot, and completes it. A new server gets the slot after the

@@ -269,3 +269,13 @@ func TestPlan_ErrorsNameTheLine(t *testing.T) {
 		expect(t, fmt.Sprint(err), FleetFile+": line ", c.want)
 	}
 }
+
+func TestLoopbackHosts_GetDifferentServerPorts(t *testing.T) {
+	const file = "hosts: [127.0.0.11, 127.0.0.12]\nwitness: 127.0.0.13\nmodels:\n  a: {preset: llamacpp, command: /bin/llama-server}\n"
+	dir := t.TempDir()
+	apply(t, dir, file)
+	apply(t, dir, file+"  b: {preset: llamacpp, command: /bin/llama-server}\n")
+	for server, port := range map[string]string{"127.0.0.11/a-1": "7302", "127.0.0.12/a-1": "7303", "127.0.0.11/b-1": "7304", "127.0.0.12/b-1": "7305"} {
+		expect(t, get(dir, server+"/hanode.yaml"), "http://127.0.0.1:"+port)
+	}
+}
