@@ -4,6 +4,7 @@ package serving
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -44,6 +45,7 @@ const (
 
 // StartClients is Start without a key.
 func StartClients(ctx context.Context, gates []string, secure *tls.Config) (stop func() []record.Stream) {
+	secure = cmp.Or(secure, &tls.Config{}) // always HTTPS
 	_, stop = Start(ctx, gates, secure, "")
 	return stop
 }
