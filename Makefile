@@ -29,8 +29,8 @@ test: ## all tests, uncached
 	go test -count=1 ./...
 
 .PHONY: test-release
-PARTS ?= core servers applications deployment kubernetes chaos mutants fuzz
-test-release: ## as root: all that a release needs, in parts that each install what they need; PARTS="core servers"
+PARTS ?= quick processes race servers applications deployment packages kubernetes chaos mutants fuzz
+test-release: ## as root: all that a release needs, in parts that each install what they need; PARTS="race servers"
 	@for part in $(PARTS); do echo "== $$part" && .ci/run $$part || exit; done
 
 exhaustive: ## the full runs of the tests that otherwise run a sample; ARGS=-v
