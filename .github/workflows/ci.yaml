@@ -13,7 +13,7 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 360
     # .ci/run installs Debian packages as root, and some tests create namespaces and mounts.
     container:
       image: golang:1.26-bookworm

@@ -130,7 +130,7 @@ func (s *servers) saturate(t *testing.T) string {
 	return fmt.Sprintf("serves on for %v, in waves\t%v", d, ready)
 }
 
-// sleep puts a standby to sleep, and it sleeps on.
+// sleep puts a standby to sleep, and it sleeps on. One that has only unloaded its configured model loads it again.
 func (s *servers) sleep(t *testing.T) string {
 	if s.asleep == 0 {
 		return "it cannot\t"
@@ -138,8 +138,10 @@ func (s *servers) sleep(t *testing.T) string {
 	p, _ := s.primary(t, s.hosts[0], 0)
 	h := s.but(p)[0]
 	if s.cold {
-		<-s.ask(t, h, "Once", 3)
 		s.becomes(t, h, ready)
+		s.putToSleep(t, h)
+		s.becomes(t, h, ready)
+		return "a standby loads its model again\t"
 	}
 	s.putToSleep(t, h)
 	reason := s.steady(t, h, s.asleep, 2*canaryEvery) // no canary may end it
