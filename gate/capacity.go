@@ -44,10 +44,10 @@ func (g *Gate) watchCapacity(ctx context.Context, b *localServer) {
 	case <-b.capacityWanted:
 	}
 	var next time.Time
-	storeKnown := false
+	storeKnown, capacityKnown := false, false
 	for pause := time.Duration(0); retry.Sleep(ctx, pause) == nil; pause = reportInterval {
 		if !b.Ready() { // it may come back with other settings
-			next, storeKnown = time.Time{}, false
+			next, storeKnown, capacityKnown = time.Time{}, false, false
 			b.storesNothing.Store(false)
 			continue
 		} else if time.Now().Before(next) {
@@ -57,20 +57,21 @@ func (g *Gate) watchCapacity(ctx context.Context, b *localServer) {
 		c := b.channel(g.instances.http1)
 		storeKnown = storeKnown || b.detectStore(ctx, c)
 		b.detectOffer(ctx, c)
-		if b.Capacity == 0 {
-			b.detectCapacity(ctx, c)
+		if b.Capacity == 0 && !capacityKnown {
+			capacityKnown = b.detectCapacity(ctx, c) && servers.Of(b.Kind).Capacity.Once
 		}
 	}
 }
 
-func (b *localServer) detectCapacity(ctx context.Context, c sideChannel) {
+func (b *localServer) detectCapacity(ctx context.Context, c sideChannel) bool {
 	capacity := servers.Of(b.Kind).Capacity
 	for _, path := range capacity.Paths {
 		if status, body, err := c.do(ctx, dialTimeout, http.MethodGet, path, nil); err == nil && status == http.StatusOK {
 			b.reportedCapacity.Store(capacity.Read(gjson.ParseBytes(body)))
-			return
+			return true
 		}
 	}
+	return false
 }
 
 // channel returns the way to the server for the gate's own requests.

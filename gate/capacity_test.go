@@ -9,6 +9,9 @@ import (
 	"net/http"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 func TestCapacity_ByServerKind(t *testing.T) {
@@ -86,4 +89,36 @@ func TestCapacity_TheFirstBurstWaitsAtTheGate(t *testing.T) {
 			})
 		})
 	}
+}
+
+// infoCounter is an SGLang that counts the requests for /server_info.
+type infoCounter struct{ atomic.Int64 }
+
+func (c *infoCounter) RoundTrip(r *http.Request) (*http.Response, error) {
+	if r.URL.Path == "/server_info" {
+		c.Add(1)
+	}
+	return &http.Response{StatusCode: http.StatusOK, Body: http.NoBody}, nil
+}
+
+func TestCapacity_SGLangIsAskedOncePerStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var asked infoCounter
+		var ready atomic.Bool
+		transport := &http.Transport{}
+		transport.RegisterProtocol("http", &asked)
+		in := Instance{Kind: "sglang", Address: "127.0.0.1:1", Ready: ready.Load}
+		g, b := &Gate{instances: transports{http1: settled{transport}}}, &localServer{Instance: in, capacityWanted: make(chan struct{}), slots: newSlots(in)}
+		close(b.capacityWanted)
+		go g.watchCapacity(t.Context(), b)
+		for start := range int64(2) {
+			ready.Store(true)
+			wait.Elapse(5 * capacityInterval)
+			if got := asked.Load(); got != start+1 {
+				t.Errorf("%d requests after %d starts", got, start+1)
+			}
+			ready.Store(false)
+			wait.Elapse(capacityInterval)
+		}
+	})
 }

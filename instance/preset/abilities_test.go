@@ -3,6 +3,8 @@
 package preset
 
 import (
+	"context"
+	"errors"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -121,4 +123,20 @@ func TestLook_SGLangPaused(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestNudge_PausedSGLangDoesNotPass(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		working := kept(sglangFake, map[string]reply{"GET /health_generate": ok("")})
+		f := &fake{answers: kept(working, map[string]reply{"GET /ready": not(503), "GET /health": hangs})}
+		s := offline(t, "sglang", f)
+		s.Look(soon(t))
+		if err := Nudge(soon(t), s); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("while it is paused: %v", err)
+		}
+		f.change(working)
+		if err := Nudge(soon(t), s); err != nil {
+			t.Errorf("after it continues: %v", err)
+		}
+	})
 }

@@ -298,6 +298,11 @@ func (s *sglang) Canary(ctx context.Context) error {
 // Nudge has the server check itself.
 func (s *sglang) Nudge(ctx context.Context) error {
 	a, err := s.get(ctx, "/health_generate")
+	if err == nil && a.ok() && s.blocked.Load() != nil {
+		// Any message of the scheduler passes that check, such as its reply to a router's /server_info.
+		// The check has also made the server ready again, unless it is paused.
+		a, err = s.get(ctx, "/ready")
+	}
 	if err == nil && a.status == http.StatusServiceUnavailable {
 		// The server's own timeout has expired, as it may in a long prefill.
 		return fmt.Errorf("%w: %w", context.DeadlineExceeded, a.err())

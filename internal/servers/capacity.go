@@ -16,6 +16,9 @@ type Capacity struct {
 	Read func(gjson.Result) int64
 	// Fixed is set if the server has that many slots. Others may run out of KV cache below their limit.
 	Fixed bool
+	// Once is set if Paths must not be polled. SGLang's health check takes the scheduler's reply for
+	// output, so a paused or hung engine would pass it.
+	Once bool
 	// LoadPath is where a server whose capacity shows only in its queue reports its current requests.
 	// ReadLoad reads that response. Both are negative if it has no counts.
 	LoadPath string
@@ -24,7 +27,7 @@ type Capacity struct {
 
 var (
 	vllmCapacity   = Capacity{LoadPath: "/metrics", ReadLoad: vllmLoad}
-	sglangCapacity = Capacity{Paths: []string{"/server_info", "/get_server_info"}, Read: sglangLimit, LoadPath: "/v1/loads", ReadLoad: sglangLoad}
+	sglangCapacity = Capacity{Paths: []string{"/server_info", "/get_server_info"}, Read: sglangLimit, Once: true, LoadPath: "/v1/loads", ReadLoad: sglangLoad}
 )
 
 func vllmLoad(metrics []byte) (running, queued int) {
