@@ -54,6 +54,7 @@ func run(m *testing.M) int {
 		return 1
 	}
 	code := m.Run()
+	pollFor(patience, func() bool { return len(marked(mark+"="+dir)) == 0 }) // a killed node's guard first ends its server
 	if left := marked(mark + "=" + dir); len(left) > 0 {
 		fmt.Fprintf(os.Stderr, "processes were left running:\n%s\n", strings.Join(left, "\n"))
 		code = max(code, 1)

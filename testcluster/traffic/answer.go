@@ -130,7 +130,7 @@ func judgeStream(q *Question, body io.Reader) (Outcome, error) {
 	for lines.Scan() {
 		data, ok := bytes.CutPrefix(lines.Bytes(), []byte("data:"))
 		switch data = bytes.TrimSpace(data); {
-		case len(lines.Bytes()) == 0 || told != "" || bytes.HasPrefix(lines.Bytes(), []byte(": X-Ha-Fallback: ")):
+		case len(lines.Bytes()) == 0 || told != "" || string(lines.Bytes()) == ": keep-alive" || bytes.HasPrefix(lines.Bytes(), []byte(": X-Ha-Fallback: ")):
 			continue
 		case half != nil && !bytes.Contains(data, []byte(`"error"`)):
 			return Wrong, half

@@ -36,7 +36,7 @@ var gateMutants = []Mutant{
 		Changes:   []Change{{File: "gate/exchange.go", Old: `return x.lost < maxLost &&`, New: `return x.lost < maxLost && x.balanced == nil &&`}},
 		Guarantee: "G5", Check: Availability, Init: true, Faults: "crash-engine", Limit: time.Minute,
 		How:      "A request that has no output yet fails although two servers are healthy.",
-		UnitTest: "./gate TestBalance_LeavesAHungHost",
+		UnitTest: "./gate TestCrashGuard_RefusesAfterTheThirdCrashAtAnyGate",
 	},
 	{
 		Name:      "tool-call-not-buffered",
@@ -44,7 +44,7 @@ var gateMutants = []Mutant{
 		Changes:   []Change{{File: "gate/resume.go", Old: `Hold: x.Resume == resume.Always`, New: `Hold: false`}},
 		Guarantee: "G5", Check: Availability, Init: true, Faults: "crash-engine", Limit: time.Minute,
 		How:      "A client receives half a tool call, and then an error.",
-		UnitTest: "./gate TestKeepAlive",
+		UnitTest: "./gate TestResend",
 	},
 	{
 		Name:      "reload-cuts-requests",
