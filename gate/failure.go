@@ -61,7 +61,7 @@ func peerFailure(h http.Header) *failure {
 func failed(err error) *failure {
 	f := &failure{status: http.StatusBadGateway, started: true, reason: "the connection to the primary was lost", cause: err}
 	var op *net.OpError
-	if errors.As(err, &op) && op.Op == "dial" {
+	if errors.As(err, &op) && op.Op == "dial" && !errors.Is(err, errNoGRPC) { // waiting does not fix a wrong port
 		f.started, f.reason = false, "the primary cannot be reached"
 	}
 	if wrong, ok := errors.AsType[*grpcAddressError](err); ok {

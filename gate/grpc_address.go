@@ -3,12 +3,13 @@
 package gate
 
 import (
-	"bytes"
+	"bufio"
 	"context"
 	"errors"
 	"io"
 	"net"
 	"syscall"
+	"time"
 )
 
 // grpcAddressError is a gRPC call that found no gRPC server at the instance's address.
@@ -22,6 +23,8 @@ func (e *grpcAddressError) Error() string {
 }
 
 func (e *grpcAddressError) Unwrap() error { return e.cause }
+
+var errNoGRPC = &grpcAddressError{what: "did not respond to gRPC on this port"}
 
 // dialGRPC redirects the connections for an instance's Address to its GRPCAddress.
 func dialGRPC(instances []Instance, dial dialFunc) dialFunc {
@@ -39,7 +42,7 @@ func dialGRPC(instances []Instance, dial dialFunc) dialFunc {
 		conn, err := dial(ctx, network, address)
 		switch {
 		case err == nil:
-			return &prefaceConn{Conn: conn}, nil
+			return &prefaceConn{Conn: conn, reader: bufio.NewReader(conn)}, nil
 		case redirected:
 			return nil, &grpcAddressError{"accepts no connections on its gRPC port", err}
 		}
@@ -51,18 +54,24 @@ func dialGRPC(instances []Instance, dial dialFunc) dialFunc {
 // preface with an error, or closes the connection.
 type prefaceConn struct {
 	net.Conn
-	// checked belongs to the transport's read loop.
+	reader  *bufio.Reader
 	checked bool
 }
 
-func (c *prefaceConn) Read(p []byte) (int, error) {
-	n, err := c.Conn.Read(p)
-	if c.checked {
+func (c *prefaceConn) Read(p []byte) (int, error) { return c.reader.Read(p) }
+
+// Write waits for the response to the preface, which the transport writes before it starts to read.
+// Any later, the error would race with that of the request's write to the closed connection.
+func (c *prefaceConn) Write(p []byte) (int, error) {
+	n, err := c.Conn.Write(p)
+	if c.checked || err != nil {
 		return n, err
 	}
 	c.checked = true
-	if bytes.HasPrefix(p[:n], []byte("HTTP/")) || n == 0 && (errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)) {
-		return 0, &grpcAddressError{what: "did not respond to gRPC on this port"}
+	_ = c.SetReadDeadline(time.Now().Add(dialTimeout)) // a slower server still gets the request
+	start, err := c.reader.Peek(len("HTTP/"))
+	if string(start) == "HTTP/" || errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
+		return n, errNoGRPC
 	}
-	return n, err
+	return n, c.SetReadDeadline(time.Time{})
 }

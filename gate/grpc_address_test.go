@@ -3,6 +3,8 @@
 package gate
 
 import (
+	"context"
+	"errors"
 	"io"
 	"net"
 	"net/http"
@@ -51,5 +53,25 @@ func TestGRPCAddress(t *testing.T) {
 		if (err == nil) != (wantError == "") || err != nil && !strings.Contains(err.Error(), wantError) {
 			t.Errorf("gRPC address %q: got %v, want %q", address, err, wantError)
 		}
+	}
+}
+
+// The transport reports whichever of its reader and writer fails first, so the preface's write must fail.
+func TestDialGRPC_FailsBeforeTheRequest(t *testing.T) {
+	for _, response := range []string{"", "HTTP/1.1 400 Bad Request\r\n\r\n"} {
+		client, server := net.Pipe()
+		go func() {
+			defer server.Close()
+			_, _ = server.Read(make([]byte, 64))
+			_, _ = io.WriteString(server, response)
+		}()
+		conn, err := dialGRPC(nil, func(context.Context, string, string) (net.Conn, error) { return client, nil })(t.Context(), "tcp", "server")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := io.WriteString(conn, "preface"); !errors.Is(err, errNoGRPC) {
+			t.Errorf("after %q: %v", response, err)
+		}
+		_ = conn.Close()
 	}
 }
