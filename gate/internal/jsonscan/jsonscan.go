@@ -84,7 +84,7 @@ func (s *Scanner) Scan(p []byte) error {
 				return ErrTooDeep
 			}
 		case ':', ',', '}', ']':
-			if s.depth == 1 {
+			if s.depth == 1 && (c != ':' || !s.inValue) {
 				s.capture(p, token, i)
 				if err := s.endToken(c); err != nil {
 					return err
