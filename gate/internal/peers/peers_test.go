@@ -116,6 +116,7 @@ func TestPoll_SlowsDownWhileNothingChanges(t *testing.T) {
 			for range d / (time.Second / 4) {
 				weight += change
 				s.Poll("n1", "g", time.Second/4, 5*time.Second)
+				synctest.Wait()
 				wait.Elapse(time.Second / 4)
 			}
 			return polls
