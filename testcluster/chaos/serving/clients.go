@@ -81,6 +81,10 @@ func Start(ctx context.Context, gates []string, secure *tls.Config, key string) 
 				for n := 0; retry.Sleep(ctx, 100*time.Millisecond) == nil && !stopped.Load(); n++ {
 					s := record.Stream{Gate: gate, Kind: kinds[(n+g)%len(kinds)], Call: clock.Boot{}.Now()}
 					question := fmt.Sprintf("Tell me story %d-%d-%d.%s", g, i, n, padding) // each is a conversation of its own
+					if key == "" && i == 0 {
+						// All clients have one address, so a primary is blamed only if it fails a request that it has served.
+						question = "Tell me a story."
+					}
 					done := make(chan struct{})
 					running.Store(done, nil)
 					err := request(ctx, client, &s, scheme, key, question, tokens)
