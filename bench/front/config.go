@@ -41,6 +41,7 @@ func nginxConfig(listen, engine, dir, cert string) string {
         proxy_ssl_name %[3]s;`, cert, keyOf(cert), serverName)
 	}
 	return fmt.Sprintf(`daemon off;
+user root; # the only user in the namespace of make bench-gate
 worker_processes auto;
 pid %[3]s/nginx.pid;
 error_log stderr error;
