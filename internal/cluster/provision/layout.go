@@ -296,10 +296,11 @@ func placeURLs(base server, hosts []*placedHost, at position) {
 	}
 }
 
+// hasNewServer reports whether a server needs a port. One that is given by its URL has its own.
 func (h *placedHost) hasNewServer() bool {
 	return slices.ContainsFunc(h.servers, func(s *server) bool {
 		_, known := h.Servers[s.Name]
-		return !known
+		return !known && !s.Remote
 	})
 }
 

@@ -279,3 +279,9 @@ func TestLoopbackHosts_GetDifferentServerPorts(t *testing.T) {
 		expect(t, get(dir, server+"/hanode.yaml"), "http://127.0.0.1:"+port)
 	}
 }
+
+func TestLoopbackHosts_KeepTheUsualPortsForExistingServers(t *testing.T) {
+	dir := t.TempDir()
+	apply(t, dir, "hosts: [127.0.0.11, 127.0.0.12]\nwitness: 127.0.0.13\nmodels:\n  a: {preset: vllm, urls: ['http://127.0.0.11:8000', 'http://127.0.0.12:8000']}\n")
+	expect(t, get(dir, "127.0.0.12/a-127-0-0-12-8000/hanode.yaml"), "127.0.0.12:7102")
+}
