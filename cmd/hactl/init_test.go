@@ -60,7 +60,10 @@ func TestInit_Settings(t *testing.T) {
 		t.Errorf("want a warning, and the drill last:\n%s", out)
 	}
 
-	_, files = runInit(t, exitOK, firstInit+" --dir other/prod --single-primary")
+	out, files = runInit(t, exitOK, firstInit+" --dir other/prod --single-primary")
+	if !strings.Contains(out, "still prod. To switch, run: hactl context use prod-2\n") {
+		t.Errorf("want a notice that the context has not changed:\n%s", out)
+	}
 	if config := files["other/prod/a.test/hanode.yaml"]; strings.Contains(config, "balance") || !strings.Contains(config, "resume: always") {
 		t.Errorf("with --single-primary:\n%s", config)
 	}
