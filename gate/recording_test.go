@@ -12,10 +12,12 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/testutil/recording"
 )
 
@@ -52,7 +54,7 @@ func TestRecordings(t *testing.T) {
 // many reached the next server. That becomes primary only when the gate has judged each response.
 func replayScene(t *testing.T, kind string, mode resume.Mode, scene, undisturbed recording.Scene) (map[string]recording.Exchange, int64) {
 	t.Helper()
-	var arrived, retries, ended atomic.Int64
+	var arrived, retries, ended, lastReading atomic.Int64
 	var lost *node
 	total, fault := int64(len(scene.Requests)), make(chan struct{})
 	w := newWorld(t)
@@ -62,9 +64,16 @@ func replayScene(t *testing.T, kind string, mode resume.Mode, scene, undisturbed
 			status = scene.After
 		}
 		if e, ok := status[r.URL.Path]; ok {
+			if r.URL.Path == "/metrics" {
+				lastReading.Store(time.Now().UnixNano())
+			}
 			replayExchange(w, e)
 		} else if e := scene.Requests[r.Header.Get("X-Test-Case")]; e.Path == r.URL.Path {
 			_, _ = io.Copy(io.Discard, r.Body)
+			if recent := time.Now().Add(-time.Second).UnixNano(); kind == "sglang" && e.Path == "/v1/messages" {
+				// Its output took time, in which the gate renews an old reading of the counters.
+				_ = retry.Poll(r.Context(), time.Millisecond, func() bool { return lastReading.Load() > recent })
+			}
 			if arrived.Add(1) == total {
 				lost.hold(0, false) // it has no recording for a retry
 				close(fault)
