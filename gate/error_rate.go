@@ -74,6 +74,9 @@ func (x *exchange) judge(w http.Header, broken bool) {
 	if x.status == 0 || x.slow.Load() || x.wasCut() || x.body.broken() {
 		return
 	}
+	if x.ServerPath == "/health_generate" || x.ServerPath == "/health" {
+		return // gates send these after each 5xx, which would halve the error rate
+	}
 	s, code := x.sample, x.outcome(x.status, w)
 	// Neither a rejected request nor load shedding shows whether the server works.
 	if code/100 == 4 || code == http.StatusServiceUnavailable && x.by.local != nil && x.by.local.count().Leased+x.by.local.count().Balanced > 0 {

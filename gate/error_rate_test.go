@@ -17,6 +17,8 @@ import (
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
+
+	"github.com/hastate/hastate/internal/primary/traffic"
 )
 
 // counts waits until the gate beside the primary has counted so much since an index.
@@ -182,4 +184,28 @@ func TestTally_GRPC(t *testing.T) {
 			primary.counts(t, 7, want)
 		}
 	})
+}
+
+// The gate that a client uses checks the server's health after each 5xx, through the primary's gate.
+func TestHealthChecks_DoNotHideFailures(t *testing.T) {
+	const requests = 6
+	w, meter := newWorld(t), new(traffic.Meter)
+	primary := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasSuffix(r.URL.Path, "completions") {
+			w.WriteHeader(http.StatusInternalServerError)
+		}
+	}), inferenceGroup, func(c *Config) { c.Traffic = meter })
+	w.serve(primary, 7)
+	entry := w.add("n2", nil, inferenceGroup)
+	for range requests {
+		for _, path := range []string{"/v1/messages/count_tokens", "/v1/completions"} {
+			if _, _, err := tryAsk(t, entry, http.MethodPost, path, `{"prompt":"a"}`, "Content-Type", "application/json"); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	primary.counts(t, 7, Tally{Requests: 2 * requests, Failed: requests})
+	if health := meter.Server("default").Judge(7); health.Failed != requests {
+		t.Errorf("the failures are not reported: %+v", health)
+	}
 }

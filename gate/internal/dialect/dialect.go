@@ -76,7 +76,7 @@ type Endpoint struct {
 	Unrated bool
 	// HealthCheck is set for liveness and readiness checks.
 	HealthCheck bool
-	// SkipsEngine is set if a server whose engine has failed may still serve the request.
+	// SkipsEngine is set if a server that fails all inference may still serve the request.
 	SkipsEngine bool
 }
 
@@ -115,9 +115,9 @@ func Lookup(method, path string) Endpoint {
 // skipsEngine reports whether the last element of a path names a tokenizer or monitoring route.
 func skipsEngine(method, name string) bool {
 	switch name {
-	case "tokenize", "detokenize", "chat_tokenize", "apply-template", "show":
+	case "tokenize", "detokenize", "chat_tokenize", "apply-template", "count_tokens", "show":
 		return true
-	case "props", "metrics", "models", "tags", "ps", "version":
+	case "health_generate", "props", "metrics", "models", "tags", "ps", "version":
 		return method == http.MethodGet || method == http.MethodOptions
 	}
 	return method == http.MethodOptions
