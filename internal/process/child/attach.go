@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -79,8 +80,9 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 		if now.State != pb.InstanceState_INSTANCE_STATE_DOWN {
 			role = now.Role // one that is down may not say it
 		}
-		// One that answers, if only that it is not ready, does not hang.
-		if silent := seen.Silent > 0 || seen.Gone; !silent || s.Phase != Running || a.loads.Load() > 0 {
+		// One that answers, if only that it is not ready, does not hang. vLLM can close its port and never exit.
+		silent := seen.Silent > 0 || seen.Gone || seen.Cause == string(verdict.CauseRefused)
+		if !silent || s.Phase != Running || a.loads.Load() > 0 {
 			downSince = time.Time{}
 		} else if downSince.IsZero() {
 			downSince = time.Now()

@@ -189,6 +189,8 @@ func TestAttach_Crash(t *testing.T) {
 type engine struct {
 	preset.Server
 	failed, silent atomic.Bool
+	// closesPort makes a silent engine refuse connections.
+	closesPort bool
 	// looks counts those that were not answered.
 	looks atomic.Int32
 }
@@ -196,6 +198,9 @@ type engine struct {
 func (e *engine) Look(context.Context) preset.Look {
 	if e.silent.Load() {
 		e.looks.Add(1)
+		if e.closesPort {
+			return preset.Look{Reach: preset.Refused, Reason: "connection refused"}
+		}
 		return preset.Look{Reach: preset.Silent, Reason: "no answer"}
 	}
 	state := pb.InstanceState_INSTANCE_STATE_READY
@@ -215,7 +220,17 @@ func (e *engine) Close() error                  { return nil }
 // A standby that hangs as a whole is down, and its process is there: nobody else would start it again.
 func TestAttach_StandbyHangs(t *testing.T) {
 	t.Parallel()
-	s, e := run(t, idle, func(c *Config) { c.Crashes = 2 }), &engine{}
+	expectStandbyRestart(t, &engine{})
+}
+
+func TestAttach_StandbyClosesItsPortWithoutExiting(t *testing.T) {
+	t.Parallel()
+	expectStandbyRestart(t, &engine{closesPort: true})
+}
+
+func expectStandbyRestart(t *testing.T, e *engine) {
+	t.Helper()
+	s := run(t, idle, func(c *Config) { c.Crashes = 2 })
 	in, err := s.Attach(instance.Config{Kind: "fake", Target: "fake", Server: e, Interval: 20 * time.Millisecond, Killable: true})
 	if err != nil {
 		t.Fatal(err)
