@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/clock"
@@ -51,11 +52,12 @@ type Monitor struct {
 	// Record writes to the availability record, and reports whether it succeeded.
 	Record func(context.Context, *pb.ReportService) bool
 
+	// lagging is set if Stale had lasted for settleTime at the last check.
+	lagging atomic.Bool
 	// mu guards the fields below.
 	mu sync.Mutex
 	// unreachable has when each node last reported that it cannot connect to this node's gate.
 	unreachable map[string]time.Time
-	stale       string
 }
 
 // GateReachable records whether another node's gate can connect to this node's.
@@ -113,10 +115,8 @@ func (m *Monitor) Describe(group string, r *pb.CanvassResponse) {
 	case f.why != "" || cmp.Or(g.GetHolder(), g.GetLastHolder()) == m.NodeID:
 	case time.Since(f.Blamed) < quarantine:
 		r.Impaired = "its model server failed nearly all requests as the primary: restart it, or name it with --to"
-	default:
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		r.Impaired = m.stale
+	case m.lagging.Load():
+		r.Impaired = m.Stale() // the node may have recovered since the last check
 	}
 }
 
@@ -138,15 +138,10 @@ func (m *Monitor) Run(ctx context.Context) error {
 		watches[group] = &watch{}
 	}
 	for retry.Sleep(ctx, timeralign.In(checkInterval)) == nil {
-		stale := m.Stale()
-		if stale == "" {
+		if m.Stale() == "" {
 			current = time.Now()
 		}
-		m.mu.Lock()
-		if m.stale = ""; time.Since(current) >= settleTime { // every node lags briefly after an election
-			m.stale = stale
-		}
-		m.mu.Unlock()
+		m.lagging.Store(time.Since(current) >= settleTime) // every node lags briefly after an election
 		for group, w := range watches {
 			m.check(ctx, group, w)
 		}
