@@ -66,7 +66,8 @@ var signalFaults = []serverFault{
 var scriptedVLLM = scriptedServer{
 	name: "vllm", title: "vLLM", env: vllmEnv,
 	variables: []string{"VLLM_SERVER_DEV_MODE=1", "VLLM_NO_USAGE_STATS=1", "VLLM_HOST_IP=127.0.0.1", "VLLM_WORKER_MULTIPROC_METHOD=fork"},
-	flags:     "--enforce-eager --reasoning-parser qwen3 --enable-auto-tool-choice --tool-call-parser hermes",
+	// If the gates find the victim slow, holdAll puts eight times as many requests on the other server. All must fit into a batch.
+	flags: "--max-num-seqs 1024 --enforce-eager --reasoning-parser qwen3 --enable-auto-tool-choice --tool-call-parser hermes",
 	ownFaults: []serverFault{
 		{name: "abort", post: "/abort_requests"},
 		{name: "pause", post: "/pause", undo: "/resume"},
