@@ -190,7 +190,7 @@ func TestIdle_CallsReturn(t *testing.T) {
 
 // Heartbeats stay here while appends are answered, until evidence is wanted.
 func TestIdle_HeartbeatsWait(t *testing.T) {
-	l := lead(t, quietFraction*50*time.Millisecond)
+	l := lead(t, long, func(o *Options) { o.Quiet = 50 * time.Millisecond })
 	l.idle()
 	l.sent(KindPipeline, 2)
 	done := make(chan error, 1)
@@ -235,7 +235,7 @@ func TestIdle_HeartbeatsInTime(t *testing.T) {
 // A follower that does not answer appends, or refuses them, gets heartbeats.
 func TestIdle_HeartbeatsTakeOver(t *testing.T) {
 	t.Run("no answers", func(t *testing.T) {
-		l := lead(t, quietFraction*10*time.Millisecond)
+		l := lead(t, long, func(o *Options) { o.Quiet = 10 * time.Millisecond })
 		l.idle()
 		l.sent(KindPipeline, 2)
 		held := l.net.HoldResponses("n1", "n2", KindPipeline)
