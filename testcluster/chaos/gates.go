@@ -116,20 +116,28 @@ func (r *run) compareCounts(ctx context.Context) {
 	}
 }
 
-// watchGates returns a function that lists the gates that clients have lost since this call.
-func (s *stage) watchGates() (lost func() []string) {
+// watchGates returns a function that lists the gates that clients have lost since this call, and
+// counts the nodes that have exited.
+func (s *stage) watchGates() (lost func() ([]string, int)) {
 	s.resets = nil
 	before := map[*rig.Host]*proc.Process{}
 	for _, h := range s.rig.Hosts() {
-		before[h] = h.Node()
+		if p := h.Node(); p != nil && p.Running() {
+			before[h] = p
+		}
 	}
-	return func() (gates []string) {
+	return func() (gates []string, exited int) {
+		for _, p := range before {
+			if !p.Running() {
+				exited++
+			}
+		}
 		for _, h := range s.rig.Hosts() {
 			if p := h.Node(); p == nil || p != before[h] || !p.Running() || slices.Contains(s.resets, h.Index()) {
 				gates = append(gates, h.Gate())
 			}
 		}
-		return gates
+		return gates, exited
 	}
 }
 

@@ -242,7 +242,8 @@ func (r *run) round(ctx context.Context) error {
 	if err != nil && ctx.Err() == nil {
 		return fmt.Errorf("round %d (%s): %w", f.Round, f.What, err)
 	}
-	f.Whole, f.LostGates = clock.Boot{}.Now(), lostGates()
+	f.Whole = clock.Boot{}.Now()
+	f.LostGates, f.LostNodes = lostGates()
 	if f.WholeEpochs, err = r.stage.epochs(ctx); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("round %d (%s): after it was whole: %w", f.Round, f.What, err)
 	}

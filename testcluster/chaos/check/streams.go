@@ -35,7 +35,7 @@ func Survived(streams []record.Stream, faults []record.Fault) []record.Violation
 		for _, fault := range faults {
 			if fault.Began <= s.Return && fault.Whole >= s.Call {
 				during = append(during, fmt.Sprintf("round %d (%s)", fault.Round, fault.What))
-				excused = excused || strings.Contains(fault.Kind, "+") || slices.Contains(fault.LostGates, s.Gate)
+				excused = excused || strings.Contains(fault.Kind, "+") || slices.Contains(fault.LostGates, s.Gate) || s.LostTwice && fault.LostNodes >= 2
 			}
 		}
 		if !excused {

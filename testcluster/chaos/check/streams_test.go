@@ -21,6 +21,9 @@ func TestGateChecks(t *testing.T) {
 		fault.Began, fault.Whole = cmp.Or(fault.Began, 15), 40
 		return len(Survived([]record.Stream{{Gate: "a", Call: 10, Return: 20, Error: err}}, []record.Fault{fault}))
 	}
+	lostTwice := func(nodes int) int {
+		return len(Survived([]record.Stream{{Error: "502", LostTwice: true}}, []record.Fault{{LostNodes: nodes}}))
+	}
 	balanced := record.Stream{Kind: "chat", Balanced: true}
 	start, fault := record.EngineEvent{Parent: "a"}, record.EngineEvent{Parent: "a", Fault: "crash"}
 	for name, c := range map[string]struct{ got, want int }{
@@ -37,6 +40,9 @@ func TestGateChecks(t *testing.T) {
 		"failed in two faults":   {failed("EOF", record.Fault{Kind: "kill+cut"}), 0},
 		"failed with its gate":   {failed("EOF", record.Fault{Kind: "kill", LostGates: []string{"a"}}), 0},
 		"failed before its gate": {failed("EOF", record.Fault{Kind: "kill", Began: 30, LostGates: []string{"a"}}), 1},
+		"gave up after one node": {lostTwice(1), 1},
+		"gave up after two":      {lostTwice(2), 0},
+		"other error after two":  {failed("EOF", record.Fault{LostNodes: 2}), 1},
 		"every kind balanced":    {len(Balanced([]record.Stream{balanced, {Kind: "chat"}})), 0},
 		"a kind never balanced":  {len(Balanced([]record.Stream{balanced, {Kind: "tool call"}})), 1},
 		"restart after a fault":  {len(Restarts([]record.EngineEvent{start, fault, start, {Parent: "b"}})), 0},

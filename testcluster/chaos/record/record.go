@@ -149,6 +149,8 @@ type Fault struct {
 	Spared []string `json:"spared,omitempty"`
 	// LostGates are the gates that it stopped, or whose connections with clients it reset.
 	LostGates []string `json:"lost_gates,omitempty"`
+	// LostNodes is how many running nodes it stopped, each with its model server.
+	LostNodes int `json:"lost_nodes,omitempty"`
 	// NotInjected are those of its kinds that could not be done, or not in full.
 	NotInjected []string `json:"not_injected,omitempty"`
 	// Epochs are the epochs of all groups when it began.

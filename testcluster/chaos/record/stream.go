@@ -18,6 +18,8 @@ type Stream struct {
 	// Error is empty if the client saw no sign of a failure.
 	Error  string  `json:"error,omitempty"`
 	Tokens []Token `json:"tokens,omitempty"`
+	// LostTwice is set if the gate gave up because two servers were lost with the request.
+	LostTwice bool `json:"lost_twice,omitempty"`
 }
 
 // Token is one event of a stream. The gate of Node relayed it between Generated and Received.

@@ -151,6 +151,7 @@ func request(ctx context.Context, client *http.Client, s *record.Stream, scheme,
 	defer func() { _ = res.Body.Close() }()
 	if res.StatusCode != http.StatusOK {
 		text, _ := io.ReadAll(io.LimitReader(res.Body, 1024)) // the status is the error
+		s.LostTwice = res.StatusCode == http.StatusBadGateway && res.Header.Get("X-Should-Retry") == "false"
 		return fmt.Errorf("%s: %s", res.Status, text)
 	}
 	s.Balanced = res.Header.Get("X-HA-Server") != ""
