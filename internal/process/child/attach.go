@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
