@@ -47,7 +47,8 @@ func TestKubernetes(t *testing.T) {
 			continue
 		}
 		if !t.Run(step.name, step.run) {
-			for _, args := range [][]string{{"get", "pods,pvc,jobs", "-o", "wide"}, {"events", "--types", "Warning"}, updaterLog, hactl("status"), hactl("history")} {
+			nodeLogs := []string{"logs", "-l", "statefulset.kubernetes.io/pod-name", "--prefix", "--tail", "100"}
+			for _, args := range [][]string{{"get", "pods,pvc,jobs", "-o", "wide"}, {"events", "--types", "Warning"}, updaterLog, nodeLogs, hactl("status"), hactl("history")} {
 				out, err := try(t, "", "kubectl", args...)
 				t.Logf("kubectl %v: %v\n%s", args, err, out)
 			}
