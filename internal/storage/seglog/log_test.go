@@ -136,6 +136,9 @@ func TestLog_FilesAreUsedAgain(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+		if err := l.tidy(); err != nil { // otherwise the next spare is new or recycled, depending on a race with Delete
+			t.Fatal(err)
+		}
 		if err := l.Delete(1, index-1); err != nil {
 			t.Fatal(err)
 		}
