@@ -77,12 +77,16 @@ func (x *exchange) judge(w http.Header, broken bool) {
 	if x.ServerPath == "/health_generate" || x.ServerPath == "/health" {
 		return // gates send these after each 5xx, which would halve the error rate
 	}
+	failed := broken || x.status >= http.StatusInternalServerError || badStatus(w)
+	if x.SkipsEngine && !failed {
+		return // a server that fails all inference still counts tokens
+	}
 	s, code := x.sample, x.outcome(x.status, w)
 	// Neither a rejected request nor load shedding shows whether the server works.
 	if code/100 == 4 || code == http.StatusServiceUnavailable && x.by.local != nil && x.by.local.count().Leased+x.by.local.count().Balanced > 0 {
 		s = nil
 	}
-	x.by.judge(s, broken || x.status >= http.StatusInternalServerError || badStatus(w))
+	x.by.judge(s, failed)
 }
 
 // wasCut reports whether this gate has ended the exchange.

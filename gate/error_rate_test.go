@@ -163,7 +163,9 @@ func TestTally_GRPC(t *testing.T) {
 		}
 		return next(ctx, req)
 	}))
-	healthpb.RegisterHealthServer(server, health.NewServer())
+	service := healthpb.Health_ServiceDesc
+	service.ServiceName = "test.Model" // successful health checks do not count
+	server.RegisterService(&service, health.NewServer())
 	twoSteps(t, server, func(t *testing.T, primary, entry *node) {
 		t.Helper()
 		conn, err := grpc.NewClient("passthrough:///"+entry.address, grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -174,7 +176,7 @@ func TestTally_GRPC(t *testing.T) {
 		var want Tally
 		for _, c := range []codes.Code{codes.OK, codes.NotFound, codes.Internal, codes.Unknown, codes.InvalidArgument} {
 			code.Store(uint32(c))
-			if _, err := healthpb.NewHealthClient(conn).Check(t.Context(), &healthpb.HealthCheckRequest{}); status.Code(err) != c {
+			if err := conn.Invoke(t.Context(), "/test.Model/Check", &healthpb.HealthCheckRequest{}, &healthpb.HealthCheckResponse{}); status.Code(err) != c {
 				t.Fatalf("%v, not %v", err, c)
 			}
 			want.Requests++
@@ -204,7 +206,7 @@ func TestHealthChecks_DoNotHideFailures(t *testing.T) {
 			}
 		}
 	}
-	primary.counts(t, 7, Tally{Requests: 2 * requests, Failed: requests})
+	primary.counts(t, 7, Tally{Requests: requests, Failed: requests})
 	if health := meter.Server("default").Judge(7); health.Failed != requests {
 		t.Errorf("the failures are not reported: %+v", health)
 	}
