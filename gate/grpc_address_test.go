@@ -3,6 +3,7 @@
 package gate
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"io"
@@ -11,6 +12,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -74,4 +76,25 @@ func TestDialGRPC_FailsBeforeTheRequest(t *testing.T) {
 		}
 		_ = conn.Close()
 	}
+}
+
+func TestPrefaceConn_ServerThatWaitsForTheRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client, server := net.Pipe()
+		defer client.Close()
+		go func() {
+			defer server.Close()
+			_, _ = io.CopyN(io.Discard, server, int64(len("preface"+"request")))
+			_, _ = io.WriteString(server, "response")
+		}()
+		conn := &prefaceConn{Conn: client, reader: bufio.NewReader(client)}
+		for _, part := range []string{"preface", "request"} {
+			if _, err := io.WriteString(conn, part); err != nil {
+				t.Fatalf("writing the %s: %v", part, err)
+			}
+		}
+		if got, err := io.ReadAll(conn); string(got) != "response" || err != nil {
+			t.Errorf("read %q, %v", got, err)
+		}
+	})
 }
