@@ -42,12 +42,12 @@ func TestUnits_ReloadAndOutlastTheLongestStop(t *testing.T) {
 }
 
 func TestChart_OutlastsTheGatesStop(t *testing.T) {
-	pod, err := os.ReadFile("../../deploy/helm/hastate/templates/_pod.tpl")
+	template, err := os.ReadFile("../../deploy/helm/hastate/templates/_config.tpl")
 	if err != nil {
 		t.Fatal(err)
 	}
 	var allowed time.Duration
-	if m := regexp.MustCompile(`terminationGracePeriodSeconds: \D+(\d+)`).FindSubmatch(pod); m != nil {
+	if m := regexp.MustCompile(`max (\d+) \(ceil \$seconds\)`).FindSubmatch(template); m != nil {
 		allowed, _ = time.ParseDuration(string(m[1]) + "s")
 	}
 	if want := defaultOptions().Gate.StopTimeout; allowed < want {

@@ -137,6 +137,11 @@ func TestChart_Values(t *testing.T) {
 		"root keeps its home": {"--set server.securityContext.runAsUser=0,server.securityContext.runAsNonRoot=false", map[string]any{
 			pod + "initContainers.0.securityContext.runAsUser": 65532, server + "env.4": absent,
 		}},
+		"long responses": {"--set config.gate.stop_timeout=0.5h1m30s500ms", map[string]any{
+			pod + "terminationGracePeriodSeconds":                      5 + stopSeconds - 150 + 1891 + 10 + 5,
+			"Job/llm-remove spec.template.spec.containers.0.command.7": "--timeout=1996s",
+		}},
+		"no wait for responses": {"--set config.gate.stop_timeout=0", map[string]any{pod + "terminationGracePeriodSeconds": 5 + stopSeconds + 10 + 5}},
 		"ephemeral models": {"--set models.size=1Gi,models.ephemeral=true", map[string]any{
 			"StatefulSet/llm spec.volumeClaimTemplates.1": absent, pod + "volumes.4.ephemeral.volumeClaimTemplate.spec.resources.requests.storage": "1Gi",
 		}},

@@ -13,6 +13,16 @@
 {{- mustMergeOverwrite $extra (include "hastate.ownConfig" . | fromYaml) | toYaml -}}
 {{- end -}}
 
+{{- /* config.gate.stop_timeout in seconds. The default is the minimum, because the handoff needs time too. */ -}}
+{{- define "hastate.gateStopSeconds" -}}
+{{- $units := dict "ms" 0.001 "s" 1 "m" 60 "h" 3600 "d" 86400 "w" 604800 "y" 31536000 -}}
+{{- $seconds := 0 -}}
+{{- range regexFindAll "[0-9.]+(ms|[smhdwy])" (((.Values.config).gate).stop_timeout | toString | nospace) -1 -}}
+{{- $seconds = addf $seconds (mulf (regexFind "[0-9.]+" .) (get $units (regexFind "[a-z]+" .))) -}}
+{{- end -}}
+{{- max 150 (ceil $seconds) -}}
+{{- end -}}
+
 {{- /* The witness has no model server, and its gate serves the same group. */ -}}
 {{- define "hastate.witnessConfig" -}}
 {{- $config := omit (include "hastate.config" . | fromYaml) "child" "instances" -}}

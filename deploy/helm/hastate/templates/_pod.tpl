@@ -58,8 +58,8 @@ spec:
   automountServiceAccountToken: false
   # A Service named vllm would otherwise set VLLM_PORT, which vLLM reads.
   enableServiceLinks: false
-  # The delay, the handoff and the gate's requests (150 s), the server's stop (plus 5 s), and 5 s to spare.
-  terminationGracePeriodSeconds: {{ add .Values.shutdownDelaySeconds 150 $server.stopTimeoutSeconds 5 5 }}
+  # The delay, the handoff and the gate's requests, the server's stop (plus 5 s), and 5 s to spare.
+  terminationGracePeriodSeconds: {{ add .Values.shutdownDelaySeconds (include "hastate.gateStopSeconds" .) $server.stopTimeoutSeconds 5 5 }}
   {{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "topologySpreadConstraints" "priorityClassName" "runtimeClassName" }}
   {{- if $value }}
   {{ $key }}: {{ toJson $value }}

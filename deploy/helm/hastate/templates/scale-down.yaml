@@ -41,7 +41,7 @@ spec:
             - retire
             {{- include "hastate.nonMembers" $ | nindent 12 }}
             - --yes
-            - --timeout={{ add $.Values.shutdownDelaySeconds $.Values.server.stopTimeoutSeconds 240 }}s
+            - --timeout={{ add $.Values.shutdownDelaySeconds $.Values.server.stopTimeoutSeconds (include "hastate.gateStopSeconds" $) 90 }}s
             {{- if eq $step "demote" }}
             - --demote-only
             {{- end }}

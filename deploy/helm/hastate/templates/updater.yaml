@@ -75,7 +75,7 @@ spec:
   replicas: 1
   revisionHistoryLimit: 0
   # It is ready when all pods are updated and ready.
-  progressDeadlineSeconds: {{ mul 5 (add .Values.server.startTimeoutSeconds .Values.minReadySeconds 300) }}
+  progressDeadlineSeconds: {{ mul 5 (add .Values.server.startTimeoutSeconds .Values.minReadySeconds (include "hastate.gateStopSeconds" .) 150) }}
   selector:
     matchLabels: {{ toJson $selector }}
   template:
