@@ -95,7 +95,7 @@ func (in *installation) checkInSandbox(ctx context.Context, work string, stderr 
 	for line := range strings.Lines(string(said)) {
 		if err == nil || strings.HasPrefix(line, "hanode: warning:") {
 			fmt.Fprint(stderr, line)
-		} else if !strings.HasPrefix(line, "See 'hanode --help'") {
+		} else if !strings.HasPrefix(line, "See 'hanode ") {
 			problems = append(problems, errors.New(strings.TrimSpace(strings.TrimPrefix(line, "hanode: "))))
 		}
 	}

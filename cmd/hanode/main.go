@@ -82,7 +82,8 @@ func run(args []string, stdout, stderr io.Writer) int {
 	root.SetArgs(args)
 	root.SetOut(stdout)
 	root.SetErr(stderr)
-	if err = root.ExecuteContext(context.WithValue(ctx, reloaderKey{}, r)); err != nil {
+	cmd, err := root.ExecuteContextC(context.WithValue(ctx, reloaderKey{}, r))
+	if err != nil {
 		r.Report(hastate.Reason(err))
 	}
 	var exited exitError
@@ -97,7 +98,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 		return exitUsage
 	case errors.As(err, &usage):
 		complain(stderr, err)
-		fmt.Fprintln(stderr, "See 'hanode --help' and 'hanode run --help'.")
+		fmt.Fprintf(stderr, "See '%s --help'.\n", cmd.CommandPath())
 		return exitUsage
 	case errors.As(err, &ended):
 		complain(stderr, err)

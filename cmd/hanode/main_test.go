@@ -31,6 +31,7 @@ func TestRun_Usage(t *testing.T) {
 		{"run", "--nosuch"},
 		{"run", "--replica=perhaps"},
 		{"run", "--node-id", "n1"},
+		{"gate", "--nosuch"},
 		{"version", "x"},
 		{"config", "x"},
 		{"demo", "--fault", "nosuch"},
@@ -47,7 +48,8 @@ func TestRun_Usage(t *testing.T) {
 			t.Errorf("hanode %v: exit %d, stdout %q", args, code, stdout)
 		}
 		lines := strings.Split(strings.TrimSpace(stderr), "\n")
-		if !strings.HasPrefix(lines[0], "hanode: ") || lines[len(lines)-1] != "See 'hanode --help' and 'hanode run --help'." {
+		command := strings.TrimSuffix("hanode "+args[0], " start") // an unknown command has no help
+		if !strings.HasPrefix(lines[0], "hanode: ") || lines[len(lines)-1] != "See '"+command+" --help'." {
 			t.Errorf("hanode %v: stderr %q", args, stderr)
 		}
 	}
