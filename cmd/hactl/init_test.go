@@ -172,4 +172,9 @@ func TestInit_FromTheFile(t *testing.T) {
 		"ssh -t c sudo hanode install --remove", "auth revoke "+filepath.Join("prod", "replaced", "c.1", "c.pem"), "group delete old")
 	out, _ = runInit(t, exitOK, "--dir prod")
 	expect(out, "No changes.")
+	if err := os.RemoveAll("prod/app-gate"); err != nil {
+		t.Fatal(err)
+	}
+	out, _ = runInit(t, exitOK, "--dir prod")
+	expect(out, "app-gate: written, with a new certificate")
 }

@@ -115,6 +115,8 @@ func (p *Plan) compare() error {
 	ca, _ := pki.Read(p.Path("ca.pem")) // the first run has none
 	if cert, err := pki.Read(p.Path(GateBundleDir, "gate.pem")); err == nil && needsRenewal(cert, ca) && exists(p.Path("ca.key")) {
 		p.retire(GateBundleDir, "renewed, so copy it to the applications' hosts again")
+	} else if !exists(p.Path(GateBundleDir)) && exists(p.Path("ca.key")) {
+		p.note(GateBundleDir, "written, with a new certificate")
 	}
 	p.order(ranks)
 	return errors.Join(errs...)
