@@ -140,6 +140,12 @@ func (p *pool) candidates(x *exchange, servers []balance.Server) []balance.Serve
 	}
 	delete(failures, "")
 	slices.SortStableFunc(servers, func(a, b balance.Server) int { return failures[p.host(a.Node)] - failures[p.host(b.Node)] })
+	// After two failures, the cause may be this host's network.
+	if i := slices.IndexFunc(servers, func(s balance.Server) bool { return s.Node == p.cfg.Node }); i > 0 && len(x.fallback.failed) > 1 {
+		if _, failed := x.fallback.failed[p.target(p.cfg.Node)]; !failed {
+			servers[0], servers[i] = servers[i], servers[0]
+		}
+	}
 	return servers
 }
 

@@ -235,13 +235,14 @@ const maxLosses = 3
 const cooldown = 500 * time.Millisecond
 
 // again notes that a server was lost with a request, and reports whether another may get it.
-func (x *exchange) again() bool {
+// disconnected is set if the only sign of that is a lost connection.
+func (g *Gate) again(x *exchange, disconnected bool) bool {
 	x.lost++
 	if x.out.Context().Err() == nil { // otherwise the client has left
 		x.noteCrash(x.at)
 	}
 	x.pause = x.cooldown / 2 // hold doubles it
-	return x.lost < maxLost && x.repeatable()
+	return (x.lost < maxLost || disconnected && !x.wasCut() && g.excuseLinkFailure(x)) && x.repeatable()
 }
 
 // end ends the current attempt, if there is one.

@@ -59,7 +59,7 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 			}
 			moved = errors.Is(x.why(), errMoved) // no server has failed
 		}
-		last := x.peer || f.final || f.started && !moved && t.fallback != fallbackURL && !x.again() // of a request by another gate that one decides
+		last := x.peer || f.final || f.started && !moved && t.fallback != fallbackURL && !g.again(x, f.cause != nil) // for a peer's request, the peer decides
 		started = started || f.started
 		f.started = started // the client must also hear of an earlier attempt
 		switch {
@@ -68,6 +68,9 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 		case x.slow.Load():
 			return nil, errSlow
 		case last:
+			if x.stream != nil && x.lost >= maxLost {
+				f.reason = reasonTooManyLosses + f.reason
+			}
 			return nil, f
 		case !x.body.again():
 			f.reason += "; " + errNotKept.Error()

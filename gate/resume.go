@@ -26,12 +26,16 @@ const (
 	resumeFailed  = "failed"
 )
 
+const reasonTooManyLosses = "too many model servers failed while serving this request: "
+
 // resumeState is what an exchange needs to survive its server.
 type resumeState struct {
 	// resends is set if the route and the endpoint allow sending the request again.
 	resends bool
 	// losses counts the servers that failed during the stream.
 	losses int
+	// linkExcused is set once a lost connection has turned out to be no lost server.
+	linkExcused bool
 	// suspect is a node whose server reported a fault. It must pass a health check before a retry.
 	suspect string
 	// fault is what the latest server said if it ended the stream itself, or nil.
@@ -319,7 +323,7 @@ func (s *resumable) reconnect(lost error) error {
 		if x.fault != nil {
 			return errors.New("the request has failed too often")
 		}
-		return errors.New("too many model servers failed while serving this request: " + lost.Error())
+		return errors.New(reasonTooManyLosses + lost.Error())
 	}
 	_ = s.body.Close() // it has failed
 	from, cut := x.by, x.wasCut()
@@ -360,7 +364,7 @@ func (s *resumable) countLoss() bool {
 	if s.x.losses++; s.stream.Fresh() {
 		s.x.lost = 0
 		s.x.noteCrash(s.x.at)
-	} else if !s.x.again() {
+	} else if !s.g.again(s.x, s.x.fault == nil) {
 		return false
 	}
 	return s.x.losses < maxLosses

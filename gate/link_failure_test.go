@@ -1,0 +1,82 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"bytes"
+	"fmt"
+	"net"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+)
+
+// resettingListener closes each connection that writes the word "reset".
+type resettingListener struct{ net.Listener }
+
+type resettingConn struct{ net.Conn }
+
+func (l resettingListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	return resettingConn{conn}, err
+}
+
+func (c resettingConn) Write(p []byte) (int, error) {
+	if bytes.Contains(p, []byte("reset")) {
+		_ = c.Close()
+	}
+	return c.Conn.Write(p)
+}
+
+func TestBalance_FailingLinksAreNoCrashes(t *testing.T) {
+	for name, c := range map[string]struct {
+		health    int
+		midStream bool
+	}{
+		"before the response":        {http.StatusOK, false},
+		"in the stream":              {http.StatusOK, true},
+		"crashes":                    {http.StatusServiceUnavailable, false},
+		"crashes during the streams": {http.StatusServiceUnavailable, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			w.standbys = []string{"n2", "n3", "n4"}
+			w.listens = func(l net.Listener) net.Listener { return resettingListener{l} }
+			spill := func(c *Config) { c.Balance, c.probeTimeout = BalanceSpill, patienceOfTests }
+			var lost, checks atomic.Int64
+			remote := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				switch r.URL.Path {
+				case "/health":
+					if checks.Add(1) <= 5 {
+						w.Header().Set("X-Link", "reset")
+					}
+					w.WriteHeader(c.health)
+				case textPath:
+					if lost.Add(1); c.midStream {
+						w.Header().Set("Content-Type", "text/event-stream")
+						fmt.Fprint(w, ": started\n\n")
+						_ = http.NewResponseController(w).Flush()
+						panic(http.ErrAbortHandler)
+					}
+					w.Header().Set("X-Link", "reset")
+				}
+			})
+			primary := w.add("n1", remote, spill)
+			// Other spellings of the loopback address make them different hosts.
+			for prefix, n := range map[string]*node{"::ffff:": w.add("n2", remote, spill), "0::ffff:": w.add("n3", remote, spill)} {
+				host, port, _ := net.SplitHostPort(n.address)
+				w.mu.Lock()
+				n.address = net.JoinHostPort(prefix+host, port)
+				w.mu.Unlock()
+			}
+			entry := w.add("n4", newHalfway(t, 0), spill)
+			w.serve(primary, 7)
+			until(t, equals("servers", func() int64 { return int64(len(entry.gate.pools["default"].servers())) }, 4))
+			_, text, err := tryAsk(t, entry, http.MethodPost, textPath, completion(textPath, `,"temperature":0`))
+			if served := err == nil && strings.Contains(text, "[DONE]"); served != (c.health == http.StatusOK) || lost.Load() != 2 {
+				t.Errorf("%d lost attempts, then %v after %q", lost.Load(), err, text)
+			}
+		})
+	}
+}
