@@ -27,6 +27,7 @@ func mutantsCommand(ctx context.Context, args []string) int {
 	fs := flag.NewFlagSet("chaos mutants", flag.ContinueOnError)
 	only := fs.String("only", "", "these alone, comma-separated")
 	quick := fs.Bool("quick", false, "only those with a limit of a minute or less")
+	half := fs.Uint("half", 0, "1 or 2: every other mutant, starting with the first or the second")
 	seed := fs.Uint64("seed", uint64(time.Now().UnixNano())%1_000_000_000, "first seed; each mutant has another") //nolint:gosec // any number will do
 	keep := fs.Bool("keep", false, "leave the folders of the runs")
 	verbose := fs.Bool("v", false, "tell what is done, on standard error")
@@ -35,6 +36,10 @@ func mutantsCommand(ctx context.Context, args []string) int {
 	}
 	if fs.NArg() > 0 {
 		fmt.Fprintf(os.Stderr, "chaos mutants: argument %q is not known: name mutants with -only\n", fs.Arg(0))
+		return exitUsage
+	}
+	if *half > 2 {
+		fmt.Fprintln(os.Stderr, "chaos mutants: -half must be 1 or 2")
 		return exitUsage
 	}
 	o := hunt{seed: *seed, keep: *keep, progress: io.Discard}
@@ -56,6 +61,7 @@ func mutantsCommand(ctx context.Context, args []string) int {
 	if *quick {
 		todo = slices.DeleteFunc(todo, func(m mutant.Mutant) bool { return m.Limit > time.Minute })
 	}
+	todo = everyOther(todo, *half)
 	results, err := o.all(ctx, todo)
 	if tableErr := mutant.WriteTable(os.Stdout, results); tableErr != nil {
 		err = errors.Join(err, tableErr)
@@ -70,6 +76,16 @@ func mutantsCommand(ctx context.Context, args []string) int {
 		return exitViolation
 	}
 	return exitOK
+}
+
+// everyOther returns half 1 or 2 of the mutants, or all of them for 0.
+func everyOther(all []mutant.Mutant, half uint) (some []mutant.Mutant) {
+	for i, m := range all {
+		if half == 0 || (i%2 == 0) == (half == 1) {
+			some = append(some, m)
+		}
+	}
+	return some
 }
 
 // hunt runs this program against mutants, one after the other.
