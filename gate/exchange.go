@@ -242,7 +242,7 @@ func (g *Gate) again(x *exchange, disconnected bool) bool {
 		x.noteCrash(x.at)
 	}
 	x.pause = x.cooldown / 2 // hold doubles it
-	return (x.lost < maxLost || disconnected && !x.wasCut() && g.excuseLinkFailure(x)) && x.repeatable()
+	return (x.lost < maxLost || g.excuseLinkFailure(x, disconnected)) && x.repeatable()
 }
 
 // end ends the current attempt, if there is one.

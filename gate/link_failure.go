@@ -14,20 +14,27 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
-// excuseLinkFailure gives a balanced request one more attempt if its last one lost the connection to
+// maxLinkFailures is how many extra attempts a request gets for failures of the network.
+const maxLinkFailures = 5
+
+// excuseLinkFailure gives a balanced request one more attempt if its last one lost contact with
 // another gate whose server is healthy. The request crashed nothing: this host's network may be at fault.
-func (g *Gate) excuseLinkFailure(x *exchange) bool {
-	if x.linkExcused || !x.at.balanced || x.at.local != nil || x.crash.level != suspects.Clear {
+func (g *Gate) excuseLinkFailure(x *exchange, disconnected bool) bool {
+	if cut := x.why(); cut != nil {
+		disconnected = errors.Is(cut, errUnresponsive)
+	}
+	if !disconnected || x.linkFailures >= maxLinkFailures || !x.at.balanced || x.at.local != nil || x.crash.level != suspects.Clear {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(x.out.Context(), min(unconfirmed, g.cfg.Limits.HoldTime))
 	defer cancel()
-	node := x.at.node
-	if x.linkExcused = g.peerClient.channel(node, x.Group, "Accept", "*/*").awaitHealth(ctx); x.linkExcused {
-		x.lost--
-		x.crash.crashed = slices.DeleteFunc(x.crash.crashed, func(crashed string) bool { return crashed == node })
+	if !g.peerClient.channel(x.at.node, x.Group, "Accept", "*/*").awaitHealth(ctx) {
+		return false
 	}
-	return x.linkExcused
+	x.linkFailures++
+	x.lost, x.losses = min(x.lost, maxLost-1), min(x.losses, maxLosses-1)
+	x.crash.crashed = slices.DeleteFunc(x.crash.crashed, func(node string) bool { return node == x.at.node })
+	return true
 }
 
 // awaitHealth repeats a health check until one gets through, and reports whether the server is up.

@@ -80,3 +80,27 @@ func TestBalance_FailingLinksAreNoCrashes(t *testing.T) {
 		})
 	}
 }
+
+func TestBalance_LinkFailuresAreLimited(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	w.standbys = []string{"n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9"}
+	w.listens = func(l net.Listener) net.Listener { return resettingListener{l} }
+	spill := func(c *Config) { c.Balance, c.probeTimeout = BalanceSpill, patienceOfTests }
+	var lost atomic.Int64
+	remote := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == textPath {
+			lost.Add(1)
+			w.Header().Set("X-Link", "reset")
+		}
+	})
+	for _, id := range w.standbys {
+		w.add(id, remote, spill)
+	}
+	w.serve(w.add("n1", remote, spill), 7)
+	entry := w.add("witness", nil, spill)
+	until(t, equals("servers", func() int64 { return int64(len(entry.gate.pools["default"].servers())) }, 9))
+	if res, text := ask(t, entry, http.MethodPost, textPath, completion(textPath, "")); res.StatusCode != http.StatusBadGateway || lost.Load() != 7 {
+		t.Errorf("%s after %d attempts: %s", res.Status, lost.Load(), text)
+	}
+}

@@ -34,8 +34,8 @@ type resumeState struct {
 	resends bool
 	// losses counts the servers that failed during the stream.
 	losses int
-	// linkExcused is set once a lost connection has turned out to be no lost server.
-	linkExcused bool
+	// linkFailures counts the lost connections that turned out to be no lost servers.
+	linkFailures int
 	// suspect is a node whose server reported a fault. It must pass a health check before a retry.
 	suspect string
 	// fault is what the latest server said if it ended the stream itself, or nil.
@@ -367,7 +367,7 @@ func (s *resumable) countLoss() bool {
 	} else if !s.g.again(s.x, s.x.fault == nil) {
 		return false
 	}
-	return s.x.losses < maxLosses
+	return s.x.losses < maxLosses || s.g.excuseLinkFailure(s.x, s.x.fault == nil)
 }
 
 // prepare gives req the body with which the server at t resumes the stream.
