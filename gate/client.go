@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"strconv"
+	"sync"
 	"time"
 )
 
@@ -92,6 +93,8 @@ type reply struct {
 	// request is the client's. closing: the connection ends after this response, possibly with unread input.
 	request *http.Request
 	closing bool
+	// writing orders a keep-alive and the reverse proxy's flush of the headers, which have goroutines of their own.
+	writing sync.Mutex
 }
 
 func newReply(w http.ResponseWriter, r *http.Request, g *Gate) *reply {
@@ -165,9 +168,19 @@ func (w *reply) Write(p []byte) (int, error) {
 
 // FlushError is for http.ResponseController.
 func (w *reply) FlushError() error {
+	w.writing.Lock()
+	defer w.writing.Unlock()
 	w.patience.begin()
 	defer w.patience.end()
 	return w.control.Flush()
+}
+
+// writeNow writes and flushes.
+func (w *reply) writeNow(p []byte) error {
+	w.writing.Lock()
+	_, err := w.Write(p)
+	w.writing.Unlock()
+	return errors.Join(err, w.FlushError())
 }
 
 // Unwrap is for http.ResponseController.

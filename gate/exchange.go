@@ -26,6 +26,7 @@ type exchange struct {
 	retryState
 	attemptState
 	resumeState
+	streamState
 	raceState
 	tokenState
 	result

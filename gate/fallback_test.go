@@ -179,7 +179,7 @@ func TestFallback_AStreamResumesOnAStandby(t *testing.T) {
 	request := completion(chatPath, `,"temperature":0`)
 	got, err := interrupted(t, entry, chatPath, request, func() { close(first.die) })
 	_, want := ask(t, entry, "POST", chatPath, request)
-	before, after, marked := strings.Cut(got, ": X-Ha-Fallback: standby\n\n")
+	before, after, marked := strings.Cut(got, ": X-Ha-Fallback: standby\n")
 	if err != nil || !marked || plain(t, before+after) != plain(t, want) {
 		t.Errorf("%v\n%s\nwant\n%s", err, got, want)
 	}

@@ -31,12 +31,10 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 	}
 	g.classify(x, out)
 	res, err := g.reach(x, out)
-	if err == nil && x.stream != nil {
-		res.Body = x.stream.start(out, res.Body)
-	}
 	if err == nil {
+		g.streamEvents(x, res)
 		x.readUsage(res)
-		x.restoreAlias(res, g.cfg.Limits.KeptBody)
+		x.restoreAlias(res)
 	}
 	return res, err
 }

@@ -45,11 +45,12 @@ type Gate struct {
 	// instances and peers carry requests to the local instances and to other gates.
 	instances, peers transports
 	// external carries requests to fallback URLs. urlWarning limits how often their failures are logged.
-	external   *http.Transport
-	urlWarning rate.Sometimes
-	admission  admission
-	crashes    crashGuard
-	prefills   prefillProbes
+	external    *http.Transport
+	urlWarning  rate.Sometimes
+	admission   admission
+	crashes     crashGuard
+	prefills    prefillProbes
+	forcedUsage forcedUsage
 	// resumeLog limits how often resumed streams are logged.
 	resumeLog rate.Sometimes
 	// guestDrains is how drains reach application gates.

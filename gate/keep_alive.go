@@ -3,107 +3,66 @@
 package gate
 
 import (
-	"bytes"
 	"fmt"
-	"io"
 	"time"
 )
 
 // keepAliveInterval is below the read timeouts of common clients; that of httpx is 5 s.
 const keepAliveInterval = 3 * time.Second
 
-var keepAliveBuffers buffers
-
-// silentReader is a stream that may have nothing to say for a long time.
-type silentReader interface {
-	io.ReadCloser
-	// mayWait is false while the stream is only ever as silent as its server. Once true, it stays so.
-	mayWait() bool
-	// keepAlive returns an event for the client, or "". It is called during a Read.
-	keepAlive() string
-}
-
-// keepAlive adds an event to a stream whenever that is silent between two events.
+// keepAlive is the timer of a stream that the gate itself may keep silent. It writes to the client
+// directly, because the request's goroutine is then blocked in Read.
 type keepAlive struct {
-	src silentReader
-	// due is when the next event is added.
+	// timer is nil until startKeepAlives, and after stop.
+	timer *time.Timer
+	// due is when the next keep-alive is sent.
 	due time.Time
-	// interrupt makes a pending read of src return.
-	interrupt func()
-	// reading is set while a goroutine reads src into buffer. It reports to results.
-	reading bool
-	buffer  []byte
-	results chan readResult
-	// ready is for the client, and err follows it.
-	ready []byte
-	err   error
-	// inEvent is set if the client has part of an oversized event.
-	inEvent bool
+	// idle is set while the request's goroutine is in Read, and so does not write.
+	idle bool
 }
 
-type readResult struct {
-	n   int
-	err error
-}
-
-func newKeepAlive(src silentReader, interrupt func()) *keepAlive {
-	return &keepAlive{src: src, interrupt: interrupt}
-}
-
-func (k *keepAlive) Read(p []byte) (int, error) {
-	if k.results == nil {
-		if !k.src.mayWait() {
-			return k.src.Read(p)
-		}
-		k.buffer, k.results, k.due = keepAliveBuffers.Get(), make(chan readResult, 1), time.Now().Add(keepAliveInterval)
+func (k *keepAlive) postpone() {
+	if k.timer != nil {
+		k.due = time.Now().Add(keepAliveInterval)
 	}
-	for len(k.ready) == 0 {
-		if k.err != nil {
-			return 0, k.err
-		}
-		if !k.reading {
-			k.reading = true
-			go k.readSource()
-		}
-		select {
-		case r := <-k.results:
-			k.reading, k.ready, k.err = false, k.buffer[:r.n], r.err
-			k.inEvent = !bytes.HasSuffix(k.ready, []byte("\n"))
-			if !bytes.HasPrefix(k.ready, []byte(":")) { // clients may not count a server's comments
-				k.due = time.Now().Add(keepAliveInterval)
+}
+
+func (k *keepAlive) stop() {
+	if k.timer != nil {
+		k.timer.Stop()
+		k.timer = nil
+	}
+}
+
+// startKeepAlives makes the stream send the result of events whenever it is silent between two events.
+// write sends bytes to the client at once.
+func (e *eventStream) startKeepAlives(events func() string, write func([]byte) error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	k := &e.keepAlive
+	if k.timer != nil {
+		return
+	}
+	k.timer = time.AfterFunc(keepAliveInterval, func() {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		defer func() { // as net/http does for a handler
+			if p := recover(); p != nil {
+				e.err = fmt.Errorf("panic in a keep-alive: %v", p)
 			}
-		case <-time.After(time.Until(k.due)):
-			if k.due = time.Now().Add(keepAliveInterval); !k.inEvent {
-				k.ready = []byte(k.src.keepAlive())
+		}()
+		if k.timer == nil || e.err != nil {
+			return
+		}
+		if !time.Now().Before(k.due) {
+			if k.idle && e.sent == 0 {
+				e.deliverAll([]byte(events()))
+				_ = write(e.out[e.read:]) // if the client is gone, its request is canceled
+				e.out, e.read = nil, 0
 			}
+			k.postpone()
 		}
-	}
-	n := copy(p, k.ready)
-	k.ready = k.ready[n:]
-	return n, nil
-}
-
-// readSource confines a panic to its request, as net/http does for a handler.
-func (k *keepAlive) readSource() {
-	var r readResult
-	defer func() {
-		if p := recover(); p != nil {
-			r.err = fmt.Errorf("panic while reading a stream: %v", p)
-		}
-		k.results <- r
-	}()
-	r.n, r.err = k.src.Read(k.buffer)
-}
-
-func (k *keepAlive) Close() error {
-	if k.reading {
-		k.interrupt()
-		<-k.results
-		k.reading = false
-	}
-	if k.buffer != nil {
-		defer keepAliveBuffers.Put(k.buffer)
-		k.buffer, k.ready, k.err = nil, nil, io.ErrClosedPipe
-	}
-	return k.src.Close()
+		k.timer.Reset(time.Until(k.due))
+	})
+	k.postpone()
 }

@@ -6,31 +6,36 @@ import (
 	"bufio"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/resume"
 )
-
-type silentPipe struct{ *io.PipeReader }
-
-func (silentPipe) mayWait() bool     { return true }
-func (silentPipe) keepAlive() string { return "alive\n\n" }
 
 // Output postpones a keep-alive, but a server's comment does not.
 func TestKeepAlive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, w := io.Pipe()
-		k, began := newKeepAlive(silentPipe{r}, func() { w.Close() }), time.Now()
-		defer k.Close()
+		e := newEventStream(&exchange{}, *formatOpenAI, dialect.SSE, &http.Response{Body: r})
+		defer e.Close()
+		var sent []time.Duration
+		began := time.Now()
+		e.startKeepAlives(func() string { return "data: alive\n\n" }, func(p []byte) error {
+			if string(p) == "data: alive\n\n" {
+				sent = append(sent, time.Since(began))
+			}
+			return nil
+		})
 		time.AfterFunc(keepAliveInterval*3/2, func() { _, _ = io.WriteString(w, "data: a\n\n") })
 		time.AfterFunc(keepAliveInterval*2, func() { _, _ = io.WriteString(w, ":\n\n") })
-		const want = "alive\n\ndata: a\n\n:\n\nalive\n\n"
-		got, err := io.ReadAll(io.LimitReader(k, int64(len(want))))
-		if took := time.Since(began); err != nil || string(got) != want || took != keepAliveInterval*5/2 {
-			t.Errorf("%v after %q and %v", err, got, took)
+		time.AfterFunc(keepAliveInterval*3, func() { _ = w.Close() })
+		got, err := io.ReadAll(e)
+		if err != nil || string(got) != "data: a\n\n:\n\n" || !slices.Equal(sent, []time.Duration{keepAliveInterval, keepAliveInterval * 5 / 2}) {
+			t.Errorf("%v after %q, with keep-alives at %v", err, got, sent)
 		}
 	})
 }
@@ -56,11 +61,13 @@ func TestKeepAlive_EventsWithData(t *testing.T) {
 			}
 			defer res.Body.Close()
 			events := bufio.NewReader(res.Body)
+			delta := `"delta":{}`
 			if mode == resume.Auto {
+				delta = `"delta":{"content":""}` // or SDKs take the text for finished
 				_, _ = events.Discard(len(sent))
 				old.hold(0, true)
 			}
-			if got, err := events.ReadString('\n'); !strings.HasPrefix(got, "data: ") || !strings.Contains(got, `"delta":{},"finish_reason":null`) {
+			if got, err := events.ReadString('\n'); !strings.HasPrefix(got, "data: ") || !strings.Contains(got, delta+`,"finish_reason":null`) {
 				t.Errorf("%v after %q", err, got)
 			}
 			w.serve(next, 9)

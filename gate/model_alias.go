@@ -7,11 +7,9 @@ import (
 	"io"
 	"net/http"
 	"slices"
-	"strings"
 
 	"github.com/tidwall/gjson"
 
-	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/internal/jsonscan"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
 )
@@ -56,29 +54,25 @@ func (s *screening) renameModel() *failure {
 	return nil
 }
 
-// restoreAlias makes a response name the model that the client asked for. Agents compare the two,
+// restoreAlias makes a document name the model that the client asked for. Agents compare the two,
 // and look up the context size and the prices by it.
-func (x *exchange) restoreAlias(res *http.Response, eventLimit int64) {
-	if x.alias == "" || res.StatusCode != http.StatusOK || res.Header.Get("Content-Encoding") != "" {
-		return
+func (x *exchange) restoreAlias(res *http.Response) {
+	if x.alias != "" && res.StatusCode == http.StatusOK && res.Header.Get("Content-Encoding") == "" && isJSON(res) {
+		res.Header.Del("Content-Length")
+		res.Body, res.ContentLength = newRenamedDocument(res.Body, bytes.TrimSpace(jsonLine(x.alias))), -1
 	}
+}
+
+// withAlias returns a function that does the same for the data of an event.
+func (x *exchange) withAlias() func(data []byte) []byte {
 	name := bytes.TrimSpace(jsonLine(x.alias))
-	rename := func(data []byte) ([]byte, error) {
+	return func(data []byte) []byte {
 		for _, path := range []string{"model", "response.model", "message.model"} {
 			if old := jsonscan.View(data).Get(path); old.Type == gjson.String && old.Index > 0 {
-				return slices.Concat(data[:old.Index], name, data[old.Index+len(old.Raw):]), nil
+				return slices.Concat(data[:old.Index], name, data[old.Index+len(old.Raw):])
 			}
 		}
-		return data, nil
-	}
-	switch kind := res.Header.Get("Content-Type"); {
-	case strings.HasPrefix(kind, "text/event-stream"):
-		rewriteEvents(res, dialect.SSE, eventLimit, rename)
-	case strings.HasPrefix(kind, "application/x-ndjson"):
-		rewriteEvents(res, dialect.NDJSON, eventLimit, rename)
-	case isJSON(res):
-		res.Header.Del("Content-Length")
-		res.Body, res.ContentLength = newRenamedDocument(res.Body, name), -1
+		return data
 	}
 }
 

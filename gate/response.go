@@ -11,9 +11,11 @@ import (
 )
 
 // answered takes over an answer: no other attempt follows, unless it is a stream that others can continue.
-// Whatever is to happen to its body on the way belongs here.
+// What concerns the bytes of one server belongs here, and what concerns events in streamEvents.
 func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Response) *http.Response {
-	api := streamAPIOf(x, res) // reads the request body, so it precedes settle
+	if x.api.dialect == nil {
+		x.api = streamAPIOf(x, res) // reads the request body, so it precedes settle
+	}
 	if x.stream == nil || x.stream.stream.Path() == "" {
 		g.offerWarming(x, t, res) // so does this
 	}
@@ -61,9 +63,6 @@ func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Re
 			io.WriteCloser
 		}{in, &leasedInput{both, both, func() bool { return t.fenced(ctx, a) }}}
 		return res
-	}
-	if x.stream == nil {
-		in = api.reportErrors(in, x)
 	}
 	res.Body = struct {
 		io.Reader

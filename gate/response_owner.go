@@ -5,8 +5,8 @@ package gate
 import (
 	"net/http"
 	"strings"
+	"sync"
 
-	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
 	"github.com/hastate/hastate/gate/internal/responses"
 	"github.com/hastate/hastate/internal/servers"
@@ -134,17 +134,15 @@ func (t *signingTransport) verify(id string) (string, *failure) {
 // RoundTrip implements http.RoundTripper.
 func (t *signingTransport) RoundTrip(out *http.Request) (*http.Response, error) {
 	out.Header.Del("Accept-Encoding")
+	signer, limit := sync.OnceValue(t.signer), t.gate.cfg.Limits.KeptBody // the node may join its cluster while the request waits
+	t.x.rewriteIDs = rewriting(func(data []byte) []byte { return signer().Event(data, t.stored) })
 	res, err := t.gate.RoundTrip(out)
-	if err != nil || res.StatusCode != http.StatusOK || out.Method == http.MethodHead {
+	if err != nil || res.StatusCode != http.StatusOK || out.Method == http.MethodHead || strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {
 		return res, err
-	}
-	signer, limit := t.signer(), t.gate.cfg.Limits.KeptBody
-	if strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {
-		return rewriteEvents(res, dialect.SSE, limit, func(data []byte) ([]byte, error) { return signer.Event(data, t.stored), nil }), nil
 	}
 	data, err := t.x.readResponse(res, limit)
 	if err != nil {
 		return nil, err
 	}
-	return withBody(res, signer.Response(data, t.stored)), nil
+	return withBody(res, signer().Response(data, t.stored)), nil
 }

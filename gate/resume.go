@@ -57,22 +57,16 @@ var (
 	tooLong     = &dialect.Obstacle{Cause: dialect.CauseLimit, Detail: "the response is too long to buffer"}
 )
 
-// resumable is the body of a streamed response that outlives its server. A read waits for the next one.
+// resumable is the part of an eventStream that makes it outlive its server.
 type resumable struct {
 	g       *Gate
 	x       *exchange
 	request *dialect.Request
-	out     *http.Request
+	events  *eventStream
 	// sent is the current server's request.
 	sent *http.Request
-	// body is the current server's response, and lost is how it ended.
-	body io.ReadCloser
-	lost error
-	// ready is for the client, and end follows it.
-	ready []byte
-	end   error
-	// waits is set once the gate may be what keeps the client waiting.
-	waits bool
+	// end is why the response cannot go on with any server, or nil.
+	end error
 	// kept is this stream's part of Gate.kept.
 	kept int64
 	// continuation is the size of the last request that resumed the stream.
@@ -84,9 +78,7 @@ type resumable struct {
 	// any time. While active is not set, only the reader changes the output, and reads it without mu.
 	mu     sync.Mutex
 	active bool
-	// pending is set from when events are ready until the reader's caller has them.
-	pending bool
-	stream  *splice.Stream
+	stream *splice.Stream
 	// model identifies the model version that generated the client's output.
 	model string
 	// probe is the pending check of the current server, or nil.
@@ -141,28 +133,18 @@ func (g *Gate) modelOf(group, node string) string {
 // unknownModel reports whether a model's identity has neither name nor version.
 func unknownModel(id string) bool { return id == "" || id == ":" }
 
-// start returns the client's response body, given the first server's.
-func (s *resumable) start(out *http.Request, body io.ReadCloser) io.ReadCloser {
-	s.out, s.body = out, body
-	s.setActive(true)
-	s.waits = s.x.Resume == resume.Always
-	events := newKeepAlive(s, func() { s.x.all(nil) })
-	return struct {
-		io.Reader
-		io.Closer
-	}{streamAPI{dialect: s.x.Dialect}.reportErrors(events, s.x), events}
+// start takes the client's stream, which reads from the first server.
+func (s *resumable) start(events *eventStream) {
+	s.events, events.resumable = events, s
+	if s.setActive(true); s.x.Resume == resume.Always {
+		events.startKeepAlives(s.keepAlive, s.x.reply.writeNow)
+	}
 }
 
-// mayWait implements silentReader.
-func (s *resumable) mayWait() bool { return s.waits }
-
-// keepAlive implements silentReader.
+// keepAlive returns events for a client that has waited for a while.
 func (s *resumable) keepAlive() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.pending {
-		return "" // it would overtake those events
-	}
 	if s.active {
 		s.pollProbe()
 		if events := s.stream.Unblocked(); events != "" {
@@ -172,12 +154,13 @@ func (s *resumable) keepAlive() string {
 	return s.stream.KeepAlive()
 }
 
-// produce adds events from the stream to those that are ready.
+// produce sends events from the stream to the client.
 func (s *resumable) produce(events func() []byte) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.ready = append(s.ready, events()...)
-	s.pending = len(s.ready) > 0
+	s.events.send(func() []byte {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return events()
+	})
 }
 
 func (s *resumable) setActive(active bool) {
@@ -186,52 +169,52 @@ func (s *resumable) setActive(active bool) {
 	s.active = active
 }
 
-// Read implements io.Reader.
-func (s *resumable) Read(p []byte) (int, error) {
-	if s.waits && len(s.ready) == 0 {
-		s.produce(func() []byte { return nil }) // clears pending
-	}
-	for len(s.ready) == 0 {
-		switch {
-		case s.end != nil:
-			return 0, s.end
-		case s.lost != nil && !s.waits && !s.stream.Finished():
-			s.waits = true
-			return 0, nil // so that the caller starts its keep-alives
-		case s.lost != nil:
-			if s.lost, s.end = nil, s.switchServer(s.lost); s.end != nil {
-				s.ready = append(s.ready, s.ownError()...)
-			}
-		default:
-			n, err := s.body.Read(p)
-			s.feed(p[:n], err)
-		}
-	}
-	n := copy(p, s.ready)
-	s.ready = s.ready[n:]
-	return n, nil
+// moved reports whether the stream is leaving its server.
+func (s *resumable) moved() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return !s.active
 }
 
-// feed processes the result of one read from the server.
-func (s *resumable) feed(p []byte, readErr error) {
+// serverEnded returns nil once the next server has responded, and otherwise the error that ends the
+// response. rest is the last server's incomplete event.
+func (s *resumable) serverEnded(lost error, rest []byte) error {
+	if s.end != nil {
+		return s.end
+	}
+	if s.end = s.switchServer(lost, rest); s.end != nil {
+		own := s.ownError()
+		s.produce(func() []byte { return []byte(own) })
+	}
+	return s.end
+}
+
+// passThrough gives up resumption, and returns the held events.
+func (s *resumable) passThrough() ([]byte, error) {
+	return s.advance(s.stream.PassThrough)
+}
+
+// receive returns the client's events for one of the server. An error ends that server's stream.
+func (s *resumable) receive(event []byte) ([]byte, error) {
+	return s.advance(func() ([]byte, error) { return s.stream.Receive(event) })
+}
+
+// advance changes the stream, and records what it could survive afterward.
+func (s *resumable) advance(change func() ([]byte, error)) ([]byte, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.active {
-		s.lost = errMoved // p could make the stream impossible to continue
-		return
+		return nil, errMoved // the change could make the stream impossible to continue
 	}
 	s.pollProbe()
-	var err error
-	s.ready, err = s.stream.Feed(p)
-	s.lost, s.pending = readErr, len(s.ready) > 0
+	events, err := change()
 	if fault, ok := errors.AsType[*splice.FaultError](err); ok {
-		s.lost, s.x.suspect, s.x.fault = err, s.x.node, fault
-	} else if errors.Is(err, splice.ErrNextStep) {
-		s.lost = err
-	} else if err != nil {
+		s.x.suspect, s.x.fault = s.x.node, fault
+	} else if err != nil && !errors.Is(err, splice.ErrNextStep) {
 		s.end = s.failed(err)
+		err = s.end
 	}
-	s.account()
+	s.account(len(events))
 	o := s.stream.Obstacle()
 	if o != nil && o.Cause == dialect.CauseServer && s.probe != nil {
 		o = nil // not known yet
@@ -241,6 +224,7 @@ func (s *resumable) feed(p []byte, readErr error) {
 	}
 	s.exposed.Store(o != nil)
 	s.x.unprotected = cmp.Or(s.x.unprotected, o)
+	return events, err
 }
 
 func (s *resumable) pollProbe() {
@@ -255,9 +239,9 @@ func (s *resumable) pollProbe() {
 	}
 }
 
-// account counts the stream's memory against the gate's budget.
-func (s *resumable) account() {
-	now := int64(s.stream.Kept() + cap(s.ready)) // released output stays until the client reads it
+// account counts the stream's memory against the gate's budget. Released output stays until the client reads it.
+func (s *resumable) account(released int) {
+	now := int64(s.stream.Kept() + len(s.events.out) + released)
 	if more := now - s.kept; more != 0 && s.g.kept.Add(more) > s.g.cfg.Limits.KeptBytes && more > 0 && now > freeReservation {
 		s.stream.Release()
 	}
@@ -266,15 +250,15 @@ func (s *resumable) account() {
 
 // switchServer finds the next server after the current one's stream has ended. An error ends the
 // response, and is io.EOF if that is complete.
-func (s *resumable) switchServer(lost error) error {
+func (s *resumable) switchServer(lost error, rest []byte) error {
 	g, x := s.g, s.x
 	s.setActive(false)
-	if gone := s.out.Context().Err(); gone != nil {
+	if gone := s.x.out.Context().Err(); gone != nil {
 		return gone
 	}
 	var whole bool
 	s.produce(func() (events []byte) {
-		events, whole = s.stream.End(errors.Is(lost, io.EOF))
+		events, whole = s.stream.End(rest, errors.Is(lost, io.EOF))
 		return events
 	})
 	if whole {
@@ -295,7 +279,7 @@ func (s *resumable) switchServer(lost error) error {
 		return nil
 	}
 	if x.by.fallback != "" && x.Dialect.Framing == dialect.SSE {
-		s.ready = append(s.ready, ": "+headerFallback+": "+x.by.fallback+"\n\n"...) // the headers were sent long ago
+		s.produce(func() []byte { return []byte(dialect.Comment(headerFallback + ": " + x.by.fallback)) }) // the headers were sent long ago
 	}
 	g.metrics.resumes.WithLabelValues(x.label(), resumeDone).Inc()
 	g.resumeLog.Do(func() {
@@ -308,7 +292,7 @@ func (s *resumable) switchServer(lost error) error {
 // or "". The error concerns the request, so the client gets it as it would without the gate.
 func (s *resumable) ownError() string {
 	x := s.x
-	if x.fault == nil || errors.Is(s.end, io.EOF) || x.fault.Event == "" || s.g.sideChannel(x.by, s.sent).health(s.out.Context()) != http.StatusOK {
+	if x.fault == nil || errors.Is(s.end, io.EOF) || x.fault.Event == "" || s.g.sideChannel(x.by, s.sent).health(s.x.out.Context()) != http.StatusOK {
 		return ""
 	}
 	x.crash.id = "" // nothing has crashed
@@ -325,21 +309,22 @@ func (s *resumable) reconnect(lost error) error {
 		}
 		return errors.New(reasonTooManyLosses + lost.Error())
 	}
-	_ = s.body.Close() // it has failed
+	s.events.startKeepAlives(s.keepAlive, x.reply.writeNow)
+	_ = s.events.body.Close() // it has failed
 	from, cut := x.by, x.wasCut()
 	x.end()
 	s.probe, x.until, x.pause = nil, time.Time{}, x.cooldown/2
 	if !nextStep {
 		x.retries++
-		if err := g.hold(s.out.Context(), x, x.at, &failure{reason: lost.Error()}); err != nil {
+		if err := g.hold(s.x.out.Context(), x, x.at, &failure{reason: lost.Error()}); err != nil {
 			return err
 		}
 	}
-	res, err := g.reach(x, s.out) //nolint:bodyclose // see Close
+	res, err := g.reach(x, x.out) //nolint:bodyclose // see eventStream.Close
 	if err != nil {
 		return err
 	}
-	if s.body = res.Body; !cut && !nextStep {
+	if s.events.readFrom(res); !cut && !nextStep {
 		from.judge(x.sample, true)
 	}
 	return nil
@@ -351,7 +336,7 @@ func (s *resumable) countInput(lost error) []byte {
 	var response []byte
 	err := s.reconnect(lost)
 	if err == nil {
-		response, err = io.ReadAll(io.LimitReader(s.body, s.g.cfg.Limits.KeptBody))
+		response, err = io.ReadAll(io.LimitReader(s.events.body, s.g.cfg.Limits.KeptBody))
 	}
 	if err != nil {
 		s.g.log.Debug("cannot count the input tokens of a completed stream", "group", s.x.Group, "error", err)
@@ -436,16 +421,15 @@ func (s *resumable) replaceBody(req *http.Request, body []byte) {
 
 // failed ends a stream for which resumption was tried.
 func (s *resumable) failed(err error) error {
-	if s.out.Context().Err() == nil && s.x.refused == "" {
+	if s.x.out.Context().Err() == nil && s.x.refused == "" {
 		s.g.metrics.resumes.WithLabelValues(s.x.label(), resumeFailed).Inc()
 	}
 	return &failure{reason: err.Error()} // without the cause, which may be io.EOF
 }
 
-// Close implements io.Closer.
-func (s *resumable) Close() error {
+// close releases the stream's memory.
+func (s *resumable) close() {
 	s.setActive(false)
 	s.g.kept.Add(-s.kept)
 	s.kept = 0
-	return s.body.Close()
 }

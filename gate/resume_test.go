@@ -120,7 +120,7 @@ func plain(t *testing.T, stream string) string {
 }
 
 // keepAliveChunk is what the gate adds to a stream whose next server takes seconds to respond.
-var keepAliveChunk = regexp.MustCompile(`data: \{.*"choices":\[\{"index":0,("delta":\{\}|"text":""),"finish_reason":null\}\]\}\n\n`)
+var keepAliveChunk = regexp.MustCompile(`data: \{.*"choices":\[\{"index":0,("delta":\{("content":"")?\}|"text":""),"finish_reason":null\}\]\}\n\n`)
 
 func routed(mode resume.Mode) func(*Config) {
 	return func(c *Config) { c.Routes = []Route{{Resume: mode}} }

@@ -57,6 +57,7 @@ func (g *Gate) open(w http.ResponseWriter, r *http.Request, visitor *guest) (*ex
 	x.copies.budget = &g.kept
 	r = r.WithContext(ctx)
 	reply := newReply(w, r, g)
+	x.reply = reply
 	if r.ProtoMajor == 1 {
 		_ = reply.control.SetWriteDeadline(time.Time{}) // set for the previous request, see done
 	}

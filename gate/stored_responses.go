@@ -3,7 +3,6 @@
 package gate
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
 	"context"
@@ -147,16 +146,10 @@ func (s *storedCall) create(out *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
+	s.x.rewriteIDs = s.storeStep(out, turn)
 	res, err := s.Gate.RoundTrip(out)
-	if err != nil || res.StatusCode != http.StatusOK {
+	if err != nil || res.StatusCode != http.StatusOK || strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {
 		return res, err
-	}
-	if strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {
-		return rewriteEvents(res, dialect.SSE, s.cfg.Limits.KeptBody, func(data []byte) ([]byte, error) {
-			ctx, cancel := s.withTimeout(out)
-			defer cancel()
-			return turn.Event(ctx, data)
-		}), nil
 	}
 	data, err := s.x.readResponse(res, s.cfg.Limits.KeptBody)
 	if err != nil {
@@ -230,49 +223,21 @@ func storeFailure(err error, started bool) error {
 	}
 }
 
-// storedStream rewrites the events of a stream, and holds the final one until the response is committed.
-type storedStream struct {
-	io.Closer
-	framing dialect.Framing
-	events  *bufio.Scanner
-	rewrite func(data []byte) ([]byte, error)
-	// ready is for the client, and err follows it.
-	ready []byte
-	err   error
-}
-
-// rewriteEvents passes the data of each event of a response through rewrite. limit is the size of an event.
-func rewriteEvents(res *http.Response, framing dialect.Framing, limit int64, rewrite func(data []byte) ([]byte, error)) *http.Response {
-	events := bufio.NewScanner(res.Body)
-	events.Buffer(nil, int(limit))
-	events.Split(func(p []byte, atEOF bool) (int, []byte, error) {
-		if n := framing.EventEnd(p); n > 0 {
-			return n, p[:n], nil
-		} else if atEOF && len(p) > 0 {
-			return len(p), p, nil
+// storeStep returns the step for a streamed response. It holds the final event until the response is committed.
+func (s *storedCall) storeStep(out *http.Request, turn *responses.Turn) step {
+	return func(e *streamEvent) error {
+		if e.start == e.end {
+			return nil
 		}
-		return 0, nil, nil
-	})
-	res.Header.Del("Content-Length")
-	res.Body, res.ContentLength = &storedStream{Closer: res.Body, framing: framing, events: events, rewrite: rewrite}, -1
-	return res
-}
-
-func (s *storedStream) Read(p []byte) (int, error) {
-	for len(s.ready) == 0 {
-		if s.err != nil || !s.events.Scan() {
-			return 0, cmp.Or(s.err, s.events.Err(), io.EOF)
+		ctx, cancel := s.withTimeout(out)
+		defer cancel()
+		data, err := turn.Event(ctx, e.data())
+		if err != nil {
+			err = storeFailure(err, true)
+			e.raw = dialect.Responses.ErrorEvent("the response was not stored: "+err.Error(), e.data())
+			return err
 		}
-		event := s.events.Bytes()
-		start, end := s.framing.Data(event)
-		if data, err := s.rewrite(event[start:end]); err != nil {
-			s.err = storeFailure(err, true)
-			s.ready = dialect.Responses.ErrorEvent("the response was not stored: "+s.err.Error(), event[start:end])
-		} else {
-			s.ready = slices.Concat(event[:start], data, event[end:])
-		}
+		e.setData(data)
+		return nil
 	}
-	n := copy(p, s.ready)
-	s.ready = s.ready[n:]
-	return n, nil
 }

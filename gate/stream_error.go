@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strings"
 
 	"github.com/tidwall/gjson"
 
@@ -17,8 +18,6 @@ import (
 )
 
 const (
-	// maxHeldEvent limits how much of an incomplete event is held back.
-	maxHeldEvent = 1 << 20
 	// maxBatchErrors limits how many requests of a JSON-RPC batch get an error.
 	maxBatchErrors = 100
 	// drainedEvent is a comment by which the primary's gate tells the client's gate that the drain timeout
@@ -94,90 +93,43 @@ func (a streamAPI) errorEvent(text string, last []byte) []byte {
 	return events
 }
 
-// reportErrors returns src with an error event added if it is cut. The read error follows the event,
-// so the HTTP response is aborted as well.
-func (a streamAPI) reportErrors(src io.Reader, x *exchange) io.Reader {
-	if a.dialect == nil && !a.generic {
-		return src
-	}
-	return &streamReader{streamAPI: a, src: src, x: x}
-}
-
-// streamReader forwards a stream. For a known API it forwards only complete events: half an event
-// would make the client fail to parse before it reads the error.
-type streamReader struct {
+// streamEnding follows the events that a client gets, to tell a complete stream from one that was cut.
+type streamEnding struct {
 	streamAPI
-	src io.Reader
-	x   *exchange
-	// out is ready for the client, and err follows it.
-	out bytes.Buffer
-	err error
-	// partial is the incomplete event, of which sent bytes were forwarded.
-	partial []byte
-	sent    int
+	x *exchange
 	// last is the data of the latest event that had any.
 	last []byte
 	// drained is set if the latest event was drainedEvent.
 	drained bool
-	// aborted is set once an event has admitted to an abort. That event and all later ones are dropped.
-	aborted bool
 }
 
-// Read implements io.Reader.
-func (s *streamReader) Read(p []byte) (int, error) {
-	for s.out.Len() == 0 && s.err == nil && len(p) > 0 {
-		n, err := s.src.Read(p)
-		if s.accept(p[:n]); s.aborted {
-			s.err = s.finish(errAborted)
-		} else if err != nil {
-			s.err = s.finish(err)
-		}
-	}
-	if s.out.Len() == 0 {
-		return 0, s.err
-	}
-	return s.out.Read(p)
-}
+func (s *streamEnding) needsWholeEvents() bool { return !s.generic || s.jsonRPC }
 
-// accept splits p into events and queues them for the client.
-func (s *streamReader) accept(p []byte) {
-	const overlap = len("\n\r") // the part of an event's terminator that an earlier read may hold
-	from := max(0, len(s.partial)-overlap)
-	s.partial = append(s.partial, p...)
-	rest := s.partial
-	for n := s.framing().EventEnd(rest[from:]); n > 0; n = s.framing().EventEnd(rest) {
-		event := rest[:from+n]
-		if s.aborted = s.isAbort(s.data(event)); s.aborted {
-			return
-		}
-		if s.drained = string(event) == drainedEvent && s.sent == 0 && !s.x.peer; !s.drained {
-			s.out.Write(event[s.sent:])
-		}
-		if data := s.data(event); len(data) > 0 {
-			s.last = append(s.last[:0], data...)
-			if s.generic && !s.jsonRPC && bytes.Contains(data, []byte(`"jsonrpc"`)) && gjson.GetBytes(data, "jsonrpc").Exists() {
-				s.jsonRPC = true
-			}
-		}
-		rest, from, s.sent = rest[len(event):], 0, 0
+// observe is a step. It drops an event that admits to an abort, and then returns errAborted.
+func (s *streamEnding) observe(e *streamEvent) error {
+	data := e.data()
+	if len(e.raw) == 0 {
+		return nil
+	} else if s.isAbort(data) {
+		*e = streamEvent{}
+		return errAborted
 	}
-	if s.generic && !s.jsonRPC || s.sent > 0 || len(rest) > maxHeldEvent {
-		s.out.Write(rest[s.sent:])
-		if len(rest) > maxHeldEvent {
-			rest, s.last = rest[len(rest)-overlap:], nil
+	if s.drained = string(e.raw) == drainedEvent && e.sent == 0 && !s.x.peer; s.drained {
+		*e = streamEvent{}
+	} else if len(data) > 0 {
+		s.last = append(s.last[:0], data...)
+		if s.generic && !s.jsonRPC && bytes.Contains(data, []byte(`"jsonrpc"`)) && gjson.GetBytes(data, "jsonrpc").Exists() {
+			s.jsonRPC = true
 		}
-		s.sent = len(rest)
 	}
-	if len(rest) < len(s.partial) {
-		s.partial = append(s.partial[:0], rest...)
-	}
+	return nil
 }
 
 var errAborted = errors.New("the model server aborted the request")
 
 // isAbort reports whether an event admits to an abort in a way that SDKs take for a normal ending.
 // A resumable stream has no such event, and another gate needs to see it.
-func (s *streamReader) isAbort(data []byte) bool {
+func (s *streamEnding) isAbort(data []byte) bool {
 	switch {
 	case s.x.peer || s.x.stream != nil || !s.x.RunsModel || !dialect.MayEnd(data):
 		return false
@@ -187,49 +139,41 @@ func (s *streamReader) isAbort(data []byte) bool {
 	return s.dialect.Decode(string(data)).Aborted
 }
 
-func (s *streamReader) data(event []byte) []byte {
-	start, end := s.framing().Data(event)
-	return event[start:end]
-}
-
-// finish handles the error that ended the source, and returns the one for the client.
-func (s *streamReader) finish(err error) error {
+// finish takes the error that ended the stream, and the data of its incomplete event. midEvent is set if
+// the client has part of that. It returns the event that reports a cut, if any, and the client's error.
+func (s *streamEnding) finish(err error, rest []byte, midEvent bool) ([]byte, error) {
 	complete, incomplete := s.progress(s.last)
 	if errors.Is(err, io.EOF) {
-		if data := s.data(s.partial); string(data) == "[DONE]" || jsonscan.ValidBytes(data) {
-			_, incomplete = s.progress(data) // the final event lacks only its terminator
+		if string(rest) == "[DONE]" || jsonscan.ValidBytes(rest) {
+			_, incomplete = s.progress(rest) // the final event lacks only its terminator
 		}
 		if !incomplete || s.x.peer {
-			s.out.Write(s.partial[s.sent:])
-			return err
+			return nil, err
 		}
 		// Ollama ends an OpenAI stream this way when its runner crashes. So does any server that dies
 		// while its response is delimited by the connection.
 		err = io.ErrUnexpectedEOF
-	} else if complete && s.sent == 0 && !s.x.peer {
-		return io.EOF
+	} else if complete && !midEvent && !s.x.peer {
+		return nil, io.EOF
 	}
 	drained := s.drained || errors.Is(s.x.why(), errDrained)
 	switch ollama := s.framing() == dialect.NDJSON; {
-	case ollama && gjson.GetBytes(s.last, "error").Exists(), s.x.fault != nil && bytes.Equal(s.last, s.data([]byte(s.x.fault.Event))) && len(s.last) > 0:
+	case ollama && gjson.GetBytes(s.last, "error").Exists(), s.x.fault != nil && len(s.last) > 0 && strings.Contains(s.x.fault.Event, string(s.last)):
 	case !s.x.peer, ollama && drained: // NDJSON has no comments, so the primary's gate reports a drain itself
-		if s.sent > 0 {
-			s.out.WriteString(s.framing().Terminator())
-		}
-		s.out.Write(s.errorEvent(s.reason(err, drained), s.last))
-	case drained && s.sent == 0:
-		s.out.WriteString(drainedEvent)
+		return s.errorEvent(s.reason(err, drained), s.last), err
+	case drained && !midEvent:
+		return []byte(drainedEvent), err
 	}
-	return err
+	return nil, err
 }
 
 // reason explains to the client why its stream ended with err.
-func (s *streamReader) reason(err error, drained bool) string {
+func (s *streamEnding) reason(err error, drained bool) string {
 	text, why := "stream aborted: the primary was lost", s.x.refused
 	switch {
 	case drained:
 		text = "stream aborted: " + errDrained.Error()
-	case s.aborted:
+	case errors.Is(err, errAborted):
 		text = "stream aborted: " + errAborted.Error()
 	case s.x.fault != nil:
 		text = "stream aborted: " + s.x.fault.Error()

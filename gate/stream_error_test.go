@@ -86,8 +86,9 @@ func TestStreamError_Formats(t *testing.T) {
 
 // relay returns what a gate forwards of a stream that arrives byte by byte and ends with end.
 func relay(x *exchange, format *streamAPI, stream string, end error) (string, error) {
-	src := io.MultiReader(iotest.OneByteReader(strings.NewReader(stream)), iotest.ErrReader(end))
-	got, err := io.ReadAll(format.reportErrors(src, x))
+	start := max(0, len(stream)-1000) // only the end of an oversized one
+	src := io.MultiReader(strings.NewReader(stream[:start]), iotest.OneByteReader(strings.NewReader(stream[start:])), iotest.ErrReader(end))
+	got, err := io.ReadAll(newEventStream(x, *format, format.framing(), &http.Response{Body: io.NopCloser(src)}))
 	return string(got), err
 }
 

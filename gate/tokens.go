@@ -3,6 +3,7 @@
 package gate
 
 import (
+	"bytes"
 	"cmp"
 	"net/http"
 	"strconv"
@@ -50,21 +51,39 @@ func (s *screening) askForUsage() *failure {
 	return nil
 }
 
-// readUsage makes the body that the client gets fill x.tokens. After a failover that is the joined stream.
+func (x *exchange) countsTokens() bool {
+	return !x.trusted() && !x.SkipsEngine && (x.RunsModel || x.ModelSpecific)
+}
+
+// readUsage makes a response that is not streamed fill x.tokens.
 func (x *exchange) readUsage(res *http.Response) {
-	if x.trusted() || x.SkipsEngine || !x.RunsModel && !x.ModelSpecific || res.StatusCode != http.StatusOK || res.Header.Get("Content-Encoding") != "" {
-		return
-	}
-	switch kind := res.Header.Get("Content-Type"); {
-	case strings.HasPrefix(kind, "text/event-stream"):
-		if res.Body = x.tokens.Stream(res.Body, dialect.SSE, x.hideUsage); x.hideUsage {
-			res.Header.Del("Content-Length")
-			res.ContentLength = -1
-		}
-	case strings.HasPrefix(kind, "application/x-ndjson"):
-		res.Body = x.tokens.Stream(res.Body, dialect.NDJSON, false)
-	case isJSON(res):
+	if x.countsTokens() && res.StatusCode == http.StatusOK && res.Header.Get("Content-Encoding") == "" && isJSON(res) {
 		res.Body = x.tokens.Document(res.Body)
+	}
+}
+
+// usageStep returns the step that fills x.tokens. After a failover it sees the joined stream. It drops a
+// usage chunk that only the gate has asked for, whose empty choices would break some clients. It must be
+// the last step, because it may join two events.
+func (g *Gate) usageStep(x *exchange, res *http.Response) step {
+	// finish is a chunk with a finish_reason. It waits for the next event, because vLLM has moved its
+	// system_fingerprint to the usage chunk.
+	var finish []byte
+	return func(e *streamEvent) error {
+		isUsage, held := x.tokens.Event(e.data()), finish
+		if !x.hideUsage || e.sent > 0 {
+			return nil
+		}
+		finish = nil
+		if isUsage && !g.forcedUsage.check(g, x, res.Request, e.data()) {
+			held, e.raw = usage.CopyFingerprint(held, e.data()), nil
+		} else if usage.AwaitsFingerprint(e.data()) {
+			finish, e.raw = bytes.Clone(e.raw), nil
+		}
+		if held != nil {
+			e.raw = append(held, e.raw...)
+		}
+		return nil
 	}
 }
 

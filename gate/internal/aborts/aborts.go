@@ -25,7 +25,7 @@ import (
 	"github.com/hastate/hastate/internal/servers"
 )
 
-// maxHeld bounds a document and an event. Longer ones pass unchecked.
+// maxHeld bounds a document. A longer one passes unchecked.
 const maxHeld = 8 << 20
 
 // Get requests a path of the server, with a timeout.
@@ -52,7 +52,7 @@ func New(kind string) *Detector {
 	return d
 }
 
-// RoundTrip sends a request to the server through next.
+// RoundTrip sends a request to the server through next. The events of a stream must then pass CheckOf.
 func (d *Detector) RoundTrip(next http.RoundTripper, req *http.Request, get Get) (*http.Response, error) {
 	if d == nil || req.Method != http.MethodPost || req.URL.Path != d.server.Path {
 		return next.RoundTrip(req)
@@ -69,7 +69,8 @@ func (d *Detector) RoundTrip(next http.RoundTripper, req *http.Request, get Get)
 	stop := c.watch()
 	res, err := next.RoundTrip(req)
 	if err == nil && res.StatusCode == http.StatusOK && dialect.SSE.Frames(res) {
-		res.Body = &stream{check: c, ReadCloser: res.Body, stop: stop}
+		s := &stream{check: c, ReadCloser: res.Body, stop: stop}
+		res.Body, res.Request = s, req.WithContext(context.WithValue(c.ctx, streamKey{}, s))
 		return res, nil
 	}
 	defer stop()
@@ -215,14 +216,25 @@ func (c *check) document(res *http.Response) (*http.Response, error) {
 	return res, c.ctx.Err()
 }
 
-// stream forwards complete events, and checks the ending among them.
+// Check takes each event of a stream, and returns the one to pass on, if any. An error ends the stream.
+type Check func(event []byte) ([]byte, error)
+
+type streamKey struct{}
+
+// CheckOf returns the Check for a response, or nil if it needs none. Its body may have been wrapped.
+func CheckOf(res *http.Response) Check {
+	if res.Request != nil {
+		if s, ok := res.Request.Context().Value(streamKey{}).(*stream); ok {
+			return s.receive
+		}
+	}
+	return nil
+}
+
+// stream is a response whose ending is checked.
 type stream struct {
 	*check
 	io.ReadCloser
-	// out is ready for the reader, and err follows it.
-	out     bytes.Buffer
-	err     error
-	partial []byte
 	// usedTool is set once a Messages stream has started a tool call.
 	usedTool bool
 	stop     func()
@@ -233,39 +245,17 @@ func (s *stream) Close() error {
 	return s.ReadCloser.Close()
 }
 
-func (s *stream) Read(p []byte) (int, error) {
-	for s.out.Len() == 0 && s.err == nil && len(p) > 0 {
-		n, err := s.ReadCloser.Read(p)
-		from := max(0, len(s.partial)-len("\n\r"))
-		s.partial = append(s.partial, p[:n]...)
-		rest := s.partial
-		for end := dialect.SSE.EventEnd(rest[from:]); end > 0 && s.err == nil; end = dialect.SSE.EventEnd(rest) {
-			s.receive(rest[:from+end])
-			rest, from = rest[from+end:], 0
-		}
-		if s.err == nil && (err != nil || len(rest) > maxHeld) {
-			s.out.Write(rest)
-			rest, s.err = nil, err
-		}
-		s.partial = append(s.partial[:0], rest...)
-	}
-	if s.out.Len() == 0 {
-		return 0, s.err
-	}
-	return s.out.Read(p)
-}
-
-func (s *stream) receive(event []byte) {
+func (s *stream) receive(event []byte) (_ []byte, err error) {
 	start, end := dialect.SSE.Data(event)
 	data := event[start:end]
 	s.usedTool = s.usedTool || dialect.StartsToolUse(data)
 	if e, ok := dialect.ReadEnding(data, s.usedTool); ok {
 		if s.aborted(e) {
-			event, s.err = s.dialect.AbortEvent(data), io.EOF
+			event, err = s.dialect.AbortEvent(data), io.EOF
 		}
 		if s.ctx.Err() != nil { // the check was cut short
-			event, s.err = nil, context.Cause(s.ctx)
+			return nil, context.Cause(s.ctx)
 		}
 	}
-	s.out.Write(event)
+	return event, err
 }

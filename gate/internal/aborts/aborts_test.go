@@ -3,6 +3,8 @@
 package aborts
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +18,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/sse"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/testutil/recording"
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -88,7 +91,31 @@ func send(t *testing.T, d *Detector, s *server, path, body string, during func()
 	if err != nil {
 		t.Fatal(err)
 	}
+	if check := CheckOf(res); check != nil {
+		return &checked{ReadCloser: res.Body, check: check}
+	}
 	return res.Body
+}
+
+// checked applies a Check, as the gate does.
+type checked struct {
+	io.ReadCloser
+	check Check
+	out   io.Reader
+}
+
+func (c *checked) Read(p []byte) (int, error) {
+	if c.out == nil {
+		var out []byte
+		stream, _ := io.ReadAll(c.ReadCloser)
+		err := (&sse.Splitter{End: sse.EventEnd}).Split(stream, func(event []byte) error {
+			event, err := c.check(event)
+			out = append(out, event...)
+			return err
+		})
+		c.out = io.MultiReader(bytes.NewReader(out), iotest.ErrReader(cmp.Or(err, io.EOF)))
+	}
+	return c.out.Read(p)
 }
 
 // wasAborted requires a response to be either unchanged or an explicit abort.

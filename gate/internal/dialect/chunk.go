@@ -113,16 +113,14 @@ type chunkWriter struct {
 	// owesUsage is set until the client has the usage chunk that it asked for.
 	owesUsage bool
 
-	first    string
-	switched bool
+	first, latest string
+	switched      bool
 	// tokens and characters measure the output that the current server got as input.
 	tokens, characters int
 }
 
 func (w *chunkWriter) Write(e *Event, data string) (before, after string) {
-	if w.first == "" {
-		w.first = data
-	}
+	w.first, w.latest = cmp.Or(w.first, data), data
 	if w.owesUsage && !e.Open && gjson.Get(data, w.usage.input).Int() > 0 {
 		w.owesUsage = false
 	}
@@ -156,7 +154,14 @@ func (w *chunkWriter) KeepAlive(_ Prefix, opening string) string {
 	} else if w.first == "" {
 		w.first, w.switched = opening, true // the client now has an ID, which a retry must keep
 	}
-	return dataEvent(chunkLike(w.first, w.empty))
+	// SDKs report a choice's text or tool call as finished when its next chunk has another kind of delta.
+	choice, member := gjson.Get(w.latest, "choices.0"), w.empty
+	if choice.Get("delta.tool_calls.0").Exists() || choice.Get("delta.refusal").Str != "" {
+		return ""
+	} else if choice.Get("delta.content").Type == gjson.String {
+		member = `"delta":{"content":""}`
+	}
+	return dataEvent(replace(chunkLike(w.first, member), "choices.0.index", choice.Get("index").Raw))
 }
 
 // chunkLike returns an OpenAI chunk of the same response as another, with one member in its choice.

@@ -203,7 +203,11 @@ func (r *Request) SplitsStop(text []byte) bool {
 // KeepAlive returns an event that the API's clients ignore. Some do not count a comment as activity.
 func (r *Request) KeepAlive() string {
 	if r.keepAlive == nil {
-		return ": keep-alive\n\n"
+		return Comment("keep-alive")
 	}
 	return r.keepAlive(r)
 }
+
+// Comment returns a line that clients of server-sent events ignore. It has no blank line, because
+// OpenAI's Go SDK before 3.43 fails on an event without data.
+func Comment(text string) string { return ": " + text + "\n" }

@@ -43,7 +43,7 @@ func TestAbortIsNoEnding(t *testing.T) {
 		if _, fault := errors.AsType[*FaultError](err); !fault || len(got) > 0 {
 			t.Errorf("%s: %v after %s", c.last, err, got)
 		}
-		if got, whole := s.End(true); whole {
+		if got, whole := s.End(nil, true); whole {
 			t.Errorf("%s: the stream ends with %s", c.last, got)
 		}
 	}

@@ -3,7 +3,7 @@
 package splice
 
 // Fork returns a copy on which Next gives the request that it would give here, and leaves this stream
-// as it is. The copy may be used concurrently with it, but must not be fed.
+// as it is. The copy may be used concurrently with it, but must not receive events.
 func (s *Stream) Fork() *Stream {
 	fork := *s
 	fork.writer, fork.out, fork.tracks = s.request.NewWriter(s.request), nil, make(map[string]*track, len(s.tracks))

@@ -40,10 +40,10 @@ func (f *FaultError) Error() string {
 }
 
 const (
-	// maxEvent bounds an incomplete event, and maxKept the recorded output and held events together.
-	maxEvent, maxKept = 4 << 20, 16 << 20
-	maxTracks         = 1024
-	bytesPerToken     = 4
+	// maxKept bounds the recorded output and held events together.
+	maxKept       = 16 << 20
+	maxTracks     = 1024
+	bytesPerToken = 4
 )
 
 // Policy is what a route allows.
@@ -142,8 +142,6 @@ type server struct {
 	repeated   int
 	// mayEnd is set if the latest event does not require another.
 	mayEnd bool
-	// partial is an incomplete event.
-	partial []byte
 	// held are events that the client does not have yet. received is delivered plus their output.
 	held      []event
 	heldBytes int
@@ -199,50 +197,38 @@ func New(request *dialect.Request, policy Policy) *Stream {
 	return s
 }
 
-// Feed takes any part of a server's stream and returns complete events for the client, which are
-// valid until the next call. After an error the rest of that server's stream must be discarded.
-func (s *Stream) Feed(p []byte) ([]byte, error) {
-	if s.raw {
-		return p, nil
-	}
-	const overlap = len("\n\r") // the part of a terminator that an earlier call may have seen
-	if s.out = s.out[:0]; cap(s.out) > 2*len(p)+64<<10 {
+// Receive takes one event of a server's stream and returns events for the client, which are valid until
+// the next call. After an error the rest of that server's stream must be discarded.
+func (s *Stream) Receive(event []byte) ([]byte, error) {
+	if s.out = s.out[:0]; cap(s.out) > 2*len(event)+64<<10 {
 		s.out = nil // it has carried held output, which nothing counts any more
 	}
-	from := max(0, len(s.server.partial)-overlap)
-	if len(s.server.partial) > 0 {
-		s.server.partial = append(s.server.partial, p...)
-		p = s.server.partial
-	}
-	for n := s.request.EventEnd(p[from:]); n > 0; n = s.request.EventEnd(p) {
-		if err := s.receive(p[:from+n]); err != nil {
-			s.server.partial, s.server.mayEnd = nil, false
-			return s.out, err
-		}
-		p, from = p[from+n:], 0
-	}
-	s.server.partial = append(s.server.partial[:0], p...)
-	switch {
-	case len(p) > maxEvent && s.server.later:
-		return s.out, ErrDiffers
-	case len(p) > maxEvent:
-		s.raw = true
-		s.flushChoices()
-		s.choices = nil
-		s.release("the stream has events that are too long")
-		err := s.flush()
-		s.out, s.server.partial = append(s.out, s.server.partial...), nil
+	err := s.receive(event)
+	if err != nil {
+		s.server.mayEnd = false
 		return s.out, err
-	case s.Kept() > maxKept:
+	}
+	if s.Kept() > maxKept {
 		s.Release()
-		err := s.flush()
-		return s.out, err
 	}
 	if s.released && s.server.holdsOutput {
-		err := s.flush()
-		return s.out, err
+		err = s.flush()
 	}
-	return s.out, nil
+	return s.out, err
+}
+
+// PassThrough gives up at an event that is too long to decode, and returns the held events. The caller
+// forwards the rest of the stream itself.
+func (s *Stream) PassThrough() ([]byte, error) {
+	if s.server.later {
+		return nil, ErrDiffers
+	}
+	s.raw, s.out = true, s.out[:0]
+	s.flushChoices()
+	s.choices = nil
+	s.release("the stream has events that are too long")
+	err := s.flush()
+	return s.out, err
 }
 
 // receive handles one complete event.
@@ -415,7 +401,7 @@ func (s *Stream) Kept() int {
 	return kept
 }
 
-// Release gives up continuation to free memory. The next Feed returns the held output.
+// Release gives up continuation to free memory. The next Receive returns the held output.
 func (s *Stream) Release() { s.release("the response is too long to buffer") }
 
 func (s *Stream) release(reason string) {
@@ -497,17 +483,17 @@ func (s *Stream) Whole() bool {
 	return s.done || s.finished || s.raw || s.server.mayEnd && !s.server.later && s.choices == nil && (s.server.received.opaque != nil || s.request.Multiple)
 }
 
-// End handles the end of a server's stream, which is clean if HTTP marked it as complete. It
-// returns the remaining events for the client, and whether they complete the output. If they do
+// End handles the end of a server's stream, which is clean if HTTP marked it as complete. rest is its
+// incomplete event. It returns the remaining events for the client, and whether they complete the output. If they do
 // and Uncounted is true, the events of Close must follow.
-func (s *Stream) End(clean bool) ([]byte, bool) {
+func (s *Stream) End(rest []byte, clean bool) ([]byte, bool) {
 	s.out = s.out[:0]
-	if rest := s.server.partial; clean && len(rest) > 0 {
+	if clean && len(rest) > 0 {
 		// The final event may lack only its terminator.
 		start, end := s.request.Data(rest)
 		if e := s.request.Decode(string(rest[start:end])); e.Done || e.Finish {
-			s.server.partial = nil
-			if s.receive(append(rest[:end], s.request.Terminator()...)) != nil && !s.finished {
+			last := append(rest[:end], s.request.Terminator()...)
+			if rest = nil; s.receive(last) != nil && !s.finished {
 				return s.out, false
 			}
 		}
@@ -527,7 +513,7 @@ func (s *Stream) End(clean bool) ([]byte, bool) {
 		}
 	case clean && s.Whole():
 		err := s.flush()
-		return append(s.out, s.server.partial...), err == nil
+		return append(s.out, rest...), err == nil
 	default:
 		return s.out, false
 	}

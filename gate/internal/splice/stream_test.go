@@ -18,6 +18,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/sse"
 	"github.com/hastate/hastate/internal/servers/prefill"
 	"github.com/hastate/hastate/internal/testutil/exhaustive"
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -73,10 +74,11 @@ func scenarios(server string) (all []scenario) {
 
 // relay feeds a stream in random pieces, and adds keep-alives between them if asked to.
 func relay(s *Stream, random *rand.Rand, stream []byte, clean, keepAlives bool) (out []byte, whole bool, err error) {
+	splitter := sse.Splitter{End: s.request.EventEnd}
 	for len(stream) > 0 && err == nil {
 		n := min(len(stream), 1+random.IntN(700))
 		var events []byte
-		events, err = s.Feed(stream[:n])
+		events, err = s.feed(&splitter, stream[:n])
 		if out, stream = append(out, events...), stream[n:]; keepAlives && !s.done && random.IntN(3) == 0 {
 			out = append(out, s.KeepAlive()...)
 		}
@@ -84,7 +86,7 @@ func relay(s *Stream, random *rand.Rand, stream []byte, clean, keepAlives bool) 
 	if err != nil && !errors.Is(err, ErrNextStep) {
 		return out, false, err
 	}
-	rest, whole := s.End(clean && err == nil)
+	rest, whole := s.End(splitter.Rest, clean && err == nil)
 	if whole {
 		err = nil
 	}
@@ -142,7 +144,7 @@ func checkLive(t *testing.T, c scenario, sent, got []byte) {
 // cuts yields the places at which a stream is cut and resumed. It also feeds the stream to s, and cuts
 // it at every byte: a place inside a line is yielded only if that has an effect.
 func cuts(s *Stream, stream []byte, c scenario, random *rand.Rand) iter.Seq[int] {
-	lineOdds := 1
+	lineOdds, splitter := 1, sse.Splitter{End: s.request.EventEnd}
 	if c.continuesReasoning { // these streams are long
 		lineOdds = exhaustive.Pick(1+bytes.Count(stream, []byte("\n"))/6, 1)
 	}
@@ -151,7 +153,7 @@ func cuts(s *Stream, stream []byte, c scenario, random *rand.Rand) iter.Seq[int]
 			odds := lineOdds
 			if !bytes.Contains(stream[max(cut-1, 0):cut+1], []byte("\n")) {
 				if odds = exhaustive.Pick(200, 1); !s.Finished() && !s.atLimit() {
-					if events, whole := s.End(cut%2 == 0); len(events) == 0 && !whole {
+					if events, whole := s.End(bytes.Clone(splitter.Rest), cut%2 == 0); len(events) == 0 && !whole {
 						odds = 0
 					}
 				}
@@ -159,7 +161,7 @@ func cuts(s *Stream, stream []byte, c scenario, random *rand.Rand) iter.Seq[int]
 			if odds > 0 && random.IntN(odds) == 0 && !yield(cut) {
 				return
 			}
-			must(s.Feed(stream[cut : cut+1]))
+			must(s.feed(&splitter, stream[cut:cut+1]))
 		}
 		yield(len(stream))
 	}

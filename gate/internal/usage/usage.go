@@ -7,15 +7,12 @@ import (
 	"bytes"
 	"cmp"
 	"io"
+	"slices"
 
 	"github.com/tidwall/gjson"
 
-	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/internal/jsonscan"
 )
-
-// maxEvent is the size of the largest event that is read. A larger one ends the counting.
-const maxEvent = 8 << 20
 
 // Counts are the tokens of one response. Input includes cached tokens.
 type Counts struct{ Input, Output int64 }
@@ -82,69 +79,30 @@ func (d *document) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Stream returns a reader that passes a stream on, and fills c. With hide, it drops the OpenAI
-// usage chunk, whose empty choices would break a client that did not ask for it.
-func (c *Counts) Stream(body io.ReadCloser, framing dialect.Framing, hide bool) io.ReadCloser {
-	return &stream{ReadCloser: body, counts: c, framing: framing, hide: hide}
-}
-
-type stream struct {
-	io.ReadCloser
-	counts  *Counts
-	framing dialect.Framing
-	// stopped is set after an event that exceeds maxEvent.
-	hide, stopped bool
-	// partial is the start of an event. With hide, ready has the events for the client, and err follows them.
-	partial []byte
-	ready   bytes.Buffer
-	err     error
-}
-
-func (s *stream) Read(p []byte) (int, error) {
-	for s.ready.Len() == 0 && s.err == nil {
-		n, err := s.ReadCloser.Read(p)
-		if s.stopped {
-			return n, err
-		}
-		if s.scan(p[:n], err != nil); !s.hide {
-			return n, err
-		}
-		s.err = err
-	}
-	if s.ready.Len() == 0 {
-		return 0, s.err
-	}
-	return s.ready.Read(p)
-}
-
-func (s *stream) scan(p []byte, last bool) {
-	if len(s.partial) > 0 {
-		if s.partial = append(s.partial, p...); !last && len(s.partial) <= maxEvent && bytes.IndexByte(p, '\n') < 0 && bytes.IndexByte(p, '\r') < 0 {
-			return // a long event is searched only when it may have ended
-		}
-		p = s.partial
-	}
-	for n := s.framing.EventEnd(p); n > 0; n = s.framing.EventEnd(p) {
-		if onlyUsage := s.readEvent(p[:n]); s.hide && !onlyUsage {
-			s.ready.Write(p[:n])
-		}
-		p = p[n:]
-	}
-	if s.stopped = len(p) > maxEvent; s.hide && (last || s.stopped) {
-		s.ready.Write(p)
-	}
-	s.partial = append(s.partial[:0], p...)
-}
-
-// readEvent reports whether the event is a usage chunk.
-func (s *stream) readEvent(event []byte) bool {
-	if !bytes.Contains(event, []byte(`_tokens"`)) && !bytes.Contains(event, []byte(`_count"`)) && !bytes.Contains(event, []byte(`_n"`)) {
+// Event fills c from the data of a stream's event, and reports whether that is OpenAI's usage chunk.
+func (c *Counts) Event(data []byte) bool {
+	if !bytes.Contains(data, []byte(`_tokens"`)) && !bytes.Contains(data, []byte(`_count"`)) && !bytes.Contains(data, []byte(`_n"`)) {
 		return false // most events are not worth parsing
 	}
-	start, end := s.framing.Data(event)
-	data := jsonscan.View(event[start:end])
-	for name, value := range data.ForEach {
-		s.counts.read(name.Str, value)
+	event := jsonscan.View(data)
+	for name, value := range event.ForEach {
+		c.read(name.Str, value)
 	}
-	return s.hide && data.Get("usage").IsObject() && data.Get("choices").IsArray() && !data.Get("choices.0").Exists()
+	return event.Get("usage").IsObject() && event.Get("choices").IsArray() && !event.Get("choices.0").Exists()
+}
+
+const fingerprint = "system_fingerprint"
+
+// AwaitsFingerprint reports whether data is a chunk with a finish_reason and no system_fingerprint.
+func AwaitsFingerprint(data []byte) bool {
+	return bytes.Contains(data, []byte(`"finish_reason":"`)) && !bytes.Contains(data, []byte(`"`+fingerprint+`"`))
+}
+
+// CopyFingerprint adds the system_fingerprint of a usage chunk to an event that AwaitsFingerprint. event may be nil.
+func CopyFingerprint(event, chunk []byte) []byte {
+	value, end := jsonscan.View(chunk).Get(fingerprint), bytes.LastIndexByte(event, '}')
+	if value.Str == "" || end < 0 {
+		return event
+	}
+	return slices.Concat(event[:end], []byte(`,"`+fingerprint+`":`+value.Raw), event[end:])
 }

@@ -3,26 +3,29 @@
 package usage
 
 import (
-	"errors"
 	"io"
 	"strings"
 	"testing"
 	"testing/iotest"
 
-	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/internal/testutil/recording"
 )
 
 func check(t *testing.T, contentType, body string, want Counts) {
 	t.Helper()
+	if contentType == "ndjson" || strings.Contains(contentType, "event-stream") {
+		var got Counts
+		for line := range strings.Lines(body) {
+			got.Event([]byte(strings.TrimPrefix(line, "data:")))
+		}
+		if got != want {
+			t.Errorf("got %+v, want %+v: %.200s", got, want, body)
+		}
+		return
+	}
 	for _, r := range []io.Reader{strings.NewReader(body), iotest.OneByteReader(strings.NewReader(body))} {
 		var got Counts
 		counted := got.Document(io.NopCloser(r))
-		if strings.Contains(contentType, "event-stream") {
-			counted = got.Stream(io.NopCloser(r), dialect.SSE, false)
-		} else if strings.Contains(contentType, "ndjson") {
-			counted = got.Stream(io.NopCloser(r), dialect.NDJSON, false)
-		}
 		if passed, err := io.ReadAll(counted); got != want || err != nil || string(passed) != body {
 			t.Errorf("got %+v, want %+v; passed %d of %d bytes, %v: %.200s", got, want, len(passed), len(body), err, body)
 		}
@@ -52,17 +55,4 @@ func TestOtherServers(t *testing.T) {
 	}
 	check(t, "json", `{"data":[`+strings.Repeat("0.5,", 1e4)+`0],"usage":{"total_tokens":7}}`, Counts{7, 0})
 	check(t, "json", `{"usage":{"prompt_tokens":-7}}`, Counts{})
-}
-
-func TestStream_HidesOnlyTheUsageChunk(t *testing.T) {
-	const text = `data: {"choices":[{"text":"a"}],"usage":{"prompt_tokens":7}}` + "\n\n"
-	const chunk = `data: {"choices":[],"usage":{"prompt_tokens":7,"completion_tokens":3}}` + "\n\n"
-	for _, rest := range []string{"data: [DONE]\n\n", "data: cut", strings.Repeat("x", 2*maxEvent)} {
-		var got Counts
-		r := io.MultiReader(iotest.OneByteReader(strings.NewReader(text+chunk)), strings.NewReader(rest), iotest.ErrReader(io.ErrUnexpectedEOF))
-		passed, err := io.ReadAll(got.Stream(io.NopCloser(r), dialect.SSE, true))
-		if string(passed) != text+rest || !errors.Is(err, io.ErrUnexpectedEOF) || got != (Counts{7, 3}) {
-			t.Errorf("%+v, %v: %.200q", got, err, passed)
-		}
-	}
 }

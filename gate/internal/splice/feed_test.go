@@ -1,0 +1,20 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package splice
+
+import "github.com/hastate/hastate/gate/internal/sse"
+
+// Feed takes whole events.
+func (s *Stream) Feed(p []byte) ([]byte, error) {
+	return s.feed(&sse.Splitter{End: s.request.EventEnd}, p)
+}
+
+// feed takes any part of a stream, as the gate does.
+func (s *Stream) feed(splitter *sse.Splitter, p []byte) (out []byte, err error) {
+	err = splitter.Split(p, func(event []byte) error {
+		events, err := s.Receive(event)
+		out = append(out, events...)
+		return err
+	})
+	return out, err
+}
