@@ -20,6 +20,7 @@ func TestCompat_Flags(t *testing.T) { compat.Check(t, "hanode-flags", compat.Fla
 
 func TestCompat_ConfigKeys(t *testing.T) {
 	compat.Check(t, "hanode-config", compat.Fields[options]("yaml", ""))
+	compat.Check(t, "app-gate-config", compat.Fields[appGateOptions]("yaml", ""))
 }
 
 func TestCompat_JSON(t *testing.T) {

@@ -182,10 +182,15 @@ func TestReload_RollingUpgradeUnderLoad(t *testing.T) {
 	}
 }
 
-// TestReload_FromRelease reloads each node from 0.3.0 to this version and back, under load. In each
+func TestReload_From030(t *testing.T) { testReloadFrom(t, release030) }
+
+func TestReload_From040(t *testing.T) { testReloadFrom(t, release040) }
+
+// testReloadFrom reloads each node from a release to this version and back, under load. In each
 // mix of versions, the primary's model server is killed.
-func TestReload_FromRelease(t *testing.T) {
-	old := filepath.Join(buildRelease(t, release030), "hanode")
+func testReloadFrom(t *testing.T, from release) {
+	t.Helper()
+	old := filepath.Join(buildRelease(t, from), "hanode")
 	t.Parallel() // after the build, which would starve the clusters of other tests
 	for name, settings := range map[string]string{"defaults": "", "balanced": "gate: {balance: spread, resume: always}"} {
 		t.Run(name, func(t *testing.T) {

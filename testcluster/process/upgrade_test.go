@@ -7,6 +7,7 @@ package process
 import (
 	"fmt"
 	"io"
+	"os"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -31,14 +32,18 @@ var (
 	release010 = release{"59b1506", "v0.1.0", feature.Level1}
 	release020 = release{"493affa9", "v0.2.0", feature.Level2}
 	release030 = release{"a08b2259", "v0.3.0", feature.Level3}
+	release040 = release{"25488831", "v0.4.0", feature.Level3}
 )
 
 // buildRelease builds hanode, hactl and testdata/oldclient from the source of the release, and
-// returns their directory. It needs the git history.
+// returns their directory. It needs the git history. The tests share each build, so call it before t.Parallel.
 func buildRelease(t *testing.T, r release) string {
 	t.Helper()
-	dir := t.TempDir()
-	const script = `git -C ../.. archive -o "$1/source.tar" "$2" && tar -xf "$1/source.tar" -C "$1" && cp -r testdata/oldclient "$1" &&
+	dir := filepath.Join(filepath.Dir(hanodePath), r.version)
+	if _, err := os.Stat(filepath.Join(dir, "bin", "oldclient")); err == nil {
+		return filepath.Join(dir, "bin")
+	}
+	const script = `mkdir -p "$1" && git -C ../.. archive -o "$1/source.tar" "$2" && tar -xf "$1/source.tar" -C "$1" && cp -r testdata/oldclient "$1" &&
 		go -C "$1" build -buildvcs=false -ldflags "-X $4/build.version=$3 -X $4/base/build.version=$3" -o bin/ ./cmd/hanode ./cmd/hactl ./oldclient`
 	runBuild(t, "sh", "-c", script, "sh", dir, r.commit, r.version, "github.com/hastate/hastate/internal")
 	return filepath.Join(dir, "bin")
@@ -62,6 +67,8 @@ func TestUpgrade(t *testing.T) { testUpgrade(t, release010) }
 func TestUpgradeFrom020(t *testing.T) { testUpgrade(t, release020) }
 
 func TestUpgradeFrom030(t *testing.T) { testUpgrade(t, release030) }
+
+func TestUpgradeFrom040(t *testing.T) { testUpgrade(t, release040) }
 
 func testUpgrade(t *testing.T, from release) {
 	t.Helper()

@@ -25,7 +25,7 @@ import (
 
 func eachRelease(t *testing.T, test func(t *testing.T, release string)) {
 	t.Helper()
-	for _, release := range []string{"v0.1.0", "v0.2.0", "v0.3.0"} {
+	for _, release := range []string{"v0.1.0", "v0.2.0", "v0.3.0", "v0.4.0"} {
 		t.Run(release, func(t *testing.T) { test(t, release) })
 	}
 }

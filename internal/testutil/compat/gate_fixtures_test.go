@@ -26,8 +26,15 @@ func readFile(t *testing.T, path ...string) string {
 }
 
 func TestFixture_StoredResponses(t *testing.T) {
+	for _, release := range []string{"v0.3.0", "v0.4.0"} {
+		t.Run(release, func(t *testing.T) { testStoredResponses(t, release) })
+	}
+}
+
+func testStoredResponses(t *testing.T, release string) {
+	t.Helper()
 	const owner, other = "web-key-0123456789abcdef", "batch-key-0123456789abcdef"
-	dir := unpack(t, "v0.3.0", "responses")
+	dir := unpack(t, release, "responses")
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		fmt.Fprintf(w, `{"id":"upstream","status":"completed","output":[],"history":%s}`, gjson.GetBytes(body, "input.#.content").Raw)

@@ -41,6 +41,7 @@ func compareSecurity(t *testing.T, conn *grpc.ClientConn, dir string) {
 func TestFixture_RecoveryAndAvailability(t *testing.T) {
 	t.Run("v0.2.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.2.0", feature.Level2) })
 	t.Run("v0.3.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.3.0", feature.Level3) })
+	t.Run("v0.4.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.4.0", feature.Level3) })
 }
 
 func testRecoveryAndAvailability(t *testing.T, release string, level uint32) {
@@ -65,7 +66,7 @@ func testRecoveryAndAvailability(t *testing.T, release string, level uint32) {
 }
 
 func TestFixture_BackupStore(t *testing.T) {
-	for _, release := range []string{"v0.2.0", "v0.3.0"} {
+	for _, release := range []string{"v0.2.0", "v0.3.0", "v0.4.0"} {
 		t.Run(release, func(t *testing.T) { testBackupStore(t, release) })
 	}
 }

@@ -203,3 +203,48 @@ respond '{"input":"first question","user":"42"}' >expected/first.json
 respond "{\"input\":\"second question\",\"previous_response_id\":$(jq .id expected/first.json)}" >expected/second.json
 stop TERM
 pack responses data keys
+
+hanode gate --help 2>/dev/null | grep -q BUNDLE || exit 0 # the rest is new in 0.4.0
+mkdir -p "$work/fleet/expected" "$work/fleet/prod"
+cd "$work/fleet"
+echo server-key-0123456789abcdef >prod/remote-key
+cat >prod/fleet.yaml <<'END'
+version: 1
+hosts: [10.0.0.1, 10.0.0.2]
+witness: 10.0.0.3
+vip: 10.0.0.100
+backup_to: /mnt/backups/prod
+profile: wan
+access_log: true
+allow_paths: [/metrics]
+keys: {app: [client-key-app], ci: [ci-key-0123456789abcdef]}
+models:
+  chat:
+    preset: vllm
+    names: [qwen3, support, "gpt-*"]
+    command: /opt/vllm/bin/vllm serve /srv/qwen3 --enable-lora --lora-modules support=/srv/support
+    env: {HF_HUB_OFFLINE: "1"}
+    gpus: [0, 1]
+    per_host: {10.0.0.2: {gpus: [0+1]}}
+    store_responses: true
+  embed:
+    preset: llamacpp
+    command: /opt/llama-server --model /srv/embed.gguf --embedding --metrics
+    single_primary: true
+  small:
+    preset: ollama
+    names: ["gemma*"]
+    model: gemma3:1b
+    command: /usr/bin/ollama serve
+    hosts: [10.0.0.2]
+  remote:
+    preset: sglang
+    urls: [http://10.0.0.7:30000, http://10.0.0.8:30000]
+    api_key_file: remote-key
+END
+init() { HOME=$work XDG_CONFIG_HOME=$work command hactl init --dir prod >/dev/null; }
+init
+sed -i 's/gpus: \[0, 1\]/gpus: [1, 2]/' prod/fleet.yaml # only init.yaml now tells which ports the servers have
+init
+find prod \( -name '*.pem' -o -name '*.key' \) -delete
+pack fleet prod

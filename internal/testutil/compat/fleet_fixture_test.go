@@ -1,0 +1,82 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package compat
+
+import (
+	"encoding/json"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/tidwall/gjson"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/hastate/hastate/internal/cluster/provision"
+	"github.com/hastate/hastate/internal/security/pki"
+)
+
+func TestCompat_FleetKeys(t *testing.T) { Check(t, "fleet-keys", Fields[provision.File]("yaml", "")) }
+
+// nodeIdentity selects what a running node and its clients depend on. A later release may add
+// settings, and may change the flags that it adds to a server's command.
+const nodeIdentity = `{node_id,data_dir,listen,http_listen,join,replica,bootstrap_expect,tls,backup,` +
+	`"gate":gate.{listen,api_keys_file,allow_paths,"routes":routes.#.{model,group,served_model,balance,store_responses}},` +
+	`"instances":instances.#.{kind,group,target,model},"program":child.command.0}`
+
+// essentials returns by path what a run of init must keep of the files in a directory.
+func essentials(t *testing.T, dir string) map[string]string {
+	t.Helper()
+	kept := map[string]string{}
+	must(t, fs.WalkDir(os.DirFS(dir), ".", func(path string, entry fs.DirEntry, err error) error {
+		switch name := filepath.Base(path); {
+		case err != nil || entry.IsDir():
+		case name == provision.ConfigFile:
+			var config map[string]any
+			must(t, yaml.Unmarshal([]byte(readFile(t, dir, path)), &config))
+			text, err := json.Marshal(config)
+			must(t, err)
+			kept[path] = gjson.GetBytes(text, nodeIdentity).Raw
+		case strings.Contains(name, "-key"), name == provision.IdentityFile, name == "gate.yaml":
+			kept[path] = readFile(t, dir, path)
+		}
+		return err
+	}))
+	return kept
+}
+
+func TestFixture_FleetDirectory(t *testing.T) {
+	for name, want := range map[string]struct{ file, node, added string }{
+		"init":  {"10.0.0.1/hanode.yaml", `"target":"http://127.0.0.1:8080"`, "10.0.0.4/hanode.yaml"},
+		"fleet": {"10.0.0.1/chat-gpu1/hanode.yaml", `"target":"http://127.0.0.1:7303"`, "10.0.0.4/chat-gpu2/hanode.yaml"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := filepath.Join(unpack(t, "v0.4.0", name), "prod")
+			before := essentials(t, dir)
+			if !strings.Contains(before[want.file], want.node) || before["app-gate/gate.yaml"] == "" {
+				t.Fatalf("the fixture has %q", before)
+			}
+			_, err := pki.Init(dir, 2*365*24*time.Hour)
+			must(t, err)
+			for _, hosts := range [][]string{nil, {"10.0.0.4"}} {
+				plan, err := provision.NewPlan(provision.Request{Dir: dir, Hosts: hosts})
+				must(t, err)
+				must(t, plan.Write())
+				if warnings := strings.Join(plan.Warnings, "\n"); strings.Contains(warnings, "by hand") || len(plan.Leaving)+len(plan.DeadGroups) > 0 || len(plan.Added) != len(hosts) {
+					t.Errorf("added %v, leaving %v, removed models %v, warnings: %s", plan.Added, plan.Leaving, plan.DeadGroups, warnings)
+				}
+				after := essentials(t, dir)
+				for path, released := range before {
+					if after[path] != released {
+						t.Errorf("%s:\n got %s\nwant %s", path, after[path], released)
+					}
+				}
+			}
+			if after := essentials(t, dir); after[want.added] == "" || after["10.0.0.4/client-keys"] != before["10.0.0.1/client-keys"] {
+				t.Errorf("the added host has the node %q and the keys %q", after[want.added], after["10.0.0.4/client-keys"])
+			}
+		})
+	}
+}
