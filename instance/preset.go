@@ -33,6 +33,8 @@ type attached struct {
 	abandoned atomic.Uint32
 	// unsupported is the error of a canary that the model could not take, until Watch picks it up.
 	unsupported atomic.Pointer[error]
+	// tested is the result of the last canary other than those of Watch, until Watch picks it up.
+	tested atomic.Pointer[error]
 	// preparedAt is when a Load found nothing to load; nil after the next Load or promotion.
 	preparedAt atomic.Pointer[time.Time]
 	// probing counts the canaries in flight, other than those of Watch.

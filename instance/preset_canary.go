@@ -54,6 +54,7 @@ func (a *attached) unlessBusy(ctx context.Context, needSteps bool, canary func(c
 		!abandoned && !needSteps && errors.Is(err, context.DeadlineExceeded) && now != nil && now.Busy { // the server's own timeout
 		return preset.ErrBusy
 	}
+	a.tested.Store(&err)
 	return err
 }
 

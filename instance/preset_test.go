@@ -161,7 +161,7 @@ func TestPreset_Watch(t *testing.T) {
 		w := startWatch(t, attach(t, e, nil))
 		w.until(t, "ready", isState(ready))
 		e.set(func(e *engine) {
-			e.progress, e.hung["canary"] = preset.Progress{Steps: 100, Running: 3, Queued: 1}, true
+			e.progress, e.hung["canary"] = preset.Progress{Steps: 100, Completed: 1, Running: 3, Queued: 1}, true
 		})
 		w.until(t, "failed", isFailed("no progress for 400ms, longer than a prompt may take, with 3 requests running and 1 queued"))
 		if st, _ := w.last(); st.Cause != "prefill" || st.Still < 400*time.Millisecond || st.InFlight != 3 || st.Queued != 1 || st.Steps != 100 {
@@ -172,11 +172,19 @@ func TestPreset_Watch(t *testing.T) {
 	})
 	t.Run("an idle engine that hangs", func(t *testing.T) {
 		e := newEngine()
-		e.hung["canary"] = true
+		e.hung["canary"], e.progress.Completed = true, 1
 		w := startWatch(t, attach(t, e, nil))
 		w.until(t, "failed", isFailed("3 consecutive canaries failed"))
 		e.set(func(e *engine) { e.hung["canary"] = false })
 		w.until(t, "ready again", isState(ready))
+	})
+	t.Run("a first request that is slow", func(t *testing.T) {
+		e := newEngine()
+		e.hung["canary"] = true
+		w := startWatch(t, attach(t, e, nil))
+		w.until(t, "loading", isState(pb.InstanceState_INSTANCE_STATE_LOADING))
+		e.set(func(e *engine) { e.hung["canary"] = false })
+		w.until(t, "ready", isState(ready))
 	})
 	t.Run("a look that hangs delays nothing else", func(t *testing.T) {
 		e := newEngine()
@@ -184,7 +192,7 @@ func TestPreset_Watch(t *testing.T) {
 		w.until(t, "ready", isState(ready))
 		e.set(func(e *engine) {
 			e.hung["look"], e.hung["canary"] = true, true
-			e.progress = preset.Progress{Steps: 100, Running: 3}
+			e.progress = preset.Progress{Steps: 100, Completed: 1, Running: 3}
 		})
 		w.until(t, "failed", isFailed("no progress"))
 	})

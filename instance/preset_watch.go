@@ -63,6 +63,9 @@ func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 		if err := w.unsupported.Swap(nil); err != nil {
 			w.judge.CanaryUnsupported(*err)
 		}
+		if err := w.tested.Swap(nil); err != nil {
+			w.judge.Tested(*err)
+		}
 		w.sendCanary(ctx)
 		if st := w.status(); due || differs(st, last) {
 			last = st

@@ -53,7 +53,7 @@ var _ = register(&Preset{
 		"GET /metrics waits for the engine's step: a timeout while /health responds means a long step or a hang.",
 		"The server has no API to abort requests. After SIGTERM, responses in progress stall, and the server does not exit while their clients are connected.",
 		"With --sleep-idle-seconds the server unloads its model when idle, unless --metrics is set: scraping keeps it awake.",
-		"The server logs a line for every metrics scrape: --log-verbosity 2 suppresses everything below warnings.",
+		"The server logs a line for every metrics scrape, which hanode leaves out if it starts the server. --log-verbosity 2 suppresses them too, but in builds before December 2025 it logs every prompt.",
 		"A router is healthy without a model, and loads any requested model: start it with --no-models-autoload.",
 	},
 	signs: []sign{{"/", func(a *answer) bool { return strings.HasPrefix(a.header.Get("Server"), "llama.cpp") }}},

@@ -6,6 +6,7 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -15,6 +16,7 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/hastate/hastate"
 )
@@ -56,6 +58,12 @@ func readMetrics(page io.Reader, want []series) error {
 		}
 		if err != nil && !errors.Is(err, io.EOF) {
 			return err
+		}
+		// Some llama.cpp builds of November 2025 send the whole page as one JSON string.
+		if bytes.HasPrefix(line, []byte(`"# `)) {
+			if text := ""; json.Unmarshal(line, &text) == nil {
+				return readMetrics(strings.NewReader(text), want)
+			}
 		}
 		if serr := readSample(bytes.TrimSpace(line), want); serr != nil {
 			return serr

@@ -61,7 +61,7 @@ var _ = register(&Preset{
 		"With data parallelism a hung engine is hidden while others work.",
 		"Without an accelerator the first part of a long prompt may take more than 30 s, and looks like a hang: raise --instance-stall-idle, or lower --max-num-batched-tokens.",
 		"Connections are refused until the model is loaded.",
-		"SIGTERM aborts what is running, unless --shutdown-timeout is given.",
+		"SIGTERM aborts what is running, unless --shutdown-timeout is given, which needs 0.18 or later.",
 	},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)

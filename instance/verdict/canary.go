@@ -121,7 +121,7 @@ func (j *Judge) CanaryEnded(now time.Time, err error) {
 		if j.confirming && j.beside {
 			j.bypassed = j.watched
 		}
-		j.unable = ""
+		j.unable, j.warm = "", true
 		j.alive()
 	case errors.Is(err, preset.ErrUnsupported):
 		j.CanaryUnsupported(err)
@@ -146,6 +146,7 @@ func (j *Judge) CanaryEnded(now time.Time, err error) {
 func (j *Judge) CanaryUnsupported(err error) {
 	j.unable = strings.TrimPrefix(err.Error(), preset.ErrUnsupported.Error()+": ")
 	j.ended, j.failures, j.erred, j.timedOut = j.watched, 0, false, false
+	j.slow = false // no canary can end that
 }
 
 // Abandoned learns that others have given up so many canaries.
@@ -184,6 +185,9 @@ func (j *Judge) canaryFailed(until time.Duration, err error) {
 	least, what := j.limits.Unanswered(), ""
 	// Only a canary that timed out may have waited behind a prompt.
 	timedOut := errors.Is(err, context.DeadlineExceeded)
+	if timedOut {
+		j.noteSlow()
+	}
 	if timedOut && j.hidden {
 		least = max(least, j.limits.Prefill)
 	}

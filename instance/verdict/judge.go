@@ -3,6 +3,8 @@
 package verdict
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -38,6 +40,10 @@ type Judge struct {
 	proven time.Duration
 	// succeeded is what had been watched when a request or a canary last succeeded.
 	succeeded time.Duration
+	// warm is set once a request or a canary is known to have succeeded in this process. Until then,
+	// slow is set from the first timeout, which was at slowSince.
+	warm, slow bool
+	slowSince  time.Duration
 
 	work
 	backlog
@@ -149,6 +155,27 @@ func (j *Judge) answered(l preset.Look) {
 // works reports whether an engine in a state is to get on with the work that it has.
 func works(s pb.InstanceState) bool {
 	return s == pb.InstanceState_INSTANCE_STATE_READY || s == pb.InstanceState_INSTANCE_STATE_DRAINING
+}
+
+// Tested learns how a canary ended that the judge has not sent, such as that of a promotion.
+func (j *Judge) Tested(err error) {
+	if err == nil {
+		j.warm = true
+	} else if errors.Is(err, context.DeadlineExceeded) {
+		j.noteSlow()
+	}
+}
+
+// noteSlow notes that a request has timed out.
+func (j *Judge) noteSlow() {
+	if !j.slow {
+		j.slow, j.slowSince = true, j.watched
+	}
+}
+
+// warming reports whether the process may still be compiling kernels for its first request.
+func (j *Judge) warming() bool {
+	return !j.warm && j.slow && !j.erred && j.failure.cause != CauseSaid && works(j.state) && j.watched-j.slowSince < firstSuccess
 }
 
 // fail reaches a verdict; the first one stands.

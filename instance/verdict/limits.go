@@ -46,6 +46,10 @@ var Defaults = Limits{
 	Idle: 10 * time.Second, Canaries: 3, CanaryEvery: 10 * time.Second,
 }
 
+// firstSuccess is how long a process that has never completed a request may go without progress,
+// because its first request may compile kernels. vLLM and SGLang allow a step as long.
+const firstSuccess = 300 * time.Second
+
 // BlindIdle is the default of Idle if canaries are sent blindly.
 const BlindIdle = 30 * time.Second
 

@@ -26,6 +26,8 @@ type work struct {
 	prompt bool
 	// parts is the newest count of Served.
 	parts uint64
+	// gated is set once there is such a count.
+	gated bool
 	// advances counts the readings that showed a step, or a part of a prompt read.
 	advances uint64
 	// offered is set if a gate has waited for a response since the engine last showed no work.
@@ -67,6 +69,7 @@ func (j *Judge) learn(until time.Duration, p preset.Progress) {
 	changed := p.Turnover != last.Turnover || p.Running != last.Running || p.Queued != last.Queued || stepped && p.Turnover == 0
 	changed = changed && (stepped || !j.onlyCanaryAdded(p))
 	j.read, j.counted, j.readAt = p, true, j.watched
+	j.warm = j.warm || p.Completed > 0 || first && p.Steps > 0
 	switch {
 	case first:
 		j.alive()
@@ -102,6 +105,7 @@ func (j *Judge) learn(until time.Duration, p preset.Progress) {
 func (j *Judge) Served(now time.Time, parts uint64, busy bool) {
 	j.Pass(now)
 	more := parts != j.parts
+	j.warm, j.gated = j.warm || more && j.gated, true // the first count includes earlier processes
 	j.parts, j.offered = parts, j.offered || busy
 	if !j.uncounted && !j.read.Hidden {
 		return
@@ -132,7 +136,7 @@ func (j *Judge) hasOtherWork(p preset.Progress) bool {
 func (j *Judge) advanced(otherWork bool) {
 	j.endStall()
 	if otherWork {
-		j.foul, j.ghosts = true, 0
+		j.foul, j.ghosts, j.slow = true, 0, false
 	}
 	probing := j.running || j.doubt != nil || j.failures > 0
 	if j.failure.cause == CauseDecode || j.failure.cause == CausePrefill {

@@ -48,6 +48,7 @@ func (j *Judge) checkStall(p preset.Progress) {
 	if j.still < j.bears() || canAsk && !j.confirmed() || !canAsk && requests(p) <= p.Parked {
 		return
 	}
+	j.noteSlow()
 	cause, what := CauseDecode, ""
 	if j.prompt {
 		cause, what = CausePrefill, ", "+overPrompt

@@ -78,6 +78,9 @@ func (j *Judge) Verdict() Verdict {
 		v.State, v.Cause = down, CauseSilent
 		v.Reason = fmt.Sprintf("no response to %d consecutive health checks: %s", j.limits.Looks, j.silence)
 		v.Evidence.Silent = max(j.watched-j.spoke-j.limits.Interval, 0)
+	case j.warming():
+		v.State = pb.InstanceState_INSTANCE_STATE_LOADING
+		v.Reason = fmt.Sprintf("its first request has not finished, and gets %v to compile kernels", firstSuccess)
 	case j.failure.cause != CauseNone:
 		v.State, v.Cause, v.Reason = failed, j.failure.cause, j.failure.reason
 		if v.Cause == CauseCanary {
