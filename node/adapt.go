@@ -46,6 +46,7 @@ func (h holders) Drains() *pb.DrainsResponse {
 	if h.n.gate != nil {
 		all.Warnings = append(all.Warnings, h.n.gate.Warnings()...)
 		all.Warnings = append(all.Warnings, h.n.cfg.Gate.APIKeys.Warnings()...)
+		all.Warnings = append(all.Warnings, h.n.exposureWarnings()...)
 	}
 	for _, support := range h.n.resumeSupport.Range {
 		all.ResumeSupport = append(all.ResumeSupport, support.(*pb.ResumeSupport))

@@ -96,6 +96,8 @@ type Node struct {
 	lastModels lastModels
 	// resumeSupport holds a *pb.ResumeSupport by group.
 	resumeSupport sync.Map
+	// exposure is the last reading of where the model servers listen.
+	exposure atomic.Pointer[exposure]
 
 	impairment *impairment.Monitor
 	// reportLastRequests is nil without a gate.

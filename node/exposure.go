@@ -1,0 +1,70 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package node
+
+import (
+	"bufio"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/hastate/hastate/internal/base/input"
+)
+
+// exposureAge is how long a reading of the socket tables is reused, because the kernel scans all connections for it.
+const exposureAge = 5 * time.Second
+
+type exposure struct {
+	at    time.Time
+	lines []string
+}
+
+// exposureWarnings returns a recent result of findExposed.
+func (n *Node) exposureWarnings() []string {
+	last := n.exposure.Load()
+	if last == nil || time.Since(last.at) > exposureAge {
+		last = &exposure{time.Now(), n.cfg.findExposed()}
+		n.exposure.Store(last)
+	}
+	return last.lines
+}
+
+// findExposed names the model servers that the gate reaches on loopback, but that listen on all interfaces.
+func (c Config) findExposed() (lines []string) {
+	for _, in := range c.Instances {
+		for _, address := range slices.Compact([]string{in.Address, in.GRPCAddress}) {
+			host, text, _ := net.SplitHostPort(address) // an empty host is not loopback
+			if port, err := strconv.Atoi(text); err == nil && input.Loopback(host) && (listensOnAll("tcp", port) || listensOnAll("tcp6", port)) {
+				lines = append(lines, fmt.Sprintf("the model server of %s listens on all interfaces at port %d, so clients can bypass the gate and its keys: "+
+					"make it listen on 127.0.0.1, unless a firewall closes the port", c.NodeID, port))
+			}
+		}
+	}
+	return lines
+}
+
+// listensOnAll reports whether one of the kernel's socket tables has a listener on the wildcard address.
+func listensOnAll(table string, port int) bool {
+	file, err := os.Open("/proc/net/" + table)
+	if err != nil {
+		return false // it is not Linux, or has no IPv6
+	}
+	defer func() { _ = file.Close() }()
+	const listening = "0A"
+	rows := bufio.NewScanner(file)
+	for rows.Scan(); rows.Scan(); { // the first row is the header
+		// Listeners come first, and a busy host has very many other rows.
+		fields := strings.Fields(rows.Text())
+		if len(fields) < 4 || fields[3] != listening {
+			break
+		}
+		if strings.TrimLeft(fields[1], "0") == fmt.Sprintf(":%04X", port) {
+			return true
+		}
+	}
+	return false
+}
