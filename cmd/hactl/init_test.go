@@ -46,7 +46,7 @@ func TestInit_Settings(t *testing.T) {
 		t.Fatal(err)
 	}
 	out, files := runInit(t, exitOK, firstInit+" --backup-to s3://bucket/x --s3-endpoint http://127.0.0.1:1 --s3-credentials-file aws -- A=1 llama-server")
-	for _, want := range []string{"protect: true", "api_keys_file:", "resume: always", "balance: spread", "warm: true", "recipients: [age1", "credentials_file:", "[env, A=1, llama-server, --log-verbosity, "} {
+	for _, want := range []string{"protect: true", "api_keys_file:", "resume: always", "balance: spread", "warm: true", "recipients: [age1", "credentials_file:", "[env, A=1, llama-server]"} {
 		if config := files["prod/a.test/hanode.yaml"]; !strings.Contains(config, want) {
 			t.Errorf("no %q in:\n%s", want, config)
 		}
@@ -112,10 +112,19 @@ func TestInit_ExposedServer(t *testing.T) {
 			t.Errorf("%s: %s", args, out)
 		}
 	}
-	inEmptyDir(t)
-	for _, args := range []string{firstInit + " --allow-exposed-server -- llama-server --host 0.0.0.0", "--dir prod --hosts c.test"} {
-		if out, _ := runInit(t, exitOK, args); !strings.Contains(out, "warning: with \"--host 0.0.0.0\"") {
-			t.Errorf("%s: %s", args, out)
+	for args, want := range map[string]string{
+		"--preset vllm -- vllm serve m":                        `[vllm, serve, "m", --host, 127.0.0.1]`,
+		"--preset vllm --allow-exposed-server -- vllm serve m": `[vllm, serve, "m"]`,
+		"--preset vllm --verbatim -- vllm serve m":             "warning: the server listens on all interfaces",
+		"--preset vllm -- /opt/start.sh":                       "warning: init cannot see where the server listens",
+		"-- llama-server --host=::":                            "beyond loopback",
+		"--preset ollama -- OLLAMA_HOST=:11434 ollama serve":   "beyond loopback",
+		"-- docker run -p 8080:8080 image":                     "beyond loopback",
+		"-- server {version}":                                  "warning: {name}",
+	} {
+		inEmptyDir(t)
+		if out, files := runInit(t, exitOK, firstInit+" "+args); !strings.Contains(out+files["prod/a.test/hanode.yaml"], want) {
+			t.Errorf("%s: want %q in: %s%s", args, want, out, files["prod/a.test/hanode.yaml"])
 		}
 	}
 }
@@ -127,10 +136,8 @@ func TestInit_Refused(t *testing.T) {
 		"--hosts W.test": "twice", "--hosts ca": "reserved", "c.test": "commas",
 		"--preset tcp": "use one of", "--preset openai": "--target", "-- server --port 8443": "port",
 		"--vip llm.test": "--vip", "--hosts 192.0.2.1 --vip 192.0.2.1": "own address",
-		"--preset vllm -- vllm serve m": "add --host 127.0.0.1", "-- llama-server --host 0.0.0.0": "--allow-exposed-server", "-- llama-server --host=::": "beyond loopback",
-		"--preset sglang -- sglang serve --host 10.0.0.1": "beyond loopback", "--preset ollama -- OLLAMA_HOST=:11434 ollama serve": "beyond loopback",
-		"-- server {version}": "version: NAME:VERSION", "-- docker compose up": "docker run", "-- docker run -p 8080:8080 image": "beyond loopback",
-		"--backup-to backups": "absolute", "--s3-endpoint http://127.0.0.1:1": "need --backup-to",
+		"-- docker compose up": "docker run",
+		"--backup-to backups":  "absolute", "--s3-endpoint http://127.0.0.1:1": "need --backup-to",
 	} {
 		if out, files := runInit(t, exitUsage, firstInit+" "+args); !strings.Contains(out, want) || len(files) > 0 {
 			t.Errorf("%s: %d files, want none and %q: %s", args, len(files), want, out)

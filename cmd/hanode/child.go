@@ -26,6 +26,7 @@ import (
 	"github.com/hastate/hastate/internal/base/asyncwriter"
 	"github.com/hastate/hastate/internal/process/child"
 	"github.com/hastate/hastate/internal/process/container"
+	"github.com/hastate/hastate/internal/servers"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -136,14 +137,35 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 	if s.gateFenced = cfg.FenceOf(*in) == instance.FenceGate; !s.gateFenced {
 		in.OnLease = s.tellKeeper
 	}
-	if s.InContainer() && !s.gateFenced {
-		return nil, errors.Join(errors.New("a model server in a container needs the fence 'gate', because its runtime may fail to kill it in time: "+
-			"add --gate-listen and --instance-fence gate, and publish the server's port on 127.0.0.1 only"), s.close())
-	}
-	if !s.InContainer() && container.IsWrapped(c.Command) {
-		cfg.Logger.Warn("hanode cannot stop a container that a shell or another wrapper starts: make 'docker run' or 'podman run' the command itself")
+	if err := s.checkContainer(c.Command, in.Attach.Kind); err != nil {
+		return nil, errors.Join(err, s.close())
 	}
 	return s, nil
+}
+
+// checkContainer logs or returns what is wrong with a command that starts a container.
+func (s *server) checkContainer(command []string, kind string) error {
+	run, _ := container.Parse(command) // child.New has checked it
+	if run == nil {
+		if container.IsWrapped(command) {
+			s.log.Warn(container.WrappedWarning)
+		}
+		return nil
+	}
+	facts := servers.Of(kind).Init
+	if warning := run.CacheWarning(facts.CacheDir, facts.CacheVariable, os.Getenv(facts.CacheVariable)); warning != "" {
+		s.log.Warn(warning)
+	}
+	const needsGate = "a model server in a container needs the fence 'gate', because its runtime may fail to kill it in time: " +
+		"add --gate-listen and --instance-fence gate, and publish the server's port on 127.0.0.1 only"
+	switch {
+	case s.gateFenced:
+	case filepath.Base(command[0]) == "env": // release 0.3.0 accepted it
+		s.log.Warn(needsGate)
+	default:
+		return errors.New(needsGate)
+	}
+	return nil
 }
 
 // tellKeeper has the keeper kill the server when its lease expires, even if this process hangs.

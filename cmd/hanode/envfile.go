@@ -9,8 +9,10 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"unicode/utf8"
 )
@@ -92,6 +94,26 @@ func readEnvFile(path string, stderr io.Writer) (map[string]string, error) {
 		fmt.Fprintf(stderr, "hanode: warning: %s, %s\n", path, warning)
 	}
 	return variables, nil
+}
+
+// applyEnvFile gives a node the variables that its unit would. A file that it cannot use does not keep it from starting.
+func applyEnvFile(path string, stderr io.Writer) (restore func()) {
+	inUnit := os.Getenv("INVOCATION_ID") != "" && strings.HasPrefix(path, configDir+"/")
+	if inUnit { // systemd has read it as root, and 'hanode install' has printed its warnings
+		stderr = io.Discard
+	}
+	variables, err := readEnvFile(path, stderr)
+	if err != nil {
+		fmt.Fprintln(stderr, "hanode: warning: the node runs without", envFile+":", err)
+	}
+	maps.DeleteFunc(variables, func(name, value string) bool {
+		now, set := os.LookupEnv(name)
+		return set && (inUnit || now == value) // a drop-in may override the file
+	})
+	if len(variables) > 0 {
+		fmt.Fprintf(stderr, "hanode: %s sets %s\n", path, strings.Join(slices.Sorted(maps.Keys(variables)), ", "))
+	}
+	return setEnv(variables)
 }
 
 // setEnv sets variables in this process until restore is called.

@@ -5,6 +5,7 @@
 package main
 
 import (
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -42,5 +43,21 @@ func TestConfigCheck_IncludesEnvFile(t *testing.T) {
 	if code != exitOK || !strings.Contains(stdout, "profile: wan") || !strings.Contains(stdout, "HF_TOKEN") ||
 		!strings.Contains(stderr, "line 2: the comment after HF_TOKEN") || strings.Contains(stdout+stderr, "secret") {
 		t.Errorf("exit %d\n%s\n%s", code, stdout, stderr)
+	}
+}
+
+func TestRun_AppliesEnvFile(t *testing.T) {
+	file := writeConfig(t, []byte("node_id: n1\nbootstrap_expect: 1\nlisten: 127.0.0.1:0\nhttp_listen: ''\n"))
+	if err := os.WriteFile(filepath.Join(filepath.Dir(file), envFile), []byte("HF_HOME=/srv/secret\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("HF_HOME", "/from/the/shell")
+	t.Setenv("HANODE_DATA_DIR", filepath.Join(file, "unusable"))
+	if _, _, stderr := hanode("run", "-c", file); !strings.Contains(stderr, "node.env sets HF_HOME\n") || strings.Contains(stderr, "secret") {
+		t.Errorf("want the variable's name, and not its value: %s", stderr)
+	}
+	defer applyEnvFile(filepath.Join(filepath.Dir(file), envFile), io.Discard)()
+	if got := os.Getenv("HF_HOME"); got != "/srv/secret" {
+		t.Errorf("the server would get %q", got)
 	}
 }

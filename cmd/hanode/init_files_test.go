@@ -18,6 +18,11 @@ import (
 	"github.com/hastate/hastate/internal/servers"
 )
 
+var (
+	incomplete   = regexp.MustCompile(`need the model that it starts with|remove sudo`)
+	cacheWarning = regexp.MustCompile(`.*removes the container with its caches.*\n`)
+)
+
 // initAndCheck returns false if init refuses the file. Otherwise hanode must accept each node's files.
 func initAndCheck(t *testing.T, dir, text string) bool {
 	t.Helper()
@@ -39,7 +44,12 @@ func initAndCheck(t *testing.T, dir, text string) bool {
 			t.Fatal(err)
 		}
 		for _, unit := range append(units, hostUnit) {
-			if code, _, stderr := hanode("config", "check", "-c", plan.Path(h.ID, string(unit), provision.ConfigFile)); code != exitOK || stderr != "" {
+			// The server of the flags gets a warning from init where another is refused.
+			if unit == hostUnit && incomplete.MatchString(strings.Join(plan.Warnings, "\n")) {
+				continue
+			}
+			code, _, stderr := hanode("config", "check", "-c", plan.Path(h.ID, string(unit), provision.ConfigFile))
+			if code != exitOK || cacheWarning.ReplaceAllString(stderr, "") != "" {
 				t.Fatalf("%s/%s: %s\n%s", h.ID, unit, stderr, text)
 			}
 		}
@@ -86,7 +96,7 @@ func TestInit_WhateverItWritesIsAccepted(t *testing.T) {
 				"command: docker start x", `command: [server, "{port}", "", "null", "a\nb", --host=127.0.0.1]`, "target: https://localhost:9/v1", "target: '127.0.0.1:9'",
 				"urls: ['http://[::2]:1', https://api.test/v1]", "urls: http://x.test/a",
 			) + some("    ", "names: "+one(`["*"]`, "[a/b:latest, 'c#*', null, 010]", "[é, x*y]"), one("gpus: [0+1, GPU-0123abcd-01]", "replicas: 2"), "model: m:1",
-				`env: {A: "it's \"$x\" # \\", B: ""}`, "version: m:v1", "single_primary: true", "store_responses: true", "api_key_file: key", "allow_exposed: true")
+				`env: {A: "it's \"$x\" # \\", B: ""}`, "version: m:v1", "single_primary: true", "store_responses: true", "api_key_file: key", "allow_exposed: true", "stall: {idle: 1m}")
 		}
 		if initAndCheck(t, dir, text) {
 			accepted++

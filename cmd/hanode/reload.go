@@ -60,6 +60,8 @@ type reloader struct {
 	options  options
 	log      *slog.Logger
 	control  net.Listener
+	// environ is the environment without node.env, which the next process reads again. It may be nil.
+	environ []string
 	// server is nil unless this node starts its model server.
 	server *server
 	// accepted is the reload in progress, and released its model server.
@@ -233,6 +235,9 @@ func (r *reloader) start(ctx context.Context, req reloadRequest, checkOnly bool)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	if req.Env == nil && !req.unchanged {
+		req.Env = r.environ
+	}
 	return r.Start(ctx, path, req.Env, h)
 }
 

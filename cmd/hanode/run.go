@@ -15,6 +15,7 @@ import (
 	"net"
 	"net/url"
 	"os"
+	"path/filepath"
 	"runtime/debug"
 	"strings"
 
@@ -64,11 +65,21 @@ model, so that 'hactl rollout start' can change it:
 
 Every flag can also be set as the environment variable HANODE_<FLAG>, or in the file
 given with --config. 'hanode config' prints a sample file, and 'hanode config check'
-validates one. Durations are written as 30s or 7d, sizes as 64MiB or 512MB.`,
+validates one. Durations are written as 30s or 7d, sizes as 64MiB or 512MB.
+If there is a node.env next to that file, the node and its server get its variables.`,
 	}
-	return withOptions(cmd, func(cmd *cobra.Command, o options) error {
+	withOptions(cmd, func(cmd *cobra.Command, o options) error {
 		return runNode(cmd.Context(), o, cmd.OutOrStdout(), cmd.ErrOrStderr())
 	})
+	run := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if file, _ := cmd.Flags().GetString("config"); file != "" && reloaderOf(cmd.Context()).previous.Options == nil {
+			reloaderOf(cmd.Context()).environ = os.Environ()
+			defer applyEnvFile(filepath.Join(filepath.Dir(file), envFile), cmd.ErrOrStderr())()
+		}
+		return run(cmd, args)
+	}
+	return cmd
 }
 
 // withOptions gives cmd the flags and arguments that describe a node, and makes it call run with

@@ -59,12 +59,27 @@ type Init struct {
 	// LoopbackFlag closes a port that is public by default.
 	LoopbackFlag string
 	// AbortFlag makes aborted responses visible. It is added, with its value, to a command that
-	// has one of Launchers: the words after which all arguments go to the server.
+	// has one of Launchers: the words after which all arguments go to the server. Every version in
+	// use must take a flag that is added, because init cannot tell which one the hosts have.
 	AbortFlag, Launchers []string
-	// QuietFlag keeps an idle server from logging each canary. It is added like AbortFlag.
-	QuietFlag []string
+	// RetiredFlag is what release 0.4.0 added although older servers do not take it.
+	RetiredFlag []string
+	// RetiredFlagHarms is set if such a server starts, and gives the flag another meaning.
+	RetiredFlagHarms bool
 	// NameFlags set the name under which the server has its model. The first is added like AbortFlag.
 	NameFlags []string
+	// NotInName are the characters that the server refuses in that name.
+	NotInName string
+	// RouterFlags make the server serve several models, each under its own name.
+	RouterFlags []string
+	// RendezvousFlag moves the further ports that the server derives from its own for DP attention.
+	RendezvousFlag string
+	// Vulkan is set if the server may find GPUs that CUDA_VISIBLE_DEVICES does not hide.
+	Vulkan bool
+	// CacheDir is where the server's image keeps what makes a second start faster, unless CacheVariable is set.
+	CacheDir, CacheVariable string
+	// ImagePort is the port of the server's image, if that is not the preset's.
+	ImagePort string
 	// MemoryFlag limits a server that by default takes most of a GPU's memory.
 	MemoryFlag string
 	// Image is part of the name of the container images that count as Launchers.
@@ -91,8 +106,9 @@ var table = []Kind{
 		StoreVariable: "VLLM_ENABLE_RESPONSES_API_STORE", Capacity: vllmCapacity,
 		Init: Init{
 			ProbePath: chatPath, LoopbackFlag: "--host",
-			Launchers: []string{"vllm serve", "vllm.entrypoints.openai.api_server"}, AbortFlag: []string{"--shutdown-timeout", "5"},
+			Launchers: []string{"vllm serve", "vllm.entrypoints.openai.api_server"}, RetiredFlag: []string{"--shutdown-timeout", "5"},
 			NameFlags: []string{"--served-model-name"}, Image: "vllm-openai", MemoryFlag: "--gpu-memory-utilization",
+			CacheDir: "/root/.cache/vllm", CacheVariable: "VLLM_CACHE_ROOT",
 		},
 	},
 	{
@@ -101,7 +117,8 @@ var table = []Kind{
 		Init: Init{
 			ProbePath: chatPath, MetricsFlag: "--enable-metrics",
 			Launchers: []string{"sglang serve", "sglang.launch_server"}, AbortFlag: []string{"--enable-metrics"},
-			NameFlags: []string{"--served-model-name"}, MemoryFlag: "--mem-fraction-static",
+			NameFlags: []string{"--served-model-name"}, NotInName: ":", MemoryFlag: "--mem-fraction-static",
+			RendezvousFlag: "--dist-init-addr", CacheDir: "/root/.cache", CacheVariable: "SGLANG_CACHE_DIR",
 		},
 	},
 	{
@@ -111,19 +128,23 @@ var table = []Kind{
 	{
 		Name: "tgi", OpenAI: true, UsageOnRequest: true,
 		Capacity: Capacity{Paths: []string{"/info"}, Read: field("max_concurrent_requests")},
-		Init:     Init{ProbePath: chatPath, LoopbackFlag: "--hostname"},
+		Init:     Init{ProbePath: chatPath, LoopbackFlag: "--hostname", ImagePort: "80", CacheDir: "/data", CacheVariable: "HF_HOME"},
 	},
 	{
 		Name: "llamacpp", OpenAI: true, Owners: []string{"llamacpp"}, StoresNothing: true, NoActingTools: true, WebPage: true,
 		Capacity: Capacity{Paths: []string{"/props"}, Read: field("total_slots"), Fixed: true},
 		Init: Init{
-			ProbePath: chatPath, MetricsFlag: "--metrics", Launchers: []string{"llama-server"}, QuietFlag: []string{"--log-verbosity", "2"},
-			NameFlags: []string{"--alias", "-a"}, Image: "llama.cpp:server",
+			ProbePath: chatPath, MetricsFlag: "--metrics", Launchers: []string{"llama-server"},
+			RetiredFlag: []string{"--log-verbosity", "2"}, RetiredFlagHarms: true, Vulkan: true,
+			NameFlags: []string{"--alias", "-a"}, RouterFlags: []string{"--models-dir", "--models-preset"}, Image: "llama.cpp:server",
 		},
 	},
 	{
 		Name: "ollama", OpenAI: true, UsageOnRequest: true, Owners: []string{"library"}, StoresNothing: true, NoActingTools: true, LocalHostOnly: true,
-		Init: Init{ProbePath: chatPath, BlindCanary: true, NeedsModel: true, AddressVariable: "OLLAMA_HOST"},
+		Init: Init{
+			ProbePath: chatPath, BlindCanary: true, NeedsModel: true, AddressVariable: "OLLAMA_HOST", Vulkan: true,
+			CacheDir: "/root/.ollama/models", CacheVariable: "OLLAMA_MODELS",
+		},
 	},
 	{Name: "mlserver", GRPC: GRPCPort{Port: "8081", HTTPPort: "8080", Flag: "MLSERVER_GRPC_PORT"}, Init: Init{ProbePath: oipReadyPath}},
 	{Name: "torchserve", GRPC: GRPCPort{Port: "7070", HTTPPort: "8080"}, Init: Init{ProbePath: "/ping"}},

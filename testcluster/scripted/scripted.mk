@@ -18,6 +18,15 @@ test-vllm: $(CLIENTS)/node_modules/.package-lock.json ## every kind of request i
 test-sglang: $(CLIENTS)/node_modules/.package-lock.json ## the same with SGLang; SGLANG_ENV
 	@env=$$($(call server_env,sglang,$(SGLANG_ENV))) && $(ISOLATED_TEST) -run '^TestSGLang$$/$(RUN)' $(MATRIX_ARGS) -sglang-env "$$env"
 
+.PHONY: test-parsers
+OLD_PARSERS ?= $(abspath bin/old-parsers)
+test-parsers: ## the commands that hactl init writes, in the argument parsers of an old and a new vLLM and SGLang; VLLM_ENV, SGLANG_ENV
+	@vllm=$$($(call server_env,vllm,$(VLLM_ENV))) && sglang=$$($(call server_env,sglang,$(SGLANG_ENV))) && \
+		add() { [ -d "$(OLD_PARSERS)/$$1" ] || "$$vllm/bin/python" -m uv pip install --quiet --system-certs --no-deps --python "$$vllm/bin/python" --target "$(OLD_PARSERS)/$$1" $$2; } && \
+		add vllm 'vllm==0.10.2 diskcache==5.6.3' && add sglang sglang==0.5.2 && \
+		go test -count=1 -v -exec $(abspath $(SCRIPTED))/isolated.sh -run '^TestRealParsers$$' ./internal/cluster/provision \
+			-args -vllm-env "$$vllm" -sglang-env "$$sglang" -old-parsers "$(OLD_PARSERS)"
+
 APPLICATIONS := testcluster/applications
 # The lock file lacks some optional packages for other platforms, which npm ci refuses.
 $(APPLICATIONS)/node_modules/.package-lock.json: $(APPLICATIONS)/package-lock.json | nodejs

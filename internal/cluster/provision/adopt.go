@@ -52,7 +52,8 @@ func (p *Plan) adopt(settingsText []byte) (text []byte, err error) {
 	if !slices.Equal(l.Models[hastate.DefaultGroup].Command, s.Command) {
 		p.Warnings = append(p.Warnings, fmt.Sprintf("%s has the server's command of the hosts, which differs from that in %s", FleetFile, stateFile))
 	}
-	if _, err := l.check(false); err != nil { // release 0.3.0 accepted an exposed server
+	exposed := func(h *placedHost) bool { return h.ownServer() != nil && h.ownServer().exposure() != "" }
+	if slices.ContainsFunc(l.hosts, exposed) { // new hosts must listen as the others do
 		m := l.Models[hastate.DefaultGroup]
 		m.AllowExposed = true
 		l.Models[hastate.DefaultGroup] = m
@@ -105,7 +106,7 @@ func (p *Plan) readOldHosts(s Settings) (f File, configs []oldHost, err error) {
 	if len(configs) == 0 {
 		return f, nil, fmt.Errorf("%s has no directory of a host with a model server: put them back, or use another --dir", p.dir)
 	}
-	return s.file(addresses[false], addresses[true], false), configs, nil
+	return Request{Settings: s, Hosts: addresses[false], Witnesses: addresses[true]}.file(), configs, nil
 }
 
 // withEdits takes the profile, the keys, and each server's command, target and variables from the hosts.

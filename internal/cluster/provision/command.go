@@ -19,12 +19,12 @@ import (
 	"github.com/hastate/hastate/internal/servers"
 )
 
-const gpuVariable = "CUDA_VISIBLE_DEVICES"
-
 var (
 	portArgument = regexp.MustCompile(`(?:--port[= ]|--http-port[= ]|LLAMA_ARG_PORT=|OLLAMA_HOST=\S*:)(\d+)`)
-	// verbosityArgument matches a flag or variable with which the operator has chosen a log level.
-	verbosityArgument = regexp.MustCompile(`(?:^| )(?:-l?v(?: |$)|--(?:log-)?verbos|LLAMA_(?:ARG_)?LOG_VERBOSITY=)`)
+	// imagePortVariable is how TGI's image is told its port.
+	imagePortVariable = regexp.MustCompile(`(?:^|[ =])PORT=(\d+)`)
+	// dpAttention matches the flags with which SGLang binds further ports, at fixed offsets from its own.
+	dpAttention = regexp.MustCompile(` --(?:enable-dp-attention|attn-dp-size|attention-data-parallel-size)\b`)
 	// rolloutPlaceholder matches what hanode replaces with the group's model.
 	rolloutPlaceholder = regexp.MustCompile(`\{(?:name|version|digest)\}`)
 )
@@ -58,6 +58,32 @@ func (m Model) commandName() string {
 	return ""
 }
 
+// adapterName matches the name in a value of vLLM's --lora-modules or SGLang's --lora-paths.
+var adapterName = regexp.MustCompile(`^([^={]+)=|"(?:lora_)?name"\s*:\s*"([^"]+)"`)
+
+// adapters returns the names of the LoRA adapters that a model's command loads.
+func (m Model) adapters() (names []string) {
+	inList := false
+	for _, word := range m.Command {
+		if strings.HasPrefix(word, "-") {
+			var flag string
+			flag, word, _ = strings.Cut(word, "=")
+			inList = slices.Contains([]string{"--lora-modules", "--lora-paths"}, strings.ReplaceAll(flag, "_", "-"))
+		}
+		if found := adapterName.FindStringSubmatch(word); inList && found != nil {
+			names = append(names, found[1]+found[2])
+		}
+	}
+	return names
+}
+
+// baseName returns the first of the names that the server can have for its base model.
+func (m Model) baseName(names ...string) string {
+	return names[max(0, slices.IndexFunc(names, func(name string) bool {
+		return !strings.ContainsAny(name, "*"+servers.Of(m.Preset).Init.NotInName) && !slices.Contains(m.adapters(), name)
+	}))]
+}
+
 // line is the server's variables and command as one string.
 func (s *server) line() string {
 	var words []string
@@ -67,8 +93,13 @@ func (s *server) line() string {
 	return strings.Join(append(words, s.Command...), " ")
 }
 
-// takesFlags reports whether words at the end of the command go to the server itself.
+// takesFlags reports whether init may append flags. They would override those in a --config file.
 func (s *server) takesFlags() bool {
+	return s.isDirect() && !s.Verbatim && !hasFlag(s.Command, "--config")
+}
+
+// isDirect reports whether words at the end of the command go to the server itself.
+func (s *server) isDirect() bool {
 	words := "\n"
 	for _, argument := range s.Command {
 		words += path.Base(argument) + "\n"
@@ -77,7 +108,7 @@ func (s *server) takesFlags() bool {
 		return strings.Contains(words, "\n"+strings.ReplaceAll(launcher, " ", "\n")+"\n")
 	}
 	image := s.run != nil && s.kind.Image != "" && strings.Contains(s.run.Image, s.kind.Image) && s.run.Values("--entrypoint") == nil
-	return (image || slices.ContainsFunc(s.kind.Launchers, launches)) && !hasFlag(s.Command, "--config") // a flag would override that file
+	return image || slices.ContainsFunc(s.kind.Launchers, launches)
 }
 
 // bridged reports whether the server is a container with its own network.
@@ -101,24 +132,40 @@ func (s *server) addRunOptions(words ...string) {
 	s.Command = slices.Concat(s.Command[:at], words, s.Command[at:])
 }
 
-// complete derives the server's target, and the rest of its command and environment. With
-// verbatim, the command gets no flags that it could do without.
-func (s *server) complete(verbatim bool) (err error) {
-	s.kind = servers.Of(s.Preset).Init
-	given := s.line()
+// refuse returns an error about the command. The server of the flags only gets a warning, because
+// release 0.3.0 accepted any command for it, and the operator may complete it on the hosts.
+func (s *server) refuse(format string, args ...any) error {
+	if s.Slot > 0 {
+		return s.commandAt.errorf(format, args...)
+	}
+	s.notes = append(s.notes, fmt.Sprintf(format, args...))
+	return nil
+}
+
+func (s *server) checkCommand() error {
 	switch {
-	case rolloutPlaceholder.MatchString(strings.Join(s.Command, " ")) && s.Version == "":
-		return s.commandAt.errorf("{name}, {version} and {digest} need the model that it starts with: describe it in %s, with version: NAME:VERSION", FleetFile)
-	case strings.Contains(given, "{gpu}") && s.gpus == "":
-		return s.commandAt.errorf("{gpu} needs gpus")
-	case len(s.Command) > 0 && slices.Contains([]string{"sudo", "doas"}, path.Base(s.Command[0])):
-		return s.commandAt.errorf("remove %s: the service cannot become another user, and 'hanode install' gives it access to GPUs, Docker and Podman", s.Command[0])
 	case len(s.Command) == 0 && (s.gpus != "" || len(s.Env) > 0):
 		return s.commandAt.errorf("it is missing, and gpus and env are only for a server that hanode starts")
+	case rolloutPlaceholder.MatchString(strings.Join(s.Command, " ")) && s.Version == "":
+		return s.refuse("{name}, {version} and {digest} need the model that it starts with: describe it in %s, with version: NAME:VERSION", FleetFile)
+	case strings.Contains(s.line(), "{gpu}") && s.gpus == "":
+		return s.refuse("{gpu} needs gpus")
+	case len(s.Command) > 0 && slices.Contains([]string{"sudo", "doas"}, path.Base(s.Command[0])):
+		return s.refuse("remove %s: the service cannot become another user, and 'hanode install' gives it access to GPUs, Docker and Podman", s.Command[0])
 	}
-	port := strconv.Itoa(serverPorts + s.Slot)
-	fill := strings.NewReplacer("{port}", port, "{gpu}", s.gpus).Replace
-	s.Command = slices.Clone(s.Command)
+	return nil
+}
+
+// complete derives the server's target, and the rest of its command and environment. With
+// adopted, the command gets no flags that it could do without.
+func (s *server) complete(adopted bool) (err error) {
+	s.kind = servers.Of(s.Preset).Init
+	if err := s.checkCommand(); err != nil {
+		return err
+	}
+	given, port := s.line(), strconv.Itoa(serverPorts+s.Slot)
+	fill := strings.NewReplacer("{port}", port, "{gpu}", cmp.Or(s.gpus, "{gpu}")).Replace
+	s.Command = s.fillRuntimeGPUs()
 	for i, word := range s.Command {
 		s.Command[i] = fill(word)
 	}
@@ -142,33 +189,14 @@ func (s *server) complete(verbatim bool) (err error) {
 			s.addRunOptions("-e", name)
 		}
 	}
-	if !verbatim && s.takesFlags() {
+	if !adopted && s.takesFlags() {
 		s.addServerFlags()
 	}
+	s.keepRetiredFlag()
 	if s.bridged() && hostArgument.MatchString(s.line()) && input.Loopback(hostArgument.FindStringSubmatch(s.line())[2]) {
-		return s.commandAt.errorf("a server on the container's own loopback cannot be reached: use 0.0.0.0 there, or --network host")
+		err = s.refuse("a server on the container's own loopback cannot be reached: use 0.0.0.0 there, or --network host")
 	}
-	return s.checkTarget()
-}
-
-func (s *server) selectGPUs(given string) error {
-	switch {
-	case s.gpus == "" || strings.Contains(given, "{gpu}"):
-	case strings.Contains(given, gpuVariable+"="):
-		return s.commandAt.errorf("gpus sets %s: remove the variable, or give it the value {gpu}", gpuVariable)
-	case s.run != nil && s.picksGPUs():
-		return s.commandAt.errorf("gpus gives each container its GPUs: remove the command's own choice, or write {gpu} there")
-	case s.run == nil || s.getsGPUs():
-		// By default CUDA numbers the fastest GPU first, unlike nvidia-smi.
-		s.Env[gpuVariable], s.Env["CUDA_DEVICE_ORDER"] = s.gpus, cmp.Or(s.Env["CUDA_DEVICE_ORDER"], "PCI_BUS_ID")
-	case s.run.Runtime == "docker":
-		s.addRunOptions("--gpus", `"device=`+s.gpus+`"`) // the value is a line of CSV
-	default:
-		for gpu := range strings.SplitSeq(s.gpus, ",") {
-			s.addRunOptions("--device", "nvidia.com/gpu="+gpu)
-		}
-	}
-	return nil
+	return cmp.Or(err, s.checkTarget())
 }
 
 // choosePort returns the port that the command names. Otherwise it makes the server use the free
@@ -177,6 +205,12 @@ func (s *server) choosePort(free string) string {
 	named, usual := CommandPort([]string{s.line()}), ""
 	if p, err := preset.Find(s.Preset); err == nil && p.Port != 0 {
 		usual = strconv.Itoa(p.Port)
+	}
+	if s.bridged() && s.kind.ImagePort != "" {
+		usual = s.kind.ImagePort
+		if m := imagePortVariable.FindStringSubmatch(s.line()); m != nil {
+			usual = m[1]
+		}
 	}
 	switch inner := cmp.Or(named, usual); {
 	case s.bridged():
@@ -200,35 +234,58 @@ func (s *server) choosePort(free string) string {
 	return free
 }
 
-// addServerFlags closes the server's port, names its model, makes aborts visible and keeps an idle server quiet.
+// addServerFlags closes the server's port, names its model, makes aborts visible and keeps its other ports apart.
 func (s *server) addServerFlags() {
-	if s.Slot > 0 && !s.bridged() && s.exposure() != "" && !hostArgument.MatchString(s.line()) {
+	if (s.Slot > 0 || !s.AllowExposed) && !s.bridged() && s.exposure() != "" && !hostArgument.MatchString(s.line()) {
 		s.addFlags("--host", "127.0.0.1")
 	}
 	if s.bridged() && s.kind.LoopbackFlag == "" && !hostArgument.MatchString(s.line()) {
 		s.addFlags("--host", "0.0.0.0") // its default is the container's own loopback
 	}
-	if s.needsName() {
+	if s.needsName() && !s.hasAnyFlag(s.kind.RouterFlags...) {
 		s.addFlags(s.kind.NameFlags[0], s.served)
 	}
 	if s.kind.AbortFlag != nil && !hasFlag(s.Command, s.kind.AbortFlag[0]) {
 		s.addFlags(s.kind.AbortFlag...)
 	}
-	if !verbosityArgument.MatchString(s.line()) {
-		s.addFlags(s.kind.QuietFlag...)
+	if s.derivesPorts() && s.Slot > 0 {
+		s.addFlags(s.kind.RendezvousFlag, "127.0.0.1:"+strconv.Itoa(rendezvousPorts+rendezvousRange*s.Slot))
 	}
+}
+
+func (s *server) hasAnyFlag(flags ...string) bool {
+	return slices.ContainsFunc(flags, func(flag string) bool { return hasFlag(s.Command, flag) })
+}
+
+// derivesPorts reports whether the server binds ports that overlap those of a server on the next port.
+func (s *server) derivesPorts() bool {
+	return s.kind.RendezvousFlag != "" && dpAttention.MatchString(s.line()) && !s.bridged() && !s.hasAnyFlag(s.kind.RendezvousFlag, "--nccl-init-addr")
+}
+
+// portWarnings lists the ports besides its own on which a server would collide with one of its kind.
+func (s *server) portWarnings(neighbors []*server) (list []string) {
+	shares := func(o *server) bool { return o.Preset == s.Preset && len(o.Command) > 0 && !o.bridged() }
+	if !shares(s) || !slices.ContainsFunc(neighbors, func(o *server) bool { return o != s && shares(o) }) {
+		return nil
+	}
+	if s.derivesPorts() && s.Slot > 0 {
+		list = append(list, fmt.Sprintf("with DP attention, servers on one host collide on their other ports: give each its own %s, at least 32 ports apart", s.kind.RendezvousFlag))
+	}
+	if grpc := servers.Of(s.Preset).GRPC; grpc.Port != "" && (grpc.Flag == "" || !strings.Contains(s.line(), grpc.Flag)) {
+		list = append(list, fmt.Sprintf("servers on one host collide on the gRPC port %s and on their metrics port: give each its own, or run them in containers", grpc.Port))
+	}
+	return list
 }
 
 // needsName reports whether nothing shows that the server knows its model by the name that it will get.
 func (s *server) needsName() bool {
-	return s.served != "" && s.served != s.Model.Model && len(s.kind.NameFlags) > 0 &&
-		!slices.ContainsFunc(s.kind.NameFlags, func(flag string) bool { return hasFlag(s.Command, flag) })
+	return s.served != "" && s.served != s.Model.Model && len(s.kind.NameFlags) > 0 && !s.hasAnyFlag(s.kind.NameFlags...)
 }
 
 func (s *server) checkTarget() error {
 	s.Target = strings.TrimSuffix(servers.Target(s.Preset, s.Target), "/")
 	u, err := url.Parse(s.Target)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.User != nil || strings.ContainsAny(s.Target, "?#") || s.Remote && u.Path != "" {
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || s.Slot > 0 && (u.User != nil || strings.ContainsAny(s.Target, "?#")) || s.Remote && u.Path != "" {
 		return s.targetAt.errorf("use a URL such as http://%s:8000, without a user or a path", map[bool]string{true: "10.0.0.7", false: "127.0.0.1"}[s.Remote])
 	}
 	if s.Remote && u.Port() == "" {
@@ -261,13 +318,18 @@ func (s *server) warnings() (list []string) {
 		add(s.Remote, "hanode cannot restart the servers in urls, and only a firewall keeps clients from bypassing the gate")
 		return list
 	}
-	add(len(s.added) > 0 && s.Slot == 0, "the server's command in each %s also has %s", ConfigFile, strings.Join(s.added, " "))
+	list = append(list, s.notes...)
+	add(len(s.added) > 0 && s.Slot == 0, "the server's command in each %s also has %s: to keep it as written, set verbatim: true in %s", ConfigFile, strings.Join(s.added, " "), FleetFile)
 	add(hasFlag(s.Command, "--disable-log-stats"), "with --disable-log-stats, hangs and aborted responses cannot be detected: remove it from the server's command")
 	add(s.kind.MetricsFlag != "" && !hasFlag(s.Command, s.kind.MetricsFlag), "hang detection needs %s in the server's command", s.kind.MetricsFlag)
 	add(s.kind.AbortFlag != nil && !hasFlag(s.Command, s.kind.AbortFlag[0]), "an aborted response may pass as complete: start the server with %s", strings.Join(s.kind.AbortFlag, " "))
 	add(s.needsName(), "the server gets requests for the model %q: make sure that it has that name, or set model to the name that it has", s.served)
-	add(s.run == nil && container.IsWrapped(s.Command), "hanode cannot stop a container that a shell starts: make 'docker run' or 'podman run' the command itself")
-	add(s.exposure() != "", "%s", s.exposure())
+	add(s.run == nil && container.IsWrapped(s.Command), "%s", container.WrappedWarning)
+	if s.run != nil {
+		warning := s.run.CacheWarning(s.kind.CacheDir, s.kind.CacheVariable, s.Env[s.kind.CacheVariable])
+		add(warning != "", "%s", warning)
+	}
+	add(s.exposure() != "" && !s.AllowExposed, "%s", s.exposure())
 	add(strings.Contains(s.line(), "--api-key") && s.APIKeyFile == "", "the gate checks the clients' keys and does not pass them on: remove the server's own key, or set api_key_file in %s", FleetFile)
 	return list
 }

@@ -12,12 +12,14 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"go.yaml.in/yaml/v3"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/servers"
 )
@@ -58,7 +60,16 @@ type Model struct {
 	SinglePrimary  bool                 `yaml:"single_primary,omitempty"`
 	StoreResponses bool                 `yaml:"store_responses,omitempty"`
 	AllowExposed   bool                 `yaml:"allow_exposed,omitempty"`
+	Verbatim       bool                 `yaml:"verbatim,omitempty"`
+	Stall          Stall                `yaml:"stall,flow,omitempty"`
 	PerHost        map[string]Placement `yaml:"per_host,omitempty"`
+}
+
+// Stall has the timeouts after which a server without progress counts as hung. Zero is the default.
+type Stall struct {
+	Decode  time.Duration `yaml:"decode,omitempty"`
+	Prefill time.Duration `yaml:"prefill,omitempty"`
+	Idle    time.Duration `yaml:"idle,omitempty"`
 }
 
 // Placement is the part of a Model that may differ between hosts.
@@ -203,7 +214,10 @@ func (m *Model) normalize(group string, at position) error {
 	m.Preset = input.Keyword(m.Preset, preset.Names()...)
 	badName := slices.IndexFunc(m.Names, func(name string) bool { return !modelName.MatchString(name) })
 	local := len(m.Command)+len(m.GPUs)+m.Replicas+len(m.PerHost)+len(m.Env)+len(m.Target) > 0
+	badStall := verdict.Limits{Decode: m.Stall.Decode, Prefill: m.Stall.Prefill, Idle: m.Stall.Idle}.WithDefaults().Validate()
 	switch {
+	case badStall != nil:
+		return at.key("stall").errorf("%s", hastate.Reason(badStall))
 	case !groupName.MatchString(group):
 		return at.errorf("use letters, digits, '-', '_' and '.' here, and put the name that clients send into names")
 	case servers.Of(m.Preset).Generic:

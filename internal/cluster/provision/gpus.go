@@ -3,12 +3,109 @@
 package provision
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/hastate/hastate/internal/process/container"
 )
+
+const gpuVariable = "CUDA_VISIBLE_DEVICES"
+
+// deviceVariables restrict the GPUs that a process sees.
+const deviceVariables = `\w+_VISIBLE_DEVICES|ZE_AFFINITY_MASK|ONEAPI_DEVICE_SELECTOR|GPU_DEVICE_ORDINAL`
+
+// These match a server's variables and command, before the placeholders are filled in.
+var (
+	// ownSelection has {gpu} in a variable or an option that selects devices.
+	ownSelection = regexp.MustCompile(`(?:\b(?:` + deviceVariables + `|LLAMA_ARG_DEVICE|LLAMA_ARG_MAIN_GPU)=| (?:--gpus?|--devices?|--(?:device|gpu)[-_]ids?|--main-gpu|--base-gpu-id|-dev|-mg)[= ])\S*\{gpu\}`)
+	// bareGPU has {gpu} as a whole value, which a script may use to select a device.
+	bareGPU        = regexp.MustCompile(`(?:[ =]|cuda:)\{gpu\}(?: |$)`)
+	deviceVariable = regexp.MustCompile(`\b(` + deviceVariables + `)=(\S*)`)
+	// notVulkan shows that a build is for CUDA or ROCm, or that Ollama's Vulkan backend is off.
+	notVulkan = regexp.MustCompile(`(?i:[-/.](?:cuda|rocm))|OLLAMA_VULKAN=(?:0|false)`)
+)
+
+// fillRuntimeGPUs returns a copy of the command, with {gpu} in the runtime's own options spelled as
+// the runtime needs it. Docker reads a bare number as a count, and a comma as the end of the device.
+func (s *server) fillRuntimeGPUs() (command []string) {
+	run, _ := container.Parse(s.Command) // complete reports an error
+	if run == nil || s.gpus == "" {
+		return slices.Clone(s.Command)
+	}
+	for i, word := range s.Command {
+		flag, value, joined := strings.Cut(word, "=")
+		prefix := flag + "="
+		if !joined || !strings.HasPrefix(flag, "--") {
+			flag, value, prefix = s.Command[max(0, i-1)], word, ""
+		}
+		switch {
+		case i >= len(s.Command)-len(run.Args):
+		case flag == "--gpus" && run.Runtime == "docker" && (value == "{gpu}" || value == "device={gpu}" && strings.Contains(s.gpus, ",")):
+			word = prefix + `"device={gpu}"`
+		case flag == "--device" && strings.HasSuffix(value, "={gpu}"):
+			gpus := strings.Split(s.gpus, ",")
+			command = append(command, strings.ReplaceAll(word, "{gpu}", gpus[0]))
+			for _, gpu := range gpus[1:] {
+				command = append(command, "--device", strings.ReplaceAll(value, "{gpu}", gpu))
+			}
+			continue
+		}
+		command = append(command, word)
+	}
+	return command
+}
+
+// selectGPUs confines the server to its GPUs, unless it does that itself. given is its line with placeholders.
+func (s *server) selectGPUs(given string) error {
+	if s.gpus == "" || ownSelection.MatchString(given) {
+		return nil
+	}
+	conflict := ""
+	if strings.Contains(given, gpuVariable+"=") {
+		conflict = "gpus sets " + gpuVariable + ": remove the variable, or give it the value {gpu}"
+	} else if s.run != nil && s.picksGPUs() {
+		conflict = "gpus gives each container its GPUs: remove the command's own choice, or write {gpu} there"
+	}
+	switch {
+	case conflict != "" && !strings.Contains(given, "{gpu}"):
+		return s.commandAt.errorf("%s", conflict)
+	case conflict != "": // release 0.4.0 accepted it
+		s.notes = append(s.notes, conflict)
+	case s.run == nil && !s.isDirect() && bareGPU.MatchString(given):
+		s.notes = append(s.notes, "init cannot tell whether the command selects its GPUs with {gpu}, and selects none: if it does not, set "+gpuVariable+`: "{gpu}" in env`)
+	case s.run == nil || s.getsGPUs():
+		s.noteOtherSelections(given)
+		// By default CUDA numbers the fastest GPU first, unlike nvidia-smi. ROCm reads the same variable.
+		s.Env[gpuVariable], s.Env["CUDA_DEVICE_ORDER"] = s.gpus, cmp.Or(s.Env["CUDA_DEVICE_ORDER"], "PCI_BUS_ID")
+	case s.run.Runtime == "docker":
+		s.addRunOptions("--gpus", `"device=`+s.gpus+`"`) // the value is a line of CSV
+	default:
+		for gpu := range strings.SplitSeq(s.gpus, ",") {
+			s.addRunOptions("--device", "nvidia.com/gpu="+gpu)
+		}
+	}
+	return nil
+}
+
+// noteOtherSelections warns about what overrides or ignores gpuVariable.
+func (s *server) noteOtherSelections(given string) {
+	for _, m := range deviceVariable.FindAllStringSubmatch(given, -1) {
+		if m[2] != "all" {
+			s.notes = append(s.notes, fmt.Sprintf("%s conflicts with gpus, so a server may get another GPU or not start: remove the variable, or give it the value {gpu}", m[1]))
+		}
+	}
+	if s.kind.Vulkan && (!notVulkan.MatchString(given) || strings.Contains(given, "vulkan")) {
+		advice := `with a Vulkan build, set GGML_VK_VISIBLE_DEVICES: "{gpu}" in env`
+		if s.kind.AddressVariable != "" {
+			advice = `set OLLAMA_VULKAN: "0" in env for CUDA or ROCm, and otherwise GGML_VK_VISIBLE_DEVICES: "{gpu}"`
+		}
+		s.notes = append(s.notes, "gpus does not confine a server that uses Vulkan: "+advice)
+	}
+}
 
 // These match flags of vLLM and SGLang, with - in place of _.
 var (
@@ -26,6 +123,9 @@ func (s *server) gpuWarnings(neighbors []*server) (list []string) {
 		if needed, _ := strconv.Atoi(m[1]); needed > len(own) {
 			list = append(list, fmt.Sprintf("with%s a server needs %d GPUs, but gets %d: in gpus, [0, 1] is two servers, and [0+1] one server on two GPUs", m[0], needed, len(own)))
 		}
+	}
+	if s.run != nil && len(own) > 1 && s.kind.MemoryFlag != "" && s.run.Values("--ipc", "--shm-size") == nil && !strings.Contains(line, ":/dev/shm") {
+		list = append(list, "a container has 64 MB of shared memory, which is too little for several GPUs: add --shm-size 16g")
 	}
 	if s.kind.MemoryFlag == "" || memoryLimit.MatchString(line) {
 		return list

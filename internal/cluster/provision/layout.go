@@ -24,6 +24,8 @@ const (
 	grpcPorts, httpPorts, serverPorts, gatePorts = 7001, 7101, 7301, 8443
 	maxSlot                                      = 98
 	maxVoters                                    = 5
+	// Each slot also has a range for the ports that its server derives.
+	rendezvousPorts, rendezvousRange = 20000, 32
 )
 
 // stateVersion is the format of stateFile. That of release 0.3.0 has no version, and is Settings.
@@ -32,6 +34,8 @@ const stateVersion = 2
 // state is what later runs need, so that a change in the file moves nothing else.
 type state struct {
 	Version int `yaml:"version"`
+	// Revision is 0 in the state of release 0.4.0, which ignores this field.
+	Revision int `yaml:"revision,omitempty"`
 	// Recipient is the public key of the backup identity.
 	Recipient string `yaml:"backup_recipient,omitempty"`
 	// KeyFiles are the contents of the clients' key files, which the operator may move away.
@@ -56,6 +60,8 @@ type hostRecord struct {
 type serverRecord struct {
 	Group string `yaml:"group"`
 	Slot  int    `yaml:"slot"`
+	// Released is a command of release 0.4.0, which keeps its retired flag until it changes.
+	Released []string `yaml:"released,flow,omitempty"`
 }
 
 // server is one model server.
@@ -71,7 +77,7 @@ type server struct {
 	port                int
 	kind                servers.Init
 	run                 *container.Run
-	added               []string
+	added, notes        []string
 	commandAt, targetAt position
 }
 
@@ -228,8 +234,7 @@ func (l *layout) addRoutes(group string, at position) (served string, err error)
 		if len(names) == 0 {
 			names = []string{group}
 		}
-		exact := slices.IndexFunc(names, func(name string) bool { return !strings.HasSuffix(name, "*") })
-		served = cmp.Or(m.Model, m.commandName(), append([]string{group}, names...)[exact+1])
+		served = cmp.Or(m.Model, m.commandName(), m.baseName(append(slices.Clone(names), group, group+"-base")...))
 	}
 	if rolloutPlaceholder.MatchString(served) || served != "" && (!modelName.MatchString(served) || strings.Contains(served, "*")) {
 		return "", at.errorf("the server's name for the model is %q: use a fixed name without spaces", served)
@@ -335,10 +340,11 @@ func (h *placedHost) assignPorts(ids map[string]bool) error {
 		ports[grpcPorts+s.Slot], ports[httpPorts+s.Slot], ports[gatePorts+s.Slot] = "hanode", "hanode", "hanode"
 	}
 	for _, s := range h.servers {
+		s.Released = before[s.Name].Released
 		if err := s.complete(s.Slot == 0 && s.served == "" && slices.Equal(s.Command, h.Verbatim)); err != nil {
 			return err
 		}
-		if s.Remote {
+		if h.Servers[s.Name] = s.serverRecord; s.Remote {
 			continue
 		} else if user := ports[s.port]; user != "" && s.bridged() {
 			return s.commandAt.errorf("on %s, %s already has the port %d: remove -p, and init gives each container its own", h.Address, user, s.port)
@@ -369,20 +375,16 @@ func (h Host) nodeID(server string) string { return h.ID + "-" + server }
 
 func (h Host) endpoint(port int) string { return net.JoinHostPort(h.Address, strconv.Itoa(port)) }
 
-// check returns the warnings about the whole layout, or refuses a server that listens beyond loopback.
-func (l *layout) check(allowExposed bool) (warnings []string, err error) {
+// warnings returns those about the whole layout.
+func (l *layout) warnings() (warnings []string) {
 	hostsOf, voters := map[string][]string{}, 0
 	for _, h := range l.hosts {
 		if h.Voter {
 			voters++
 		}
 		for _, s := range h.servers {
-			if why := s.exposure(); why != "" && !s.AllowExposed && !allowExposed {
-				how := map[bool]string{true: "pass --allow-exposed-server", false: "set allow_exposed: true"}[l.root.file == ""]
-				return nil, s.commandAt.errorf("%s, or %s if a firewall or the server's own settings close the port", why, how)
-			}
 			hostsOf[s.Group] = slices.Compact(append(hostsOf[s.Group], h.Address))
-			for _, warning := range append(s.warnings(), s.gpuWarnings(h.servers)...) {
+			for _, warning := range slices.Concat(s.warnings(), s.gpuWarnings(h.servers), s.portWarnings(h.servers)) {
 				if len(l.groups) > 1 {
 					warning = "model " + s.Group + ": " + warning
 				}
@@ -393,12 +395,12 @@ func (l *layout) check(allowExposed bool) (warnings []string, err error) {
 		}
 	}
 	if voters < 3 || len(l.Hosts) < 2 {
-		return append(warnings, "this cluster cannot survive the loss of a host: that takes two --hosts, and a third one or a --witness for the quorum"), nil
+		return append(warnings, "this cluster cannot survive the loss of a host: that takes two --hosts, and a third one or a --witness for the quorum")
 	}
 	for _, group := range l.groups {
 		if len(hostsOf[group]) == 1 {
 			warnings = append(warnings, fmt.Sprintf("model %s runs only on %s, and cannot survive the loss of that host", group, hostsOf[group][0]))
 		}
 	}
-	return warnings, nil
+	return warnings
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"net/url"
 	"os"
 	"path"
 	"path/filepath"
@@ -165,7 +166,7 @@ func (p *Plan) compareServers(h *placedHost, before hostRecord) int {
 	for _, s := range h.servers {
 		if old, known := before.Servers[s.Name]; !known || old.Slot != s.Slot {
 			gained = true
-			p.note(h.ID, fmt.Sprintf("new server %s at %s", s.Name, s.Target))
+			p.note(h.ID, s.describe())
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(before.Servers)) {
@@ -190,6 +191,16 @@ func (p *Plan) compareServers(h *placedHost, before hostRecord) int {
 		return loses
 	}
 	return keeps
+}
+
+// describe says where a new server is, and what its command has gained.
+func (s *server) describe() string {
+	target, _ := url.Parse(s.Target) // checkTarget has parsed it
+	text := fmt.Sprintf("new server %s at %s", s.Name, target.Redacted())
+	if s.Slot > 0 && len(s.added) > 0 {
+		text += ", with " + strings.Join(s.added, " ")
+	}
+	return text
 }
 
 // order sorts Install. When one model replaces another, the last host that has the old one waits
@@ -226,6 +237,12 @@ func (p *Plan) compareFile(h *placedHost, name string, before hostRecord) (edite
 	}
 	existing := lines(string(data))
 	m := merge(name, lines(generated), existing, after)
+	if m.conflict && p.before.Revision == 0 {
+		// This release may generate another command from the same file, which must not block the run.
+		if m = merge(name, withCommandOf(lines(generated), after), existing, after); !m.conflict {
+			p.Warnings = append(p.Warnings, fmt.Sprintf("%s keeps the command that was edited by hand, and not the one that %s now gives", p.Path(target), FleetFile))
+		}
+	}
 	switch {
 	case m.conflict && source == target:
 		return 0, fmt.Errorf("%s: line %d was edited by hand, and this change would lose that: put the edit into %s, or move the file away to have it written again",

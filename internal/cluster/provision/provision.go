@@ -59,8 +59,8 @@ type Request struct {
 	Hosts, Witnesses []string
 	// Replace is a host that leaves the cluster. It may also be listed as a new host.
 	Replace string
-	// AllowExposed accepts a command whose server listens beyond loopback.
-	AllowExposed bool
+	// AllowExposed and Verbatim set those keys of the model.
+	AllowExposed, Verbatim bool
 	// S3Credentials is an AWS credentials file.
 	S3Credentials string
 	// CheckStore validates a backup location without a connection to it. It may be nil.
@@ -103,11 +103,10 @@ func NewPlan(r Request) (*Plan, error) {
 		return nil, err
 	}
 	p.File = p.layout.File
-	warnings, err := p.layout.check(r.AllowExposed)
-	if err = cmp.Or(err, p.checkBackups(r)); err != nil {
+	if err := p.checkBackups(r); err != nil {
 		return nil, err
 	}
-	p.Warnings = append(p.Warnings, warnings...)
+	p.Warnings = append(p.Warnings, p.layout.warnings()...)
 	p.next = state{Recipient: p.before.Recipient, KeyFiles: map[string]string{}}
 	if err := p.render(p.layout, KeepalivedFile+".tmpl"); err != nil {
 		return nil, err
@@ -145,6 +144,7 @@ func (p *Plan) readState() (adopted []byte, err error) {
 		err = fmt.Errorf("it has version %d, and this hactl reads %d: upgrade hactl", format.Version, stateVersion)
 	default:
 		err = yaml.Unmarshal(input.Text(data), &p.before)
+		p.before.noteReleasedCommands()
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", p.Path(stateFile), err)
@@ -166,7 +166,7 @@ func (p *Plan) readFile(r Request, adopted []byte) (*layout, error) {
 	case r.Replace != "":
 		return nil, fmt.Errorf("--replace is %q, but %s has no hosts yet", r.Replace, p.dir)
 	default:
-		text = r.file(r.Hosts, r.Witnesses, r.AllowExposed).text()
+		text = r.file().text()
 		p.writes[FleetFile] = string(text)
 		return newLayout("", text, p.before)
 	}
@@ -180,9 +180,6 @@ func (p *Plan) readFile(r Request, adopted []byte) (*layout, error) {
 	edited, err := p.applyFlags(l, text, r)
 	if err != nil || bytes.Equal(edited, text) && p.replaced == "" {
 		return l, err
-	}
-	if _, err := l.check(r.AllowExposed); err != nil {
-		return nil, err
 	}
 	p.writes[FleetFile] = string(edited)
 	remaining := state{Hosts: maps.Clone(p.before.Hosts)}
@@ -223,7 +220,7 @@ func (p *Plan) render(l *layout, keepalivedTemplate string) (err error) {
 		}
 	}
 	r.recipient, p.next.Version, p.next.Hosts = p.next.Recipient, stateVersion, map[string]hostRecord{}
-	err = r.render()
+	p.next.Revision, err = stateRevision, r.render()
 	for _, h := range l.hosts {
 		p.next.Hosts[h.ID] = h.hostRecord
 	}

@@ -24,7 +24,7 @@ models:
     preset: vllm
     command: vllm serve /m
     gpus: [0, 1, 2]
-  embed: {preset: llamacpp, command: llama-server --metrics, gpus: [3]}
+  embed: {preset: llamacpp, command: /opt/cuda/llama-server --metrics, gpus: [3]}
 `
 
 func put(t *testing.T, dir, name, text string) {
@@ -209,6 +209,19 @@ func TestPlan_FlagsEditTheFile(t *testing.T) {
 	}
 }
 
+func TestPlan_DeletedDirectoryDropsAnUnlistedHost(t *testing.T) {
+	dir := t.TempDir()
+	run(t, Request{Dir: dir, Hosts: []string{"a", "b", "c"}, Settings: Settings{Preset: "ollama"}})
+	for _, c := range []struct{ listed, want string }{{"d", "abcd"}, {"a b d", "abd"}} {
+		if err := os.RemoveAll(filepath.Join(dir, "c")); err != nil {
+			t.Fatal(err)
+		}
+		if p := run(t, Request{Dir: dir, Hosts: strings.Fields(c.listed)}); ids(p.Hosts) != c.want {
+			t.Errorf("with --hosts %s: %v", c.listed, p.Hosts)
+		}
+	}
+}
+
 func TestPlan_RenewsCertificates(t *testing.T) {
 	dir := t.TempDir()
 	const file = "hosts: [a, b]\nmodels: {default: {preset: ollama}}\n"
@@ -244,15 +257,13 @@ func TestPlan_ErrorsNameTheLine(t *testing.T) {
 		{"serve /m", `serve "$MODEL"`, "line 7: models.chat.command: no shell"},
 		{"serve /m", "serve '/m", "line 7: models.chat.command: a quote"},
 		{"serve /m", "serve /m --port 8000", "line 7: models.chat.command: on a, chat-gpu0 already has the port 8000"},
-		{"serve /m", "serve /m --host 0.0.0.0", "allow_exposed: true"},
+		{"gpus: [0, 1, 2]", "stall: {decode: 1h}", "line 8: models.chat.stall: stall-decode 1h0m0s must be at most"},
 		{"serve /m", "serve /{version}", "line 7: models.chat.command: {name}"},
 		{"vllm serve /m", "ssh gpu vllm serve /m", "line 7: models.chat.command: ssh"},
 		{"vllm serve /m", "docker run -p 8000:8000 i", "remove -p"},
 		{"vllm serve /m", "docker run --gpus device=1 i", "remove the command's own choice"},
 		{"vllm serve /m", "podman run --device nvidia.com/gpu=1 i", "remove the command's own choice"},
 		{"vllm serve /m", "docker run --name x i", "remove --name"},
-		{"vllm serve /m", "docker run -p {port}:8000 i", "beyond loopback"},
-		{"vllm serve /m", "docker run --network host i --port {port}", "all interfaces"},
 		{"vllm serve /m", "docker run i --host 127.0.0.1", "cannot be reached"},
 		{"[0, 1, 2]", "4", "line 8: models.chat.gpus: expected a list"},
 		{"[0, 1, 2]", "[0-3]", "line 8: models.chat.gpus:"},

@@ -30,10 +30,10 @@ type Settings struct {
 	Recipient string   `yaml:"backup_recipient"`
 }
 
-func (s Settings) file(hosts, witnesses []string, allowExposed bool) File {
-	m := Model{Preset: s.Preset, Command: s.Command, Target: s.Target, Model: s.Model, SinglePrimary: s.SinglePrimary, AllowExposed: allowExposed}
+func (r Request) file() File {
+	m := Model{Preset: r.Preset, Command: r.Command, Target: r.Target, Model: r.Model, SinglePrimary: r.SinglePrimary, AllowExposed: r.AllowExposed, Verbatim: r.Verbatim}
 	return File{
-		Version: fileVersion, Hosts: hosts, Witness: witnesses, VIP: s.VIP, BackupTo: s.BackupTo, S3Endpoint: s.S3Endpoint,
+		Version: fileVersion, Hosts: r.Hosts, Witness: r.Witnesses, VIP: r.VIP, BackupTo: r.BackupTo, S3Endpoint: r.S3Endpoint,
 		Models: map[string]Model{hastate.DefaultGroup: m},
 	}
 }
@@ -93,7 +93,9 @@ func (p *Plan) applyFlags(l *layout, text []byte, r Request) ([]byte, error) {
 	if r.Replace != "" && (old == nil || len(l.hosts) == 1) {
 		return nil, fmt.Errorf("--replace is %q: use a host that is in %s, and is not the only one", r.Replace, p.Path(FleetFile))
 	}
-	isOld := func(text string) bool { return old != nil && l.host(text) == old }
+	deleted := p.deletedHosts(l, r)
+	e.changed = len(deleted) > 0
+	isOld := func(text string) bool { return old != nil && l.host(text) == old || deleted[l.host(text)] }
 	lists, listed := map[bool][]string{false: slices.DeleteFunc(slices.Clone(l.Hosts), isOld), true: slices.DeleteFunc(slices.Clone(l.Witness), isOld)}, map[*placedHost]bool{}
 	for i, text := range slices.Concat(r.Hosts, r.Witnesses) {
 		switch h, witness := l.host(text), i >= len(r.Hosts); {
@@ -110,11 +112,11 @@ func (p *Plan) applyFlags(l *layout, text []byte, r Request) ([]byte, error) {
 		}
 	}
 	for _, h := range l.hosts {
-		if len(listed) > 0 && !listed[h] && h != old {
+		if len(listed) > 0 && !listed[h] && h != old && !deleted[h] {
 			p.Warnings = append(p.Warnings, fmt.Sprintf("%s is not listed, but stays in the cluster: if it is gone, run init with --replace %[1]s", h.Address))
 		}
 	}
-	if err := e.compare(r.Settings, len(added) > 0); err != nil {
+	if err := e.compare(r, len(added) > 0); err != nil {
 		return nil, fmt.Errorf("%w: edit %s and run init without it, or use another --dir", err, p.Path(FleetFile))
 	}
 	if !e.changed && old == nil {
@@ -126,13 +128,31 @@ func (p *Plan) applyFlags(l *layout, text []byte, r Request) ([]byte, error) {
 	}
 	if old != nil {
 		p.replaced = old.ID
-		e.inherit(isOld, added)
 	}
+	e.inherit(isOld, added)
 	e.override(r, added)
 	return encodeYAML(&e.doc), nil
 }
 
-func (e *fileEditor) compare(given Settings, newHosts bool) error {
+// deletedHosts returns the hosts that have lost their directory, if the flags list the others and not
+// them. That is how release 0.3.0 dropped a host.
+func (p *Plan) deletedHosts(l *layout, r Request) map[*placedHost]bool {
+	listed, deleted := map[*placedHost]bool{}, map[*placedHost]bool{}
+	for _, text := range slices.Concat(r.Hosts, r.Witnesses) {
+		listed[l.host(text)] = true
+	}
+	for _, h := range l.hosts {
+		if _, known := p.before.Hosts[h.ID]; known && !listed[h] && !exists(p.Path(h.ID)) {
+			deleted[h] = true
+		}
+	}
+	if !slices.ContainsFunc(l.hosts, func(h *placedHost) bool { return listed[h] && exists(p.Path(h.ID)) }) {
+		return nil
+	}
+	return deleted
+}
+
+func (e *fileEditor) compare(given Request, newHosts bool) error {
 	m, simple := e.Models[hastate.DefaultGroup]
 	differs := func(now, before string) bool { return now != "" && now != before }
 	for _, flag := range []struct {
@@ -145,6 +165,7 @@ func (e *fileEditor) compare(given Settings, newHosts bool) error {
 		{"--backup-to", differs(given.BackupTo, e.BackupTo)},
 		{"--s3-endpoint", differs(given.S3Endpoint, e.S3Endpoint)},
 		{"--single-primary", given.SinglePrimary && !m.SinglePrimary},
+		{"--verbatim", given.Verbatim && !m.Verbatim},
 		{"--target", (!newHosts || !simple) && differs(given.Target, m.Target)},
 		{"the server's command", (!newHosts || !simple) && len(given.Command) > 0 && !slices.Equal(given.Command, m.Command)},
 	} {

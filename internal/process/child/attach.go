@@ -14,6 +14,7 @@ import (
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/servers"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -25,7 +26,7 @@ func (c *Child) Attach(cfg instance.Config) (instance.Instance, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &attached{Instance: in, child: c}, nil
+	return &attached{Instance: in, child: c, passive: len(cfg.Hooks.Promote) == 0 && !servers.Of(cfg.Kind).Generic}, nil
 }
 
 // downPatience is how long a standby that has worked may be down before it is ended: its process is there, and nothing else
@@ -35,6 +36,8 @@ const downPatience = 2 * time.Minute
 type attached struct {
 	instance.Instance
 	child *Child
+	// passive is set if a promotion tells the server nothing, so that only clients give it work.
+	passive bool
 	// patience is in place of downPatience in tests.
 	patience time.Duration
 
@@ -182,21 +185,36 @@ func (a *attached) untouched(s State) bool {
 
 // Promote notes which lives the order may have reached: the server may be started again meanwhile.
 func (a *attached) Promote(ctx context.Context, p instance.Promotion) (*pb.ModelRef, error) {
-	a.note(+1)
-	defer a.note(-1)
+	before := a.note(+1)
 	served, err := a.Instance.Promote(ctx, p)
+	if a.passive && errors.Is(err, context.DeadlineExceeded) {
+		// No client has learned of it, so a demotion need not kill a server that is slow to start.
+		a.undo(before)
+	} else {
+		a.note(-1)
+	}
 	if s, _ := a.child.State(); err == nil && s.Model != nil && served.GetDigest() == "" {
 		served = s.Model
 	}
 	return served, err
 }
 
-func (a *attached) note(promoting int) {
+// note counts a promotion, and returns the newest life that an earlier one may have reached.
+func (a *attached) note(promoting int) (before uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	s, _ := a.child.State()
 	a.promoting += promoting
-	a.promoted = s.Life
+	before, a.promoted = a.promoted, s.Life
+	return before
+}
+
+// undo ends a promotion that had no effect.
+func (a *attached) undo(before uint64) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.promoting--
+	a.promoted = before
 }
 
 // ended reports whether nothing runs any more that may have been promoted. After a start of the node it waits until what the

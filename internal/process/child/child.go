@@ -133,6 +133,10 @@ type Child struct {
 	// upLife is the last life that came up.
 	upLife  uint64
 	startup Startup
+	// endTurn lets other servers start on the same GPUs. It may be called again.
+	endTurn func()
+	// flagDropped is set once the server has rejected a retired flag.
+	flagDropped bool
 }
 
 // New checks the configuration; it starts nothing. The error matches hastate.ErrInvalid.
@@ -171,7 +175,7 @@ func New(cfg Config) (*Child, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: model server: %w: check that the binary exists and is executable", hastate.ErrInvalid, err)
 	}
-	c := &Child{cfg: cfg, path: path, container: run, model: cfg.Model, log: cfg.Logger, again: make(chan struct{}, 1), news: make(chan struct{})}
+	c := &Child{cfg: cfg, path: path, container: run, model: cfg.Model, log: cfg.Logger, again: make(chan struct{}, 1), news: make(chan struct{}), endTurn: func() {}}
 	if cfg.Cold {
 		c.state.Suspended, c.state.Model = true, cfg.Model
 	}
@@ -226,6 +230,9 @@ func (c *Child) Run(ctx context.Context) error {
 		}
 		if ordered {
 			c.log.Info("the model server was stopped", "reason", how.Reason)
+			continue
+		}
+		if c.dropRejectedFlag() {
 			continue
 		}
 		if c.noteCrash(how); c.cfg.Once {

@@ -35,6 +35,8 @@ const (
 	closed = ^uintptr(0)
 	// lastRound is the longest time between two rounds of kills.
 	lastRound = 100 * time.Millisecond
+	// trackerPatience is how long a resource tracker gets after the server's other processes have exited.
+	trackerPatience = 2 * time.Second
 	// lastLook is the longest time between two looks at the clock: Go's timers stand still while the
 	// machine is suspended, the clock of leases does not.
 	lastLook = time.Second
@@ -241,6 +243,16 @@ func (k *keeper) signal(s syscall.Signal) {
 	}
 }
 
+// halt kills the server, and stops the rest of its group: the quickest way to end most work. A kill of
+// the group would include its resource tracker.
+func (k *keeper) halt() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.group != 0 {
+		_, _ = syscall.Kill(-k.group, syscall.SIGSTOP), syscall.Kill(k.group, syscall.SIGKILL) // it may have ended
+	}
+}
+
 // endAll kills what is there, again and again: until keep has nothing left to wait for, and this
 // process ends. Who is born during a round is found in the next.
 func (k *keeper) endAll() {
@@ -249,13 +261,22 @@ func (k *keeper) endAll() {
 		return
 	}
 	k.ending.Do(func() {
-		told := false
+		told, lastWorker := false, time.Now()
+		k.halt()
 		for tries := 0; ; tries++ {
 			wait := retry.Delay(tries, time.Millisecond, lastRound)
-			k.signal(syscall.SIGKILL) // the quickest way for most
 			relatives, err := family(os.Getpid())
+			if err != nil {
+				k.signal(syscall.SIGKILL)
+			}
 			for _, r := range relatives {
-				err = errors.Join(err, end(r))
+				if !isResourceTracker(r) {
+					lastWorker, err = time.Now(), errors.Join(err, end(r))
+				} else if time.Since(lastWorker) < trackerPatience {
+					_ = syscall.Kill(r.PID, syscall.SIGCONT) // it may have exited
+				} else {
+					err = errors.Join(err, end(r))
+				}
 			}
 			if err != nil && wait == lastRound && !told {
 				told = true

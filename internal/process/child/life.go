@@ -50,7 +50,7 @@ func newLife(keeper *os.Process, command []string, orders, reports, output *os.F
 
 // begin starts a keeper, which starts the server. mu must be held.
 func (c *Child) begin() (*life, error) {
-	command, err := fill(c.cfg.Command, c.model)
+	command, err := c.command()
 	if err != nil {
 		return nil, err
 	}
@@ -92,11 +92,15 @@ func (c *Child) live(ctx context.Context) (how *EndedError, ordered, started boo
 		c.mu.Unlock()
 		return c.supervise(ctx, l, s.Phase == Ending)
 	}
-	if !c.awaitResume(ctx) || c.leaving {
-		c.mu.Unlock()
-		<-ctx.Done()
-		return nil, false, false
+	for ready := false; !ready; ready = !c.state.Suspended && !c.leaving && ctx.Err() == nil {
+		if c.endTurn(); !c.awaitResume(ctx) || c.leaving {
+			c.mu.Unlock()
+			<-ctx.Done()
+			return nil, false, false
+		}
+		c.awaitTurn(ctx)
 	}
+	defer c.endTurn()
 	c.fresh = false
 	c.tail.reset()
 	l, err := c.begin()

@@ -77,12 +77,17 @@ func (l *lines) flush() error {
 // probeLog matches what uvicorn (vLLM, SGLang), Ollama and llama.cpp log for a successful GET from this host.
 var probeLog = regexp.MustCompile(`127\.0\.0\.1:\d+ - "GET /\S* HTTP/1\.1" 200|\| 200 \|.*127\.0\.0\.1 \| GET +"/|request: GET /\S* 127\.0\.0\.1 200$`)
 
-// idleSlotLog matches what llama.cpp logs for a metrics request, and its warnings about a canary's cached prompt.
-var idleSlotLog = regexp.MustCompile(`(?:all slots are idle|task\.n_tokens\(\) = [12]\)|n_past was set to [01])$`)
+// canaryLog matches what llama.cpp logs for a metrics request, and for a canary: a prompt of one
+// token, or two with BOS. A few of these lines have no content, and are the same for any request.
+var canaryLog = regexp.MustCompile(`(?:all slots are idle|n_past was set to [01]|task\.n_tokens(?:\(\))? = [12]\)?|` +
+	`sim_best = 1\.000 .*f_keep = 1\.000|\| sampler chain: .*|\| processing task(?:, is_child = 0)?|print_timing: id +\d+ \| task \d+ \| ?|` +
+	`n_tokens = 0, memory_seq_rm \[0, end\)|n_tokens = [12], (?:batch\.n_tokens = [12](?:, progress = 1\.0+)?|truncated = 0)|` +
+	`prompt eval time = .* / +1 tokens .*| eval time = +0\.00 ms / +1 tokens .*|total time = .* / +2 tokens|request: POST /v1/completions 127\.0\.0\.1 200)$`)
 
 // isProbeLog reports whether a line only records a health check. Those come several times a second.
 func isProbeLog(line []byte) bool {
-	return bytes.Contains(line, []byte("GET ")) && probeLog.Match(line) || bytes.Contains(line, []byte("update_slots: ")) && idleSlotLog.Match(line)
+	has := func(text string) bool { return bytes.Contains(line, []byte(text)) }
+	return has("GET ") && probeLog.Match(line) || (has("slot") || has(" time = ") || has("log_server_r")) && canaryLog.Match(line)
 }
 
 // pace waits if too much was written.

@@ -60,7 +60,11 @@ func (c *Child) Adopt(r *Released, pipes []*os.File, keep bool) error {
 	c.now = newLife(keeper, r.Command, pipes[0], pipes[1], pipes[2])
 	c.set(func(s *State) { *s = State{Phase: Running, Life: 1, Model: c.model, adopted: true} })
 	reason := ""
-	if command, _ := fill(c.cfg.Command, c.model); !keep || !slices.Equal(command, r.Command) {
+	command, _ := c.command()
+	if without, flag := withoutRetiredFlag(command); flag != "" && slices.Equal(without, r.Command) {
+		command, c.flagDropped = without, true
+	}
+	if !keep || !slices.Equal(command, r.Command) {
 		reason = "restarting the model server: its command or fence has changed"
 	} else if names := changedVariables(r.Keeper); len(names) > 0 {
 		reason = "restarting the model server: its environment has changed: " + strings.Join(names, ", ")

@@ -52,6 +52,9 @@ func (c *Child) noteHealth(life uint64, up bool, detail string) {
 	if c.startup.Detail = detail; up {
 		c.upLife, c.startup.Failure = life, ""
 	}
+	if up && life == c.state.Life && c.state.Phase == Running {
+		c.endTurn()
+	}
 }
 
 // noteCrash records an exit that was not ordered. If the server never came up, it adds the cause

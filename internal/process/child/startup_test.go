@@ -63,12 +63,17 @@ func TestChangedVariables(t *testing.T) {
 
 func TestLines_DropSuccessfulHealthChecks(t *testing.T) {
 	for line, kept := range map[string]bool{
-		`(APIServer pid=7) INFO:     127.0.0.1:40112 - "GET /metrics HTTP/1.1" 200 OK`:           false,
-		`[GIN] 2026/01/01 - 10:00:00 | 200 |      21.3µs |       127.0.0.1 | GET      "/api/ps"`: false,
-		`0.01.204.113 I srv  update_slots: all slots are idle`:                                   false,
-		`INFO:     127.0.0.1:40112 - "GET /health HTTP/1.1" 503 Service Unavailable`:             true,
-		`INFO:     127.0.0.1:40112 - "POST /v1/completions HTTP/1.1" 200 OK`:                     true,
-		`INFO:     10.0.0.7:40112 - "GET /metrics HTTP/1.1" 200 OK`:                              true,
+		`(APIServer pid=7) INFO:     127.0.0.1:40112 - "GET /metrics HTTP/1.1" 200 OK`:                        false,
+		`[GIN] 2026/01/01 - 10:00:00 | 200 |      21.3µs |       127.0.0.1 | GET      "/api/ps"`:              false,
+		`I slot launch_slot_: id  3 | task 28 | processing task, is_child = 0`:                                false,
+		`prompt eval time =      62.89 ms /     1 tokens (   62.89 ms per token,    15.90 tokens per second)`: false,
+		`prompt eval time =     689.82 ms /    33 tokens (   20.90 ms per token,    47.84 tokens per second)`: true,
+		`I slot      release: id  3 | task 28 | stop processing: n_tokens = 1, truncated = 0`:                 false,
+		`I slot      release: id  2 | task 43 | stop processing: n_tokens = 31, truncated = 0`:                true,
+		`0.01.204.113 I srv  update_slots: all slots are idle`:                                                false,
+		`INFO:     127.0.0.1:40112 - "GET /health HTTP/1.1" 503 Service Unavailable`:                          true,
+		`INFO:     127.0.0.1:40112 - "POST /v1/completions HTTP/1.1" 200 OK`:                                  true,
+		`INFO:     10.0.0.7:40112 - "GET /metrics HTTP/1.1" 200 OK`:                                           true,
 	} {
 		var out strings.Builder
 		if _, _ = Lines(&out, "").Write([]byte(line + "\n")); (out.Len() > 0) != kept {

@@ -76,15 +76,21 @@ func isRuntime(word string) bool {
 
 // Parse returns nil if the command's program is not docker or podman, directly or after
 // "env NAME=VALUE...". It returns an error if the command cannot be supervised, such as
-// "docker compose up" or "ssh".
+// "docker compose up" or "ssh". After env, such a command counts as a wrapper, as in release 0.3.0.
 func Parse(command []string) (*Run, error) {
 	at := slices.IndexFunc(command, func(word string) bool { return filepath.Base(word) != "env" && !strings.Contains(word, "=") })
 	if at < 0 {
 		return nil, nil //nolint:nilnil // it is no container
 	}
-	if program := filepath.Base(command[at]); (program == "sudo" || program == "doas") && IsWrapped(command) {
-		return nil, fmt.Errorf("remove %s from the model server's command: 'hanode install' gives the service access to Docker or Podman", program)
+	run, err := parse(command, at)
+	if at > 0 {
+		return run, nil //nolint:nilerr // IsWrapped reports it
 	}
+	return run, err
+}
+
+// parse reads a command whose program is at an index.
+func parse(command []string, at int) (*Run, error) {
 	if !isRuntime(command[at]) {
 		return nil, refuseOtherClients(command)
 	}
@@ -130,7 +136,10 @@ func (r *Run) check() error {
 	return nil
 }
 
-var runCommand = regexp.MustCompile(`\b(?:docker|podman)\s+(?:container\s+)?run\b`)
+var runCommand = regexp.MustCompile(`\b(?:docker|podman)(?:\s+container)?[\s-]+(?:run|start|compose)\b`)
+
+// WrappedWarning is for a command that IsWrapped.
+const WrappedWarning = "hanode cannot stop a container that a shell or another wrapper starts: make 'docker run' or 'podman run' the command itself"
 
 // IsWrapped reports whether a command's arguments start a container, as in "sh -c 'docker run ...'".
 // Such a container cannot be labeled.

@@ -41,7 +41,8 @@ func TestParse_OtherCommands(t *testing.T) {
 		"systemd-run --scope vllm":            "",
 		"systemd-run --wait vllm":             "systemd-run does not run",
 		"/usr/bin/ssh host docker run img":    "ssh does not run",
-		"sudo -E docker run img":              "remove sudo",
+		"sudo -E docker run img":              "",
+		"env A=b docker compose up":           "",
 		"docker compose up":                   "'docker run OPTIONS",
 		"podman start -a vllm":                "'podman run OPTIONS",
 		"docker":                              "'docker run OPTIONS",
@@ -55,6 +56,18 @@ func TestParse_OtherCommands(t *testing.T) {
 		r, err := Parse(strings.Fields(command))
 		if r != nil || (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, %v; want %q", command, r, err, want)
+		}
+	}
+}
+
+func TestCacheWarning(t *testing.T) {
+	for options, warns := range map[string]bool{
+		"--rm": true, "-v /hf:/root/.cache/huggingface": true, "-v /root/.cache": true, "--mount type=tmpfs,dst=/root": true, "-v a:/root/.cache -e ROOT=/c": true,
+		"-v cache:/root/.cache:z": false, "--mount src=a,target=/root/.cache/vllm/": false, "-v /c:/c -e ROOT=/c/vllm": false,
+	} {
+		r, _ := Parse(strings.Fields("docker run " + options + " image"))
+		if got := r.CacheWarning("/root/.cache/vllm", "ROOT", ""); (got != "") != warns {
+			t.Errorf("%s: %q", options, got)
 		}
 	}
 }
