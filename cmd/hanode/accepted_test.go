@@ -1,0 +1,13 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build linux
+
+package main
+
+import (
+	"testing"
+
+	"github.com/hastate/hastate/internal/testutil/compat"
+)
+
+func TestCompat_AcceptedCommands(t *testing.T) { compat.ReplayAccepted(t, "hanode", hanode) }
