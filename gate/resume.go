@@ -67,6 +67,8 @@ type resumable struct {
 	sent *http.Request
 	// end is why the response cannot go on with any server, or nil.
 	end error
+	// full is set if the latest server has refused to continue because the context is full.
+	full bool
 	// kept is this stream's part of Gate.kept.
 	kept int64
 	// continuation is the size of the last request that resumed the stream.
@@ -94,8 +96,12 @@ func (g *Gate) streamOf(x *exchange, t target, res *http.Response) (*resumable, 
 	switch {
 	case s != nil && !fits:
 		busy := status == http.StatusServiceUnavailable || status == http.StatusTooManyRequests
+		reason := statusWithReason(res)
+		s.mu.Lock()
+		s.full = status == http.StatusBadRequest && s.stream.EndsIfFull(reason)
+		s.mu.Unlock()
 		return nil, &failure{
-			status: http.StatusBadGateway, reason: "the next primary responded with " + statusWithReason(res),
+			status: http.StatusBadGateway, reason: "the next primary responded with " + reason,
 			final: !busy && status < http.StatusInternalServerError, started: !busy && status >= http.StatusInternalServerError,
 		}
 	case s == nil && (!fits || !x.resends):
@@ -107,7 +113,9 @@ func (g *Gate) streamOf(x *exchange, t target, res *http.Response) (*resumable, 
 			return nil, nil
 		}
 		s = &resumable{g: g, x: x, request: x.Dialect.Parse(body)}
-		s.stream = splice.New(s.request, splice.Policy{ReplayOnly: x.Resume == resume.Same, Trust: x.Resume == resume.Any, Hold: x.Resume == resume.Always})
+		s.stream = splice.New(s.request, splice.Policy{
+			ReplayOnly: x.Resume == resume.Same, Trust: x.Resume == resume.Any, Hold: x.Resume == resume.Always, VLLM: g.cfg.kindOf(x.Group).Name == "vllm",
+		})
 	}
 	if s.sent, x.fault = res.Request, nil; !s.stream.Delivered() {
 		s.model = g.modelOf(x.Group, t.name(g.cfg.Node))
@@ -272,7 +280,10 @@ func (s *resumable) switchServer(lost error, rest []byte) error {
 		x.refused = s.stream.Refusal(o).Error()
 		return &failure{reason: x.refused}
 	}
-	if err := s.reconnect(lost); err != nil {
+	if err := s.reconnect(lost); err != nil && s.full {
+		s.full = false
+		return s.switchServer(splice.ErrNextStep, nil)
+	} else if err != nil {
 		return s.failed(err)
 	}
 	if s.setActive(true); errors.Is(lost, splice.ErrNextStep) {
@@ -358,6 +369,7 @@ func (s *resumable) countLoss() bool {
 // prepare gives req the body with which the server at t resumes the stream.
 func (s *resumable) prepare(t target, req *http.Request) *failure {
 	if s.stream.Uncounted() {
+		s.ask(s.g.sideChannel(t, req).poster(req.Context()), s.stream.CountOutput)
 		s.replaceBody(req, s.request.CountRequest())
 		return nil
 	}
@@ -396,14 +408,23 @@ func (s *resumable) prepare(t target, req *http.Request) *failure {
 	return nil
 }
 
-// next returns the next server's request. Keep-alives continue while that server is asked about it.
-func (s *resumable) next(sameModel bool, post prefill.Post) ([]byte, error) {
+// next returns the next server's request.
+func (s *resumable) next(sameModel bool, post prefill.Post) (body []byte, err error) {
+	s.ask(post, func(post prefill.Post) {
+		if sameModel {
+			body, err = s.stream.Next(post)
+		} else {
+			body = s.stream.Restart()
+		}
+	})
+	return body, err
+}
+
+// ask runs a change of the stream that needs a server's help. Keep-alives continue during its requests.
+func (s *resumable) ask(post prefill.Post, change func(prefill.Post)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !sameModel {
-		return s.stream.Restart(), nil
-	}
-	return s.stream.Next(func(path string, body []byte) (int, []byte, error) {
+	change(func(path string, body []byte) (int, []byte, error) {
 		s.mu.Unlock()
 		defer s.mu.Lock()
 		return post(path, body)

@@ -23,7 +23,7 @@ var Chat = &Dialect{
 		r.ProbeFields = continueFinalMessage(r.ProbeFields)
 	},
 	toChat: func(request gjson.Result, _ chatStyle) string { return request.Raw },
-	extend: func(r *Request, p Prefix, _ prefill.Post) (string, error) { return extendChat(string(r.Body), p), nil },
+	extend: func(request string, p Prefix, _ prefill.Post) (string, error) { return extendChat(request, p), nil },
 }
 
 func extendChat(request string, p Prefix) string {

@@ -43,7 +43,6 @@ func (r *Request) checkPrompt() {
 	r.checkFormat("response_format", r.values["response_format"])
 }
 
-func extendPrompt(r *Request, p Prefix, _ prefill.Post) (string, error) {
-	body := string(r.Body)
+func extendPrompt(body string, p Prefix, _ prefill.Post) (string, error) {
 	return replace(body, "prompt", encode(gjson.Get(body, "prompt").Str+p.Text)), nil
 }

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
+	"unicode/utf8"
 
 	"github.com/tidwall/gjson"
 
@@ -25,11 +26,15 @@ import (
 //	Responses  completions       itself       chat, with tags
 //	Messages   completions       chat         chat, with tags
 //
-// vLLM's completions only finish the reasoning. A second Continuation then asks for the text.
+// vLLM's completions only finish the reasoning. A second Continuation then asks for the text. They also
+// continue text if the chat template would change the prompt, and the text needs no parser.
 type Continuation struct {
 	Body []byte
 	// Via is the API of Body, or nil if it is the client's.
 	Via *Dialect
+	// Reasons is set if Body asks only for the rest of the reasoning. StopLag then replaces the request's.
+	Reasons bool
+	StopLag int
 	// Tokens is how many tokens of the output Body has as input. If they exhaust the request, Body is empty.
 	Tokens int
 	// Replay is set in place of the rest if the output is only tags, which the server has to generate again.
@@ -49,6 +54,11 @@ var otherPrompt = &Obstacle{CauseServer, "the server renders a different prompt 
 // usesTags reports whether a server needs the reasoning of this request as raw text.
 func (r *Request) usesTags(s prefill.Support) bool {
 	return r.toChat != nil && (s.Server == prefill.VLLM || s.Server == prefill.SGLang)
+}
+
+// takesTokens reports whether vLLM's completions can generate the request's text. They have no tool parser.
+func (r *Request) takesTokens(s prefill.Support) bool {
+	return s.Server == prefill.VLLM && r.toChat != nil && !r.Tools && !r.logprobs && !r.content().media
 }
 
 // detourSupport narrows a server's support for chat to the detours that this request can take.
@@ -78,76 +88,143 @@ func (r *Request) CheckConversion(s prefill.Support, post prefill.Post) error {
 // Continuation returns the request for the output that follows p. post reaches the next server,
 // which has the probed support.
 func (r *Request) Continuation(p Prefix, probed prefill.Support, post prefill.Post) (c Continuation, err error) {
-	var body string
-	switch {
-	case r.usesTags(probed):
-		body, c.Via, err = r.extendWithTags(&p, probed, post)
-	case r.inlineReasoning && probed.Server == prefill.LlamaCpp && p.Reasoning == "":
-		body, err = extendInline(string(r.Body), p, post)
-		c.Replay = body == ""
-	default:
-		body, err = r.extend(r, p, post)
+	if r.HasPrompt() {
+		var body string
+		body, err = r.extend(string(r.Body), p, post)
+		c.Body, c.Tokens = []byte(body), r.CountOutput(p, probed.Server, post)
+	} else if p.inline = p.Reasoning == "" && !r.continuesFinal(probed) && r.isInline(p.Text, probed, post); r.usesTags(probed) {
+		c, err = r.extendWithTags(p, probed, post)
+	} else {
+		c, err = r.extendConversation(p, probed, post)
 	}
+	if c.Tokens = cmp.Or(c.Tokens, p.Tokens); err != nil || c.Replay {
+		return c, err
+	} else if r.Exhausted(c.Tokens) {
+		return Continuation{Tokens: r.limit}, nil
+	} else if c.Via == Completions { // it has its limit
+		return c, nil
+	}
+	body := string(c.Body)
 	for _, path := range limits {
 		if r.Options != "" {
 			path = r.Options + "." + path
 		}
 		if gjson.Get(body, path).Int() > 0 { // llama.cpp and Ollama take -1 for no limit
-			body = shift(body, path, -p.Tokens)
+			body = shift(body, path, -c.Tokens)
 		}
 	}
-	c.Body, c.Tokens = []byte(body), p.Tokens
-	return c, err
+	c.Body = []byte(body)
+	return c, nil
 }
 
-// extendWithTags is extend for vLLM and SGLang. It replaces p.Tokens with the server's count.
-func (r *Request) extendWithTags(p *Prefix, s prefill.Support, post prefill.Post) (body string, via *Dialect, err error) {
+// withOutput is extend for a conversation in the API of d.
+func (r *Request) withOutput(d *Dialect, request string, p Prefix, s prefill.Support) string {
+	if p.Reasoning == "" && !r.continuesFinal(s) && (p.inline || s.Close == "" || s.Open != "") {
+		p.Text = s.Opener + p.Text
+	}
+	request, p = r.reopened(request, d.Input[0], p, s)
+	switch {
+	case s.Server == prefill.SGLang:
+		return set(withMessage(request, object{"role": "assistant", "content": p.Text}), "continue_final_message", "true")
+	case s.Server == prefill.VLLM && d == Responses:
+		return withItems(request, p, object{"id": "rs_0"}, object{"id": "msg_0"})
+	}
+	request, _ = d.extend(request, p, nil) // only that of a prompt can fail
+	if s.Server == prefill.LlamaCpp && d == Chat && p.Answering && p.Text == "" {
+		request = set(request, "continue_final_message", `"content"`)
+	}
+	return request
+}
+
+// verify has the server render a chat request with and without the output. It returns an Obstacle unless
+// the one prompt is the other followed by the output. The addition is nil if the server does not tell.
+func (r *Request) verify(chat string, p Prefix, s prefill.Support, post prefill.Post) (*addition, error) {
+	added, err := compare(s.Server, chat, r.withOutput(Chat, chat, p, s), post)
+	if added != nil && !added.has(p) {
+		return nil, changedPrompt
+	}
+	return added, err
+}
+
+// asChat converts the request to one with the same prompt.
+func (r *Request) asChat(style chatStyle, s prefill.Support) string {
+	chat := r.toChat(gjson.ParseBytes(r.Body), style)
+	if s.Server == prefill.VLLM && r.continuesFinal(s) {
+		return continueFinalMessage(chat)
+	}
+	return chat
+}
+
+// extendConversation continues in the client's API. Only llama.cpp renders any request: for the others,
+// the probe has compared sample prompts.
+func (r *Request) extendConversation(p Prefix, s prefill.Support, post prefill.Post) (c Continuation, err error) {
+	var added *addition
+	if s.Server == prefill.LlamaCpp && r.toChat != nil {
+		if ok := true; p.inline {
+			if p, ok = splitInline(p, s); !ok || p.Answering && p.Text == "" && r.Dialect != Chat {
+				return Continuation{Replay: true}, nil
+			}
+		}
+		if added, err = r.verify(r.asChat(chatStyle{oneSystem: true}, s), p, s, post); err != nil {
+			return c, err
+		}
+	}
+	if added != nil {
+		if tags, found := strings.CutSuffix(added.text, p.Text); found && p.Reasoning == "" && s.Open != "" {
+			added.before, added.text = added.before+tags, p.Text // the server adds them, whether or not the model has
+		}
+		c.Tokens = countAdded(tokenCounter(gjson.GetBytes(r.Body, "model"), post), added.before, added.text)
+	} else if s.Server == prefill.Ollama {
+		c.Tokens = r.CountOutput(p, s.Server, post)
+	}
+	c.Body = []byte(r.withOutput(r.Dialect, string(r.Body), p, s))
+	return c, nil
+}
+
+// extendWithTags continues on vLLM and SGLang.
+func (r *Request) extendWithTags(p Prefix, s prefill.Support, post prefill.Post) (c Continuation, err error) {
 	reasons := p.Text == "" && !p.Answering
 	if s.Server == prefill.VLLM && p.Reasoning != "" && strings.TrimSpace(p.Text) == "" {
 		p.Text = "" // a template would strip it, and then fail to find the message
 	}
-	raw := rawOutput(*p, s, reasons)
-	output, err := call(post, "/tokenize", encode(object{"model": gjson.GetBytes(r.Body, "model").Value(), "prompt": raw, "add_special_tokens": false}))
-	if err != nil {
-		return "", nil, err
+	raw := p.Text
+	if !p.inline && !r.continuesFinal(s) {
+		raw = rawOutput(p, s, reasons)
 	}
-	if p.Tokens = cmp.Or(int(output.Get("count").Int()), p.Tokens); r.Exhausted(p.Tokens) {
-		p.Tokens = r.limit
-		return "", nil, nil
+	if s.Server == prefill.VLLM && reasons {
+		return r.fromTokens(raw, true, s, post)
+	} else if p.Answering = !reasons; s.Server == prefill.SGLang {
+		p = Prefix{Text: raw, inline: true}
 	}
-	if p.Answering = !reasons; s.Server == prefill.VLLM && p.Answering && r.Dialect == Chat {
-		return extendChat(string(r.Body), *p), nil, nil
-	} else if s.Server == prefill.VLLM && p.Answering && r.Dialect == Responses {
-		return withItems(string(r.Body), *p, object{"id": "rs_0"}, object{"id": "msg_0"}), nil, nil
-	}
-	body, prompt := string(r.Body), gjson.Result{}
-	if r.Dialect != Chat || s.Server == prefill.VLLM {
-		if body, prompt, err = r.sameAsChat(s, post); err != nil {
-			return "", nil, err
+	api, body, chat := r.Dialect, string(r.Body), r.asChat(chatStyle{}, s)
+	if r.Conversion(s) != "" {
+		if chat, _, err = r.sameAsChat(s, post); err != nil {
+			return c, err
 		}
-		via = Chat
+		api, body, c.Via = Chat, chat, Chat
 	}
-	switch {
-	case s.Server == prefill.SGLang:
-		return set(withMessage(body, object{"role": "assistant", "content": raw}), "continue_final_message", "true"), via, nil
-	case reasons:
-		return reasoningRequest(body, prompt, output, s), Completions, nil
+	added, err := r.verify(chat, p, s, post)
+	// A template may put a space before a message, which the model has written itself.
+	addsSpace := added != nil && added.text != p.Text && strings.TrimLeft(added.text, " ") == strings.TrimLeft(p.Text, " ")
+	if (IsObstacle(err) || addsSpace) && r.takesTokens(s) && (p.Reasoning == "" || s.Close != "") {
+		return r.fromTokens(raw, false, s, post)
+	} else if err != nil {
+		return c, err
 	}
-	return extendChat(body, *p), via, nil
+	if c.Body = []byte(r.withOutput(api, body, p, s)); added != nil {
+		c.Tokens = added.tokens
+	} else {
+		c.Tokens = tokenCounter(gjson.Get(body, "model"), post)(raw)
+	}
+	return c, nil
 }
 
-// rawOutput returns output as the model generated it.
+// rawOutput returns parsed output as the model generated it.
 func rawOutput(p Prefix, s prefill.Support, reasons bool) string {
 	if reasons {
-		// vLLM returns its whole prompt as output if that ends in half a character, and takes this
-		// character for one.
-		return join(s.Open, strings.TrimRight(p.Reasoning, string(unicode.ReplacementChar)))
+		return join(s.Open, p.Reasoning)
 	}
-	// Without reasoning, the model has either closed it at once, or the server does not parse it.
-	if opening := strings.TrimSpace(s.Open); p.Reasoning == "" && (opening == "" || strings.HasPrefix(strings.TrimSpace(p.Text), opening)) {
-		return p.Text
-	}
-	return join(join(join(s.Open, p.Reasoning), s.Close), p.Text)
+	return join(join(join(s.Open, p.Reasoning), s.Close), p.Text) // without reasoning, the model has closed it at once
 }
 
 // join concatenates a tag and output. Some parsers pass on the white space around a tag, which is
@@ -163,21 +240,34 @@ func join(a, b string) string {
 
 // chatOnly are the fields of a chat request that completions lack or read differently.
 var chatOnly = strings.Fields(`messages tools tool_choice parallel_tool_calls response_format documents chat_template_kwargs reasoning_effort
-	add_generation_prompt continue_final_message logprobs top_logprobs max_completion_tokens min_tokens stream_options include_stop_str_in_output`)
+	add_generation_prompt continue_final_message logprobs top_logprobs max_completion_tokens min_tokens stream_options`)
 
-// reasoningRequest asks vLLM's completions for the rest of the reasoning. prompt and output are
-// responses of /tokenize. Because output was whole characters, its tokens cannot end inside one.
-func reasoningRequest(chat string, prompt, output gjson.Result, s prefill.Support) string {
-	limit := prompt.Get("max_model_len").Int() - prompt.Get("count").Int() // the default would be 16
-	for _, name := range []string{"max_tokens", "max_completion_tokens"} {
-		if n := gjson.Get(chat, name).Int(); n > 0 {
-			limit = min(limit, n)
-		}
+// fromTokens asks vLLM's completions for what follows the tokens of the prompt and of the raw output: the
+// rest of the reasoning, or of the text.
+func (r *Request) fromTokens(raw string, reasons bool, s prefill.Support, post prefill.Post) (c Continuation, err error) {
+	chat, prompt, err := r.sameAsChat(s, post)
+	if err != nil {
+		return c, err
+	}
+	// vLLM returns its whole prompt as output if that ends in half a character, and takes this character for one.
+	raw = strings.TrimRight(raw, string(unicode.ReplacementChar))
+	output, err := call(post, "/tokenize", encode(object{"model": gjson.Get(chat, "model").Value(), "prompt": raw, "add_special_tokens": false}))
+	if err != nil {
+		return c, err
+	}
+	c.Via, c.Reasons, c.Tokens = Completions, reasons, int(output.Get("count").Int())
+	limit := int(prompt.Get("max_model_len").Int() - prompt.Get("count").Int()) // the default would be 16
+	if limit = min(limit, cmp.Or(r.limit, limit)) - c.Tokens; limit <= 0 {
+		return c, nil
 	}
 	body := set(without(chat, chatOnly), "prompt", push(prompt.Get("tokens").Raw, strings.Trim(output.Get("tokens").Raw, "[]")))
 	body = set(body, "stream_options", `{"include_usage":true,"continuous_usage_stats":true}`)
-	body = set(set(body, "stop", encode(strings.TrimSpace(s.Close))), "skip_special_tokens", "false")
-	return set(body, "max_tokens", strconv.FormatInt(limit, 10))
+	if closing := strings.TrimSpace(s.Close); reasons {
+		body = set(set(without(body, []string{"include_stop_str_in_output"}), "stop", encode(closing)), "skip_special_tokens", "false")
+		c.StopLag = utf8.RuneCountInString(closing) - 1
+	}
+	c.Body = []byte(set(body, "max_tokens", strconv.Itoa(limit)))
+	return c, nil
 }
 
 // sameAsChat returns a chat request for which the server renders as many tokens as for the client's
@@ -186,13 +276,17 @@ func (r *Request) sameAsChat(s prefill.Support, post prefill.Post) (chat string,
 	if s.Server == prefill.SGLang && r.Dialect == Responses && gjson.Get(r.tools, `#(type=="custom")`).Exists() {
 		return "", prompt, otherPrompt // SGLang describes these tools in its own words, and renders no Responses prompt
 	}
+	if r.Dialect == Chat {
+		prompt, err = call(post, "/tokenize", unstreamed(string(r.Body)))
+		return string(r.Body), prompt, err
+	}
 	want, err := r.countInput(post)
 	if err != nil {
 		return "", prompt, err
 	}
 	var tried []string
 	for _, style := range chatStyles(s.Server) {
-		if chat = r.toChat(gjson.ParseBytes(r.Body), style); slices.Contains(tried, chat) {
+		if chat = r.asChat(style, s); slices.Contains(tried, chat) {
 			continue
 		}
 		tried = append(tried, chat)

@@ -48,8 +48,8 @@ type Dialect struct {
 	support func(r *Request, s prefill.Support) prefill.Support
 	// toChat converts a request for a Continuation's detour. It is nil if the API takes none.
 	toChat func(request gjson.Result, style chatStyle) string
-	// extend returns the request with the output so far added to its input.
-	extend func(r *Request, p Prefix, post prefill.Post) (string, error)
+	// extend returns a request with the output so far added to its input.
+	extend func(request string, p Prefix, post prefill.Post) (string, error)
 }
 
 // dialects are matched in order.

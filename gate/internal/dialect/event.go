@@ -190,6 +190,9 @@ type Prefix struct {
 	Tokens int
 	// InputTokens is the length of the client's input for Close, or 0 if it is unknown.
 	InputTokens int
+
+	// inline is set if Text is everything that the model has written, including its reasoning and tags.
+	inline bool
 }
 
 // Writer follows the events that a client receives, and makes those of later servers fit them.

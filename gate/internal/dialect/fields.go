@@ -129,6 +129,7 @@ func (r *Request) checkFields(root gjson.Result, rules fieldRules) map[string]gj
 		case name == "reasoning_format" && strings.HasPrefix(value.Str, "deepseek"): // these stream like "auto"
 		case name == "reasoning_format" && value.Str == "none" && r.Dialect == Chat:
 			r.inlineReasoning = true
+		case (name == "add_generation_prompt" || name == "continue_final_message") && r.Dialect == Chat: // see checkConversation
 		case name == "n" && r.oneChoice:
 		case name == "n" || name == "best_of" || name == "n_cmpl":
 			r.Multiple = true
@@ -153,7 +154,6 @@ const maxUnknown, maxUnknownBytes = 16, 4 << 10
 
 // noteUnknown records a field that a continuation gets unchanged.
 func (r *Request) noteUnknown(name string, value gjson.Result) {
-	r.UnknownFields = true
 	plain := strings.Trim(strings.ToLower(name), "abcdefghijklmnopqrstuvwxyz0123456789_-") == "" && name != ""
 	if plain && len(value.Raw) <= maxUnknownBytes && len(r.unknown) < maxUnknown {
 		r.unknown = append(r.unknown, strings.Clone(name))

@@ -28,7 +28,9 @@ const arguments = "arguments"
 type Converter struct {
 	// Via decodes the stream.
 	Via *Dialect
-	out emitter
+	// Reasons is set if its text is the rest of the reasoning.
+	Reasons bool
+	out     emitter
 
 	// afterCall is set from a tool call to the next text. White space between calls is no text.
 	afterCall bool
@@ -42,7 +44,7 @@ func NewConverter(c Continuation, w Writer) *Converter {
 	if c.Via == nil {
 		return nil
 	}
-	return &Converter{Via: c.Via, out: w.emitter()}
+	return &Converter{Via: c.Via, Reasons: c.Reasons, out: w.emitter()}
 }
 
 // Convert returns the framed events for one event of the detour.
@@ -50,7 +52,7 @@ func (c *Converter) Convert(e *Event, data string) string {
 	var events strings.Builder
 	for _, d := range e.Deltas {
 		switch {
-		case c.Via == Completions || d.Track == Reasoning:
+		case c.Reasons || d.Track == Reasoning:
 			events.WriteString(c.out.delta(Reasoning, d.Text))
 		case d.Track == Text:
 			if c.afterCall = c.afterCall && strings.TrimSpace(d.Text) == ""; !c.afterCall {
@@ -70,23 +72,38 @@ func (c *Converter) Convert(e *Event, data string) string {
 	if e.Tokens > 0 {
 		c.usage = gjson.Get(data, "usage")
 	}
-	if e.Done && c.reason != "" && c.Via == Chat {
+	if e.Done && c.reason != "" && !c.Reasons {
 		events.WriteString(c.out.end(c.reason, c.stop, c.usage))
 	}
 	return events.String()
 }
 
-// chunkEmitter serves only vLLM's completions, which finish the reasoning of a chat response.
-type chunkEmitter struct{ first string }
-
-func (w *chunkWriter) emitter() emitter { return chunkEmitter{w.first} }
-
-func (c chunkEmitter) delta(_, text string) string {
-	return dataEvent(chunkLike(c.first, `"delta":{"reasoning":`+encode(text)+"}"))
+// chunkEmitter serves only vLLM's completions, which have no tool calls.
+type chunkEmitter struct {
+	first     string
+	owesUsage bool
 }
 
-func (chunkEmitter) call(string, string) string              { return "" }
-func (chunkEmitter) end(string, string, gjson.Result) string { return "" }
+func (w *chunkWriter) emitter() emitter { return chunkEmitter{w.first, w.owesUsage} }
+
+func (c chunkEmitter) delta(track, text string) string {
+	return dataEvent(chunkLike(c.first, `"delta":`+encode(object{map[string]string{Reasoning: "reasoning", Text: "content"}[track]: text})))
+}
+
+func (chunkEmitter) call(string, string) string { return "" }
+
+func (c chunkEmitter) end(reason, stop string, usage gjson.Result) string {
+	finish := `"delta":{}`
+	if stop != "" {
+		finish += `,"stop_reason":` + encode(stop)
+	}
+	chunk := chunkLike(c.first, finish)
+	events := dataEvent(replace(chunk, "choices.0.finish_reason", encode(reason)))
+	if c.owesUsage && usage.Exists() {
+		events += dataEvent(set(replace(chunk, "choices", "[]"), "usage", usage.Raw))
+	}
+	return events + dataEvent("[DONE]")
+}
 
 type messagesEmitter struct {
 	// track is that of the open block, or empty.

@@ -37,7 +37,7 @@ var Messages = &Dialect{
 	},
 	support: convertedToChat,
 	toChat:  messagesToChat,
-	extend: func(r *Request, p Prefix, _ prefill.Post) (string, error) {
+	extend: func(request string, p Prefix, _ prefill.Post) (string, error) {
 		var blocks []object
 		if p.Reasoning != "" {
 			blocks = append(blocks, object{"type": "thinking", "thinking": p.Reasoning, "signature": ""})
@@ -45,7 +45,7 @@ var Messages = &Dialect{
 		if p.Text != "" {
 			blocks = append(blocks, object{"type": "text", "text": p.Text})
 		}
-		return withMessage(string(r.Body), object{"role": "assistant", "content": blocks}), nil
+		return withMessage(request, object{"role": "assistant", "content": blocks}), nil
 	},
 }
 

@@ -36,8 +36,8 @@ var OllamaChat = &Dialect{
 		r.probeWithLoadOptions()
 	},
 	support: convertedToChat,
-	extend: func(r *Request, p Prefix, _ prefill.Post) (string, error) {
-		return withMessage(string(r.Body), object{"role": "assistant", "content": p.Text, "thinking": p.Reasoning}), nil
+	extend: func(request string, p Prefix, _ prefill.Post) (string, error) {
+		return withMessage(request, object{"role": "assistant", "content": p.Text, "thinking": p.Reasoning}), nil
 	},
 }
 
@@ -70,15 +70,19 @@ var OllamaGenerate = &Dialect{
 
 const emptyOllamaMessage = `"message":{"role":"assistant","content":""}`
 
-// probeWithLoadOptions adds the options that make Ollama reload a model when they change.
 func (r *Request) probeWithLoadOptions() {
+	r.ProbeFields = set(r.ProbeFields, "options", loadOptions(r.values["options"]))
+}
+
+// loadOptions returns the options that make Ollama reload a model when they change.
+func loadOptions(all gjson.Result) string {
 	options := "{}"
 	for name := range strings.FieldsSeq("num_ctx num_batch num_gpu main_gpu use_mmap num_thread") {
-		if value := r.values["options"].Get(name); value.Exists() {
+		if value := all.Get(name); value.Exists() {
 			options = set(options, name, value.Raw)
 		}
 	}
-	r.ProbeFields = set(r.ProbeFields, "options", options)
+	return options
 }
 
 func decodeOllama(data gjson.Result, e *Event) {
@@ -94,10 +98,9 @@ func decodeOllama(data gjson.Result, e *Event) {
 
 // extendOllamaPrompt has the server render the prompt, and appends the text. It then bypasses the
 // template with one that adds nothing, because a raw request would return no context.
-func extendOllamaPrompt(r *Request, p Prefix, post prefill.Post) (string, error) {
-	body := string(r.Body)
+func extendOllamaPrompt(body string, p Prefix, post prefill.Post) (string, error) {
 	if gjson.Get(body, "raw").Bool() {
-		return extendPrompt(r, p, post)
+		return extendPrompt(body, p, post)
 	}
 	render := func() (string, error) {
 		_, response, err := post("/api/generate", []byte(set(set(body, "stream", "false"), "_debug_render_only", "true")))

@@ -3,11 +3,13 @@
 package dialect
 
 import (
+	"bytes"
 	"cmp"
 	"math"
 	"slices"
 	"strings"
 	"sync"
+	"unicode/utf8"
 
 	"github.com/tidwall/gjson"
 
@@ -26,10 +28,10 @@ type Request struct {
 	// JSON is set if the text is constrained to JSON, Tools if the model may call tools, and
 	// Multiple if the stream interleaves several responses.
 	JSON, Tools, Multiple bool
-	// UnknownFields is set if the request has fields that are only assumed to be harmless.
-	UnknownFields bool
 	// ProbeFields are the fields for prefill.Probe. It is empty if no probe is needed.
 	ProbeFields string
+	// StopLag is how many characters vLLM withholds because of the stop strings.
+	StopLag int
 
 	// limit is the lowest limit on generated tokens, or 0.
 	limit int
@@ -40,6 +42,9 @@ type Request struct {
 	// inlineReasoning is set if llama.cpp leaves the reasoning in the text, with its tags.
 	inlineReasoning bool
 	logprobs        bool
+	// system is set if the conversation starts with a system prompt.
+	system bool
+	final  finalMessage
 	// oneChoice is set for the result of Choices.
 	oneChoice bool
 	// wantsUsage is set if the client asked for a usage chunk.
@@ -87,6 +92,12 @@ func (d *Dialect) parse(body []byte, oneChoice bool) *Request {
 	choice := r.values["tool_choice"]
 	kind := cmp.Or(choice.Str, choice.Get("type").Str)
 	r.constrainIf(choice.Type != gjson.Null && kind != "auto" && kind != "none", "tool_choice")
+	for _, first := range jsonscan.Members(r.input) {
+		role := gjson.Get(first, "role").Str
+		r.system = role == "system" || role == "developer"
+		break
+	}
+	r.system = r.system || r.values["system"].Raw != "" || r.values["instructions"].Str != ""
 	d.inspect(r)
 	r.values = nil
 	return r
@@ -103,7 +114,12 @@ func (r *Request) readSampling(values map[string]gjson.Result) {
 		}
 	}
 	for _, stop := range append(values["stop"].Array(), values["stop_sequences"].Array()...) {
-		r.stops = append(r.stops, strings.Clone(stop.Str))
+		if stop.Str != "" && len(r.stops) < maxStops {
+			r.stops = append(r.stops, strings.Clone(stop.Str))
+		}
+		if !values["include_stop_str_in_output"].Bool() || r.Dialect == Messages {
+			r.StopLag = max(r.StopLag, utf8.RuneCountInString(stop.Str)-1)
+		}
 	}
 }
 
@@ -111,16 +127,6 @@ func (r *Request) replayIf(condition bool, reason string) {
 	if condition && r.ReplayOnly == nil {
 		r.ReplayOnly = &Obstacle{CauseRequest, reason}
 	}
-}
-
-// checkConversation requires a list to which an assistant message can be added.
-func (r *Request) checkConversation(list gjson.Result) {
-	var last gjson.Result
-	for _, message := range jsonscan.Members(list.Raw) {
-		last = gjson.Parse(message)
-	}
-	r.replayIf(!list.IsArray(), "the request has no messages")
-	r.replayIf(last.Get("role").Str == "assistant" || last.Get("type").Str == "reasoning", "the request already continues an assistant message")
 }
 
 // checkFormat reads the field that constrains the text.
@@ -139,6 +145,11 @@ var (
 
 // Support returns what a server with the probed support continues of this request.
 func (r *Request) Support(probed prefill.Support) prefill.Support {
+	if r.losesPrompt(probed) && !r.HasPrompt() && !r.takesTokens(probed) {
+		probed.Text, probed.Reasoning, probed.TextAfterReasoning = false, false, false
+	} else if r.continuesFinal(probed) { // the reasoning would have to precede that message
+		probed.Reasoning, probed.TextAfterReasoning = false, false
+	}
 	if r.usesTags(probed) {
 		return r.detourSupport(probed)
 	} else if r.support == nil {
@@ -146,6 +157,15 @@ func (r *Request) Support(probed prefill.Support) prefill.Support {
 	}
 	return r.support(r, probed)
 }
+
+// losesPrompt reports whether the template drops part of a prompt like this one when a message follows it.
+func (r *Request) losesPrompt(s prefill.Support) bool {
+	// An Ollama model may have a system prompt of its own.
+	return s.LosesPrompt || s.LosesSystem && (r.system || s.Server == prefill.Ollama) || s.LosesTools && r.Tools
+}
+
+// HasPrompt reports whether the input is a prompt, to which the output is appended without a template.
+func (r *Request) HasPrompt() bool { return r.Input[len(r.Input)-1] == "prompt" }
 
 // Obstacle returns why a server cannot continue output with reasoning, text or both, or nil.
 func (r *Request) Obstacle(probed prefill.Support, reasoning, text bool) *Obstacle {
@@ -182,22 +202,30 @@ func withMessage(request string, message object) string {
 // Exhausted reports whether that many tokens reach the request's limit.
 func (r *Request) Exhausted(tokens int) bool { return r.limit > 0 && tokens >= r.limit }
 
-// SplitsStop reports whether text ends with the start of a stop sequence. Servers search only their
-// own output, so a continuation would run past it. TGI sends such text; the others hold it back.
-func (r *Request) SplitsStop(text []byte) bool {
-	const maxSearch = 1 << 10
-	searched := 0
+// AtMost returns tokens, or the request's limit if that is lower.
+func (r *Request) AtMost(tokens int) int { return min(tokens, cmp.Or(r.limit, tokens)) }
+
+// MaxStopStart is the longest start of a stop string that SplitsStop finds. With maxStops, it bounds the work for each event.
+const MaxStopStart, maxStops = 64, 64
+
+// SplitsStop reports whether text ends with the start of a stop string. Servers search only their
+// own output, so a continuation would run past it. vLLM and TGI send such text; the others hold it back.
+func (r *Request) SplitsStop(text string) bool {
 	for _, stop := range r.stops {
-		if searched += len(stop); searched > maxSearch {
-			return true
-		}
-		for n := min(len(stop), len(text)); n > 0; n-- {
-			if string(text[len(text)-n:]) == stop[:n] {
+		for n := min(len(stop), len(text), MaxStopStart); n > 0; n-- {
+			if text[len(text)-n:] == stop[:n] {
 				return true
 			}
 		}
 	}
 	return false
+}
+
+// StopSpans reports whether text has a stop string that starts before a place and ends after it.
+func (r *Request) StopSpans(text []byte, at int) bool {
+	return slices.ContainsFunc(r.stops, func(stop string) bool {
+		return bytes.Contains(text[max(0, at-len(stop)+1):min(len(text), at+len(stop)-1)], []byte(stop))
+	})
 }
 
 // KeepAlive returns an event that the API's clients ignore. Some do not count a comment as activity.

@@ -82,9 +82,9 @@ func usesServerState(request gjson.Result) bool {
 	return false
 }
 
-func extendResponses(r *Request, p Prefix, _ prefill.Post) (string, error) {
+func extendResponses(request string, p Prefix, _ prefill.Post) (string, error) {
 	// llama.cpp reads content, and Ollama encrypted_content.
-	return withItems(string(r.Body), p, object{"encrypted_content": p.Reasoning}, object{}), nil
+	return withItems(request, p, object{"encrypted_content": p.Reasoning}, object{}), nil
 }
 
 // withItems adds output to a request's input. reasoning and message have the fields that depend on the server.

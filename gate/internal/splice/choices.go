@@ -77,6 +77,7 @@ func (s *Stream) inChoice(i int, step func() error) error {
 // endChoices closes the choices that are at their token limit.
 func (s *Stream) endChoices() {
 	for i, c := range s.choices {
+		_ = s.inChoice(i, c.completeToken) // if it fails, so does the continuation
 		if unfinished(c) && (c.server.counts || c.atLimit()) {
 			_ = s.inChoice(i, func() error {
 				c.out = []byte(c.Close(nil))

@@ -2,7 +2,11 @@
 
 package splice
 
-import "github.com/hastate/hastate/gate/internal/sse"
+import (
+	"net/http"
+
+	"github.com/hastate/hastate/gate/internal/sse"
+)
 
 // Feed takes whole events.
 func (s *Stream) Feed(p []byte) ([]byte, error) {
@@ -18,3 +22,6 @@ func (s *Stream) feed(splitter *sse.Splitter, p []byte) (out []byte, err error) 
 	})
 	return out, err
 }
+
+// noEndpoints is a server that neither renders prompts nor counts tokens.
+func noEndpoints(string, []byte) (int, []byte, error) { return http.StatusNotFound, nil, nil }

@@ -32,7 +32,7 @@ func TestRequestFields_NeverTurnStreamingOff(t *testing.T) {
 		if out, _ := s.Feed([]byte(toolChunk)); len(out) > 0 {
 			t.Errorf("%s: the client got half a tool call: %s", fields, out)
 		}
-		if body, err := s.Next(nil); unprotected == "" && !strings.Contains(string(body), fields) {
+		if body, err := s.Next(noEndpoints); unprotected == "" && !strings.Contains(string(body), fields) {
 			t.Errorf("%s: the continuation is %s, %v", fields, body, err)
 		}
 	}
@@ -46,7 +46,7 @@ func TestRequestFields_GrammarsStayBuffered(t *testing.T) {
 	}
 }
 
-func TestRequestFields_UnknownOneMakesTheServerStartOver(t *testing.T) {
+func TestRequestFields_UnknownOnesAreProbed(t *testing.T) {
 	s := chatStream(`,"new_turn":true,"trace":"1"`, Policy{Hold: true}, continuesAll)
 	if got := s.ProbeFields(); !strings.Contains(got, `"new_turn":true`) || strings.Contains(got, "trace") {
 		t.Errorf("the probe has the fields %s", got)
@@ -57,19 +57,29 @@ func TestRequestFields_UnknownOneMakesTheServerStartOver(t *testing.T) {
 	if got := s.ProbeFields(); !strings.Contains(got, `"trace":"1"`) {
 		t.Errorf("the probe of the next server has the fields %s", got)
 	}
-	if _, err := s.Next(nil); err != nil {
-		t.Fatal(err)
-	}
-	if out, err := s.Feed([]byte(openingChunk)); err == nil || len(out) > 0 {
-		t.Errorf("the client got %q, %v", out, err)
+}
+
+// Only a server that cannot render prompts is suspected of starting over.
+func TestRepeatingModelIsContinued(t *testing.T) {
+	for name, s := range map[string]*Stream{
+		"verified": chatStream(`,"new_turn":true`, Policy{}, continuesAll),
+		"repeated": chatStream("", Policy{Trust: true}, prefill.Support{}),
+	} {
+		if must(s.Feed([]byte(openingChunk))); name == "repeated" {
+			must(s.Feed([]byte(openingChunk)))
+		}
+		must(s.Next(noEndpoints))
+		if out, err := s.Feed([]byte(openingChunk)); err != nil || string(out) != openingChunk {
+			t.Errorf("%s: the client got %q, %v", name, out, err)
+		}
 	}
 }
 
-func TestRequestFields_NoWordOfARestartReachesTheClient(t *testing.T) {
+func TestTrust_NoWordOfARestartReachesTheClient(t *testing.T) {
 	for last, want := range map[string]string{" a time": "", " A Time": "", " a hill": textChunk("Once") + textChunk(" upon") + textChunk(" a hill")} {
-		s := chatStream(`,"new_turn":true`, Policy{}, continuesAll)
+		s := chatStream("", Policy{Trust: true}, prefill.Support{})
 		must(s.Feed([]byte(openingChunk)))
-		must(s.Next(nil))
+		must(s.Next(noEndpoints))
 		got, err := s.Feed([]byte(textChunk("Once") + textChunk(" upon") + textChunk(last)))
 		if string(got) != want || (err != nil) != (want == "") {
 			t.Errorf("Once upon%s: the client got %q, %v", last, got, err)

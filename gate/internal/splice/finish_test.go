@@ -65,7 +65,7 @@ func TestEventWithSeveralTokens(t *testing.T) {
 		if got := must(s.Feed(c.event)); !strings.Contains(string(got), `"prompt_tokens":20,`) {
 			t.Fatalf("the client has %s", got)
 		}
-		next := gjson.ParseBytes(must(s.Next(nil)))
+		next := gjson.ParseBytes(must(s.Next(noEndpoints)))
 		if next.Get("messages.0.reasoning").Str != "Count." || next.Get("messages.0.content").Str != c.text || next.Get("max_tokens").Raw != c.left {
 			t.Errorf("the next server gets %s", next)
 		}

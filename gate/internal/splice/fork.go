@@ -2,6 +2,8 @@
 
 package splice
 
+import "slices"
+
 // Fork returns a copy on which Next gives the request that it would give here, and leaves this stream
 // as it is. The copy may be used concurrently with it, but must not receive events.
 func (s *Stream) Fork() *Stream {
@@ -10,6 +12,10 @@ func (s *Stream) Fork() *Stream {
 	for name, t := range s.tracks {
 		copied := *t // text only grows, so it can be shared
 		fork.tracks[name] = &copied
+	}
+	if e, _ := s.tokenRest(); e != nil { // End would deliver it
+		d := e.lastDelta()
+		fork.tracks[d.Track].text = append(slices.Clip(fork.tracks[d.Track].text), d.Text[:e.cut]...)
 	}
 	fork.choices = nil
 	for _, c := range s.choices {

@@ -19,7 +19,6 @@ var (
 	replayRoute      = &dialect.Obstacle{Cause: dialect.CauseRequest, Detail: "the route allows only an identical replay"}
 	limitReached     = &dialect.Obstacle{Cause: dialect.CauseRequest, Detail: "the response reached its end or its token limit"}
 	unverifiedOllama = &dialect.Obstacle{Cause: dialect.CauseServer, Detail: "this Ollama is not verified to continue a response"}
-	insideStop       = &dialect.Obstacle{Cause: dialect.CauseRequest, Detail: "the response may have been cut inside a stop sequence"}
 )
 
 // ProbeFields returns the fields with which to probe servers, or "" if the result would not matter.
@@ -118,11 +117,8 @@ func (s *Stream) AtRisk() bool {
 
 // cutObstacle returns why the output cannot be continued at this particular place, or nil.
 func (s *Stream) cutObstacle() *dialect.Obstacle {
-	switch {
-	case s.finished, s.request.Exhausted(s.tokens):
+	if s.finished || s.request.Exhausted(s.tokens) {
 		return limitReached
-	case s.request.SplitsStop(s.tracks[dialect.Text].text):
-		return insideStop
 	}
 	return nil
 }
@@ -211,7 +207,7 @@ func (s *Stream) continuation(post prefill.Post) ([]byte, error) {
 	s.tracks[dialect.Reasoning].repeat = 0
 	s.continued, s.tokens, p.Tokens = true, s.tokens+c.Tokens-input.Tokens, c.Tokens
 	s.server.prefilled, s.server.answers, s.server.tokens = len(p.Text), input.Answering, c.Tokens
-	s.server.path, s.server.converter = c.Path(), dialect.NewConverter(c, s.writer)
+	s.server.path, s.server.converter, s.server.lag = c.Path(), dialect.NewConverter(c, s.writer), c.StopLag
 	s.writer.Switch(p)
 	return c.Body, nil
 }
@@ -297,16 +293,16 @@ func (s *Stream) reconcile(e *event) error {
 var errStartedOver = errors.New("the next primary started a new response instead of continuing")
 
 // repeatsOpening compares the held start of a continuation with the client's opening words, if the
-// server might ignore the text that it was asked to continue. undecided means that they match so far.
+// server is only trusted to continue. undecided means that they match so far.
 func (s *Stream) repeatsOpening() (repeats, undecided bool) {
 	// A shorter opening may recur by chance.
 	const minOpening, maxOpening = 8, 48
 	text, n := s.tracks[dialect.Text].text, s.server.prefilled
-	if n == 0 || s.released || len(text) > n || s.support.Server != prefill.Unknown && !s.request.UnknownFields {
+	if n == 0 || s.released || len(text) > n || s.support.Server != prefill.Unknown || s.request.HasPrompt() {
 		return false, false
 	}
 	opening := bytes.TrimSpace(text[:min(n, maxOpening)])
-	if len(opening) < minOpening {
+	if len(opening) < minOpening || bytes.Contains(text[1:], opening[:minOpening]) { // the model repeats itself anyway
 		return false, false
 	}
 	var start []byte
@@ -331,6 +327,8 @@ func (s *Stream) checkContinuation(e *event) error {
 	switch {
 	case slices.ContainsFunc(e.Deltas, func(d dialect.Delta) bool { return d.Track == dialect.Reasoning }):
 		return errStartedOver
+	case s.request.StopSpans(text, n): // only after more than maxTail events without a cut point
+		return errors.New("the response was cut inside a stop string")
 	case !e.Finish || e.Truncated || s.request.Exhausted(s.tokens):
 	case s.owesTool && !s.server.received.tool:
 		return errors.New("the next primary did not repeat the interrupted tool call")

@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"net/http"
 	"slices"
@@ -132,30 +131,26 @@ func TestChoices_OwnSeedAndWholeToolCalls(t *testing.T) {
 	if got := must(s.Feed([]byte(strings.Replace(toolChunk, `{"delta"`, `{"index":1,"delta"`, 1) + openingChunk + stopChunk))); string(got) != openingChunk+stopChunk {
 		t.Errorf("the client got %s", got)
 	}
-	if next := must(s.Next(nil)); string(next) != `{"messages":[],"n":1,"seed":8}` {
+	if next := must(s.Next(noEndpoints)); string(next) != `{"messages":[],"n":1,"seed":8}` {
 		t.Errorf("the next server gets %s", next)
 	}
 }
 
 func TestInlineReasoning_PromptHasItsTagsOnce(t *testing.T) {
-	for _, c := range []struct{ prompt, text, want string }{
-		{"A:", "<t>\nHm", `["Hm","",true]`},
-		{"A:", "<t>\nHm\n</t>\n\nSo", `["Hm","So","content"]`},
-		{"A:<t>\n", "<t>\nHm\n</t>", `["Hm","","content"]`},
-		{"A:<t>\n", "Hm", `["Hm","",true]`},
-		{"A:<t>\n\n</t>\n\n", "So", `["So","content"]`},
-		{"A:", "So", `["So",true]`},
-		{"A:", "<t", `[]`},
+	for _, c := range []struct{ opening, closing, text, want string }{
+		{"<t>\n", "\n</t>\n\n", "<t>\nHm", `["Hm","",true]`},
+		{"<t>\n", "\n</t>\n\n", "<t>\nHm\n</t>\n\nSo", `["Hm","So",true]`},
+		{"", "\n</t>\n\n", "<t>\nHm\n</t>", `["Hm","","content"]`},
+		{"", "\n</t>\n\n", "Hm", `["Hm","",true]`},
+		{"", "", "So", `["So",true]`},
+		{"<t>\n", "\n</t>\n\n", "So", `["So",true]`},
+		{"<t>\n", "\n</t>\n\n", "<t", `[]`},
 	} {
-		s := chatStream(`,"reasoning_format":"none"`, Policy{}, continuesAll)
+		support := continuesAll
+		support.Open, support.Close = c.opening, c.closing
+		s := chatStream(`,"reasoning_format":"none"`, Policy{}, support)
 		must(s.Feed([]byte(textChunk(c.text))))
-		next := must(s.Next(func(_ string, body []byte) (int, []byte, error) {
-			prompt := c.prompt
-			if m := gjson.GetBytes(body, "messages.1"); m.Exists() {
-				prompt = "A:<t>\n" + m.Get("reasoning").Str + "\n</t>\n\n" + m.Get("content").Str
-			}
-			return http.StatusOK, fmt.Appendf(nil, `{"prompt":%q}`, prompt), nil
-		}))
+		next := must(s.Next(noEndpoints))
 		if got := gjson.GetBytes(next, "[messages.0.reasoning_content,messages.0.content,continue_final_message]").Raw; got != c.want {
 			t.Errorf("%q: the next server gets %s", c, next)
 		}
@@ -166,7 +161,7 @@ func TestLogprobs_OffsetsContinue(t *testing.T) {
 	chunk := framed(`{"choices":[{"text":"é b","logprobs":{"text_offset":[0,1]}}]}`)
 	s := New(dialect.Completions.Parse([]byte(`{"prompt":"","max_tokens":9,"logprobs":0}`)), Policy{})
 	must(s.Feed(chunk))
-	must(s.Next(nil))
+	must(s.Next(noEndpoints))
 	if got := must(s.Feed(chunk)); !bytes.Contains(got, []byte("[3,4]")) {
 		t.Errorf("the client got %s", got)
 	}

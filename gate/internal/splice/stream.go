@@ -3,7 +3,7 @@
 // Package splice joins the streams of several servers into one response. It does no I/O: the gate
 // feeds it what a server sends, and it returns what the client gets and what to ask the next server.
 //
-// Events without output wait for the next event with output. So when a server is lost, the client
+// Events without output wait for the next event with output, and the last word may wait too (tail.go). So when a server is lost, the client
 // has either nothing, or a stream that ends with a delta, or all of the output. The request is then
 // sent again, continued or replayed, or its stream is closed.
 package splice
@@ -54,6 +54,8 @@ type Policy struct {
 	Trust bool
 	// Hold keeps back output that could not be continued, except for reasoning, which starts over.
 	Hold bool
+	// VLLM is set if the servers are known to be vLLM, even without a probe.
+	VLLM bool
 }
 
 // Stream is a response as its client sees it. It is not safe for concurrent use.
@@ -148,12 +150,19 @@ type server struct {
 	// holdsOutput is set if any of them has output.
 	holdsOutput bool
 	received    shape
+	// tailEvents is how many of the first held events only wait for a cut point.
+	tailEvents int
+	tail       tail
+	// lag replaces the request's StopLag if it is not 0.
+	lag int
 }
 
 // event is a decoded event. head and tail frame its data.
 type event struct {
 	dialect.Event
 	head, data, tail string
+	// cut is the offset of the last cut point in the last delta, or noCut.
+	cut int
 }
 
 func (e *event) hasOutput() bool { return len(e.Deltas) > 0 || e.Opaque != nil }
@@ -256,6 +265,8 @@ func (s *Stream) convert(data string) error {
 	c := s.server.converter
 	e := c.Via.Decode(data)
 	switch {
+	case e.Error != "" && s.EndsIfFull(e.Error):
+		return ErrNextStep
 	case e.Fault && !s.done:
 		return &FaultError{Message: e.Error}
 	case e.Error != "":
@@ -270,8 +281,11 @@ func (s *Stream) convert(data string) error {
 		}
 		events = events[n:]
 	}
-	if c.Via != dialect.Completions || !e.Finish {
+	if !c.Reasons || !e.Finish {
 		return nil
+	}
+	if err := s.flush(); err != nil {
+		return err
 	}
 	s.answering, s.truncated, s.tokens = true, e.Truncated, max(s.tokens, s.server.tokens+e.Tokens)
 	return ErrNextStep
@@ -288,6 +302,8 @@ func (s *Stream) accept(framed []byte) error {
 			s.out = append(s.out, framed...)
 		}
 		return nil
+	case e.Error != "" && s.EndsIfFull(e.Error):
+		return ErrNextStep
 	case e.Fault && !s.done:
 		if e.Aborted {
 			text = ""
@@ -307,16 +323,26 @@ func (s *Stream) accept(framed []byte) error {
 	s.server.mayEnd, s.opening = !e.Open, cmp.Or(s.opening, e.data)
 	e.Finish = e.Finish && !s.request.Multiple
 	s.server.received.add(&e)
-	s.server.held, s.server.heldBytes = append(s.server.held, e), s.server.heldBytes+len(framed)
+	e.cut = s.findCut(&e)
+	s.server.hold(e)
 	repeats, undecided := s.repeatsOpening()
 	if repeats {
 		return errStartedOver
 	}
-	if !s.holds(&e) && (!undecided || e.Finish || e.Done) {
+	switch holds := s.holds(&e); {
+	case !holds && (e.Finish || e.Done || !undecided && (!e.hasOutput() || s.finished)):
 		return s.flush()
+	case !holds && !undecided:
+		return s.flushToCut(len(s.server.held))
+	case e.hasOutput():
+		return s.flushWords(&e)
 	}
-	s.server.holdsOutput = s.server.holdsOutput || e.hasOutput()
 	return nil
+}
+
+func (s *server) hold(e event) {
+	s.held, s.heldBytes = append(s.held, e), s.heldBytes+len(e.head)+len(e.data)+len(e.tail)
+	s.holdsOutput = s.holdsOutput || e.hasOutput()
 }
 
 // holds reports whether the latest event has to wait.
@@ -333,13 +359,29 @@ func (s *Stream) holds(e *event) bool {
 }
 
 // flush delivers the held events.
-func (s *Stream) flush() error {
-	held := s.server.held
-	defer clear(held)
-	s.server.held, s.server.heldBytes, s.server.holdsOutput = held[:0], 0, false
-	if cap(held) > 8 {
-		s.server.held = nil // Kept would go on counting it
+func (s *Stream) flush() error { return s.flushFirst(len(s.server.held)) }
+
+// flushFirst delivers the first n held events.
+func (s *Stream) flushFirst(n int) error {
+	if n == 0 {
+		return nil
 	}
+	all, server := s.server.held, &s.server
+	err := s.deliver(all[:n])
+	server.held, server.heldBytes, server.holdsOutput, server.received = all[:0], 0, false, s.delivered
+	server.tailEvents, server.tail.straddles, server.tail.holdsWord = max(0, server.tailEvents-n), false, false
+	if cap(all) > 8 {
+		server.held = nil // Kept would go on counting it
+	}
+	for _, e := range all[n:] {
+		server.received.add(&e)
+		server.hold(e)
+	}
+	clear(all[min(len(server.held), len(all)):])
+	return err
+}
+
+func (s *Stream) deliver(held []event) error {
 	for i := range held {
 		e := &held[i]
 		s.record(e)
@@ -358,7 +400,6 @@ func (s *Stream) flush() error {
 		}
 		s.server.fresh, s.finished, s.done = s.server.fresh || e.hasOutput(), s.finished || e.Finish, s.done || e.Done
 	}
-	s.server.received = s.delivered
 	return nil
 }
 
@@ -441,14 +482,8 @@ func (s *Stream) Unblocked() string {
 	if ready == 0 {
 		return ""
 	}
-	rest := slices.Clone(held[ready:]) // such as a tool call that has begun since
-	s.out, s.server.held = s.out[:0], held[:ready]
-	_ = s.flush() // it fails only for a later server
-	for _, e := range rest {
-		s.server.received.add(&e)
-		s.server.held, s.server.heldBytes = append(s.server.held, e), s.server.heldBytes+len(e.head)+len(e.data)+len(e.tail)
-		s.server.holdsOutput = s.server.holdsOutput || e.hasOutput()
-	}
+	s.out = s.out[:0]
+	_ = s.flushToCut(ready) // it fails only for a later server
 	return string(s.out)
 }
 
@@ -466,7 +501,7 @@ func (s *Stream) KeepAlive() string {
 
 // Buffered returns why text is being held back, or nil. It does not report tool calls, which always are.
 func (s *Stream) Buffered() *dialect.Obstacle {
-	if !s.server.holdsOutput || s.server.received.tool {
+	if !s.server.holdsOutput || s.server.received.tool || !slices.ContainsFunc(s.server.held[s.server.tailEvents:], func(e event) bool { return e.hasOutput() }) {
 		return s.firstObstacle((*Stream).Buffered)
 	}
 	return s.continuationObstacle(&s.server.received)
@@ -501,6 +536,9 @@ func (s *Stream) End(rest []byte, clean bool) ([]byte, bool) {
 	if !s.done {
 		s.endChoices()
 	}
+	if whole := clean && s.Whole(); !whole && s.completeToken() != nil {
+		return s.out, false
+	}
 	switch {
 	case s.done:
 	case s.raw:
@@ -518,6 +556,24 @@ func (s *Stream) End(rest []byte, clean bool) ([]byte, bool) {
 		return s.out, false
 	}
 	return s.out, true
+}
+
+// EndsIfFull takes a server's refusal of the request from Next. If the output has filled the context, it
+// returns true, and End then closes the response as one that has reached its limit.
+func (s *Stream) EndsIfFull(message string) bool {
+	if s.choices != nil {
+		return s.server.later && s.turn >= 0 && s.choices[s.turn].EndsIfFull(message)
+	}
+	full := s.server.tokens > 0 && !s.server.fresh && dialect.IsContextError(message)
+	s.truncated = s.truncated || full
+	return full
+}
+
+// CountOutput has the next server count the output of an Uncounted stream, whose events may have had many tokens.
+func (s *Stream) CountOutput(post prefill.Post) {
+	if !s.released && !s.truncated && s.choices == nil && !s.request.Exhausted(s.tokens) {
+		s.tokens = s.request.AtMost(max(s.tokens, s.request.CountOutput(s.prefix(), s.support.Server, post)))
+	}
 }
 
 // Uncounted reports whether End left the stream open, because its usage needs the length of the input.

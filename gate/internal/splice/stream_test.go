@@ -136,7 +136,7 @@ func checkLive(t *testing.T, c scenario, sent, got []byte) {
 		end = bytes.LastIndexByte(sent, '\n')
 	}
 	server, client := assemble(string(sent[:end+1])), assemble(string(got))
-	if server.text == "" && client.reasoning != server.reasoning || c.mayFail == "" && trimSpace(client.text) != trimSpace(server.text) {
+	if server.text == "" && trimSpace(client.reasoning) != trimSpace(server.reasoning) || c.mayFail == "" && trimSpace(client.text) != trimSpace(server.text) {
 		t.Fatalf("the client has %s of %s", client.summary(), server.summary())
 	}
 }
@@ -253,13 +253,14 @@ func TestWrongContinuationFails(t *testing.T) {
 		fields, first, second, want string
 		hold                        bool
 	}{
-		{"", textChunk("# start\n"), textChunk(" here"), "different response", false},
+		{"", textChunk("# start\n") + textChunk("there\n"), textChunk(" here"), "different response", false},
+		{`,"stop":"ab"`, strings.Repeat(textChunk("a"), maxTail+1), textChunk("b"), "stop string", false},
 		{`,"response_format":{"type":"json_object"}`, textChunk(`{"a":`), textChunk(`{"a":1}`), "JSON", false},
 		{"", textChunk("Saving.") + toolChunk, textChunk(" Done."), "tool call", true},
 	} {
 		s := chatStream(c.fields, Policy{Hold: c.hold}, prefill.Support{Server: prefill.LlamaCpp, Text: true})
 		must(s.Feed([]byte(c.first)))
-		must(s.Next(nil))
+		must(s.Next(noEndpoints))
 		if got, err := s.Feed([]byte(c.second + stopChunk)); err == nil || !strings.Contains(err.Error(), c.want) || bytes.Contains(got, []byte(stopChunk)) {
 			t.Errorf("%v after %s, want an error about %s", err, got, c.want)
 		}
@@ -268,8 +269,8 @@ func TestWrongContinuationFails(t *testing.T) {
 
 func TestContinuationKeepsTrailingSpace(t *testing.T) {
 	s := chatStream("", Policy{}, prefill.Support{Server: prefill.VLLM, Text: true, KeepsSpace: true})
-	must(s.Feed([]byte(textChunk("# start\n\n"))))
-	if got := gjson.GetBytes(must(s.Next(tokenizer(1))), "messages.0.content").Str; got != "# start\n\n" {
+	must(s.Feed([]byte(textChunk("# start\n"))))
+	if got := gjson.GetBytes(must(s.Next(noEndpoints)), "messages.0.content").Str; got != "# start\n" {
 		t.Errorf("the next server continues %q", got)
 	}
 }

@@ -36,9 +36,16 @@ type Support struct {
 	Text, Reasoning, TextAfterReasoning bool
 	// KeepsSpace is set if trailing white space reaches the model.
 	KeepsSpace bool
-	// Open and Close are what the template puts before and after reasoning, on vLLM and SGLang. Open
-	// is empty if the prompt already ends with it, and both are if the template renders no reasoning.
+	// Open and Close are what the template puts before and after reasoning. Open is empty if the prompt
+	// already ends with it, and both are if the template renders no reasoning.
 	Open, Close string
+	// Opener is the end of a prompt that the template omits before a message, which must then begin with it.
+	Opener string
+	// LosesPrompt is set if the template changes any conversation when a message follows it. LosesSystem is
+	// set if it does so with a system prompt, and LosesTools if it does with tools.
+	LosesPrompt, LosesSystem, LosesTools bool
+	// StartsNewTurn is set if llama.cpp continues a final message only with continue_final_message.
+	StartsNewTurn bool
 	// OtherPrompt is set by a caller that has to convert its request to chat, if that changes the prompt.
 	OtherPrompt bool
 }
@@ -50,6 +57,8 @@ func (s Support) String() string {
 		return "the server does not render chat prompts, so continuation cannot be verified"
 	case !s.Text:
 		return "the server or its chat template does not continue an assistant message"
+	case s.LosesPrompt || s.LosesSystem || s.LosesTools:
+		return "continues only some requests, because the chat template changes the prompt of others"
 	case s.Reasoning && s.TextAfterReasoning:
 		return "continues text and reasoning"
 	case s.TextAfterReasoning:
@@ -74,7 +83,7 @@ func Probe(post Post, fields string) (Support, error) {
 		p.fields[key.Str] = json.RawMessage(value.Raw)
 	}
 	for server := LlamaCpp; server <= Ollama; server++ {
-		prompt := p.render(server, "", text)
+		prompt := p.render(server, sample{}, message("", text))
 		if server == VLLM && p.status != http.StatusNotFound {
 			if s := p.probeTokenizer(); s.Server != Unknown {
 				return s, p.err
@@ -87,11 +96,19 @@ func Probe(post Post, fields string) (Support, error) {
 		if !s.Text {
 			return s, nil
 		}
-		s.KeepsSpace = strings.HasSuffix(p.render(server, "", text+space), text+space)
-		both := p.render(server, reasoning, text)
-		s.TextAfterReasoning = strings.HasSuffix(both, text) && strings.Contains(both, reasoning)
-		// Only llama.cpp starts its output parser in the state in which the prefill ends.
-		s.Reasoning = server == LlamaCpp && strings.HasSuffix(p.render(server, reasoning+space, ""), reasoning+space)
+		render := func(c sample, last object) string { return p.render(server, c, last) }
+		start, both := render(sample{}, nil), render(sample{}, message(reasoning, text))
+		s.comparePrompts(start, prompt, render)
+		s.KeepsSpace = strings.HasSuffix(render(sample{}, message("", text+space)), text+space)
+		s.TextAfterReasoning = strings.HasSuffix(both, text) && strings.Contains(both, reasoning) && Keeps(both, start)
+		s.Open, s.Close = findTags(start, both)
+		if server == LlamaCpp { // only it starts its output parser in the state in which the prefill ends
+			s.Reasoning = strings.HasSuffix(render(sample{}, message(reasoning+space, "")), reasoning+space)
+			if p.fields["continue_final_message"] != nil {
+				p.fields = withoutFlags(p.fields)
+				s.StartsNewTurn = !strings.HasSuffix(render(sample{}, message("", text)), text)
+			}
+		}
 		return s, p.err
 	}
 	return Support{}, p.err
@@ -114,10 +131,20 @@ func message(reasoning, text string) object {
 	return m
 }
 
-// render returns the prompt for a conversation that ends with an assistant message, or "".
-func (p *prober) render(server Server, reasoning, text string) string {
+func withoutFlags(fields object) object {
+	fields = maps.Clone(fields)
+	delete(fields, "add_generation_prompt")
+	delete(fields, "continue_final_message")
+	return fields
+}
+
+// render returns the prompt for a conversation, or "". last is an assistant message to continue, or nil.
+func (p *prober) render(server Server, c sample, last object) string {
 	request := maps.Clone(p.fields)
-	request["messages"] = []object{{"role": "user", "content": "Hello"}, message(reasoning, text)}
+	if last == nil {
+		request = withoutFlags(request)
+	}
+	c.addTo(request, server, last)
 	switch server {
 	case LlamaCpp:
 		return p.call("/apply-template", request).Get("prompt").Str

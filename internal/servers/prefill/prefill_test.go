@@ -13,18 +13,40 @@ import (
 
 func TestProbe_Templates(t *testing.T) {
 	for want, template := range map[Support]func(reasoning, text string) string{
-		{Server: LlamaCpp}:                                 func(_, text string) string { return text + "<end><assistant>" },
-		{Server: LlamaCpp, Text: true}:                     func(_, text string) string { return strings.TrimSpace(text) },
-		{Server: LlamaCpp, Text: true, KeepsSpace: true}:   func(_, text string) string { return text },
-		{LlamaCpp, true, false, true, true, "", "", false}: func(reasoning, text string) string { return reasoning + "</think>" + text },
-		{LlamaCpp, true, true, true, true, "", "", false}:  func(reasoning, text string) string { return reasoning + text },
+		{Server: LlamaCpp}:                               func(_, text string) string { return text + "<end><assistant>" },
+		{Server: LlamaCpp, Text: true}:                   func(_, text string) string { return strings.TrimSpace(text) },
+		{Server: LlamaCpp, Text: true, KeepsSpace: true}: func(_, text string) string { return text },
+		{Server: LlamaCpp, Text: true, TextAfterReasoning: true, KeepsSpace: true, Close: "</think>"}: func(reasoning, text string) string { return reasoning + "</think>" + text },
+		{Server: LlamaCpp, Text: true, Reasoning: true, TextAfterReasoning: true, KeepsSpace: true}:   func(reasoning, text string) string { return reasoning + text },
 	} {
 		got, err := Probe(func(_ string, body []byte) (int, []byte, error) {
-			last := gjson.GetBytes(body, "messages.1")
-			return http.StatusOK, fmt.Appendf(nil, `{"prompt":%q}`, template(last.Get("reasoning_content").Str, last.Get("content").Str)), nil
+			prompt := "Q:"
+			if last := gjson.GetBytes(body, "messages.@reverse.0"); last.Get("role").Str == "assistant" {
+				prompt += template(last.Get("reasoning_content").Str, last.Get("content").Str)
+			}
+			return http.StatusOK, fmt.Appendf(nil, `{"prompt":%q}`, prompt), nil
 		}, "{}")
 		if err != nil || got != want {
 			t.Errorf("got %#v, %v, want %#v", got, err, want)
+		}
+	}
+}
+
+// Each template has something in the prompt that it omits before an assistant message.
+func TestProbe_LostPrompt(t *testing.T) {
+	for omitted, want := range map[string]Support{
+		"system": {LosesSystem: true}, "tools": {LosesTools: true}, "start": {LosesPrompt: true}, "end": {Opener: "end"},
+	} {
+		got, _ := Probe(func(_ string, body []byte) (int, []byte, error) {
+			request, prompt := gjson.ParseBytes(body), "start Q:end"
+			prompt = request.Get(`messages.#(role=="system").role`).Str + map[bool]string{true: "tools"}[request.Get("tools").Exists()] + prompt
+			if last := request.Get("messages.@reverse.0"); last.Get("role").Str == "assistant" {
+				prompt = strings.Replace(prompt, omitted, "", 1) + last.Get("content").Str
+			}
+			return http.StatusOK, fmt.Appendf(nil, `{"prompt":%q}`, prompt), nil
+		}, "{}")
+		if want.Server, want.Text, want.KeepsSpace = LlamaCpp, true, true; got != want {
+			t.Errorf("without %s: got %#v", omitted, got)
 		}
 	}
 }

@@ -1,0 +1,82 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package prefill
+
+import "strings"
+
+// maxTag bounds what a template puts around reasoning.
+const maxTag = 100
+
+// Space is the white space that templates add and remove.
+const Space = " \n"
+
+// Keeps reports whether a continuation's prompt begins with the original one, apart from white space at its end.
+func Keeps(continued, original string) bool {
+	return strings.HasPrefix(continued, strings.TrimRight(original, Space))
+}
+
+// sample is a conversation to render.
+type sample struct{ system, tools bool }
+
+// addTo puts the conversation into a request. last is a final assistant message, or nil.
+func (c sample) addTo(request object, server Server, last object) {
+	var messages []object
+	if c.system {
+		messages = append(messages, object{"role": "system", "content": "Sample instruction"})
+	}
+	messages = append(messages, object{"role": "user", "content": "Hello"})
+	if c.tools {
+		const id = "call00001" // Mistral's templates require nine characters
+		call, arguments := message("Earlier thought", ""), any("{}")
+		if server == Ollama {
+			arguments = object{}
+		}
+		call["tool_calls"] = []object{{"id": id, "type": "function", "function": object{"name": "sample", "arguments": arguments}}}
+		messages = append(messages, call, object{"role": "tool", "tool_call_id": id, "content": "Sample result"})
+		schema := object{"type": "object", "properties": object{}}
+		request["tools"] = []object{{"type": "function", "function": object{"name": "sample", "description": "Sample tool", "parameters": schema}}}
+	}
+	if last != nil {
+		messages = append(messages, last)
+	}
+	request["messages"] = messages
+}
+
+// comparePrompts finds out whether a continuation keeps the prompt. start is the prompt of the simplest
+// sample, and withText continues it with sampleText.
+func (s *Support) comparePrompts(start, withText string, render func(c sample, last object) string) {
+	if !Keeps(withText, start) {
+		opener, isEnd := strings.CutPrefix(start, strings.TrimSuffix(withText, sampleText))
+		if isEnd && len(opener) <= maxTag && render(sample{}, message("", opener+sampleText)) == start+sampleText {
+			s.Opener = opener
+		} else {
+			s.LosesPrompt = true
+			return
+		}
+	}
+	// A template that refuses a sample also refuses the clients' requests of that kind.
+	loses := func(c sample) (lost, refused bool) {
+		original := render(c, nil)
+		return original != "" && !Keeps(render(c, message("", s.Opener+sampleText)), original), original == ""
+	}
+	if lost, refused := loses(sample{system: true, tools: true}); lost || refused {
+		s.LosesSystem, _ = loses(sample{system: true})
+		s.LosesTools, _ = loses(sample{tools: true})
+	}
+}
+
+// findTags compares the prompt for a new message with the rendering of the sample message.
+func findTags(prompt, rendered string) (opening, closing string) {
+	rest, samePrompt := strings.CutPrefix(rendered, prompt)
+	if !samePrompt {
+		rest, samePrompt = strings.CutPrefix(rendered, strings.TrimRight(prompt, Space))
+	}
+	opening, rest, _ = strings.Cut(rest, sampleReasoning)
+	closing, _, found := strings.Cut(rest, sampleText)
+	if !samePrompt || !found || strings.TrimSpace(closing) == "" || len(opening)+len(closing) > maxTag {
+		return "", ""
+	} else if strings.TrimSpace(opening) == "" {
+		opening = ""
+	}
+	return opening, closing
+}
