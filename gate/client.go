@@ -9,8 +9,9 @@ import (
 	"net/http"
 	"os"
 	"strconv"
-	"sync"
 	"time"
+
+	"github.com/hastate/hastate/internal/base/iolock"
 )
 
 // errSlow: the client has sent nothing of its body for too long.
@@ -94,7 +95,7 @@ type reply struct {
 	request *http.Request
 	closing bool
 	// writing orders a keep-alive and the reverse proxy's flush of the headers, which have goroutines of their own.
-	writing sync.Mutex
+	writing iolock.Mutex
 }
 
 func newReply(w http.ResponseWriter, r *http.Request, g *Gate) *reply {

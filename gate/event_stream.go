@@ -10,11 +10,11 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync"
 
 	"github.com/hastate/hastate/gate/internal/aborts"
 	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/internal/sse"
+	"github.com/hastate/hastate/internal/base/iolock"
 )
 
 // maxHeldEvent limits how much of an incomplete event is held back. A longer event skips the steps.
@@ -78,7 +78,7 @@ type eventStream struct {
 	rewriteLimit int64
 
 	// mu guards the fields below, which the keep-alive timer uses. It is taken before resumable.mu.
-	mu    sync.Mutex
+	mu    iolock.Mutex
 	steps []step
 	// ending is the first step, or nil if the stream cannot carry an error.
 	ending *streamEnding

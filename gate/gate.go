@@ -45,12 +45,13 @@ type Gate struct {
 	// instances and peers carry requests to the local instances and to other gates.
 	instances, peers transports
 	// external carries requests to fallback URLs. urlWarning limits how often their failures are logged.
-	external    *http.Transport
-	urlWarning  rate.Sometimes
-	admission   admission
-	crashes     crashGuard
-	prefills    prefillProbes
-	forcedUsage forcedUsage
+	external   *http.Transport
+	urlWarning rate.Sometimes
+	admission  admission
+	crashes    crashGuard
+	prefills   prefillProbes
+	// forcedUsage has a bool for each group that probeUsage has checked.
+	forcedUsage sync.Map
 	// resumeLog limits how often resumed streams are logged.
 	resumeLog rate.Sometimes
 	// guestDrains is how drains reach application gates.

@@ -69,13 +69,14 @@ func (g *Gate) usageStep(x *exchange, res *http.Response) step {
 	// finish is a chunk with a finish_reason. It waits for the next event, because vLLM has moved its
 	// system_fingerprint to the usage chunk.
 	var finish []byte
+	forced := g.probeUsage(x, res.Request)
 	return func(e *streamEvent) error {
 		isUsage, held := x.tokens.Event(e.data()), finish
 		if !x.hideUsage || e.sent > 0 {
 			return nil
 		}
 		finish = nil
-		if isUsage && !g.forcedUsage.check(g, x, res.Request, e.data()) {
+		if isUsage && !forced() {
 			held, e.raw = usage.CopyFingerprint(held, e.data()), nil
 		} else if usage.AwaitsFingerprint(e.data()) {
 			finish, e.raw = bytes.Clone(e.raw), nil
