@@ -49,7 +49,7 @@ test-serving: ## clusters of well-known model servers (fake ones) that hang, cra
 # OLLAMA and LLAMA_SERVER are programs, with their whole paths; without them scripts/model-server.sh finds or installs one.
 test-ollama: ## a cluster of real Ollamas with a tiny model, killed and frozen: a table; OLLAMA=/PATH/PROGRAM
 	@program='$(OLLAMA)'; program=$${program:-$$(scripts/model-server.sh ollama)} && \
-		go test -count=1 -tags process -timeout 10m -run 'TestOllama$$' -v ./testcluster/process -args -ollama "$$program"
+		go test -count=1 -tags process -timeout 10m -run '^TestOllama' -v ./testcluster/process -args -ollama "$$program"
 
 test-llamacpp: ## the same with llama.cpp's llama-server; LLAMA_SERVER=/PATH/PROGRAM
 	@program='$(LLAMA_SERVER)'; program=$${program:-$$(scripts/model-server.sh llama-server)} && \

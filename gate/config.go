@@ -79,8 +79,8 @@ type Route struct {
 	// Model is the model that the request names; a final * matches any rest. A request that names
 	// none prefers a route without Model, and then one to Settings.Group.
 	Model string
-	// ServedModel is the name that the server gets in place of the request's model, which is then an
-	// alias. The response has the client's name. If it is empty, the request is not changed.
+	// ServedModel is the name that the server gets in place of a model that it does not list, which is
+	// then an alias. The response has the client's name. If it is empty, the request is not changed.
 	ServedModel string
 	// Group is that of Settings if empty.
 	Group string

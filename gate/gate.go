@@ -50,6 +50,7 @@ type Gate struct {
 	admission  admission
 	crashes    crashGuard
 	prefills   prefillProbes
+	lookups    modelLookups
 	// forcedUsage has a bool for each group that probeUsage has checked.
 	forcedUsage sync.Map
 	// resumeLog limits how often resumed streams are logged.

@@ -7,14 +7,19 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"time"
 
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/gate/internal/jsonscan"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
-// renameModel puts Route.ServedModel in place of the model that a request names.
+// lookupPause is the time between two lookups for a request that waits for its group.
+const lookupPause = 50 * time.Millisecond
+
+// renameModel puts Route.ServedModel in place of the model that a request names, if that is an alias.
 func (s *screening) renameModel() *failure {
 	x, r := s.x, s.r
 	if x.ServedModel == "" || x.grpc {
@@ -22,6 +27,8 @@ func (s *screening) renameModel() *failure {
 	}
 	model, f := s.findModel()
 	if model == "" || model == x.ServedModel {
+		return f
+	} else if alias, f := s.isAlias(model); !alias {
 		return f
 	}
 	x.alias, x.ModelName = model, x.ServedModel
@@ -52,6 +59,30 @@ func (s *screening) renameModel() *failure {
 		return badRequest(err)
 	}
 	return nil
+}
+
+// isAlias reports whether the route's servers do not list a name. If they have never said, the request
+// waits as it would for a primary: a wrong guess would let the base model answer for an adapter.
+func (s *screening) isAlias(model string) (bool, *failure) {
+	x := s.x
+	if x.guest != nil && x.guest.alias != "" {
+		return true, nil // the alias has selected the route, so the body must not name another route's model
+	}
+	for {
+		if listed, sure := s.serverLists(x.Route, model); sure || x.Fallback != nil {
+			return !listed, nil
+		}
+		if time.Since(x.began) >= s.cfg.Limits.HoldTime {
+			break
+		} else if err := retry.Sleep(s.r.Context(), lookupPause); err != nil {
+			return false, failureIf(true, err.Error())
+		}
+	}
+	if s.cfg.Cluster.Primary(x.Group).Node == "" {
+		return false, failureIf(true, "there is no primary; timed out after waiting "+s.cfg.Limits.HoldTime.String())
+	}
+	s.lookups.set(lookupKey{x.Group, model}, false) // its server never responds with a list
+	return true, nil
 }
 
 // restoreAlias makes a document name the model that the client asked for. Agents compare the two,

@@ -123,6 +123,21 @@ func (f listFormat) merge(routes []Route, lists map[string]*groupList) []json.Ra
 			entries = append(entries, f.aliasEntry(r.Model, r.ServedModel, list.body))
 		}
 	}
+	return append(entries, f.unrouted(routes, lists)...)
+}
+
+// unrouted returns the models that only their servers name, except those that are listed under an alias.
+func (f listFormat) unrouted(routes []Route, lists map[string]*groupList) (entries []json.RawMessage) {
+	seen := map[string]bool{}
+	for _, r := range routes {
+		for _, entry := range gjson.GetBytes(lists[r.Group].body, f.array).Array() {
+			name := entry.Get(f.name).Str
+			aliased := slices.ContainsFunc(routes, func(r Route) bool { return r.ServedModel != "" && fitsModel(r.ServedModel, name) })
+			if !seen[name] && !aliased && jsonscan.Valid(entry.Raw) && routeFor(routes, name) < 0 {
+				entries, seen[name] = append(entries, json.RawMessage(entry.Raw)), true
+			}
+		}
+	}
 	return entries
 }
 

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/tidwall/gjson"
 
@@ -44,14 +45,44 @@ func (s *screening) routeByModel() *failure {
 	if model == "" {
 		return f
 	}
-	i := routeFor(x.byModel, model)
-	if i < 0 {
+	if i := routeFor(x.byModel, model); i >= 0 {
+		x.Route = x.byModel[i]
+	} else if r, ok := s.routeByListing(model); ok {
+		x.Route = r
+	} else {
 		return s.rejected(x, "model", &failure{status: http.StatusNotFound, reason: fmt.Sprintf("model %.200q not found: see /v1/models", model), code: "model_not_found"})
 	}
-	x.Route = x.byModel[i]
 	x.Info = x.describe(s.r)
 	x.ModelName = model
 	return nil
+}
+
+// routeByListing returns a route to the first group that lists a model which no route names, such as an adapter.
+func (s *screening) routeByListing(model string) (Route, bool) {
+	// Another spelling of a model must not escape its route's limits.
+	rank := func(r Route) int {
+		return slices.Index([]bool{r.ServedModel != "" && fitsModel(r.ServedModel, model), r.Clients != nil, true}, true)
+	}
+	var routes []Route // the best one of each group
+	for _, r := range s.x.byModel {
+		if i := slices.IndexFunc(routes, func(o Route) bool { return o.Group == r.Group }); i < 0 {
+			routes = append(routes, r)
+		} else if rank(r) < rank(routes[i]) {
+			routes[i] = r
+		}
+	}
+	listed := make([]bool, len(routes))
+	var lookups sync.WaitGroup
+	for i, r := range routes {
+		lookups.Go(func() { listed[i], _ = s.serverLists(r, model) })
+	}
+	lookups.Wait()
+	i := slices.Index(listed, true)
+	if i < 0 {
+		return Route{}, false
+	}
+	routes[i].ServedModel = ""
+	return routes[i], true
 }
 
 // findModel returns the model that a request names in its path, its query or its body, or "".

@@ -57,7 +57,9 @@ func withGuardedCluster(t *testing.T, test func(*guardedCluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		ca, c := newTestCA(t), &guardedCluster{t: t}
 		server := httpServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			c.reached.Add(1)
+			if r.URL.Path != "/v1/models" { // the gate looks up names there
+				c.reached.Add(1)
+			}
 			fmt.Fprintf(w, "client %q from %s", r.Header.Get("X-Ha-Client"), r.Header.Get("X-Forwarded-For"))
 		}))
 		c.secureCluster = &secureCluster{testCA: ca, admin: ca.issue("admin", auth.Admin), Cluster: New(t, Options{Configure: func(cfg *node.Config) {

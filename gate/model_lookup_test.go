@@ -1,0 +1,125 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/tidwall/gjson"
+)
+
+// listingServer responds with the model that it was asked for.
+type listingServer struct {
+	// adapter is a further model in its list. key, if set, is its API key.
+	adapter atomic.Value
+	key     string
+}
+
+func (s *listingServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	body, _ := io.ReadAll(r.Body)
+	switch adapter, _ := s.adapter.Load().(string); {
+	case s.key != "" && r.Header.Get("Authorization") != s.key:
+		w.WriteHeader(http.StatusUnauthorized)
+	case r.URL.Path == "/v1/models":
+		fmt.Fprintf(w, `{"data":[{"id":"base","aliases":["b-second"]},{"id":"a"},{"id":"b-tag:latest"},{"id":"unrouted"},{"id":%q}]}`, adapter)
+	default:
+		fmt.Fprint(w, gjson.GetBytes(body, "model").Str)
+	}
+}
+
+// fleetRoutes are what hactl init writes for the names base, a and b*.
+func fleetRoutes(c *Config) {
+	c.Routes = []Route{{Model: "base"}, {Model: "a", ServedModel: "base"}, {Model: "b*", ServedModel: "base"}}
+}
+
+func modelAtServer(t *testing.T, entry *node, model string, headers ...string) string {
+	t.Helper()
+	res, got := ask(t, entry, http.MethodPost, "/v1/embeddings", fmt.Sprintf(`{"model":%q}`, model), headers...)
+	if res.StatusCode != http.StatusOK {
+		return fmt.Sprint(res.StatusCode)
+	}
+	return got
+}
+
+func TestAlias_ListedNamesAreUnchanged(t *testing.T) {
+	twoSteps(t, &listingServer{}, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
+		for model, want := range map[string]string{
+			"a": "a", "b-tag": "b-tag", "b-second": "b-second", "base:a": "base:a", "unrouted": "unrouted",
+			"b-alias": "base", "base:other": "base", strings.Repeat("b", 1000): "base", "unknown": "404",
+		} {
+			if got := modelAtServer(t, entry, model); got != want {
+				t.Errorf("%.20s: got %.20s, want %s", model, got, want)
+			}
+		}
+		if _, text := ask(t, entry, http.MethodGet, "/v1/models", ""); !strings.HasPrefix(gjson.Get(text, "data.#.id").Raw, `["base","a","b-tag:latest","unrouted"`) {
+			t.Errorf("the list is %s", text)
+		}
+	}, fleetRoutes)
+}
+
+func TestAlias_AdapterThatIsLoadedLater(t *testing.T) {
+	server := &listingServer{}
+	twoSteps(t, server, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
+		server.adapter.Store("")
+		if got := modelAtServer(t, entry, "b-seen"); got != "base" {
+			t.Errorf("before the adapter is loaded, the server got %s", got)
+		}
+		for _, name := range []string{"b-new", "new"} {
+			if server.adapter.Store(name); modelAtServer(t, entry, name) != name {
+				t.Errorf("the first request for %s did not reach it", name)
+			}
+		}
+		server.adapter.Store("b-seen")
+		until(t, func() error {
+			if got := modelAtServer(t, entry, "b-seen"); got != "b-seen" {
+				return fmt.Errorf("the server got %s", got)
+			}
+			return nil
+		})
+	}, fleetRoutes)
+}
+
+func TestAlias_WrongKeyDoesNotMakeAnAlias(t *testing.T) {
+	twoSteps(t, &listingServer{key: "Bearer right"}, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
+		for _, c := range [][2]string{{"Bearer wrong", "401"}, {"Bearer right", "a"}} {
+			if got := modelAtServer(t, entry, "a", "Authorization", c[0]); got != c[1] {
+				t.Errorf("with %s: got %s, want %s", c[0], got, c[1])
+			}
+		}
+	}, fleetRoutes)
+}
+
+func TestAlias_AdapterWhileThereIsNoPrimary(t *testing.T) {
+	w := newWorld(t)
+	primary, entry := w.add("n1", &listingServer{}, fleetRoutes), w.add("n2", nil, fleetRoutes)
+	got := make(chan string, 1)
+	go func() {
+		_, text, err := tryAsk(t, entry, http.MethodPost, "/v1/embeddings", `{"model":"a"}`)
+		got <- fmt.Sprint(text, err)
+	}()
+	until(t, func() error {
+		if entry.gate.requests.Load() == 0 {
+			return io.ErrNoProgress
+		}
+		return nil
+	})
+	w.serve(primary, 7)
+	if model := <-got; model != "a<nil>" {
+		t.Errorf("the server got %s", model)
+	}
+}
+
+func TestAlias_OwnNameKeepsTheLimitsOfItsAlias(t *testing.T) {
+	twoSteps(t, &listingServer{}, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
+		if got := modelAtServer(t, entry, "base") + " " + modelAtServer(t, entry, "base"); got != "base 429" {
+			t.Errorf("got %s", got)
+		}
+	}, func(c *Config) {
+		c.Routes = []Route{{Model: "free", ServedModel: "a"}, {Model: "scarce", ServedModel: "base", Clients: &ClientLimits{Rate: "1/day"}}}
+	})
+}
