@@ -57,7 +57,7 @@ func (p *pool) screen(x *exchange, t target, res *http.Response, engineFailed fu
 		x.refusals = before
 		return nil
 	}
-	if t.local != nil && isServerError(res.StatusCode) { // another gate counts its own server's errors
+	if t.local != nil && isServerError(res.StatusCode) && !x.badInput.Load() { // another gate counts its own server's errors
 		t.local.slots.measure(x, res, nil)
 		sample := x.sample
 		if res.StatusCode == http.StatusServiceUnavailable {

@@ -206,7 +206,7 @@ func (s *slots) measure(x *exchange, res *http.Response, body io.Reader) io.Read
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now, began := time.Now(), x.balanced.began
-	if res.StatusCode == http.StatusInternalServerError {
+	if res.StatusCode == http.StatusInternalServerError && !x.badInput.Load() {
 		s.meter.Failures.Add(now, 0)
 	}
 	if res.StatusCode != http.StatusOK {

@@ -3,8 +3,11 @@
 package gate
 
 import (
+	"bufio"
 	"cmp"
+	"io"
 	"net/http"
+	"regexp"
 	"slices"
 	"sync"
 )
@@ -77,6 +80,10 @@ func (x *exchange) judge(w http.Header, broken bool) {
 	if x.ServerPath == "/health_generate" || x.ServerPath == "/health" {
 		return // gates send these after each 5xx, which would halve the error rate
 	}
+	if x.badInput.Load() && x.status >= http.StatusInternalServerError {
+		x.by.judge(nil, false) // like a 4xx
+		return
+	}
 	failed := broken || x.status >= http.StatusInternalServerError || badStatus(w)
 	if x.SkipsEngine && !failed {
 		return // a server that fails all inference still counts tokens
@@ -87,6 +94,28 @@ func (x *exchange) judge(w http.Header, broken bool) {
 		s = nil
 	}
 	x.by.judge(s, failed)
+}
+
+// inputError matches the errors that llama.cpp and Ollama report with status 500 although the request is at fault.
+var inputError = regexp.MustCompile(`is too large to process|exceeds the context length|\[json\.exception\.|Jinja Exception|` +
+	`Failed to (parse (messages|tool)|load image)|(image|audio) input is not supported|"prompt\\" (must|elements)|'\w+' is required|` +
+	`invalid JSON schema|invalid format: |must be of type |image: unknown format|required for image input`)
+
+// noteBadInput records whether the local server's response is a 5xx that the request has caused, and so
+// says nothing about the server. The client gets the response unchanged.
+func (x *exchange) noteBadInput(res *http.Response) {
+	const maxError = 64 << 10 // some quote the request
+	bad := res.StatusCode == http.StatusNotImplemented
+	if res.StatusCode == http.StatusInternalServerError && res.ContentLength > 0 && res.ContentLength <= maxError {
+		whole := bufio.NewReaderSize(res.Body, int(res.ContentLength))
+		text, err := whole.Peek(int(res.ContentLength))
+		bad = err == nil && inputError.Match(text)
+		res.Body = struct {
+			io.Reader
+			io.Closer
+		}{whole, res.Body}
+	}
+	x.badInput.Store(bad)
 }
 
 // wasCut reports whether this gate has ended the exchange.

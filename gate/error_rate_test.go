@@ -3,10 +3,12 @@
 package gate
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"net/http"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -210,4 +212,40 @@ func TestHealthChecks_DoNotHideFailures(t *testing.T) {
 	if health := meter.Server("default").Judge(7); health.Failed != requests {
 		t.Errorf("the failures are not reported: %+v", health)
 	}
+}
+
+// The errors are those of llama-server b9222 and Ollama 0.24.
+func TestBadInput_DoesNotBlameTheServer(t *testing.T) {
+	w, meter := newWorld(t), new(traffic.Meter)
+	primary := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		status, _ := strconv.Atoi(r.URL.RawQuery)
+		w.WriteHeader(cmp.Or(status, http.StatusOK))
+		_, _ = w.Write(body)
+	}), func(c *Config) { c.Traffic = meter })
+	w.serve(primary, 7)
+	entry := w.add("n2", nil)
+	var want Tally
+	send := func(status int, message string) {
+		body := fmt.Sprintf(`{"error":{"message":%q}}`, message)
+		if res, got := ask(t, entry, http.MethodPost, fmt.Sprint("/v1/embeddings?", status), body); res.StatusCode != status || got != body {
+			t.Errorf("got %s %s, want %d %s", res.Status, got, status, body)
+		}
+		want.Requests++
+		primary.counts(t, 7, want)
+	}
+	for _, message := range []string{
+		"input (201 tokens) is too large to process. increase the physical batch size (current batch size: 64)",
+		`"prompt" must not be empty`, "'messages' is required", "Failed to parse tools: Unsupported tool type",
+		"[json.exception.parse_error.101] parse error at line 1, column 2", "image input is not supported - hint",
+		"invalid JSON schema in format", `option "num_predict" must be of type integer`,
+	} {
+		send(http.StatusInternalServerError, message)
+	}
+	send(http.StatusNotImplemented, "This server does not support reranking. Start it with `--reranking`")
+	if health := meter.Server("default").Judge(7); health.Failed > 0 {
+		t.Errorf("bad input is reported as failures: %+v", health)
+	}
+	want.Failed++
+	send(http.StatusInternalServerError, "Compute error.")
 }

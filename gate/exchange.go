@@ -130,6 +130,8 @@ type result struct {
 	by     target
 	spans  *spans
 	sample *sample
+	// badInput is set if the local server's last response was a 5xx that the request has caused.
+	badInput atomic.Bool
 	// turnedAway is set at an application gate if the response is a member's refusal of its client.
 	turnedAway bool
 }

@@ -227,6 +227,9 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 			return nil, failed(err)
 		}
 	}
+	if t.local != nil {
+		x.noteBadInput(res)
+	}
 	if t.local == nil && res.Header.Get(headerOutcome) != "" {
 		_ = res.Body.Close() // there is none
 		f := peerFailure(res.Header)
