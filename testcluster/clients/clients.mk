@@ -2,7 +2,7 @@
 # The Makefile's targets for the tests with real SDKs.
 
 CLIENTS := testcluster/clients
-.PHONY: test-clients lint-clients bench-survival nodejs
+.PHONY: test-clients test-keep-alives lint-clients bench-survival nodejs
 test-clients lint-clients bench-survival: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
 
 # The SDKs need Node.js 22.
@@ -16,7 +16,13 @@ $(CLIENTS)/node_modules/.package-lock.json: $(CLIENTS)/package-lock.json | nodej
 lint-clients: $(CLIENTS)/node_modules/.package-lock.json ## eslint on the SDK tests
 	cd $(CLIENTS) && node_modules/.bin/eslint .
 
-test-clients: lint-clients ## real SDKs through a gate while a real llama-server or Ollama fails: a table; RUN=llamacpp-host-killed
+test-keep-alives: tools ## OpenAI's and Anthropic's Go SDKs, current and a year old, read the gate's keep-alives; part of test-clients
+	cd $(CLIENTS)/gosdk && $(TOOLS)/golangci-lint run && go build -o $(TOOLS)/gosdk-current . && go build -modfile old.mod -o $(TOOLS)/gosdk-old .
+	@llama='$(LLAMA_SERVER)'; llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \
+		go test -count=1 -tags process -run '^TestClientsKeepAlives$$' -v ./testcluster/process \
+		-args -llama-server "$$llama" -sdk-programs '$(TOOLS)/gosdk-current,$(TOOLS)/gosdk-old'
+
+test-clients: lint-clients $(if $(RUN),,test-keep-alives) ## real SDKs through a gate while a real llama-server or Ollama fails: a table; RUN=llamacpp-host-killed
 	@llama='$(LLAMA_SERVER)' ollama='$(OLLAMA)'; \
 		llama=$${llama:-$$(scripts/model-server.sh llama-server)} && ollama=$${ollama:-$$(scripts/model-server.sh ollama)} && \
 		go test -count=1 -tags process -timeout 15m -run '^TestClients$$/($(RUN))' -v ./testcluster/process \
