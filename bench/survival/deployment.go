@@ -190,6 +190,19 @@ func (h *host) signalAll(signal syscall.Signal) {
 	if !h.process.Running() {
 		return
 	}
+	children := childrenByParent()
+	queue := []int{h.process.Pid()}
+	// vLLM is a child of the fork server. A stale pid must not hit a process that the benchmark has not started.
+	if pid, err := h.serverPid(); err == nil && descends(children, os.Getpid(), pid) {
+		queue = append(queue, pid)
+	}
+	for ; len(queue) > 0; queue = append(queue[1:], children[queue[0]]...) {
+		_ = syscall.Kill(queue[0], signal) // it may have exited with its parent
+	}
+}
+
+// childrenByParent returns the pids of all processes.
+func childrenByParent() map[int][]int {
 	children := map[int][]int{}
 	files, _ := filepath.Glob("/proc/[0-9]*/stat") // the pattern is valid
 	for _, file := range files {
@@ -201,14 +214,7 @@ func (h *host) signalAll(signal syscall.Signal) {
 			children[parent] = append(children[parent], pid)
 		}
 	}
-	queue := []int{h.process.Pid()}
-	// vLLM is a child of the fork server. A stale pid must not hit a process that the benchmark has not started.
-	if pid, err := h.serverPid(); err == nil && descends(children, os.Getpid(), pid) {
-		queue = append(queue, pid)
-	}
-	for ; len(queue) > 0; queue = append(queue[1:], children[queue[0]]...) {
-		_ = syscall.Kill(queue[0], signal) // it may have exited with its parent
-	}
+	return children
 }
 
 func descends(children map[int][]int, ancestor, pid int) bool {

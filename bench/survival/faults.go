@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"strconv"
 	"syscall"
@@ -17,6 +18,8 @@ import (
 
 const (
 	hangTime, slowDiskTime, quorumLossTime = 5 * time.Second, 8 * time.Second, 3 * time.Second
+	// engineHangTime is below the clients' timeout, so that a setup that only waits shows a pause.
+	engineHangTime = 30 * time.Second
 	// diskLatency is longer than the default lease.
 	diskLatency = 1500 * time.Millisecond
 
@@ -34,6 +37,7 @@ type Fault struct {
 var Faults = []Fault{
 	{"none", "No fault", func(*deployment, context.Context) error { return nil }, false},
 	{"server-killed", "Server killed", (*deployment).killServer, false},
+	{"engine-hung", "Engine hangs", (*deployment).hangEngine, false},
 	{"host-hung", "Host hangs", (*deployment).hangHost, false},
 	{proxyLost, "Proxy's host lost", func(d *deployment, ctx context.Context) error { return d.front().hang(ctx) }, false},
 	{"slow-disks", "Slow disks", (*deployment).slowDisks, true},
@@ -46,6 +50,10 @@ func (d *deployment) killServer(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	return d.restartServer(h)
+}
+
+func (d *deployment) restartServer(h *host) error {
 	if d.nodes == nil { // restart it at once, as a service manager would
 		return errors.Join(h.process.Kill(), h.boot())
 	}
@@ -54,6 +62,40 @@ func (d *deployment) killServer(ctx context.Context) error {
 		return err
 	}
 	return syscall.Kill(pid, syscall.SIGKILL)
+}
+
+// hangEngine stops a server's engine, while its API and metrics still respond. Unless a node has
+// replaced the server by the end, it is killed, as its own watchdog would.
+func (d *deployment) hangEngine(ctx context.Context) error {
+	h, err := d.waitReady(ctx)
+	if err != nil {
+		return err
+	}
+	pid, err := h.serverPid()
+	if err != nil {
+		return err
+	}
+	if d.o.VLLM == nil {
+		err = syscall.Kill(pid, hangSignal)
+	} else {
+		for _, engine := range childrenByParent()[pid] {
+			err = errors.Join(err, syscall.Kill(engine, syscall.SIGSTOP))
+		}
+	}
+	if err = errors.Join(err, retry.Sleep(ctx, engineHangTime)); err != nil {
+		return err
+	}
+	children := childrenByParent()
+	if !descends(children, os.Getpid(), pid) {
+		return nil
+	}
+	for _, engine := range children[pid] {
+		_ = syscall.Kill(engine, syscall.SIGKILL) // a stopped engine would outlive its server, and it may be gone
+	}
+	if err := d.restartServer(h); !errors.Is(err, syscall.ESRCH) { // it may exit with its engine
+		return err
+	}
+	return nil
 }
 
 func (d *deployment) hangHost(ctx context.Context) error {
