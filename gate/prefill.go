@@ -51,6 +51,8 @@ type prefillProbe struct {
 	key    prefillKey
 	began  time.Time
 	cancel context.CancelFunc
+	// expired is the result of the probe that this one renews, or the zero value.
+	expired prefill.Support
 	// done is closed once support and err are set.
 	done    chan struct{}
 	support prefill.Support
@@ -107,13 +109,17 @@ func (c *prefillProbes) checkConversion(first *prefillProbe, open func() sideCha
 func (c *prefillProbes) start(key prefillKey, maxAge time.Duration, open func() sideChannel, run func(context.Context, sideChannel) (prefill.Support, error)) *prefillProbe {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if p := c.byKey[key]; p != nil && (!p.finished() || p.err == nil && time.Since(p.began) < maxAge) {
-		return p
+	old := c.byKey[key]
+	if old != nil && (!old.finished() || old.err == nil && time.Since(old.began) < maxAge) {
+		return old
 	}
 	if len(c.byKey) >= maxPrefillProbes {
 		maps.DeleteFunc(c.byKey, func(_ prefillKey, p *prefillProbe) bool { return p.finished() })
 	}
 	p := &prefillProbe{key: key, began: time.Now(), done: make(chan struct{})}
+	if old != nil && old.err == nil {
+		p.expired = old.support
+	}
 	if c.closed || len(c.byKey) >= maxPrefillProbes {
 		p.err = errors.New("the gate is stopping, or too many checks are running")
 		close(p.done)

@@ -122,6 +122,9 @@ func (g *Gate) streamOf(x *exchange, t target, res *http.Response) (*resumable, 
 		s.stream.SetSupport(prefill.Support{})
 		if fields := s.stream.ProbeFields(); fields != "" {
 			s.probe = g.probePrefill(x.Group, t, res.Request, fields, prefillTTL)
+			if s.request.Conversion(s.probe.expired) == "" {
+				s.stream.SetSupport(s.probe.expired) // so that text does not wait for a renewal
+			}
 			if req := res.Request; x.Resume == resume.Always {
 				s.unchecked = func() sideChannel { return g.sideChannel(t, req) }
 				s.pollProbe() // so that the check runs while the server reads the prompt

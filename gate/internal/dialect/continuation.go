@@ -32,9 +32,10 @@ type Continuation struct {
 	Body []byte
 	// Via is the API of Body, or nil if it is the client's.
 	Via *Dialect
-	// Reasons is set if Body asks only for the rest of the reasoning. StopLag then replaces the request's.
-	Reasons bool
-	StopLag int
+	// Reasoning is set if Body asks only for the rest of the reasoning, and is the track on which the client
+	// gets that. StopLag then replaces the request's.
+	Reasoning string
+	StopLag   int
 	// Tokens is how many tokens of the output Body has as input. If they exhaust the request, Body is empty.
 	Tokens int
 	// Replay is set in place of the rest if the output is only tags, which the server has to generate again.
@@ -160,7 +161,8 @@ func (r *Request) asChat(style chatStyle, s prefill.Support) string {
 func (r *Request) extendConversation(p Prefix, s prefill.Support, post prefill.Post) (c Continuation, err error) {
 	var added *addition
 	if s.Server == prefill.LlamaCpp && r.toChat != nil {
-		if ok := true; p.inline {
+		if p.inline {
+			var ok bool
 			if p, ok = splitInline(p, s); !ok || p.Answering && p.Text == "" && r.Dialect != Chat {
 				return Continuation{Replay: true}, nil
 			}
@@ -192,7 +194,7 @@ func (r *Request) extendWithTags(p Prefix, s prefill.Support, post prefill.Post)
 		raw = rawOutput(p, s, reasons)
 	}
 	if s.Server == prefill.VLLM && reasons {
-		return r.fromTokens(raw, true, s, post)
+		return r.fromTokens(raw, Reasoning, s, post)
 	} else if p.Answering = !reasons; s.Server == prefill.SGLang {
 		p = Prefix{Text: raw, inline: true}
 	}
@@ -206,9 +208,17 @@ func (r *Request) extendWithTags(p Prefix, s prefill.Support, post prefill.Post)
 	added, err := r.verify(chat, p, s, post)
 	// A template may put a space before a message, which the model has written itself.
 	addsSpace := added != nil && added.text != p.Text && strings.TrimLeft(added.text, " ") == strings.TrimLeft(p.Text, " ")
-	if (IsObstacle(err) || addsSpace) && r.takesTokens(s) && (p.Reasoning == "" || s.Close != "") {
-		return r.fromTokens(raw, false, s, post)
-	} else if err != nil {
+	refusesInline := IsObstacle(err) && p.inline && s.Server == prefill.VLLM && s.Close != ""
+	switch {
+	case (IsObstacle(err) || addsSpace) && r.takesTokens(s) && (p.Reasoning == "" || s.Close != ""):
+		return r.fromTokens(raw, "", s, post)
+	case refusesInline && strings.Contains(raw, strings.TrimSpace(s.Close)):
+		p, _ = splitInline(p, s)
+		added, err = r.verify(chat, p, s, post)
+	case refusesInline && !p.Stepped && r.Support(s).Reasoning:
+		return r.fromTokens(raw, Text, s, post) // templates take the output once its reasoning is closed
+	}
+	if err != nil {
 		return c, err
 	}
 	if c.Body = []byte(r.withOutput(api, body, p, s)); added != nil {
@@ -243,8 +253,8 @@ var chatOnly = strings.Fields(`messages tools tool_choice parallel_tool_calls re
 	add_generation_prompt continue_final_message logprobs top_logprobs max_completion_tokens min_tokens stream_options`)
 
 // fromTokens asks vLLM's completions for what follows the tokens of the prompt and of the raw output: the
-// rest of the reasoning, or of the text.
-func (r *Request) fromTokens(raw string, reasons bool, s prefill.Support, post prefill.Post) (c Continuation, err error) {
+// rest of the text, or with a track for Continuation.Reasoning, of the reasoning.
+func (r *Request) fromTokens(raw, reasoning string, s prefill.Support, post prefill.Post) (c Continuation, err error) {
 	chat, prompt, err := r.sameAsChat(s, post)
 	if err != nil {
 		return c, err
@@ -255,14 +265,17 @@ func (r *Request) fromTokens(raw string, reasons bool, s prefill.Support, post p
 	if err != nil {
 		return c, err
 	}
-	c.Via, c.Reasons, c.Tokens = Completions, reasons, int(output.Get("count").Int())
+	c.Via, c.Reasoning, c.Tokens = Completions, reasoning, int(output.Get("count").Int())
 	limit := int(prompt.Get("max_model_len").Int() - prompt.Get("count").Int()) // the default would be 16
 	if limit = min(limit, cmp.Or(r.limit, limit)) - c.Tokens; limit <= 0 {
 		return c, nil
 	}
 	body := set(without(chat, chatOnly), "prompt", push(prompt.Get("tokens").Raw, strings.Trim(output.Get("tokens").Raw, "[]")))
 	body = set(body, "stream_options", `{"include_usage":true,"continuous_usage_stats":true}`)
-	if closing := strings.TrimSpace(s.Close); reasons {
+	switch closing := strings.TrimSpace(s.Close); reasoning {
+	case Text:
+		body = set(set(body, "include_stop_str_in_output", "true"), "stop", encode(closing))
+	case Reasoning:
 		body = set(set(without(body, []string{"include_stop_str_in_output"}), "stop", encode(closing)), "skip_special_tokens", "false")
 		c.StopLag = utf8.RuneCountInString(closing) - 1
 	}

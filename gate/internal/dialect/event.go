@@ -184,6 +184,8 @@ type Prefix struct {
 	Reasoning, Text string
 	// Answering is set if the reasoning has ended, although there may be no text yet.
 	Answering bool
+	// Stepped is set once a separate request has finished the reasoning.
+	Stepped bool
 	// Partial is set for KeepAlive if the client has more output than Reasoning and Text.
 	Partial bool
 	// Tokens estimates how many tokens of it the next server gets as input.

@@ -28,9 +28,9 @@ const arguments = "arguments"
 type Converter struct {
 	// Via decodes the stream.
 	Via *Dialect
-	// Reasons is set if its text is the rest of the reasoning.
-	Reasons bool
-	out     emitter
+	// Reasoning is that of the Continuation.
+	Reasoning string
+	out       emitter
 
 	// afterCall is set from a tool call to the next text. White space between calls is no text.
 	afterCall bool
@@ -44,7 +44,7 @@ func NewConverter(c Continuation, w Writer) *Converter {
 	if c.Via == nil {
 		return nil
 	}
-	return &Converter{Via: c.Via, Reasons: c.Reasons, out: w.emitter()}
+	return &Converter{Via: c.Via, Reasoning: c.Reasoning, out: w.emitter()}
 }
 
 // Convert returns the framed events for one event of the detour.
@@ -52,7 +52,7 @@ func (c *Converter) Convert(e *Event, data string) string {
 	var events strings.Builder
 	for _, d := range e.Deltas {
 		switch {
-		case c.Reasons || d.Track == Reasoning:
+		case c.Reasoning == Reasoning || d.Track == Reasoning:
 			events.WriteString(c.out.delta(Reasoning, d.Text))
 		case d.Track == Text:
 			if c.afterCall = c.afterCall && strings.TrimSpace(d.Text) == ""; !c.afterCall {
@@ -72,7 +72,7 @@ func (c *Converter) Convert(e *Event, data string) string {
 	if e.Tokens > 0 {
 		c.usage = gjson.Get(data, "usage")
 	}
-	if e.Done && c.reason != "" && !c.Reasons {
+	if e.Done && c.reason != "" && c.Reasoning == "" {
 		events.WriteString(c.out.end(c.reason, c.stop, c.usage))
 	}
 	return events.String()

@@ -9,12 +9,16 @@ import (
 	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
-// splitInline divides inline output at the tags that llama.cpp renders. The server would otherwise put an
+// splitInline divides inline output at the tags that the template renders. That would otherwise put an
 // empty pair of tags before the text's own. ok is false if the output has nothing but tags.
 func splitInline(p Prefix, s prefill.Support) (_ Prefix, ok bool) {
 	// If the prompt ends with the opening tag, the text may repeat it.
 	opening, closing := cmp.Or(s.Open, strings.Replace(strings.TrimSpace(s.Close), "/", "", 1)+"\n"), strings.TrimSpace(s.Close)
-	output, opened := cutTag(p.Text, opening)
+	opening = strings.TrimLeft(opening, prefill.Space)
+	output, opened := cutTag(strings.TrimLeft(p.Text, prefill.Space), opening)
+	if !opened {
+		output = p.Text
+	}
 	if p.inline = false; closing == "" || s.Open != "" && !opened && !strings.HasPrefix(opening, p.Text) {
 		return p, true
 	}

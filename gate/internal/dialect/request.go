@@ -160,8 +160,7 @@ func (r *Request) Support(probed prefill.Support) prefill.Support {
 
 // losesPrompt reports whether the template drops part of a prompt like this one when a message follows it.
 func (r *Request) losesPrompt(s prefill.Support) bool {
-	// An Ollama model may have a system prompt of its own.
-	return s.LosesPrompt || s.LosesSystem && (r.system || s.Server == prefill.Ollama) || s.LosesTools && r.Tools
+	return s.LosesPrompt || s.LosesSystem && r.system || s.LosesTools && r.Tools
 }
 
 // HasPrompt reports whether the input is a prompt, to which the output is appended without a template.

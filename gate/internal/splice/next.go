@@ -182,6 +182,7 @@ func (s *Stream) continuation(post prefill.Post) ([]byte, error) {
 	p := s.prefix()
 	input, space := p, ""
 	input.Reasoning, input.Answering = p.Reasoning[min(s.reasoningFrom, len(p.Reasoning)):], s.answering || p.Text != ""
+	input.Stepped = s.answering
 	if s.delivered.endsInSpace && !s.request.Support(s.support).KeepsSpace {
 		// The template would drop the white space, so the server has to generate it again. White
 		// space right after the closing tag is the template's own.

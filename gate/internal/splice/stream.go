@@ -153,7 +153,7 @@ type server struct {
 	// tailEvents is how many of the first held events only wait for a cut point.
 	tailEvents int
 	tail       tail
-	// lag replaces the request's StopLag if it is not 0.
+	// lag is the StopLag of a request for the rest of the reasoning.
 	lag int
 }
 
@@ -281,7 +281,7 @@ func (s *Stream) convert(data string) error {
 		}
 		events = events[n:]
 	}
-	if !c.Reasons || !e.Finish {
+	if c.Reasoning == "" || !e.Finish {
 		return nil
 	}
 	if err := s.flush(); err != nil {
@@ -313,7 +313,7 @@ func (s *Stream) accept(framed []byte) error {
 		return fmt.Errorf("the next primary refused to continue the response: %.200s", e.Error)
 	case e.Error != "":
 		if e.Done = true; s.policy.Hold {
-			s.server.held = nil // it may be half a tool call
+			s.server.held = s.server.held[:s.server.tailEvents] // the rest may be half a tool call
 		}
 	case s.server.later:
 		if err := s.reconcile(&e); err != nil || e.Filler && !e.hasOutput() && !s.server.fresh {

@@ -52,8 +52,10 @@ func (e *event) endsAtCut() bool { return e.lastDelta() == nil || e.cut == len(e
 func (s *Stream) lag() int {
 	if s.support.Server != prefill.VLLM && !s.policy.VLLM {
 		return 0
+	} else if c := s.server.converter; c != nil && c.Reasoning != "" {
+		return s.server.lag
 	}
-	return cmp.Or(s.server.lag, s.request.StopLag)
+	return s.request.StopLag
 }
 
 // findCut returns the last cut point in the last delta of the latest event.

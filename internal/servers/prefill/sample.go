@@ -15,8 +15,8 @@ func Keeps(continued, original string) bool {
 	return strings.HasPrefix(continued, strings.TrimRight(original, Space))
 }
 
-// sample is a conversation to render.
-type sample struct{ system, tools bool }
+// sample is a conversation to render. With called, it ends in the result of a tool.
+type sample struct{ system, tools, called bool }
 
 // addTo puts the conversation into a request. last is a final assistant message, or nil.
 func (c sample) addTo(request object, server Server, last object) {
@@ -25,7 +25,7 @@ func (c sample) addTo(request object, server Server, last object) {
 		messages = append(messages, object{"role": "system", "content": "Sample instruction"})
 	}
 	messages = append(messages, object{"role": "user", "content": "Hello"})
-	if c.tools {
+	if c.called {
 		const id = "call00001" // Mistral's templates require nine characters
 		call, arguments := message("Earlier thought", ""), any("{}")
 		if server == Ollama {
@@ -33,6 +33,8 @@ func (c sample) addTo(request object, server Server, last object) {
 		}
 		call["tool_calls"] = []object{{"id": id, "type": "function", "function": object{"name": "sample", "arguments": arguments}}}
 		messages = append(messages, call, object{"role": "tool", "tool_call_id": id, "content": "Sample result"})
+	}
+	if c.tools {
 		schema := object{"type": "object", "properties": object{}}
 		request["tools"] = []object{{"type": "function", "function": object{"name": "sample", "description": "Sample tool", "parameters": schema}}}
 	}
@@ -55,13 +57,16 @@ func (s *Support) comparePrompts(start, withText string, render func(c sample, l
 		}
 	}
 	// A template that refuses a sample also refuses the clients' requests of that kind.
-	loses := func(c sample) (lost, refused bool) {
+	loses := func(c sample) bool {
 		original := render(c, nil)
-		return original != "" && !Keeps(render(c, message("", s.Opener+sampleText)), original), original == ""
+		return original != "" && !Keeps(render(c, message("", s.Opener+sampleText)), original)
 	}
-	if lost, refused := loses(sample{system: true, tools: true}); lost || refused {
-		s.LosesSystem, _ = loses(sample{system: true})
-		s.LosesTools, _ = loses(sample{tools: true})
+	s.LosesSystem, s.LosesTools = loses(sample{system: true}), loses(sample{tools: true}) || loses(sample{tools: true, called: true})
+	// If the opener starts reasoning, a server without a parser has that in its text, from which the template
+	// may remove it. Only a request with tools depends on the template then.
+	if tag := strings.TrimSpace(s.Opener); s.Server == VLLM && strings.HasPrefix(tag, "<") && strings.Count(tag, "<") == 1 {
+		closed := s.Opener + sampleReasoning + "</" + tag[1:] + sampleText
+		s.LosesTools = s.LosesTools || !strings.Contains(render(sample{}, message("", closed)), sampleReasoning)
 	}
 }
 
