@@ -12,7 +12,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log"
 	"os"
 
 	"github.com/anthropics/anthropic-sdk-go"
@@ -31,17 +30,22 @@ var (
 )
 
 func main() {
-	apis := map[string]func(context.Context, string) (string, error){"chat": chat, "responses": respond, "messages": message}
-	if len(os.Args) != 3 || apis[os.Args[1]] == nil {
-		log.Fatal("usage: gosdk chat|responses|messages URL")
+	if err := run(os.Args[1:]); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
 	}
-	output, err := apis[os.Args[1]](context.Background(), os.Args[2])
+}
+
+func run(args []string) error {
+	apis := map[string]func(context.Context, string) (string, error){"chat": chat, "responses": respond, "messages": message}
+	if len(args) != 2 || apis[args[0]] == nil {
+		return errors.New("usage: gosdk chat|responses|messages URL")
+	}
+	output, err := apis[args[0]](context.Background(), args[1])
 	if err == nil {
 		_, err = fmt.Fprintln(os.Stdout, output)
 	}
-	if err != nil {
-		log.Fatal(err)
-	}
+	return err
 }
 
 func openAI(url string) *openai.Client {
