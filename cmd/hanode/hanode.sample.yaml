@@ -133,7 +133,7 @@ gate:
   #   - host: chat.example.org   # or "*.example.org"; empty: any
   #     path: /chat              # path prefix; empty: any
   #     model: llama-3*          # the request's model; a final * matches any rest; empty: any
-  #     served_model: llama      # the name that the model server gets; empty: the request's
+  #     served_model: llama      # replaces a name that the model server does not list
   #     group: chat
   #     strip_path: true         # the model server sees the path without /chat
   #     standbys: false          # true: the requests are read-only, and go to ready standbys in turn
