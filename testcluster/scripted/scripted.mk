@@ -2,7 +2,7 @@
 # The Makefile's targets for the tests with real vLLM and SGLang. See docs/testing/real-servers.md.
 
 SCRIPTED := testcluster/scripted
-.PHONY: test-vllm test-sglang test-applications lint-scripted
+.PHONY: test-vllm test-sglang test-applications test-weights test-weights-sample lint-scripted
 test-vllm test-sglang test-applications: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
 
 # The tests build these programs in a network namespace, where no module can be downloaded.
@@ -35,6 +35,20 @@ $(APPLICATIONS)/node_modules/.package-lock.json: $(APPLICATIONS)/package-lock.js
 test-applications: $(APPLICATIONS)/node_modules/.package-lock.json ## Claude Code, Codex, opencode and Qwen Code while llama.cpp or vLLM is killed: tables; RUN=vllm/slow
 	@llama='$(LLAMA_SERVER)'; llama=$${llama:-$$(scripts/model-server.sh llama-server)} && env=$$($(call server_env,vllm,$(VLLM_ENV))) && \
 		$(ISOLATED_TEST) -run '^TestApplications$$/$(RUN)' -args -applications -nodejs "$$(command -v node)" -llama-server "$$llama" -vllm-env "$$env"
+
+# $(call weights_test,ARGUMENTS): TestWeights with the real model and llama-server, and more flags.
+weights_test = weights='$(abspath $(WEIGHTS))' llama='$(LLAMA_SERVER)' && weights=$${weights:-$$($(SCRIPTED)/install_weights.sh)} && \
+	llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \
+	go test -count=1 -timeout 120m -exec $(abspath $(SCRIPTED))/isolated.sh -v -run '^Test(Cuts|Templates)$$/$(RUN)' ./testcluster/weights \
+	-args -weights "$$weights" -llama-server "$$llama" $(1)
+
+test-weights: ## cut a real model's streams at every event, on llama.cpp, Ollama, vLLM and SGLang; RUN=vllm, RECORD=1, WEIGHTS
+	@ollama='$(OLLAMA)'; ollama=$${ollama:-$$(scripts/model-server.sh ollama)} && \
+		vllm=$$($(call server_env,vllm,$(VLLM_ENV))) && sglang=$$($(call server_env,sglang,$(SGLANG_ENV))) && \
+		$(call weights_test,-ollama "$$ollama" -vllm-env "$$vllm" -sglang-env "$$sglang" $(if $(RECORD),-record,-all))
+
+test-weights-sample: ## the hard cuts and one chat template, on llama.cpp only
+	@$(call weights_test)
 
 lint-scripted: ## ruff, mypy and shellcheck on the scripted vLLM and SGLang
 	@python=$$(python/scripts/environment.sh) && cd $(SCRIPTED) && shellcheck ./*.sh && \

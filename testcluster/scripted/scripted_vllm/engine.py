@@ -13,6 +13,7 @@ from vllm.v1.kv_cache_interface import AttentionSpec
 from vllm.v1.outputs import ModelRunnerOutput
 from vllm.v1.worker.worker_base import CompilationTimes, WorkerBase
 
+import greedy
 from script import STEP_SECONDS, Script
 
 CACHE_TOKENS = 1 << 20
@@ -70,7 +71,7 @@ class Worker(WorkerBase):
         for new in step.scheduled_new_reqs:
             computed[new.req_id] = new.num_computed_tokens
             if new.req_id not in scripts:
-                scripts[new.req_id] = Script(self.tokenizer, new.prompt_token_ids)
+                scripts[new.req_id] = (greedy.Greedy if greedy.URL else Script)(self.tokenizer, new.prompt_token_ids)
         # A request in the middle of a chunked prefill gets no token.
         self.due = {r: computed[r] + n >= scripts[r].length for r, n in step.num_scheduled_tokens.items()}
         return None if self.due else ModelRunnerOutput(req_ids=[])
