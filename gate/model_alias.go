@@ -67,6 +67,8 @@ func (s *screening) isAlias(model string) (bool, *failure) {
 	x := s.x
 	if x.guest != nil && x.guest.alias != "" {
 		return true, nil // the alias has selected the route, so the body must not name another route's model
+	} else if s.reserved(x, x.Group, model) {
+		return true, nil
 	}
 	for {
 		if listed, sure := s.serverLists(x.Route, model); sure || x.Fallback != nil {

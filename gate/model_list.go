@@ -95,7 +95,7 @@ func (g *Gate) listModels(x *exchange, out *http.Request, format listFormat) *ht
 		}
 	}
 	fetches.Wait()
-	entries := format.merge(x.byModel, lists)
+	entries := format.merge(x.byModel, lists, func(group, model string) bool { return g.reserved(x, group, model) })
 	merged := &groupList{http.StatusOK, http.Header{"Content-Type": {"application/json"}}, jsonLine(map[string]any{"object": "list", format.array: entries})}
 	all := slices.Collect(maps.Values(lists))
 	for _, list := range all {
@@ -110,7 +110,7 @@ func (g *Gate) listModels(x *exchange, out *http.Request, format listFormat) *ht
 
 // merge keeps the models that are routed to the group that lists them. A route's exact name is
 // always there: its group may be failing over, or its server may accept any name.
-func (f listFormat) merge(routes []Route, lists map[string]*groupList) []json.RawMessage {
+func (f listFormat) merge(routes []Route, lists map[string]*groupList, reserved func(group, model string) bool) []json.RawMessage {
 	entries := []json.RawMessage{}
 	for i, r := range routes {
 		list, before := lists[r.Group], len(entries)
@@ -123,17 +123,17 @@ func (f listFormat) merge(routes []Route, lists map[string]*groupList) []json.Ra
 			entries = append(entries, f.aliasEntry(r.Model, r.ServedModel, list.body))
 		}
 	}
-	return append(entries, f.unrouted(routes, lists)...)
+	return append(entries, f.unrouted(routes, lists, reserved)...)
 }
 
 // unrouted returns the models that only their servers name, except those that are listed under an alias.
-func (f listFormat) unrouted(routes []Route, lists map[string]*groupList) (entries []json.RawMessage) {
+func (f listFormat) unrouted(routes []Route, lists map[string]*groupList, reserved func(group, model string) bool) (entries []json.RawMessage) {
 	seen := map[string]bool{}
 	for _, r := range routes {
 		for _, entry := range gjson.GetBytes(lists[r.Group].body, f.array).Array() {
 			name := entry.Get(f.name).Str
-			aliased := slices.ContainsFunc(routes, func(r Route) bool { return r.ServedModel != "" && fitsModel(r.ServedModel, name) })
-			if !seen[name] && !aliased && jsonscan.Valid(entry.Raw) && routeFor(routes, name) < 0 {
+			aliased := slices.ContainsFunc(routes, func(r Route) bool { return r.serves(name) })
+			if !seen[name] && !aliased && jsonscan.Valid(entry.Raw) && routeFor(routes, name) < 0 && !reserved(r.Group, name) {
 				entries, seen[name] = append(entries, json.RawMessage(entry.Raw)), true
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -122,4 +123,40 @@ func TestAlias_OwnNameKeepsTheLimitsOfItsAlias(t *testing.T) {
 	}, func(c *Config) {
 		c.Routes = []Route{{Model: "free", ServedModel: "a"}, {Model: "scarce", ServedModel: "base", Clients: &ClientLimits{Rate: "1/day"}}}
 	})
+}
+
+func TestAlias_WildcardDoesNotLiftAnotherRoutesLimits(t *testing.T) {
+	limits := &ClientLimits{Rate: "1/day"}
+	for model, scarce := range map[string]Route{
+		"a":      {Model: "scarce", ServedModel: "a", Clients: limits},
+		"base:a": {Model: "a", ServedModel: "base", Clients: limits},
+	} {
+		t.Run(model, func(t *testing.T) {
+			twoSteps(t, &listingServer{}, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
+				got := []string{modelAtServer(t, entry, model), modelAtServer(t, entry, model), modelAtServer(t, entry, "other")}
+				if want := []string{model, "429", "base"}; !slices.Equal(got, want) {
+					t.Errorf("got %q, want %q", got, want)
+				}
+			}, func(c *Config) { c.Routes = []Route{scarce, {ServedModel: "base"}} })
+		})
+	}
+}
+
+func TestAlias_ModelOfAnotherHostStaysThere(t *testing.T) {
+	for want, public := range map[string]Route{"404": {Model: "base"}, "base": {ServedModel: "base"}} {
+		t.Run(want, func(t *testing.T) {
+			twoSteps(t, &listingServer{}, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
+				for model, want := range map[string]string{"a": want, "base:a": want, "b-tag": want, "unrouted": "unrouted"} {
+					if got := modelAtServer(t, entry, model); got != want {
+						t.Errorf("%s: got %s, want %s", model, got, want)
+					}
+				}
+				if _, text := ask(t, entry, http.MethodGet, "/v1/models", ""); public.Model != "" && strings.Contains(text, `"a"`) {
+					t.Errorf("the list is %s", text)
+				}
+			}, func(c *Config) {
+				c.Routes = []Route{{Host: "staff.example.org", Model: "a"}, {Path: "/paid", ServedModel: "b-tag"}, public}
+			})
+		})
+	}
 }

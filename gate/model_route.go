@@ -3,6 +3,7 @@
 package gate
 
 import (
+	"cmp"
 	"fmt"
 	"net/http"
 	"slices"
@@ -35,6 +36,48 @@ func routeFor(routes []Route, model string) int {
 	return slices.IndexFunc(routes, func(r Route) bool { return fitsModel(r.Model, model) })
 }
 
+// serves reports whether a model is the one behind a route's aliases.
+func (r Route) serves(model string) bool {
+	return r.ServedModel != "" && fitsModel(r.ServedModel, model)
+}
+
+// adapterOf returns ADAPTER for SGLang's BASE:ADAPTER, and any other name unchanged.
+func adapterOf(model string) string {
+	if _, adapter, _ := strings.Cut(model, ":"); adapter != "" {
+		return adapter
+	}
+	return model
+}
+
+// ownRoute returns the route of r's group that is meant for a model, or else r. A client must not
+// escape that route's limits with the server's own name for the model.
+func ownRoute(routes []Route, r Route, model string) Route {
+	if r.serves(model) {
+		return r
+	}
+	adapter := adapterOf(model)
+	for _, meant := range []func(Route) bool{
+		func(o Route) bool { return o.serves(model) },
+		func(o Route) bool { return adapter != model && (o.serves(adapter) || o.Model == adapter) },
+	} {
+		if i := slices.IndexFunc(routes, func(o Route) bool { return o.Group == r.Group && meant(o) }); i >= 0 {
+			return routes[i]
+		}
+	}
+	return r
+}
+
+// reserved reports whether only routes for other hosts or paths name a model of a group.
+func (g *Gate) reserved(x *exchange, group, model string) bool {
+	names := func(r Route) bool {
+		fits := func(name string) bool {
+			return r.serves(name) || strings.TrimSuffix(r.Model, "*") != "" && fitsModel(r.Model, name)
+		}
+		return cmp.Or(r.Group, g.cfg.Group) == group && (fits(model) || fits(adapterOf(model)))
+	}
+	return !names(x.Route) && !slices.ContainsFunc(x.byModel, names) && slices.ContainsFunc(g.cfg.Routes, names)
+}
+
 // routeByModel selects among the routes that differ by model, if the request names one.
 func (s *screening) routeByModel() *failure {
 	x := s.x
@@ -46,7 +89,9 @@ func (s *screening) routeByModel() *failure {
 		return f
 	}
 	if i := routeFor(x.byModel, model); i >= 0 {
-		x.Route = x.byModel[i]
+		if x.Route = x.byModel[i]; x.ServedModel != "" {
+			x.Route = ownRoute(x.byModel, x.Route, model)
+		}
 	} else if r, ok := s.routeByListing(model); ok {
 		x.Route = r
 	} else {
@@ -59,30 +104,29 @@ func (s *screening) routeByModel() *failure {
 
 // routeByListing returns a route to the first group that lists a model which no route names, such as an adapter.
 func (s *screening) routeByListing(model string) (Route, bool) {
-	// Another spelling of a model must not escape its route's limits.
-	rank := func(r Route) int {
-		return slices.Index([]bool{r.ServedModel != "" && fitsModel(r.ServedModel, model), r.Clients != nil, true}, true)
-	}
-	var routes []Route // the best one of each group
+	var routes []Route // one of each group, with limits if it has any
 	for _, r := range s.x.byModel {
 		if i := slices.IndexFunc(routes, func(o Route) bool { return o.Group == r.Group }); i < 0 {
 			routes = append(routes, r)
-		} else if rank(r) < rank(routes[i]) {
+		} else if r.Clients != nil && routes[i].Clients == nil {
 			routes[i] = r
 		}
 	}
 	listed := make([]bool, len(routes))
 	var lookups sync.WaitGroup
 	for i, r := range routes {
-		lookups.Go(func() { listed[i], _ = s.serverLists(r, model) })
+		if !s.reserved(s.x, r.Group, model) {
+			lookups.Go(func() { listed[i], _ = s.serverLists(r, model) })
+		}
 	}
 	lookups.Wait()
 	i := slices.Index(listed, true)
 	if i < 0 {
 		return Route{}, false
 	}
-	routes[i].ServedModel = ""
-	return routes[i], true
+	r := ownRoute(s.x.byModel, routes[i], model)
+	r.ServedModel = ""
+	return r, true
 }
 
 // findModel returns the model that a request names in its path, its query or its body, or "".
