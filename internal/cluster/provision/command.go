@@ -23,6 +23,8 @@ var (
 	portArgument = regexp.MustCompile(`(?:--port[= ]|--http-port[= ]|LLAMA_ARG_PORT=|OLLAMA_HOST=\S*:)(\d+)`)
 	// imagePortVariable is how TGI's image is told its port.
 	imagePortVariable = regexp.MustCompile(`(?:^|[ =])PORT=(\d+)`)
+	// metricsVariable does what llama.cpp's --metrics does.
+	metricsVariable = regexp.MustCompile(`\bLLAMA_ARG_ENDPOINT_METRICS=(?:1|true)\b`)
 	// dpAttention matches the flags with which SGLang binds further ports, at fixed offsets from its own.
 	dpAttention = regexp.MustCompile(` --(?:enable-dp-attention|attn-dp-size|attention-data-parallel-size)\b`)
 	// rolloutPlaceholder matches what hanode replaces with the group's model.
@@ -96,6 +98,14 @@ func (s *server) line() string {
 // takesFlags reports whether init may append flags. They would override those in a --config file.
 func (s *server) takesFlags() bool {
 	return s.isDirect() && !s.Verbatim && !hasFlag(s.Command, "--config")
+}
+
+// confirmAdvice ends a warning about a command that hidesFlags.
+const confirmAdvice = "make sure that it has that flag, then set verbatim: true in " + FleetFile
+
+// hidesFlags reports whether the server's flags may be in a script, an image or a file.
+func (s *server) hidesFlags() bool {
+	return hasFlag(s.Command, "--config") || len(s.kind.Launchers) > 0 && !s.isDirect()
 }
 
 // isDirect reports whether words at the end of the command go to the server itself.
@@ -321,8 +331,7 @@ func (s *server) warnings() (list []string) {
 	list = append(list, s.notes...)
 	add(len(s.added) > 0 && s.Slot == 0, "the server's command in each %s also has %s: to keep it as written, set verbatim: true in %s", ConfigFile, strings.Join(s.added, " "), FleetFile)
 	add(hasFlag(s.Command, "--disable-log-stats"), "with --disable-log-stats, hangs and aborted responses cannot be detected: remove it from the server's command")
-	add(s.kind.MetricsFlag != "" && !hasFlag(s.Command, s.kind.MetricsFlag), "hang detection needs %s in the server's command", s.kind.MetricsFlag)
-	add(s.kind.AbortFlag != nil && !hasFlag(s.Command, s.kind.AbortFlag[0]), "an aborted response may pass as complete: start the server with %s", strings.Join(s.kind.AbortFlag, " "))
+	add(s.metricsWarning() != "", "%s", s.metricsWarning())
 	add(s.needsName(), "the server gets requests for the model %q: make sure that it has that name, or set model to the name that it has", s.served)
 	add(s.run == nil && container.IsWrapped(s.Command), "%s", container.WrappedWarning)
 	if s.run != nil {
@@ -332,6 +341,21 @@ func (s *server) warnings() (list []string) {
 	add(s.exposure() != "" && !s.AllowExposed, "%s", s.exposure())
 	add(strings.Contains(s.line(), "--api-key") && s.APIKeyFile == "", "the gate checks the clients' keys and does not pass them on: remove the server's own key, or set api_key_file in %s", FleetFile)
 	return list
+}
+
+// metricsWarning is empty unless the server may lack the flag for its counters.
+func (s *server) metricsWarning() string {
+	flag, effect := s.kind.MetricsFlag, ""
+	if slices.Contains(s.kind.AbortFlag, flag) {
+		effect = ", and without it an aborted response may pass as complete"
+	}
+	switch {
+	case flag == "" || hasFlag(s.Command, flag) || metricsVariable.MatchString(s.line()) || s.hidesFlags() && s.Verbatim:
+		return ""
+	case s.hidesFlags():
+		return fmt.Sprintf("init cannot see the server's flags, but hang detection needs %s%s: %s", flag, effect, confirmAdvice)
+	}
+	return fmt.Sprintf("hang detection needs %s in the server's command%s", flag, effect)
 }
 
 // ProbeModel is the model that the node probes and keeps loaded, or empty for the first that the server lists.

@@ -55,6 +55,7 @@ func TestServerCommand_GetsItsPortAndGPUs(t *testing.T) {
 		{"openai", "podman run --device=amd.com/gpu={gpu} i --port 80", "podman run --device=amd.com/gpu=2 --device amd.com/gpu=3 -p 127.0.0.1:7302:80 i --port 80", "7302"},
 		{"tgi", "docker run -v /c{gpu}:/data i", `docker run -v /c2,3:/data --gpus "device=2,3" -p 127.0.0.1:7302:80 i`, "7302"},
 		{"sglang", "sglang serve --enable-dp-attention", cuda + "sglang serve --enable-dp-attention --port 7302 --served-model-name m --enable-metrics --dist-init-addr 127.0.0.1:20032", "7302"},
+		{"llamacpp", "GGML_VK_VISIBLE_DEVICES={gpu} llama-server", cuda + "env GGML_VK_VISIBLE_DEVICES=2,3 llama-server --port 7302 --alias m", "7302"},
 		{"llamacpp", "llama-server --models-dir /d", cuda + "llama-server --models-dir /d --port 7302", "7302"},
 		{"llamacpp", "docker run --net=host --gpus={gpu} llama.cpp:server -v", "docker run --net=host --gpus=\"device=2,3\" llama.cpp:server -v --port 7302 --host 127.0.0.1 --alias m", "7302"},
 	} {
@@ -85,6 +86,12 @@ func TestServerCommand_KeysAndWarnings(t *testing.T) {
 		`preset: ollama, command: ollama serve, gpus: [1]`:                                       {"OLLAMA_VULKAN"},
 		`preset: ollama, command: ollama serve, gpus: [1], env: {OLLAMA_VULKAN: 0}`:              {"!uses Vulkan", "CUDA_VISIBLE_DEVICES=1"},
 		`preset: llamacpp, command: llama-server, gpus: [1]`:                                     {"uses Vulkan"},
+		`preset: sglang, command: "start {port}"`:                                                {"cannot see the server's flags", "aborted response", "verbatim: true"},
+		`preset: sglang, command: "start {port}", verbatim: true`:                                {"!--enable-metrics"},
+		`preset: sglang, command: sglang serve, verbatim: true`:                                  {"needs --enable-metrics", "aborted response"},
+		`preset: vllm, command: "start {port}"`:                                                  {"cannot see where"},
+		`preset: vllm, command: "start {port}", verbatim: true`:                                  {"!bypass the gate and"},
+		`preset: llamacpp, command: llama-server, env: {LLAMA_ARG_ENDPOINT_METRICS: 1}`:          {"!hang detection"},
 		`preset: triton, command: "tritonserver --http-port {port}", replicas: 2`:                {"collide on the gRPC port"},
 		`preset: sglang, command: "start --port {port} --enable-dp-attention", gpus: [1+2, 3+4]`: {"its own --dist-init-addr"},
 	} {

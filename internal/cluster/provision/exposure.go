@@ -58,10 +58,11 @@ func (s *server) exposure() string {
 		}
 		closed = closed || strings.TrimRight(m[1], "= ") == flag
 	}
-	if !closed && s.run == nil && (hasFlag(s.Command, "--config") || len(s.kind.Launchers) > 0 && !s.isDirect()) {
-		return fmt.Sprintf("init cannot see where the server listens: make sure that it has %s 127.0.0.1, or clients can bypass the gate and its keys", flag)
-	} else if !closed {
-		return fmt.Sprintf("the server listens on all interfaces by default, %s: add %s 127.0.0.1 to its command", bypass, flag)
+	switch hidden := s.run == nil && s.hidesFlags(); {
+	case closed || hidden && s.Verbatim:
+		return ""
+	case hidden:
+		return fmt.Sprintf("init cannot see where the server listens, and without %s 127.0.0.1 clients can bypass the gate and its keys: %s", flag, confirmAdvice)
 	}
-	return ""
+	return fmt.Sprintf("the server listens on all interfaces by default, %s: add %s 127.0.0.1 to its command", bypass, flag)
 }

@@ -61,7 +61,14 @@ func (s *server) fillRuntimeGPUs() (command []string) {
 
 // selectGPUs confines the server to its GPUs, unless it does that itself. given is its line with placeholders.
 func (s *server) selectGPUs(given string) error {
-	if s.gpus == "" || ownSelection.MatchString(given) {
+	if s.gpus == "" {
+		return nil
+	} else if ownSelection.MatchString(given) {
+		// A build for CUDA or ROCm ignores Vulkan's variable, and init cannot tell the builds apart.
+		rest := strings.ReplaceAll(given, "GGML_VK_VISIBLE_DEVICES={gpu}", "")
+		if s.run == nil && !ownSelection.MatchString(rest) && !deviceVariable.MatchString(rest) {
+			s.setGPUVariable()
+		}
 		return nil
 	}
 	conflict := ""
@@ -79,8 +86,7 @@ func (s *server) selectGPUs(given string) error {
 		s.notes = append(s.notes, "init cannot tell whether the command selects its GPUs with {gpu}, and selects none: if it does not, set "+gpuVariable+`: "{gpu}" in env`)
 	case s.run == nil || s.getsGPUs():
 		s.noteOtherSelections(given)
-		// By default CUDA numbers the fastest GPU first, unlike nvidia-smi. ROCm reads the same variable.
-		s.Env[gpuVariable], s.Env["CUDA_DEVICE_ORDER"] = s.gpus, cmp.Or(s.Env["CUDA_DEVICE_ORDER"], "PCI_BUS_ID")
+		s.setGPUVariable()
 	case s.run.Runtime == "docker":
 		s.addRunOptions("--gpus", `"device=`+s.gpus+`"`) // the value is a line of CSV
 	default:
@@ -89,6 +95,11 @@ func (s *server) selectGPUs(given string) error {
 		}
 	}
 	return nil
+}
+
+// setGPUVariable also sets the order: by default CUDA numbers the fastest GPU first, unlike nvidia-smi. ROCm reads the same variable.
+func (s *server) setGPUVariable() {
+	s.Env[gpuVariable], s.Env["CUDA_DEVICE_ORDER"] = s.gpus, cmp.Or(s.Env["CUDA_DEVICE_ORDER"], "PCI_BUS_ID")
 }
 
 // noteOtherSelections warns about what overrides or ignores gpuVariable.
