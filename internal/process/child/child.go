@@ -179,6 +179,7 @@ func New(cfg Config) (*Child, error) {
 	if cfg.Cold {
 		c.state.Suspended, c.state.Model = true, cfg.Model
 	}
+	c.warnOfHarmfulFlag()
 	return c, nil
 }
 

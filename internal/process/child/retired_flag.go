@@ -21,6 +21,17 @@ func withoutRetiredFlag(command []string) (rest []string, flag string) {
 	return command, ""
 }
 
+// warnOfHarmfulFlag does not drop the flag, because the operator may have written it.
+func (c *Child) warnOfHarmfulFlag() {
+	_, flag := withoutRetiredFlag(c.cfg.Command)
+	for _, kind := range servers.All() {
+		if kind.Init.RetiredFlagHarms && strings.Join(kind.Init.RetiredFlag, " ") == flag {
+			c.log.Warn("with this flag, llama.cpp from before December 2025 logs every prompt: "+
+				"if 'hactl init' added it, run init again and install the result; to keep it without this warning, write it as -lv 2", "flag", flag)
+		}
+	}
+}
+
 // dropRejectedFlag reports whether the server has just exited because it does not know a retired
 // flag. Later starts leave the flag out.
 func (c *Child) dropRejectedFlag() bool {

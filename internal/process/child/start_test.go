@@ -5,6 +5,7 @@ package child
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -36,6 +37,16 @@ func TestStart_WithoutTheRejectedFlag(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+func TestNew_WarnsOfTheFlagThatLogsPrompts(t *testing.T) {
+	for flags, want := range map[string]bool{"--log-verbosity 2": true, "-lv 2": false, "--shutdown-timeout 5": false, "": false} {
+		var log strings.Builder
+		_, err := New(Config{Command: strings.Fields("sh " + flags), Mark: "m", Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		if err != nil || strings.Contains(log.String(), "logs every prompt") != want {
+			t.Errorf("%q: %v, and the log has %q", flags, err, log.String())
+		}
+	}
 }
 
 func TestStart_InTurnOnASharedGPU(t *testing.T) {
