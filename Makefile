@@ -104,8 +104,8 @@ test-python-oldest: ## pytest with the oldest supported Python, grpcio and proto
 proto-python: ## regenerate the Python stubs
 	@python=$$(python/scripts/environment.sh) && "$$python" python/scripts/stubs.py
 
-soak: ## chaos with only kill -9, of one node or all; DURATION, SEED
-	@$(MAKE) -s chaos FAULTS=kill-node,restart-node,kill-all
+soak: ## chaos with only kill -9, of one node or all; DURATION or ROUNDS, SEED
+	@$(MAKE) -s chaos FAULTS=kill-node,restart-node,kill-all $(if $(ROUNDS),DURATION=168h ARGS="-rounds $(ROUNDS) $(ARGS)")
 
 STEADY ?= 1h
 soak-steady: ## three real processes under a steady load for STEADY: do memory, files or latencies grow? A table and a line of JSON

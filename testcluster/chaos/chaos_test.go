@@ -254,6 +254,16 @@ func TestParse(t *testing.T) {
 	}
 }
 
+func TestOver_AfterTheRounds(t *testing.T) {
+	for args, want := range map[string]bool{"": false, "-rounds 3": false, "-rounds 2": true} {
+		o, err := parse(append(strings.Fields(args), "-root=false"))
+		r := run{o: o, began: time.Now(), report: report{Rounds: 2}}
+		if err != nil || r.over() != want {
+			t.Errorf("%q: over after two rounds: %v, %v", args, r.over(), err)
+		}
+	}
+}
+
 // TestDocs_Report: what a run ends with is explained, field by field.
 func TestDocs_Report(t *testing.T) {
 	doc, err := os.ReadFile("../../docs/testing/chaos.md")

@@ -105,6 +105,8 @@ type options struct {
 	faults        string
 	nodes, groups int
 	profile       string
+	// rounds, unless 0, ends the run before duration.
+	rounds int
 	// chapter is how many rounds are checked together.
 	chapter int
 	pairs   bool
@@ -141,6 +143,7 @@ func parse(args []string) (options, error) {
 	fs := flag.NewFlagSet("chaos", flag.ContinueOnError)
 	fs.Uint64Var(&o.seed, "seed", uint64(time.Now().UnixNano())%1_000_000_000, "draw the same faults as an earlier run") //nolint:gosec // any number will do
 	fs.DurationVar(&o.duration, "duration", 3*time.Minute, "how long to break things")
+	fs.IntVar(&o.rounds, "rounds", 0, "end after this many rounds, if that is before -duration; 0 for no limit")
 	fs.StringVar(&o.faults, "faults", "all", "what to break: all, none, families or kinds, comma-separated ('go run ./testcluster/chaos faults' lists them)")
 	fs.IntVar(&o.nodes, "nodes", 3, "nodes of the cluster: 3 or 5")
 	fs.IntVar(&o.groups, "groups", 2, "groups, each with a model server beside every node")
@@ -199,8 +202,8 @@ func parse(args []string) (options, error) {
 		return o, fmt.Errorf("%d groups: use 1 to 16", o.groups)
 	case o.duration <= 0 || o.duration > 7*24*time.Hour:
 		return o, fmt.Errorf("a duration of %v: use one up to a week, such as 20m", o.duration)
-	case o.chapter < 1 || o.think <= 0 || o.burn < 0 || o.burnDisk < 0:
-		return o, errors.New("chapter must be at least 1, think above 0, burn and burn-disk at least 0")
+	case o.chapter < 1 || o.rounds < 0 || o.think <= 0 || o.burn < 0 || o.burnDisk < 0:
+		return o, errors.New("chapter must be at least 1, think above 0, rounds, burn and burn-disk at least 0")
 	case o.root && os.Geteuid() != 0:
 		return o, errors.New("-root needs root: run it with sudo, or leave it out to run on loopback")
 	}

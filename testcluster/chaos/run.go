@@ -143,7 +143,7 @@ func (r *run) diskFolder() string {
 
 // over says that no further round shall begin.
 func (r *run) over() bool {
-	return time.Since(r.began) >= r.o.duration || r.ended
+	return time.Since(r.began) >= r.o.duration || r.ended || r.o.rounds > 0 && r.report.Rounds >= r.o.rounds
 }
 
 // chapter is a load with some rounds under it, and then all checks.
