@@ -32,6 +32,8 @@ type stream struct {
 	unread                      int
 	readClosed, writeClosed     bool
 	readDeadline, writeDeadline time.Time
+	// The reader sees writeClosed at endArrives, and the writer sees readClosed at resetArrives.
+	endArrives, resetArrives time.Time
 }
 
 func newStream() *stream {
@@ -47,8 +49,14 @@ func (s *stream) update(change func()) {
 	s.changed.Broadcast()
 }
 
-// wait blocks until the stream changes, or until a time if that is not zero.
-func (s *stream) wait(until time.Time) {
+// wait blocks until the stream changes, or until the first of the times that is not zero.
+func (s *stream) wait(times ...time.Time) {
+	var until time.Time
+	for _, t := range times {
+		if until.IsZero() || !t.IsZero() && t.Before(until) {
+			until = t
+		}
+	}
 	if !until.IsZero() {
 		defer time.AfterFunc(time.Until(until), func() { s.update(func() {}) }).Stop()
 	}
@@ -75,6 +83,9 @@ func (s *stream) take(p []byte) (n int) {
 type conn struct {
 	in, out       *stream
 	local, remote net.Addr
+	// link may be nil, and timesOut zero.
+	link             *Link
+	opened, timesOut time.Time
 }
 
 func (c *conn) LocalAddr() net.Addr  { return c.local }
@@ -90,14 +101,16 @@ func (c *conn) Read(p []byte) (int, error) {
 			return 0, opError("read", c.remote, net.ErrClosed)
 		case passed(s.readDeadline):
 			return 0, opError("read", c.remote, os.ErrDeadlineExceeded)
-		case len(s.segments) == 0 && s.writeClosed:
+		case passed(c.timesOut):
+			return 0, opError("read", c.remote, os.NewSyscallError("read", syscall.ETIMEDOUT))
+		case len(s.segments) == 0 && passed(s.endArrives):
 			return 0, io.EOF
 		case len(s.segments) == 0:
-			s.wait(s.readDeadline)
+			s.wait(s.readDeadline, s.endArrives, c.timesOut)
 		case passed(s.segments[0].arrival):
 			return s.take(p), nil
 		default:
-			s.wait(s.segments[0].arrival)
+			s.wait(s.segments[0].arrival, s.readDeadline, c.timesOut)
 		}
 	}
 }
@@ -110,7 +123,7 @@ func (c *conn) Write(p []byte) (int, error) {
 		switch {
 		case s.writeClosed:
 			return 0, opError("write", c.remote, net.ErrClosed)
-		case s.readClosed:
+		case passed(s.resetArrives):
 			return 0, opError("write", c.remote, os.NewSyscallError("write", syscall.EPIPE))
 		case passed(s.writeDeadline):
 			return 0, opError("write", c.remote, os.ErrDeadlineExceeded)
@@ -119,7 +132,7 @@ func (c *conn) Write(p []byte) (int, error) {
 		case s.unread >= bufferSize:
 			s.wait(s.writeDeadline)
 		default:
-			s.segments = append(s.segments, segment{bytes.Clone(p), time.Now().Add(latency)})
+			s.segments = append(s.segments, segment{bytes.Clone(p), c.link.arrival(c.opened)})
 			s.unread += len(p)
 			s.changed.Broadcast()
 			return len(p), nil
@@ -128,12 +141,20 @@ func (c *conn) Write(p []byte) (int, error) {
 }
 
 func (c *conn) CloseWrite() error {
-	c.out.update(func() { c.out.writeClosed = true })
+	c.out.update(func() {
+		if !c.out.writeClosed {
+			c.out.writeClosed, c.out.endArrives = true, c.link.closeArrival(c.opened)
+		}
+	})
 	return nil
 }
 
 func (c *conn) Close() error {
-	c.in.update(func() { c.in.readClosed = true })
+	c.in.update(func() {
+		if !c.in.readClosed {
+			c.in.readClosed, c.in.resetArrives = true, c.link.closeArrival(c.opened)
+		}
+	})
 	return c.CloseWrite()
 }
 

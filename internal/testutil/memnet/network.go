@@ -5,6 +5,7 @@
 package memnet
 
 import (
+	"cmp"
 	"context"
 	"net"
 	"net/netip"
@@ -12,6 +13,7 @@ import (
 	"strconv"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
@@ -27,7 +29,7 @@ const (
 // Install makes goroutines inside synctest bubbles use this network through package sockets, and makes clock.Boot
 // follow their fake time. Other goroutines are unaffected. Call it from TestMain.
 func Install() {
-	sockets.Substitute = &network{listeners: map[int]*listener{}}
+	sockets.Substitute = &network{listeners: map[int]*listener{}, routes: map[int]route{}}
 	clock.Substitute = func() (clock.Instant, bool) {
 		if !wait.InBubble() {
 			return 0, false
@@ -40,6 +42,7 @@ func Install() {
 type network struct {
 	mu               sync.Mutex
 	listeners        map[int]*listener
+	routes           map[int]route
 	servers, clients int
 }
 
@@ -91,12 +94,15 @@ func (n *network) Dial(ctx context.Context, d *net.Dialer, address string) (net.
 	if err != nil {
 		return nil, err
 	}
-	if err := retry.Sleep(ctx, latency); err != nil {
+	n.mu.Lock()
+	via := n.routes[addr.Port]
+	n.mu.Unlock()
+	if err := connect(ctx, d, via.link); err != nil {
 		return nil, opError("dial", addr, err)
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	l := n.listeners[addr.Port]
+	l := n.listeners[cmp.Or(via.target, addr.Port)]
 	if l == nil || len(l.pending) == backlog || !l.addr.IP.IsUnspecified() && !l.addr.IP.Equal(addr.IP) {
 		return nil, opError("dial", addr, os.NewSyscallError("connect", syscall.ECONNREFUSED))
 	}
@@ -105,8 +111,20 @@ func (n *network) Dial(ctx context.Context, d *net.Dialer, address string) (net.
 		local.IP = from.IP
 	}
 	up, down := newStream(), newStream()
-	l.pending <- &conn{in: up, out: down, local: addr, remote: local}
-	return &conn{in: down, out: up, local: local, remote: addr}, nil
+	l.pending <- &conn{in: up, out: down, local: addr, remote: local, link: via.link, opened: time.Now()}
+	return &conn{in: down, out: up, local: local, remote: addr, link: via.link, opened: time.Now(), timesOut: via.link.timesOut(d.KeepAliveConfig)}, nil
+}
+
+// connect waits for as long as the handshakes of a new connection take.
+func connect(ctx context.Context, d *net.Dialer, link *Link) error {
+	if link == nil {
+		return retry.Sleep(ctx, latency)
+	}
+	takes := time.Until(link.arrival(time.Now())) + 3*link.Delay
+	if d.Timeout > 0 && takes > d.Timeout {
+		return cmp.Or(retry.Sleep(ctx, d.Timeout), os.ErrDeadlineExceeded)
+	}
+	return retry.Sleep(ctx, takes)
 }
 
 type listener struct {
