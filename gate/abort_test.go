@@ -95,7 +95,7 @@ func TestAbort_PausedServer(t *testing.T) {
 	next := w.add("n2", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { respond(w, r, "text/event-stream", lastChunks) }), inferenceGroup)
 	mux.HandleFunc("/health", func(http.ResponseWriter, *http.Request) {})
 	mux.HandleFunc("/health_generate", func(rw http.ResponseWriter, _ *http.Request) {
-		if rw.WriteHeader(http.StatusServiceUnavailable); checks.Add(1) == maxLosses {
+		if rw.WriteHeader(http.StatusServiceUnavailable); checks.Add(1) == 3 {
 			w.serve(next, 9)
 		}
 	})

@@ -112,11 +112,11 @@ func (a *AppGate) start(t *AppTable) error {
 
 // awaitFirstReports waits for the polls of a new gate. Until they return, its pools are empty, and every request goes to the primary.
 func awaitFirstReports(ctx context.Context, g *Gate) {
-	ctx, cancel := context.WithTimeout(ctx, silenceTime)
+	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
 	for _, p := range g.pools {
 		for _, node := range p.members() {
-			_ = retry.Poll(ctx, time.Millisecond, func() bool { return !p.gates.Silent(node, p.group, 0) || p.silent(node) })
+			_ = retry.Poll(ctx, time.Millisecond, func() bool { return !p.gates.Polling(node, p.group) || p.silent(node) && len(p.servers()) > 0 })
 		}
 	}
 }

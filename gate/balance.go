@@ -35,6 +35,8 @@ const (
 	reasonFull = "the model server is full"
 	// maxGuesses is the number of refusals after which a request tries only servers that have reported room.
 	maxGuesses = 3
+	// minCachedPrompt is the size of a request below which an even load is worth more than a cached prompt.
+	minCachedPrompt = 2 << 10
 )
 
 // placement is what the client's gate asks of the gate at a server.
@@ -45,7 +47,7 @@ type placement struct {
 	model string
 	// second is the node whose cache to warm, or empty.
 	second string
-	// conversation identifies a request that generates text, and is otherwise empty.
+	// conversation identifies a request with a prompt that is worth caching, and is otherwise empty.
 	conversation string
 	// waited is set if the request has waited in its gate's queue. gate is that node, at the server's gate.
 	waited bool
@@ -94,7 +96,9 @@ func (g *Gate) allowBalancing(x *exchange, header http.Header) {
 	x.idempotent, x.balanced, x.fallback = true, &balanceState{}, cmp.Or(x.fallback, &fallbackState{})
 	if x.Generates {
 		x.balanced.key = x.Dialect.Conversation(header, body)
-		x.balanced.conversation = hex.EncodeToString(x.balanced.key[:8])
+		if len(body) >= minCachedPrompt {
+			x.balanced.conversation = hex.EncodeToString(x.balanced.key[:8])
+		}
 	} else {
 		_, _ = rand.Read(x.balanced.key[:]) // it never fails
 	}
@@ -110,8 +114,8 @@ func (g *Gate) chooseBalanced(x *exchange) (target, bool) {
 	}
 	p := g.pools[x.Group]
 	p.used.Store(time.Now().UnixNano())
-	servers := p.candidates(x, p.servers())
-	if len(servers) == 0 {
+	servers := p.candidates(x, p.places(x))
+	if len(servers) == 0 || x.Fallback != nil && p.isLost(servers[0]) {
 		return target{}, false
 	}
 	return g.assign(x, x.balanced.place(servers, x.Balance), servers), true
@@ -126,7 +130,9 @@ func (p *pool) usable(x *exchange, servers []balance.Server) []balance.Server {
 func (p *pool) candidates(x *exchange, servers []balance.Server) []balance.Server {
 	servers = p.usable(x, servers)
 	if x.Balance == BalanceSpread && x.needsSlot() {
-		balance.Spread(servers, x.balanced.key)
+		if balance.Spread(servers, x.balanced.key); x.balanced.conversation == "" {
+			balance.Even(servers)
+		}
 	} else {
 		balance.Spill(servers)
 	}
@@ -136,7 +142,7 @@ func (p *pool) candidates(x *exchange, servers []balance.Server) []balance.Serve
 	// The other servers of a host are likely to fail with the first.
 	failures := map[string]int{}
 	for t := range x.fallback.failed {
-		failures[p.host(t.node)]++
+		failures[p.host(t.name(p.cfg.Node))]++
 	}
 	delete(failures, "")
 	slices.SortStableFunc(servers, func(a, b balance.Server) int { return failures[p.host(a.Node)] - failures[p.host(b.Node)] })
@@ -149,7 +155,7 @@ func (p *pool) candidates(x *exchange, servers []balance.Server) []balance.Serve
 	return servers
 }
 
-// host returns the host in the address of another node's gate, or "".
+// host returns the host in the address of a node's gate, or "".
 func (p *pool) host(node string) string {
 	peer, _ := p.cfg.Cluster.Peer(node)
 	return hostOf(peer.Address)
@@ -169,15 +175,17 @@ func (g *Gate) assign(x *exchange, node string, servers []balance.Server) target
 func (s *balanceState) place(servers []balance.Server, mode Balance) string {
 	s.choice = choiceFirst
 	for i, server := range servers {
-		if s.limit = server.Capacity; mode == BalanceSpread {
+		if s.limit = server.Capacity; mode == BalanceSpread && s.conversation != "" {
 			s.limit = balance.Limit(servers, server)
+		} else if mode == BalanceSpread { // the least loaded server comes first
+			s.limit = 0
 		}
 		if server.Window > 0 && (s.limit == 0 || server.Window < s.limit) {
 			s.limit = server.Window
 		}
 		// A report is a moment old, so a server that was just full may have room now.
 		mayFit := server.Running < s.limit || server.Running == s.limit && len(s.full) < maxGuesses
-		if !slices.Contains(s.full, server.Node) && (i == 0 || s.limit == 0 || mayFit) {
+		if !slices.Contains(s.full, server.Node) && (i == 0 && s.conversation != "" || s.limit == 0 || mayFit) {
 			return server.Node
 		}
 		s.choice = choiceOverflow
@@ -188,7 +196,7 @@ func (s *balanceState) place(servers []balance.Server, mode Balance) string {
 
 // overflows reports whether an attempt failed only because its server is full, and notes that.
 func (x *exchange) overflows(node string, f *failure) bool {
-	if x.peer || !x.at.balanced || f.refusal != refusedFull || x.balanced.limit == 0 {
+	if x.peer || !x.at.balanced || f.refusal != refusedFull {
 		return false
 	}
 	if !slices.Contains(x.balanced.full, node) {

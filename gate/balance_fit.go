@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate/gate/internal/balance"
-	"github.com/hastate/hastate/gate/internal/suspects"
 	"github.com/hastate/hastate/internal/servers"
 )
 
@@ -66,8 +65,12 @@ func (p *pool) fitting(x *exchange, all []balance.Server) []balance.Server {
 	if x.ModelName != "" && slices.ContainsFunc(all, func(s balance.Server) bool { return s.Lists(x.ModelName) }) {
 		prefer(func(s balance.Server) bool { return !s.Lacks(x.ModelName) })
 	}
-	if x.crash.level == suspects.Suspect {
-		return all[max(0, len(all)-1):] // all suspects go to the same server
+	if x.owner != nil {
+		only(func(s balance.Server) bool {
+			return !s.Stalled && !p.silent(s.Node) && s.Node != x.racesNode
+		})
+		// The other servers of a host are likely to hang with the first.
+		prefer(func(s balance.Server) bool { return p.host(s.Node) != p.host(x.racesNode) })
 	}
 	if version := p.upgraded.Get(x.balanced.key); version != "" {
 		prefer(func(s balance.Server) bool { return s.Incoming && p.version(s.Node) == version })

@@ -83,7 +83,7 @@ func (p *pool) pollRound(servers []balance.Server, active bool) {
 		if version, ok := p.known[node]; !ok || version != known[node] {
 			p.gates.ExpectChange(node, p.group)
 		}
-		if p.gates.Report(node, p.group).Accepting {
+		if r := p.gates.Report(node, p.group); r.Accepting && !r.Stalled && !p.silent(node) {
 			p.pollMember(node, early, scaled)
 		} else {
 			p.pollMember(node, early, base)
@@ -105,7 +105,7 @@ func (p *pool) pollRunning(node string, running []*liveAttempt, now time.Time) {
 // reachable reports whether some server accepts requests. It keeps one report current for the next
 // call, or all of them while a member is out of service.
 func (p *pool) reachable() bool {
-	servers := p.servers()
+	servers := slices.DeleteFunc(p.servers(), p.isLost)
 	if len(servers) > 0 && len(servers) == len(p.members()) {
 		p.pollMember(servers[0].Node, reportTimeout, reportTimeout)
 	} else {

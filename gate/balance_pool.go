@@ -20,9 +20,9 @@ import (
 const (
 	// headerReport asks another gate for a balance.Report.
 	headerReport = "X-Ha-Report"
-	// A gate that sends no report within silenceTime is avoided, and its requests are raced. After
-	// reportTimeout it gets no requests until it does, and its requests go first in the queue.
-	silenceTime, reportTimeout = 300 * time.Millisecond, time.Second
+	// A gate whose report is late by silenceTime is avoided, and its requests are raced. After
+	// reportTimeout they go first in the queue. pollTimeout allows for a new connection over a slow link.
+	silenceTime, reportTimeout, pollTimeout = 300 * time.Millisecond, time.Second, 3 * time.Second
 	// loadWindow is the time constant of a pool's average load.
 	loadWindow = 30 * time.Second
 )
@@ -55,7 +55,7 @@ func newPools(cfg *Config, local map[string]*localServer, gates *peers.Set) map[
 	pools := map[string]*pool{}
 	for _, r := range cfg.allRoutes() {
 		if r.Balance != "" && pools[r.Group] == nil {
-			pools[r.Group] = &pool{cfg: cfg, group: r.Group, local: local[r.Group], gates: gates, queue: queue{sent: map[string]int{}}}
+			pools[r.Group] = &pool{cfg: cfg, group: r.Group, local: local[r.Group], gates: gates, queue: newQueue()}
 		}
 		if r.Balance == BalanceSpill {
 			pools[r.Group].spills = true
@@ -97,19 +97,28 @@ func (p *pool) lost(node string) bool {
 	return p.gates.Silent(node, p.group, max(reportTimeout, p.cfg.probeTimeout))
 }
 
-// servers returns the members that accept requests, in priority order. It leaves out silent ones,
-// unless all are.
+func (p *pool) isLost(s balance.Server) bool { return p.lost(s.Node) }
+
+// confirmSilence reports whether a silent gate is at fault, and not this host's link. One of others must show that.
+func (p *pool) confirmSilence(node string, others []balance.Server) bool {
+	other := others[max(0, slices.IndexFunc(others, func(s balance.Server) bool { return p.host(s.Node) != p.host(node) }))].Node
+	p.pollMember(other, queuedInterval, queuedInterval)
+	return p.rank(others) >= 0 || p.gates.SilentBeside(node, other, p.group, cmp.Or(p.cfg.probeTimeout, silenceTime))
+}
+
+// servers returns the members that accept requests, in priority order. It leaves out silent and
+// stalled ones, unless all are.
 func (p *pool) servers() (servers []balance.Server) {
-	var silent []balance.Server
+	var troubled []balance.Server
 	for _, node := range p.members() {
-		if s := (balance.Server{Node: node, Report: p.report(node)}); s.Accepting && p.silent(node) {
-			silent = append(silent, s)
+		if s := (balance.Server{Node: node, Report: p.report(node)}); s.Accepting && (s.Stalled || p.silent(node)) {
+			troubled = append(troubled, s)
 		} else if s.Accepting {
 			servers = append(servers, s)
 		}
 	}
 	if len(servers) == 0 {
-		servers = silent
+		servers = troubled
 	}
 	balance.MarkDegraded(servers)
 	return servers
@@ -127,8 +136,11 @@ func (g *Gate) serveReport(w http.ResponseWriter, r *http.Request) bool {
 // problems are what an operator should fix.
 func (p *pool) problems() (lines []string) {
 	group, servers := p.group, p.servers()
+	if p.local.report().Stalled {
+		lines = append(lines, fmt.Sprintf("the engine of group %s on %s makes no progress, so its requests go to other servers if there are any: check its log", group, p.cfg.Node))
+	}
 	if !p.reportsStatus(servers) {
-		return nil
+		return lines
 	}
 	for i, s := range servers {
 		if s.Degraded != "" {

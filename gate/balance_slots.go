@@ -28,6 +28,10 @@ type InstanceStatus struct {
 	Isolated bool
 	// Running and Queued are the requests that the server itself reports.
 	Running, Queued int
+	// Steps grows with the engine's work, and is 0 if the server does not count that. Still is for how
+	// long its counters have not changed while it reports requests.
+	Steps uint64
+	Still time.Duration
 	// Incoming is set if a rollout is moving the group to this version, and Reverting if one is rolling it back.
 	Incoming, Reverting bool
 }
@@ -51,7 +55,25 @@ type slots struct {
 	meter    balance.Meter
 	overflow balance.Overflow
 	window   balance.Window
+	stall    balance.Stall
+	// oneStep is the rate of responses that take a single batch, such as embeddings.
+	oneStep balance.Rate
+	// senders are the gates that have sent requests.
+	senders balance.Clients
+	// mixed is when it last had requests for several models.
+	mixed time.Time
 }
+
+const (
+	// mixedMemory is how long a server's counts may still include requests for another model.
+	mixedMemory = 5 * time.Second
+	// stepTime is how early a request must reach vLLM or SGLang so that it does not miss their next batch.
+	stepTime = 400 * time.Millisecond
+)
+
+// queueShowsLimit reports whether a queue at the server means that it is full. A request that waits
+// for an adapter is in the queue too, and others pass it. It needs mu.
+func (s *slots) queueShowsLimit(now time.Time) bool { return now.Sub(s.mixed) > mixedMemory }
 
 func newSlots(in Instance) slots {
 	if in.Capacity > 0 || servers.Of(in.Kind).Capacity.LoadPath == "" {
@@ -75,18 +97,33 @@ func (b *localServer) report() balance.Report {
 	if b == nil {
 		return balance.Report{}
 	}
+	now, status := time.Now(), b.status()
 	r := balance.Report{Running: b.count().Load(), Capacity: b.capacity(), Weight: cmp.Or(b.Weight, 1), StoresNothing: b.storesNothing.Load()}
-	r.Draining = b.demoting() || b.status().Isolated || b.slots.withdrawn.Load() > 0
+	r.Draining = b.demoting() || status.Isolated || b.slots.withdrawn.Load() > 0
 	r.Accepting = b.Ready() && !r.Draining && b.slots.cordoned.Load() == 0
 	b.describe(&r)
 	b.slots.mu.Lock()
 	defer b.slots.mu.Unlock()
-	r.Pace, r.Window = b.slots.meter.Pace(time.Now()), cmp.Or(b.Capacity, int(b.reportedCapacity.Load()))
-	fixed := b.Capacity > 0 || r.Window > 0 && servers.Of(b.Kind).Capacity.Fixed
-	if learned := b.slots.window.Size; !fixed && learned > 0 && (r.Window == 0 || learned < r.Window) {
-		r.Window = learned
+	r.Pace, r.Window = b.slots.meter.Pace(now), cmp.Or(b.Capacity, int(b.reportedCapacity.Load()))
+	r.Stalled, r.Shared = b.stalled(now, status, 0), b.slots.senders.Besides(localGate, now)
+	kind := servers.Of(b.Kind).Capacity
+	fixed := b.Capacity > 0 || r.Window > 0 && kind.Fixed
+	if learned := b.slots.window.Size; !b.slots.queueShowsLimit(now) && (!fixed || kind.LoadPath != "") {
+		r.Capacity, r.Window, r.Mixed = 0, 0, true
+	} else if !fixed && learned > 0 && (r.Window == 0 || learned < r.Window) {
+		r.Window, r.Learned = learned, true
+	} else if r.Window > 0 && kind.LoadPath != "" {
+		r.Window += min(r.Window, int(b.slots.oneStep.PerSecond(now)*stepTime.Seconds()))
 	}
 	return r
+}
+
+// stalled reports whether the engine has stopped. waited is the longest wait of a request. It needs slots.mu.
+func (b *localServer) stalled(now time.Time, s InstanceStatus, waited time.Duration) bool {
+	if s.Failed {
+		s.Steps = 0
+	}
+	return b.slots.stall.Observe(now, balance.Work{Steps: s.Steps, Parts: b.parts.Load(), Busy: s.Running+s.Queued > 0, Still: s.Still, Waited: waited})
 }
 
 // localGate stands for this gate among those that send requests. No node has that ID.
@@ -95,10 +132,18 @@ const localGate = "/"
 // reportTo is report with the part of the load that a gate has sent. b may be nil.
 func (b *localServer) reportTo(gate string) balance.Report {
 	r := b.report()
-	if r.Window > 0 {
+	if b != nil {
 		r.Running, r.Own, r.Others = b.loadFrom(gate)
+		r.Shared = b.sharedWith(gate)
 	}
 	return r
+}
+
+// sharedWith reports whether any other gate than that one has sent requests lately.
+func (b *localServer) sharedWith(gate string) bool {
+	b.slots.mu.Lock()
+	defer b.slots.mu.Unlock()
+	return b.slots.senders.Besides(gate, time.Now())
 }
 
 // loadFrom counts the requests that use the server's capacity, those of them from a gate, and the
@@ -129,11 +174,35 @@ func (x *exchange) sender() string {
 	return localGate
 }
 
+// observeWork is the watcher's look at the server's attempts.
+func (b *localServer) observeWork(running []*liveAttempt, now time.Time) {
+	model, mixed, waited := "", false, time.Duration(0)
+	for _, a := range running {
+		if x := a.Request; x.RunsModel {
+			model = cmp.Or(model, x.ModelName)
+			mixed = mixed || x.ModelName != model && x.ModelName != ""
+			if since := a.WaitingSince(); since != 0 && a.Kind() == attempts.Balanced {
+				waited = max(waited, now.Sub(time.Unix(0, since)))
+			}
+		}
+	}
+	status := b.status()
+	b.slots.mu.Lock()
+	if b.stalled(now, status, waited); mixed {
+		b.slots.mixed = now
+	}
+	b.slots.mu.Unlock()
+	b.observe(now)
+}
+
 // observe updates the server's window.
 func (b *localServer) observe(now time.Time) {
 	status := b.status()
 	b.slots.mu.Lock()
 	defer b.slots.mu.Unlock()
+	if !b.slots.queueShowsLimit(now) {
+		return
+	}
 	count := b.count()
 	if b.slots.window.Observe(now, status.Running, status.Queued, count.Load()); count.Slots > 0 && b.slots.window.WantsProbe(count.Load()) {
 		retry.Wake(b.slots.probeWanted)
@@ -157,6 +226,9 @@ func (b *localServer) takeSlot(x *exchange) *failure {
 	s, capacity := &b.slots, b.capacity()
 	s.mu.Lock()
 	running := b.count().Load()
+	if x.needsSlot() && x.RunsModel {
+		s.senders.Note(x.sender(), time.Now())
+	}
 	if x.needsSlot() && !b.admits(x, running) {
 		s.mu.Unlock()
 		return refuseAs(refusedFull, reasonFull)
@@ -216,6 +288,9 @@ func (s *slots) measure(x *exchange, res *http.Response, body io.Reader) io.Read
 		return &pacedStream{Reader: body, slots: s}
 	} else if !began.IsZero() {
 		s.meter.Responses.Add(now, now.Sub(began))
+	}
+	if !x.Generates {
+		s.oneStep = s.oneStep.Add(now)
 	}
 	return body
 }

@@ -53,10 +53,13 @@ func TestCapacity_TheFirstBurstWaitsAtTheGate(t *testing.T) {
 		kind, path, format string
 		// most is how many requests may reach the server.
 		most int64
+		// lone is set if no other key has sent a request.
+		lone bool
 	}{
-		"vLLM":       {"vllm", "/metrics", "vllm:num_requests_running{engine=\"0\"} %d.0\nvllm:num_requests_waiting{engine=\"0\"} %d.0\n", capacity * 3 / 2},
-		"SGLang":     {"sglang", "/v1/loads", `{"loads":[{"num_running_reqs":%d,"num_waiting_reqs":%d}]}`, capacity * 3 / 2},
-		"no metrics": {"vllm", "/metrics", "other{running=\"%d\"} %d\n", burst},
+		"vLLM":          {"vllm", "/metrics", "vllm:num_requests_running{engine=\"0\"} %d.0\nvllm:num_requests_waiting{engine=\"0\"} %d.0\n", capacity * 3 / 2, false},
+		"SGLang":        {"sglang", "/v1/loads", `{"loads":[{"num_running_reqs":%d,"num_waiting_reqs":%d}]}`, capacity * 3 / 2, false},
+		"no metrics":    {"vllm", "/metrics", "other{running=\"%d\"} %d\n", burst, false},
+		"a lone client": {"vllm", "/metrics", "vllm:num_requests_running{engine=\"0\"} %d.0\nvllm:num_requests_waiting{engine=\"0\"} %d.0\n", burst, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -71,14 +74,16 @@ func TestCapacity_TheFirstBurstWaitsAtTheGate(t *testing.T) {
 				arrived.Add(1)
 				<-r.Context().Done()
 			})
-			n := w.add("n1", server, func(cfg *Config) { cfg.Balance, cfg.Instances[0].Kind = BalanceSpread, c.kind })
-			w.serve(n, 7)
+			n := w.add("n1", server, func(cfg *Config) { cfg.Balance, cfg.Instances[0].Kind = BalanceSpread, c.kind }, withKeys(t))
+			if w.serve(n, 7); !c.lone {
+				ask(t, n, "POST", chatPath, "{}", "X-Api-Key", "k3")
+			}
 			ctx, leave := context.WithCancel(t.Context())
 			clients := &fullPool{t: t, responses: make(chan *http.Response, burst)}
 			defer clients.clients.Wait()
 			defer leave()
 			for range burst {
-				clients.send(ctx, n, "", "{}")
+				clients.send(ctx, n, "k1", "{}")
 			}
 			until(t, func() error {
 				got, queued := arrived.Load(), int64(n.gate.pools["default"].queue.length())

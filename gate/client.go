@@ -116,7 +116,7 @@ func (w *reply) WriteHeader(code int) {
 		return
 	}
 	w.code = code
-	identify(h, w.request.Header)
+	x.identify(h)
 	w.length, _ = strconv.ParseInt(h.Get("Content-Length"), 10, 64)
 	if _, ok := h["Content-Type"]; !ok {
 		h["Content-Type"] = nil // or net/http guesses one

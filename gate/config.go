@@ -281,6 +281,7 @@ type Cluster interface {
 	// Standbys are the nodes whose instances are ready and are not the primary.
 	Standbys(group string) []string
 	// Peer says how to reach the gate of another node; false: it has none, or none is known yet.
+	// Of this node, only the address is used, to tell which servers share its host.
 	Peer(node string) (Peer, bool)
 	// Changed is closed at the next change of any answer above. It is to be got before
 	// looking.

@@ -4,15 +4,21 @@ package gate
 
 import (
 	"context"
+	"errors"
 	"io"
+	"net"
 	"net/http"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/cespare/xxhash/v2"
+
 	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/gate/internal/suspects"
 )
 
 const poison = `{"messages":[{"role":"user","content":"secret poison"}]}`
@@ -23,25 +29,28 @@ type crashingPool struct {
 	crashes atomic.Int64
 	// cured makes the poison harmless, and hold is called while a server runs a request.
 	cured atomic.Bool
-	hold  atomic.Pointer[func()]
+	hold  atomic.Pointer[func(*http.Request)]
+	down  sync.Map
 }
 
 func newCrashingPool(t *testing.T, change ...func(*Config)) *crashingPool {
 	t.Helper()
 	p := &crashingPool{}
-	var down sync.Map
 	p.nodes = newPool(t, BalanceSpread, func(id string, w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		if strings.Contains(string(body), "poison") && !p.cured.Load() {
+			for _, n := range p.nodes { // real servers crash more slowly than records spread
+				n.gate.crashes.updates.Wait()
+			}
 			p.crashes.Add(1)
-			down.Store(id, true)
+			p.down.Store(id, true)
 			panic(http.ErrAbortHandler)
 		} else if strings.HasPrefix(r.URL.Path, "/health") {
-			if _, crashed := down.Load(id); crashed && !p.cured.Load() {
+			if _, crashed := p.down.Load(id); crashed && !p.cured.Load() {
 				w.WriteHeader(http.StatusServiceUnavailable)
 			}
 		} else if hold := p.hold.Load(); hold != nil {
-			(*hold)()
+			(*hold)(r)
 		}
 	}, append(change, withKeys(t))...)
 	return p
@@ -56,64 +65,115 @@ func (p *crashingPool) send(t *testing.T, entry *node, body string, status int, 
 	}
 }
 
+// restart brings all servers back, after the gates have recorded their crashes.
+func (p *crashingPool) restart() {
+	for _, n := range p.nodes {
+		n.gate.crashes.updates.Wait()
+		n.gate.local["default"].doubtedUntil.Store(0)
+	}
+	p.down.Clear()
+}
+
+func (p *crashingPool) witness(t *testing.T, id string) *node {
+	t.Helper()
+	n := p.nodes[0].w.add(id, nil, withKeys(t), func(c *Config) { c.Balance, c.probeTimeout = BalanceSpread, patienceOfTests })
+	untilReports(t, n, 3, func(balance.Server) bool { return true })
+	return n
+}
+
+func (p *crashingPool) warnings() (lines []string) {
+	for _, n := range p.nodes {
+		lines = append(lines, n.gate.Warnings()...)
+	}
+	return lines
+}
+
 func TestCrashGuard_RefusesAfterTheThirdCrashAtAnyGate(t *testing.T) {
 	p := newCrashingPool(t)
-	witness := func(id string) *node {
-		n := p.nodes[0].w.add(id, nil, withKeys(t), func(c *Config) { c.Balance, c.probeTimeout = BalanceSpread, patienceOfTests })
-		untilReports(t, n, 3, func(balance.Server) bool { return true })
-		return n
-	}
-	p.send(t, witness("w1"), poison, http.StatusBadGateway, "", 2)
-	second := witness("w2")
-	p.send(t, second, poison, http.StatusBadGateway, "", 3) // it is not retried
-	for _, entry := range []*node{second, witness("w3"), p.nodes[0]} {
+	first := p.witness(t, "w1")
+	p.send(t, first, poison, http.StatusBadGateway, "", 3)
+	p.restart()
+	for _, entry := range []*node{first, p.witness(t, "w2"), p.nodes[0]} {
 		p.send(t, entry, poison, http.StatusBadRequest, "request_crashes_server", 3)
 		p.send(t, entry, `{"messages":[]}`, http.StatusOK, "", 3)
 	}
-	if got := strings.Join(second.gate.Warnings(), "\n"); !strings.Contains(got, `key "web" that crashed three`) || strings.Contains(got, "secret") {
+	if got := strings.Join(p.warnings(), "\n"); !strings.Contains(got, `key "web" that crashed three`) || strings.Contains(got, "secret") {
 		t.Errorf("warnings: %s", got)
 	}
 }
 
-func TestCrashGuard_KeepsTheLastServer(t *testing.T) {
-	p := newCrashingPool(t, func(c *Config) { c.Limits.HoldTime = 300 * time.Millisecond })
-	entry := p.nodes[0]
-	p.send(t, entry, poison, http.StatusBadGateway, "", 2)
-	for _, n := range p.nodes[1:] {
-		defer n.gate.Withdraw(t.Context(), "default")()
-	}
-	until(t, equals("servers", func() int64 { return int64(len(entry.gate.pools["default"].servers())) }, 1))
-	p.send(t, entry, poison, http.StatusServiceUnavailable, "only while another server is healthy", 2)
-	p.send(t, entry, "{}", http.StatusOK, "", 2)
-}
-
-// Bystanders of two crashes are suspects too. They take turns, so that none can be blamed for another, and one success clears each.
-func TestCrashGuard_BystandersAreServed(t *testing.T) {
+// Any of the requests on a server may be the cause of its crash.
+func TestCrashGuard_BlamesNoRequestThatHadCompany(t *testing.T) {
 	p := newCrashingPool(t)
-	bodies := []string{`{"a":"poison"}`, `{"b":"poison"}`}
-	for i, body := range bodies {
-		p.send(t, p.nodes[i], body, http.StatusBadGateway, "", int64(2*i+2))
+	ctx, leave := context.WithCancel(t.Context())
+	others, arrived := &fullPool{t: t, responses: make(chan *http.Response, 3)}, make(chan struct{}, 100)
+	defer others.clients.Wait()
+	defer leave()
+	p.hold.Store(new(func(r *http.Request) {
+		if r.URL.Path == "/v1/embeddings" {
+			arrived <- struct{}{}
+			<-r.Context().Done()
+		}
+	}))
+	for range p.nodes {
+		others.send(ctx, p.nodes[0], "k1", "{}")
+		<-arrived
+	}
+	entry := p.witness(t, "w1")
+	for round := range int64(2) {
+		p.send(t, entry, poison, http.StatusBadGateway, "", 3*round+3)
+		p.restart()
 	}
 	p.cured.Store(true)
-	var running atomic.Int64
-	release := make(chan struct{})
-	p.hold.Store(new(func() { running.Add(1); <-release }))
-	var clients sync.WaitGroup
-	for i, body := range bodies {
-		clients.Go(func() {
-			if res, text, err := tryAsk(t, p.nodes[i], "POST", chatPath, body, "X-Api-Key", "k1"); err != nil || res.StatusCode != http.StatusOK {
-				t.Error(err, text)
-			}
-		})
+	for _, n := range p.nodes[1:] {
+		defer n.gate.Cordon(expiredContext(), "default")()
 	}
-	func() {
-		defer clients.Wait()
-		defer close(release)
-		until(t, equals("running", running.Load, 1))
-		until(t, equals("held", func() int64 { return p.nodes[0].gate.held.Load() + p.nodes[1].gate.held.Load() }, 1))
-	}()
-	for _, n := range p.nodes {
-		until(t, equals("warnings", func() int64 { return int64(len(n.gate.Warnings())) }, 0))
+	p.send(t, entry, poison, http.StatusOK, "", 6) // by the last server, beside another request
+	if got := p.warnings(); len(got) > 0 {
+		t.Errorf("warnings: %q", got)
+	}
+}
+
+func expiredContext() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}
+
+func TestCrashGuard_ARequestThatFindsAServerDeadIsNotBlamed(t *testing.T) {
+	p := newCrashingPool(t)
+	p.send(t, p.nodes[0], poison, http.StatusBadGateway, "", 3)
+	p.down.Clear() // no gate knows yet that the servers are gone
+	p.send(t, p.nodes[0], `{"not":"poison"}`, http.StatusBadGateway, "", 6)
+	p.restart()
+	p.cured.Store(true)
+	p.send(t, p.nodes[0], `{"not":"poison"}`, http.StatusOK, "", 6)
+}
+
+func TestCrashGuard_ASecondAttemptIsRefusedToo(t *testing.T) {
+	first, second := newManual("n1"), newManual("n2")
+	s := newStalling(t, first, second)
+	digest := xxhash.NewWithSeed(xxhash.Sum64String("default" + chatPath))
+	_, _ = digest.WriteString(poison)
+	id := strconv.FormatUint(digest.Sum64(), 16)
+	for _, n := range s.entry.w.all() {
+		if n.id == "n2" {
+			n.gate.crashes.table.Put(suspects.Record{ID: id, Convicted: true, Expires: time.Now().Add(suspects.TTL)}, time.Now())
+		}
+	}
+	client := visit(t, s.entry)
+	client.send(request("POST", chatPath, poison))
+	<-first.arrived
+	s.stall()
+	until(t, func() error {
+		if len(second.arrived) == 0 && !s.entry.gate.crashes.table.Get(id, time.Now()).Convicted {
+			return errors.New("n2 has not been asked")
+		}
+		return nil
+	})
+	first.respond <- struct{}{}
+	if client.receives("POST", "n1"); len(second.arrived) > 0 {
+		t.Error("the last healthy server ran the request")
 	}
 }
 
@@ -149,32 +209,38 @@ func TestCrashGuard_AClientThatLeavesCrashesNothing(t *testing.T) {
 func TestCrashGuard_WithoutBalancing(t *testing.T) {
 	w := newWorld(t)
 	var crashes atomic.Int64
-	var down atomic.Bool
+	var down sync.Map
 	var nodes []*node
 	server := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		if r.URL.Path == chatPath {
-			n := crashes.Add(1)
-			down.Store(true)
+			crashes.Add(1)
+			down.Store(r.Context().Value(http.LocalAddrContextKey).(net.Addr).String(), true)
+		}
+		if _, crashed := down.Load(r.Context().Value(http.LocalAddrContextKey).(net.Addr).String()); !crashed {
+			return
+		} else if r.URL.Path != chatPath { // a health check has found the crash
+			n := crashes.Load()
 			w.serve(nodes[n%2], uint64(7+n))
 		}
-		if down.Load() {
-			panic(http.ErrAbortHandler)
-		}
+		panic(http.ErrAbortHandler)
 	})
 	nodes = []*node{w.add("n1", server), w.add("n2", server)}
 	entry := w.add("n3", nil, inferenceGroup, func(c *Config) { c.Limits.HoldTime = time.Second })
 	w.serve(nodes[0], 7)
-	for i, want := range []struct {
-		standbys []string
-		status   int
-		crashes  int64
-	}{{nil, 502, 2}, {nil, 503, 2}, {[]string{"n2"}, 502, 3}, {[]string{"n1"}, 400, 3}} {
-		w.setStandbys(want.standbys...)
-		down.Store(false) // the servers have restarted
-		if res, text := ask(t, entry, "POST", chatPath, poison); res.StatusCode != want.status || crashes.Load() != want.crashes {
+	w.setStandbys("n1", "n2")
+	// The second request may reach a fourth server before the third crash is known.
+	for i := range 3 {
+		down.Clear() // the servers have restarted
+		before := crashes.Load()
+		res, text := ask(t, entry, "POST", chatPath, poison)
+		if i == 0 && (res.StatusCode != http.StatusBadGateway || crashes.Load() != 2) || i == 2 && (res.StatusCode != http.StatusBadRequest || crashes.Load() != before) {
 			t.Fatalf("request %d: %d %s after %d crashes", i, res.StatusCode, text, crashes.Load())
 		}
-		until(t, equals("requests", entry.gate.requests.Load, 0))
+		for _, n := range nodes {
+			until(t, equals("requests", n.gate.requests.Load, 0))
+			n.gate.crashes.updates.Wait()
+			n.gate.local["default"].doubtedUntil.Store(0)
+		}
 	}
 }

@@ -21,9 +21,9 @@
 // # Failures
 //
 // While no server is available, the client's gate holds requests, within Limits. It sends a request
-// again if no server can have started it, and otherwise at most once, if it is idempotent or is
-// stateless inference that Route.Resume covers. The next server then continues a stream where the
-// client's output ends.
+// again if no server can have started it. Otherwise the request must be idempotent, or stateless
+// inference that Route.Resume covers, and has one budget for all of its attempts. The next server
+// continues a stream where the client's output ends.
 //
 // Every attempt at a server is in one table. The end of a lease, a drain, a reload and the watcher
 // of other gates raise events, and one function decides whether an event keeps, races, moves or

@@ -61,7 +61,7 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 		h.Set("Retry-After", strconv.Itoa(max(1, int(math.Ceil(f.retryAfter.Seconds())))))
 	}
 	// SDKs sleep for all of Retry-After, and would carry a request that crashes servers to the next one.
-	if f.retryAfter > time.Minute || x.lost >= maxLost {
+	if f.retryAfter > time.Minute || x.exhausted() {
 		h.Set(headerShouldRetry, "false")
 	}
 	if f.status == http.StatusUnauthorized {

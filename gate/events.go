@@ -18,9 +18,12 @@ var (
 	errLeaseOver    = errors.New("the primary's lease expired")
 	errDrained      = errors.New("switchover drain timeout exceeded")
 	errServerFailed = errors.New("the model server has failed")
-	errMoved        = errors.New("the primary is draining")
+	errMoved        = errors.New("the server is draining")
 	errReplaced     = errors.New("the primary changed while the request was in progress")
 	errUnresponsive = errors.New("the server's host stopped responding")
+	errStalled      = errors.New("the model server's engine stopped making progress")
+	errStreamLost   = errors.New("the connection was lost during the stream")
+	errStreamFault  = errors.New("the model server ended the stream with an error")
 )
 
 // causes are the errors with which events cancel attempts.
@@ -29,7 +32,7 @@ var causes = map[attempts.Event]error{
 	attempts.DrainExpired: errDrained, attempts.WithdrawalExpired: errDrained, attempts.ServerFailed: errServerFailed,
 	attempts.Draining: errMoved, attempts.DrainingSlowly: errMoved, attempts.Withdrawing: errMoved,
 	attempts.Abandoned: errReplaced,
-	attempts.Overdue:   errUnresponsive, attempts.Unreachable: errUnresponsive,
+	attempts.Overdue:   errUnresponsive, attempts.Unreachable: errUnresponsive, attempts.Silent: errUnresponsive, attempts.Stalled: errStalled,
 }
 
 // event is an attempts.Event with the circumstances that attempts.Decide needs.
@@ -82,7 +85,7 @@ func (t *attemptTable) apply(a *liveAttempt, e event) attempts.Action {
 	case !a.Active():
 		return attempts.Keep
 	case !current: // a rival, which the request can do without
-		state.Recovery = attempts.Resend
+		state.Recovery, state.Spare = attempts.Resend, true
 	case stream != nil:
 		if e.canContinue != nil && e.canContinue(x, stream.model) {
 			e.successors = []string{stream.model}

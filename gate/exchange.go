@@ -3,7 +3,6 @@
 package gate
 
 import (
-	"cmp"
 	"context"
 	"net/http"
 	"strconv"
@@ -35,6 +34,8 @@ type exchange struct {
 // requestInfo is what the request line and headers say. It does not change after the first attempt starts.
 type requestInfo struct {
 	began time.Time
+	// id is in each attempt and log line. bodyDigest is empty unless the crashGuard tracks the request.
+	id, bodyDigest string
 	// byModel are the routes among which the request's model decides, or nil.
 	byModel []Route
 	// named is set if the client chose the group.
@@ -81,25 +82,27 @@ type clientState struct {
 // retryState is what the retry loop remembers between attempts.
 type retryState struct {
 	retries int
-	// lost counts the servers in a row that failed with the request before any new output.
-	lost int
-	// held is how long the request has waited for a primary, and until is its deadline for that.
+	// A second attempt uses the budget and the story of its owner: see exchange.request.
+	budget attempts.Budget
+	story  story
+	// held is how long the request has waited for a primary.
 	held            time.Duration
-	until           time.Time
 	pause, cooldown time.Duration
 	// queued is how long it has waited for a place in a full pool.
 	queued time.Duration
 	// fallback is set if a server without the lease may serve the request, and balanced if Route.Balance applies.
 	fallback *fallbackState
 	balanced *balanceState
-	crash    crashState
 	refusals refusals
 }
 
 // attemptState is the attempt in progress, which events may cancel.
 type attemptState struct {
-	at    target
-	table *attemptTable
+	at           target
+	table        *attemptTable
+	attemptBegan time.Time
+	// aloneSince is localServer.entered at its start, or 0 unless it was the only attempt there.
+	aloneSince uint64
 	// out is the request that each attempt starts from.
 	out *http.Request
 	// place is the attempt's in its pool. firstAttempt saves an allocation.
@@ -143,7 +146,7 @@ func exchangeOf(ctx context.Context) *exchange { return ctx.Value(exchangeKey{})
 
 // newExchange reads what a request says of itself. Its headers are those of a gate only if peer.
 func newExchange(r *http.Request, s *Settings, peer bool) *exchange {
-	x := &exchange{requestInfo: requestInfo{began: time.Now(), peer: peer, length: r.ContentLength, grpc: isGRPC(r)}}
+	x := &exchange{requestInfo: requestInfo{began: time.Now(), id: requestID(r.Header), peer: peer, length: r.ContentLength, grpc: isGRPC(r)}}
 	x.expects = r.ProtoAtLeast(1, 1) && r.Header.Get("Expect") != ""
 	if r.ProtoMajor == 1 {
 		x.uploads = r.ContentLength != 0
@@ -200,14 +203,14 @@ func (x *exchange) begin(ctx context.Context, table *attemptTable, t target) con
 		if x.attempt != nil {
 			a = new(liveAttempt)
 		}
-		a.Request, a.Server, a.Epoch = cmp.Or(x.owner, x), attempts.Server{Group: x.Group, Node: t.node}, t.epoch
+		a.Request, a.Server, a.Epoch = x.request(), attempts.Server{Group: x.Group, Node: t.node}, t.epoch
 		a.Slot, a.Failover.Lost = x.needsSlot(), t.silent
 		ctx = a.Start(ctx, t.kind())
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.attempt, x.table, x.at = a, table, t
-	x.lastTry = x.lost+1 >= maxLost || x.losses+1 >= maxLosses
+	x.attempt, x.table, x.at, x.attemptBegan = a, table, t, time.Now()
+	x.lastTry = x.allowance().LastTry(x.balanced != nil)
 	return ctx
 }
 
@@ -224,28 +227,6 @@ func (x *exchange) take(s *resumable) error {
 		x.stream = s
 	}
 	return err
-}
-
-// maxLost is how often in a row a request may reach a server without a response. It may be what
-// crashes them, and RFC 9110, section 9.2.2, advises against retrying a failed retry.
-const maxLost = 2
-
-// maxLosses is how many servers may be lost with one stream, however much each has added to it.
-const maxLosses = 3
-
-// cooldown is how long a request avoids a server that failed it. A crashing host may still accept
-// connections for that long, and then reset them.
-const cooldown = 500 * time.Millisecond
-
-// again notes that a server was lost with a request, and reports whether another may get it.
-// disconnected is set if the only sign of that is a lost connection.
-func (g *Gate) again(x *exchange, disconnected bool) bool {
-	x.lost++
-	if x.out.Context().Err() == nil { // otherwise the client has left
-		x.noteCrash(x.at)
-	}
-	x.pause = x.cooldown / 2 // hold doubles it
-	return (x.lost < maxLost || g.excuseLinkFailure(x, disconnected)) && x.repeatable()
 }
 
 // end ends the current attempt, if there is one.

@@ -157,7 +157,12 @@ func TestFallback_ARequestLeavesAHungStandby(t *testing.T) {
 
 func TestFallback_ARequestRunsOnAtMostTwoServers(t *testing.T) {
 	var calls atomic.Int64
-	crash := http.HandlerFunc(func(http.ResponseWriter, *http.Request) { calls.Add(1); panic(http.ErrAbortHandler) })
+	crash := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == chatPath {
+			calls.Add(1)
+		}
+		panic(http.ErrAbortHandler)
+	})
 	w := newWorld(t)
 	n1 := w.add("n1", crash, fallBackTo(FallbackStandby))
 	w.add("n2", crash)
@@ -234,7 +239,7 @@ func TestFallback_TheURLIsNotUsedForASwitchover(t *testing.T) {
 	if got, f := n.gate.choose(x); f == nil {
 		t.Errorf("while a standby takes over: %+v", got)
 	}
-	x.until = time.Now().Add(DefaultLimits.HoldTime - urlDelay)
+	x.budget.Hold(urlDelay)
 	if got, _ := n.gate.choose(x); got.fallback != fallbackURL {
 		t.Errorf("after the delay: %+v", got)
 	}

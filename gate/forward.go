@@ -47,7 +47,7 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 	x.out = out
 	for started := false; ; {
 		t, f := g.next(x, out)
-		moved := false
+		moved, began := false, time.Now()
 		if f == nil {
 			var res *http.Response
 			if res, f = g.try(x, t, out); f == nil {
@@ -57,7 +57,11 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 			}
 			moved = errors.Is(x.why(), errMoved) // no server has failed
 		}
-		last := x.peer || f.final || f.started && !moved && t.fallback != fallbackURL && !g.again(x, f.cause != nil) // for a peer's request, the peer decides
+		if g.noteFailure(x, t, f.reason, f.started); !f.started { // attempts that fail slowly could alternate forever
+			x.budget.Hold(min(time.Since(began), dialTimeout))
+		}
+		lost := f.started && !moved && t.fallback != fallbackURL && out.Context().Err() == nil
+		last := x.peer || f.final || lost && !g.again(x, f.cause, false) // for a peer's request, the peer decides
 		started = started || f.started
 		f.started = started // the client must also hear of an earlier attempt
 		switch {
@@ -66,10 +70,7 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 		case x.slow.Load():
 			return nil, errSlow
 		case last:
-			if x.stream != nil && x.lost >= maxLost {
-				f.reason = reasonTooManyLosses + f.reason
-			}
-			return nil, f
+			return nil, x.giveUp(f)
 		case !x.body.again():
 			f.reason += "; " + errNotKept.Error()
 			return nil, f
@@ -84,6 +85,14 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 	}
 }
 
+// giveUp returns the failure with which a request ends.
+func (x *exchange) giveUp(f *failure) *failure {
+	if x.stream != nil && x.exhausted() {
+		f.reason = reasonTooManyLosses + f.reason
+	}
+	return f
+}
+
 // try makes one attempt.
 func (g *Gate) try(x *exchange, t target, out *http.Request) (*http.Response, *failure) {
 	ctx := x.begin(out.Context(), &g.attempts, t)
@@ -91,6 +100,7 @@ func (g *Gate) try(x *exchange, t target, out *http.Request) (*http.Response, *f
 		x.end()
 		return nil, f
 	}
+	g.crashes.began(x, t)
 	res, f := g.forward(ctx, x, t, out)
 	if f == nil {
 		x.spans.answered(res)
@@ -107,6 +117,9 @@ func (g *Gate) try(x *exchange, t target, out *http.Request) (*http.Response, *f
 		f.reason = cut.Error()
 	} else if f.started && !x.slow.Load() {
 		t.judge(x.sample, true)
+	}
+	if !f.started {
+		x.aloneSince = 0
 	}
 	x.spans.failed(f)
 	x.end()
@@ -149,6 +162,7 @@ func (g *Gate) request(x *exchange, t target, out *http.Request) (*http.Request,
 		}
 	}
 	req.Header.Set(headerGroup, x.Group)
+	req.Header.Set(headerAttemptOf, x.id)
 	if t.epoch != 0 {
 		req.Header.Set(headerEpoch, strconv.FormatUint(t.epoch, 10))
 	}
@@ -206,13 +220,13 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 	if x.grpc {
 		way = through.http2
 	}
+	defer x.attempt.EndWait()
 	if t.local == nil {
-		defer x.attempt.EndWait()
 		if err := g.checkPeer(req.Context(), x.attempt, t); err != nil {
 			return nil, failed(err)
 		}
-		x.attempt.BeginWait(time.Now())
 	}
+	x.attempt.BeginWait(time.Now())
 	if f := g.beforeSend(x, t, req); f != nil {
 		return nil, f
 	}
@@ -233,7 +247,7 @@ func (g *Gate) send(x *exchange, t target, req *http.Request) (*http.Response, *
 	if t.local == nil && res.Header.Get(headerOutcome) != "" {
 		_ = res.Body.Close() // there is none
 		f := peerFailure(res.Header)
-		if g.crashes.refused(x, f); g.cfg.app != nil {
+		if g.crashes.refused(f); g.cfg.app != nil {
 			explainOldMember(t.node, f)
 		}
 		if f.refusal == refusedPass && !res.Close {

@@ -53,8 +53,6 @@ type Gate struct {
 	lookups    modelLookups
 	// forcedUsage has a bool for each group that probeUsage has checked.
 	forcedUsage sync.Map
-	// resumeLog limits how often resumed streams are logged.
-	resumeLog rate.Sometimes
 	// guestDrains is how drains reach application gates.
 	guestDrains guestDrains
 	// healthChecks are those of side channels.
@@ -106,7 +104,7 @@ func New(cfg Config) (*Gate, error) {
 	cfg.Limits, cfg.Group = cfg.Limits.withDefaults(), groupOf(cfg)
 	g := &Gate{
 		cfg: cfg, log: cfg.Logger, pass: rand.Text(), local: map[string]*localServer{},
-		roles: make(chan struct{}), resumeLog: rate.Sometimes{Interval: time.Second},
+		roles: make(chan struct{}),
 	}
 	for _, in := range cfg.Instances {
 		g.local[in.Group] = &localServer{Instance: in, attempts: &g.attempts, aborts: aborts.New(in.Kind), capacityWanted: make(chan struct{}, 1), slots: newSlots(in)}
@@ -182,6 +180,7 @@ func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 	defer g.gates.Close()
 	defer g.external.CloseIdleConnections()
 	defer g.prefills.close()
+	defer g.crashes.updates.Wait()
 	serve := g.server.Serve
 	if g.cfg.TLS != nil {
 		serve = func(l net.Listener) error { return g.server.ServeTLS(l, "", "") }

@@ -71,8 +71,8 @@ func guestOf(c *Config, ownPass string, r *http.Request) *guest {
 	switch {
 	case !hmac.Equal([]byte(pass), []byte(guestPass(ownPass, certificate, expires))):
 		v.refusal = refuseAs(refusedPass, "node "+c.Node+" has restarted since the application gate got its pass")
-	case time.Now().Unix() > expires:
-		v.refusal = &failure{status: http.StatusForbidden, final: true, reason: "the application gate's pass has expired: check its certificate and its log"}
+	case time.Now().Unix() > expires: // after a long sleep, the next table has a new one
+		v.refusal = refuseAs(refusedPass, "the application gate's pass has expired: check its certificate and its log")
 	case c.Revoked != nil && c.Revoked(certificate):
 		v.refusal = &failure{status: http.StatusForbidden, final: true, reason: "the application gate's certificate " + certificate + " is revoked"}
 	}

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/inference"
 	"github.com/hastate/hastate/gate/internal/responses"
 )
@@ -119,12 +120,21 @@ func (s *screening) checkTarget() *failure {
 func (s *screening) checkPlacement() *failure {
 	x, b := s.x, s.local[s.x.Group]
 	report := b.report()
+	if p := s.pools[x.Group]; report.Window > 0 && p != nil && x.balanced != nil {
+		if report.Learned && !b.sharedWith(x.guest.name) {
+			report.Window = 0
+		} else if report.Running >= report.Window { // the guest may know of a server with adapters
+			if p.poll(reportInterval, busyInterval(reportInterval, len(p.members()))); balance.AnyMixed(p.servers()) {
+				report.Window = 0
+			}
+		}
+	}
 	if x.balanced == nil { // it belongs to a request that has a place already
 		x.balanced = &balanceState{}
 		if b != nil {
 			x.balanced.model = b.status().Model
 		}
-	} else if p := &x.balanced.placement; report.Window > 0 && (p.limit <= 0 || p.limit > report.Window) {
+	} else if p := &x.balanced.placement; report.Window > 0 && p.limit <= 0 {
 		p.limit = report.Window
 	}
 	x.balanced.gate, x.balanced.conversation = x.guest.name, shorten(x.balanced.conversation)

@@ -19,9 +19,7 @@ const pollClient = 100 * time.Millisecond
 // takes too long.
 func (g *Gate) hold(ctx context.Context, x *exchange, failed target, f *failure) error {
 	limits, began := g.cfg.Limits, time.Now()
-	if x.until.IsZero() {
-		x.until = began.Add(limits.HoldTime)
-	}
+	left := x.allowance()
 	if x.fallback != nil {
 		x.fallback.avoid(failed)
 		x.mu.Lock()
@@ -29,13 +27,15 @@ func (g *Gate) hold(ctx context.Context, x *exchange, failed target, f *failure)
 		x.mu.Unlock()
 		if racing { // its rival may have the response already
 			return nil
-		} else if began.After(x.until) { // targets that fail slowly could alternate forever
+		} else if left.Held >= limits.HoldTime {
 			return holdTimeout(f, limits.HoldTime)
 		} else if t, none := g.choose(x); none == nil && (t.fallback != "" || t.balanced) {
 			return nil
 		}
 	}
-	if refusal := g.startHolding(x, f); refusal != nil {
+	if !left.MayWait() {
+		return x.giveUp(f)
+	} else if refusal := g.startHolding(x, f); refusal != nil {
 		return refusal
 	}
 	defer g.held.Add(-1)
@@ -43,9 +43,18 @@ func (g *Gate) hold(ctx context.Context, x *exchange, failed target, f *failure)
 		defer x.client.Dequeue()
 	}
 	defer x.spans.hold(f).End()
-	defer func() { x.held += time.Since(began) }()
+	counted := began
+	count := func() {
+		x.budget.Hold(time.Since(counted))
+		counted = time.Now()
+	}
+	defer func() {
+		count()
+		x.held += time.Since(began)
+		x.story.noteWait(time.Since(began))
+	}()
 	x.pause = min(max(2*x.pause, firstPause), lastPause)
-	pause, end := time.NewTimer(x.pause), time.NewTimer(time.Until(x.until))
+	pause, end := time.NewTimer(x.pause), time.NewTimer(limits.HoldTime-left.Held)
 	defer pause.Stop()
 	defer end.Stop()
 	var poll <-chan time.Time
@@ -54,7 +63,7 @@ func (g *Gate) hold(ctx context.Context, x *exchange, failed target, f *failure)
 		defer ticker.Stop()
 		poll = ticker.C
 	}
-	for rested := false; ; {
+	for rested := false; ; count() {
 		if x.clientLeft() {
 			x.all(context.Canceled)
 			return context.Canceled

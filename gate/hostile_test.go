@@ -125,7 +125,7 @@ func TestResume_Poison(t *testing.T) {
 	}), routed(resume.Any))
 	w.serve(n, 7)
 	_, text, _ := tryAsk(t, n, http.MethodPost, chatPath, `{"messages":[{"role":"user","content":"hi"}],"stream":true}`) // it breaks off
-	if asked.Load() != maxLosses || !strings.Contains(text, "too many model servers failed while serving this request") {
+	if asked.Load() != 3 || !strings.Contains(text, "too many model servers failed while serving this request") {
 		t.Errorf("%d servers were lost with one request: %s", asked.Load(), text)
 	}
 }

@@ -32,6 +32,10 @@ type localServer struct {
 	storesNothing atomic.Bool
 	// parts counts the parts of responses that show that it works: see Gate.Pulse.
 	parts atomic.Uint64
+	// entered counts the attempts that may use its engine.
+	entered atomic.Uint64
+	// doubtedUntil is until when, in Unix nanoseconds, no new attempt is blamed for a crash.
+	doubtedUntil atomic.Int64
 	// recent counts its responses, for its share in status.
 	recent traffic.Recent
 }
@@ -49,7 +53,7 @@ func (b *localServer) raise(e event) actionCounts {
 
 // check is the watcher's round for the server's attempts.
 func (b *localServer) check(running []*liveAttempt, now time.Time) {
-	if b.observe(now); b.status().Failed {
+	if b.observeWork(running, now); b.status().Failed {
 		b.raise(event{Event: attempts.ServerFailed})
 	}
 	for _, a := range running {

@@ -94,7 +94,7 @@ func TestStrangers(t *testing.T) {
 		}
 		h := <-shown
 		for name, values := range h {
-			if ours(name) && name != headerEpoch && name != headerGroup || len(values) != 1 {
+			if ours(name) && name != headerEpoch && name != headerGroup && name != headerAttemptOf || len(values) != 1 {
 				t.Errorf("the instance is shown %s: %q", name, values)
 			}
 		}

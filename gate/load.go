@@ -27,9 +27,10 @@ func (l groupLoads) list() (loads []*pb.GroupLoad) {
 		if b != nil {
 			sent := b.count().Load()
 			waiting := waitingOf(sent, b.status())
+			report := b.report()
 			load.Server = &pb.ServerLoad{
 				Running: uint32(sent - waiting), Waiting: uint32(waiting), Requests: b.recent.Sum(),
-				InPool: p != nil && b.report().Accepting && slices.Contains(p.members(), p.cfg.Node),
+				InPool: p != nil && report.Accepting && !report.Stalled && slices.Contains(p.members(), p.cfg.Node),
 			}
 		}
 		loads = append(loads, load)

@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"io"
 	"math"
 	"net"
@@ -76,7 +77,10 @@ func (c peerClient) channel(node, group, name, value string) sideChannel {
 func (c peerClient) report(ctx context.Context, node, group string) (report balance.Report, err error) {
 	channel := c.channel(node, group, headerReport, "1")
 	channel.header.Set(headerEpoch, strconv.FormatUint(math.MaxUint64, 10)) // makes an older gate refuse it
-	_, body, err := channel.do(ctx, max(reportTimeout, c.cfg.probeTimeout), http.MethodGet, "/", nil)
+	_, body, err := channel.do(ctx, max(pollTimeout, c.cfg.probeTimeout), http.MethodGet, "/", nil)
+	if f, ok := errors.AsType[*failure](err); ok && f.started && errors.Is(err, context.DeadlineExceeded) {
+		c.through.CloseIdleConnections() // this host may have a new address, which no old connection survives
+	}
 	if jsonscan.TooDeep(body) {
 		err = jsonscan.ErrTooDeep
 	} else if err == nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/clientlimit"
 	"github.com/hastate/hastate/gate/internal/fairqueue"
+	"github.com/hastate/hastate/gate/internal/jsonscan"
 )
 
 // queueCheck is how often a queued request checks that some server could still take it.
@@ -24,6 +25,14 @@ type queue struct {
 	waiting fairqueue.Queue[*ticket]
 	// sent counts this gate's requests at each server, from the moment that they are given a place.
 	sent map[string]int
+	// pace is the recent rate of its responses from each server.
+	pace map[string]balance.Rate
+	// clients are those of this gate.
+	clients balance.Clients
+}
+
+func newQueue() queue {
+	return queue{sent: map[string]int{}, pace: map[string]balance.Rate{}, waiting: fairqueue.Queue[*ticket]{Rank: func(t *ticket) int64 { return t.rank }}}
 }
 
 // ticket is a request in the queue. Its exchange does not change while it is there.
@@ -31,6 +40,8 @@ type ticket struct {
 	x *exchange
 	// home is its first choice, which may have its prompt cached.
 	home string
+	// rank is its priority among its client's requests, the lowest first.
+	rank int64
 	// granted receives the server that has a place for it, and is closed if the queue drops it.
 	granted chan balance.Server
 }
@@ -49,12 +60,47 @@ func (p *pool) release(node string, responded bool) {
 	if q.sent[node]--; q.sent[node] == 0 {
 		delete(q.sent, node)
 	}
+	if responded {
+		q.pace[node] = q.pace[node].Add(time.Now())
+	}
 	waiting := q.waiting.Len() > 0
 	q.mu.Unlock()
 	if !responded {
 		p.pollMember(node, queuedInterval, queuedInterval)
 	} else if waiting {
 		p.dispatch()
+	}
+}
+
+// places returns the servers as the queue sees them, and notes the client of x, unless that is nil.
+func (p *pool) places(x *exchange) []balance.Server {
+	servers := p.servers()
+	p.queue.mu.Lock()
+	defer p.queue.mu.Unlock()
+	if x != nil && x.owner == nil && x.needsSlot() && x.RunsModel {
+		p.queue.clients.Note(x.queueKey(x.out, p.cfg), time.Now())
+	}
+	p.adjust(servers)
+	return servers
+}
+
+// adjust brings the loads in reports up to date, and sets the windows that apply to this gate. It needs queue.mu.
+func (p *pool) adjust(servers []balance.Server) {
+	q, now := &p.queue, time.Now()
+	competing := q.clients.Several(now) || slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Shared })
+	mixed := balance.AnyMixed(servers)
+	for i := range servers {
+		s := &servers[i]
+		if s.Node != p.cfg.Node || s.Own > 0 {
+			s.Running += q.sent[s.Node] - s.Own
+		} else {
+			s.Running = max(s.Running, q.sent[s.Node])
+		}
+		if mixed || s.Learned && !competing { // the server's own queue is as fair, and never leaves it idle
+			s.Window = 0
+		} else if s.Window > 0 { // a place is empty while its response and the next request are under way
+			s.Window += int(q.pace[s.Node].PerSecond(now) * 2 * p.gates.RoundTrip(s.Node, p.group).Seconds())
+		}
 	}
 }
 
@@ -93,7 +139,10 @@ func (g *Gate) next(x *exchange, out *http.Request) (target, *failure) {
 		case out.Context().Err() != nil && server.Node == "":
 			return target{}, failureIf(true, context.Cause(out.Context()).Error())
 		case err != nil:
-			g.metrics.rejections.WithLabelValues(x.label(), "queue").Inc()
+			if err.status == http.StatusTooManyRequests {
+				g.metrics.rejections.WithLabelValues(x.label(), "queue").Inc()
+			}
+			err.final = true
 			return target{}, err
 		case server.Node != "":
 			return p.occupy(g, x, server), nil
@@ -104,7 +153,7 @@ func (g *Gate) next(x *exchange, out *http.Request) (target, *failure) {
 // occupy takes the place that await has returned.
 func (p *pool) occupy(g *Gate, x *exchange, server balance.Server) target {
 	x.place = place{pool: p, node: server.Node}
-	x.balanced.limit, x.balanced.choice, x.balanced.waited = server.Bound(), choiceQueued, true
+	x.balanced.limit, x.balanced.choice, x.balanced.waited = server.Window, choiceQueued, true
 	return g.assign(x, server.Node, p.candidates(x, p.servers()))
 }
 
@@ -115,20 +164,23 @@ func (p *pool) await(x *exchange, out *http.Request) (balance.Server, *failure) 
 	if servers := p.candidates(x, p.servers()); len(servers) > 0 {
 		t.home = servers[0].Node
 	}
+	body, _ := x.body.whole(x.length)
+	if t.rank = jsonscan.View(body).Get("priority").Int(); p.cfg.kindOf(p.group).Capacity.HighPriorityFirst {
+		t.rank = -t.rank
+	}
 	refused := x.balanced.waited // it has had its turn, and reports must first catch up
 	p.enqueue(t, x.queueKey(out, p.cfg), refused || x.retries > 0 || x.stream != nil || x.owner != nil)
 	if !refused {
 		p.dispatch()
 	}
 	defer func() {
-		waited := time.Since(began)
-		if x.queued += waited; !x.until.IsZero() {
-			x.until = x.until.Add(waited) // the hold time is for waiting without a server
-		}
+		x.queued += time.Since(began)
+		x.story.noteWait(time.Since(began))
 	}()
 	check := time.NewTicker(queueCheck)
 	defer check.Stop()
 	for {
+		var timeout *failure
 		select {
 		case server, ok := <-t.granted:
 			if !ok {
@@ -136,8 +188,13 @@ func (p *pool) await(x *exchange, out *http.Request) (balance.Server, *failure) 
 			}
 			return server, nil
 		case <-check.C:
-			if len(p.candidates(x, p.servers())) > 0 {
+			if servers := p.candidates(x, p.servers()); slices.ContainsFunc(servers, func(s balance.Server) bool { return !p.isLost(s) }) {
 				continue
+			} else if len(servers) > 0 && x.Fallback == nil { // it keeps its turn through a dropout
+				if x.budget.Hold(queueCheck); x.budget.State().Held < p.cfg.Limits.HoldTime {
+					continue
+				}
+				timeout = holdTimeout(failureIf(true, "no server's gate can be reached"), p.cfg.Limits.HoldTime)
 			}
 		case <-out.Context().Done():
 		}
@@ -145,7 +202,7 @@ func (p *pool) await(x *exchange, out *http.Request) (balance.Server, *failure) 
 		removed := p.queue.waiting.Remove(t)
 		p.queue.mu.Unlock()
 		if removed {
-			return balance.Server{}, nil
+			return balance.Server{}, timeout
 		}
 	}
 }
@@ -154,7 +211,7 @@ func (p *pool) await(x *exchange, out *http.Request) (balance.Server, *failure) 
 func (x *exchange) queueKey(r *http.Request, cfg *Config) any {
 	switch {
 	case x.client != nil:
-		return x.client
+		return x.client.ID()
 	case x.keyName != "":
 		return x.keyName
 	}
@@ -173,6 +230,7 @@ func (p *pool) enqueue(t *ticket, client any, urgent bool) {
 }
 
 // dispatch gives the free places to waiting requests, and then the places that other gates owe this one.
+// Last, an urgent request passes its client's others also at a full server, whose scheduler knows priorities too.
 func (p *pool) dispatch() {
 	q, servers := &p.queue, p.servers()
 	if i := p.rank(servers); i >= 0 {
@@ -180,45 +238,51 @@ func (p *pool) dispatch() {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for p.grant(servers, func(s balance.Server) bool { return s.Bound() > 0 && s.HasRoom(q.sent[s.Node]) }) {
+	p.adjust(servers)
+	anyone := func(*ticket) bool { return true }
+	p.grant(servers, anyone, func(s balance.Server) bool { return s.Running < s.Window })
+	p.grant(servers, anyone, func(s balance.Server) bool {
+		return s.Window == 0 || balance.BelowShare(q.sent[s.Node], s.Others, s.Window)
+	})
+	for i := range servers {
+		servers[i].Window *= 2
 	}
-	for p.grant(servers, func(s balance.Server) bool {
-		return s.Bound() == 0 || balance.BelowShare(q.sent[s.Node], s.Others, s.Window)
-	}) {
-	}
+	p.grant(servers, q.waiting.Overtakes, func(s balance.Server) bool { return s.Others == 0 && s.Running < s.Window })
 }
 
-// grant gives the next request a place at one of the servers that are open. It needs queue.mu.
-func (p *pool) grant(servers []balance.Server, open func(balance.Server) bool) bool {
+// grant gives the waiting requests that are eligible places at the servers that are open. It needs queue.mu.
+func (p *pool) grant(servers []balance.Server, eligible func(*ticket) bool, open func(balance.Server) bool) {
 	q := &p.queue
-	if !slices.ContainsFunc(servers, open) {
-		return false
+	for slices.ContainsFunc(servers, open) {
+		t, ok := q.waiting.Pop(
+			func(t *ticket) bool {
+				return eligible(t) && slices.ContainsFunc(p.usable(t.x, slices.Clone(servers)), open)
+			},
+			func(t *ticket) bool {
+				return slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Node == t.home && open(s) })
+			})
+		if !ok {
+			return
+		}
+		choices := slices.DeleteFunc(p.candidates(t.x, slices.Clone(servers)), func(s balance.Server) bool { return !open(s) })
+		if len(choices) == 0 { // it has changed just now
+			t.granted <- balance.Server{}
+			continue
+		}
+		server := choices[0]
+		if server.Window == 0 && t.x.balanced.conversation != "" {
+			server = balance.Queue(choices, t.x.balanced.key)
+		}
+		q.sent[server.Node]++
+		servers[slices.IndexFunc(servers, func(s balance.Server) bool { return s.Node == server.Node })].Running++
+		t.granted <- server
 	}
-	t, ok := q.waiting.Pop(
-		func(t *ticket) bool { return slices.ContainsFunc(p.usable(t.x, slices.Clone(servers)), open) },
-		func(t *ticket) bool {
-			return slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Node == t.home && open(s) })
-		})
-	if !ok {
-		return false
-	}
-	servers = slices.DeleteFunc(p.candidates(t.x, slices.Clone(servers)), func(s balance.Server) bool { return !open(s) })
-	if len(servers) == 0 { // it has changed just now
-		t.granted <- balance.Server{}
-		return true
-	}
-	server := servers[0]
-	if server.Bound() == 0 {
-		server = balance.Queue(servers, t.x.balanced.key)
-	}
-	q.sent[server.Node]++
-	t.granted <- server
-	return true
 }
 
 // hasRoom reports whether one of the servers has a free place that no request waits for.
 func (p *pool) hasRoom(servers []balance.Server) bool {
 	p.queue.mu.Lock()
 	defer p.queue.mu.Unlock()
-	return p.queue.waiting.Len() == 0 && slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Bound() == 0 || s.Running < s.Bound() })
+	p.adjust(servers)
+	return p.queue.waiting.Len() == 0 && slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Window == 0 || s.Running < s.Window })
 }

@@ -103,6 +103,16 @@ func TestQueue_KeysTakeTurns(t *testing.T) {
 	}
 }
 
+func TestQueue_AnUrgentRequestPassesItsKeysBatch(t *testing.T) {
+	t.Parallel()
+	p := newFullPool(t)
+	p.enqueue(3, "k1", `{"priority":10}`)
+	p.send(t.Context(), p.nodes[1], "k1", `{"priority":1}`)
+	if got := <-p.arrived; got != `{"priority":1}` {
+		t.Errorf("%s reached a full server", got)
+	}
+}
+
 func TestQueue_ABatchAtOneGateLeavesRoomForAnother(t *testing.T) {
 	t.Parallel()
 	p := newFullPool(t)

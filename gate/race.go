@@ -6,29 +6,28 @@ import (
 	"bufio"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"io"
+	"maps"
 	"net/http"
 	"time"
 )
 
-const (
-	// maxRaces is how many rivals may take over one request, which may be what hangs the hosts.
-	maxRaces = 3
-	// raceRetry is the time between two tries to start a rival.
-	raceRetry = 250 * time.Millisecond
-)
+// raceRetry is the time between two tries to start a rival.
+const raceRetry = 250 * time.Millisecond
 
-// raceState lets a request run on a second server while the host of its attempt is silent.
+// raceState lets a request run on a second server while the host of its attempt is silent, or its engine has stalled.
 type raceState struct {
 	// owner is set in the exchange of a rival, and is that of the client.
 	owner *exchange
+	// racesNode is the node of the first attempt then.
+	racesNode string
 	// prefetched is the response that a rival has for the current attempt, or nil.
 	prefetched *prefetched
 
 	// attemptState.mu guards the fields below.
 	rival    *rival
 	nextRace time.Time
-	races    int
 }
 
 // rival is a second attempt. It has an exchange of its own, which gets as far as the first byte of a
@@ -40,15 +39,22 @@ type rival struct {
 	first        *liveAttempt
 	waitingSince int64
 	stream       *resumable
-	// mayWait is set if it waits for a place at the front of the queue, and not only takes a free one.
+	// cause is what is wrong with the first attempt.
+	cause error
+	// mayWait lets it queue, with priority, when all servers are full.
 	mayWait bool
 
 	ctx    context.Context
 	cancel context.CancelFunc
-	// won passes x to the request. Otherwise lost is closed, and failure may say why.
+	// won passes x to the request. Otherwise lost is closed.
 	won, lost chan struct{}
-	failure   *failure
 }
+
+// movedError cancels an attempt that has lost a race. Like any move, that does not count as a lost server.
+type movedError struct{ error }
+
+// Is implements errors.Is.
+func (movedError) Is(target error) bool { return target == errMoved }
 
 // prefetched is a rival's attempt and its response.
 type prefetched struct {
@@ -98,99 +104,101 @@ func (x *exchange) stalled(a *liveAttempt, since int64) bool {
 
 // newRival returns a rival for a stalled attempt, or nil if it may have none now. A stream that has all
 // of its output needs none, and its attempt is canceled: the gate writes the closing events itself.
-func newRival(a *liveAttempt, now time.Time, mayWait bool) *rival {
+func newRival(a *liveAttempt, self string, now time.Time, cause error, mayWait bool) *rival {
 	x, since := a.Request, a.WaitingSince()
 	s, unlock := x.lockWithStream()
 	defer unlock()
-	if x.rival != nil || x.races >= maxRaces || now.Before(x.nextRace) || !x.stalled(a, since) {
+	if x.rival != nil || x.allowance().LastTry(true) || now.Before(x.nextRace) || !x.stalled(a, since) {
 		return nil
 	}
 	if s != nil && s.stream.Finished() {
 		s.active = false
-		a.Cancel(errMoved)
+		a.Cancel(movedError{cause})
 		return nil
 	}
 	placed := *x.balanced
 	placed.full, placed.waited = nil, false
 	y := &exchange{Route: x.Route, requestInfo: x.requestInfo}
 	y.owner, y.body, y.keyName, y.resends, y.out = x, x.body, x.keyName, x.resends, x.out
-	y.balanced, y.fallback, y.refusals = &placed, &fallbackState{}, x.refusals
+	y.balanced, y.fallback, y.refusals, y.racesNode = &placed, &fallbackState{failed: maps.Clone(x.fallback.failed)}, x.refusals, x.at.name(self)
 	y.fallback.avoid(x.at)
 	y.copies.budget = x.copies.budget
 	if s != nil {
 		y.stream = &resumable{g: s.g, x: y, request: s.request, stream: s.stream.Fork(), model: s.model}
 	}
-	r := &rival{x: y, first: a, waitingSince: since, stream: s, mayWait: mayWait, won: make(chan struct{}), lost: make(chan struct{})}
+	r := &rival{x: y, first: a, waitingSince: since, stream: s, cause: cause, mayWait: mayWait, won: make(chan struct{}), lost: make(chan struct{})}
 	r.ctx, r.cancel = context.WithCancel(x.out.Context())
 	x.rival, x.nextRace = r, now.Add(raceRetry)
 	return r
 }
 
-// run returns when the request has taken the rival over, or it has lost.
+// run returns when the request has taken the rival over, or the rival has lost.
 func (r *rival) run(g *Gate) {
-	y := r.x
+	y, x := r.x, r.x.owner
 	defer y.copies.release()
-	sent := r.send(g)
-	if sent && r.failure == nil {
-		r.outrun()
+	f := r.send(g)
+	sent := f == nil || f.started || f.final
+	if sent && errors.Is(r.cause, errStalled) {
+		x.budget.SpendStall(time.Now())
+	}
+	if f == nil {
+		r.finishRace()
 		select {
 		case r.won <- struct{}{}:
 			g.metrics.pools.races.WithLabelValues(y.Group, "used").Inc()
 			return
 		case <-r.ctx.Done():
 		}
+	} else if f.started && r.ctx.Err() == nil {
+		g.noteFailure(y, y.at, f.reason, true)
+		g.again(y, f.cause, false)
 	}
 	y.end()
 	r.cancel()
-	if x := y.owner; sent {
+	if sent {
 		g.metrics.pools.races.WithLabelValues(y.Group, "discarded").Inc()
-	} else { // another may try
-		x.mu.Lock()
-		if x.rival == r {
-			x.rival = nil
-		}
-		x.mu.Unlock()
 	}
+	x.mu.Lock()
+	if x.rival == r && (f == nil || !f.final) { // another may try
+		x.rival = nil
+	}
+	x.mu.Unlock()
 	close(r.lost)
 }
 
-// send reports whether a server has taken the request, or it must not be tried again. A rival needs a
-// place like any request, so that an overloaded pool gets no extra load.
-func (r *rival) send(g *Gate) (sent bool) {
+// send returns nil when the rival has a response. It needs a place like any request, so that an
+// overloaded pool gets no extra load.
+func (r *rival) send(g *Gate) (f *failure) {
 	defer func() { // as net/http does for a handler
 		if p := recover(); p != nil {
 			g.log.Error("panic in a second attempt", "group", r.x.Group, "error", p)
-			sent, r.failure = true, &failure{final: true}
+			f = &failure{final: true}
 		}
 	}()
-	y, p, out := r.x, g.pools[r.x.Group], r.x.out.WithContext(r.ctx)
+	y, p, out, noPlace := r.x, g.pools[r.x.Group], r.x.out.WithContext(r.ctx), &failure{}
 	for {
 		t, ok := g.chooseBalanced(y)
-		if !ok || p.silent(t.node) {
-			return false
+		if !ok {
+			return noPlace
 		}
 		if !p.tryPlace(y, t) {
 			if !r.mayWait {
-				return false
+				return noPlace
 			}
-			server, _ := p.await(y, out) // the queue never refuses it
+			server, _ := p.await(y, out)
 			if server.Node == "" {
-				return false
+				return noPlace
 			}
 			t = p.occupy(g, y, server)
 		}
-		_, f := g.try(y, t, out) //nolint:bodyclose // it is in y.prefetched
-		if f == nil || f.started || f.final {
-			r.failure = f
-			return true
-		} else if !y.overflows(t.name(g.cfg.Node), f) {
-			return false
+		if _, f = g.try(y, t, out); f == nil || !y.overflows(t.name(g.cfg.Node), f) { //nolint:bodyclose // it is in y.prefetched
+			return f
 		}
 	}
 }
 
-// outrun cancels the first attempt, or the rival if that has delivered something.
-func (r *rival) outrun() {
+// finishRace cancels the first attempt, unless it has produced output; then it cancels the second.
+func (r *rival) finishRace() {
 	x := r.x.owner
 	s, unlock := x.lockWithStream()
 	defer unlock()
@@ -201,7 +209,7 @@ func (r *rival) outrun() {
 	if s != nil {
 		s.active = false
 	}
-	r.first.Cancel(errMoved)
+	r.first.Cancel(movedError{r.cause})
 }
 
 // dropRival cancels the rival of an attempt that is still running. It needs mu.
@@ -212,13 +220,13 @@ func (x *exchange) dropRival(a *liveAttempt) {
 	}
 }
 
-// settleRace ends the race of an attempt that has delivered something, or whose host responds again.
-// The attempt is ahead of its rival then.
-func settleRace(a *liveAttempt, silent bool) {
+// checkRace ends the race of an attempt that has delivered something, or whose server is no longer in
+// trouble. The attempt is ahead of its rival then.
+func checkRace(a *liveAttempt, trouble bool) {
 	x := a.Request
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if x.rival != nil && (!silent || a.WaitingSince() != x.rival.waitingSince) {
+	if x.rival != nil && (!trouble || a.WaitingSince() != x.rival.waitingSince) {
 		x.dropRival(a)
 	}
 }
@@ -228,9 +236,7 @@ func settleRace(a *liveAttempt, silent bool) {
 func (x *exchange) adoptRival() (_ target, _ *failure, ok bool) {
 	x.mu.Lock()
 	r := x.rival
-	if x.rival = nil; r != nil {
-		x.races++
-	}
+	x.rival = nil
 	x.mu.Unlock()
 	if r == nil {
 		return target{}, nil, false
@@ -241,7 +247,7 @@ func (x *exchange) adoptRival() (_ target, _ *failure, ok bool) {
 		*x.balanced, x.place, x.resumeWarming, x.prefetched = *y.balanced, y.place, y.resumeWarming, y.prefetched
 		return y.at, nil, true
 	case <-r.lost:
-		return y.at, r.failure, r.failure != nil && r.failure.started && !r.failure.final
+		return target{}, &failure{status: http.StatusBadGateway, final: true, reason: "the second attempt failed too"}, !x.allowance().MayRun(true)
 	}
 }
 

@@ -57,7 +57,9 @@ func TestQuiesce_SparesWhatCannotBeSentAgain(t *testing.T) {
 					}
 				}
 				first, reloader := w.addReloadable("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-					_, _ = io.Copy(io.Discard, r.Body)
+					if _, _ = io.Copy(io.Discard, r.Body); r.URL.Path != c.path {
+						return
+					}
 					select {
 					case crashes <- struct{}{}:
 						panic(http.ErrAbortHandler)

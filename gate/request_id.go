@@ -3,6 +3,7 @@
 package gate
 
 import (
+	"cmp"
 	"crypto/rand"
 	"net/http"
 	"strings"
@@ -11,18 +12,27 @@ import (
 const (
 	// headerRequestID is in every response. Some agents retry a failed stream only if it has one.
 	headerRequestID = "X-Request-Id"
+	// headerAttemptOf has the request's ID in each attempt. A server does not get a new ID as
+	// headerRequestID, because vLLM would derive the response's ID from that.
+	headerAttemptOf = "X-Ha-Request-Id"
 	maxRequestID    = 128
 )
 
-// identify gives a response its request ID: the one from the server or its gate, the client's, or a
-// new one. A new one is not sent to the server, because vLLM would derive the response's ID from it.
-func identify(response, request http.Header) {
-	if response.Get(headerRequestID) != "" {
-		return
+// requestID returns the ID that another gate or the client has given a request, or a new one.
+func requestID(h http.Header) string {
+	id := h.Get(headerRequestID)
+	if h.Get(headerPass) != "" {
+		id = cmp.Or(h.Get(headerAttemptOf), id)
 	}
-	id := request.Get(headerRequestID)
 	if id == "" || len(id) > maxRequestID || strings.ContainsFunc(id, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		id = "req_" + rand.Text()
+		return "req_" + rand.Text()
 	}
-	response.Set(headerRequestID, id)
+	return id
+}
+
+// identify gives a response the request's ID, unless the server has set one of its own.
+func (x *exchange) identify(response http.Header) {
+	if response.Get(headerRequestID) == "" {
+		response.Set(headerRequestID, x.id)
+	}
 }

@@ -55,12 +55,17 @@ func (x *exchange) repeatable() bool {
 	return !whole || !x.Pinned // a server cannot have run an incomplete request
 }
 
-// beforeSend checks a server that reported a fault, and builds the request that resumes a stream.
+// beforeSend checks a server that has failed the request before, and builds the request that resumes a stream.
 func (g *Gate) beforeSend(x *exchange, t target, req *http.Request) *failure {
-	if f := g.crashes.admit(x, t, req); f != nil {
+	toPeer := req.Header
+	if t.local != nil {
+		toPeer = nil
+	}
+	if f := g.crashes.admit(x, toPeer); f != nil {
 		return f
 	}
-	if x.suspect == t.name(g.cfg.Node) && g.sideChannel(t, req).health(req.Context()) >= http.StatusInternalServerError {
+	failedBefore := x.suspect == t.name(g.cfg.Node) || t.balanced && !x.peer && !x.fallback.failed[t].IsZero()
+	if failedBefore && g.sideChannel(t, req).health(req.Context()) >= http.StatusInternalServerError {
 		return failureIf(true, "the model server's engine has failed")
 	}
 	if x.stream != nil {
@@ -85,12 +90,9 @@ func (g *Gate) screenResponse(x *exchange, t target, res *http.Response) *failur
 	case !x.body.again():
 		x.unprotected = bodyNotKept
 	case isServerError(status):
-		if x.lost+1 >= maxLost {
-			if res.Header.Set(headerShouldRetry, "false"); x.crash.id != "" && engineFailed() {
-				x.noteCrash(t)
-			}
+		if x.lastTry {
+			res.Header.Set(headerShouldRetry, "false")
 		} else if x.repeatable() && engineFailed() {
-			x.suspect = t.name(g.cfg.Node)
 			return &failure{status: http.StatusBadGateway, started: true, reason: "the model server responded with status " + strconv.Itoa(status)}
 		}
 	case status == http.StatusOK && (!x.Generates || !x.Dialect.Frames(res)):
@@ -109,7 +111,6 @@ func (g *Gate) screenResponse(x *exchange, t target, res *http.Response) *failur
 		}
 	}
 	if b, ok := res.Body.(*bufferedBody); ok && b.whole && dialect.Aborted(b.head.Bytes()) {
-		x.suspect = t.name(g.cfg.Node)
 		return &failure{status: http.StatusBadGateway, started: true, reason: errAborted.Error()}
 	}
 	return nil

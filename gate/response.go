@@ -51,9 +51,10 @@ func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Re
 			in = t.local.slots.measure(x, res, in)
 		}
 	}
-	if t.local == nil {
+	if t.local == nil || t.balanced {
 		in = &watched{in, x.attempt}
-	} else {
+	}
+	if t.local != nil {
 		in = &leased{in, ctx, x.attempt, t, x.RunsModel && res.StatusCode < http.StatusMultipleChoices}
 	}
 	if both, ok := res.Body.(io.ReadWriteCloser); ok {
@@ -82,7 +83,7 @@ func (c *cancelled) Close() error {
 	return c.ReadCloser.Close()
 }
 
-// watched notes since when a read waits for another gate.
+// watched notes since when a read waits for another gate, or for the local server of a pool.
 type watched struct {
 	io.Reader
 	attempt *liveAttempt

@@ -11,7 +11,6 @@ import (
 	"net/url"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/internal/splice"
@@ -32,11 +31,7 @@ const reasonTooManyLosses = "too many model servers failed while serving this re
 type resumeState struct {
 	// resends is set if the route and the endpoint allow sending the request again.
 	resends bool
-	// losses counts the servers that failed during the stream.
-	losses int
-	// linkFailures counts the lost connections that turned out to be no lost servers.
-	linkFailures int
-	// suspect is a node whose server reported a fault. It must pass a health check before a retry.
+	// suspect is the node of the last lost attempt. It must pass a health check before a retry.
 	suspect string
 	// fault is what the latest server said if it ended the stream itself, or nil.
 	fault *splice.FaultError
@@ -220,7 +215,7 @@ func (s *resumable) advance(change func() ([]byte, error)) ([]byte, error) {
 	s.pollProbe()
 	events, err := change()
 	if fault, ok := errors.AsType[*splice.FaultError](err); ok {
-		s.x.suspect, s.x.fault = s.x.node, fault
+		s.x.fault = fault
 	} else if err != nil && !errors.Is(err, splice.ErrNextStep) {
 		s.end = s.failed(err)
 		err = s.end
@@ -296,9 +291,6 @@ func (s *resumable) switchServer(lost error, rest []byte) error {
 		s.produce(func() []byte { return []byte(dialect.Comment(headerFallback + ": " + x.by.fallback)) }) // the headers were sent long ago
 	}
 	g.metrics.resumes.WithLabelValues(x.label(), resumeDone).Inc()
-	g.resumeLog.Do(func() {
-		g.log.Info("resumed a stream; more within a second are not logged", "group", x.Group, "server", x.node)
-	})
 	return nil
 }
 
@@ -309,7 +301,6 @@ func (s *resumable) ownError() string {
 	if x.fault == nil || errors.Is(s.end, io.EOF) || x.fault.Event == "" || s.g.sideChannel(x.by, s.sent).health(s.x.out.Context()) != http.StatusOK {
 		return ""
 	}
-	x.crash.id = "" // nothing has crashed
 	return x.fault.Event
 }
 
@@ -317,7 +308,7 @@ func (s *resumable) ownError() string {
 func (s *resumable) reconnect(lost error) error {
 	g, x := s.g, s.x
 	nextStep := errors.Is(lost, splice.ErrNextStep) // no server has failed
-	if !nextStep && !errors.Is(lost, errMoved) && !s.countLoss() {
+	if !nextStep && !s.countLoss(lost) {
 		if x.fault != nil {
 			return errors.New("the request has failed too often")
 		}
@@ -327,7 +318,7 @@ func (s *resumable) reconnect(lost error) error {
 	_ = s.events.body.Close() // it has failed
 	from, cut := x.by, x.wasCut()
 	x.end()
-	s.probe, x.until, x.pause = nil, time.Time{}, x.cooldown/2
+	s.probe, x.pause = nil, x.cooldown/2
 	if !nextStep {
 		x.retries++
 		if err := g.hold(s.x.out.Context(), x, x.at, &failure{reason: lost.Error()}); err != nil {
@@ -358,15 +349,14 @@ func (s *resumable) countInput(lost error) []byte {
 	return response
 }
 
-// countLoss reports whether another server may get the request, which may be what crashes them.
-func (s *resumable) countLoss() bool {
-	if s.x.losses++; s.stream.Fresh() {
-		s.x.lost = 0
-		s.x.noteCrash(s.x.at)
-	} else if !s.g.again(s.x, s.x.fault == nil) {
-		return false
+// countLoss records how the current server's stream has ended, and reports whether another server may get the request.
+func (s *resumable) countLoss(lost error) bool {
+	x, cause := s.x, cmp.Or(s.x.why(), errStreamLost)
+	if x.fault != nil {
+		cause, lost = errStreamFault, nil
 	}
-	return s.x.losses < maxLosses || s.g.excuseLinkFailure(s.x, s.x.fault == nil)
+	s.g.noteFailure(x, x.at, cause.Error(), true)
+	return errors.Is(lost, errMoved) || errors.Is(cause, errMoved) || s.g.again(x, lost, s.stream.Fresh())
 }
 
 // prepare gives req the body with which the server at t resumes the stream.

@@ -273,6 +273,9 @@ func TestResume_Unanswered(t *testing.T) {
 	for crashes, want := range map[int64]int{1: http.StatusOK, 9: http.StatusBadGateway} {
 		var calls, last atomic.Int64
 		handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if strings.HasPrefix(r.URL.Path, "/health") {
+				return
+			}
 			now := time.Now().UnixNano()
 			if before := last.Swap(now); before != 0 && r.URL.Path == chatPath && now-before < int64(cooldown/2) {
 				t.Error("it is sent at once to the primary that was lost with it: a host that goes down would break it again")

@@ -31,7 +31,7 @@ func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	x, r, reply := g.open(w, r, visitor)
 	defer func() {
 		broken := !complete && client.Err() == nil
-		g.crashes.settle(client, x, complete, broken)
+		g.crashes.ended(x, complete, client.Err() == nil)
 		g.done(x, r, reply, broken)
 	}()
 	s := &screening{Gate: g, x: x, r: r, w: reply, leaveAddress: func() {}}
@@ -205,8 +205,7 @@ func (g *Gate) done(x *exchange, r *http.Request, w *reply, broken bool) {
 	g.countTraffic(x, code, w.firstByte, broken)
 	x.spans.end(x, code, broken)
 	x.judge(w.Header(), broken)
-	if g.cfg.AccessLog {
-		identify(w.Header(), r.Header) // the client may have left before the response
-		logAccess(g.log.With("request_id", w.Header().Get(headerRequestID)), x, r, code, w.bytes, broken)
+	if g.logStory(x, w.Header(), code, broken); g.cfg.AccessLog {
+		logAccess(g.requestLog(x, w.Header()), x, r, code, w.bytes, broken)
 	}
 }

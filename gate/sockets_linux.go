@@ -28,16 +28,23 @@ func (a *admitted) poll() (readable, closed bool) {
 	return fds[0].Revents&unix.POLLIN != 0, err != nil || fds[0].Revents&^unix.POLLIN != 0
 }
 
-// silent is for how long the other end has confirmed nothing of what was sent, 0 if all is confirmed, or it has no room: it is asked
-// more and more rarely then whether it has. Keepalive sees to it that one that had nothing to confirm is not taken for a lost one.
+// silent returns for how long the other end has acknowledged nothing of what is waiting for it.
 func (w *observed) silent() (silent time.Duration, open bool) {
 	err := w.raw.Control(func(fd uintptr) {
-		info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
-		if err == nil && info.Unacked > 0 && info.Snd_wnd > 0 {
-			silent = time.Duration(info.Last_ack_recv) * time.Millisecond
+		if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
+			silent = unacknowledgedFor(info)
 		}
 	})
 	return silent, err == nil
+}
+
+// unacknowledgedFor is 0 if the receiver has no room, because TCP then probes it more and more rarely.
+// Unsent data counts too: after a change of this host's address, nothing leaves it.
+func unacknowledgedFor(info *unix.TCPInfo) time.Duration {
+	if info.Unacked == 0 && info.Notsent_bytes == 0 || info.Snd_wnd == 0 {
+		return 0
+	}
+	return time.Duration(info.Last_ack_recv) * time.Millisecond
 }
 
 // limitUnconfirmed makes a dialer's connections fail when sent data is not acknowledged within limit, unless that is 0.

@@ -103,7 +103,7 @@ func TestResend_ServerError(t *testing.T) {
 				} else if r.URL.Path != "/health" {
 					calls.Add(1)
 					rw.WriteHeader(http.StatusInternalServerError)
-				} else if rw.WriteHeader(c.health); checks.Add(1) == 3 {
+				} else if rw.WriteHeader(c.health); checks.Add(1) == 3 && c.health == http.StatusServiceUnavailable {
 					w.serve(next, 9)
 				}
 			})), 7)

@@ -5,7 +5,6 @@ package gate
 import (
 	"cmp"
 	"net/http"
-	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
 )
@@ -88,7 +87,7 @@ func (g *Gate) choose(x *exchange) (target, *failure) {
 	// Another model cannot continue a stream. A late renewal alone does not justify the URL.
 	lost := t.silent && g.primaryUnresponsive(t.node)
 	url := x.fallback.url.Load() && x.stream == nil && (lost || !t.silent)
-	overdue := lost || !x.until.IsZero() && g.cfg.Limits.HoldTime-time.Until(x.until) >= urlDelay
+	overdue := lost || x.allowance().Held >= urlDelay
 	if other, ok := g.fallbackTarget(&x.Route, x.fallback, url, overdue); ok {
 		return other, nil
 	}

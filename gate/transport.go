@@ -146,7 +146,7 @@ func peerTransports(cfg *Config, silent *silences) transports {
 
 // dialPeer connects to other gates. What they do not confirm within limit ends the connection; 0: see silences.
 func dialPeer(cfg *Config, silent *silences, protocol string, limit time.Duration) dialFunc {
-	dialer := &net.Dialer{Timeout: dialTimeout, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: pingAfter, Interval: time.Second, Count: 5}}
+	dialer := &net.Dialer{Timeout: dialTimeout, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: pingAfter, Interval: time.Second, Count: int(unconfirmed / time.Second)}}
 	limitUnconfirmed(dialer, limit)
 	return func(ctx context.Context, network, node string) (net.Conn, error) {
 		node, _, err := net.SplitHostPort(node)

@@ -91,11 +91,14 @@ func (w *watcher) raiseIfWaited(running []*liveAttempt, now time.Time, d time.Du
 	}
 }
 
-// checkGate probes a gate at which attempts have stalled that no lease would end.
+// checkGate probes a gate at which attempts have stalled that neither a lease nor a race would end.
 func (w *watcher) checkGate(node string, running []*liveAttempt, now time.Time) {
-	if slices.ContainsFunc(running, func(a *liveAttempt) bool { return a.Kind() != attempts.Leased && a.Waited(now, stallTime) }) {
+	mayLeave := func(a *liveAttempt) bool {
+		return a.Kind() == attempts.Unleased || a.Kind() == attempts.Balanced && a.Request.Fallback != nil
+	}
+	if slices.ContainsFunc(running, func(a *liveAttempt) bool { return mayLeave(a) && a.Waited(now, stallTime) }) {
 		if w.g.gates.Watch(node, stallTime); w.g.gates.Unreachable(node) {
-			w.raiseIfWaited(running, now, stallTime, event{Event: attempts.Unreachable})
+			w.raiseIfWaited(running, now, stallTime, event{Event: attempts.Unreachable, alternative: w.hasFallback()})
 		}
 	}
 }
@@ -150,33 +153,40 @@ func (w *watcher) hasFallback() func(*exchange) bool {
 
 // checkMember acts on the report of a server with balanced attempts.
 func (w *watcher) checkMember(p *pool, server attempts.Server, running []*liveAttempt, now time.Time) {
-	g, silent := w.g, p.silent(server.Node)
+	silent, report := p.silent(server.Node), p.report(cmp.Or(server.Node, p.cfg.Node))
 	if server.Node != "" {
 		p.pollRunning(server.Node, running, now)
-		for _, a := range running {
-			settleRace(a, silent)
-		}
 	}
-	report := p.report(cmp.Or(server.Node, p.cfg.Node))
-	if !silent && !report.Draining {
+	for _, a := range running {
+		checkRace(a, silent || report.Stalled || !report.Accepting)
+	}
+	if !silent && !report.Stalled && !report.Draining {
 		return
 	}
-	switch others := p.servers(); {
-	case silent:
-		others = slices.DeleteFunc(others, func(s balance.Server) bool { return p.silent(s.Node) })
-		mayWait := len(others) > 0 && p.lost(server.Node)
-		room := mayWait || p.hasRoom(others)
-		e := event{Event: attempts.Silent, alternative: func(*exchange) bool { return room }}
-		for _, a := range running {
-			if !a.Waited(now, silenceTime) || g.attempts.apply(a, e) != attempts.Race {
-				continue
-			}
-			if r := newRival(a, now, mayWait); r != nil {
-				w.rivals.Go(func() { r.run(g) })
-			}
+	others := slices.DeleteFunc(p.servers(), func(s balance.Server) bool { return p.silent(s.Node) || s.Stalled })
+	switch {
+	case len(others) == 0:
+	case silent && p.confirmSilence(server.Node, others):
+		w.race(running, now, attempts.Silent, p.lost(server.Node), p.hasRoom(others))
+	case !silent && report.Stalled:
+		w.race(running, now, attempts.Stalled, true, true)
+	case !silent:
+		w.g.attempts.raise(server, event{Event: attempts.Withdrawing, canContinue: p.canContinue(report, others)})
+	}
+}
+
+// race starts second attempts for the requests of this gate's clients. They queue for a place if mayWait is set, and otherwise need room.
+func (w *watcher) race(running []*liveAttempt, now time.Time, why attempts.Event, mayWait, room bool) {
+	e := event{Event: why, alternative: func(x *exchange) bool {
+		return !x.peer && (mayWait || room) && (why != attempts.Stalled || x.allowance().MayRaceStall(now))
+	}}
+	for _, a := range running {
+		if !a.Waited(now, silenceTime) || w.g.attempts.apply(a, e) != attempts.Race {
+			continue
 		}
-	case len(others) > 0:
-		g.attempts.raise(server, event{Event: attempts.Withdrawing, canContinue: p.canContinue(report, others)})
+		if r := newRival(a, w.g.cfg.Node, now, causes[why], mayWait); r != nil {
+			w.rivals.Go(func() { r.run(w.g) })
+		}
 	}
 }
 

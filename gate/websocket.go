@@ -28,7 +28,7 @@ func (w *reply) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 		return nil, nil, err
 	}
 	if !exchangeOf(w.ctx).peer { // the reverse proxy adds the server's headers only after this
-		identify(w.Header(), w.request.Header)
+		exchangeOf(w.ctx).identify(w.Header())
 	}
 	context.AfterFunc(w.ctx, func() { _ = conn.Close() })
 	return &socket{conn, w.patience.limit}, buffered, nil

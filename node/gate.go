@@ -242,7 +242,12 @@ func (s groupsSeen) candidates(group string) []string {
 }
 
 // Peer implements gate.Cluster.
-func (s groupsSeen) Peer(node string) (gate.Peer, bool) { return s.n.gates.find(node) }
+func (s groupsSeen) Peer(node string) (gate.Peer, bool) {
+	if node == s.n.cfg.NodeID {
+		return gate.Peer{Address: s.n.gateAdvertise()}, true
+	}
+	return s.n.gates.find(node)
+}
 
 // Changed implements gate.Cluster. Gates that move are found by the next attempt.
 func (s groupsSeen) Changed() <-chan struct{} { return s.n.machine.Changed() }

@@ -68,8 +68,10 @@ const (
 	Abandoned
 	// Overdue means that the primary's renewal is late, and its gate does not answer a probe at once.
 	Overdue
-	// Silent means that the gate of a pool member is late with its report.
+	// Silent means that the gate of a pool member is late with its report, while another is not.
 	Silent
+	// Stalled means that the engine of a pool member makes no progress.
+	Stalled
 	// Unreachable means that the server's gate has failed a probe.
 	Unreachable
 )
@@ -104,8 +106,8 @@ type State struct {
 	LastTry bool
 	// Alternative is set if another server could take the request without a long wait.
 	Alternative bool
-	// Racing is set if a second attempt is running.
-	Racing bool
+	// Racing is set if a second attempt is running, and Spare if this is that attempt.
+	Racing, Spare bool
 	// MayDetach is set if the request may finish on a former primary.
 	MayDetach bool
 	// SurvivesDemotion is set if the local server keeps working on its requests when it is demoted.
@@ -134,7 +136,10 @@ func Decide(e Event, s State) Action {
 	case ServerFailed: // the end of the lease handles the rest
 		return s.cancelIf(!leased)
 	case Unreachable:
-		return s.cancelIf(!leased && !s.Racing)
+		if balanced { // TCP survives a dropout. Only a fallback, which cannot race, is a reason to leave.
+			return s.escapeIf(!s.Racing && !s.Spare)
+		}
+		return s.cancelIf(!leased)
 	case Abandoned:
 		return s.cancelIf(leased)
 	case Replaced:
@@ -143,8 +148,10 @@ func Decide(e Event, s State) Action {
 		}
 	case LeasePaused, Overdue:
 		return s.escapeIf(leased)
-	case Silent:
-		if s.escapeIf(balanced && !s.Racing) == Move {
+	case Silent, Stalled:
+		if s.Spare { // a spare attempt on a silent host makes way for another
+			return s.escapeIf(balanced && e == Silent)
+		} else if s.escapeIf(balanced && !s.Racing) == Move {
 			return Race
 		}
 	case Draining, DrainingSlowly:

@@ -65,16 +65,25 @@ var rules = []struct {
 	{Overdue, []Kind{Leased}, "alternative", escape},
 
 	{Silent, []Kind{Balanced}, "last", keep},
+	{Silent, []Kind{Balanced}, "spare alternative", escape},
 	{Silent, []Kind{Balanced}, "racing", keep},
 	{Silent, []Kind{Balanced}, "alternative", ".RRRRR"},
 
-	{Unreachable, []Kind{Balanced, Unleased}, "racing", keep},
-	{Unreachable, []Kind{Balanced, Unleased}, "last", cut},
-	{Unreachable, []Kind{Balanced, Unleased}, "", cancel},
+	{Stalled, []Kind{Balanced}, "last", keep},
+	{Stalled, []Kind{Balanced}, "spare", keep},
+	{Stalled, []Kind{Balanced}, "racing", keep},
+	{Stalled, []Kind{Balanced}, "alternative", ".RRRRR"},
+
+	{Unreachable, []Kind{Balanced}, "racing", keep},
+	{Unreachable, []Kind{Balanced}, "spare", keep},
+	{Unreachable, []Kind{Balanced}, "last", keep},
+	{Unreachable, []Kind{Balanced}, "alternative", escape},
+	{Unreachable, []Kind{Unleased}, "last", cut},
+	{Unreachable, []Kind{Unleased}, "", cancel},
 }
 
 func wantedRow(e Event, s State) string {
-	set := map[string]bool{"last": s.LastTry, "alternative": s.Alternative, "detach": s.MayDetach, "survives": s.SurvivesDemotion, "racing": s.Racing}
+	set := map[string]bool{"last": s.LastTry, "alternative": s.Alternative, "detach": s.MayDetach, "survives": s.SurvivesDemotion, "racing": s.Racing, "spare": s.Spare}
 	for _, r := range rules {
 		if r.event == e && slices.Contains(r.kinds, s.Kind) && !slices.ContainsFunc(strings.Fields(r.flags), func(flag string) bool { return !set[flag] }) {
 			return r.row
@@ -87,8 +96,8 @@ func TestDecide_EveryCell(t *testing.T) {
 	letters := map[Action]string{Keep: ".", Postpone: "P", Detach: "D", Race: "R", Move: "M", Cut: "C"}
 	for e := range Unreachable + 1 {
 		for kind := range Unleased + 1 {
-			for flags := range 32 {
-				s := State{Kind: kind, LastTry: flags&1 != 0, Alternative: flags&2 != 0, MayDetach: flags&4 != 0, SurvivesDemotion: flags&8 != 0, Racing: flags&16 != 0}
+			for flags := range 64 {
+				s := State{Kind: kind, LastTry: flags&1 != 0, Alternative: flags&2 != 0, MayDetach: flags&4 != 0, SurvivesDemotion: flags&8 != 0, Racing: flags&16 != 0, Spare: flags&32 != 0}
 				want, got := wantedRow(e, s), ""
 				for s.Recovery = None; s.Recovery <= ResumeAtRisk; s.Recovery++ {
 					got += letters[Decide(e, s)]

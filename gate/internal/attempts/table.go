@@ -95,16 +95,16 @@ func (a *Attempt[R]) CanceledBefore(t time.Time) bool {
 	return a.cause != nil && a.canceled.Before(t)
 }
 
-// BeginWait records since when the attempt waits for another gate.
+// BeginWait records since when the attempt waits for its server.
 func (a *Attempt[R]) BeginWait(since time.Time) { a.waitingSince.Store(since.UnixNano()) }
 
-// EndWait records that the other gate has sent something.
+// EndWait records that the server has sent something.
 func (a *Attempt[R]) EndWait() { a.waitingSince.Store(0) }
 
 // WaitingSince identifies the current wait, and is 0 if there is none.
 func (a *Attempt[R]) WaitingSince() int64 { return a.waitingSince.Load() }
 
-// Waited reports whether the attempt is waiting for another gate, and has been for at least d.
+// Waited reports whether the attempt is waiting for its server, and has been for at least d.
 func (a *Attempt[R]) Waited(now time.Time, d time.Duration) bool {
 	since := a.waitingSince.Load()
 	return since != 0 && now.UnixNano()-since >= int64(d)

@@ -36,6 +36,14 @@ type Report struct {
 	Window int `json:"window"`
 	Own    int `json:"own"`
 	Others int `json:"others"`
+	// Learned is set if Window is an estimate, which then applies only while clients compete. Shared is
+	// set if another gate than the one that asked has sent requests lately. Mixed is set if it has no Window because
+	// requests may be waiting for an adapter. Stalled is set while the engine makes no progress. Release
+	// 0.4.0 sends none of these.
+	Learned bool `json:"learned,omitempty"`
+	Shared  bool `json:"shared,omitempty"`
+	Mixed   bool `json:"mixed,omitempty"`
+	Stalled bool `json:"stalled,omitempty"`
 	// StoresNothing is set if the server is known to ignore "store" in Responses requests.
 	StoresNothing bool `json:"stores_nothing"`
 	// Incoming is set if a rollout is moving the group to this server's version.
@@ -48,7 +56,7 @@ type Report struct {
 // A window counts only while it grows fast, as in a slow start.
 func (r Report) ChangedFrom(old Report) bool {
 	return r.Accepting != old.Accepting || r.Draining != old.Draining || r.Weight != old.Weight || r.Incoming != old.Incoming ||
-		r.StoresNothing != old.StoresNothing || r.Offer != old.Offer || r.Window > old.Window+old.Window/4+1
+		r.StoresNothing != old.StoresNothing || r.Stalled != old.Stalled || r.Offer != old.Offer || r.Window > old.Window+old.Window/4+1
 }
 
 // Server is a server that accepts requests.
@@ -84,6 +92,24 @@ func byPreference(key Key) func(a, b Server) int {
 	return func(a, b Server) int { return cmp.Compare(score(a), score(b)) }
 }
 
+// Even sorts servers by their load relative to their share, and keeps the order of equals. A degraded
+// server, which may fail at once and never be busy, stays first if it is, and otherwise comes last.
+func Even(servers []Server) {
+	if len(servers) == 0 || servers[0].Degraded != "" {
+		return
+	}
+	bySize := !slices.ContainsFunc(servers, func(s Server) bool { return s.Window == 0 })
+	load := func(s Server) float64 {
+		if s.Degraded != "" {
+			return math.Inf(1)
+		} else if bySize {
+			return float64(s.Running) / float64(s.Window)
+		}
+		return float64(s.Running) / s.Weight
+	}
+	slices.SortStableFunc(servers, func(a, b Server) int { return cmp.Compare(load(a), load(b)) })
+}
+
 // Spill keeps the order of servers, but puts the degraded ones last.
 func Spill(servers []Server) {
 	slices.SortStableFunc(servers, func(a, b Server) int { return cmp.Compare(b.penalized(1), a.penalized(1)) })
@@ -106,6 +132,11 @@ func capacitiesKnown(servers []Server) bool {
 	return !slices.ContainsFunc(servers, func(s Server) bool { return s.Capacity == 0 })
 }
 
+// AnyMixed reports whether one of the servers is Mixed. Then no window applies, or that server would get all waiting requests.
+func AnyMixed(servers []Server) bool {
+	return slices.ContainsFunc(servers, func(s Server) bool { return s.Mixed })
+}
+
 // Load is the number of requests on all servers.
 func Load(servers []Server) (n int) {
 	for _, s := range servers {
@@ -119,7 +150,7 @@ func Limit(servers []Server, s Server) int {
 	return cmp.Or(s.Capacity, int(overload*share(servers, s))+slack)
 }
 
-// Queue returns the server at which a request waits when all are full and have no Bound: the conversation's first
+// Queue returns the server at which a request waits when all are full and have no Window: the conversation's first
 // choice among those that are not far above their share.
 func Queue(servers []Server, key Key) Server {
 	servers = slices.Clone(servers)

@@ -4,6 +4,7 @@ package balance
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"time"
 )
@@ -94,4 +95,21 @@ func slowdown(servers []Server, s Server, floor time.Duration, of func(Pace) tim
 	}
 	slices.Sort(ratios)
 	return ratios[(len(ratios)-1)/2]
+}
+
+// rateWindow is the time constant of a Rate.
+const rateWindow = 300 * time.Millisecond
+
+// Rate is a moving average of events per second.
+type Rate struct {
+	at        time.Time
+	perSecond float64
+}
+
+// Add returns the rate after one more event.
+func (r Rate) Add(now time.Time) Rate { return Rate{now, r.PerSecond(now) + 1/rateWindow.Seconds()} }
+
+// PerSecond returns the rate at a time.
+func (r Rate) PerSecond(now time.Time) float64 {
+	return r.perSecond * math.Exp(-now.Sub(r.at).Seconds()/rateWindow.Seconds())
 }

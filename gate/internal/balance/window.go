@@ -83,6 +83,8 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 	case r.queued > 0:
 		w.Size = max(w.Size, r.enough())
 	case r.running < w.Size && (w.peak < w.Size || hadQueue): // the window is not what limits the server
+	case w.probed && !w.wasFull && r.running >= initialWindow: // its counts may lag behind
+		w.Size *= 2
 	case w.probed && (r.running > w.Size/2 || w.admitted < 2*w.Size):
 		// It is nearly full, or its requests have not reached the scheduler yet. Probes will show if it has room.
 		w.Size, w.settled = max(w.Size, r.running)+max(1, w.Size/16), false
@@ -90,19 +92,6 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 		w.Size, w.settled = 2*max(w.Size, r.running), false
 	}
 	w.last, w.peak, w.admitted = r, load, 0
-}
-
-// Bound is the number of requests above which further ones wait at their gates, or 0 if there is none.
-// A server on 0.3.0 has none: gates of that release keep it overfull, so no place would ever be free.
-func (r Report) Bound() int { return r.Window }
-
-// HasRoom reports whether the server can take another request from the gate that got the report,
-// which now has own requests there.
-func (r Report) HasRoom(own int) bool {
-	if r.Window == 0 { // Own is not reported
-		return r.Capacity == 0 || max(r.Running, own) < r.Capacity
-	}
-	return r.Running-r.Own+own < r.Window
 }
 
 // BelowShare reports whether a gate with own requests at a server has less than its share of bound,

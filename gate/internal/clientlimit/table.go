@@ -57,6 +57,9 @@ type Client struct {
 	queued  atomic.Int64
 }
 
+// ID returns a comparable value that is the same for all of the client's requests.
+func (c *Client) ID() any { return c.id }
+
 // Refusal is why a request was not admitted.
 type Refusal struct {
 	// Limit is rate or concurrent.

@@ -12,6 +12,9 @@ const lookahead = 8
 // Queue serves urgent items first, and then one item of each client in turn. The zero value is empty.
 // The caller synchronizes it.
 type Queue[T comparable] struct {
+	// Rank orders a client's items, the lowest first. If it is nil, all are equal.
+	Rank func(T) int64
+
 	urgent line[T]
 	// turns has the clients with items, the next one first. served is the last one that had a turn.
 	turns  []*line[T]
@@ -19,12 +22,19 @@ type Queue[T comparable] struct {
 	size   int
 }
 
-// line is one client's items, the oldest first.
+// line is one client's items, by rank and then the oldest first.
 type line[T comparable] struct {
 	client any
 	items  []T
 	// passed is how often the first item was passed over.
 	passed int
+}
+
+func (q *Queue[T]) before(a, b T) bool { return q.Rank != nil && q.Rank(a) < q.Rank(b) }
+
+// Overtakes reports whether only one client is waiting, and item goes before some of that client's items.
+func (q *Queue[T]) Overtakes(item T) bool {
+	return len(q.turns) == 1 && len(q.urgent.items) == 0 && q.before(item, q.turns[0].items[len(q.turns[0].items)-1])
 }
 
 // Len is the number of items.
@@ -37,7 +47,7 @@ func (q *Queue[T]) PushUrgent(item T) {
 }
 
 // Push adds an item of a client, which must be comparable. If the queue already has limit items, it
-// drops the newest item of the client with the most, and returns that. It may be the item itself.
+// drops the last item of the client with the most, and returns that. It may be the item itself.
 func (q *Queue[T]) Push(client any, item T, limit int) (dropped T, full bool) {
 	i := slices.IndexFunc(q.turns, func(l *line[T]) bool { return l.client == client })
 	if i < 0 {
@@ -47,7 +57,11 @@ func (q *Queue[T]) Push(client any, item T, limit int) (dropped T, full bool) {
 		q.turns = slices.Insert(q.turns, i, &line[T]{client: client})
 	}
 	longest := q.turns[i]
-	longest.items = append(longest.items, item)
+	at := len(longest.items)
+	for at > 0 && q.before(item, longest.items[at-1]) {
+		at--
+	}
+	longest.items = slices.Insert(longest.items, at, item)
 	if q.size++; q.size <= limit {
 		return dropped, false
 	}
@@ -70,7 +84,7 @@ func (q *Queue[T]) Pop(usable, preferred func(T) bool) (item T, ok bool) {
 		if i < 0 {
 			continue
 		}
-		ahead := slices.IndexFunc(l.items[i:min(i+lookahead, len(l.items))], func(item T) bool { return preferred(item) && usable(item) })
+		ahead := slices.IndexFunc(l.items[i:min(i+lookahead, len(l.items))], func(item T) bool { return preferred(item) && usable(item) && !q.before(l.items[i], item) })
 		if ahead > 0 && l.passed < lookahead {
 			i, l.passed = i+ahead, l.passed+1
 		} else {

@@ -81,3 +81,22 @@ func TestPush_AFullQueueDropsFromTheLongestLine(t *testing.T) {
 		t.Errorf("dropped %s, want %s; %d left", got, want, q.Len())
 	}
 }
+
+func TestRank_OrdersOnlyAClientsOwnItems(t *testing.T) {
+	q := Queue[string]{Rank: func(item string) int64 { return int64(item[1]) }}
+	push(&q, "a9 a5x a5y", 10)
+	if !q.Overtakes("a5x") || q.Overtakes("a9") {
+		t.Error("the urgent item does not overtake, or the last one does")
+	}
+	if push(&q, "b1 b0", 10); q.Overtakes("b0") {
+		t.Error("an item overtakes while another client waits")
+	}
+	var order []string
+	for q.Len() > 0 {
+		item, _ := q.Pop(always, func(item string) bool { return item == "a9" })
+		order = append(order, item)
+	}
+	if got := strings.Join(order, " "); got != "a5x b0 a5y b1 a9" {
+		t.Errorf("got %s", got)
+	}
+}

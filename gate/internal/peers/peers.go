@@ -6,6 +6,7 @@
 package peers
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/internal/base/neterr"
 )
 
 const (
@@ -21,6 +23,8 @@ const (
 	successTTL = 100 * time.Millisecond
 	// failureTTL is how long a failed probe is valid.
 	failureTTL = 500 * time.Millisecond
+	// lateTime is the delay of a poll that shows a lost packet.
+	lateTime = 200 * time.Millisecond
 	// maxIdle is how long an unused record is kept.
 	maxIdle = time.Minute
 )
@@ -57,6 +61,34 @@ type report struct {
 	balance.Report
 	// changed is when the report last changed in more than its load.
 	changed time.Time
+	// took is how long the last two successful polls took.
+	took [2]time.Duration
+	// answered is when the last successful poll began, and missed when the last failed one did.
+	// troubled is when the last poll ended that failed or took much longer than usual.
+	answered, missed, troubled time.Time
+}
+
+// roundTrip is the usual time of a poll, or 0 if that is unknown.
+func (r *report) roundTrip() time.Duration { return min(r.took[0], r.took[1]) }
+
+// patience adds the round trips of a new connection to a timeout.
+func (r *report) patience(timeout time.Duration) time.Duration { return timeout + 3*r.roundTrip() }
+
+// store records the end of a poll. The last report is kept unless the gate is known to be gone: the fault may be this host's link.
+func (r *report) store(fetched balance.Report, err error) {
+	now, took := time.Now(), time.Since(r.began)
+	if err != nil || took > r.patience(lateTime) {
+		r.troubled = now
+	}
+	if err == nil {
+		r.answered, r.took = r.began, [2]time.Duration{took, cmp.Or(r.took[0], took)}
+	} else if r.missed = r.began; !neterr.Refused(err) {
+		return
+	}
+	if fetched.ChangedFrom(r.Report) {
+		r.changed = now
+	}
+	r.Report = fetched
 }
 
 // call is a request that is repeated.
@@ -201,10 +233,7 @@ func (s *Set) Poll(node, group string, shortest, longest time.Duration) {
 			fetched = balance.Report{}
 		}
 		return func() error {
-			if fetched.ChangedFrom(r.Report) {
-				r.changed = time.Now()
-			}
-			r.Report = fetched
+			r.store(fetched, err)
 			return err
 		}
 	})
@@ -228,11 +257,28 @@ func (s *Set) lastReport(node, group string) report {
 	return report{}
 }
 
-// Report returns a gate's last report for a group, which is zero if the poll failed.
+// Report returns a gate's last report for a group, which is zero if there is none or its port is closed.
 func (s *Set) Report(node, group string) balance.Report { return s.lastReport(node, group).Report }
 
-// Silent reports whether the last poll of a gate failed, or the current one has taken longer than timeout.
+// Silent reports whether the last poll of a gate failed, or the current one is later than timeout.
 func (s *Set) Silent(node, group string, timeout time.Duration) bool {
 	r := s.lastReport(node, group)
-	return r.err != nil || r.pending(timeout)
+	return r.err != nil || r.pending(r.patience(timeout))
+}
+
+// Polling reports whether a poll of a gate is in flight.
+func (s *Set) Polling(node, group string) bool { return s.lastReport(node, group).done != nil }
+
+// RoundTrip returns the usual time of a gate's polls, or 0 if that is unknown.
+func (s *Set) RoundTrip(node, group string) time.Duration {
+	r := s.lastReport(node, group)
+	return r.roundTrip()
+}
+
+// SilentBeside reports whether a gate has missed a poll while another answered before and after that.
+// The fault is then not this host's link.
+func (s *Set) SilentBeside(node, other, group string, timeout time.Duration) bool {
+	r, witness := s.lastReport(node, group), s.lastReport(other, group)
+	between := func(t time.Time) bool { return t.After(witness.troubled) && witness.answered.After(t.Add(lateTime)) }
+	return r.err != nil && between(r.missed) || r.pending(r.patience(timeout)) && between(r.began)
 }

@@ -5,11 +5,13 @@ package peers
 import (
 	"context"
 	"errors"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -87,12 +89,12 @@ func TestCheck_ACallersTimeoutIsNoFailedProbe(t *testing.T) {
 func TestPoll_KeepsTheLastResult(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, results, calls := scripted(t)
-		for _, err := range []error{nil, context.DeadlineExceeded, errors.New("refused"), nil} {
+		for _, err := range []error{nil, context.DeadlineExceeded, syscall.ECONNREFUSED, nil} {
 			s.Poll("n1", "g", time.Second, time.Second)
 			results <- err
 			synctest.Wait()
 			s.Poll("n1", "g", time.Second, time.Second) // too early
-			if r, silent := s.Report("n1", "g"), s.Silent("n1", "g", time.Hour); r.Accepting != (err == nil) || silent != (err != nil) {
+			if r, silent := s.Report("n1", "g"), s.Silent("n1", "g", time.Hour); r.Accepting == errors.Is(err, syscall.ECONNREFUSED) || silent != (err != nil) {
 				t.Errorf("after %v: %+v, silent %v", err, r, silent)
 			}
 			wait.Elapse(time.Second)
@@ -130,4 +132,45 @@ func TestPoll_SlowsDownWhileNothingChanges(t *testing.T) {
 			t.Errorf("%d polls in 10 seconds of changes", n)
 		}
 	})
+}
+
+func TestSilentBeside_ALinkIsNoSilentGate(t *testing.T) {
+	const timeout, dropout = 300 * time.Millisecond, 3 * time.Second
+	for name, c := range map[string]struct {
+		// delay returns how long a poll takes that begins at a time after the first ones.
+		delay func(node string, at time.Duration) time.Duration
+		want  bool
+	}{
+		"a slow link": {func(string, time.Duration) time.Duration { return 450 * time.Millisecond }, false},
+		"a dropout, which one connection notices later": {func(node string, at time.Duration) time.Duration {
+			if at < dropout {
+				return dropout - at + map[string]time.Duration{"n1": time.Second}[node]
+			}
+			return 0
+		}, false},
+		"a hung host": {func(node string, _ time.Duration) time.Duration {
+			return map[string]time.Duration{"n1": time.Hour}[node]
+		}, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			start := time.Now().Add(time.Second)
+			s := New(Transport{Report: func(ctx context.Context, node, _ string) (balance.Report, error) {
+				if time.Now().Before(start) {
+					return balance.Report{}, nil
+				}
+				return balance.Report{}, retry.Sleep(ctx, c.delay(node, time.Since(start)))
+			}})
+			defer s.Close()
+			got := false
+			for range 500 {
+				s.Poll("n1", "g", 250*time.Millisecond, 250*time.Millisecond)
+				wait.Elapse(20 * time.Millisecond)
+				s.Poll("n2", "g", 250*time.Millisecond, 250*time.Millisecond)
+				got = got || s.SilentBeside("n1", "n2", "g", timeout)
+			}
+			if got != c.want {
+				t.Errorf("%s: silent %v", name, got)
+			}
+		})
+	}
 }

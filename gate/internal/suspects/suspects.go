@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package suspects remembers the requests that were running when model servers crashed. A request is
+// Package suspects remembers the requests that were running alone when model servers crashed. A request is
 // known by a digest, so nothing of its content is kept.
 package suspects
 
@@ -26,18 +26,18 @@ const (
 type Level int
 
 const (
-	// Clear requests were on at most one server when it crashed.
+	// Clear requests have crashed at most one server.
 	Clear Level = iota
-	// Suspect requests were on two. Any request that ran beside the cause is one too.
+	// Suspect requests have crashed two. Only gates of release 0.4.0 restrict them.
 	Suspect
-	// Convicted requests were the only suspect on a server that crashed.
+	// Convicted requests have crashed three, and are refused.
 	Convicted
 )
 
 // Record is what is known about one request.
 type Record struct {
 	ID string
-	// Nodes are those whose servers crashed with it.
+	// Nodes are those whose servers crashed with it, once for each crash.
 	Nodes     []string
 	Convicted bool
 	Expires   time.Time
@@ -58,9 +58,9 @@ func (r Record) Level() Level {
 
 // With returns the record after a crash of a node's server.
 func (r Record) With(node string, now time.Time) Record {
-	if r.Expires = now.Add(TTL); !slices.Contains(r.Nodes, node) {
-		r.Nodes = append(slices.Clip(r.Nodes), node)
-	}
+	const maxCrashes = 3
+	r.Expires, r.Nodes = now.Add(TTL), append(slices.Clip(r.Nodes), node)
+	r.Convicted = r.Convicted || len(r.Nodes) >= maxCrashes
 	return r
 }
 
@@ -110,26 +110,19 @@ func (t *Table) Put(r Record, now time.Time) {
 	}
 }
 
-// Warnings describes the suspects and convicts of this gate, with one line for each group and level.
+// Warnings describes the requests that this gate saw crash a third server, with one line for each group.
 func (t *Table) Warnings(now time.Time) (lines []string) {
-	type kind struct {
-		group string
-		level Level
-	}
-	keys := map[kind][]string{}
+	keys := map[string][]string{}
 	t.mu.Lock()
 	for _, r := range t.records {
-		if k := (kind{r.Group, r.Level()}); r.Group != "" && k.level > Clear && now.Before(r.Expires) {
-			keys[k] = append(keys[k], r.Key)
+		if r.Group != "" && r.Convicted && now.Before(r.Expires) {
+			keys[r.Group] = append(keys[r.Group], r.Key)
 		}
 	}
 	t.mu.Unlock()
-	for k, names := range keys {
-		what := "ran on two model servers when they crashed, and are sent only while another server is healthy"
-		if k.level == Convicted {
-			what = fmt.Sprintf("crashed three model servers, and are refused for %v: check the servers' logs", TTL)
-		}
-		lines = append(lines, fmt.Sprintf("group %s has requests (%d) from %s that %s", k.group, len(names), senders(names), what))
+	for group, names := range keys {
+		lines = append(lines, fmt.Sprintf("group %s has requests (%d) from %s that crashed three model servers, and are refused for %v: check the servers' logs",
+			group, len(names), senders(names), TTL))
 	}
 	return lines
 }

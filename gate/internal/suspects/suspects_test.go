@@ -11,12 +11,11 @@ import (
 func TestTable(t *testing.T) {
 	var table Table
 	now := time.Unix(1e9, 0)
-	once := Record{ID: "a"}.With("n1", now).With("n1", now)
-	if once.Level() != Clear {
-		t.Error("a request is a suspect after crashes of one server")
+	twice := Record{ID: "a"}.With("n1", now).With("n1", now)
+	if twice.Level() != Suspect {
+		t.Errorf("after two crashes: level %d", twice.Level())
 	}
-	convict := once.With("n2", now)
-	convict.Convicted = true
+	convict := twice.With("n2", now)
 	table.Put(Decode(convict.Encode(now), now), now)
 	for i := range 3 * maxRecords {
 		table.Put(Record{ID: strconv.Itoa(i)}.With("n1", now).With("n2", now), now)

@@ -33,7 +33,7 @@ var gateMutants = []Mutant{
 	{
 		Name:      "balanced-not-retried",
 		What:      "A balanced request is not sent to another server when its own is lost.",
-		Changes:   []Change{{File: "gate/exchange.go", Old: `&& x.repeatable()`, New: `&& x.balanced == nil && x.repeatable()`}},
+		Changes:   []Change{{File: "gate/retry.go", Old: `|| x.repeatable())`, New: `|| !balanced && x.repeatable())`}},
 		Guarantee: "G5", Check: Availability, Init: true, Faults: "crash-engine", Limit: time.Minute,
 		How:      "A request that has no output yet fails although two servers are healthy.",
 		UnitTest: "./gate TestCrashGuard_RefusesAfterTheThirdCrashAtAnyGate",

@@ -45,6 +45,7 @@ func TestBalance_FailingLinksAreNoCrashes(t *testing.T) {
 			w.listens = func(l net.Listener) net.Listener { return resettingListener{l} }
 			spill := func(c *Config) { c.Balance, c.probeTimeout = BalanceSpill, patienceOfTests }
 			var lost, checks atomic.Int64
+			var last atomic.Pointer[func()]
 			remote := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				switch r.URL.Path {
 				case "/health":
@@ -53,7 +54,10 @@ func TestBalance_FailingLinksAreNoCrashes(t *testing.T) {
 					}
 					w.WriteHeader(c.health)
 				case textPath:
-					if lost.Add(1); c.midStream {
+					if lost.Add(1) == 3 {
+						(*last.Load())()
+					}
+					if c.midStream {
 						w.Header().Set("Content-Type", "text/event-stream")
 						fmt.Fprint(w, ": started\n\n")
 						_ = http.NewResponseController(w).Flush()
@@ -71,10 +75,12 @@ func TestBalance_FailingLinksAreNoCrashes(t *testing.T) {
 				w.mu.Unlock()
 			}
 			entry := w.add("n4", newHalfway(t, 0), spill)
+			restore := entry.gate.Cordon(t.Context(), "default") // so that it comes last
+			last.Store(&restore)
 			w.serve(primary, 7)
-			until(t, equals("servers", func() int64 { return int64(len(entry.gate.pools["default"].servers())) }, 4))
+			until(t, equals("servers", func() int64 { return int64(len(entry.gate.pools["default"].servers())) }, 3))
 			_, text, err := tryAsk(t, entry, http.MethodPost, textPath, completion(textPath, `,"temperature":0`))
-			if served := err == nil && strings.Contains(text, "[DONE]"); served != (c.health == http.StatusOK) || lost.Load() != 2 {
+			if served := err == nil && strings.Contains(text, "[DONE]"); served != (c.health == http.StatusOK) || lost.Load() != 3 {
 				t.Errorf("%d lost attempts, then %v after %q", lost.Load(), err, text)
 			}
 		})
@@ -100,7 +106,7 @@ func TestBalance_LinkFailuresAreLimited(t *testing.T) {
 	w.serve(w.add("n1", remote, spill), 7)
 	entry := w.add("witness", nil, spill)
 	until(t, equals("servers", func() int64 { return int64(len(entry.gate.pools["default"].servers())) }, 9))
-	if res, text := ask(t, entry, http.MethodPost, textPath, completion(textPath, "")); res.StatusCode != http.StatusBadGateway || lost.Load() != 7 {
+	if res, text := ask(t, entry, http.MethodPost, textPath, completion(textPath, "")); res.StatusCode != http.StatusBadGateway || lost.Load() != 8 {
 		t.Errorf("%s after %d attempts: %s", res.Status, lost.Load(), text)
 	}
 }

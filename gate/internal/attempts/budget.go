@@ -1,0 +1,113 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package attempts
+
+import (
+	"sync"
+	"time"
+)
+
+const (
+	// maxCrashes is how many servers may fail with one request, which may be the cause. An SDK also tries three times.
+	maxCrashes = 3
+	// maxInARow is after how many of those, without new output between them, it waits for no further server.
+	maxInARow = 2
+	// maxLosses bounds the attempts that are lost for any reason.
+	maxLosses = 8
+	// stallInterval is the time between two spare attempts for stalled engines. It is as long as a prompt may take.
+	stallInterval = 2 * time.Minute
+)
+
+// Loss is how an attempt ended that a server may have begun.
+type Loss struct {
+	// Crash is set unless the network is known to be at fault.
+	Crash bool
+	// Ran is how long the attempt had run, and Output is set if the client got something new from it.
+	Ran    time.Duration
+	Output bool
+}
+
+// Budget decides whether a request may run again. Its attempts share it, and it is safe for concurrent use.
+type Budget struct {
+	mu sync.Mutex
+	// crashes are the losses that count as crashes, and losses counts all.
+	crashes []Loss
+	losses  int
+	// held is how long the request has been without a server since its last loss.
+	held time.Duration
+	// stalled is when its last spare attempt for a stalled engine ended.
+	stalled time.Time
+}
+
+// Lose records a lost attempt.
+func (b *Budget) Lose(l Loss) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.losses, b.held = b.losses+1, 0; l.Crash {
+		b.crashes = append(b.crashes, l)
+	}
+}
+
+// Excuse records that the last crash was a failure of the network.
+func (b *Budget) Excuse() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.crashes = b.crashes[:max(0, len(b.crashes)-1)]
+}
+
+// State returns what the request may still do.
+func (b *Budget) State() Allowance {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	a := Allowance{Held: b.held, crashes: len(b.crashes), losses: b.losses, stalled: b.stalled}
+	for _, l := range b.crashes {
+		if a.inARow++; l.Output {
+			a.inARow = 0
+		}
+	}
+	// A request that later lost two servers in half of the time that it had run before is a bystander.
+	if c := b.crashes; len(c) >= maxCrashes && c[0].Ran > 2*max(c[1].Ran, c[2].Ran) {
+		a.crashes--
+	}
+	return a
+}
+
+// Hold records time without a server.
+func (b *Budget) Hold(d time.Duration) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.held += d
+}
+
+// SpendStall records a spare attempt for a stalled engine.
+func (b *Budget) SpendStall(now time.Time) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.stalled = now
+}
+
+// Allowance is the state of a Budget at one moment. Only a balanced request can go on without waiting.
+type Allowance struct {
+	// Held is how long the request has been without a server since its last loss.
+	Held                    time.Duration
+	crashes, inARow, losses int
+	stalled                 time.Time
+}
+
+// MayRun reports whether the request may have another attempt.
+func (a Allowance) MayRun(balanced bool) bool {
+	return a.crashes < maxCrashes && a.losses < maxLosses && (balanced || a.MayWait())
+}
+
+// MayWait reports whether it may wait for a server to start or to become the primary.
+func (a Allowance) MayWait() bool { return a.inARow < maxInARow }
+
+// LastTry reports whether one more crash would end the request.
+func (a Allowance) LastTry(balanced bool) bool {
+	a.crashes, a.inARow, a.losses = a.crashes+1, a.inARow+1, a.losses+1
+	return !a.MayRun(balanced)
+}
+
+// MayRaceStall reports whether a stalled engine justifies a spare attempt. The stall may be a long
+// prompt, which would stall each server that it is sent to.
+func (a Allowance) MayRaceStall(now time.Time) bool { return now.Sub(a.stalled) >= stallInterval }

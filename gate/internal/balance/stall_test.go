@@ -1,0 +1,57 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package balance
+
+import (
+	"testing"
+	"time"
+)
+
+func TestStall_NeedsWaitingRequestsAndStillCounters(t *testing.T) {
+	for name, c := range map[string]struct {
+		later Work
+		want  bool
+	}{
+		"a hung engine":                {Work{Steps: 7, Busy: true, Still: stallTime, Waited: stallTime}, true},
+		"one that hung while idle":     {Work{Steps: 7, Waited: stallTime}, true},
+		"steps without output":         {Work{Steps: 8, Busy: true, Waited: time.Minute}, false},
+		"output while counters lag":    {Work{Steps: 7, Parts: 1, Busy: true, Still: stallTime, Waited: time.Minute}, false},
+		"a prompt that fills a cache":  {Work{Steps: 7, Busy: true, Still: time.Second, Waited: time.Minute}, false},
+		"a request that has just come": {Work{Steps: 7, Waited: time.Second}, false},
+	} {
+		var s Stall
+		now := time.Now()
+		s.Observe(now, Work{Steps: 7})
+		if got := s.Observe(now.Add(stallTime), c.later); got != c.want {
+			t.Errorf("%s: stalled %v", name, got)
+		}
+	}
+	var s Stall
+	if s.Observe(time.Now(), Work{Waited: time.Hour}) {
+		t.Error("a server without counters, or before its first step, is stalled")
+	}
+}
+
+func TestStall_AServerThatRecoversGetsMoreTime(t *testing.T) {
+	for name, c := range map[string]struct {
+		steps uint64
+		want  bool
+	}{"it went on": {8, false}, "it was restarted": {1, true}} {
+		var s Stall
+		now := time.Now()
+		after := func(d time.Duration, w Work) bool {
+			now = now.Add(d)
+			return s.Observe(now, w)
+		}
+		after(0, Work{Steps: 7})
+		if !after(stallTime, Work{Steps: 7, Waited: stallTime}) || !after(time.Second, Work{Steps: 7}) {
+			t.Errorf("%s: the stall does not outlast its requests", name)
+		}
+		if after(time.Second, Work{Steps: c.steps}) {
+			t.Errorf("%s: it stays stalled", name)
+		}
+		if got := after(2*stallTime, Work{Steps: c.steps, Waited: time.Minute}); got != c.want {
+			t.Errorf("%s: stalled %v after the next pause", name, got)
+		}
+	}
+}

@@ -1,0 +1,74 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"strings"
+	"sync"
+	"testing"
+)
+
+// storyLog collects the log lines of all gates.
+type storyLog struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (l *storyLog) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.Write(p)
+}
+
+func (l *storyLog) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.String()
+}
+
+func TestStory_OneIDIsInEachAttemptAndInTheLog(t *testing.T) {
+	for name, c := range map[string]struct {
+		failures int
+		want     []string
+	}{
+		"undisturbed": {0, nil},
+		"moved":       {1, []string{`msg="request moved"`, `attempts="n1: `, "then waited", "answered_by=n"}},
+		"failed":      {3, []string{`msg="request failed"`, `attempts="n1: `, "; n2: ", "; n3: "}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			log, ids := &storyLog{}, make(chan string, 8)
+			nodes := newPool(t, BalanceSpill, func(_ string, w http.ResponseWriter, r *http.Request) {
+				if body, _ := io.ReadAll(r.Body); !strings.Contains(string(body), "secret") {
+					return
+				}
+				w.Header().Set("Content-Type", "text/event-stream")
+				_ = http.NewResponseController(w).Flush()
+				if ids <- r.Header.Get(headerAttemptOf); len(ids) <= c.failures {
+					fmt.Fprint(w, `data: {"error":{"message":"EngineCore encountered an issue: secret","type":"InternalServerError","code":500}}`+"\n\n")
+				} else {
+					fmt.Fprint(w, lastChunks)
+				}
+			}, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) })
+			res, text, _ := tryAsk(t, nodes[2], "POST", chatPath, `{"stream":true,"messages":[{"role":"user","content":"secret"}]}`)
+			until(t, equals("requests", nodes[2].gate.requests.Load, 0))
+			id, got := res.Header.Get(headerRequestID), log.String()
+			for len(ids) > 0 {
+				if seen := <-ids; seen != id {
+					t.Errorf("a server saw the ID %q, and the client %q", seen, id)
+				}
+			}
+			if strings.Contains(got, "secret") || strings.Count(got, "request_id="+id) != min(1, len(c.want)) {
+				t.Errorf("the client got %s\nlog: %s", text, got)
+			}
+			for _, want := range c.want {
+				if !strings.Contains(got, want) {
+					t.Errorf("the log lacks %s: %s", want, got)
+				}
+			}
+		})
+	}
+}
