@@ -118,6 +118,11 @@ CHAOS = go build -o bin/chaos ./testcluster/chaos && bin/chaos
 chaos: ## break real clusters for DURATION and check histories; SEED, FAULTS, NODES, ARGS
 	@$(CHAOS) -duration "$(DURATION)" -faults "$(FAULTS)" -nodes "$(NODES)" $(if $(SEED),-seed "$(SEED)") $(ARGS)
 
+.PHONY: simulate
+SEEDS ?= 2000
+simulate: ## gates against direct connections, in fake time; SEED, SEEDS, ARGS=-everything
+	go test -count=1 -timeout 2h ./testcluster/simulation -seed $(or $(SEED),$$(date +%s)000) -seeds $(SEEDS) $(ARGS)
+
 chaos-mutants: ## show that the chaos suite catches seeded bugs; ARGS="-only NAME,... -quick"
 	@$(CHAOS) mutants -v $(if $(SEED),-seed $(SEED)) $(ARGS)
 

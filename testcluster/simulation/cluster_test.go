@@ -1,0 +1,339 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package simulation
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/sockets"
+)
+
+const (
+	group = "default"
+	// These are the defaults of nodes with the profile wan.
+	healthInterval, electionTime, drainTimeout = 500 * ms, 3 * s, 10 * s
+)
+
+// cluster is the access through gates. It stands in for the nodes' Raft, holders and health checks.
+type cluster struct {
+	*run
+	keysFile string
+	// nodes has one for each server, and then the witness.
+	nodes []*node
+	// entries has the address of each site's gate.
+	entries []string
+
+	// state guards the fields below, and those of the nodes.
+	state    sync.Mutex
+	primary  gate.Primary
+	noQuorum bool
+	// changed is closed at the next change.
+	changed chan struct{}
+}
+
+type node struct {
+	*cluster
+	name string
+	// server is the index of its engine, or -1.
+	server   int
+	listener net.Listener
+	// peers has the address of each node, as seen from here.
+	peers map[string]string
+
+	gate     *gate.Gate
+	reloader *gate.Reloader
+	port     *sharedPort
+	status   gate.InstanceStatus
+}
+
+// initSettings are those that "hactl init" writes for a fleet with one model.
+func (c *cluster) initSettings() gate.Settings {
+	keys, err := gate.OpenAPIKeys(c.keysFile)
+	must(err)
+	return gate.Settings{Group: group, APIKeys: keys, Protect: true, IgnoreGroupHeader: true, Resume: resume.Always, Warm: true, Balance: gate.BalanceSpread}
+}
+
+func openCluster(r *run, keysFile string) access {
+	c := &cluster{run: r, keysFile: keysFile, changed: make(chan struct{}), primary: gate.Primary{Node: "n1", Holder: "n1", Epoch: 1, Exists: true}}
+	for i := range len(r.hosts) + 1 {
+		n, host := &node{cluster: c, server: -1, status: gate.InstanceStatus{Model: "m:v1"}}, 100
+		if i < len(r.hosts) {
+			n.server, host = i, 1+r.hosts[i]
+		}
+		var err error
+		n.listener, err = sockets.Listen(fmt.Sprintf("127.0.0.%d:0", host))
+		must(err)
+		n.name, c.nodes = memberName(n.server), append(c.nodes, n)
+	}
+	for _, n := range c.nodes {
+		n.peers = c.addresses(site{}, n.server)
+		n.startGate()
+		r.tasks.Go(n.accept)
+		if n.server >= 0 {
+			r.tasks.Go(n.checkHealth)
+		}
+	}
+	c.entries = []string{c.nodes[(r.sites[0].member+len(c.nodes))%len(c.nodes)].listener.Addr().String()}
+	for i := 1; i < len(r.sites); i++ {
+		c.entries = append(c.entries, c.startAppGate(i))
+	}
+	r.tasks.Go(c.elect)
+	return c
+}
+
+// addresses returns those of all gates, as seen from a site or from the host of a server.
+func (c *cluster) addresses(from site, server int) map[string]string {
+	all := map[string]string{}
+	for _, n := range c.nodes {
+		all[n.name] = c.route(n.listener.Addr(), from, server, n.server)
+	}
+	return all
+}
+
+func (c *cluster) update(do func()) {
+	c.state.Lock()
+	defer c.state.Unlock()
+	do()
+	close(c.changed)
+	c.changed = make(chan struct{})
+}
+
+func get[T any](c *cluster, field *T) T {
+	c.state.Lock()
+	defer c.state.Unlock()
+	return *field
+}
+
+// Write receives the gates' log lines.
+func (c *cluster) Write(p []byte) (int, error) {
+	c.note(logLine, "%s", strings.TrimSpace(string(p)))
+	return len(p), nil
+}
+
+func (c *cluster) logger(name string) *slog.Logger {
+	return slog.New(slog.NewTextHandler(c, &slog.HandlerOptions{Level: slog.LevelDebug})).With("gate", name)
+}
+
+func (n *node) startGate() {
+	c := n.cluster
+	cfg := gate.Config{
+		Settings: c.initSettings(), Node: n.name, Cluster: n, Logger: c.logger(n.name), Candidates: n.Standbys, Members: c.members,
+		Quorum: func() bool { return !get(c, &c.noQuorum) }, Inference: func(string) bool { return true }, Kind: func(string) string { return "vllm" },
+		Model: func(_, name string) string { return get(c, &c.find(name).status).Model },
+	}
+	if n.server >= 0 {
+		lease := func() (uint64, bool) { p := get(c, &c.primary); return p.Epoch, p.Node == n.name }
+		in := gate.Instance{
+			Group: group, Address: c.engines[n.server].address.String(), Kind: "vllm", SurvivesDemotion: true,
+			Status: func() gate.InstanceStatus { return get(c, &n.status) }, Ready: func() bool { return !get(c, &n.status).Failed },
+			Lease: lease, Holds: func(epoch uint64) bool { own, ok := lease(); return ok && own == epoch },
+			AwaitLease: func(context.Context, uint64) bool { return false },
+		}
+		if c.engine.declared {
+			in.Capacity = c.engine.seats
+		}
+		cfg.Instances = []gate.Instance{in}
+	}
+	g, err := gate.New(cfg)
+	must(err)
+	reloader, port := gate.NewReloader(g), newSharedPort(n.listener.Addr())
+	c.update(func() { n.gate, n.reloader, n.port = g, reloader, port })
+	c.tasks.Go(func() { must(g.Run(c.ctx, port)) })
+}
+
+// accept passes each connection to the node's newest gate.
+func (n *node) accept() {
+	defer context.AfterFunc(n.ctx, func() { _ = n.listener.Close() })()
+	for {
+		conn, err := n.listener.Accept()
+		if err != nil {
+			return
+		}
+		get(n.cluster, &n.port).pass(conn)
+	}
+}
+
+func (n *node) checkHealth() {
+	e, moved, last := n.engines[n.server], time.Now(), gauges{}
+	for retry.Sleep(n.ctx, healthInterval) == nil {
+		g, up := e.read()
+		if g.steps != last.steps || g.running+g.waiting == 0 {
+			moved = time.Now()
+		}
+		status := gate.InstanceStatus{Failed: !up, Running: g.running, Queued: g.waiting}
+		status.Steps, status.Still = g.steps, time.Since(moved)
+		e.change(func() { status.Model = e.version })
+		status.Incoming, last = status.Model != "m:v1", g
+		set := n.update
+		if old := get(n.cluster, &n.status); old.Failed == status.Failed && old.Model == status.Model {
+			set = func(do func()) { n.state.Lock(); do(); n.state.Unlock() }
+		}
+		set(func() { n.status = status })
+	}
+}
+
+func (c *cluster) find(name string) *node {
+	return c.nodes[slices.IndexFunc(c.nodes, func(n *node) bool { return n.name == strings.TrimSuffix(name, ".") })]
+}
+
+func (c *cluster) members(string) (names []string) {
+	for i := range c.engines {
+		names = append(names, c.nodes[i].name)
+	}
+	return names
+}
+
+func (c *cluster) ready(name string) (ready bool) {
+	n := c.find(name)
+	e := c.engines[n.server]
+	e.change(func() { ready = !e.unreachable })
+	return ready && !get(c, &n.status).Failed
+}
+
+// elect ends the lease of a primary that has failed or has no quorum, and grants the next one.
+func (c *cluster) elect() {
+	for retry.Sleep(c.ctx, healthInterval) == nil {
+		p, quorum := get(c, &c.primary), !get(c, &c.noQuorum)
+		if p.Node != "" && (!quorum || !c.ready(p.Node)) {
+			c.update(func() { c.primary.Node = "" })
+			get(c, &c.find(p.Node).gate).RoleChanged(group, true)
+			_ = retry.Sleep(c.ctx, electionTime)
+		} else if standbys := c.nodes[0].Standbys(group); p.Node == "" && quorum && len(standbys) > 0 {
+			c.update(func() {
+				c.primary = gate.Primary{Node: standbys[0], Holder: standbys[0], Epoch: p.Epoch + 1, Exists: true}
+			})
+		}
+	}
+}
+
+func (n *node) Primary(string) gate.Primary { return get(n.cluster, &n.primary) }
+func (n *node) Changed() <-chan struct{}    { return get(n.cluster, &n.changed) }
+
+func (n *node) Standbys(string) []string {
+	primary := n.Primary(group).Node
+	return slices.DeleteFunc(n.members(group), func(name string) bool { return name == primary || !n.ready(name) })
+}
+
+func (n *node) Peer(name string) (gate.Peer, bool) {
+	if name == "" || get(n.cluster, &n.find(name).gate) == nil {
+		return gate.Peer{}, false
+	}
+	return gate.Peer{Address: n.peers[name], Pass: get(n.cluster, &n.find(name).gate).Pass()}, true
+}
+
+func (c *cluster) peersAt(addresses map[string]string) map[string]gate.Peer {
+	peers := map[string]gate.Peer{}
+	for _, n := range c.nodes {
+		peers[n.name] = gate.Peer{Address: addresses[n.name], Pass: get(c, &n.gate).Pass()}
+	}
+	return peers
+}
+
+func (c *cluster) startAppGate(index int) (address string) {
+	if !slices.ContainsFunc(c.clients, func(cl client) bool { return cl.site == index }) {
+		return ""
+	}
+	name, at := fmt.Sprint("app", index), c.sites[index]
+	a, err := gate.NewAppGate(gate.AppConfig{ID: name, Logger: c.logger(name)})
+	must(err)
+	l, err := sockets.Listen("127.0.0.1:0")
+	must(err)
+	addresses, passLife := c.addresses(at, -1), 24*time.Hour
+	if slices.ContainsFunc(at.outages, func(o outage) bool { return o.kind == asleep }) {
+		passLife = 20 * s // the sleep stands for one of more than a day
+	}
+	c.tasks.Go(func() { must(a.Run(c.ctx, l)) })
+	c.tasks.Go(func() {
+		for c.ctx.Err() == nil {
+			changed := get(c, &c.changed)
+			table := get(c, &c.nodes[len(c.nodes)-1].reloader).AppTable([]string{group}, c.peersAt(addresses))
+			_ = retry.Sleep(c.ctx, at.delay)
+			if c.down(at, func(outage) time.Duration { return s }) { // it takes a moment to reconnect to a member
+				_ = retry.Sleep(c.ctx, 100*ms)
+				continue
+			}
+			must(a.Follow(table.WithPasses(name, time.Now().Add(passLife))))
+			_ = retry.SleepOrWake(c.ctx, 5*s, changed)
+		}
+	})
+	return l.Addr().String()
+}
+
+func (c *cluster) transport(site int) http.RoundTripper {
+	return c.newTransport(func(string) string { return c.entries[site] })
+}
+
+func (c *cluster) setQuorum(present bool) { c.update(func() { c.noQuorum = !present }) }
+
+// withdraw lets a server's requests finish, as a rollout does.
+func (c *cluster) withdraw(server int) (restore func()) {
+	return get(c, &c.nodes[server].gate).Cordon(c.ctx, group)
+}
+
+// reload replaces a node's gate with the steps of "hanode reload".
+func (c *cluster) reload(server int) {
+	n := c.nodes[server]
+	old := get(c, &n.reloader)
+	if old.Quiesce(c.ctx, func(string) time.Duration { return drainTimeout }, false) != nil {
+		return
+	}
+	oldGate := get(c, &n.gate)
+	n.startGate()
+	routes := func() *gate.RoutingTable { return get(c, &n.reloader).Table([]string{group}, c.peersAt(n.peers)) }
+	old.Follow(routes())
+	oldGate.Withdraw(expired(), group)
+	c.tasks.Go(func() { _ = old.Retire(c.ctx, routes) })
+}
+
+func expired() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}
+
+// sharedPort is a gate's view of its node's listener, which outlives it.
+type sharedPort struct {
+	address net.Addr
+	conns   chan net.Conn
+	closed  chan struct{}
+	once    sync.Once
+}
+
+func newSharedPort(address net.Addr) *sharedPort {
+	return &sharedPort{address: address, conns: make(chan net.Conn), closed: make(chan struct{})}
+}
+
+func (p *sharedPort) pass(conn net.Conn) {
+	select {
+	case p.conns <- conn:
+	case <-p.closed:
+		_ = conn.Close()
+	}
+}
+
+func (p *sharedPort) Accept() (net.Conn, error) {
+	select {
+	case conn := <-p.conns:
+		return conn, nil
+	case <-p.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+func (p *sharedPort) Addr() net.Addr { return p.address }
+
+func (p *sharedPort) Close() error {
+	p.once.Do(func() { close(p.closed) })
+	return nil
+}

@@ -1,0 +1,193 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package simulation
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	sampleInterval = 250 * ms
+	// maxNeglect is how long a request may wait beside a free seat, plus the age of the gauges and four round trips.
+	maxNeglect = 3 * s
+	// maxStuck is the same for a request on an engine or a host that has stopped.
+	maxStuck = 10 * s
+	// resumeRoundTrips are added for a stream that moves: its gate asks the next server about the chat template.
+	resumeRoundTrips = 16
+	minThroughput    = 0.95
+	// maxVariants is how often a scenario is run until the gates count as slower. A few milliseconds decide
+	// whether long requests share a server, so speeds are compared by their means.
+	maxVariants = 16
+	// logLine is the job of a line that a gate has logged.
+	logLine = -2
+)
+
+// tcpRecovery is how long after an outage TCP may still deliver nothing: it doubles its timeouts, and
+// a connection from an old address shows that it is dead only by its silence.
+func tcpRecovery(o outage) time.Duration {
+	if o.kind == newAddress {
+		return 15 * s
+	}
+	return o.length + s
+}
+
+// servable reports whether a client can reach a healthy server. If model is not nil, that must have a seat for it.
+func (r *run) servable(c client, model *string) bool {
+	return !r.down(r.sites[c.site], tcpRecovery) && slices.ContainsFunc(r.engines, func(e *engine) (ok bool) {
+		e.change(func() { ok = e.serves() && (model == nil || e.hasSeat(*model)) })
+		return ok
+	})
+}
+
+// sampleWaits measures for how long requests are on no working server while one could start them.
+func (r *run) sampleWaits() {
+	working, stopped := map[int]bool{}, map[int]bool{}
+	anyUp := false
+	for _, e := range r.engines {
+		e.change(func() {
+			anyUp = anyUp || e.http != nil
+			for _, q := range slices.Concat(e.running, e.waiting) {
+				if e.stopped.IsZero() && !e.unreachable {
+					working[q.id] = true
+				} else {
+					stopped[q.id] = stopped[q.id] || e.hung || e.unreachable
+					working[q.id] = working[q.id] || !stopped[q.id] // a long prompt ends by itself
+				}
+			}
+		})
+	}
+	free := make([]bool, len(r.clients))
+	for i, c := range r.clients {
+		free[i] = r.servable(c, &r.jobs[c.jobs[0]].model)
+	}
+	r.change(func() {
+		r.blackout = r.blackout || !anyUp
+		for id := range r.results {
+			switch w := &r.results[id]; {
+			case !w.pending || working[id] || !free[r.jobs[id].client]:
+				w.neglected, w.stuck = 0, 0
+			case stopped[id]:
+				w.stuck += sampleInterval
+				w.longestStuck = max(w.longestStuck, w.stuck)
+			default:
+				w.neglected += sampleInterval
+				w.longest = max(w.longest, w.neglected)
+			}
+		}
+	})
+}
+
+// violation is a broken rule. job is an example, or -1.
+type violation struct {
+	rule, text string
+	job        int
+}
+
+// judge returns the first violation of each rule. repeat runs another variant of the scenario.
+func judge(gated, twin *run, repeat func(variant uint64) (gated, twin *run)) (all []violation) {
+	report := func(rule string, job int, format string, args ...any) {
+		if !slices.ContainsFunc(all, func(v violation) bool { return v.rule == rule }) {
+			all = append(all, violation{rule, fmt.Sprintf(format, args...), job})
+		}
+	}
+	healthy := gated.healthy()
+	for id, j := range gated.jobs {
+		got, direct := gated.results[id], twin.results[id]
+		if j.fatal {
+			continue
+		}
+		for i, c := range got.calls {
+			switch {
+			case c.err == nil && c.text != words(0, j.tokens):
+				report("wrong content", id, "got %q", c.text)
+			case c.err == nil:
+			case c.servable:
+				report("failed beside a healthy server", id, "%v", c.err)
+			case direct.calls[min(i, len(direct.calls)-1)].err == nil && !twin.blackout: // which requests meet a blackout is chance
+				report("failed, but succeeds directly", id, "%v", c.err)
+			}
+		}
+		if healthy && got.runs != 1 {
+			report("ran more than once", id, "%d runs without a fault", got.runs)
+		} else if gated.onlyLongPrompt() && got.runs > 2 {
+			report("more than one spare attempt", id, "%d runs", got.runs)
+		}
+		slack := gated.engine.lag + 8*gated.sites[gated.clients[j.client].site].delay
+		if j.stream && got.runs > 1 {
+			slack += resumeRoundTrips * 2 * gated.sites[gated.clients[j.client].site].delay
+		}
+		if got.longest > maxNeglect+slack {
+			report("waited beside a free seat", id, "for %v", got.longest)
+		}
+		if got.longestStuck > maxStuck+slack {
+			report("stayed on a hung server", id, "for %v", got.longestStuck)
+		}
+	}
+	if !healthy {
+		return all
+	}
+	allGated, allTwins := []*run{gated}, []*run{twin}
+	for variant := uint64(1); variant < maxVariants && len(compareSpeed(allGated, allTwins)) > 0; variant++ {
+		gated, twin := repeat(variant)
+		allGated, allTwins = append(allGated, gated), append(allTwins, twin)
+	}
+	return append(all, compareSpeed(allGated, allTwins)...)
+}
+
+func compareSpeed(gated, twins []*run) (all []violation) {
+	sc := gated[0].scenario
+	if ratio := float64(mean(twins, (*run).timeForTokens)) / float64(mean(gated, (*run).timeForTokens)); ratio < minThroughput {
+		all = append(all, violation{"low throughput", fmt.Sprintf("%.2f of the twin's", ratio), -1})
+	}
+	for _, c := range sc.clients {
+		wait := func(r *run) time.Duration { return r.meanWait(c) }
+		if got, direct := mean(gated, wait), mean(twins, wait); sc.lone() && got > direct+direct/10+4*sc.sites[c.site].delay {
+			all = append(all, violation{"a lone client waited longer", fmt.Sprintf("%s took %v on average, and %v directly", c.name, got, direct), -1})
+		}
+	}
+	return all
+}
+
+func mean(runs []*run, of func(*run) time.Duration) (sum time.Duration) {
+	for _, r := range runs {
+		sum += of(r)
+	}
+	return sum / time.Duration(len(runs))
+}
+
+// onlyLongPrompt reports whether a long prompt is the only disturbance.
+func (sc *scenario) onlyLongPrompt() bool {
+	without := *sc
+	without.jobs = slices.DeleteFunc(slices.Clone(sc.jobs), func(j job) bool { return j.blocks > 0 })
+	return without.healthy()
+}
+
+// timeForTokens is when the servers had produced nine tenths of all tokens. The rest depends on which request happens to be last.
+func (r *run) timeForTokens() time.Duration { return r.tokens[len(r.tokens)*9/10] }
+
+func (r *run) meanWait(c client) (sum time.Duration) {
+	for _, id := range c.jobs {
+		sum += r.results[id].calls[0].ended - r.results[id].calls[0].began
+	}
+	return sum / time.Duration(len(c.jobs))
+}
+
+// tell returns the events of a job and of the servers, or everything, with the logs of the gates.
+func (r *run) tell(job int, everything bool) string {
+	const maxLines = 16
+	var lines []string
+	for _, l := range r.story {
+		if l.job == job || l.job == -1 || everything && l.job == logLine {
+			lines = append(lines, fmt.Sprintf("  %v: %s", l.at.Round(ms), l.text))
+		} else if everything {
+			lines = append(lines, fmt.Sprintf("  %v: job %d %s", l.at.Round(ms), l.job, l.text))
+		}
+	}
+	if !everything && len(lines) > maxLines {
+		lines = append(lines[:maxLines], "  ...")
+	}
+	return strings.Join(lines, "\n")
+}

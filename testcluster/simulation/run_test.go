@@ -1,0 +1,204 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package simulation
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/testutil/memnet"
+)
+
+const (
+	// warmUp is how long servers and gates run before the first client.
+	warmUp = 3 * s
+	// killAfter is how long an engine hangs until it is restarted.
+	killAfter = 30 * s
+)
+
+// access is how clients reach the servers: through gates, or directly.
+type access interface {
+	// transport serves the clients at a site.
+	transport(site int) http.RoundTripper
+	// reload and setQuorum concern the nodes. withdraw returns when a server has no requests left.
+	reload(server int)
+	setQuorum(present bool)
+	withdraw(server int) (restore func())
+}
+
+// run is one execution of a scenario, and what was observed in it.
+type run struct {
+	*scenario
+	// variant decides thinks, which is how long the client takes to send each job.
+	variant uint64
+	thinks  []time.Duration
+	ctx     context.Context
+	tasks   sync.WaitGroup
+	zero    time.Time
+	engines []*engine
+	cleanup []func()
+
+	mu      sync.Mutex
+	results []result
+	// tokens has the time of each token that a server has produced.
+	tokens []time.Duration
+	story  []line
+	// blackout is set if all servers were down at once.
+	blackout bool
+}
+
+// result is what became of a job. A job that failed is sent once more, later.
+type result struct {
+	calls []call
+	// runs counts how often a server began to work on it.
+	runs int
+	// pending is set while a client waits for it.
+	pending bool
+	// neglected is the current wait beside a free seat, and stuck the part of it on a server that does not work.
+	neglected, stuck time.Duration
+	// longest and longestStuck are the records of those.
+	longest, longestStuck time.Duration
+}
+
+// call is one request of a client, with the retries of its SDK.
+type call struct {
+	began, ended time.Duration
+	text         string
+	err          error
+	// servable is set if a healthy server could be reached when it ended.
+	servable bool
+}
+
+// line is an event of a job, or of the whole run if that is negative.
+type line struct {
+	at   time.Duration
+	job  int
+	text string
+}
+
+func (r *run) now() time.Duration { return time.Since(r.zero) }
+
+func (r *run) sleepUntil(at time.Duration) bool { return retry.Sleep(r.ctx, at-r.now()) == nil }
+
+func (r *run) change(do func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	do()
+}
+
+func (r *run) note(job int, format string, args ...any) {
+	r.change(func() { r.story = append(r.story, line{r.now(), job, fmt.Sprintf(format, args...)}) })
+}
+
+func (r *run) started(job int, server string) {
+	r.note(job, "starts on %s", server)
+	r.change(func() { r.results[job].runs++ })
+}
+
+func (r *run) produced() { r.change(func() { r.tokens = append(r.tokens, r.now()) }) }
+
+// execute runs a scenario to its end. It must be called in a synctest bubble.
+func execute(sc *scenario, variant uint64, open func(*run) access) *run {
+	ctx, cancel := context.WithCancel(context.Background())
+	r := &run{scenario: sc, variant: variant, ctx: ctx, zero: time.Now().Add(warmUp), results: make([]result, len(sc.jobs))}
+	d := dice{rand.New(rand.NewPCG(variant, 0))}
+	for range sc.jobs {
+		r.thinks = append(r.thinks, d.between(0, 20*ms))
+	}
+	for i := range sc.hosts {
+		r.engines = append(r.engines, newEngine(r, i))
+	}
+	a := open(r)
+	for _, f := range sc.faults {
+		r.tasks.Go(func() {
+			if r.sleepUntil(f.at) {
+				r.inject(f, a)
+			}
+		})
+	}
+	r.tasks.Go(func() {
+		for retry.Sleep(ctx, sampleInterval) == nil {
+			r.sampleWaits()
+		}
+	})
+	r.runClients(a)
+	cancel()
+	r.tasks.Wait()
+	_ = retry.Sleep(context.Background(), time.Minute) // for dials and idle connections to time out
+	for _, do := range r.cleanup {
+		do()
+	}
+	return r
+}
+
+func (r *run) inject(f fault, a access) {
+	e := r.engines[f.server]
+	switch f.kind {
+	case crash:
+		e.restart(r.engine.restart)
+	case hangEngine:
+		e.change(func() { e.hung, e.stopped = true, time.Now() })
+		if r.sleepUntil(f.at + killAfter) {
+			e.restart(r.engine.restart)
+		}
+	case hangHost:
+		for i, e := range r.engines {
+			if r.hosts[i] == r.hosts[f.server] {
+				e.change(func() { e.unreachable = true })
+				defer e.change(func() { e.unreachable, e.since = false, time.Now().Add(5*s) }) // its node must rejoin
+			}
+		}
+		r.sleepUntil(f.at + f.length)
+	case slowSpell:
+		e.change(func() { e.seats = 2 })
+		r.sleepUntil(f.at + f.length)
+		e.change(func() { e.seats = r.engine.seats })
+	case reload:
+		e.change(func() { e.draining = true })
+		a.reload(f.server)
+		e.change(func() { e.draining, e.since = false, time.Now() })
+	case lostQuorum:
+		a.setQuorum(false)
+		r.sleepUntil(f.at + f.length)
+		a.setQuorum(true)
+	case rollout:
+		for i, e := range r.engines {
+			e.change(func() { e.draining = true })
+			restore := a.withdraw(i)
+			e.change(func() { e.version = "m:v2" })
+			e.restart(r.engine.restart)
+			e.change(func() { e.draining = false })
+			restore()
+			r.sleepUntil(r.now() + 3*s)
+		}
+	}
+}
+
+// route returns an address of target, as seen from a site. The path also fails with the hosts of the servers.
+func (r *run) route(target net.Addr, from site, servers ...int) string {
+	link := &memnet.Link{Delay: from.delay}
+	for _, o := range from.outages {
+		link.Outages = append(link.Outages, memnet.Outage{From: r.zero.Add(o.at), To: r.zero.Add(o.at + o.length), Resets: o.kind == newAddress, Asleep: o.kind == asleep})
+	}
+	for _, f := range r.faults {
+		if f.kind == hangHost && slices.ContainsFunc(servers, func(i int) bool { return i >= 0 && r.hosts[i] == r.hosts[f.server] }) {
+			link.Outages = append(link.Outages, memnet.Outage{From: r.zero.Add(f.at), To: r.zero.Add(f.at + f.length), Resets: true})
+		}
+	}
+	slices.SortFunc(link.Outages, func(a, b memnet.Outage) int { return a.From.Compare(b.From) })
+	address, remove := memnet.Route(target, link)
+	r.change(func() { r.cleanup = append(r.cleanup, remove) })
+	return address
+}
+
+// down reports whether a site's link is in an outage, or within recovery of its end.
+func (r *run) down(at site, recovery func(outage) time.Duration) bool {
+	return slices.ContainsFunc(at.outages, func(o outage) bool { return r.now() >= o.at && r.now() < o.at+o.length+recovery(o) })
+}

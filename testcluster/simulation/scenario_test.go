@@ -1,0 +1,285 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package simulation
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	ms = time.Millisecond
+	s  = time.Second
+	// baseModel is the model that needs no adapter.
+	baseModel = "base"
+)
+
+// scenario is all that a seed decides. Its times count from the start of the clients.
+type scenario struct {
+	// hosts has the host of each server.
+	hosts  []int
+	engine engineSpec
+	// sites are where clients run. The first has a member's gate, and the others application gates.
+	sites   []site
+	clients []client
+	jobs    []job
+	faults  []fault
+}
+
+type engineSpec struct {
+	seats int
+	// declared is set if the operator has told the gates the number of seats.
+	declared bool
+	// step is the time for one token of each running request, and lag is the age of the gauges.
+	step, lag, restart time.Duration
+}
+
+type site struct {
+	// member is the index of the server whose node's gate is used, or -1 for the witness's.
+	member  int
+	delay   time.Duration
+	outages []outage
+}
+
+type outage struct {
+	kind       string
+	at, length time.Duration
+}
+
+const dropout, asleep, newAddress = "drops out", "sleeps", "changes its address"
+
+// client sends its jobs in order, so many at a time.
+type client struct {
+	name, key   string
+	site        int
+	start       time.Duration
+	concurrency int
+	pause       time.Duration
+	jobs        []int
+}
+
+type job struct {
+	client           int
+	model            string
+	tokens, priority int
+	stream, vector   bool
+	// conversation numbers the long prompt that it shares with other jobs, or is 0.
+	conversation int
+	// blocks is how long its prompt stops the engine.
+	blocks time.Duration
+	// fatal is set if it crashes every server that runs it.
+	fatal bool
+}
+
+type fault struct {
+	kind       string
+	server     int
+	at, length time.Duration
+}
+
+const (
+	crash, hangEngine, hangHost = "crashes", "has a hung engine", "loses its host"
+	slowSpell, reload, rollout  = "is short of cache", "is reloaded", "starts a rollout"
+	lostQuorum                  = "loses the quorum"
+)
+
+type dice struct{ *rand.Rand }
+
+func (d dice) chance(percent int) bool { return d.IntN(100) < percent }
+
+func (d dice) between(low, high time.Duration) time.Duration {
+	return (low + time.Duration(d.Int64N(int64(high-low)))).Round(ms)
+}
+
+func pick[T any](d dice, choices ...T) T { return choices[d.IntN(len(choices))] }
+
+func draw(seed uint64) *scenario {
+	d := dice{rand.New(rand.NewPCG(seed, 0))}
+	sc := &scenario{
+		hosts: pick(d, []int{0, 1}, []int{0, 1}, []int{0, 1, 2}, []int{0, 0, 1, 1}),
+		engine: engineSpec{
+			seats: pick(d, 4, 16, 32, 256), declared: d.chance(15), step: pick(d, 100*ms, 250*ms),
+			lag: pick(d, 0, 0, 0, 3*s), restart: pick(d, 4*s, 15*s, 90*s),
+		},
+		sites: []site{{member: pick(d, -1, 1)}},
+	}
+	for range 2 {
+		sc.sites = append(sc.sites, site{delay: pick(d, ms, 10*ms, 75*ms, 175*ms, 225*ms)})
+	}
+	sc.drawClients(d)
+	if d.chance(50) {
+		sc.drawFault(d)
+	}
+	if d.chance(25) {
+		sc.drawOutages(d)
+	}
+	return sc
+}
+
+// add appends a client with n jobs like j. Their lengths vary, up to twice that of j.
+func (sc *scenario) add(d dice, c client, n int, j job) {
+	for i := range n {
+		own := j
+		if own.client = len(sc.clients); j.tokens > 1 {
+			own.tokens += d.IntN(j.tokens)
+		}
+		if j.conversation > 0 {
+			own.conversation = 100*len(sc.clients) + 1 + i%c.concurrency
+		}
+		if own.model == "" {
+			own.model = baseModel
+		}
+		c.jobs, sc.jobs = append(c.jobs, len(sc.jobs)), append(sc.jobs, own)
+	}
+	sc.clients = append(sc.clients, c)
+}
+
+func (sc *scenario) drawClients(d dice) {
+	key, where, alone := "alice", d.IntN(len(sc.sites)), d.chance(50)
+	capacity := min(sc.engine.seats*len(sc.hosts), 48)
+	for i := range pick(d, 1, 2, 3) {
+		if i > 0 && !alone {
+			key, where = pick(d, "alice", "bob", "carol"), d.IntN(len(sc.sites))
+		}
+		c := client{key: key, site: where, start: d.between(0, 3*s)}
+		switch roll := d.IntN(100); {
+		case roll < 35:
+			c.name, c.concurrency, c.pause = "chats", pick(d, 1, 4, 8), d.between(0, s)
+			sc.add(d, c, 3*c.concurrency, job{tokens: 16, stream: true, conversation: d.IntN(2)})
+		case roll < 65:
+			c.name, c.concurrency = "batch", pick(d, capacity/2, capacity, 2*capacity)
+			sc.add(d, c, 3*c.concurrency, job{tokens: 24, priority: 10})
+			if d.chance(30) {
+				c.name, c.concurrency, c.start = "urgent chats", 1, c.start+3*s
+				sc.add(d, c, 3, job{tokens: 16, stream: true})
+			}
+		case roll < 77:
+			c.name, c.concurrency = "embeddings", pick(d, 8, 48)
+			sc.add(d, c, 8*c.concurrency, job{tokens: 1, vector: true})
+		case roll < 87:
+			for _, adapter := range []string{"a", "b"} {
+				c.name, c.concurrency = "adapter "+adapter, 2*len(sc.hosts)
+				sc.add(d, c, c.concurrency, job{model: adapter, tokens: 80})
+				c.start += s
+			}
+			c.name, c.concurrency, c.start = "chats", 4, c.start+2*s
+			sc.add(d, c, 8, job{tokens: 16, stream: true})
+		case roll < 98:
+			c.name, c.concurrency = "essays", pick(d, 2, 8)
+			sc.add(d, c, c.concurrency, job{tokens: int(30 * s / sc.engine.step)})
+		default:
+			c.name, c.concurrency = "ten-minute requests", 2
+			sc.add(d, c, c.concurrency, job{tokens: int(400 * s / sc.engine.step)})
+		}
+	}
+}
+
+func (sc *scenario) drawFault(d dice) {
+	f := fault{server: d.IntN(len(sc.hosts)), at: d.between(2*s, 10*s)}
+	plant := func(kind string, server int, after time.Duration) {
+		sc.faults = append(sc.faults, fault{kind, server, f.at + after, f.length})
+	}
+	switch d.IntN(12) {
+	case 0:
+		plant(crash, f.server, 0)
+	case 1: // an out-of-memory cascade
+		plant(crash, f.server, 0)
+		plant(crash, (f.server+1)%len(sc.hosts), d.between(300*ms, 3*s))
+	case 2: // requests are held while all servers start, and then lose one
+		f.at, sc.engine.restart = -s, 4*s
+		for server := range sc.hosts {
+			plant(crash, server, time.Duration(server)*100*ms)
+		}
+		plant(crash, 0, d.between(36*s, 45*s))
+	case 3:
+		plant(hangEngine, f.server, 0)
+	case 4: // a driver fault
+		for server, host := range sc.hosts {
+			if host == sc.hosts[0] {
+				plant(hangEngine, server, time.Duration(server)*s)
+			}
+		}
+	case 5:
+		f.length, sc.sites[0].member = 60*s, -1 // a client does not survive its own gate
+		plant(hangHost, f.server, 0)
+	case 6:
+		f.length = d.between(3*s, 8*s)
+		for server := range sc.hosts {
+			plant(slowSpell, server, 0)
+		}
+	case 7:
+		plant(reload, f.server, 0)
+	case 8:
+		sc.engine.restart = 4 * s
+		plant(rollout, 0, 0)
+	case 9:
+		f.length = d.between(5*s, 40*s)
+		plant(lostQuorum, f.server, 0)
+	case 10:
+		c := client{name: "a long prompt", key: sc.clients[0].key, site: sc.clients[0].site, start: f.at, concurrency: 1}
+		sc.add(d, c, 1, job{tokens: 4, stream: d.chance(50), blocks: d.between(6*s, 20*s)})
+	default:
+		// Like an SDK, the gate stops after three crashes. A fourth server would be left to the bystanders that
+		// shared all three, and nothing tells them from the cause. Nor does an SDK retry a stream.
+		sc.hosts, sc.engine.restart = sc.hosts[max(0, len(sc.hosts)-3):], max(sc.engine.restart, 15*s)
+		c := client{name: "fatal requests", key: "bob", site: d.IntN(len(sc.sites)), start: f.at, concurrency: 1, pause: sc.engine.restart + 12*s}
+		sc.add(d, c, pick(d, 1, 2), job{tokens: 20, fatal: true})
+	}
+}
+
+func (sc *scenario) drawOutages(d dice) {
+	at := d.between(2*s, 10*s)
+	outages := pick(d,
+		[]outage{{dropout, at, d.between(s, 6*s)}},
+		[]outage{{dropout, at, d.between(s, 6*s)}, {dropout, at + 20*s, d.between(s, 6*s)}},
+		[]outage{{dropout, at, d.between(8*s, 15*s)}},
+		[]outage{{asleep, at, 25 * s}},
+		[]outage{{newAddress, at, d.between(100*ms, s)}})
+	sc.sites[max(1, sc.clients[0].site)].outages = outages
+}
+
+// healthy reports whether no server or link is disturbed. A lost quorum disturbs neither.
+func (sc *scenario) healthy() bool {
+	return !slices.ContainsFunc(sc.faults, func(f fault) bool { return f.kind != lostQuorum }) &&
+		!slices.ContainsFunc(sc.clients, func(c client) bool { return len(sc.sites[c.site].outages) > 0 }) &&
+		!slices.ContainsFunc(sc.jobs, func(j job) bool { return j.fatal || j.blocks > 0 })
+}
+
+// lone reports whether one application sends all requests.
+func (sc *scenario) lone() bool {
+	return !slices.ContainsFunc(sc.clients, func(c client) bool { return c.key != sc.clients[0].key || c.site != sc.clients[0].site })
+}
+
+func serverName(i int) string { return fmt.Sprintf("n%d", i+1) }
+
+func (sc *scenario) String() string {
+	e := sc.engine
+	lines := []string{fmt.Sprintf("servers on hosts %v with %d seats (declared: %v), %v a step, gauges %v late, %v to restart", sc.hosts, e.seats, e.declared, e.step, e.lag, e.restart)}
+	for _, c := range sc.clients {
+		at := sc.sites[c.site]
+		where := fmt.Sprintf("application gate %d, %v away", c.site, 2*at.delay)
+		if c.site == 0 {
+			where = "the gate of " + memberName(at.member)
+		}
+		lines = append(lines, fmt.Sprintf("%v: %s starts %s (jobs %d to %d, %d at a time) at %s", c.start, c.key, c.name, c.jobs[0], c.jobs[len(c.jobs)-1], c.concurrency, where))
+	}
+	for i, at := range sc.sites {
+		for _, o := range at.outages {
+			lines = append(lines, fmt.Sprintf("%v: the host of application gate %d %s (%v)", o.at, i, o.kind, o.length))
+		}
+	}
+	for _, f := range sc.faults {
+		lines = append(lines, fmt.Sprintf("%v: %s %s (%v)", f.at, serverName(f.server), f.kind, f.length))
+	}
+	return strings.Join(lines, "\n")
+}
+
+func memberName(server int) string {
+	if server < 0 {
+		return "witness"
+	}
+	return serverName(server)
+}
