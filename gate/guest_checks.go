@@ -139,7 +139,7 @@ func (s *screening) checkPlacement() *failure {
 	}
 	x.balanced.gate, x.balanced.conversation = x.guest.name, shorten(x.balanced.conversation)
 	// Each gate gets its share of a full server, and a guest can pose as many.
-	if x.needsSlot() && report.Window > 0 && report.Running >= 2*report.Window {
+	if x.needsSlot() && report.Window > 0 && report.Running >= report.Ceiling() {
 		return refuseAs(refusedFull, reasonFull)
 	}
 	return nil

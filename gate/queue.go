@@ -245,7 +245,7 @@ func (p *pool) dispatch() {
 		return s.Window == 0 || balance.BelowShare(q.sent[s.Node], s.Others, s.Window)
 	})
 	for i := range servers {
-		servers[i].Window *= 2
+		servers[i].Window = servers[i].Ceiling()
 	}
 	p.grant(servers, q.waiting.Overtakes, func(s balance.Server) bool { return s.Others == 0 && s.Running < s.Window })
 }

@@ -94,6 +94,15 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 	w.last, w.peak, w.admitted = r, load, 0
 }
 
+// Ceiling is the load at which a full server takes no urgent request either. A learned window may have
+// shrunk below what its slow start admitted.
+func (r Report) Ceiling() int {
+	if r.Learned && r.Window > 0 {
+		return 2 * max(r.Window, initialWindow)
+	}
+	return 2 * r.Window
+}
+
 // BelowShare reports whether a gate with own requests at a server has less than its share of bound,
 // beside so many others. A full server takes its request even so, or the gates that fill the server
 // would take each place that they free.
