@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"crypto/rand"
 	"encoding/hex"
+	"fmt"
 	"net/http"
 	"net/url"
 	"slices"
@@ -31,6 +32,8 @@ const (
 	headerServer = "X-Ha-Server"
 	// headerBalance marks a balanced request between gates, and holds its placement as a URL query.
 	headerBalance = "X-Ha-Balance"
+	// headerLoad has the server's load in a response to another gate: all requests, and those of that gate.
+	headerLoad = "X-Ha-Load"
 	// reasonFull goes with refusedFull. Release 0.3.0 looks for it.
 	reasonFull = "the model server is full"
 	// maxGuesses is the number of refusals after which a request tries only servers that have reported room.
@@ -52,6 +55,8 @@ type placement struct {
 	// waited is set if the request has waited in its gate's queue. gate is that node, at the server's gate.
 	waited bool
 	gate   string
+	// wantsLoad asks for headerLoad.
+	wantsLoad bool
 }
 
 func (p placement) encode(gate string) string {
@@ -60,6 +65,9 @@ func (p placement) encode(gate string) string {
 		query.Set("waited", "1")
 	} else {
 		query.Set("conversation", p.conversation)
+	}
+	if p.wantsLoad {
+		query.Set("load", "1")
 	}
 	return query.Encode()
 }
@@ -83,7 +91,7 @@ type balanceState struct {
 func (x *exchange) acceptBalanced(r *http.Request) {
 	if query, _ := url.ParseQuery(r.Header.Get(headerBalance)); len(query) > 0 {
 		limit, _ := strconv.Atoi(query.Get("limit"))
-		x.balanced = &balanceState{placement: placement{limit, query.Get("model"), query.Get("second"), query.Get("conversation"), query.Has("waited"), query.Get("gate")}}
+		x.balanced = &balanceState{placement: placement{limit, query.Get("model"), query.Get("second"), query.Get("conversation"), query.Has("waited"), query.Get("gate"), query.Has("load")}}
 	}
 }
 
@@ -164,7 +172,7 @@ func (p *pool) host(node string) string {
 // assign completes the placement for a node, which is one of the ordered servers.
 func (g *Gate) assign(x *exchange, node string, servers []balance.Server) target {
 	s := x.balanced
-	s.model, s.second = g.modelOf(x.Group, node), ""
+	s.model, s.second, s.wantsLoad = g.modelOf(x.Group, node), "", len(servers) > smallPool
 	if i := slices.IndexFunc(servers, func(other balance.Server) bool { return other.Node != node }); i >= 0 {
 		s.second = servers[i].Node
 	}
@@ -203,6 +211,19 @@ func (x *exchange) overflows(node string, f *failure) bool {
 		x.balanced.full = append(x.balanced.full, node)
 	}
 	return true
+}
+
+// passLoad adds the local server's load to a response for another gate, or takes load from that gate's response.
+func (g *Gate) passLoad(x *exchange, t target, res *http.Response, load string) {
+	var running, own int
+	if !x.balanced.wantsLoad {
+		return
+	} else if x.peer {
+		running, own, _ = t.local.loadFrom(x.sender())
+		res.Header.Set(headerLoad, fmt.Sprint(running, own))
+	} else if _, err := fmt.Sscan(load, &running, &own); err == nil && t.local == nil {
+		g.gates.SetLoad(t.node, x.Group, running, own)
+	}
 }
 
 // markBalanced tells the client which server responds.

@@ -16,6 +16,9 @@ const (
 	queuedInterval, reportInterval, idleInterval = 50 * time.Millisecond, 250 * time.Millisecond, 5 * time.Second
 	// statusInterval is the longest interval at a gate that reports the pool's problems.
 	statusInterval = 15 * time.Second
+	// In a pool of more than smallPool members, a gate starts at most maxPolls at a time, and only one
+	// while it is idle. It uses a member before it has polled it, and responses bring it the load.
+	smallPool, maxPolls = 16, 8
 )
 
 // busyInterval scales queuedInterval or reportInterval to a number of members.
@@ -30,15 +33,25 @@ func quietInterval(members int) time.Duration {
 
 // poll asks the members for reports that are older than shortest, or up to longest if they do not change.
 func (p *pool) poll(shortest, longest time.Duration) {
-	for _, node := range p.members() {
-		p.pollMember(node, shortest, longest)
+	p.sweep(p.members(), 1, func(node string) bool { return p.pollMember(node, shortest, longest) })
+}
+
+// sweep calls poll for each member. In a large pool it stops after so many polls have started, and the next sweep goes on there.
+func (p *pool) sweep(members []string, most int, poll func(node string) (started bool)) {
+	from := int(p.cursor.Load())
+	for i := range members {
+		if poll(members[(from+i)%len(members)]) {
+			most--
+		}
+		if most == 0 && len(members) > smallPool {
+			p.cursor.Store(int64((from + i + 1) % len(members)))
+			return
+		}
 	}
 }
 
-func (p *pool) pollMember(node string, shortest, longest time.Duration) {
-	if node != p.cfg.Node {
-		p.gates.Poll(node, p.group, shortest, longest)
-	}
+func (p *pool) pollMember(node string, shortest, longest time.Duration) (started bool) {
+	return node != p.cfg.Node && p.gates.Poll(node, p.group, shortest, longest)
 }
 
 // inUse reports whether this gate has had a request for the pool lately.
@@ -55,7 +68,7 @@ func (p *pool) refresh(now time.Time) (active bool) {
 		p.dispatch()
 	}
 	elapsed := now.Sub(p.refreshed)
-	if elapsed < reportInterval {
+	if elapsed < reportInterval || elapsed < idleInterval && len(p.known) > smallPool && !active && !p.first {
 		return active
 	}
 	p.refreshed = now
@@ -70,12 +83,12 @@ func (p *pool) refresh(now time.Time) (active bool) {
 // pollRound starts the regular polls that are due.
 func (p *pool) pollRound(servers []balance.Server, active bool) {
 	const early = reportInterval / 2 // or a poll would miss its round
-	members, first := p.members(), p.rank(servers) == 0
-	base, scaled := idleInterval, quietInterval(len(members))
-	if active || first && balance.Load(servers) > 0 {
-		base, scaled = reportInterval-early, busyInterval(reportInterval, len(members))-early
-	} else if first {
-		scaled = min(scaled, statusInterval)
+	members := p.members()
+	base, scaled, most := idleInterval, quietInterval(len(members)), 1
+	if p.first = p.rank(servers) == 0; active || p.first && balance.Load(servers) > 0 {
+		base, scaled, most = reportInterval-early, busyInterval(reportInterval, len(members))-early, maxPolls
+	} else if p.first {
+		scaled, most = min(scaled, statusInterval), maxPolls
 	}
 	known := make(map[string]string, len(members))
 	for _, node := range members {
@@ -83,13 +96,14 @@ func (p *pool) pollRound(servers []balance.Server, active bool) {
 		if version, ok := p.known[node]; !ok || version != known[node] {
 			p.gates.ExpectChange(node, p.group)
 		}
-		if r := p.gates.Report(node, p.group); r.Accepting && !r.Stalled && !p.silent(node) {
-			p.pollMember(node, early, scaled)
-		} else {
-			p.pollMember(node, early, base)
-		}
 	}
 	p.known = known
+	p.sweep(members, most, func(node string) bool {
+		if r := p.gates.Report(node, p.group); r.Accepting && !r.Stalled && !p.silent(node) {
+			return p.pollMember(node, early, scaled)
+		}
+		return p.pollMember(node, early, base)
+	})
 }
 
 // pollRunning polls a server at which this gate has attempts, if the regular polls are not enough: one

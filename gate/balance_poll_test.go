@@ -37,7 +37,7 @@ func newPolledPool(t *testing.T, size int) *polledPool {
 			t.Errorf("%d of %d polls were counted", gates.Sent(), p.polls.Load())
 		}
 	})
-	p.pool = &pool{cfg: &Config{Node: "entry", Members: func(string) []string { return p.nodes }}, gates: gates, queue: queue{sent: map[string]int{}}}
+	p.pool = &pool{cfg: &Config{Node: "entry", Members: func(string) []string { return p.nodes }}, gates: gates, queue: newQueue()}
 	return p
 }
 
@@ -73,9 +73,37 @@ func TestPool_PollsDoNotGrowWithSize(t *testing.T) {
 		for _, size := range []int{2, 32} {
 			synctest.Test(t, func(t *testing.T) {
 				p := newPolledPool(t, size)
+				for _, node := range p.nodes {
+					p.pollMember(node, 0, 0)
+				}
 				p.run(320*c.step, c.step, c.each)
 				if got := p.run(320*c.step, c.step, c.each); got == 0 || got > c.most {
 					t.Errorf("%s, %d servers: %v polls per second, want at most %v", name, size, got, c.most)
+				}
+			})
+		}
+	}
+}
+
+// The first polls of a gate, and those while no server accepts requests, are not spared by a long interval.
+func TestPool_PollsDoNotGrowAtTheStartOrInAnOutage(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		most float64
+		each func(*pool)
+	}{
+		"idle":          {0.3, func(*pool) {}},
+		"health checks": {4.3, func(p *pool) { p.reachable() }},
+		"requests":      {4 * maxPolls, func(p *pool) { p.used.Store(time.Now().UnixNano()) }},
+	} {
+		for _, outage := range []bool{false, true} {
+			synctest.Test(t, func(t *testing.T) {
+				p := newPolledPool(t, 128)
+				if p.draining.Store(outage); len(p.servers()) != 128 {
+					t.Errorf("a new gate would use %d servers", len(p.servers()))
+				}
+				if got := p.run(20*time.Second, reportInterval, c.each); got == 0 || got > c.most {
+					t.Errorf("%s, outage %v: %v polls per second, want at most %v", name, outage, got, c.most)
 				}
 			})
 		}
@@ -100,7 +128,7 @@ func TestPool_PollsSoonAfterChange(t *testing.T) {
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			p := newPolledPool(t, 32)
+			p := newPolledPool(t, smallPool)
 			p.run(100*time.Second, time.Second, func(*pool) {})
 			p.draining.Store(true)
 			change(p)

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"math"
+	"math/rand/v2"
 	"net/http"
 	"slices"
 	"sync"
@@ -42,7 +43,11 @@ type pool struct {
 	used atomic.Int64
 	// upgraded are the conversations that the version of a rollout has served.
 	upgraded balance.Versions
-	// refreshed and known belong to the watcher. known has the members at that time, with their versions.
+	// cursor is where the next sweep of a large pool begins.
+	cursor atomic.Int64
+	// refreshed, first and known belong to the watcher. first is set if this node had the first server at
+	// that time, and known has the members with their versions.
+	first     bool
 	refreshed time.Time
 	known     map[string]string
 
@@ -56,6 +61,7 @@ func newPools(cfg *Config, local map[string]*localServer, gates *peers.Set) map[
 	for _, r := range cfg.allRoutes() {
 		if r.Balance != "" && pools[r.Group] == nil {
 			pools[r.Group] = &pool{cfg: cfg, group: r.Group, local: local[r.Group], gates: gates, queue: newQueue()}
+			pools[r.Group].cursor.Store(int64(rand.Int32())) //nolint:gosec // it spreads the gates
 		}
 		if r.Balance == BalanceSpill {
 			pools[r.Group].spills = true
@@ -110,8 +116,14 @@ func (p *pool) confirmSilence(node string, others []balance.Server) bool {
 // stalled ones, unless all are.
 func (p *pool) servers() (servers []balance.Server) {
 	var troubled []balance.Server
-	for _, node := range p.members() {
-		if s := (balance.Server{Node: node, Report: p.report(node)}); s.Accepting && (s.Stalled || p.silent(node)) {
+	members := p.members()
+	servers = make([]balance.Server, 0, len(members))
+	for _, node := range members {
+		s := balance.Server{Node: node, Report: p.report(node)}
+		if len(members) > smallPool && !s.Accepting && node != p.cfg.Node && !p.gates.Known(node, p.group) {
+			s.Report = balance.Assumed() // if that is wrong, it refuses the request and is polled
+		}
+		if s.Accepting && (s.Stalled || p.silent(node)) {
 			troubled = append(troubled, s)
 		} else if s.Accepting {
 			servers = append(servers, s)

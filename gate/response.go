@@ -37,6 +37,7 @@ func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Re
 	} else if x.countsForShare(t) {
 		t.local.recent.Add()
 	}
+	load := res.Header.Get(headerLoad)
 	dropOurs(res.Header)
 	dropOurs(res.Trailer)
 	if t.epoch != 0 {
@@ -47,6 +48,7 @@ func (g *Gate) answered(ctx context.Context, x *exchange, t target, res *http.Re
 	in := io.Reader(res.Body)
 	if t.balanced {
 		g.metrics.markBalanced(x, res)
+		g.passLoad(x, t, res, load)
 		if t.local != nil && x.RunsModel {
 			in = t.local.slots.measure(x, res, in)
 		}

@@ -75,14 +75,14 @@ func (r *run) call(through http.RoundTripper, c client, id int) bool {
 	r.note(id, "is sent")
 	result := call{began: r.now()}
 	r.change(func() { r.results[id].pending = true })
-	result.text, result.err = r.send(through, c.key, id)
+	result.text, result.err = r.send(through, c.key, id, &result.firstToken)
 	result.ended, result.servable = r.now(), r.servable(c, nil)
 	r.note(id, "ends: %v", result.err)
 	r.change(func() { r.results[id].pending, r.results[id].calls = false, append(r.results[id].calls, result) })
 	return result.err == nil
 }
 
-func (r *run) send(through http.RoundTripper, key string, id int) (text string, err error) {
+func (r *run) send(through http.RoundTripper, key string, id int, firstToken *time.Duration) (text string, err error) {
 	j := r.jobs[id]
 	path, history := "/v1/chat/completions", ""
 	if j.conversation > 0 {
@@ -117,7 +117,9 @@ func (r *run) send(through http.RoundTripper, key string, id int) (text string, 
 		case strings.HasPrefix(data, `{"error"`):
 			return text, errors.New(gjson.Get(data, "error.message").Str)
 		case strings.HasPrefix(data, "{"):
-			text += gjson.Get(data, "choices.0.delta.content").Str
+			if text += gjson.Get(data, "choices.0.delta.content").Str; text != "" && *firstToken == 0 {
+				*firstToken = r.now()
+			}
 		}
 	}
 	return text, io.ErrUnexpectedEOF

@@ -30,7 +30,8 @@ type cluster struct {
 	*run
 	keysFile string
 	// nodes has one for each server, and then the witness.
-	nodes []*node
+	nodes  []*node
+	byName map[string]*node
 	// entries has the address of each site's gate.
 	entries []string
 
@@ -65,7 +66,7 @@ func (c *cluster) initSettings() gate.Settings {
 }
 
 func openCluster(r *run, keysFile string) access {
-	c := &cluster{run: r, keysFile: keysFile, changed: make(chan struct{}), primary: gate.Primary{Node: "n1", Holder: "n1", Epoch: 1, Exists: true}}
+	c := &cluster{run: r, keysFile: keysFile, byName: map[string]*node{}, changed: make(chan struct{}), primary: gate.Primary{Node: "n1", Holder: "n1", Epoch: 1, Exists: true}}
 	for i := range len(r.hosts) + 1 {
 		n, host := &node{cluster: c, server: -1, status: gate.InstanceStatus{Model: "m:v1"}}, 100
 		if i < len(r.hosts) {
@@ -75,6 +76,7 @@ func openCluster(r *run, keysFile string) access {
 		n.listener, err = sockets.Listen(fmt.Sprintf("127.0.0.%d:0", host))
 		must(err)
 		n.name, c.nodes = memberName(n.server), append(c.nodes, n)
+		c.byName[n.name] = n
 	}
 	for _, n := range c.nodes {
 		n.peers = c.addresses(site{}, n.server)
@@ -184,7 +186,7 @@ func (n *node) checkHealth() {
 }
 
 func (c *cluster) find(name string) *node {
-	return c.nodes[slices.IndexFunc(c.nodes, func(n *node) bool { return n.name == strings.TrimSuffix(name, ".") })]
+	return c.byName[strings.TrimSuffix(name, ".")]
 }
 
 func (c *cluster) members(string) (names []string) {

@@ -69,9 +69,10 @@ type result struct {
 
 // call is one request of a client, with the retries of its SDK.
 type call struct {
-	began, ended time.Duration
-	text         string
-	err          error
+	// firstToken is only set for a stream.
+	began, firstToken, ended time.Duration
+	text                     string
+	err                      error
 	// servable is set if a healthy server could be reached when it ended.
 	servable bool
 }

@@ -127,7 +127,7 @@ func (sc *scenario) add(d dice, c client, n int, j job) {
 			own.tokens += d.IntN(j.tokens)
 		}
 		if j.conversation > 0 {
-			own.conversation = 100*len(sc.clients) + 1 + i%c.concurrency
+			own.conversation = 1000*len(sc.clients) + 1 + i%c.concurrency
 		}
 		if own.model == "" {
 			own.model = baseModel

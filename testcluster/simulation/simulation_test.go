@@ -30,7 +30,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-func TestSimulation(t *testing.T) {
+func writeKeys(t *testing.T) string {
+	t.Helper()
 	keysFile, keys := filepath.Join(t.TempDir(), "keys"), ""
 	for _, name := range []string{"alice", "bob", "carol"} {
 		keys += name + ": " + secret(name) + "\n"
@@ -38,6 +39,11 @@ func TestSimulation(t *testing.T) {
 	if err := os.WriteFile(keysFile, []byte(keys), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	return keysFile
+}
+
+func TestSimulation(t *testing.T) {
+	keysFile := writeKeys(t)
 	for seed := *firstSeed; seed < *firstSeed+*seedCount; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			cryptotest.SetGlobalRandom(t, seed)

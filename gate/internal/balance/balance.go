@@ -52,6 +52,11 @@ type Report struct {
 	Pace
 }
 
+// Assumed returns the report of a server that has not been polled yet.
+func Assumed() Report {
+	return Report{Accepting: true, Weight: 1, Window: initialWindow, Learned: true}
+}
+
 // ChangedFrom reports whether r differs from an earlier report in more than what varies with the load.
 // A window counts only while it grows fast, as in a slow start.
 func (r Report) ChangedFrom(old Report) bool {
@@ -78,18 +83,21 @@ func (s Server) penalized(value float64) float64 {
 type Key = [sha256.Size]byte
 
 // Spread sorts servers by weighted rendezvous hashing. Removing one keeps the order of the others.
-func Spread(servers []Server, key Key) { slices.SortFunc(servers, byPreference(key)) }
+func Spread(servers []Server, key Key) { slices.SortFunc(servers, byPreference(servers, key)) }
 
 // First returns the server that Spread would put first. There must be one.
-func First(servers []Server, key Key) Server { return slices.MinFunc(servers, byPreference(key)) }
+func First(servers []Server, key Key) Server {
+	return slices.MinFunc(servers, byPreference(servers, key))
+}
 
-func byPreference(key Key) func(a, b Server) int {
-	score := func(s Server) float64 {
+func byPreference(servers []Server, key Key) func(a, b Server) int {
+	scores := make(map[string]float64, len(servers))
+	for _, s := range servers {
 		sum := sha256.Sum256(append(key[:], s.Node...))
 		uniform := (float64(binary.BigEndian.Uint32(sum[:])) + 0.5) / (1 << 32)
-		return -math.Log(uniform) / s.penalized(s.Weight)
+		scores[s.Node] = -math.Log(uniform) / s.penalized(s.Weight)
 	}
-	return func(a, b Server) int { return cmp.Compare(score(a), score(b)) }
+	return func(a, b Server) int { return cmp.Compare(scores[a.Node], scores[b.Node]) }
 }
 
 // Even sorts servers by their load relative to their share, and keeps the order of equals. A degraded

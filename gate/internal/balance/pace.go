@@ -84,9 +84,10 @@ func MarkDegraded(servers []Server) {
 
 // slowdown is the median ratio of a server's time to that of its peers, or 0. A lower weight excuses it.
 func slowdown(servers []Server, s Server, floor time.Duration, of func(Pace) time.Duration) float64 {
+	const maxPeers = 16
 	var ratios []float64
-	for _, peer := range servers {
-		if peer.Node != s.Node && of(peer.Pace) > 0 {
+	for i := 0; i < len(servers) && len(ratios) < maxPeers && of(s.Pace) > 0; i++ {
+		if peer := &servers[i]; peer.Node != s.Node && of(peer.Pace) > 0 {
 			ratios = append(ratios, float64(of(s.Pace))/float64(max(floor, of(peer.Pace)))*min(1, s.Weight/peer.Weight))
 		}
 	}

@@ -136,9 +136,9 @@ func (s *Set) peer(node string) *peer {
 
 // start needs mu. It runs do unless a request is in flight or began within interval. do returns
 // with a function that stores its result, which runs under mu.
-func (s *Set) start(c *call, interval time.Duration, do func() (store func() error)) {
+func (s *Set) start(c *call, interval time.Duration, do func() (store func() error)) (started bool) {
 	if c.done != nil || time.Since(c.began) < interval || s.ctx.Err() != nil {
-		return
+		return false
 	}
 	c.began, c.done = time.Now(), make(chan struct{})
 	s.sent.Add(1)
@@ -149,6 +149,7 @@ func (s *Set) start(c *call, interval time.Duration, do func() (store func() err
 		close(c.done)
 		c.done, c.ended, c.err = nil, time.Now(), store()
 	})
+	return true
 }
 
 func (s *Set) startProbe(node string, interval time.Duration) *call {
@@ -218,7 +219,7 @@ func (c call) failed() bool { return c.err != nil && time.Since(c.ended) < failu
 
 // Poll fetches a gate's report for a group in the background. The interval between two polls grows
 // from shortest to longest while only the load in the report changes.
-func (s *Set) Poll(node, group string, shortest, longest time.Duration) {
+func (s *Set) Poll(node, group string, shortest, longest time.Duration) (started bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p := s.peer(node)
@@ -227,7 +228,7 @@ func (s *Set) Poll(node, group string, shortest, longest time.Duration) {
 		r = &report{changed: time.Now()}
 		p.reports[group] = r
 	}
-	s.start(&r.call, min(max(shortest, r.began.Sub(r.changed)), longest), func() func() error {
+	return s.start(&r.call, min(max(shortest, r.began.Sub(r.changed)), longest), func() func() error {
 		fetched, err := s.transport.Report(s.ctx, node, group)
 		if err != nil {
 			fetched = balance.Report{}
@@ -238,6 +239,18 @@ func (s *Set) Poll(node, group string, shortest, longest time.Duration) {
 		}
 	})
 }
+
+// SetLoad updates the load in a gate's report, if there is one.
+func (s *Set) SetLoad(node, group string, running, own int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if p := s.peers[node]; p != nil && p.reports[group] != nil {
+		p.reports[group].Running, p.reports[group].Own = running, own
+	}
+}
+
+// Known reports whether a poll of a gate has ended.
+func (s *Set) Known(node, group string) bool { return !s.lastReport(node, group).ended.IsZero() }
 
 // ExpectChange returns the polls of a gate to their shortest interval.
 func (s *Set) ExpectChange(node, group string) {
