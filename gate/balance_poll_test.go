@@ -4,6 +4,7 @@ package gate
 
 import (
 	"context"
+	"net/http"
 	"strconv"
 	"sync/atomic"
 	"testing"
@@ -152,5 +153,38 @@ func TestBalance_FullPoolIsNotSearched(t *testing.T) {
 	}
 	if len(s.full) != 4 || s.full[3] != "20" {
 		t.Errorf("the request tried %v, want the first three servers and the one with room", s.full)
+	}
+}
+
+func TestBalance_AServerGivesItsLoadToAGateThatAsks(t *testing.T) {
+	t.Parallel()
+	n := newPool(t, BalanceSpread, func(_ string, w http.ResponseWriter, _ *http.Request) { w.Header().Set(headerLoad, "9 9") })[1]
+	for asks, want := range map[bool]string{false: "", true: "1 1"} {
+		res, _ := ask(t, n, "POST", "/v1/embeddings", "{}", headerPass, n.gate.pass, headerGroup, "default", headerBalance, placement{wantsLoad: asks}.encode("n3"))
+		if got := res.Header.Get(headerLoad); res.StatusCode != http.StatusOK || got != want {
+			t.Errorf("asked %v: %s with the load %q, want %q", asks, res.Status, got, want)
+		}
+		until(t, equals("requests", n.gate.requests.Load, 0))
+	}
+}
+
+func TestBalance_ResponsesUpdateTheLoadInALargePool(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		size         int
+		load         string
+		running, own int
+	}{{smallPool + 1, "7 3", 7, 3}, {smallPool, "7 3", 1, 0}, {smallPool + 1, "", 1, 0}, {smallPool + 1, "7", 1, 0}} {
+		synctest.Test(t, func(t *testing.T) {
+			p, x, res := newPolledPool(t, c.size), &exchange{}, &http.Response{Header: http.Header{}}
+			g := &Gate{gates: p.gates, pools: map[string]*pool{"": p.pool}}
+			p.pollMember("0", 0, 0)
+			synctest.Wait()
+			x.balanced = &balanceState{}
+			g.passLoad(x, g.assign(x, "0", make([]balance.Server, c.size)), res, c.load)
+			if r := p.report("0"); r.Running != c.running || r.Own != c.own || len(res.Header) > 0 {
+				t.Errorf("%+v: %d running and %d own, and the client gets %v", c, r.Running, r.Own, res.Header)
+			}
+		})
 	}
 }
