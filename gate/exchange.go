@@ -101,6 +101,8 @@ type attemptState struct {
 	at           target
 	table        *attemptTable
 	attemptBegan time.Time
+	// noted is set once the story has its failure.
+	noted bool
 	// aloneSince is localServer.entered at its start, or 0 unless it was the only attempt there.
 	aloneSince uint64
 	// out is the request that each attempt starts from.
@@ -209,7 +211,7 @@ func (x *exchange) begin(ctx context.Context, table *attemptTable, t target) con
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.attempt, x.table, x.at, x.attemptBegan = a, table, t, time.Now()
+	x.attempt, x.table, x.at, x.attemptBegan, x.noted = a, table, t, time.Now(), false
 	x.lastTry = x.allowance().LastTry(x.balanced != nil)
 	return ctx
 }

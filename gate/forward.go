@@ -57,7 +57,7 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 			}
 			moved = errors.Is(x.why(), errMoved) // no server has failed
 		}
-		if g.noteFailure(x, t, f.reason, f.started); !f.started { // attempts that fail slowly could alternate forever
+		if g.noteFailure(x, t, f.reason, f.started && out.Context().Err() == nil); !f.started { // attempts that fail slowly could alternate forever
 			x.budget.Hold(min(time.Since(began), dialTimeout))
 		}
 		lost := f.started && !moved && t.fallback != fallbackURL && out.Context().Err() == nil

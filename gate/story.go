@@ -3,6 +3,7 @@
 package gate
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -32,6 +33,9 @@ type storyStep struct {
 // noteFailure adds the current attempt at t to the story. Repeated refusals are one step.
 func (g *Gate) noteFailure(x *exchange, t target, cause string, started bool) {
 	step, s := storyStep{server: "no server"}, &x.request().story
+	if x.noted = true; t.balanced {
+		cause = strings.Replace(cause, "primary", "server", 1)
+	}
 	if step.cause, _, _ = strings.Cut(cause, ": "); t != (target{}) { // the rest may be a server's message, which can quote the request
 		step.server, step.ran = t.name(g.cfg.Node), time.Since(x.attemptBegan)
 	}
@@ -63,6 +67,9 @@ func (g *Gate) requestLog(x *exchange, response http.Header) *slog.Logger {
 // logStory logs a client's request that has failed, moved or been resumed.
 func (g *Gate) logStory(x *exchange, response http.Header, code int, broken bool) {
 	s, failed := &x.story, broken || code >= http.StatusInternalServerError || x.fault != nil
+	if broken && !x.noted && !x.slow.Load() && x.fault == nil { // a response that could not be resumed
+		g.noteFailure(x, x.at, cmp.Or(x.why(), errStreamLost).Error(), true)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if x.peer || x.HealthCheck || !failed && !s.moved {

@@ -3,6 +3,7 @@
 package gate
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"log/slog"
@@ -10,6 +11,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/hastate/hastate/gate/resume"
 )
 
 // storyLog collects the log lines of all gates.
@@ -70,5 +73,60 @@ func TestStory_OneIDIsInEachAttemptAndInTheLog(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestStory_NamesTheServerThatCutAResponse(t *testing.T) {
+	log := &storyLog{}
+	nodes := newPool(t, BalanceSpill, func(_ string, w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "audio/mpeg")
+		fmt.Fprint(w, "sound")
+		_ = http.NewResponseController(w).Flush()
+		panic(http.ErrAbortHandler)
+	}, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) })
+	_, _, _ = tryAsk(t, nodes[2], "POST", "/speak", "{}")
+	until(t, equals("requests", nodes[2].gate.requests.Load, 0))
+	if got := log.String(); !strings.Contains(got, `attempts="n1: `+errStreamLost.Error()) {
+		t.Errorf("log: %s", got)
+	}
+}
+
+func TestStory_AClientThatLeavesHasNotMoved(t *testing.T) {
+	log := &storyLog{}
+	ctx, leave := context.WithCancel(t.Context())
+	defer leave()
+	nodes := newPool(t, BalanceSpill, func(_ string, _ http.ResponseWriter, r *http.Request) {
+		if _, _ = io.Copy(io.Discard, r.Body); r.URL.Path == "/v1/embeddings" {
+			leave()
+			<-r.Context().Done()
+		}
+	}, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) })
+	client := &fullPool{t: t, responses: make(chan *http.Response, 1)}
+	client.send(ctx, nodes[2], "k1", "{}")
+	client.clients.Wait()
+	until(t, equals("requests", nodes[2].gate.requests.Load, 0))
+	if got := log.String(); strings.Contains(got, "request_id=") {
+		t.Errorf("log: %s", got)
+	}
+}
+
+func TestStory_LeavesOutAServersMessage(t *testing.T) {
+	log := &storyLog{}
+	nodes := newPool(t, BalanceSpill, func(id string, w http.ResponseWriter, r *http.Request) {
+		if body, _ := io.ReadAll(r.Body); !strings.Contains(string(body), "secret") {
+			return
+		} else if id != "n1" {
+			http.Error(w, `{"error":{"message":"cannot parse 'secret'"}}`, http.StatusUnprocessableEntity)
+			return
+		}
+		w.Header().Set("Content-Type", "text/event-stream")
+		fmt.Fprint(w, `data: {"id":"a","created":1,"choices":[{"index":0,"delta":{"content":"Hello"},"finish_reason":null}]}`+"\n\n")
+		_ = http.NewResponseController(w).Flush()
+		panic(http.ErrAbortHandler)
+	}, func(c *Config) { c.Logger, c.Resume = slog.New(slog.NewTextHandler(log, nil)), resume.Same })
+	_, _, _ = tryAsk(t, nodes[2], "POST", chatPath, `{"stream":true,"temperature":0,"messages":[{"role":"user","content":"secret"}]}`)
+	until(t, equals("requests", nodes[2].gate.requests.Load, 0))
+	if got := log.String(); strings.Contains(got, "secret") || !strings.Contains(got, ": the next server responded with status 422 (") {
+		t.Errorf("log: %s", got)
 	}
 }
