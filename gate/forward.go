@@ -51,6 +51,7 @@ func (g *Gate) reach(x *exchange, out *http.Request) (*http.Response, error) {
 		if f == nil {
 			var res *http.Response
 			if res, f = g.try(x, t, out); f == nil {
+				x.budget.Served()
 				return res, nil
 			} else if x.overflows(t.name(g.cfg.Node), f) {
 				continue

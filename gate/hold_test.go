@@ -390,3 +390,32 @@ func TestAbandon_Planned(t *testing.T) {
 		}
 	}
 }
+
+// A stream that was held at its start may need the whole hold time again in a planned move.
+func TestHold_AResponseRenewsTheHoldTime(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/events" {
+			_ = http.NewResponseController(w).Flush()
+			<-r.Context().Done()
+		}
+	}))
+	w.serve(nil, 1)
+	responses := make(chan *http.Response, 1)
+	go func() {
+		req, _ := http.NewRequestWithContext(t.Context(), "GET", "http://"+n.address+"/events", nil)
+		res, _ := browser(t).Do(req) //nolint:bodyclose // it is closed below
+		responses <- res
+	}()
+	until(t, equals("held", n.gate.held.Load, 1))
+	w.serve(n, 2)
+	res := <-responses
+	if res == nil || res.StatusCode != http.StatusOK {
+		t.Fatalf("response: %v", res)
+	}
+	defer res.Body.Close()
+	if held := n.gate.attempts.At(n.gate.local["default"].key())[0].Request.allowance().Held; held != 0 {
+		t.Errorf("%v of the hold time are spent", held)
+	}
+}

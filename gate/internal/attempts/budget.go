@@ -14,6 +14,8 @@ const (
 	maxInARow = 2
 	// maxLosses bounds the attempts that are lost for any reason.
 	maxLosses = 8
+	// jitter is how much the times of equal attempts may differ.
+	jitter = 50 * time.Millisecond
 	// stallInterval is the time between two spare attempts for stalled engines. It is as long as a prompt may take.
 	stallInterval = 2 * time.Minute
 )
@@ -33,7 +35,7 @@ type Budget struct {
 	// crashes are the losses that count as crashes, and losses counts all.
 	crashes []Loss
 	losses  int
-	// held is how long the request has been without a server since its last loss.
+	// held is how long the request has been without a server since its last loss or response.
 	held time.Duration
 	// stalled is when its last spare attempt for a stalled engine ended.
 	stalled time.Time
@@ -66,7 +68,7 @@ func (b *Budget) State() Allowance {
 		}
 	}
 	// A request that later lost two servers in half of the time that it had run before is a bystander.
-	if c := b.crashes; len(c) >= maxCrashes && c[0].Ran > 2*max(c[1].Ran, c[2].Ran) {
+	if c := b.crashes; len(c) >= maxCrashes && c[0].Ran > 2*max(c[1].Ran, c[2].Ran, jitter) {
 		a.crashes--
 	}
 	return a
@@ -79,6 +81,13 @@ func (b *Budget) Hold(d time.Duration) {
 	b.held += d
 }
 
+// Served records that a server has responded. If the request moves later, it has a new hold time.
+func (b *Budget) Served() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.held = 0
+}
+
 // SpendStall records a spare attempt for a stalled engine.
 func (b *Budget) SpendStall(now time.Time) {
 	b.mu.Lock()
@@ -88,7 +97,7 @@ func (b *Budget) SpendStall(now time.Time) {
 
 // Allowance is the state of a Budget at one moment. Only a balanced request can go on without waiting.
 type Allowance struct {
-	// Held is how long the request has been without a server since its last loss.
+	// Held is how long the request has been without a server since its last loss or response.
 	Held                    time.Duration
 	crashes, inARow, losses int
 	stalled                 time.Time

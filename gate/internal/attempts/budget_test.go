@@ -21,6 +21,7 @@ func TestBudget(t *testing.T) {
 		"three":                        {[]Loss{crash, crash, crash}, false, false, false},
 		"three with output":            {[]Loss{output, output, output}, false, false, true},
 		"three for a bystander":        {[]Loss{late, crash, crash}, true, false, false},
+		"three within milliseconds":    {[]Loss{{Crash: true, Ran: 9 * time.Millisecond}, {Crash: true}, {Crash: true}}, false, false, false},
 		"four for a bystander":         {[]Loss{late, crash, crash, crash}, false, false, false},
 		"a crash and network failures": {append(slices.Repeat([]Loss{link}, 6), crash), true, true, true},
 		"network failures without end": {slices.Repeat([]Loss{link}, 8), false, false, true},
