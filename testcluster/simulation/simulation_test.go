@@ -27,7 +27,7 @@ func TestMain(m *testing.M) {
 	memnet.Install()
 	runtime.GOMAXPROCS(1) // so that goroutines that are ready at the same moment run in the same order
 	debug.SetGCPercent(400)
-	os.Exit(m.Run())
+	m.Run()
 }
 
 func writeKeys(t *testing.T) string {
