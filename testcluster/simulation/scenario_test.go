@@ -222,9 +222,9 @@ func (sc *scenario) drawFault(d dice) {
 		c := client{name: "a long prompt", key: sc.clients[0].key, site: sc.clients[0].site, start: f.at, concurrency: 1}
 		sc.add(d, c, 1, job{tokens: 4, stream: d.chance(50), blocks: d.between(6*s, 20*s)})
 	default:
-		// Like an SDK, the gate stops after three crashes. A fourth server would be left to the bystanders that
-		// shared all three, and nothing tells them from the cause. Nor does an SDK retry a stream.
-		sc.hosts, sc.engine.restart = sc.hosts[max(0, len(sc.hosts)-3):], max(sc.engine.restart, 15*s)
+		// Like an SDK, the gate stops after three crashes. A fourth server, or one that restarts meanwhile, would be
+		// left to the bystanders that shared all three, and nothing tells them from the cause. Nor does an SDK retry a stream.
+		sc.hosts, sc.engine.restart = sc.hosts[max(0, len(sc.hosts)-3):], 90*s
 		c := client{name: "fatal requests", key: "bob", site: d.IntN(len(sc.sites)), start: f.at, concurrency: 1, pause: sc.engine.restart + 12*s}
 		sc.add(d, c, pick(d, 1, 2), job{tokens: 20, fatal: true})
 	}
