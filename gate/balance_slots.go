@@ -32,6 +32,8 @@ type InstanceStatus struct {
 	// long its counters have not changed while it reports requests.
 	Steps uint64
 	Still time.Duration
+	// Coarse is set if Steps may stand still while it works. Then only a stream can show a stall.
+	Coarse bool
 	// Incoming is set if a rollout is moving the group to this version, and Reverting if one is rolling it back.
 	Incoming, Reverting bool
 }
@@ -176,17 +178,16 @@ func (x *exchange) sender() string {
 
 // observeWork is the watcher's look at the server's attempts.
 func (b *localServer) observeWork(running []*liveAttempt, now time.Time) {
-	model, mixed, waited := "", false, time.Duration(0)
+	status, model, mixed, waited := b.status(), "", false, time.Duration(0)
 	for _, a := range running {
 		if x := a.Request; x.RunsModel {
 			model = cmp.Or(model, x.ModelName)
 			mixed = mixed || x.ModelName != model && x.ModelName != ""
-			if since := a.WaitingSince(); since != 0 && a.Kind() == attempts.Balanced {
+			if since := a.WaitingSince(); since != 0 && a.Kind() == attempts.Balanced && (!status.Coarse || x.Streams && x.answered.Load()) {
 				waited = max(waited, now.Sub(time.Unix(0, since)))
 			}
 		}
 	}
-	status := b.status()
 	b.slots.mu.Lock()
 	if b.stalled(now, status, waited); mixed {
 		b.slots.mixed = now

@@ -96,11 +96,17 @@ func (p *pool) adjust(servers []balance.Server) {
 		} else {
 			s.Running = max(s.Running, q.sent[s.Node])
 		}
-		if mixed || s.Learned && !competing { // the server's own queue is as fair, and never leaves it idle
+		if s.Window == 0 || mixed || s.Learned && !competing { // the server's own queue is as fair, and never leaves it idle
 			s.Window = 0
-		} else if s.Window > 0 { // a place is empty while its response and the next request are under way
-			s.Window += int(q.pace[s.Node].PerSecond(now) * 2 * p.gates.RoundTrip(s.Node, p.group).Seconds())
+			continue
 		}
+		// A place is empty while its response and the next request are under way.
+		roundTrip := p.gates.RoundTrip(s.Node, p.group)
+		extra := q.pace[s.Node].PerSecond(now) * 2 * roundTrip.Seconds()
+		if s.Learned && s.Capacity == 0 { // the server has no queue, and each round of a slow start takes round trips
+			extra = max(extra, float64(s.Window)*min(1, roundTrip.Seconds()/reportInterval.Seconds()))
+		}
+		s.Window += int(extra)
 	}
 }
 

@@ -80,6 +80,8 @@ type Status struct {
 	InFlight, Queued uint32
 	// Steps grows with each unit of work; 0 for servers that do not count.
 	Steps uint64
+	// Coarse is set if Steps may stand still while the engine works, as when it counts only finished requests.
+	Coarse bool
 	// Epoch is the newest that the server has accepted, 0 if none.
 	Epoch uint64
 	// Reason is why, for people.

@@ -94,6 +94,7 @@ func (w *watching) status() Status {
 	st := Status{
 		State: v.State, Cause: string(v.Cause), Reason: text(v.Reason),
 		InFlight: v.Evidence.Running, Queued: v.Evidence.Queued, Steps: v.Evidence.Steps, Still: v.Evidence.Still, Silent: v.Evidence.Silent,
+		Coarse: v.Evidence.Hidden,
 	}
 	if w.prepared(v.State) {
 		st.State, st.Reason = pb.InstanceState_INSTANCE_STATE_READY, ReasonOnDemand

@@ -52,6 +52,8 @@ type Verdict struct {
 type Evidence struct {
 	Steps           uint64
 	Running, Queued uint32
+	// Hidden is preset.Progress.Hidden.
+	Hidden bool
 	// Still is for how long the steps have stood still while there was work, and Limit how long
 	// they may; both are 0 if there is none.
 	Still, Limit time.Duration
@@ -94,7 +96,7 @@ func (j *Judge) Verdict() Verdict {
 
 func (j *Judge) evidence() Evidence {
 	e := Evidence{
-		Steps: j.read.Steps, Running: j.read.Running, Queued: j.read.Queued,
+		Steps: j.read.Steps, Running: j.read.Running, Queued: j.read.Queued, Hidden: j.read.Hidden,
 		Canaries: j.failures, Looks: j.silent,
 	}
 	if j.stalls() {
