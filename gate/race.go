@@ -137,8 +137,8 @@ func (r *rival) run(g *Gate) {
 	y, x := r.x, r.x.owner
 	defer y.copies.release()
 	f := r.send(g)
-	sent := f == nil || f.started || f.final
-	if sent && errors.Is(r.cause, errStalled) {
+	sent, failed := f == nil || f.started || f.final, f != nil && f.started && r.ctx.Err() == nil
+	if sent && !failed && errors.Is(r.cause, errStalled) {
 		x.budget.SpendStall(time.Now())
 	}
 	if f == nil {
@@ -149,7 +149,7 @@ func (r *rival) run(g *Gate) {
 			return
 		case <-r.ctx.Done():
 		}
-	} else if f.started && r.ctx.Err() == nil {
+	} else if failed {
 		g.noteFailure(y, y.at, f.reason, true)
 		g.again(y, f.cause, false)
 	}

@@ -25,6 +25,8 @@ const (
 	instanceIdle = 3 * time.Second
 	// peerIdle must be less than Limits.Idle of other gates, unless somebody makes that very short.
 	peerIdle = 30 * time.Second
+	// unusedIdle is peerIdle for a connection that has had no request. Other gates close it after Limits.HeaderTime.
+	unusedIdle = 5 * time.Second
 	// pingAfter and pingTimeout find out that a gate is lost to which calls are open but silent.
 	pingAfter, pingTimeout = 5 * time.Second, 5 * time.Second
 	// unconfirmed is how long the host of another gate may confirm nothing of what was sent. TCP itself would try for 15 minutes.
@@ -50,7 +52,7 @@ func (t settled) RoundTrip(r *http.Request) (*http.Response, error) {
 	trace := &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
 		d.connected = true
 		if d.conn, _ = info.Conn.(*upstream); d.conn != nil {
-			if d.conn.retired.Load() {
+			if d.conn.retired.Load() || d.conn.written.Load() == 0 && info.IdleTime > unusedIdle {
 				_ = d.conn.Close() // nothing gets written, so the transport takes another
 			} else if info.Reused {
 				settle(d.conn.Conn)
