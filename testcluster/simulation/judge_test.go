@@ -142,10 +142,10 @@ func compareSpeed(gated, twins []*run) (all []violation) {
 	if ratio := float64(mean(twins, (*run).timeForTokens)) / float64(mean(gated, (*run).timeForTokens)); ratio < minThroughput {
 		all = append(all, violation{"low throughput", fmt.Sprintf("%.2f of the twin's", ratio), -1})
 	}
-	for _, c := range sc.clients {
-		wait := func(r *run) time.Duration { return r.meanWait(c) }
-		if got, direct := mean(gated, wait), mean(twins, wait); sc.lone() && got > direct+direct/10+4*sc.sites[c.site].delay {
-			all = append(all, violation{"a lone client waited longer", fmt.Sprintf("%s took %v on average, and %v directly", c.name, got, direct), -1})
+	for name, urgentOnly := range map[string]bool{"requests": false, "urgent requests": true} {
+		wait := func(r *run) time.Duration { return r.meanWait(urgentOnly) }
+		if got, direct := mean(gated, wait), mean(twins, wait); sc.lone() && got > direct+direct/10+4*sc.sites[sc.clients[0].site].delay {
+			all = append(all, violation{"a lone client waited longer", fmt.Sprintf("its %s took %v on average, and %v directly", name, got, direct), -1})
 		}
 	}
 	return all
@@ -168,11 +168,14 @@ func (sc *scenario) onlyLongPrompt() bool {
 // timeForTokens is when the servers had produced nine tenths of all tokens. The rest depends on which request happens to be last.
 func (r *run) timeForTokens() time.Duration { return r.tokens[len(r.tokens)*9/10] }
 
-func (r *run) meanWait(c client) (sum time.Duration) {
-	for _, id := range c.jobs {
-		sum += r.results[id].calls[0].ended - r.results[id].calls[0].began
+func (r *run) meanWait(urgentOnly bool) time.Duration {
+	var sum, count time.Duration
+	for id, result := range r.results {
+		if !urgentOnly || r.jobs[id].priority < 0 {
+			sum, count = sum+result.calls[0].ended-result.calls[0].began, count+1
+		}
 	}
-	return sum / time.Duration(len(c.jobs))
+	return sum / max(1, count)
 }
 
 // tell returns the events of a job and of the servers, or everything, with the logs of the gates.

@@ -154,7 +154,7 @@ func (sc *scenario) drawClients(d dice) {
 			sc.add(d, c, 3*c.concurrency, job{tokens: 24, priority: 10})
 			if d.chance(30) {
 				c.name, c.concurrency, c.start = "urgent chats", 1, c.start+3*s
-				sc.add(d, c, 3, job{tokens: 16, stream: true})
+				sc.add(d, c, 3, job{tokens: 16, stream: true, priority: -1})
 			}
 		case roll < 77:
 			c.name, c.concurrency = "embeddings", pick(d, 8, 48)
