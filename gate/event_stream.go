@@ -179,7 +179,7 @@ func (e *eventStream) take(p []byte) (int, error) {
 
 // receive handles a server's event. An error ends that server's stream.
 func (e *eventStream) receive(event []byte) (lost error) {
-	if e.checkAbort != nil && e.sent == 0 {
+	if e.checkAbort != nil && !e.midEvent() {
 		if event, lost = e.checkAbort(event); len(event) == 0 {
 			return lost
 		}
@@ -197,6 +197,13 @@ func (e *eventStream) receive(event []byte) (lost error) {
 		e.deliverAll(events)
 	}
 	return cmp.Or(e.err, err, lost)
+}
+
+// midEvent reports whether the client has part of the current event.
+func (e *eventStream) midEvent() bool {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.sent > 0
 }
 
 // forwardPart passes an incomplete event on if it is too long, or if nothing needs it whole.
