@@ -47,15 +47,18 @@ func render(name string, s post, body string) string {
 	return gjson.Get(s("/detokenize", encode(object{"model": model, "tokens": ids(tokens)})).Body, "prompt").Str
 }
 
-// continuation cuts a response after some output, and returns the next server's prompt.
-func continuation(t *testing.T, r *relay, name, body, prompt, output string) (next string) {
+// continuation cuts a response after some output, which may follow parsed reasoning, and returns the next server's prompt.
+func continuation(t *testing.T, r *relay, name, body, prompt, reasoning, output string) (next string) {
 	t.Helper()
 	stream := func(field, text, finish, end string) response {
 		return response{http.StatusOK, "text/event-stream", fmt.Sprintf(`data: {"id":"1","choices":[{"index":0,`+field+`,"finish_reason":%s}]}`+"\n\n"+end, encode(text), finish)}
 	}
 	const delta, done = `"delta":{"content":%s}`, "data: [DONE]\n\n"
-	want := output
-	got := r.ask("/v1/chat/completions", body, &cut{first: stream(delta, output, "null", ""), next: func(path, body string) response {
+	want, first := output, stream(delta, output, "null", "")
+	if reasoning != "" {
+		first.Body = stream(`"delta":{"reasoning_content":%s}`, reasoning, "null", "").Body + first.Body
+	}
+	got := r.ask("/v1/chat/completions", body, &cut{first: first, next: func(path, body string) response {
 		field, text := delta, " three"
 		if next = cmp.Or(next, render(name, r.server, body)); next == prompt {
 			want = ""
@@ -105,7 +108,7 @@ func checkTemplate(t *testing.T, name string, s post) (results []string) {
 		next := ""
 		// Text is buffered until the gate has checked the template, which the first stream starts.
 		for try := 0; try < 4 && (next == "" || next == prompt); try++ {
-			next = continuation(t, r, name, body, prompt, output)
+			next = continuation(t, r, name, body, prompt, "", output)
 		}
 		squeeze := func(text string) string { return strings.Join(strings.Fields(text), "") }
 		added, keeps := strings.CutPrefix(next, strings.TrimRight(prompt, " \n"))
@@ -120,6 +123,19 @@ func checkTemplate(t *testing.T, name string, s post) (results []string) {
 			results = append(results, c.kind+": with tags") // such as empty reasoning, which the template's own model writes
 		default:
 			t.Errorf("%s: the prompt %q and the output %q became %q", c.kind, prompt, output, next)
+		}
+	}
+	// Parsed reasoning must be continued wherever the server renders it after the original prompt.
+	body := `{"model":"` + model + `","stream":true,"temperature":0.1,"max_tokens":40,"messages":[` + question + `]` + tools + `}`
+	const message = `,{"role":"assistant","content":"One, two","reasoning_content":"Easy.","reasoning":"Easy.","thinking":"Easy."}],"continue_final_message":true,"add_generation_prompt":false`
+	prompt, want := render(name, s, body), render(name, s, strings.Replace(body, question+"]", question+message, 1))
+	if strings.HasPrefix(want, prompt) && strings.Contains(want, "Easy.") && strings.Contains(want, "</think>") {
+		next := ""
+		for try := 0; try < 4 && (next == "" || next == prompt); try++ {
+			next = continuation(t, r, name, body, prompt, "Easy.", "One, two")
+		}
+		if results = append(results, "parsed reasoning and tools"); next != want {
+			t.Errorf("after parsed reasoning, the prompt is %q, want %q", next, want)
 		}
 	}
 	return results

@@ -160,7 +160,7 @@ func (r *Request) Support(probed prefill.Support) prefill.Support {
 
 // losesPrompt reports whether the template drops part of a prompt like this one when a message follows it.
 func (r *Request) losesPrompt(s prefill.Support) bool {
-	return s.LosesPrompt || s.LosesSystem && r.system || s.LosesTools && r.Tools
+	return s.LosesPrompt || s.LosesSystem && r.system || s.LosesTools && r.Tools || s.LosesReasoning && r.content().turnReasoning
 }
 
 // HasPrompt reports whether the input is a prompt, to which the output is appended without a template.
@@ -179,6 +179,8 @@ func (r *Request) Obstacle(probed prefill.Support, reasoning, text bool) *Obstac
 		return unknownLength
 	case !s.Text:
 		return unverifiedText
+	case text && !reasoning && s.NeedsReasoning && !r.HasPrompt() && !r.takesTokens(s):
+		return changedPrompt
 	case reasoning && text && !s.TextAfterReasoning, reasoning && !text && !s.Reasoning:
 		return unverifiedReasoning
 	}

@@ -41,6 +41,8 @@ func chatStyles(server prefill.Server) []chatStyle {
 type content struct {
 	// media is set for images and the like, and specialTools for tools that are not converted for vLLM.
 	media, specialTools bool
+	// turnReasoning is set if the input has reasoning that no later message from the user follows.
+	turnReasoning bool
 	// kinds lists the roles and types that occur.
 	kinds string
 }
@@ -59,10 +61,15 @@ func (r *Request) scanContent() (c content) {
 			return
 		}
 		for _, item := range jsonscan.Members(list) {
-			fields := pick(item, "type", "role", "clear_at", "content", "output")
+			fields := pick(item, "type", "role", "clear_at", "content", "output", "reasoning", "reasoning_content", "thinking")
 			kind := gjson.Parse(fields[0]).Str
 			c.media = c.media || slices.ContainsFunc([]string{"image", "audio", "video", "file", "embeds"}, func(word string) bool { return strings.Contains(kind, word) })
 			note(strings.Repeat(">", depth) + kind + gjson.Parse(fields[1]).Str + gjson.Parse(fields[2]).Str)
+			if kind == "reasoning" || slices.ContainsFunc(fields[5:], func(value string) bool { return value != "" && value != "null" && value != `""` }) {
+				c.turnReasoning = true
+			} else if c.turnReasoning && fields[1] == `"user"` && !strings.Contains(fields[3], `"tool_result"`) {
+				c.turnReasoning = false
+			}
 			scan(fields[3], depth+1)
 			scan(fields[4], depth+1)
 		}

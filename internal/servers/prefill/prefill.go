@@ -44,6 +44,9 @@ type Support struct {
 	// LosesPrompt is set if the template changes any conversation when a message follows it. LosesSystem is
 	// set if it does so with a system prompt, and LosesTools if it does with tools.
 	LosesPrompt, LosesSystem, LosesTools bool
+	// NeedsReasoning is set if the template keeps the prompt only before a message with reasoning, as GLM-4.7's
+	// does. LosesReasoning is set if it drops the reasoning of the turn's earlier tool calls, as gpt-oss's does.
+	NeedsReasoning, LosesReasoning bool
 	// StartsNewTurn is set if llama.cpp continues a final message only with continue_final_message.
 	StartsNewTurn bool
 	// OtherPrompt is set by a caller that has to convert its request to chat, if that changes the prompt.
@@ -57,7 +60,7 @@ func (s Support) String() string {
 		return "the server does not render chat prompts, so continuation cannot be verified"
 	case !s.Text:
 		return "the server or its chat template does not continue an assistant message"
-	case s.LosesPrompt || s.LosesSystem || s.LosesTools:
+	case s.LosesPrompt || s.LosesSystem || s.LosesTools || s.NeedsReasoning || s.LosesReasoning:
 		return "continues only some requests, because the chat template changes the prompt of others"
 	case s.Reasoning && s.TextAfterReasoning:
 		return "continues text and reasoning"

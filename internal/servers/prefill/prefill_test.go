@@ -51,6 +51,30 @@ func TestProbe_LostPrompt(t *testing.T) {
 	}
 }
 
+func TestProbe_LostPromptDependsOnReasoning(t *testing.T) {
+	for want, template := range map[Support]func(earlier, reasoning string) string{
+		{NeedsReasoning: true}: func(earlier, reasoning string) string {
+			if reasoning == "" {
+				return earlier + "Q:</think>"
+			}
+			return earlier + "Q:<think>" + reasoning + "</think>"
+		},
+		{LosesReasoning: true}: func(_, reasoning string) string { return "Q:<think>" + reasoning + "</think>" },
+	} {
+		got, _ := Probe(func(_ string, body []byte) (int, []byte, error) {
+			earlier := gjson.GetBytes(body, "messages.#(tool_calls).reasoning").Str
+			prompt := earlier + "Q:<think>"
+			if last := gjson.GetBytes(body, "messages.@reverse.0"); last.Get("role").Str == "assistant" {
+				prompt = template(earlier, last.Get("reasoning").Str) + last.Get("content").Str
+			}
+			return http.StatusOK, fmt.Appendf(nil, `{"prompt":%q}`, prompt), nil
+		}, "{}")
+		if want.Server, want.Text, want.KeepsSpace, want.TextAfterReasoning, want.Close = LlamaCpp, true, true, true, "</think>"; got != want {
+			t.Errorf("got %#v, want %#v", got, want)
+		}
+	}
+}
+
 func TestProbe_NoRendering(t *testing.T) {
 	for status, temporary := range map[int]bool{http.StatusOK: false, http.StatusNotFound: false, http.StatusServiceUnavailable: true} {
 		got, err := Probe(func(string, []byte) (int, []byte, error) { return status, []byte("{}"), nil }, "{}")

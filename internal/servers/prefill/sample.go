@@ -15,8 +15,12 @@ func Keeps(continued, original string) bool {
 	return strings.HasPrefix(continued, strings.TrimRight(original, Space))
 }
 
-// sample is a conversation to render. With called, it ends in the result of a tool.
-type sample struct{ system, tools, called bool }
+// sample is a conversation to render. With called, it ends in the result of a tool call, which
+// has thought as its reasoning.
+type sample struct {
+	system, tools, called bool
+	thought               string
+}
 
 // addTo puts the conversation into a request. last is a final assistant message, or nil.
 func (c sample) addTo(request object, server Server, last object) {
@@ -27,7 +31,7 @@ func (c sample) addTo(request object, server Server, last object) {
 	messages = append(messages, object{"role": "user", "content": "Hello"})
 	if c.called {
 		const id = "call00001" // Mistral's templates require nine characters
-		call, arguments := message("Earlier thought", ""), any("{}")
+		call, arguments := message(c.thought, ""), any("{}")
 		if server == Ollama {
 			arguments = object{}
 		}
@@ -47,10 +51,13 @@ func (c sample) addTo(request object, server Server, last object) {
 // comparePrompts finds out whether a continuation keeps the prompt. start is the prompt of the simplest
 // sample, and withText continues it with sampleText.
 func (s *Support) comparePrompts(start, withText string, render func(c sample, last object) string) {
+	reasoning := ""
 	if !Keeps(withText, start) {
 		opener, isEnd := strings.CutPrefix(start, strings.TrimSuffix(withText, sampleText))
 		if isEnd && len(opener) <= maxTag && render(sample{}, message("", opener+sampleText)) == start+sampleText {
 			s.Opener = opener
+		} else if Keeps(render(sample{}, message(sampleReasoning, sampleText)), start) {
+			s.NeedsReasoning, reasoning = true, sampleReasoning
 		} else {
 			s.LosesPrompt = true
 			return
@@ -59,9 +66,13 @@ func (s *Support) comparePrompts(start, withText string, render func(c sample, l
 	// A template that refuses a sample also refuses the clients' requests of that kind.
 	loses := func(c sample) bool {
 		original := render(c, nil)
-		return original != "" && !Keeps(render(c, message("", s.Opener+sampleText)), original)
+		return original != "" && !Keeps(render(c, message(reasoning, s.Opener+sampleText)), original)
 	}
-	s.LosesSystem, s.LosesTools = loses(sample{system: true}), loses(sample{tools: true}) || loses(sample{tools: true, called: true})
+	s.LosesSystem, s.LosesTools = loses(sample{system: true}), loses(sample{tools: true})
+	if !s.LosesTools && loses(sample{tools: true, called: true, thought: "Earlier thought"}) {
+		s.LosesTools = loses(sample{tools: true, called: true})
+		s.LosesReasoning = !s.LosesTools
+	}
 	// If the opener starts reasoning, a server without a parser has that in its text, from which the template
 	// may remove it. Only a request with tools depends on the template then.
 	if tag := strings.TrimSpace(s.Opener); s.Server == VLLM && strings.HasPrefix(tag, "<") && strings.Count(tag, "<") == 1 {
