@@ -3,6 +3,7 @@
 package node
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 
@@ -13,7 +14,7 @@ import (
 // newAppGates returns the service that application gates call.
 func (n *Node) newAppGates() *appgate.Server {
 	return &appgate.Server{
-		Table: n.appTable, Members: n.memberAddresses, Traffic: &n.traffic,
+		Table: n.appTable, Members: n.memberAddresses, Urgent: n.urgentRoutes, Traffic: &n.traffic,
 		Exists: func(group string) bool { _, ok := n.machine.Group(group); return ok },
 	}
 }
@@ -30,6 +31,19 @@ func (n *Node) appTable() *gate.AppTable {
 	_, caughtUp := n.reads.FreshAsOf()
 	t.Quorum = t.Quorum && caughtUp
 	return t
+}
+
+// urgentRoutes implements appgate.Server.Urgent.
+func (n *Node) urgentRoutes() string {
+	if n.gate == nil {
+		return ""
+	}
+	_, leader := n.Leader()
+	parts := []any{leader != "", n.gateReloader.Retiring(), n.gates.replaced.Load()}
+	for _, group := range n.routedGroups() {
+		parts = append(parts, groupsSeen{n}.Primary(group))
+	}
+	return fmt.Sprint(parts)
 }
 
 func (n *Node) memberAddresses() (addresses []string) {

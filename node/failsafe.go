@@ -5,8 +5,6 @@ package node
 import (
 	"cmp"
 	"context"
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -24,10 +22,11 @@ func (n *Node) openFailsafe() error {
 		State: n.machine, Raft: n.consensus, Suspended: n.mustNotLead, StorageFailure: n.storageFailure, Ask: n.askPromise, Clock: n.cfg.Clock,
 		CanGrant: func() bool { return n.Leading() && n.consensus.Serving() },
 	})
-	n.locator = &failsafe.Locator{
-		Profile: n.cfg.Profile, Stale: n.routesStale, Describe: n.consensus.DescribePeer, Found: func() { n.gate.PrimaryChanged() },
-		Peers: func() []string { return slices.Collect(maps.Keys(n.gates.all())) },
-	}
+	n.locator = &failsafe.Locator{Profile: n.cfg.Profile, Stale: n.routesStale, Peers: n.locatorPeers, Describe: n.describePeer, Found: func() {
+		if n.gate != nil {
+			n.gate.PrimaryChanged()
+		}
+	}}
 	return nil
 }
 
@@ -41,26 +40,6 @@ func (n *Node) askPromise(ctx context.Context, voter string, req *pb.PromiseRequ
 	}
 	_, err = pb.NewLeaseServiceClient(conn).Promise(ctx, req)
 	return hastate.FromStatus(err)
-}
-
-// routesStale reports whether the local state may not show the primaries of the gate's groups.
-func (n *Node) routesStale() bool {
-	asOf, known := n.reads.FreshAsOf()
-	return !known || n.storageFailure() != nil || n.cfg.Clock.Now().Sub(asOf) > n.cfg.Profile.Lease || slices.ContainsFunc(n.gate.Groups(), func(group string) bool {
-		g, _ := n.machine.Group(group)
-		late, _ := n.services.Overdue(g)
-		return late
-	})
-}
-
-// sighted returns the primary that another node has reported for a group, if that is newer than p,
-// which is what the local state shows.
-func (n *Node) sighted(group string, p gate.Primary) gate.Primary {
-	s, ok := n.locator.Primary(group)
-	if !ok || s.Epoch < p.Epoch || s.Epoch == p.Epoch && (p.Node != "" || p.Holder == "") {
-		return p
-	}
-	return gate.Primary{Node: s.Node, Holder: s.Node, Epoch: s.Epoch, Exists: true, Silent: time.Since(s.At) > 2*n.cfg.Profile.Renew}
 }
 
 // maxPause is how long an instance's responses may wait for a lapsed lease to return.
@@ -81,13 +60,16 @@ func (s leaseServer) Promise(_ context.Context, req *pb.PromiseRequest) (*pb.Pro
 	return &pb.PromiseResponse{}, s.n.promises.Give(req)
 }
 
-func (s leaseServer) DescribeNode(context.Context, *pb.DescribeNodeRequest) (*pb.DescribeNodeResponse, error) {
+func (s leaseServer) DescribeNode(_ context.Context, req *pb.DescribeNodeRequest) (*pb.DescribeNodeResponse, error) {
 	d := s.n.consensus.Describe()
 	d.PrimaryEpochs = map[string]uint64{}
 	for group, h := range s.n.holders {
 		if epoch, ok := h.Primary(); ok {
 			d.PrimaryEpochs[group] = epoch
 		}
+	}
+	if req.GetWantSightings() {
+		d.Sightings = s.n.sightings()
 	}
 	return d, nil
 }

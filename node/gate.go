@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -256,6 +257,8 @@ func (s groupsSeen) Changed() <-chan struct{} { return s.n.machine.Changed() }
 type gates struct {
 	mu    sync.RWMutex
 	known map[string]gate.Peer
+	// replaced counts the changes of known gates.
+	replaced atomic.Uint64
 }
 
 func (g *gates) find(node string) (gate.Peer, bool) {
@@ -282,7 +285,9 @@ func (g *gates) learn(node string, p gate.Peer) bool {
 	if before == p || !ok && len(g.known) >= datadir.MaxAddresses {
 		return false
 	}
-	g.known[node] = p
+	if g.known[node] = p; ok {
+		g.replaced.Add(1)
+	}
 	return true
 }
 
@@ -340,6 +345,6 @@ func (n *Node) learnGate(hello *pb.HelloRequest) {
 		return
 	}
 	if n.gates.learn(hello.GetNodeId(), gate.Peer{Address: g.GetAddress(), Pass: g.GetPass(), Certificate: string(g.GetCertificateSha256())}) {
-		n.discovery.GreetSoon() // a gate that has just started does not know the one here
+		n.discovery.GreetSoon(hello.GetNodeId()) // a gate that has just started does not know the one here
 	}
 }

@@ -96,7 +96,10 @@ func (n *Node) routingTable(peers map[string]gate.Peer) *gate.RoutingTable {
 }
 
 func (n *Node) routedGroups() []string {
-	groups := n.gate.Groups() // failed storage lists none
+	var groups []string
+	if n.gate != nil {
+		groups = n.gate.Groups() // failed storage lists none
+	}
 	for _, g := range n.machine.Groups() {
 		groups = append(groups, g.GetName())
 	}

@@ -27,13 +27,13 @@ func (n *Node) addTasks() error {
 		add(tasks.NodeCritical, "serve the gate", n.serveGate)
 		add(tasks.NodeOptional, "check the gate's groups", func(ctx context.Context) error { return n.missGroups(ctx, missEvery) })
 		add(tasks.NodeOptional, "check the gate's routes", n.routes.Run)
-		add(tasks.NodeOptional, "locate primaries", n.locator.Run)
 		for _, in := range n.cfg.Instances {
 			if in.Attach.Server == nil && instance.IsInferencePreset(in.Attach.Kind) {
 				add(tasks.NodeOptional, "check resume support of group "+in.Group, func(ctx context.Context) error { return n.watchResumeSupport(ctx, in) })
 			}
 		}
 	}
+	add(tasks.NodeOptional, "locate primaries", n.locator.Run)
 	add(tasks.NodeCritical, "notifications", n.consensus.WatchLeadership)
 	add(tasks.NodeCritical, "leadership", func(ctx context.Context) error { return n.consensus.Lead(ctx, n.lead) })
 	add(tasks.NodeCritical, "propose", n.proposer.Run)

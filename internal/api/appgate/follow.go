@@ -29,10 +29,13 @@ import (
 const (
 	// watchers is how many members a gate polls at once, so that the loss of one delays no news.
 	watchers = 3
-	// pollTimeout is for one call of GetRoutes, and redial the pause after a failed one.
-	pollTimeout, redial = longPoll + 2*time.Second, 250 * time.Millisecond
-	// maxLeaderless is for how many polls a watcher stays with a member without a quorum, if there are others.
-	maxLeaderless = 3
+	// pollTimeout is for one call of GetRoutes.
+	pollTimeout = longPoll + 2*time.Second
+	// redial is the pause before a watcher tries another member. It grows to maxRedial while none responds.
+	redial, maxRedial = 250 * time.Millisecond, 2 * time.Second
+	// firstLeaderless is for how many polls a watcher stays with a member without a quorum, if there are others. That doubles
+	// with each further member, up to maxLeaderless.
+	firstLeaderless, maxLeaderless = 3, 24
 )
 
 // errRefused is wrapped by the errors of members that will respond in the same way again.
@@ -73,11 +76,17 @@ type follower struct {
 
 // learn replaces the members that are not from the bundle. It needs mu.
 func (f *follower) learn(addresses []string, seed bool) {
-	f.members = slices.DeleteFunc(f.members, func(m *member) bool { return !m.seed && !m.watched && !slices.Contains(addresses, m.address) })
+	unknown := make(map[string]bool, len(addresses))
 	for _, address := range addresses {
-		if !slices.ContainsFunc(f.members, func(m *member) bool { return m.address == address }) {
-			f.members = slices.Insert(f.members, rand.IntN(len(f.members)+1), &member{address: address, seed: seed}) //nolint:gosec // it spreads the gates
-		}
+		unknown[address] = true
+	}
+	f.members = slices.DeleteFunc(f.members, func(m *member) bool {
+		listed := unknown[m.address]
+		delete(unknown, m.address)
+		return !m.seed && !m.watched && !listed
+	})
+	for address := range unknown {
+		f.members = slices.Insert(f.members, rand.IntN(len(f.members)+1), &member{address: address, seed: seed}) //nolint:gosec // it spreads the gates
 	}
 }
 
@@ -89,9 +98,13 @@ func (f *follower) take() *member {
 	if len(free) == 0 {
 		return nil
 	}
-	shared := func(m *member) bool {
-		return slices.ContainsFunc(f.members, func(other *member) bool { return other.watched && other.host() == m.host() })
+	watchedHosts := map[string]bool{}
+	for _, m := range f.members {
+		if m.watched {
+			watchedHosts[m.host()] = true
+		}
 	}
+	shared := func(m *member) bool { return watchedHosts[m.host()] }
 	m := slices.MinFunc(free, func(a, b *member) int { return cmp.Or(compareBool(shared(a), shared(b)), a.tried.Compare(b.tried)) })
 	m.watched, m.tried = true, time.Now()
 	return m
@@ -109,27 +122,37 @@ func compareBool(a, b bool) int {
 
 // run is one watcher.
 func (f *follower) run(ctx context.Context) {
+	w := &watcher{backoff: retry.Backoff{First: redial, Max: maxRedial, Jitter: true}, patience: firstLeaderless}
 	for {
+		pause := redial
 		if m := f.take(); m != nil {
-			if err := f.watch(ctx, m); ctx.Err() == nil {
+			if err := f.watch(ctx, m, w); ctx.Err() == nil {
 				f.release(m, err)
 			}
+			pause = w.backoff.Next()
 		}
-		if retry.Sleep(ctx, redial) != nil {
+		if retry.Sleep(ctx, pause) != nil {
 			return
 		}
 	}
 }
 
+// watcher is what one watcher keeps from member to member.
+type watcher struct {
+	backoff retry.Backoff
+	// patience is for how many polls it stays without a quorum.
+	patience int
+}
+
 // watch polls a member until that fails, or another may know more.
-func (f *follower) watch(ctx context.Context, m *member) error {
+func (f *follower) watch(ctx context.Context, m *member, w *watcher) error {
 	conn, err := grpc.NewClient("passthrough:///"+m.address, grpc.WithTransportCredentials(f.cfg.Credentials), grpc.WithNoProxy(), sockets.GRPCDialer())
 	if err != nil {
 		return err
 	}
 	defer func() { _ = conn.Close() }()
 	client, version := pb.NewAppGateServiceClient(conn), ""
-	for leaderless := 0; leaderless < maxLeaderless; {
+	for leaderless := 0; leaderless < w.patience; {
 		poll, cancel := context.WithTimeout(ctx, pollTimeout)
 		res, err := client.GetRoutes(poll, &pb.GetRoutesRequest{KnownVersion: version})
 		if cancel(); err == nil && res.GetVersion() != version {
@@ -140,10 +163,12 @@ func (f *follower) watch(ctx context.Context, m *member) error {
 		}
 		f.mu.Lock()
 		if leaderless++; m.table.Quorum || len(f.members) <= watchers {
-			leaderless = 0
+			leaderless, w.patience = 0, firstLeaderless
 		}
 		f.mu.Unlock()
+		w.backoff.Reset()
 	}
+	w.patience = min(2*w.patience, maxLeaderless)
 	return nil
 }
 

@@ -51,6 +51,8 @@ type Server struct {
 	// Table returns nil if the node has no gate. Members returns the addresses of all members.
 	Table   func() *gate.AppTable
 	Members func() []string
+	// Urgent summarizes what gates must learn at once, such as the primaries. It is much cheaper than Table.
+	Urgent func() string
 	// Traffic gets the counts of the groups for which Exists is true.
 	Traffic *traffic.Meter
 	Exists  func(group string) bool
@@ -58,6 +60,7 @@ type Server struct {
 	// mu guards the fields below.
 	mu     sync.Mutex
 	cached snapshot
+	looked time.Time
 	// gates are the latest reports, by certificate and ID.
 	gates map[string]map[string]report
 }
@@ -68,6 +71,7 @@ type snapshot struct {
 	table   *gate.AppTable
 	members []string
 	digest  string
+	urgent  string
 }
 
 type report struct {
@@ -78,8 +82,14 @@ type report struct {
 func (s *Server) snapshot() snapshot {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if time.Since(s.cached.at) >= tableAge/2 {
-		s.cached = snapshot{at: time.Now(), table: s.Table(), members: s.Members()}
+	if time.Since(s.looked) < tableAge/2 {
+		return s.cached
+	}
+	s.looked = time.Now()
+	// A larger table is kept for longer, so that building it takes the same share of the time.
+	life := tableAge / 2 * time.Duration(len(s.cached.members)/4)
+	if urgent := s.Urgent(); urgent != s.cached.urgent || time.Since(s.cached.at) >= life {
+		s.cached = snapshot{at: time.Now(), table: s.Table(), members: s.Members(), urgent: urgent}
 		digest := sha256.New()
 		_ = json.NewEncoder(digest).Encode([]any{s.cached.table, s.cached.members}) // GetRoutes reports the error
 		s.cached.digest = fmt.Sprintf("%.16x", digest.Sum(nil))

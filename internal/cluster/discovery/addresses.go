@@ -4,14 +4,11 @@ package discovery
 
 import (
 	"context"
-	"errors"
-	"maps"
 	"time"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/internal/base/timeralign"
-	"github.com/hastate/hastate/internal/storage/datadir"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -43,14 +40,13 @@ func (d *Discovery) AddressOf(id raft.ServerID) string {
 	return address
 }
 
-// learn remembers where a node is and reports whether that is news. That there is no room for it is no reason to end.
-func (d *Discovery) learn(id, address string) bool {
-	news, err := d.identity.Learn(id, address)
-	if errors.Is(err, datadir.ErrManyAddresses) {
+// noteAddress remembers where a node is and its admission, in memory, and reports whether either is news. That there is no room
+// for it is no reason to end.
+func (d *Discovery) noteAddress(id, address string, admission uint64) bool {
+	news, err := d.identity.Learn(id, address, admission)
+	if err != nil {
 		d.full.Do(func() { d.log.Warn("cannot record the address of a peer", "error", err) })
-		return false
 	}
-	d.warnUnsaved(err)
 	return news
 }
 
@@ -62,6 +58,8 @@ func (d *Discovery) forget(id string) {
 	d.silences.Delete(id)
 	d.mu.Lock()
 	delete(d.progress, id)
+	delete(d.directories, id)
+	delete(d.standIns.failed, id)
 	d.mu.Unlock()
 	d.warnUnsaved(d.identity.Forget(id))
 }
@@ -73,8 +71,12 @@ func (d *Discovery) forgetStrangers() bool {
 		return false
 	}
 	servers := d.raft.GetConfiguration().Configuration().Servers
-	for id := range d.identity.Addresses() {
-		if d.belongs(id, servers) {
+	strangers := d.identity.Addresses()
+	for _, s := range servers {
+		delete(strangers, string(s.ID))
+	}
+	for id := range strangers {
+		if d.hasRecord(id) {
 			continue
 		}
 		d.forget(id)
@@ -91,7 +93,7 @@ func (d *Discovery) learnRecord(recorded map[string]string, m *pb.Member, atStar
 	_, known := d.identity.Address(id)
 	stale := known && (atStart || recorded[id] == address)
 	recorded[id] = address
-	if !stale && d.learn(id, address) {
+	if !stale && d.noteAddress(id, address, 0) {
 		d.log.Info("member address", "peer", id, "address", address)
 	}
 }
@@ -101,6 +103,7 @@ func (d *Discovery) learnRecord(recorded map[string]string, m *pb.Member, atStar
 func (d *Discovery) FollowMembers(ctx context.Context) error {
 	members := map[string]bool{}
 	greeted := members // as this node knew its cluster
+	defer func() { d.warnUnsaved(d.identity.Save()) }()
 	recorded := map[string]string{}
 	for atStart := true; ; atStart = false {
 		changed := d.machine.Changed()
@@ -126,10 +129,17 @@ func (d *Discovery) FollowMembers(ctx context.Context) error {
 			if err := d.identity.Pin(cluster); err != nil {
 				return err
 			}
-			if !maps.Equal(members, greeted) {
-				greeted = members
-				d.GreetSoon() // they may not know the gate here, nor it theirs
+			for id := range members {
+				if !greeted[id] {
+					d.GreetSoon(id) // it may not know the gate here, nor this node its gate
+				}
 			}
+			greeted = members
+		}
+		d.warnUnsaved(d.identity.Save())
+		if d.roster().spoke() {
+			// Each renewal is a change, and a pass reads every record. The directory has the urgent news.
+			changed, later = nil, time.After(timeralign.In(2*strangerInterval))
 		}
 		select {
 		case <-ctx.Done():

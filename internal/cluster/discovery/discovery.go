@@ -57,7 +57,7 @@ type Config struct {
 
 // Discovery is what one node knows about the others.
 type Discovery struct {
-	// Exchange greets the members every GreetEvery, which may be changed before it runs, and when
+	// Exchange greets its contacts every GreetEvery, which may be changed before it runs, and when
 	// GreetDue has a signal: see GreetSoon.
 	GreetEvery time.Duration
 	GreetDue   chan struct{}
@@ -89,10 +89,23 @@ type Discovery struct {
 	// full says once that there is no room for another address.
 	full sync.Once
 
-	// mu guards joinProblem and progress.
+	// bound is when Bind was called.
+	bound time.Time
+	own   ownDirectory
+	conns searchConns
+
+	// mu guards the fields below.
 	mu          sync.Mutex
 	joinProblem string
 	progress    map[string]progress
+	// directories are by hub. voterDirectoryAt is when a voter's last arrived.
+	directories      map[string]directoryCopy
+	voterDirectoryAt time.Time
+	standIns         standInState
+	// due has the arguments of GreetSoon. announce is set by announceGate, last at announced.
+	due       map[string]bool
+	announce  bool
+	announced time.Time
 }
 
 // New precedes the start of Raft, which calls Suspended. All other methods need Bind first.
@@ -102,6 +115,7 @@ func New(cfg Config) *Discovery {
 	d := &Discovery{
 		cfg: cfg, log: cfg.Logger, bootID: hex.EncodeToString(boot[:]), identity: cfg.Dir.Identity, machine: cfg.Dir.State, hadState: cfg.Dir.HadState,
 		GreetEvery: ExchangeInterval, GreetDue: make(chan struct{}, 1), lookupHost: net.DefaultResolver.LookupHost, progress: map[string]progress{},
+		directories: map[string]directoryCopy{}, standIns: standInState{failed: map[string]*failedStandIn{}},
 	}
 	d.handshakes.due = make(chan struct{}, 1)
 	if d.hadState || d.identity.Admitted() {
@@ -113,7 +127,7 @@ func New(cfg Config) *Discovery {
 // Bind supplies Raft once it has started, before any request is served.
 func (d *Discovery) Bind(r *raft.Raft, t *transport.Transport) {
 	applied, _ := d.machine.Applied()
-	d.raft, d.transport, d.foundIndex = r, t, max(applied, r.LastIndex())
+	d.raft, d.transport, d.foundIndex, d.bound = r, t, max(applied, r.LastIndex()), time.Now()
 }
 
 // Suspended reports whether this node must take no part in Raft: see Suspension.

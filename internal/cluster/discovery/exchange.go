@@ -23,92 +23,151 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// progress is what is known of another node from its last answer.
+// progress is the latest news of another node.
 type progress struct {
-	applied         uint64
-	at              time.Time
-	version         string
-	profile         string
-	level           uint32
-	roleCertificate bool
-	// boot and admission are those of the process that said so.
-	boot      string
-	admission uint64
+	entry
+	applied uint64
+	at      time.Time
+	// relayed is set if the news is from a directory.
+	relayed bool
 	// reached is when it last responded over the transport, at the address that this node has for it.
 	reached time.Time
 }
 
-func (d *Discovery) noteProgress(g greeting) {
-	id := g.GetNodeId()
+// noteProgress reports whether the greeting replaces a known gate.
+func (d *Discovery) noteProgress(g greeting) (newGate bool) {
+	e := entryOf(g)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if _, known := d.progress[id]; !known && len(d.progress) >= datadir.MaxAddresses {
-		return
+	before, known := d.progress[e.id]
+	if !known && len(d.progress) >= datadir.MaxAddresses {
+		return false
 	}
-	d.progress[id] = progress{
-		applied: g.GetAppliedIndex(), at: time.Now(), version: g.GetVersion(), profile: g.GetProfile(), level: g.GetFeatureLevel(), roleCertificate: g.GetRoleCertificate(),
-		boot: g.GetBootId(), admission: g.GetAdmission(), reached: d.progress[id].reached,
+	if e.gate.address == "" { // only a member's request has it
+		e.gate = before.gate
 	}
+	if e.boot != before.boot { // the new process does not know the gate here
+		before.reached = time.Time{}
+	}
+	d.progress[e.id] = progress{entry: e, applied: g.GetAppliedIndex(), at: time.Now(), reached: before.reached}
+	return before.gate.address != "" && before.gate != e.gate
 }
+
+// standInDelay is how much longer relayed news may take without the voters: the replicas must first turn to the stand-ins.
+const standInDelay = heardWithin + 2*ExchangeInterval
 
 // Seen is what membership knows of another node.
 func (d *Discovery) Seen(id raft.ServerID) (member.Seen, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	p, ok := d.progress[string(id)]
-	return member.Seen{Applied: p.applied, Version: p.version, FeatureLevel: p.level, RoleCertificate: p.roleCertificate, Age: time.Since(p.at)}, ok
+	seen := member.Seen{Applied: p.applied, Version: p.version, FeatureLevel: p.level, RoleCertificate: p.roleCertificate, Age: time.Since(p.at)}
+	if p.relayed && time.Since(d.voterDirectoryAt) > ExchangeInterval*3/2 {
+		seen.Grace = standInDelay
+	}
+	return seen, ok
 }
 
 // ExchangeInterval is how often nodes tell each other how far they have got.
 const ExchangeInterval = time.Second
 
 // maxGreetings is how many may be under way: each is over after helloTimeout.
-const maxGreetings = 256
+const maxGreetings = 2 * datadir.MaxAddresses
 
-// Exchange says hello to every other member over and over: it carries addresses
-// that changed, applied indexes for the promotion of replicas, versions, and gates, for which others may wait: see GreetSoon.
+// Exchange greets this node's contacts until ctx ends. A Hello carries addresses that changed, applied indexes for the
+// promotion of replicas, versions, and gates, for which others may wait: see GreetSoon.
 func (d *Discovery) Exchange(ctx context.Context) error {
 	var greetings errgroup.Group // one that waits for a dead node keeps up no other
 	greetings.SetLimit(maxGreetings)
 	defer func() { _ = greetings.Wait() }() // they return no errors
-	for retry.SleepOrWake(ctx, timeralign.In(d.GreetEvery), d.GreetDue) == nil {
+	round := time.NewTimer(timeralign.In(d.GreetEvery))
+	defer round.Stop()
+	for {
+		regular := false
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-d.GreetDue:
+		case <-round.C:
+			regular = true
+			round.Reset(timeralign.In(d.GreetEvery))
+		}
+		d.mu.Lock()
+		due, announce := d.due, d.announce
+		d.due, d.announce = nil, false
+		d.mu.Unlock()
 		if d.Suspended() {
 			continue // its peers would learn this address for the ID
 		}
-		configuration, _ := d.machine.Configuration()
-		for _, server := range configuration.Servers {
-			if string(server.ID) != d.cfg.NodeID {
-				greetings.TryGo(func() error { d.exchangeWith(ctx, string(server.ID)); return nil })
+		r := d.roster()
+		ids, hubs := d.contacts(r)
+		for _, id := range ids {
+			if urgent := announce || due[id] || due[""]; !urgent && (!regular || d.greetedLately(r, id)) {
+				continue
 			}
+			greetings.TryGo(func() error {
+				hub := slices.Contains(hubs, id)
+				if responded := d.exchangeWith(ctx, id, hub, announce); hub && !slices.Contains(r.voters, id) {
+					d.noteStandIn(id, responded)
+				}
+				return nil
+			})
 		}
 	}
-	return nil
 }
 
-// GreetSoon has exchange say hello now.
-func (d *Discovery) GreetSoon() {
+// GreetSoon greets a node now if it is a contact, or all contacts if id is empty.
+func (d *Discovery) GreetSoon(id string) {
+	d.mu.Lock()
+	if d.due == nil {
+		d.due = map[string]bool{}
+	}
+	d.due[id] = true
+	d.mu.Unlock()
 	retry.Wake(d.GreetDue)
 }
 
-func (d *Discovery) exchangeWith(ctx context.Context, id string) {
+// announceGate has the leader of a star tell the replicas to read its directory now, because their gates cannot reach a
+// replaced gate until they have. When many gates change, the regular rounds carry most of the news.
+func (d *Discovery) announceGate() {
+	d.own.expire()
+	if d.raft.State() != raft.Leader || !d.roster().star {
+		return
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if time.Since(d.announced) >= ExchangeInterval/2 {
+		d.announce, d.announced = true, time.Now()
+		retry.Wake(d.GreetDue)
+	}
+}
+
+// exchangeWith greets one node, and reads its directory if it is a hub. It reports whether the node has responded as a member.
+func (d *Discovery) exchangeWith(ctx context.Context, id string, hub, announce bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
 	client, err := d.client(id)
 	if err != nil {
-		return
+		return false
 	}
-	reply, err := client.Hello(ctx, d.cfg.MemberHello(), grpc.WaitForReady(true)) // it may have just started
+	req, asked := d.cfg.MemberHello(), time.Now()
+	d.mu.Lock()
+	req.WantDirectory, req.DirectoryVersion, req.DirectoryChanged = hub, d.directories[id].version, announce
+	d.mu.Unlock()
+	reply, err := client.Hello(ctx, req, grpc.WaitForReady(true)) // it may have just started
 	if err == nil {
 		err = d.checkGeneration(reply)
 	}
 	defer d.diagnoseSilence(ctx, id, reply, err)
-	if err != nil {
-		return // unreachable, or it refuses us and says so in its own log
+	if err != nil || d.checkReturned(reply) != nil {
+		return false // unreachable, or it refuses us and says so in its own log
 	}
-	if d.checkReturned(reply) == nil {
-		d.noteProgress(reply)
-		d.noteReached(id)
+	if hub && reply.GetDirectory() != nil {
+		d.readDirectory(id, reply.GetDirectory(), asked)
 	}
+	d.noteProgress(reply)
+	d.noteReached(id)
+	return true
 }
 
 func (d *Discovery) noteReached(id string) {

@@ -5,6 +5,7 @@ package discovery
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,16 +19,16 @@ import (
 	"github.com/hastate/hastate/transport"
 )
 
-// handshakeEvery is how often a new connection to each member is tried. In a large cluster, the
-// members whose last check has passed take turns.
-const handshakeEvery = 5 * time.Second
+// handshakeEvery is how often a new connection to each member is tried. In a star, replicas do not check each other,
+// and a replica and a voter check each other once in handshakeRounds.
+const handshakeEvery, handshakeRounds = 5 * time.Second, 12
 
 // handshakes has what the last new connections to the members have shown.
 type handshakes struct {
 	// rejected maps a raft.ServerID to the cause, a string.
 	rejected sync.Map
-	// passed maps a raft.ServerID to the value of changes when its last check began, if that succeeded.
-	passed sync.Map
+	// checked maps a raft.ServerID to the value of changes when its last check began.
+	checked sync.Map
 	// changes counts the changes of this node's certificate.
 	changes atomic.Int64
 	due     chan struct{}
@@ -37,21 +38,28 @@ type handshakes struct {
 func (d *Discovery) CertificateChanged() {
 	d.handshakes.changes.Add(1)
 	retry.Wake(d.handshakes.due)
-	d.GreetSoon()
+	d.GreetSoon("")
 }
 
 // CheckHandshakes tries new connections to the members until ctx ends. Open connections outlive
 // the certificates they were made with, so only a new one shows whether two nodes still trust each
 // other. It also tells the member's revocation guard which certificate this node uses now.
 func (d *Discovery) CheckHandshakes(ctx context.Context) error {
-	for round := 0; retry.SleepOrWake(ctx, timeralign.In(handshakeEvery), d.handshakes.due) == nil; round++ {
-		configuration, _ := d.machine.Configuration()
+	first := rand.IntN(handshakeRounds) //nolint:gosec // so that the replicas do not all check one voter at once
+	for round := first; retry.SleepOrWake(ctx, timeralign.In(handshakeEvery), d.handshakes.due) == nil; round++ {
+		r := d.roster()
+		members := r.all()
+		if r.spoke() {
+			members = r.voters
+		}
 		var checks sync.WaitGroup
-		for i, server := range configuration.Servers {
-			passed, _ := d.handshakes.passed.Load(server.ID)
-			due := passed != d.handshakes.changes.Load() || InTurn(round, i, len(configuration.Servers))
-			if due && string(server.ID) != d.cfg.NodeID && !d.Suspended() {
-				checks.Go(func() { d.checkHandshake(ctx, server.ID) })
+		for i, member := range members {
+			id := raft.ServerID(member)
+			checked, _ := d.handshakes.checked.Load(id)
+			_, rejected := d.handshakes.rejected.Load(id)
+			inTurn := !r.star || r.votes && i < len(r.voters) || (round+i)%handshakeRounds == 0
+			if (checked != d.handshakes.changes.Load() || rejected || inTurn) && !d.Suspended() {
+				checks.Go(func() { d.checkHandshake(ctx, id) })
 			}
 		}
 		checks.Wait()
@@ -62,8 +70,7 @@ func (d *Discovery) CheckHandshakes(ctx context.Context) error {
 func (d *Discovery) checkHandshake(ctx context.Context, id raft.ServerID) {
 	ctx, cancel := context.WithTimeout(transport.Outgoing(ctx, d.identity.ClusterID(), raft.ServerID(d.cfg.NodeID), id), 2*helloTimeout)
 	defer cancel()
-	changes := d.handshakes.changes.Load()
-	d.handshakes.passed.Delete(id)
+	d.handshakes.checked.Store(id, d.handshakes.changes.Load())
 	conn, err := d.DialMember(id)
 	if err != nil {
 		return
@@ -73,7 +80,6 @@ func (d *Discovery) checkHandshake(ctx context.Context, id raft.ServerID) {
 	_, err = healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{})
 	if err == nil {
 		d.handshakes.rejected.Delete(id)
-		d.handshakes.passed.Store(id, changes)
 	} else if cause := neterr.RejectedHandshake(err); cause != "" {
 		if _, known := d.handshakes.rejected.Swap(id, cause); !known {
 			d.log.Error("new TLS connections to a member fail: fix the certificates before any node restarts", "member", id, "error", cause)

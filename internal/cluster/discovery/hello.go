@@ -5,6 +5,7 @@ package discovery
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/hashicorp/raft"
@@ -33,6 +34,8 @@ type greeting interface {
 	GetRoleCertificate() bool
 	GetGeneration() uint64
 	GetRecovered() uint64
+	GetBootstrapExpect() uint32
+	GetReadsDirectory() bool
 }
 
 // meet remembers what a node says of itself, and reports whether it is believed.
@@ -40,9 +43,12 @@ func (d *Discovery) meet(g greeting) bool {
 	if !d.believes(g) {
 		return false
 	}
-	d.warnUnsaved(d.identity.Remember(g.GetNodeId(), g.GetAdmission()))
-	d.learn(g.GetNodeId(), g.GetAddress())
-	d.noteProgress(g)
+	if d.noteAddress(g.GetNodeId(), g.GetAddress(), g.GetAdmission()) {
+		d.warnUnsaved(d.identity.Save())
+	}
+	if d.noteProgress(g) {
+		d.announceGate()
+	}
 	return true
 }
 
@@ -88,7 +94,10 @@ func (d *Discovery) checkReturned(g greeting) error {
 func (d *Discovery) believes(g greeting) bool {
 	mine := d.identity.ClusterID()
 	if mine == "" {
-		return true
+		// A whole fleet may be waiting to join. The founders must all reach each node that one of them knows.
+		_, known := d.identity.Address(g.GetNodeId())
+		waits := g.GetClusterId() == "" && g.GetBootstrapExpect() == 0
+		return !waits || known || d.cfg.BootstrapExpect > 0 && d.Peers() < d.cfg.BootstrapExpect
 	}
 	servers := d.raft.GetConfiguration().Configuration().Servers
 	if g.GetClusterId() == mine {
@@ -122,7 +131,7 @@ func (d *Discovery) Introduce() *pb.HelloRequest {
 		Version:         d.cfg.Version, AppliedIndex: applied, Profile: d.cfg.Profile,
 		Admission: d.identity.Admission(d.cfg.NodeID), FoundIndex: d.foundIndex,
 		FeatureLevel: feature.Highest, RoleCertificate: d.cfg.RoleCertificate,
-		Generation: d.cfg.Generation.Current(), Recovered: d.cfg.Generation.Recovered(),
+		Generation: d.cfg.Generation.Current(), Recovered: d.cfg.Generation.Recovered(), ReadsDirectory: true,
 	}
 }
 
@@ -153,12 +162,14 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 		return nil, fmt.Errorf("%w: node id %q is in use by a running node at %s: give this one its own id, or stop the other", hastate.ErrAlreadyExists, d.cfg.NodeID, d.cfg.Advertise)
 	}
 	before, moved := d.identity.Address(req.GetNodeId())
+	var directory *pb.Directory
 	if req.GetNodeId() != d.cfg.NodeID {
 		if err := d.checkReturned(req); err != nil {
 			return nil, err
 		}
 		if d.concerns(ctx, req) && d.meet(req) {
 			d.cfg.OnHello(req)
+			directory = d.answerMember(ctx, req)
 		}
 	}
 	me := d.Introduce()
@@ -166,6 +177,9 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 	// Only a survey reads the addresses, and it calls no node by its ID. The members' exchange does, once a second.
 	if _, _, to := transport.Incoming(ctx); to == "" {
 		known = d.identity.Addresses()
+		if r := d.rosterOf(d.raft.GetConfiguration().Configuration()); r.star {
+			maps.DeleteFunc(known, func(id, _ string) bool { return !slices.Contains(r.voters, id) })
+		}
 	}
 	if moved {
 		// It has moved, or it is another node with the same id: then it has to find that one.
@@ -180,8 +194,22 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 		BootstrapExpect: me.GetBootstrapExpect(), HasState: d.hasState(), LeaderId: leaderID, LeaderAddress: leaderAddress,
 		Version: me.GetVersion(), AppliedIndex: me.GetAppliedIndex(), Known: known, Admission: me.GetAdmission(), Profile: me.GetProfile(),
 		FoundIndex: me.GetFoundIndex(), FeatureLevel: me.GetFeatureLevel(), RoleCertificate: me.GetRoleCertificate(),
-		Generation: me.GetGeneration(), Recovered: me.GetRecovered(),
+		Generation: me.GetGeneration(), Recovered: me.GetRecovered(), ReadsDirectory: true, Directory: directory,
 	}, nil
+}
+
+// answerMember acts on what only a member may ask for. The directory has the passes of the gates.
+func (d *Discovery) answerMember(ctx context.Context, req *pb.HelloRequest) *pb.Directory {
+	if _, _, to := transport.Incoming(ctx); to == "" || req.GetClusterId() == "" || req.GetClusterId() != d.identity.ClusterID() {
+		return nil
+	}
+	if req.GetDirectoryChanged() && d.roster().spoke() {
+		d.GreetSoon(req.GetNodeId())
+	}
+	if !req.GetWantDirectory() {
+		return nil
+	}
+	return d.directory(req.GetDirectoryVersion())
 }
 
 // concerns reports whether a Hello is meant for this node. A cluster that searches for a lost

@@ -163,11 +163,24 @@ func TestHello_OfTheRemoved(t *testing.T) {
 func TestLearn_NoRoom(t *testing.T) {
 	n := openNode(t)
 	for i := range datadir.MaxAddresses + 1 {
-		if _, err := n.Hello(t.Context(), &pb.HelloRequest{NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b"}); err != nil {
+		if _, err := n.Hello(t.Context(), &pb.HelloRequest{NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b", BootstrapExpect: 3}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if known := n.identity.Addresses(); len(known) != datadir.MaxAddresses {
+		t.Fatalf("%d addresses are remembered", len(known))
+	}
+}
+
+// The founders must reach every node that they know, which a whole fleet of waiting nodes would prevent.
+func TestHello_FoundersRememberFewWaitingNodes(t *testing.T) {
+	n := openNode(t)
+	for i := range 2 * maxJoin {
+		if _, err := n.Hello(t.Context(), &pb.HelloRequest{NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b"}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if known := n.identity.Addresses(); len(known) != n.cfg.BootstrapExpect {
 		t.Fatalf("%d addresses are remembered", len(known))
 	}
 }
@@ -250,7 +263,7 @@ func TestProblems_OtherProfile(t *testing.T) {
 // What is left of a node that was removed while this one did not run goes when this one knows its cluster again.
 func TestFollowMembers_ForgetsStrangers(t *testing.T) {
 	n := opens(t, single(t.TempDir()))
-	if _, err := n.identity.Learn("n9", "n9:1"); err != nil {
+	if _, err := n.identity.Learn("n9", "n9:1", 0); err != nil {
 		t.Fatal(err)
 	}
 	n.noteProgress(&pb.HelloRequest{NodeId: "n9"})

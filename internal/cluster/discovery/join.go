@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -24,8 +25,9 @@ import (
 )
 
 const (
-	// joinInterval is the time between two rounds of asking the join list.
-	joinInterval = 100 * time.Millisecond
+	// joinInterval is the time between two rounds of asking the join list. For a node that is not a founder, it
+	// grows to maxJoinInterval.
+	joinInterval, maxJoinInterval = 100 * time.Millisecond, 2 * time.Second
 	// helloTimeout bounds one question to one address.
 	helloTimeout = time.Second
 	// founderPatience is how many rounds a node that begins a cluster with others
@@ -48,8 +50,9 @@ func (d *Discovery) hasState() bool { return d.hadState || d.raft.LastIndex() > 
 // others of its kind, or asks an existing one to take it in. Only a node without
 // data returns a refusal as an error; one with data goes on with rediscover.
 func (d *Discovery) Enter(ctx context.Context) error {
-	tick := time.NewTicker(joinInterval)
-	defer tick.Stop()
+	d.conns.reset(true)
+	defer d.conns.reset(false)
+	backoff := retry.Backoff{First: 2 * joinInterval, Max: maxJoinInterval, Jitter: true}
 	d.running = time.Now()
 	var complained time.Time
 	said, silence := "", complainEvery
@@ -57,6 +60,7 @@ func (d *Discovery) Enter(ctx context.Context) error {
 		if d.hasState() {
 			return d.rediscover(ctx)
 		}
+		began := time.Now()
 		why, err := d.enterOnce(ctx, round)
 		if err != nil && !d.hasState() { // the log may have arrived meanwhile
 			return err
@@ -64,15 +68,17 @@ func (d *Discovery) Enter(ctx context.Context) error {
 		if why != said {
 			silence = complainEvery
 		}
-		if why != "" && time.Since(complained) > silence && round > 20 {
+		if why != "" && time.Since(complained) > silence && time.Since(d.running) > maxJoinInterval {
 			complained, said, silence = time.Now(), why, retry.Delay(1, silence, maxComplainEvery) // it may wait for days
 			d.log.Warn("not in a cluster yet", "reason", why)
 		}
 		d.setJoinProblem(why)
-		select {
-		case <-ctx.Done():
+		pause := joinInterval - time.Since(began)
+		if d.cfg.BootstrapExpect == 0 {
+			pause = backoff.Next()
+		}
+		if retry.PollFor(ctx, pause, joinInterval, d.hasState); ctx.Err() != nil {
 			return nil
-		case <-tick.C:
 		}
 	}
 }
@@ -183,20 +189,19 @@ func (d *Discovery) silentVoters() []string {
 }
 
 // askToJoin asks the leader of a cluster, which is at address.
-func (d *Discovery) askToJoin(ctx context.Context, address string) (*pb.JoinResponse, error) {
+func (d *Discovery) askToJoin(ctx context.Context, address string) (reply *pb.JoinResponse, err error) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
-	conn, err := d.dialEndpoint(endpoint{address, address})
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = conn.Close() }()
 	// A node of another cluster at that address refuses the request by its metadata.
 	ctx = transport.Outgoing(ctx, d.identity.ClusterID(), raft.ServerID(d.cfg.NodeID), "")
-	return pb.NewPeerServiceClient(conn).Join(d.cfg.Generation.Outgoing(ctx), &pb.JoinRequest{
-		NodeId: d.cfg.NodeID, Address: d.cfg.Advertise, Replica: d.cfg.Replica, Empty: !d.hasState() && !d.admission.is(), Version: d.cfg.Version,
-		Admission: d.identity.Admission(d.cfg.NodeID), FeatureLevel: feature.Highest,
+	err = d.call(endpoint{address, address}, func(conn *grpc.ClientConn) error {
+		reply, err = pb.NewPeerServiceClient(conn).Join(d.cfg.Generation.Outgoing(ctx), &pb.JoinRequest{
+			NodeId: d.cfg.NodeID, Address: d.cfg.Advertise, Replica: d.cfg.Replica, Empty: !d.hasState() && !d.admission.is(), Version: d.cfg.Version,
+			Admission: d.identity.Admission(d.cfg.NodeID), FeatureLevel: feature.Highest,
+		})
+		return err
 	})
+	return reply, err
 }
 
 // membership gives each admission its number.

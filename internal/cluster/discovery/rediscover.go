@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hashicorp/raft"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -54,7 +53,7 @@ func (d *Discovery) setConflict(c *conflict) {
 }
 
 // rediscover keeps a node with data in contact with its cluster until ctx ends. It announces the
-// node's address at start, and searches all known addresses while a leader or a member is missing:
+// node's address at start, and searches while a leader or a member is missing:
 // any of them may have moved. Nothing that a peer responds makes it return.
 func (d *Discovery) rediscover(ctx context.Context) error {
 	d.setJoinProblem("")
@@ -62,20 +61,26 @@ func (d *Discovery) rediscover(ctx context.Context) error {
 		return err
 	}
 	var due time.Time
-	for alone, pause := 0, strangerInterval; retry.Sleep(ctx, timeralign.In(strangerInterval)) == nil; {
+	backoff := retry.Backoff{First: strangerInterval, Max: maxSurveyInterval}
+	for alone := 0; retry.Sleep(ctx, timeralign.In(strangerInterval)) == nil; {
 		alone++
 		if _, leader := d.Leader(); leader != "" {
 			alone = 0
 			d.setJoinProblem("")
 		}
+		r := d.rosterOf(d.raft.GetConfiguration().Configuration())
+		backoff.Jitter = r.star // a few nodes make no burst
 		var err error
-		switch {
-		case alone > 1 || d.conflict.Load() != nil: // an election takes less than one interval
+		switch leaderless := alone > 1 || d.conflict.Load() != nil; { // an election takes less than one interval
+		case !leaderless && !d.missesMember(r) && len(d.foreign.problems(d.cfg.Clock.Now())) == 0:
+			due = time.Time{}
+			backoff.Reset()
+			d.conns.reset(true)
+		case leaderless && (!r.spoke() || alone <= 3 || time.Now().After(due)): // a quorum needs the voters to find each other
+			due = time.Now().Add(backoff.Next())
 			err = d.searchForLeader(ctx, alone == 3)
-		case !d.missesMember() && len(d.foreign.problems(d.cfg.Clock.Now())) == 0:
-			due, pause = time.Time{}, strangerInterval
-		case time.Now().After(due):
-			due, pause = time.Now().Add(pause-strangerInterval/2), retry.Delay(1, pause, maxSurveyInterval)
+		case !leaderless && time.Now().After(due):
+			due = time.Now().Add(backoff.Next() - strangerInterval/2)
 			// A node that follows a leader is the one that the cluster counts on, whoever else has its ID.
 			_, err = d.search(ctx, false)
 		}
@@ -86,26 +91,29 @@ func (d *Discovery) rediscover(ctx context.Context) error {
 	return nil
 }
 
-// missesMember reports whether a member has not exchanged a Hello with this node lately.
-func (d *Discovery) missesMember() bool {
-	return slices.ContainsFunc(d.raft.GetConfiguration().Configuration().Servers, func(s raft.Server) bool {
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		return string(s.ID) != d.cfg.NodeID && time.Since(d.progress[string(s.ID)].reached) > 3*d.GreetEvery
-	})
+// missesMember reports whether a member that this node greets has not responded lately.
+func (d *Discovery) missesMember(r roster) bool {
+	ids := r.voters
+	if !r.spoke() {
+		ids = r.all()
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return slices.ContainsFunc(ids, func(id string) bool { return !d.reachedLately(r, id) })
 }
 
-// needNotAsk returns the addresses of the members that respond, except for a random few, who may know where
-// the others are. Each address in a survey costs a TLS handshake, and all nodes search for a missing member at once.
+// needNotAsk returns the addresses of the members that respond, except for a star's voters and a few, who may know where the
+// others are. They are the same few each time, so that their connections are reused.
 func (d *Discovery) needNotAsk() (addresses []string) {
-	known := d.identity.Addresses()
+	known, r := d.identity.Addresses(), d.roster()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for id, address := range known {
-		if time.Since(d.progress[id].reached) <= 3*d.GreetEvery && !slices.Contains(d.cfg.Join, address) {
+		if d.reachedLately(r, id) && !slices.Contains(d.cfg.Join, address) && (!r.star || !slices.Contains(r.voters, id)) {
 			addresses = append(addresses, address)
 		}
 	}
+	slices.Sort(addresses)
 	const sample = 4 // all other nodes of a cluster of five
 	return addresses[min(sample, len(addresses)):]
 }
@@ -118,7 +126,7 @@ func (d *Discovery) search(ctx context.Context, yield bool) (*survey, error) {
 		return &survey{}, nil
 	}
 	var skip []string
-	if !yield {
+	if !yield || d.roster().star {
 		skip = d.needNotAsk()
 	}
 	s, err := d.askAround(ctx, skip...)

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"net"
 	"slices"
 	"strings"
@@ -63,17 +64,13 @@ func (s *survey) trouble() string {
 	return " (" + strings.Join(s.troubles, "; ") + ")"
 }
 
-// askAround says hello to the join list, to every address known for a member, and to the nodes
+// askAround says hello to the join list, to the addresses known for members, and to the nodes
 // that the responses name. It learns where each responder is. It leaves out the addresses in skip.
 // The error is a local one.
 func (d *Discovery) askAround(ctx context.Context, skip ...string) (*survey, error) {
 	s := &survey{answers: map[string]*pb.HelloResponse{}, joinClusters: map[string]string{}}
 	asked := map[string]bool{d.cfg.Advertise: true}
-	next := slices.Concat(d.cfg.Join, slices.Sorted(maps.Values(d.identity.Addresses())))
-	for _, m := range d.machine.Members() {
-		next = append(next, m.GetAddress())
-	}
-	for len(next) > 0 {
+	for next := slices.Concat(d.cfg.Join, d.memberAddresses()); len(next) > 0; {
 		var wave []string
 		for _, address := range next {
 			if !asked[address] && !slices.Contains(skip, address) && len(asked) < maxJoin {
@@ -92,6 +89,28 @@ func (d *Discovery) askAround(ctx context.Context, skip ...string) (*survey, err
 		}
 	}
 	return s, nil
+}
+
+// memberAddresses returns where a survey looks for members. In a star, the voters come first, since a survey is bounded, and a
+// replica asks only its hubs.
+func (d *Discovery) memberAddresses() (addresses []string) {
+	known, recorded := d.identity.Addresses(), map[string]string{}
+	for _, m := range d.machine.Members() {
+		recorded[m.GetNodeId()] = m.GetAddress()
+	}
+	r := d.rosterOf(d.raft.GetConfiguration().Configuration())
+	if !r.star {
+		return slices.Concat(slices.Sorted(maps.Values(known)), slices.Sorted(maps.Values(recorded)))
+	}
+	ids, _ := d.hubs(r)
+	if r.votes {
+		rand.Shuffle(len(r.replicas), func(i, j int) { r.replicas[i], r.replicas[j] = r.replicas[j], r.replicas[i] })
+		ids = r.all()
+	}
+	for _, id := range ids {
+		addresses = append(addresses, known[id], recorded[id])
+	}
+	return slices.DeleteFunc(addresses, func(address string) bool { return address == "" })
 }
 
 // consider adds a response to a survey and reports whether it is from a possible peer.
@@ -188,23 +207,31 @@ func (d *Discovery) endpointsOf(ctx context.Context, address string) []endpoint 
 
 // HelloTo asks one address with a connection of its own: nothing is known yet of who is there.
 func (d *Discovery) HelloTo(ctx context.Context, address string) (*pb.HelloResponse, error) {
-	r := d.helloAt(ctx, endpoint{address, address})
-	return r.hello, r.err
+	conn, err := d.Dial(address)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = conn.Close() }()
+	return d.hello(ctx, conn)
 }
 
 func (d *Discovery) helloAt(ctx context.Context, e endpoint) response {
+	r := response{endpoint: e}
+	r.err = d.call(e, func(conn *grpc.ClientConn) (err error) {
+		r.hello, err = d.hello(ctx, conn)
+		return err
+	})
+	return r
+}
+
+func (d *Discovery) hello(ctx context.Context, conn *grpc.ClientConn) (*pb.HelloResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
-	conn, err := d.dialEndpoint(e)
-	if err != nil {
-		return response{endpoint: e, err: err}
-	}
-	defer func() { _ = conn.Close() }()
 	hello, err := pb.NewPeerServiceClient(conn).Hello(ctx, d.Introduce())
 	if err == nil {
 		err = d.checkGeneration(hello)
 	}
-	return response{e, hello, err}
+	return hello, err
 }
 
 // Dial opens a connection to an address, which the caller closes.

@@ -120,7 +120,7 @@ func TestSearch_SuspensionEnds(t *testing.T) {
 	if _, err := n.search(t.Context(), true); err != nil || !n.Suspended() {
 		t.Fatalf("resumed without a response: %v", err)
 	}
-	n.learn("n2", servePeer(t, peerThat{id: "n2"}))
+	n.noteAddress("n2", servePeer(t, peerThat{id: "n2"}), 0)
 	wait.Until(t, time.Minute, func() error {
 		if _, err := n.search(t.Context(), true); err != nil || n.Suspended() {
 			return fmt.Errorf("%s: %w", n.Suspension(), err)
@@ -131,10 +131,10 @@ func TestSearch_SuspensionEnds(t *testing.T) {
 
 func TestSearch_AsksFewOfTheMembersThatRespond(t *testing.T) {
 	n := opens(t, config{Config{NodeID: "n", BootstrapExpect: 3, AllowPlaintext: true}, t.TempDir()})
-	n.learn("lost", "127.0.0.1:1")
+	n.noteAddress("lost", "127.0.0.1:1", 0)
 	for i := range 40 {
 		id := fmt.Sprint("n", i)
-		n.learn(id, fmt.Sprint("127.0.0.1:", 100+i))
+		n.noteAddress(id, fmt.Sprint("127.0.0.1:", 100+i), 0)
 		n.progress[id] = progress{reached: time.Now().Add(time.Hour)}
 	}
 	if skip := n.needNotAsk(); len(skip) != 36 || slices.Contains(skip, "127.0.0.1:1") {

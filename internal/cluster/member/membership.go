@@ -83,6 +83,8 @@ type Seen struct {
 	RoleCertificate bool
 	// Age is how long ago that was.
 	Age time.Duration
+	// Grace is how much older than usual the news of a running node may be, because of the way that it takes.
+	Grace time.Duration
 }
 
 // Config is what New needs. All functions and interfaces are required.
@@ -171,7 +173,7 @@ func New(cfg Config) (*Membership, error) {
 
 // Members is what this node knows of the members: those of Raft's configuration,
 // with their records. The leader knows who can be reached; any other node tells
-// whom it has heard from lately itself.
+// whom it has heard from lately, directly or through a directory.
 func (m *Membership) Members() []*pb.Member {
 	conf, _ := m.cfg.State.Configuration()
 	records := m.records()
@@ -226,8 +228,8 @@ func (m *Membership) Answers(id raft.ServerID) bool {
 	case id:
 		return true // Raft knows a leader only while it hears from it
 	}
-	_, told := m.cfg.Seen(id)
-	return told && m.silent(id) <= heardFor
+	seen, told := m.cfg.Seen(id)
+	return told && m.silent(id) <= heardFor+seen.Grace
 }
 
 // silent is how long ago this node last heard from another: since it was started if it never

@@ -7,7 +7,7 @@ package routecheck
 import (
 	"context"
 	"fmt"
-	"maps"
+	"math/rand/v2"
 	"net"
 	"slices"
 	"sync"
@@ -93,7 +93,11 @@ func (rs *routeResults) update(r route, change func(*routeResult)) {
 func (rs *routeResults) keep(routes []route) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	maps.DeleteFunc(rs.last, func(r route, _ routeResult) bool { return !slices.Contains(routes, r) })
+	kept := make(map[route]routeResult, len(routes))
+	for _, r := range routes {
+		kept[r] = rs.last[r]
+	}
+	rs.last = kept
 }
 
 // instanceRoute is the route to the local instance of a group, if there is a gate and the instance is ready.
@@ -132,15 +136,29 @@ func (c *Checker) CheckAll(ctx context.Context) {
 	}
 }
 
-// due returns the routes to check in a round. In a large cluster, working routes to standbys take turns.
+// due returns the routes to check in a round. In a large cluster, routes to standbys take turns: the failed ones
+// among themselves, and the others.
 func (c *Checker) due(routes []route, groups []*pb.Group, round int) (due []route) {
 	always := map[string]bool{c.NodeID: true}
 	for _, g := range groups {
 		always[g.GetHolder()] = true
 	}
-	for i, r := range routes {
-		if always[r.node] || !c.routes.get(r).works || discovery.InTurn(round, i, len(routes)) {
+	var failed, others []route
+	for _, r := range routes {
+		switch {
+		case always[r.node]:
 			due = append(due, r)
+		case c.routes.get(r).failure != "":
+			failed = append(failed, r)
+		default:
+			others = append(others, r)
+		}
+	}
+	for _, turns := range [][]route{failed, others} {
+		for i, r := range turns {
+			if inTurn(round, i, len(turns)) {
+				due = append(due, r)
+			}
 		}
 	}
 	return due
@@ -157,7 +175,8 @@ func (c *Checker) checkEach(ctx context.Context, routes []route) {
 // Run checks the routes until ctx ends. A status request
 // cannot wait long enough to tell a slow network from an address that drops packets.
 func (c *Checker) Run(ctx context.Context) error {
-	for round := 0; retry.Sleep(ctx, timeralign.In(routeInterval)) == nil; round++ {
+	first := instanceRounds * rand.IntN(1000) //nolint:gosec // so that the gates do not all check the same routes at once
+	for round := first; retry.Sleep(ctx, timeralign.In(routeInterval)) == nil; round++ {
 		routes := c.neededRoutes()
 		c.routes.keep(routes)
 		c.checkEach(ctx, slices.DeleteFunc(c.due(routes, c.State.Groups(), round), func(r route) bool {

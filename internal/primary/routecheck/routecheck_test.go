@@ -39,10 +39,15 @@ func TestCheckRoute_Inconclusive(t *testing.T) {
 func TestDue_OnlyWorkingStandbysTakeTurns(t *testing.T) {
 	const self, primary, broken, rounds = "0", "1", "2", 5
 	c, checks := &Checker{NodeID: self}, map[string]int{}
-	routes := make([]route, 32)
+	routes := make([]route, 3+7*rounds)
 	for i := range routes {
 		routes[i].node = strconv.Itoa(i)
 		c.routes.update(routes[i], func(r *routeResult) { r.works = routes[i].node != broken })
+	}
+	for _, r := range routes {
+		if r.node == broken {
+			c.routes.update(r, func(r *routeResult) { r.failure = "refused" })
+		}
 	}
 	for round := range rounds {
 		for _, r := range c.due(routes, []*pb.Group{{Holder: primary}}, round) {

@@ -31,9 +31,11 @@ const identityFormat = 2
 type Identity struct {
 	path string
 
-	// mu guards saved.
+	// mu guards the fields below.
 	mu    sync.Mutex
 	saved identityFile
+	// unsaved is set if Learn has changed saved since the last write.
+	unsaved bool
 }
 
 type identityFile struct {
@@ -167,17 +169,6 @@ func (id *Identity) Admission(node string) uint64 {
 	return id.saved.Admissions[node]
 }
 
-// Remember notes an admission of another node, if it is newer than what is known.
-func (id *Identity) Remember(node string, admission uint64) error {
-	id.mu.Lock()
-	defer id.mu.Unlock()
-	if _, known := id.saved.Admissions[node]; node == id.saved.NodeID || admission <= id.saved.Admissions[node] || !known && len(id.saved.Admissions) >= MaxAddresses {
-		return nil
-	}
-	id.saved.Admissions[node] = admission
-	return id.writeLocked()
-}
-
 // Address is where a node was last known to be.
 func (id *Identity) Address(node string) (string, bool) {
 	id.mu.Lock()
@@ -199,18 +190,36 @@ const MaxAddresses = 256
 // ErrManyAddresses: there is no room for another node.
 var ErrManyAddresses = fmt.Errorf("the limit of %d known nodes is reached", MaxAddresses)
 
-// Learn remembers where a node is and reports whether that is news.
-func (id *Identity) Learn(node, address string) (bool, error) {
+// Learn remembers where a node is, and its admission if that is newer than the known one. It reports whether either is news,
+// which is on disk after Save.
+func (id *Identity) Learn(node, address string, admission uint64) (news bool, err error) {
 	id.mu.Lock()
 	defer id.mu.Unlock()
-	if node == id.saved.NodeID || address == "" || id.saved.Addresses[node] == address {
+	if node == id.saved.NodeID {
 		return false, nil
 	}
-	if _, known := id.saved.Addresses[node]; !known && len(id.saved.Addresses) >= MaxAddresses {
-		return false, fmt.Errorf("%w: %s", ErrManyAddresses, node)
+	if before, known := id.saved.Admissions[node]; admission > before && (known || len(id.saved.Admissions) < MaxAddresses) {
+		id.saved.Admissions[node], news = admission, true
 	}
-	id.saved.Addresses[node] = address
-	return true, id.writeLocked()
+	switch before, known := id.saved.Addresses[node]; {
+	case address == "" || address == before:
+	case !known && len(id.saved.Addresses) >= MaxAddresses:
+		err = fmt.Errorf("%w: %s", ErrManyAddresses, node)
+	default:
+		id.saved.Addresses[node], news = address, true
+	}
+	id.unsaved = id.unsaved || news
+	return news, err
+}
+
+// Save writes what was learned since the last write, if anything. After a failure, the next write includes it.
+func (id *Identity) Save() error {
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	if !id.unsaved {
+		return nil
+	}
+	return id.writeLocked()
 }
 
 // Forget drops a node that left.
@@ -234,6 +243,7 @@ func (id *Identity) write() error {
 
 // writeLocked replaces the file: a crash leaves the old or the new one.
 func (id *Identity) writeLocked() error {
+	id.unsaved = false
 	data, err := json.MarshalIndent(id.saved, "", "  ")
 	if err != nil {
 		return fmt.Errorf("encode identity: %w", err)

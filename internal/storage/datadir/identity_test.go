@@ -30,9 +30,12 @@ func TestIdentity(t *testing.T) {
 	}{
 		{"n2", "a:1", true}, {"n2", "a:1", false}, {"n2", "a:2", true}, {"n3", "", false}, {"n1", "me:1", false},
 	} {
-		if news, err := id.Learn(test.node, test.address); news != test.news || err != nil {
+		if news, err := id.Learn(test.node, test.address, 0); news != test.news || err != nil {
 			t.Errorf("learn %s at %q: %v, %v", test.node, test.address, news, err)
 		}
+	}
+	if err := id.Save(); err != nil {
+		t.Fatal(err)
 	}
 	// It is all there after a restart.
 	again, err := openIdentity(dir, "n1")
@@ -79,7 +82,7 @@ func FuzzIdentity(f *testing.F) {
 		if id.saved.Format != identityFormat || id.saved.NodeID != "n1" {
 			t.Fatalf("%s was taken as %+v", data, id.saved)
 		}
-		if _, err := id.Learn("stranger", "b:2"); err != nil && len(id.saved.Addresses) < MaxAddresses {
+		if _, err := id.Learn("stranger", "b:2", 1); err != nil && len(id.saved.Addresses) < MaxAddresses {
 			t.Fatal(err)
 		}
 		if err := id.write(); err != nil {

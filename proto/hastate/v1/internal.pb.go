@@ -1238,9 +1238,17 @@ type HelloRequest struct {
 	// The recovery from quorum loss that this node last took part in, 0 if none. Nodes of different generations refuse each other.
 	Generation uint64 `protobuf:"varint,20,opt,name=generation,proto3" json:"generation,omitempty"`
 	// The newest generation that it knows to have replaced the earlier ones.
-	Recovered     uint64 `protobuf:"varint,21,opt,name=recovered,proto3" json:"recovered,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Recovered uint64 `protobuf:"varint,21,opt,name=recovered,proto3" json:"recovered,omitempty"`
+	// It can learn of other replicas from a Directory. Older nodes need a Hello from each.
+	ReadsDirectory bool `protobuf:"varint,22,opt,name=reads_directory,json=readsDirectory,proto3" json:"reads_directory,omitempty"`
+	// Asks for the receiver's Directory. Only members get it.
+	WantDirectory bool `protobuf:"varint,23,opt,name=want_directory,json=wantDirectory,proto3" json:"want_directory,omitempty"`
+	// The version of that directory that the caller has, empty if none.
+	DirectoryVersion string `protobuf:"bytes,24,opt,name=directory_version,json=directoryVersion,proto3" json:"directory_version,omitempty"`
+	// A gate in the caller's own directory was replaced, so the receiver should ask for it now.
+	DirectoryChanged bool `protobuf:"varint,25,opt,name=directory_changed,json=directoryChanged,proto3" json:"directory_changed,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *HelloRequest) Reset() {
@@ -1378,6 +1386,106 @@ func (x *HelloRequest) GetRecovered() uint64 {
 	return 0
 }
 
+func (x *HelloRequest) GetReadsDirectory() bool {
+	if x != nil {
+		return x.ReadsDirectory
+	}
+	return false
+}
+
+func (x *HelloRequest) GetWantDirectory() bool {
+	if x != nil {
+		return x.WantDirectory
+	}
+	return false
+}
+
+func (x *HelloRequest) GetDirectoryVersion() string {
+	if x != nil {
+		return x.DirectoryVersion
+	}
+	return ""
+}
+
+func (x *HelloRequest) GetDirectoryChanged() bool {
+	if x != nil {
+		return x.DirectoryChanged
+	}
+	return false
+}
+
+// Directory is what a node knows of the replicas, which do not greet each other in a large cluster.
+type Directory struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// It changes with the entries.
+	Version string `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
+	// What each replica last said of itself, without its applied index. Omitted if the caller has this version.
+	Entries []*HelloRequest `protobuf:"bytes,2,rep,name=entries,proto3" json:"entries,omitempty"`
+	// For each entry: how long ago that was, and the applied index.
+	AgeMs         []uint64 `protobuf:"varint,3,rep,packed,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	AppliedIndex  []uint64 `protobuf:"varint,4,rep,packed,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Directory) Reset() {
+	*x = Directory{}
+	mi := &file_hastate_v1_internal_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Directory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Directory) ProtoMessage() {}
+
+func (x *Directory) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_internal_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Directory.ProtoReflect.Descriptor instead.
+func (*Directory) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *Directory) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *Directory) GetEntries() []*HelloRequest {
+	if x != nil {
+		return x.Entries
+	}
+	return nil
+}
+
+func (x *Directory) GetAgeMs() []uint64 {
+	if x != nil {
+		return x.AgeMs
+	}
+	return nil
+}
+
+func (x *Directory) GetAppliedIndex() []uint64 {
+	if x != nil {
+		return x.AppliedIndex
+	}
+	return nil
+}
+
 // Gate is how another node reaches the gate of this one.
 type Gate struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -1392,7 +1500,7 @@ type Gate struct {
 
 func (x *Gate) Reset() {
 	*x = Gate{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[18]
+	mi := &file_hastate_v1_internal_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1404,7 +1512,7 @@ func (x *Gate) String() string {
 func (*Gate) ProtoMessage() {}
 
 func (x *Gate) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[18]
+	mi := &file_hastate_v1_internal_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1417,7 +1525,7 @@ func (x *Gate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Gate.ProtoReflect.Descriptor instead.
 func (*Gate) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{18}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Gate) GetAddress() string {
@@ -1454,7 +1562,7 @@ type HelloResponse struct {
 	LeaderAddress string `protobuf:"bytes,8,opt,name=leader_address,json=leaderAddress,proto3" json:"leader_address,omitempty"`
 	Version       string `protobuf:"bytes,9,opt,name=version,proto3" json:"version,omitempty"`
 	AppliedIndex  uint64 `protobuf:"varint,10,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	// Nodes that it knows: id to address.
+	// Nodes that it knows: id to address. A large cluster omits its replicas.
 	Known      map[string]string `protobuf:"bytes,11,rep,name=known,proto3" json:"known,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Admission  uint64            `protobuf:"varint,12,opt,name=admission,proto3" json:"admission,omitempty"`
 	Profile    string            `protobuf:"bytes,13,opt,name=profile,proto3" json:"profile,omitempty"`
@@ -1465,16 +1573,19 @@ type HelloResponse struct {
 	// It has --restore-from. The founders of a cluster must agree on that.
 	Restores bool `protobuf:"varint,17,opt,name=restores,proto3" json:"restores,omitempty"`
 	// Why it is in no cluster yet, for people.
-	JoinProblem   string `protobuf:"bytes,18,opt,name=join_problem,json=joinProblem,proto3" json:"join_problem,omitempty"`
-	Generation    uint64 `protobuf:"varint,20,opt,name=generation,proto3" json:"generation,omitempty"`
-	Recovered     uint64 `protobuf:"varint,21,opt,name=recovered,proto3" json:"recovered,omitempty"`
+	JoinProblem    string `protobuf:"bytes,18,opt,name=join_problem,json=joinProblem,proto3" json:"join_problem,omitempty"`
+	Generation     uint64 `protobuf:"varint,20,opt,name=generation,proto3" json:"generation,omitempty"`
+	Recovered      uint64 `protobuf:"varint,21,opt,name=recovered,proto3" json:"recovered,omitempty"`
+	ReadsDirectory bool   `protobuf:"varint,22,opt,name=reads_directory,json=readsDirectory,proto3" json:"reads_directory,omitempty"`
+	// Set if the caller has asked for it.
+	Directory     *Directory `protobuf:"bytes,23,opt,name=directory,proto3" json:"directory,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[19]
+	mi := &file_hastate_v1_internal_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1486,7 +1597,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[19]
+	mi := &file_hastate_v1_internal_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1499,7 +1610,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{19}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *HelloResponse) GetNodeId() string {
@@ -1642,6 +1753,20 @@ func (x *HelloResponse) GetRecovered() uint64 {
 	return 0
 }
 
+func (x *HelloResponse) GetReadsDirectory() bool {
+	if x != nil {
+		return x.ReadsDirectory
+	}
+	return false
+}
+
+func (x *HelloResponse) GetDirectory() *Directory {
+	if x != nil {
+		return x.Directory
+	}
+	return nil
+}
+
 type JoinRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	NodeId  string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -1659,7 +1784,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[20]
+	mi := &file_hastate_v1_internal_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1671,7 +1796,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[20]
+	mi := &file_hastate_v1_internal_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1684,7 +1809,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{20}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *JoinRequest) GetNodeId() string {
@@ -1750,7 +1875,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[21]
+	mi := &file_hastate_v1_internal_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1762,7 +1887,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[21]
+	mi := &file_hastate_v1_internal_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1775,7 +1900,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{21}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -1808,7 +1933,7 @@ type ForwardRequest struct {
 
 func (x *ForwardRequest) Reset() {
 	*x = ForwardRequest{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[22]
+	mi := &file_hastate_v1_internal_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1820,7 +1945,7 @@ func (x *ForwardRequest) String() string {
 func (*ForwardRequest) ProtoMessage() {}
 
 func (x *ForwardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[22]
+	mi := &file_hastate_v1_internal_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1833,7 +1958,7 @@ func (x *ForwardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardRequest.ProtoReflect.Descriptor instead.
 func (*ForwardRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{22}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ForwardRequest) GetItems() []*ForwardRequest_Item {
@@ -1852,7 +1977,7 @@ type ForwardResponse struct {
 
 func (x *ForwardResponse) Reset() {
 	*x = ForwardResponse{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[23]
+	mi := &file_hastate_v1_internal_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1864,7 +1989,7 @@ func (x *ForwardResponse) String() string {
 func (*ForwardResponse) ProtoMessage() {}
 
 func (x *ForwardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[23]
+	mi := &file_hastate_v1_internal_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1877,7 +2002,7 @@ func (x *ForwardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardResponse.ProtoReflect.Descriptor instead.
 func (*ForwardResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{23}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ForwardResponse) GetItems() []*ForwardResponse_Item {
@@ -1898,7 +2023,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[24]
+	mi := &file_hastate_v1_internal_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1910,7 +2035,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[24]
+	mi := &file_hastate_v1_internal_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1923,7 +2048,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{24}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ReadIndexRequest) GetInPassing() bool {
@@ -1942,7 +2067,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[25]
+	mi := &file_hastate_v1_internal_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1954,7 +2079,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[25]
+	mi := &file_hastate_v1_internal_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1967,7 +2092,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{25}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -1994,7 +2119,7 @@ type CanvassRequest struct {
 
 func (x *CanvassRequest) Reset() {
 	*x = CanvassRequest{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[26]
+	mi := &file_hastate_v1_internal_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2006,7 +2131,7 @@ func (x *CanvassRequest) String() string {
 func (*CanvassRequest) ProtoMessage() {}
 
 func (x *CanvassRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[26]
+	mi := &file_hastate_v1_internal_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2019,7 +2144,7 @@ func (x *CanvassRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CanvassRequest.ProtoReflect.Descriptor instead.
 func (*CanvassRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{26}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CanvassRequest) GetGroup() string {
@@ -2093,7 +2218,7 @@ type CanvassResponse struct {
 
 func (x *CanvassResponse) Reset() {
 	*x = CanvassResponse{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[27]
+	mi := &file_hastate_v1_internal_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2105,7 +2230,7 @@ func (x *CanvassResponse) String() string {
 func (*CanvassResponse) ProtoMessage() {}
 
 func (x *CanvassResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[27]
+	mi := &file_hastate_v1_internal_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2118,7 +2243,7 @@ func (x *CanvassResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CanvassResponse.ProtoReflect.Descriptor instead.
 func (*CanvassResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{27}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CanvassResponse) GetPresent() bool {
@@ -2283,7 +2408,7 @@ type NominateRequest struct {
 
 func (x *NominateRequest) Reset() {
 	*x = NominateRequest{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[28]
+	mi := &file_hastate_v1_internal_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2295,7 +2420,7 @@ func (x *NominateRequest) String() string {
 func (*NominateRequest) ProtoMessage() {}
 
 func (x *NominateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[28]
+	mi := &file_hastate_v1_internal_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2308,7 +2433,7 @@ func (x *NominateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NominateRequest.ProtoReflect.Descriptor instead.
 func (*NominateRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{28}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *NominateRequest) GetGroup() string {
@@ -2380,7 +2505,7 @@ type NominateResponse struct {
 
 func (x *NominateResponse) Reset() {
 	*x = NominateResponse{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[29]
+	mi := &file_hastate_v1_internal_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2392,7 +2517,7 @@ func (x *NominateResponse) String() string {
 func (*NominateResponse) ProtoMessage() {}
 
 func (x *NominateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[29]
+	mi := &file_hastate_v1_internal_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2405,7 +2530,7 @@ func (x *NominateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NominateResponse.ProtoReflect.Descriptor instead.
 func (*NominateResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{29}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *NominateResponse) GetConsent() bool {
@@ -2439,7 +2564,7 @@ type GrantedRequest struct {
 
 func (x *GrantedRequest) Reset() {
 	*x = GrantedRequest{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[30]
+	mi := &file_hastate_v1_internal_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2451,7 +2576,7 @@ func (x *GrantedRequest) String() string {
 func (*GrantedRequest) ProtoMessage() {}
 
 func (x *GrantedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[30]
+	mi := &file_hastate_v1_internal_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2464,7 +2589,7 @@ func (x *GrantedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantedRequest.ProtoReflect.Descriptor instead.
 func (*GrantedRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{30}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GrantedRequest) GetGroup() *Group {
@@ -2482,7 +2607,7 @@ type GrantedResponse struct {
 
 func (x *GrantedResponse) Reset() {
 	*x = GrantedResponse{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[31]
+	mi := &file_hastate_v1_internal_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2494,7 +2619,7 @@ func (x *GrantedResponse) String() string {
 func (*GrantedResponse) ProtoMessage() {}
 
 func (x *GrantedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[31]
+	mi := &file_hastate_v1_internal_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2507,7 +2632,7 @@ func (x *GrantedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantedResponse.ProtoReflect.Descriptor instead.
 func (*GrantedResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{31}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{32}
 }
 
 type FenceRequest struct {
@@ -2525,7 +2650,7 @@ type FenceRequest struct {
 
 func (x *FenceRequest) Reset() {
 	*x = FenceRequest{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[32]
+	mi := &file_hastate_v1_internal_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2537,7 +2662,7 @@ func (x *FenceRequest) String() string {
 func (*FenceRequest) ProtoMessage() {}
 
 func (x *FenceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[32]
+	mi := &file_hastate_v1_internal_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2550,7 +2675,7 @@ func (x *FenceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceRequest.ProtoReflect.Descriptor instead.
 func (*FenceRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{32}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *FenceRequest) GetGroup() string {
@@ -2600,7 +2725,7 @@ type FenceResponse struct {
 
 func (x *FenceResponse) Reset() {
 	*x = FenceResponse{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[33]
+	mi := &file_hastate_v1_internal_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2612,7 +2737,7 @@ func (x *FenceResponse) String() string {
 func (*FenceResponse) ProtoMessage() {}
 
 func (x *FenceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[33]
+	mi := &file_hastate_v1_internal_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2625,7 +2750,7 @@ func (x *FenceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceResponse.ProtoReflect.Descriptor instead.
 func (*FenceResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{33}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *FenceResponse) GetFenced() bool {
@@ -2652,7 +2777,7 @@ type CancelDrainRequest struct {
 
 func (x *CancelDrainRequest) Reset() {
 	*x = CancelDrainRequest{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[34]
+	mi := &file_hastate_v1_internal_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2664,7 +2789,7 @@ func (x *CancelDrainRequest) String() string {
 func (*CancelDrainRequest) ProtoMessage() {}
 
 func (x *CancelDrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[34]
+	mi := &file_hastate_v1_internal_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2677,7 +2802,7 @@ func (x *CancelDrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelDrainRequest.ProtoReflect.Descriptor instead.
 func (*CancelDrainRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{34}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CancelDrainRequest) GetGroup() string {
@@ -2706,7 +2831,7 @@ type CancelDrainResponse struct {
 
 func (x *CancelDrainResponse) Reset() {
 	*x = CancelDrainResponse{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[35]
+	mi := &file_hastate_v1_internal_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2718,7 +2843,7 @@ func (x *CancelDrainResponse) String() string {
 func (*CancelDrainResponse) ProtoMessage() {}
 
 func (x *CancelDrainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[35]
+	mi := &file_hastate_v1_internal_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2731,7 +2856,7 @@ func (x *CancelDrainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelDrainResponse.ProtoReflect.Descriptor instead.
 func (*CancelDrainResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{35}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CancelDrainResponse) GetServes() bool {
@@ -2758,7 +2883,7 @@ type DrainsRequest struct {
 
 func (x *DrainsRequest) Reset() {
 	*x = DrainsRequest{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[36]
+	mi := &file_hastate_v1_internal_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2770,7 +2895,7 @@ func (x *DrainsRequest) String() string {
 func (*DrainsRequest) ProtoMessage() {}
 
 func (x *DrainsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[36]
+	mi := &file_hastate_v1_internal_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2783,7 +2908,7 @@ func (x *DrainsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainsRequest.ProtoReflect.Descriptor instead.
 func (*DrainsRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{36}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DrainsRequest) GetCheckRoutes() bool {
@@ -2819,7 +2944,7 @@ type DrainsResponse struct {
 
 func (x *DrainsResponse) Reset() {
 	*x = DrainsResponse{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[37]
+	mi := &file_hastate_v1_internal_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2831,7 +2956,7 @@ func (x *DrainsResponse) String() string {
 func (*DrainsResponse) ProtoMessage() {}
 
 func (x *DrainsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[37]
+	mi := &file_hastate_v1_internal_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2844,7 +2969,7 @@ func (x *DrainsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainsResponse.ProtoReflect.Descriptor instead.
 func (*DrainsResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{37}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DrainsResponse) GetDrains() []*Drain {
@@ -2932,7 +3057,7 @@ type ReportHealthRequest struct {
 
 func (x *ReportHealthRequest) Reset() {
 	*x = ReportHealthRequest{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[38]
+	mi := &file_hastate_v1_internal_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2944,7 +3069,7 @@ func (x *ReportHealthRequest) String() string {
 func (*ReportHealthRequest) ProtoMessage() {}
 
 func (x *ReportHealthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[38]
+	mi := &file_hastate_v1_internal_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2957,7 +3082,7 @@ func (x *ReportHealthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHealthRequest.ProtoReflect.Descriptor instead.
 func (*ReportHealthRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{38}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ReportHealthRequest) GetNodeId() string {
@@ -3018,7 +3143,7 @@ type ReportHealthResponse struct {
 
 func (x *ReportHealthResponse) Reset() {
 	*x = ReportHealthResponse{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[39]
+	mi := &file_hastate_v1_internal_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3030,7 +3155,7 @@ func (x *ReportHealthResponse) String() string {
 func (*ReportHealthResponse) ProtoMessage() {}
 
 func (x *ReportHealthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[39]
+	mi := &file_hastate_v1_internal_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3043,7 +3168,7 @@ func (x *ReportHealthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHealthResponse.ProtoReflect.Descriptor instead.
 func (*ReportHealthResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{39}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{40}
 }
 
 type ForwardRequest_Item struct {
@@ -3056,7 +3181,7 @@ type ForwardRequest_Item struct {
 
 func (x *ForwardRequest_Item) Reset() {
 	*x = ForwardRequest_Item{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[41]
+	mi := &file_hastate_v1_internal_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3068,7 +3193,7 @@ func (x *ForwardRequest_Item) String() string {
 func (*ForwardRequest_Item) ProtoMessage() {}
 
 func (x *ForwardRequest_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[41]
+	mi := &file_hastate_v1_internal_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3081,7 +3206,7 @@ func (x *ForwardRequest_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardRequest_Item.ProtoReflect.Descriptor instead.
 func (*ForwardRequest_Item) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{22, 0}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{23, 0}
 }
 
 func (x *ForwardRequest_Item) GetId() uint64 {
@@ -3115,7 +3240,7 @@ type ForwardResponse_Item struct {
 
 func (x *ForwardResponse_Item) Reset() {
 	*x = ForwardResponse_Item{}
-	mi := &file_hastate_v1_internal_proto_msgTypes[42]
+	mi := &file_hastate_v1_internal_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3127,7 +3252,7 @@ func (x *ForwardResponse_Item) String() string {
 func (*ForwardResponse_Item) ProtoMessage() {}
 
 func (x *ForwardResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_internal_proto_msgTypes[42]
+	mi := &file_hastate_v1_internal_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3140,7 +3265,7 @@ func (x *ForwardResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardResponse_Item.ProtoReflect.Descriptor instead.
 func (*ForwardResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{23, 0}
+	return file_hastate_v1_internal_proto_rawDescGZIP(), []int{24, 0}
 }
 
 func (x *ForwardResponse_Item) GetId() uint64 {
@@ -3265,7 +3390,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x17InstallSnapshotResponse\x12.\n" +
 	"\x06header\x18\x01 \x01(\v2\x16.hastate.v1.RaftHeaderR\x06header\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x18\n" +
-	"\asuccess\x18\x03 \x01(\bR\asuccess\"\xf0\x03\n" +
+	"\asuccess\x18\x03 \x01(\bR\asuccess\"\x9a\x05\n" +
 	"\fHelloRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x1d\n" +
@@ -3286,11 +3411,20 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x14 \x01(\x04R\n" +
 	"generation\x12\x1c\n" +
-	"\trecovered\x18\x15 \x01(\x04R\trecovered\"c\n" +
+	"\trecovered\x18\x15 \x01(\x04R\trecovered\x12'\n" +
+	"\x0freads_directory\x18\x16 \x01(\bR\x0ereadsDirectory\x12%\n" +
+	"\x0ewant_directory\x18\x17 \x01(\bR\rwantDirectory\x12+\n" +
+	"\x11directory_version\x18\x18 \x01(\tR\x10directoryVersion\x12+\n" +
+	"\x11directory_changed\x18\x19 \x01(\bR\x10directoryChanged\"\x95\x01\n" +
+	"\tDirectory\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\tR\aversion\x122\n" +
+	"\aentries\x18\x02 \x03(\v2\x18.hastate.v1.HelloRequestR\aentries\x12\x15\n" +
+	"\x06age_ms\x18\x03 \x03(\x04R\x05ageMs\x12#\n" +
+	"\rapplied_index\x18\x04 \x03(\x04R\fappliedIndex\"c\n" +
 	"\x04Gate\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04pass\x18\x02 \x01(\tR\x04pass\x12-\n" +
-	"\x12certificate_sha256\x18\x03 \x01(\fR\x11certificateSha256\"\xe1\x05\n" +
+	"\x12certificate_sha256\x18\x03 \x01(\fR\x11certificateSha256\"\xbf\x06\n" +
 	"\rHelloResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x1d\n" +
@@ -3316,7 +3450,9 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x14 \x01(\x04R\n" +
 	"generation\x12\x1c\n" +
-	"\trecovered\x18\x15 \x01(\x04R\trecovered\x1a8\n" +
+	"\trecovered\x18\x15 \x01(\x04R\trecovered\x12'\n" +
+	"\x0freads_directory\x18\x16 \x01(\bR\x0ereadsDirectory\x123\n" +
+	"\tdirectory\x18\x17 \x01(\v2\x15.hastate.v1.DirectoryR\tdirectory\x1a8\n" +
 	"\n" +
 	"KnownEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -3490,7 +3626,7 @@ func file_hastate_v1_internal_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_internal_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_internal_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_hastate_v1_internal_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_hastate_v1_internal_proto_goTypes = []any{
 	(RaftLogType)(0),                // 0: hastate.v1.RaftLogType
 	(*RaftHeader)(nil),              // 1: hastate.v1.RaftHeader
@@ -3511,44 +3647,45 @@ var file_hastate_v1_internal_proto_goTypes = []any{
 	(*InstallSnapshotHeader)(nil),   // 16: hastate.v1.InstallSnapshotHeader
 	(*InstallSnapshotResponse)(nil), // 17: hastate.v1.InstallSnapshotResponse
 	(*HelloRequest)(nil),            // 18: hastate.v1.HelloRequest
-	(*Gate)(nil),                    // 19: hastate.v1.Gate
-	(*HelloResponse)(nil),           // 20: hastate.v1.HelloResponse
-	(*JoinRequest)(nil),             // 21: hastate.v1.JoinRequest
-	(*JoinResponse)(nil),            // 22: hastate.v1.JoinResponse
-	(*ForwardRequest)(nil),          // 23: hastate.v1.ForwardRequest
-	(*ForwardResponse)(nil),         // 24: hastate.v1.ForwardResponse
-	(*ReadIndexRequest)(nil),        // 25: hastate.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 26: hastate.v1.ReadIndexResponse
-	(*CanvassRequest)(nil),          // 27: hastate.v1.CanvassRequest
-	(*CanvassResponse)(nil),         // 28: hastate.v1.CanvassResponse
-	(*NominateRequest)(nil),         // 29: hastate.v1.NominateRequest
-	(*NominateResponse)(nil),        // 30: hastate.v1.NominateResponse
-	(*GrantedRequest)(nil),          // 31: hastate.v1.GrantedRequest
-	(*GrantedResponse)(nil),         // 32: hastate.v1.GrantedResponse
-	(*FenceRequest)(nil),            // 33: hastate.v1.FenceRequest
-	(*FenceResponse)(nil),           // 34: hastate.v1.FenceResponse
-	(*CancelDrainRequest)(nil),      // 35: hastate.v1.CancelDrainRequest
-	(*CancelDrainResponse)(nil),     // 36: hastate.v1.CancelDrainResponse
-	(*DrainsRequest)(nil),           // 37: hastate.v1.DrainsRequest
-	(*DrainsResponse)(nil),          // 38: hastate.v1.DrainsResponse
-	(*ReportHealthRequest)(nil),     // 39: hastate.v1.ReportHealthRequest
-	(*ReportHealthResponse)(nil),    // 40: hastate.v1.ReportHealthResponse
-	nil,                             // 41: hastate.v1.HelloResponse.KnownEntry
-	(*ForwardRequest_Item)(nil),     // 42: hastate.v1.ForwardRequest.Item
-	(*ForwardResponse_Item)(nil),    // 43: hastate.v1.ForwardResponse.Item
-	nil,                             // 44: hastate.v1.DrainsResponse.CandidatesEntry
-	nil,                             // 45: hastate.v1.DrainsResponse.BackupsConfiguredEntry
-	(InstanceState)(0),              // 46: hastate.v1.InstanceState
-	(*InstanceTags)(nil),            // 47: hastate.v1.InstanceTags
-	(*Group)(nil),                   // 48: hastate.v1.Group
-	(*Drain)(nil),                   // 49: hastate.v1.Drain
-	(*Transition)(nil),              // 50: hastate.v1.Transition
-	(*GateTraffic)(nil),             // 51: hastate.v1.GateTraffic
-	(*Member)(nil),                  // 52: hastate.v1.Member
-	(*ResumeSupport)(nil),           // 53: hastate.v1.ResumeSupport
-	(*AppGateStatus)(nil),           // 54: hastate.v1.AppGateStatus
-	(*Command)(nil),                 // 55: hastate.v1.Command
-	(*Result)(nil),                  // 56: hastate.v1.Result
+	(*Directory)(nil),               // 19: hastate.v1.Directory
+	(*Gate)(nil),                    // 20: hastate.v1.Gate
+	(*HelloResponse)(nil),           // 21: hastate.v1.HelloResponse
+	(*JoinRequest)(nil),             // 22: hastate.v1.JoinRequest
+	(*JoinResponse)(nil),            // 23: hastate.v1.JoinResponse
+	(*ForwardRequest)(nil),          // 24: hastate.v1.ForwardRequest
+	(*ForwardResponse)(nil),         // 25: hastate.v1.ForwardResponse
+	(*ReadIndexRequest)(nil),        // 26: hastate.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 27: hastate.v1.ReadIndexResponse
+	(*CanvassRequest)(nil),          // 28: hastate.v1.CanvassRequest
+	(*CanvassResponse)(nil),         // 29: hastate.v1.CanvassResponse
+	(*NominateRequest)(nil),         // 30: hastate.v1.NominateRequest
+	(*NominateResponse)(nil),        // 31: hastate.v1.NominateResponse
+	(*GrantedRequest)(nil),          // 32: hastate.v1.GrantedRequest
+	(*GrantedResponse)(nil),         // 33: hastate.v1.GrantedResponse
+	(*FenceRequest)(nil),            // 34: hastate.v1.FenceRequest
+	(*FenceResponse)(nil),           // 35: hastate.v1.FenceResponse
+	(*CancelDrainRequest)(nil),      // 36: hastate.v1.CancelDrainRequest
+	(*CancelDrainResponse)(nil),     // 37: hastate.v1.CancelDrainResponse
+	(*DrainsRequest)(nil),           // 38: hastate.v1.DrainsRequest
+	(*DrainsResponse)(nil),          // 39: hastate.v1.DrainsResponse
+	(*ReportHealthRequest)(nil),     // 40: hastate.v1.ReportHealthRequest
+	(*ReportHealthResponse)(nil),    // 41: hastate.v1.ReportHealthResponse
+	nil,                             // 42: hastate.v1.HelloResponse.KnownEntry
+	(*ForwardRequest_Item)(nil),     // 43: hastate.v1.ForwardRequest.Item
+	(*ForwardResponse_Item)(nil),    // 44: hastate.v1.ForwardResponse.Item
+	nil,                             // 45: hastate.v1.DrainsResponse.CandidatesEntry
+	nil,                             // 46: hastate.v1.DrainsResponse.BackupsConfiguredEntry
+	(InstanceState)(0),              // 47: hastate.v1.InstanceState
+	(*InstanceTags)(nil),            // 48: hastate.v1.InstanceTags
+	(*Group)(nil),                   // 49: hastate.v1.Group
+	(*Drain)(nil),                   // 50: hastate.v1.Drain
+	(*Transition)(nil),              // 51: hastate.v1.Transition
+	(*GateTraffic)(nil),             // 52: hastate.v1.GateTraffic
+	(*Member)(nil),                  // 53: hastate.v1.Member
+	(*ResumeSupport)(nil),           // 54: hastate.v1.ResumeSupport
+	(*AppGateStatus)(nil),           // 55: hastate.v1.AppGateStatus
+	(*Command)(nil),                 // 56: hastate.v1.Command
+	(*Result)(nil),                  // 57: hastate.v1.Result
 }
 var file_hastate_v1_internal_proto_depIdxs = []int32{
 	0,  // 0: hastate.v1.RaftLog.type:type_name -> hastate.v1.RaftLogType
@@ -3568,65 +3705,67 @@ var file_hastate_v1_internal_proto_depIdxs = []int32{
 	16, // 14: hastate.v1.InstallSnapshotRequest.header:type_name -> hastate.v1.InstallSnapshotHeader
 	1,  // 15: hastate.v1.InstallSnapshotHeader.header:type_name -> hastate.v1.RaftHeader
 	1,  // 16: hastate.v1.InstallSnapshotResponse.header:type_name -> hastate.v1.RaftHeader
-	19, // 17: hastate.v1.HelloRequest.gate:type_name -> hastate.v1.Gate
-	41, // 18: hastate.v1.HelloResponse.known:type_name -> hastate.v1.HelloResponse.KnownEntry
-	42, // 19: hastate.v1.ForwardRequest.items:type_name -> hastate.v1.ForwardRequest.Item
-	43, // 20: hastate.v1.ForwardResponse.items:type_name -> hastate.v1.ForwardResponse.Item
-	46, // 21: hastate.v1.CanvassResponse.state:type_name -> hastate.v1.InstanceState
-	47, // 22: hastate.v1.CanvassResponse.tags:type_name -> hastate.v1.InstanceTags
-	48, // 23: hastate.v1.GrantedRequest.group:type_name -> hastate.v1.Group
-	49, // 24: hastate.v1.DrainsResponse.drains:type_name -> hastate.v1.Drain
-	50, // 25: hastate.v1.DrainsResponse.cancelled:type_name -> hastate.v1.Transition
-	44, // 26: hastate.v1.DrainsResponse.candidates:type_name -> hastate.v1.DrainsResponse.CandidatesEntry
-	45, // 27: hastate.v1.DrainsResponse.backups_configured:type_name -> hastate.v1.DrainsResponse.BackupsConfiguredEntry
-	51, // 28: hastate.v1.DrainsResponse.traffic:type_name -> hastate.v1.GateTraffic
-	52, // 29: hastate.v1.DrainsResponse.members:type_name -> hastate.v1.Member
-	53, // 30: hastate.v1.DrainsResponse.resume_support:type_name -> hastate.v1.ResumeSupport
-	54, // 31: hastate.v1.DrainsResponse.app_gates:type_name -> hastate.v1.AppGateStatus
-	55, // 32: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
-	56, // 33: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
-	28, // 34: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
-	5,  // 35: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
-	3,  // 36: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
-	7,  // 37: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
-	9,  // 38: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
-	11, // 39: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
-	13, // 40: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
-	15, // 41: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
-	18, // 42: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
-	21, // 43: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
-	23, // 44: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
-	25, // 45: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
-	27, // 46: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
-	29, // 47: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
-	31, // 48: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
-	33, // 49: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
-	35, // 50: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
-	37, // 51: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
-	39, // 52: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
-	6,  // 53: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
-	4,  // 54: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
-	8,  // 55: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
-	10, // 56: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
-	12, // 57: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
-	14, // 58: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
-	17, // 59: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
-	20, // 60: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
-	22, // 61: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
-	24, // 62: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
-	26, // 63: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
-	28, // 64: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
-	30, // 65: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
-	32, // 66: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
-	34, // 67: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
-	36, // 68: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
-	38, // 69: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
-	40, // 70: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
-	53, // [53:71] is the sub-list for method output_type
-	35, // [35:53] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	20, // 17: hastate.v1.HelloRequest.gate:type_name -> hastate.v1.Gate
+	18, // 18: hastate.v1.Directory.entries:type_name -> hastate.v1.HelloRequest
+	42, // 19: hastate.v1.HelloResponse.known:type_name -> hastate.v1.HelloResponse.KnownEntry
+	19, // 20: hastate.v1.HelloResponse.directory:type_name -> hastate.v1.Directory
+	43, // 21: hastate.v1.ForwardRequest.items:type_name -> hastate.v1.ForwardRequest.Item
+	44, // 22: hastate.v1.ForwardResponse.items:type_name -> hastate.v1.ForwardResponse.Item
+	47, // 23: hastate.v1.CanvassResponse.state:type_name -> hastate.v1.InstanceState
+	48, // 24: hastate.v1.CanvassResponse.tags:type_name -> hastate.v1.InstanceTags
+	49, // 25: hastate.v1.GrantedRequest.group:type_name -> hastate.v1.Group
+	50, // 26: hastate.v1.DrainsResponse.drains:type_name -> hastate.v1.Drain
+	51, // 27: hastate.v1.DrainsResponse.cancelled:type_name -> hastate.v1.Transition
+	45, // 28: hastate.v1.DrainsResponse.candidates:type_name -> hastate.v1.DrainsResponse.CandidatesEntry
+	46, // 29: hastate.v1.DrainsResponse.backups_configured:type_name -> hastate.v1.DrainsResponse.BackupsConfiguredEntry
+	52, // 30: hastate.v1.DrainsResponse.traffic:type_name -> hastate.v1.GateTraffic
+	53, // 31: hastate.v1.DrainsResponse.members:type_name -> hastate.v1.Member
+	54, // 32: hastate.v1.DrainsResponse.resume_support:type_name -> hastate.v1.ResumeSupport
+	55, // 33: hastate.v1.DrainsResponse.app_gates:type_name -> hastate.v1.AppGateStatus
+	56, // 34: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
+	57, // 35: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
+	29, // 36: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
+	5,  // 37: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
+	3,  // 38: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
+	7,  // 39: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
+	9,  // 40: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
+	11, // 41: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
+	13, // 42: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
+	15, // 43: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
+	18, // 44: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
+	22, // 45: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
+	24, // 46: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
+	26, // 47: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
+	28, // 48: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
+	30, // 49: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
+	32, // 50: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
+	34, // 51: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
+	36, // 52: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
+	38, // 53: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
+	40, // 54: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
+	6,  // 55: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
+	4,  // 56: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
+	8,  // 57: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
+	10, // 58: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
+	12, // 59: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
+	14, // 60: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
+	17, // 61: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
+	21, // 62: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
+	23, // 63: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
+	25, // 64: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
+	27, // 65: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
+	29, // 66: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
+	31, // 67: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
+	33, // 68: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
+	35, // 69: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
+	37, // 70: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
+	39, // 71: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
+	41, // 72: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
+	55, // [55:73] is the sub-list for method output_type
+	37, // [37:55] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_internal_proto_init() }
@@ -3642,7 +3781,7 @@ func file_hastate_v1_internal_proto_init() {
 		(*InstallSnapshotRequest_Header)(nil),
 		(*InstallSnapshotRequest_Chunk)(nil),
 	}
-	file_hastate_v1_internal_proto_msgTypes[38].OneofWrappers = []any{
+	file_hastate_v1_internal_proto_msgTypes[39].OneofWrappers = []any{
 		(*ReportHealthRequest_GateReachable)(nil),
 		(*ReportHealthRequest_ImpairedGroup)(nil),
 	}
@@ -3652,7 +3791,7 @@ func file_hastate_v1_internal_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_internal_proto_rawDesc), len(file_hastate_v1_internal_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   45,
+			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

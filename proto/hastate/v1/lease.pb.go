@@ -147,7 +147,9 @@ func (*PromiseResponse) Descriptor() ([]byte, []int) {
 }
 
 type DescribeNodeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Also report the primaries on other nodes.
+	WantSightings bool `protobuf:"varint,1,opt,name=want_sightings,json=wantSightings,proto3" json:"want_sightings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -182,6 +184,13 @@ func (*DescribeNodeRequest) Descriptor() ([]byte, []int) {
 	return file_hastate_v1_lease_proto_rawDescGZIP(), []int{2}
 }
 
+func (x *DescribeNodeRequest) GetWantSightings() bool {
+	if x != nil {
+		return x.WantSightings
+	}
+	return false
+}
+
 type DescribeNodeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The epoch of each group in which the node's instance serves as the primary.
@@ -190,7 +199,9 @@ type DescribeNodeResponse struct {
 	// The duration of its recent log writes.
 	LogLatencyMs uint64 `protobuf:"varint,3,opt,name=log_latency_ms,json=logLatencyMs,proto3" json:"log_latency_ms,omitempty"`
 	// It is neither suspended nor stalled.
-	CanLead       bool `protobuf:"varint,4,opt,name=can_lead,json=canLead,proto3" json:"can_lead,omitempty"`
+	CanLead bool `protobuf:"varint,4,opt,name=can_lead,json=canLead,proto3" json:"can_lead,omitempty"`
+	// The primaries that it knows of, by group.
+	Sightings     map[string]*PrimarySighting `protobuf:"bytes,5,rep,name=sightings,proto3" json:"sightings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -253,6 +264,74 @@ func (x *DescribeNodeResponse) GetCanLead() bool {
 	return false
 }
 
+func (x *DescribeNodeResponse) GetSightings() map[string]*PrimarySighting {
+	if x != nil {
+		return x.Sightings
+	}
+	return nil
+}
+
+// PrimarySighting says that a node served as a primary a while ago. It is only a hint for routing.
+type PrimarySighting struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NodeId        string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	AgeMs         uint64                 `protobuf:"varint,3,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PrimarySighting) Reset() {
+	*x = PrimarySighting{}
+	mi := &file_hastate_v1_lease_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PrimarySighting) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PrimarySighting) ProtoMessage() {}
+
+func (x *PrimarySighting) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_lease_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PrimarySighting.ProtoReflect.Descriptor instead.
+func (*PrimarySighting) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_lease_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *PrimarySighting) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *PrimarySighting) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *PrimarySighting) GetAgeMs() uint64 {
+	if x != nil {
+		return x.AgeMs
+	}
+	return 0
+}
+
 var File_hastate_v1_lease_proto protoreflect.FileDescriptor
 
 const file_hastate_v1_lease_proto_rawDesc = "" +
@@ -266,16 +345,25 @@ const file_hastate_v1_lease_proto_rawDesc = "" +
 	"\x13configuration_index\x18\x04 \x01(\x04R\x12configurationIndex\x12\x1b\n" +
 	"\tpaused_ms\x18\x05 \x01(\x04R\bpausedMs\x12$\n" +
 	"\x0eresumed_ago_ms\x18\x06 \x01(\x04R\fresumedAgoMs\"\x11\n" +
-	"\x0fPromiseResponse\"\x15\n" +
-	"\x13DescribeNodeRequest\"\x92\x02\n" +
+	"\x0fPromiseResponse\"<\n" +
+	"\x13DescribeNodeRequest\x12%\n" +
+	"\x0ewant_sightings\x18\x01 \x01(\bR\rwantSightings\"\xbc\x03\n" +
 	"\x14DescribeNodeResponse\x12Z\n" +
 	"\x0eprimary_epochs\x18\x01 \x03(\v23.hastate.v1.DescribeNodeResponse.PrimaryEpochsEntryR\rprimaryEpochs\x12\x1b\n" +
 	"\tuptime_ms\x18\x02 \x01(\x04R\buptimeMs\x12$\n" +
 	"\x0elog_latency_ms\x18\x03 \x01(\x04R\flogLatencyMs\x12\x19\n" +
-	"\bcan_lead\x18\x04 \x01(\bR\acanLead\x1a@\n" +
+	"\bcan_lead\x18\x04 \x01(\bR\acanLead\x12M\n" +
+	"\tsightings\x18\x05 \x03(\v2/.hastate.v1.DescribeNodeResponse.SightingsEntryR\tsightings\x1a@\n" +
 	"\x12PrimaryEpochsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x012\xa5\x01\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\x1aY\n" +
+	"\x0eSightingsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x121\n" +
+	"\x05value\x18\x02 \x01(\v2\x1b.hastate.v1.PrimarySightingR\x05value:\x028\x01\"W\n" +
+	"\x0fPrimarySighting\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x15\n" +
+	"\x06age_ms\x18\x03 \x01(\x04R\x05ageMs2\xa5\x01\n" +
 	"\fLeaseService\x12B\n" +
 	"\aPromise\x12\x1a.hastate.v1.PromiseRequest\x1a\x1b.hastate.v1.PromiseResponse\x12Q\n" +
 	"\fDescribeNode\x12\x1f.hastate.v1.DescribeNodeRequest\x1a .hastate.v1.DescribeNodeResponseB7Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1b\x06proto3"
@@ -292,25 +380,29 @@ func file_hastate_v1_lease_proto_rawDescGZIP() []byte {
 	return file_hastate_v1_lease_proto_rawDescData
 }
 
-var file_hastate_v1_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_hastate_v1_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_hastate_v1_lease_proto_goTypes = []any{
 	(*PromiseRequest)(nil),       // 0: hastate.v1.PromiseRequest
 	(*PromiseResponse)(nil),      // 1: hastate.v1.PromiseResponse
 	(*DescribeNodeRequest)(nil),  // 2: hastate.v1.DescribeNodeRequest
 	(*DescribeNodeResponse)(nil), // 3: hastate.v1.DescribeNodeResponse
-	nil,                          // 4: hastate.v1.DescribeNodeResponse.PrimaryEpochsEntry
+	(*PrimarySighting)(nil),      // 4: hastate.v1.PrimarySighting
+	nil,                          // 5: hastate.v1.DescribeNodeResponse.PrimaryEpochsEntry
+	nil,                          // 6: hastate.v1.DescribeNodeResponse.SightingsEntry
 }
 var file_hastate_v1_lease_proto_depIdxs = []int32{
-	4, // 0: hastate.v1.DescribeNodeResponse.primary_epochs:type_name -> hastate.v1.DescribeNodeResponse.PrimaryEpochsEntry
-	0, // 1: hastate.v1.LeaseService.Promise:input_type -> hastate.v1.PromiseRequest
-	2, // 2: hastate.v1.LeaseService.DescribeNode:input_type -> hastate.v1.DescribeNodeRequest
-	1, // 3: hastate.v1.LeaseService.Promise:output_type -> hastate.v1.PromiseResponse
-	3, // 4: hastate.v1.LeaseService.DescribeNode:output_type -> hastate.v1.DescribeNodeResponse
-	3, // [3:5] is the sub-list for method output_type
-	1, // [1:3] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	5, // 0: hastate.v1.DescribeNodeResponse.primary_epochs:type_name -> hastate.v1.DescribeNodeResponse.PrimaryEpochsEntry
+	6, // 1: hastate.v1.DescribeNodeResponse.sightings:type_name -> hastate.v1.DescribeNodeResponse.SightingsEntry
+	4, // 2: hastate.v1.DescribeNodeResponse.SightingsEntry.value:type_name -> hastate.v1.PrimarySighting
+	0, // 3: hastate.v1.LeaseService.Promise:input_type -> hastate.v1.PromiseRequest
+	2, // 4: hastate.v1.LeaseService.DescribeNode:input_type -> hastate.v1.DescribeNodeRequest
+	1, // 5: hastate.v1.LeaseService.Promise:output_type -> hastate.v1.PromiseResponse
+	3, // 6: hastate.v1.LeaseService.DescribeNode:output_type -> hastate.v1.DescribeNodeResponse
+	5, // [5:7] is the sub-list for method output_type
+	3, // [3:5] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_lease_proto_init() }
@@ -324,7 +416,7 @@ func file_hastate_v1_lease_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_lease_proto_rawDesc), len(file_hastate_v1_lease_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

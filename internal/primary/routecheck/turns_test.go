@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package discovery
+package routecheck
 
 import "testing"
 
@@ -10,7 +10,7 @@ func TestInTurn(t *testing.T) {
 		for round := range rounds {
 			before := len(seen)
 			for i := range n {
-				if InTurn(100+round, i, n) {
+				if inTurn(100+round, i, n) {
 					seen[i] = true
 				}
 			}

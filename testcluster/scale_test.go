@@ -1,0 +1,196 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package testcluster
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+
+	fake "github.com/hastate/hastate/examples/fakeengine/engine"
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/api/appgate"
+	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/testutil/exhaustive"
+	"github.com/hastate/hastate/internal/testutil/wait"
+	"github.com/hastate/hastate/node"
+)
+
+// wire counts the gRPC messages that one process sends, and its gRPC connections in both directions. It takes the place of TLS.
+type wire struct {
+	credentials.TransportCredentials
+	messages, connections atomic.Int64
+}
+
+func newWire() *wire { return &wire{TransportCredentials: insecure.NewCredentials()} }
+
+func (w *wire) Clone() credentials.TransportCredentials { return w }
+
+func (w *wire) ClientHandshake(ctx context.Context, name string, c net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	const preface = 24
+	w.connections.Add(1)
+	return w.TransportCredentials.ClientHandshake(ctx, name, &countedConn{Conn: c, w: w, skip: preface})
+}
+
+func (w *wire) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	w.connections.Add(1)
+	return w.TransportCredentials.ServerHandshake(&countedConn{Conn: c, w: w})
+}
+
+// countedConn counts the HTTP/2 DATA frames that are written to it.
+type countedConn struct {
+	net.Conn
+	w      *wire
+	skip   int
+	header []byte
+}
+
+func (c *countedConn) Write(p []byte) (int, error) {
+	for rest := p; len(rest) > 0; {
+		if n := min(c.skip, len(rest)); n > 0 {
+			c.skip, rest = c.skip-n, rest[n:]
+		} else if c.header, rest = append(c.header, rest[0]), rest[1:]; len(c.header) == 9 {
+			if c.skip = int(c.header[0])<<16 | int(c.header[1])<<8 | int(c.header[2]); c.header[3] == 0 && c.skip > 0 {
+				c.w.messages.Add(1)
+			}
+			c.header = c.header[:0]
+		}
+	}
+	return c.Conn.Write(p)
+}
+
+// fleet is three voters and many replicas, each with a server of one balanced pool.
+type fleet struct {
+	*Cluster
+	*engines
+	t                *testing.T
+	wires            map[string]*wire
+	voters, replicas []*Member
+}
+
+// startFleet starts all nodes at once.
+func startFleet(t *testing.T, nodes int, balance gate.Balance) *fleet {
+	t.Helper()
+	f := &fleet{t: t, engines: &engines{tb: t, mode: resume.Auto, all: map[string]*fake.Engine{}}, wires: map[string]*wire{}}
+	f.Cluster = New(t, Options{Configure: func(c *node.Config) {
+		f.configure(c)
+		f.wires[c.NodeID] = newWire()
+		c.ClientTLS, c.ServerTLS, c.Gate.Routes[0].Balance = f.wires[c.NodeID], f.wires[c.NodeID], balance
+		c.Instances[0] = node.InstanceConfig{Address: c.Instances[0].Address, Attach: instance.Config{Kind: "vllm", Target: f.all[c.NodeID].URL()}}
+	}})
+	f.voters = slices.Clone(f.Members)
+	join := f.Endpoints()
+	for i := len(f.voters); i < nodes; i++ {
+		m := f.Prepare(fmt.Sprint("r", i), "")
+		m.Config().Join, m.Config().Replica = join, true
+		m.Start()
+		f.replicas = append(f.replicas, m)
+	}
+	return f
+}
+
+// wireLoad is the mean traffic of some processes in one state of the cluster.
+type wireLoad struct{ messages, connections float64 }
+
+// takeLoad returns the mean since the last call.
+func takeLoad(wires []*wire) (l wireLoad) {
+	for _, w := range wires {
+		l.messages += float64(w.messages.Swap(0)) / float64(len(wires))
+		l.connections += float64(w.connections.Swap(0)) / float64(len(wires))
+	}
+	return l
+}
+
+// followers starts application gates, and returns their wires.
+func (f *fleet) followers(n int) (wires []*wire) {
+	ctx, stop := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	f.t.Cleanup(func() { stop(); running.Wait() })
+	for range n {
+		l, err := sockets.Listen("127.0.0.1:0")
+		succeeds(f.t)(nil, err)
+		w := newWire()
+		wires = append(wires, w)
+		cfg := appgate.Config{Name: "app", Members: f.Endpoints()[:len(f.voters)], Credentials: w, Logger: slog.New(slog.DiscardHandler), StopTimeout: time.Second}
+		running.Go(func() {
+			if err := appgate.Run(ctx, cfg, l); err != nil {
+				f.t.Error(err)
+			}
+		})
+	}
+	return wires
+}
+
+// measureFleet returns the load by role and state. Each state lasts for the same time at every size.
+func measureFleet(t *testing.T, nodes, appGates int) map[string]wireLoad {
+	t.Helper()
+	const period = 10 * time.Second
+	loads := map[string]wireLoad{}
+	synctest.Test(t, func(t *testing.T) {
+		f := startFleet(t, nodes, gate.BalanceSpread)
+		f.expectLeaseLoss()
+		var apps []*wire
+		take := func(state string) {
+			wait.Elapse(period)
+			var replicas, voters []*wire
+			for _, m := range f.Running() {
+				if slices.Contains(f.voters, m) {
+					voters = append(voters, f.wires[m.ID])
+				} else {
+					replicas = append(replicas, f.wires[m.ID])
+				}
+			}
+			loads["replica, "+state], loads["application gate, "+state], loads["voter, "+state] = takeLoad(replicas), takeLoad(apps), takeLoad(voters)
+		}
+		take("start")
+		f.WaitReady()
+		makePrimary(t, f.Cluster, f.replicas[0])
+		apps = f.followers(appGates)
+		take("start of the application gates")
+		take("rest")
+		f.replicas[0].Crash()
+		take("lost primary")
+		f.WaitPrimary(0)
+		leader := f.WaitLeader()
+		leader.Crash()
+		f.Others(leader)[0].Crash()
+		take("no quorum")
+	})
+	return loads
+}
+
+func TestScale_WorkDoesNotGrowWithTheCluster(t *testing.T) {
+	t.Parallel()
+	const small = 12
+	large := exhaustive.Pick(18, 144)
+	appGates := func(nodes int) int { return (nodes*200 + 72) / 144 }
+	few, many := measureFleet(t, small, appGates(small)), measureFleet(t, large, appGates(large))
+	var lines []string
+	for name, a := range few {
+		b := many[name]
+		lines = append(lines, fmt.Sprintf("%-50s messages %7.1f %7.1f   connections %6.1f %6.1f", name, a.messages, b.messages, a.connections, b.connections))
+		limit := 1.2
+		if strings.HasPrefix(name, "voter") {
+			limit *= float64(large-3) / (small - 3)
+		}
+		// One more connection in a state is chance: which members an application gate follows, or which one was lost.
+		if b.messages > limit*a.messages || b.connections > max(limit*a.connections, a.connections+1) {
+			t.Errorf("%s: %+v with %d nodes, but %+v with %d", name, a, small, b, large)
+		}
+	}
+	slices.Sort(lines)
+	t.Logf("in 10 s, with %d and %d nodes:\n%s", small, large, strings.Join(lines, "\n"))
+}
