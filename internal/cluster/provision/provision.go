@@ -103,6 +103,9 @@ func NewPlan(r Request) (*Plan, error) {
 		return nil, err
 	}
 	p.File = p.layout.File
+	if err := p.checkSize(); err != nil {
+		return nil, err
+	}
 	if err := p.checkBackups(r); err != nil {
 		return nil, err
 	}

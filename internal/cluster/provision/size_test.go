@@ -1,0 +1,34 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package provision
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+func TestPlan_Size(t *testing.T) {
+	for hosts, want := range map[int]string{
+		16: "",
+		17: "warning: 136 servers on 153 nodes exceed the supported 128 servers and 144 nodes",
+		32: "256 servers need 288 nodes, but a cluster of more than 257 cannot form",
+	} {
+		var list []string
+		for i := range hosts {
+			list = append(list, fmt.Sprint("10.0.0.", i+1))
+		}
+		dir := t.TempDir()
+		put(t, dir, FleetFile, "hosts: ["+strings.Join(list, ", ")+"]\nmodels:\n  chat:\n    preset: vllm\n"+
+			"    command: /opt/vllm serve /srv/m\n    gpus: [0, 1, 2, 3, 4, 5, 6, 7]\n")
+		got := ""
+		if p, err := NewPlan(Request{Dir: dir}); err != nil {
+			got = err.Error()
+		} else if len(p.Warnings) > 0 {
+			got = "warning: " + strings.Join(p.Warnings, "\n")
+		}
+		if !strings.Contains(got, want) || want == "" && got != "" {
+			t.Errorf("%d hosts: %q, want %q", hosts, got, want)
+		}
+	}
+}
