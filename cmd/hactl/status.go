@@ -26,7 +26,8 @@ answered without a leader too, and then exits with 3. The problems are those of 
 nodes that it can reach.
 
 A fleet is shown by model and host, with each server's running and waiting requests
-and its share of the last minute's requests. -o wide also lists every node.`,
+and its share of the last minute's requests. With more than 16 servers, the healthy
+ones share a line. -o wide lists every server and node.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.status(cmd) },
 	}

@@ -3,8 +3,11 @@
 package main
 
 import (
+	"slices"
 	"strconv"
+	"strings"
 
+	"github.com/hastate/hastate/internal/observe/describe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -15,7 +18,20 @@ func appGatesTable(t table, gates []*pb.AppGateStatus) {
 	}
 	t.line("")
 	t.head("APPLICATION GATE", "ADDRESS", "VERSION", "SERVED/MIN", "FAILED/MIN", "CERTIFICATE")
-	for _, g := range gates {
+	listed, healthy := describe.SplitAppGates(gates)
+	if t.wide {
+		listed, healthy = gates, nil
+	}
+	if len(healthy) > 0 {
+		var served uint64
+		var versions []string
+		for _, g := range healthy {
+			served, versions = served+g.GetTraffic().GetRequests().GetServed(), append(versions, g.GetVersion())
+		}
+		slices.Sort(versions)
+		t.row(describe.Count(len(healthy), "gate"), "", strings.Join(slices.Compact(versions), ", "), strconv.FormatUint(served, 10), "0", "")
+	}
+	for _, g := range listed {
 		counts := g.GetTraffic().GetRequests()
 		t.row(g.GetName(), g.GetAddress(), g.GetVersion(), strconv.FormatUint(counts.GetServed(), 10),
 			strconv.FormatUint(counts.GetFailed()+counts.GetServerErrors(), 10), g.GetCertificateId())

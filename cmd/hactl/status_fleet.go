@@ -12,7 +12,7 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// fleetStatus shows a line for each server, and leaves out what is normal.
+// fleetStatus shows the servers, and leaves out what is normal.
 func fleetStatus(t table, resp *pb.StatusResponse) {
 	var versions []string
 	reachable := map[string]bool{}
@@ -32,6 +32,9 @@ func fleetStatus(t table, resp *pb.StatusResponse) {
 	t.line("%s; leader %s", votersText(resp.GetQuorum()), cmp.Or(resp.GetLeaderId(), "none"))
 	t.line("nodes: %d of %d reachable on %s, version %s (details: -o wide)", len(reachable), len(resp.GetMembers()),
 		describe.Count(len(describe.Hosts(resp)), "host"), strings.Join(slices.Compact(versions), " and "))
+	if resp.GetLeaderId() == "" {
+		return // all replicas lag then
+	}
 	replicaLines(t, slices.DeleteFunc(slices.Clone(resp.GetReplicas()), func(r *pb.ReplicaLag) bool {
 		return !describe.NotableLag(r) || !reachable[r.GetNodeId()] && r.GetOffSiteZone() == "" // that is a problem already
 	}))
@@ -56,12 +59,41 @@ func poolLine(g *pb.Group, resp *pb.StatusResponse) string {
 func serversTable(t table, resp *pb.StatusResponse) {
 	t.head("GROUP", "HOST", "SERVER", "STATE", "RUNNING", "WAITING", "SHARE", "LOADED", prose("REASON"))
 	for _, g := range resp.GetGroups() {
-		for _, s := range describe.NewPool(g, resp).Servers {
+		pool := describe.NewPool(g, resp)
+		listed, healthy := describe.SplitServers(pool, resp)
+		if t.wide {
+			listed, healthy = pool.Servers, nil
+		}
+		healthyRows(t, g.GetName(), healthy)
+		for _, s := range listed {
 			running, waiting := "", ""
 			if s.Load != nil {
 				running, waiting = fmt.Sprint(s.Load.GetRunning()), fmt.Sprint(s.Load.GetWaiting())
 			}
 			t.row(g.GetName(), s.Host, s.Name, s.Status, running, waiting, s.Share, modelText(s.GetModel()), prose(s.Why))
 		}
+	}
+}
+
+// healthyRows shows one line for the servers that have the same state and model.
+func healthyRows(t table, group string, servers []describe.Server) {
+	for len(servers) > 0 {
+		first, hosts, n := servers[0], map[string]bool{}, len(servers)
+		var running, waiting uint64
+		servers = slices.DeleteFunc(servers, func(s describe.Server) bool {
+			same := s.Status == first.Status && modelText(s.GetModel()) == modelText(first.GetModel())
+			if same {
+				hosts[s.Host], running, waiting = true, running+uint64(s.Load.GetRunning()), waiting+uint64(s.Load.GetWaiting())
+			}
+			return same
+		})
+		host, name := first.Host, first.Name
+		if len(hosts) > 1 {
+			host = describe.Count(len(hosts), "host")
+		}
+		if n -= len(servers); n > 1 {
+			name = describe.Count(n, "server")
+		}
+		t.row(group, host, name, first.Status, running, waiting, "-", modelText(first.GetModel()), prose(""))
 	}
 }

@@ -60,3 +60,24 @@ func TestStatus_Fleet(t *testing.T) {
 	st.Gates[2].Traffic.Groups[0].Server.InPool, st.Replicas[1].Ms = false, 9000
 	show("chat-gpu0 unreachable", "chat-gpu1 standby", "chat: 10 of 12 serving", "19 of 20 reachable", "lag of replica 10.0.0.10-chat-gpu1")
 }
+
+func TestStatus_HealthyServersShareALine(t *testing.T) {
+	st := &pb.StatusResponse{LeaderId: "h0", Groups: []*pb.Group{{Name: "chat", Holder: "h0-gpu0", Phase: pb.GroupPhase_GROUP_PHASE_SERVING}}}
+	for i := range 128 {
+		id := fmt.Sprintf("h%d-gpu%d", i/8, i%8)
+		load := &pb.GroupLoad{Group: "chat", Balanced: true, Server: &pb.ServerLoad{Running: 2, InPool: i != 9}}
+		st.Members = append(st.Members, &pb.Member{NodeId: id, Address: fmt.Sprint("h", i/8, ":701", i%8), Reachable: true})
+		st.Instances = append(st.Instances, &pb.Instance{NodeId: id, Group: "chat", State: pb.InstanceState_INSTANCE_STATE_READY})
+		st.Gates = append(st.Gates, &pb.GateStatus{NodeId: id, Traffic: &pb.GateTraffic{Groups: []*pb.GroupLoad{load}}})
+		st.AppGates = append(st.AppGates, &pb.AppGateStatus{Name: fmt.Sprint("app", i), Version: "v1", Traffic: &pb.GateTraffic{Requests: &pb.RequestCounts{Served: 1}}})
+	}
+	st.AppGates[5].Traffic.Requests.Failed = 3
+	p := table{&page{out: new(bytes.Buffer), width: 80}}
+	statusTable(p, st)
+	p.flush()
+	for _, want := range []string{"chat 16 hosts 127 servers serving 254 0", "chat h1 gpu1 standby 2 0", "127 gates - v1 127 0", "app5 - v1 1 3"} {
+		if !strings.Contains(strings.Join(strings.Fields(p.out.String()), " "), want) || strings.Count(p.out.String(), "\n") > 12 {
+			t.Fatalf("want %q in at most 12 lines:\n%s", want, p.out)
+		}
+	}
+}

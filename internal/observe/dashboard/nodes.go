@@ -22,8 +22,9 @@ import (
 const (
 	// hedgeDelay is how long the current node may take before the others are queried too.
 	hedgeDelay = 500 * time.Millisecond
-	// maxAddresses bounds the addresses learned from member lists.
-	maxAddresses = 64
+	// maxAddresses bounds the addresses learned from member lists. Replicas are learned only up to fewAddresses, because
+	// each node that is queried asks all others.
+	maxAddresses, fewAddresses = 64, 6
 )
 
 // nodes has a client for each endpoint and each member, so that one endpoint is enough to start.
@@ -127,7 +128,7 @@ func (n *nodes) use(address string, st *pb.StatusResponse) *pb.StatusResponse {
 	defer n.mu.Unlock()
 	n.current, n.last = address, st
 	for _, m := range st.GetMembers() {
-		if n.clients != nil && len(n.clients) < maxAddresses {
+		if n.clients != nil && len(n.clients) < maxAddresses && (m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER || len(n.clients) < fewAddresses) {
 			_ = n.add(m.GetAddress()) // refused if that would be plaintext to another host
 		}
 	}

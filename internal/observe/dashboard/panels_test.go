@@ -4,6 +4,7 @@ package dashboard
 
 import (
 	"crypto/x509"
+	"fmt"
 	"regexp"
 	"strings"
 	"testing"
@@ -58,6 +59,19 @@ func TestStatusPanel(t *testing.T) {
 		change(st)
 		shows(t, "status", newStatusView(st), strings.Split(want, "|")...)
 	}
+}
+
+func TestStatusPanel_CollapsesWhatIsHealthy(t *testing.T) {
+	st := &pb.StatusResponse{LeaderId: "n0", Groups: []*pb.Group{{Name: "chat"}}}
+	for i := range 20 {
+		id := fmt.Sprint("n", i)
+		load := &pb.GroupLoad{Group: "chat", Balanced: true, Server: &pb.ServerLoad{InPool: i != 7}}
+		st.Members = append(st.Members, &pb.Member{NodeId: id, Address: id + ":7001", Reachable: true})
+		st.Instances = append(st.Instances, &pb.Instance{NodeId: id, Group: "chat", State: pb.InstanceState_INSTANCE_STATE_READY})
+		st.Gates = append(st.Gates, &pb.GateStatus{NodeId: id, Traffic: &pb.GateTraffic{Groups: []*pb.GroupLoad{load}}})
+		st.AppGates = append(st.AppGates, &pb.AppGateStatus{Name: id})
+	}
+	shows(t, "status", newStatusView(st), "n7 n7 standby 0 0 - Healthy servers: 19", "Application gates without errors: 20")
 }
 
 func TestTimelinePanel(t *testing.T) {

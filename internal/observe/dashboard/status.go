@@ -35,6 +35,8 @@ type statusView struct {
 	// Hosts is set for a fleet. ClientGates then leaves out the idle gates of its servers' nodes.
 	Hosts       []*describe.Host
 	ClientGates []*pb.GateStatus
+	// ListedAppGates get a line each, and HealthyAppGates share one.
+	ListedAppGates, HealthyAppGates []*pb.AppGateStatus
 }
 
 // Requests sums the last minute's requests of the gates that have reported.
@@ -61,6 +63,14 @@ type groupView struct {
 	Instances []instanceView
 	// Pool is set for a balanced group, and in a fleet. It is shown instead of Instances.
 	Pool *describe.Pool
+	// Tables are the pool's servers.
+	Tables []serverTable
+}
+
+// serverTable is collapsed if Healthy is set.
+type serverTable struct {
+	Servers []describe.Server
+	Healthy bool
 }
 
 // IsTarget reports whether a switchover to a node is offered.
@@ -89,6 +99,7 @@ func (s *Server) status(ctx context.Context, _ string) (any, error) {
 
 func newStatusView(st *pb.StatusResponse) statusView {
 	v := statusView{StatusResponse: st, Level: good, Headline: "All is well", ClientGates: st.GetGates()}
+	v.ListedAppGates, v.HealthyAppGates = describe.SplitAppGates(st.GetAppGates())
 	if describe.IsFleet(st) {
 		v.Hosts = describe.Hosts(st)
 		v.ClientGates = slices.DeleteFunc(slices.Clone(st.GetGates()), func(g *pb.GateStatus) bool {
@@ -136,7 +147,8 @@ func newGroupView(g *pb.Group, st *pb.StatusResponse) groupView {
 		v.Level = planned
 	}
 	if pool := describe.NewPool(g, st); pool.Balanced || describe.IsFleet(st) {
-		v.Pool = &pool
+		listed, healthy := describe.SplitServers(pool, st)
+		v.Pool, v.Tables = &pool, []serverTable{{Servers: listed}, {Servers: healthy, Healthy: true}}
 	}
 	serving := v.Level == good
 	if serving && st.GetFailingPrimaries()[g.GetName()] != "" {
