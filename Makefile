@@ -236,7 +236,7 @@ bench-gate: build $(ROUTERS)/complete ## what the gate costs, beside HAProxy, ng
 	@go build -C bench -o ../bin/bench . && $(SCRIPTED)/isolated.sh bin/bench gate -hanode $(BIN)/hanode -hactl $(BIN)/hactl -routers $(ROUTERS) $(ARGS)
 
 .PHONY: bench-fleet
-bench-fleet: ## a fleet of imitated servers beside three nodes; ARGS="-sizes 8x4" needs more than two cores
+bench-fleet: ## start, freeze and load fleets of imitated servers; ARGS="-sizes 2x2,8x4"
 	@go build -o bin/ ./cmd/hanode ./cmd/hactl ./examples/fakeengine && go build -C bench -o ../bin/bench . && $(SCRIPTED)/isolated.sh bin/bench fleet $(ARGS)
 
 site-drill: ## as root: measure a second site 50 ms away, lose the main site, recover and move back; ARGS

@@ -36,11 +36,12 @@ func runFleet(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 func parseFleet(args []string, stderr io.Writer) (runs []fleet.Options, err error) {
 	var o fleet.Options
 	fs := newFlags("bench "+fleetVerb, stderr)
-	sizes := fs.String("sizes", "2x1,4x2", "clusters to measure, as hosts x servers on each; two hosts get a witness")
+	sizes := fs.String("sizes", "2x2,4x2", "clusters to measure, as hosts x servers on each; two hosts get a witness")
 	fs.StringVar(&o.Bin, "bin", "bin", "directory with hanode, hactl and fakeengine")
 	fs.StringVar(&o.Dir, "dir", "", "directory for the nodes' data (default: that for temporary files)")
 	fs.StringVar(&o.Profile, "profile", "lan", "the nodes' timeouts")
 	fs.DurationVar(&o.Time, "time", 10*time.Second, "length of each measurement")
+	fs.DurationVar(&o.Freeze, "freeze", 30*time.Second, "how long all voters are frozen")
 	if err := fs.Parse(args); err != nil {
 		return nil, err
 	} else if fs.NArg() > 0 || o.Time < time.Second {

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/bench/initdir"
-	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/process/proc"
 )
 
@@ -63,10 +62,10 @@ func (c *cluster) describe() string {
 	return text
 }
 
-// start returns when all nodes are ready. Call stop even if it fails.
-func (c *cluster) start(ctx context.Context) (err error) {
+// start starts all processes at once, and returns the seconds until they serve. Call stop even if it fails.
+func (c *cluster) start(ctx context.Context) (seconds float64, err error) {
 	if c.dir, err = initdir.WriteFleet(ctx, filepath.Join(c.Bin, "hactl"), c.Dir, c.describe()); err != nil {
-		return err
+		return 0, err
 	}
 	c.client = &http.Client{Timeout: time.Minute, Transport: &http.Transport{TLSClientConfig: c.dir.Admin, MaxIdleConnsPerHost: 256}}
 	run := func(list *[]*proc.Process, program string, args ...string) {
@@ -75,37 +74,22 @@ func (c *cluster) start(ctx context.Context) (err error) {
 			*list = append(*list, p)
 		}
 	}
+	began := time.Now()
 	for _, h := range c.hosts {
 		for _, url := range h.urls {
 			run(&h.servers, "fakeengine", "-http", strings.TrimPrefix(url, "http://"), "-control", h.ip+":0", "-slots", "16", "-tokens-per-second", "10")
 		}
 		config := c.dir.Path(h.ip + "/hanode.yaml")
 		run(&h.nodes, "hanode", "run", "-c", config, "--data-dir", config+".data", "--gate-listen", h.ip+initdir.GatePort)
-	}
-	// One at a time, as hanode install does. Nodes without a cluster all search each other, which overloads one machine.
-	for _, h := range c.hosts {
 		others, _ := filepath.Glob(c.dir.Path(h.ip + "/*/hanode.yaml")) // the pattern is valid
 		for _, config := range others {
-			if err = errors.Join(err, c.awaitReady(ctx)); err != nil {
-				return err
-			}
 			run(&h.nodes, "hanode", "run", "-c", config, "--data-dir", config+".data")
 		}
 	}
 	if err != nil {
-		return err
+		return 0, err
 	}
-	return c.awaitReady(ctx)
-}
-
-func (c *cluster) awaitReady(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
-	defer cancel()
-	for {
-		if _, err := c.getAll(ctx, "/readyz"); err == nil || retry.Sleep(ctx, 200*time.Millisecond) != nil {
-			return err
-		}
-	}
+	return c.awaitServing(ctx, began)
 }
 
 func (c *cluster) stop() (err error) {
@@ -117,18 +101,18 @@ func (c *cluster) stop() (err error) {
 	return errors.Join(err, os.RemoveAll(c.Dir))
 }
 
-// getAll joins the responses of all nodes' HTTP ports.
-func (c *cluster) getAll(ctx context.Context, path string) (string, error) {
+// getAll joins the responses of the nodes' HTTP ports, from each host's node number first on.
+func (c *cluster) getAll(ctx context.Context, path string, first int) (string, error) {
 	var text strings.Builder
 	for _, h := range c.hosts {
-		for i, node := range h.nodes {
+		for i := first; i < len(h.nodes); i++ {
 			res, err := c.send(ctx, http.MethodGet, fmt.Sprintf("http://%s:%d%s", h.ip, metricsPort+i, path), "")
 			if err == nil {
 				_, err = io.Copy(&text, res.Body)
 				err = errors.Join(err, res.Body.Close())
 			}
 			if err != nil {
-				return "", fmt.Errorf("%w\n%s", err, node.Tail())
+				return "", fmt.Errorf("%w\n%s", err, h.nodes[i].Tail())
 			}
 		}
 	}
@@ -149,9 +133,9 @@ func (c *cluster) send(ctx context.Context, method, url, body string) (*http.Res
 	return res, err
 }
 
-// totals sums each metric without labels over all nodes.
-func (c *cluster) totals(ctx context.Context) (map[string]float64, error) {
-	text, err := c.getAll(ctx, "/metrics")
+// totals sums each metric without labels over the nodes, as in getAll.
+func (c *cluster) totals(ctx context.Context, first int) (map[string]float64, error) {
+	text, err := c.getAll(ctx, "/metrics", first)
 	sums := map[string]float64{}
 	for line := range strings.Lines(text) {
 		name, value, _ := strings.Cut(strings.TrimSpace(line), " ")
