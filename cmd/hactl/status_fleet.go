@@ -32,11 +32,10 @@ func fleetStatus(t table, resp *pb.StatusResponse) {
 	t.line("%s; leader %s", votersText(resp.GetQuorum()), cmp.Or(resp.GetLeaderId(), "none"))
 	t.line("nodes: %d of %d reachable on %s, version %s (details: -o wide)", len(reachable), len(resp.GetMembers()),
 		describe.Count(len(describe.Hosts(resp)), "host"), strings.Join(slices.Compact(versions), " and "))
-	if resp.GetLeaderId() == "" {
-		return // all replicas lag then
-	}
 	replicaLines(t, slices.DeleteFunc(slices.Clone(resp.GetReplicas()), func(r *pb.ReplicaLag) bool {
-		return !describe.NotableLag(r) || !reachable[r.GetNodeId()] && r.GetOffSiteZone() == "" // that is a problem already
+		// Without a leader, all replicas lag. That is a problem already, and so is an unreachable one.
+		explained := resp.GetLeaderId() == "" || !reachable[r.GetNodeId()]
+		return !describe.NotableLag(r) || explained && r.GetOffSiteZone() == ""
 	}))
 }
 

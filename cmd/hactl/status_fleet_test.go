@@ -59,6 +59,10 @@ func TestStatus_Fleet(t *testing.T) {
 	st.Members[1].Reachable, st.Gates[1].Traffic = false, nil
 	st.Gates[2].Traffic.Groups[0].Server.InPool, st.Replicas[1].Ms = false, 9000
 	show("chat-gpu0 unreachable", "chat-gpu1 standby", "chat: 10 of 12 serving", "19 of 20 reachable", "lag of replica 10.0.0.10-chat-gpu1")
+	st.LeaderId, st.Replicas[2].OffSiteZone = "", "west"
+	if out := show("(off-site, zone west)"); strings.Count(out, "lag of replica") != 1 {
+		t.Errorf("without a leader, want only the off-site replica's lag:\n%s", out)
+	}
 }
 
 func TestStatus_HealthyServersShareALine(t *testing.T) {
