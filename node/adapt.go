@@ -46,7 +46,7 @@ func (h holders) Drains() *pb.DrainsResponse {
 	if h.n.gate != nil {
 		all.Warnings = append(all.Warnings, h.n.gate.Warnings()...)
 		all.Warnings = append(all.Warnings, h.n.cfg.Gate.APIKeys.Warnings()...)
-		all.Warnings = append(all.Warnings, h.n.exposureWarnings()...)
+		all.Warnings = append(all.Warnings, h.n.exposure.warnings()...)
 	}
 	for _, support := range h.n.resumeSupport.Range {
 		all.ResumeSupport = append(all.ResumeSupport, support.(*pb.ResumeSupport))

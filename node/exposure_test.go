@@ -6,7 +6,12 @@ import (
 	"fmt"
 	"net"
 	"runtime"
+	"slices"
 	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 func TestFindExposed(t *testing.T) {
@@ -27,4 +32,26 @@ func TestFindExposed(t *testing.T) {
 		}
 		_ = listener.Close()
 	}
+}
+
+func TestExposure_SlowReadingDoesNotDelayStatus(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e, found := &exposure{requests: make(chan chan struct{})}, make(chan []string, 1)
+		go func() { _ = e.run(t.Context(), func() []string { return <-found }) }()
+		expect := func(want ...string) {
+			t.Helper()
+			synctest.Wait()
+			began := time.Now()
+			if got := e.warnings(); !slices.Equal(got, want) || time.Since(began) > exposurePatience {
+				t.Errorf("got %q after %s, want %q", got, time.Since(began), want)
+			}
+		}
+		found <- []string{"first"}
+		expect("first")
+		wait.Elapse(2 * exposureAge)
+		expect("first") // the second reading has not ended
+		expect("first")
+		found <- []string{"second"}
+		expect("second")
+	})
 }

@@ -96,8 +96,8 @@ type Node struct {
 	lastModels lastModels
 	// resumeSupport holds a *pb.ResumeSupport by group.
 	resumeSupport sync.Map
-	// exposure is the last reading of where the model servers listen.
-	exposure atomic.Pointer[exposure]
+	// exposure knows where the model servers listen.
+	exposure exposure
 
 	impairment *impairment.Monitor
 	// reportLastRequests is nil without a gate.

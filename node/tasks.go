@@ -27,6 +27,8 @@ func (n *Node) addTasks() error {
 		add(tasks.NodeCritical, "serve the gate", n.serveGate)
 		add(tasks.NodeOptional, "check the gate's groups", func(ctx context.Context) error { return n.missGroups(ctx, missEvery) })
 		add(tasks.NodeOptional, "check the gate's routes", n.routes.Run)
+		n.exposure.requests = make(chan chan struct{})
+		add(tasks.NodeOptional, "check where the model servers listen", func(ctx context.Context) error { return n.exposure.run(ctx, n.cfg.findExposed) })
 		for _, in := range n.cfg.Instances {
 			if in.Attach.Server == nil && instance.IsInferencePreset(in.Attach.Kind) {
 				add(tasks.NodeOptional, "check resume support of group "+in.Group, func(ctx context.Context) error { return n.watchResumeSupport(ctx, in) })
