@@ -129,7 +129,11 @@ func TestStar_ReplicaCutFromTheVotersFindsTheNewPrimary(t *testing.T) {
 		}
 		f.replicas[0].Crash()
 		f.WaitPrimary(epoch, f.voters...)
+		began := time.Now()
 		f.serve(cut)
+		if took := time.Since(began); took > 5*time.Second { // the clock is simulated
+			t.Errorf("the request took %s", took)
+		}
 		f.Network.Heal()
 	})
 }

@@ -63,14 +63,14 @@ func (r roster) spoke() bool { return r.star && !r.votes }
 func (r roster) all() []string { return slices.Concat(r.voters, r.replicas) }
 
 // Hubs returns the nodes that tell this one about the rest of a large cluster: the other voters, and for a replica that
-// hears none of them, the stand-ins. A replica gets only those that respond, if any do. ok is false if this node must ask every
+// reaches none of them, the stand-ins. A replica gets only those that respond, if any do. ok is false if this node must ask every
 // member itself, because the cluster is small or its voters are too old to relay. votes is whether this node is a voter.
 func (d *Discovery) Hubs() (ids []string, votes, ok bool) {
 	r := d.roster()
 	ids, ok = d.hubs(r)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	silent := func(id string) bool { return d.progress[id].relayed || time.Since(d.progress[id].at) > heardWithin }
+	silent := func(id string) bool { return time.Since(d.progress[id].reached) > heardWithin }
 	if heard := slices.DeleteFunc(slices.Clone(ids), silent); r.spoke() && len(heard) > 0 {
 		ids = heard
 	}
@@ -83,15 +83,19 @@ func (d *Discovery) hubs(r roster) ([]string, bool) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if d.spokeSince.IsZero() {
+		d.spokeSince = time.Now()
+	}
 	heard := false
 	for _, id := range r.voters {
-		if p := d.progress[id]; time.Since(p.at) <= heardWithin {
+		// Only a response counts: a voter's own greetings carry no directory.
+		if p := d.progress[id]; time.Since(p.reached) <= heardWithin {
 			if heard = true; p.readsDirectory {
 				return r.voters, true
 			}
 		}
 	}
-	if heard || time.Since(d.bound) <= heardWithin {
+	if heard || time.Since(d.spokeSince) <= heardWithin {
 		return r.voters, !heard
 	}
 	return slices.Concat(r.voters, d.chooseStandIns(r)), true

@@ -89,8 +89,6 @@ type Discovery struct {
 	// full says once that there is no room for another address.
 	full sync.Once
 
-	// bound is when Bind was called.
-	bound time.Time
 	own   ownDirectory
 	conns searchConns
 
@@ -102,6 +100,8 @@ type Discovery struct {
 	directories      map[string]directoryCopy
 	voterDirectoryAt time.Time
 	standIns         standInState
+	// spokeSince is when this node first found itself a replica in a star. The voters get time to respond from then.
+	spokeSince time.Time
 	// due has the arguments of GreetSoon. announce is set by announceGate, last at announced.
 	due       map[string]bool
 	announce  bool
@@ -127,7 +127,7 @@ func New(cfg Config) *Discovery {
 // Bind supplies Raft once it has started, before any request is served.
 func (d *Discovery) Bind(r *raft.Raft, t *transport.Transport) {
 	applied, _ := d.machine.Applied()
-	d.raft, d.transport, d.foundIndex, d.bound = r, t, max(applied, r.LastIndex()), time.Now()
+	d.raft, d.transport, d.foundIndex = r, t, max(applied, r.LastIndex())
 }
 
 // Suspended reports whether this node must take no part in Raft: see Suspension.
