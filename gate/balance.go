@@ -192,7 +192,7 @@ func (s *balanceState) place(servers []balance.Server, mode Balance) string {
 			s.limit = server.Window
 		}
 		// A report is a moment old, so a server that was just full may have room now.
-		mayFit := server.Running < s.limit || server.Running == s.limit && len(s.full) < maxGuesses
+		mayFit := server.Running < s.limit || (server.Running == s.limit || s.conversation != "") && len(s.full) < maxGuesses
 		if !slices.Contains(s.full, server.Node) && (i == 0 && s.conversation != "" || s.limit == 0 || mayFit) {
 			return server.Node
 		}
