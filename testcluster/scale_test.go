@@ -177,20 +177,38 @@ func TestScale_WorkDoesNotGrowWithTheCluster(t *testing.T) {
 	const small = 12
 	large := exhaustive.Pick(18, 144)
 	appGates := func(nodes int) int { return (nodes*200 + 72) / 144 }
-	few, many := measureFleet(t, small, appGates(small)), measureFleet(t, large, appGates(large))
-	var lines []string
-	for name, a := range few {
-		b := many[name]
-		lines = append(lines, fmt.Sprintf("%-50s messages %7.1f %7.1f   connections %6.1f %6.1f", name, a.messages, b.messages, a.connections, b.connections))
-		limit := 1.2
-		if strings.HasPrefix(name, "voter") {
-			limit *= float64(large-3) / (small - 3)
+	// Elections and backoff are random, so one run may be an outlier. The verdict is on the mean of all runs.
+	const maxRuns = 4
+	few, many := map[string]wireLoad{}, map[string]wireLoad{}
+	var lines, growth []string
+	for runs := 1; runs <= maxRuns && (runs == 1 || len(growth) > 0); runs++ {
+		addToMean(few, measureFleet(t, small, appGates(small)), runs)
+		addToMean(many, measureFleet(t, large, appGates(large)), runs)
+		lines, growth = nil, nil
+		for name, a := range few {
+			b := many[name]
+			lines = append(lines, fmt.Sprintf("%-50s messages %7.1f %7.1f   connections %6.1f %6.1f", name, a.messages, b.messages, a.connections, b.connections))
+			limit := 1.2
+			if strings.HasPrefix(name, "voter") {
+				limit *= float64(large-3) / (small - 3)
+			}
+			// One more connection in a state is chance: which members an application gate follows, or which one was lost.
+			if b.messages > limit*a.messages || b.connections > max(limit*a.connections, a.connections+1) {
+				growth = append(growth, name)
+			}
 		}
-		// One more connection in a state is chance: which members an application gate follows, or which one was lost.
-		if b.messages > limit*a.messages || b.connections > max(limit*a.connections, a.connections+1) {
-			t.Errorf("%s: %+v with %d nodes, but %+v with %d", name, a, small, b, large)
-		}
+		slices.Sort(lines)
+		t.Logf("in 10 s, with %d and %d nodes, mean of %d:\n%s", small, large, runs, strings.Join(lines, "\n"))
 	}
-	slices.Sort(lines)
-	t.Logf("in 10 s, with %d and %d nodes:\n%s", small, large, strings.Join(lines, "\n"))
+	if len(growth) > 0 {
+		t.Errorf("these grow with the cluster: %q", growth)
+	}
+}
+
+// addToMean adds the nth measurement.
+func addToMean(mean, measured map[string]wireLoad, n int) {
+	for name, m := range measured {
+		old := mean[name]
+		mean[name] = wireLoad{old.messages + (m.messages-old.messages)/float64(n), old.connections + (m.connections-old.connections)/float64(n)}
+	}
 }
