@@ -4,6 +4,7 @@ package simulation
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -35,11 +36,17 @@ func tcpRecovery(o outage) time.Duration {
 }
 
 // servable reports whether a client can reach a healthy server. If model is not nil, that must have a seat for it.
+// In a rollout each conversation belongs to one version, so both need a seat.
 func (r *run) servable(c client, model *string) bool {
-	return !r.down(r.sites[c.site], tcpRecovery) && slices.ContainsFunc(r.engines, func(e *engine) (ok bool) {
-		e.change(func() { ok = e.serves() && (model == nil || e.hasSeat(*model)) })
-		return ok
-	})
+	byVersion := map[string]bool{}
+	for _, e := range r.engines {
+		e.change(func() {
+			if e.serves() {
+				byVersion[e.version] = byVersion[e.version] || model == nil || e.hasSeat(*model)
+			}
+		})
+	}
+	return !r.down(r.sites[c.site], tcpRecovery) && len(byVersion) > 0 && !slices.Contains(slices.Collect(maps.Values(byVersion)), false)
 }
 
 // sampleWaits measures for how long requests are on no working server while one could start them.
