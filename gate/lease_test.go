@@ -422,7 +422,7 @@ func TestStandbys_NotReadyHere(t *testing.T) {
 // What one attempt was told is not in the next: the pass of another gate is nothing for an instance.
 func TestRetry_HeadersOfGates(t *testing.T) {
 	w := newWorld(t)
-	n1 := w.add("n1", nil)
+	w.add("n1", nil)
 	n2 := w.add("n2", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, r.Header[headerPass], r.Header[headerEpoch])
 	}))
@@ -435,7 +435,6 @@ func TestRetry_HeadersOfGates(t *testing.T) {
 		}
 		return nil
 	})
-	n1.stop()
 	n2.hold(8, false)
 	v.receives("POST", "[] [8]")
 }
