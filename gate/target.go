@@ -5,6 +5,9 @@ package gate
 import (
 	"cmp"
 	"net/http"
+	"strconv"
+
+	"github.com/cespare/xxhash/v2"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
 )
@@ -142,11 +145,13 @@ func (g *Gate) standby(x *exchange) (target, bool) {
 	return target{node: node}, true
 }
 
-// poolName is the URL host for a node's gate; the transport finds the address. TLS has its own
-// pool, so that no earlier plaintext connection is reused.
+// poolName is the URL host for a node's gate; the transport finds the address. The port only selects a pool
+// of connections. TLS has its own, so that no earlier plaintext connection is reused, and so has each pass:
+// after a reload, the old connections still lead to the old process.
 func (p Peer) poolName(node string) string {
+	port := 1024 + 2*(xxhash.Sum64String(p.Pass)%30000)
 	if p.Certificate != "" {
-		return node + ":443"
+		port++
 	}
-	return node
+	return node + ":" + strconv.FormatUint(port, 10)
 }

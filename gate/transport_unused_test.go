@@ -55,3 +55,13 @@ func TestTransport_DropsAConnectionThatWasNeverUsed(t *testing.T) {
 		}
 	})
 }
+
+func TestPoolName_ChangesWithThePassAndWithTLS(t *testing.T) {
+	names := map[string]bool{}
+	for _, p := range []Peer{{Pass: "old"}, {Pass: "new"}, {Pass: "new", Certificate: "c"}} {
+		names[p.poolName("n1")] = true
+	}
+	if len(names) != 3 {
+		t.Errorf("the pools are %v", names)
+	}
+}
