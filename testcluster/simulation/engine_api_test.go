@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 )
 
 // engineRequest has the fields of vLLM's API that clients and gates use.
@@ -90,6 +91,9 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
 	_ = json.Unmarshal(body, &q)
 	w.Header().Set("Content-Type", "application/json")
+	if strings.HasSuffix(r.URL.Path, "tokenize") {
+		e.change(func() { e.asked = time.Now() })
+	}
 	switch r.URL.Path {
 	case "/health":
 	case "/metrics":

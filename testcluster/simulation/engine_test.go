@@ -40,6 +40,8 @@ type engine struct {
 	// since is when it last became able to serve, and stopped is when it hung or began a long prompt, or zero.
 	since, stopped time.Time
 	hung           bool
+	// asked is when a gate last had it render or read a prompt.
+	asked time.Time
 	// unreachable is set while its host is lost, and draining while it is to get no new requests.
 	unreachable, draining bool
 	version               string

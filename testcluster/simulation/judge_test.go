@@ -15,10 +15,8 @@ const (
 	// maxNeglect is how long a request may wait beside a free seat, plus the age of the gauges and four round trips.
 	maxNeglect = 3 * s
 	// maxStuck is the same for a request on an engine or a host that has stopped.
-	maxStuck = 10 * s
-	// resumeRoundTrips are added for a stream that moves: its gate asks the next server about the chat template.
-	resumeRoundTrips = 16
-	minThroughput    = 0.95
+	maxStuck      = 10 * s
+	minThroughput = 0.95
 	// maxVariants is how often a scenario is run until the gates count as slower. A few milliseconds decide
 	// whether long requests share a server, so speeds are compared by their means.
 	maxVariants = 16
@@ -52,10 +50,10 @@ func (r *run) servable(c client, model *string) bool {
 // sampleWaits measures for how long requests are on no working server while one could start them.
 func (r *run) sampleWaits() {
 	working, stopped := map[int]bool{}, map[int]bool{}
-	anyUp := false
+	anyUp, verifying := false, false
 	for _, e := range r.engines {
 		e.change(func() {
-			anyUp = anyUp || e.http != nil
+			anyUp, verifying = anyUp || e.http != nil, verifying || time.Since(e.asked) < s
 			for _, q := range slices.Concat(e.running, e.waiting) {
 				if e.stopped.IsZero() && !e.unreachable {
 					working[q.id] = true
@@ -76,6 +74,7 @@ func (r *run) sampleWaits() {
 			switch w := &r.results[id]; {
 			case !w.pending || working[id] || !free[r.jobs[id].client]:
 				w.neglected, w.stuck = 0, 0
+			case verifying && r.jobs[id].stream && w.runs > 0: // its gate is checking the prompt of its continuation
 			case stopped[id]:
 				w.stuck += sampleInterval
 				w.longestStuck = max(w.longestStuck, w.stuck)
@@ -123,9 +122,6 @@ func judge(gated, twin *run, repeat func(variant uint64) (gated, twin *run)) (al
 			report("more than one spare attempt", id, "%d runs", got.runs)
 		}
 		slack := gated.engine.lag + 8*gated.sites[gated.clients[j.client].site].delay
-		if j.stream && got.runs > 1 {
-			slack += resumeRoundTrips * 2 * gated.sites[gated.clients[j.client].site].delay
-		}
 		if got.longest > maxNeglect+slack {
 			report("waited beside a free seat", id, "for %v", got.longest)
 		}

@@ -113,7 +113,7 @@ func draw(seed uint64) *scenario {
 	if d.chance(50) {
 		sc.drawFault(d)
 	}
-	if d.chance(25) {
+	if d.chance(25) && !sc.jobs[len(sc.jobs)-1].fatal { // or the twin may use up its retries without a crash
 		sc.drawOutages(d)
 	}
 	return sc
