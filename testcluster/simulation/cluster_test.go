@@ -265,7 +265,7 @@ func (c *cluster) startAppGate(index int) (address string) {
 				_ = retry.Sleep(c.ctx, 100*ms)
 				continue
 			}
-			must(a.Follow(table.WithPasses(name, time.Now().Add(passLife))))
+			must(a.Follow(table.WithPasses(name, time.Now().Truncate(passLife/24).Add(passLife))))
 			_ = retry.SleepOrWake(c.ctx, 5*s, changed)
 		}
 	})
