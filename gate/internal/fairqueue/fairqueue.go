@@ -34,7 +34,7 @@ func (q *Queue[T]) before(a, b T) bool { return q.Rank != nil && q.Rank(a) < q.R
 
 // Overtakes reports whether only one client is waiting, and item goes before some of that client's items.
 func (q *Queue[T]) Overtakes(item T) bool {
-	return len(q.turns) == 1 && len(q.urgent.items) == 0 && q.before(item, q.turns[0].items[len(q.turns[0].items)-1])
+	return len(q.turns) == 1 && q.before(item, q.turns[0].items[len(q.turns[0].items)-1])
 }
 
 // Len is the number of items.

@@ -88,6 +88,10 @@ func TestRank_OrdersOnlyAClientsOwnItems(t *testing.T) {
 	if !q.Overtakes("a5x") || q.Overtakes("a9") {
 		t.Error("the urgent item does not overtake, or the last one does")
 	}
+	if q.PushUrgent("a9r"); !q.Overtakes("a5x") {
+		t.Error("an item that a full server has refused keeps the urgent one back")
+	}
+	q.Remove("a9r")
 	if push(&q, "b1 b0", 10); q.Overtakes("b0") {
 		t.Error("an item overtakes while another client waits")
 	}
