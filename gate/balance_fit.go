@@ -65,7 +65,7 @@ func (p *pool) fitting(x *exchange, all []balance.Server) []balance.Server {
 	if x.ModelName != "" && slices.ContainsFunc(all, func(s balance.Server) bool { return s.Lists(x.ModelName) }) {
 		prefer(func(s balance.Server) bool { return !s.Lacks(x.ModelName) })
 	}
-	if x.owner != nil {
+	if x.races != nil && x.races.Active() {
 		only(func(s balance.Server) bool {
 			return !s.Stalled && !p.silent(s.Node) && s.Node != x.racesNode
 		})

@@ -20,7 +20,8 @@ const raceRetry = 250 * time.Millisecond
 type raceState struct {
 	// owner is set in the exchange of a rival, and is that of the client.
 	owner *exchange
-	// racesNode is the node of the first attempt then.
+	// races is the first attempt then, and racesNode is its node.
+	races     *liveAttempt
 	racesNode string
 	// prefetched is the response that a rival has for the current attempt, or nil.
 	prefetched *prefetched
@@ -121,6 +122,7 @@ func newRival(a *liveAttempt, self string, now time.Time, cause error, mayWait b
 	y := &exchange{Route: x.Route, requestInfo: x.requestInfo}
 	y.owner, y.body, y.keyName, y.resends, y.out = x, x.body, x.keyName, x.resends, x.out
 	y.balanced, y.fallback, y.refusals, y.racesNode = &placed, &fallbackState{failed: maps.Clone(x.fallback.failed)}, x.refusals, x.at.name(self)
+	y.races = a
 	y.fallback.avoid(x.at)
 	y.copies.budget = x.copies.budget
 	if s != nil {
