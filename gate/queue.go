@@ -100,7 +100,7 @@ func (p *pool) adjust(servers []balance.Server) {
 			s.Window = 0
 			continue
 		}
-		// A place is empty while its response and the next request are under way.
+		// A place is empty while its response and the next request are in transit.
 		roundTrip := p.gates.RoundTrip(s.Node, p.group)
 		extra := q.pace[s.Node].PerSecond(now) * 2 * roundTrip.Seconds()
 		if s.Learned && s.Capacity == 0 { // the server has no queue, and each round of a slow start takes round trips

@@ -18,7 +18,7 @@ import (
 )
 
 // A dial that outlasts its request leaves a connection that has had no request. Another gate closes such a
-// connection after its header timeout, and a request that is under way then would be lost.
+// connection after its header timeout, and a request that is in transit then would be lost.
 func TestTransport_DropsAConnectionThatWasNeverUsed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var servers sync.WaitGroup

@@ -58,7 +58,7 @@ func (e *exposure) warnings() []string {
 		select {
 		case e.requests <- done:
 			_ = retry.SleepOrWake(context.Background(), exposurePatience, done) // that context never ends
-		default: // a reading is under way
+		default: // a reading is in progress
 		}
 	}
 	if last := e.last.Load(); last != nil {
