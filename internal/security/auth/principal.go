@@ -19,7 +19,7 @@ type Principal struct {
 	// Name is the certificate's common name, or else its first DNS name.
 	Name string
 	Role Role
-	// Groups limits an App to these groups, sorted. Empty means all groups but StoredResponses.
+	// Groups limits an App to these groups, sorted. Empty means all groups but StoredResponses and FleetGroup.
 	Groups []string
 	// CertID identifies the certificate for revocation.
 	CertID string
@@ -116,10 +116,13 @@ func (p Principal) CanServe() bool {
 // StoredResponses is the group in which gates keep the prompts and outputs of all their clients.
 const StoredResponses = "gate-responses"
 
+// FleetGroup is the group in which "hactl apply" keeps its records, such as the removed client keys.
+const FleetGroup = "hastate-fleet"
+
 // InGroup reports whether the principal's group limit, if it has one, includes group. An App may use
-// StoredResponses only if its certificate names that.
+// StoredResponses and FleetGroup only if its certificate names them.
 func (p Principal) InGroup(group string) bool {
-	return len(p.Groups) == 0 && (p.Role != App || group != StoredResponses) || slices.Contains(p.Groups, group)
+	return len(p.Groups) == 0 && (p.Role != App || group != StoredResponses && group != FleetGroup) || slices.Contains(p.Groups, group)
 }
 
 // HasNodeRole reports whether cert, which may be nil, has the role node.
