@@ -84,7 +84,7 @@ func TestInit_Again(t *testing.T) {
 	}
 	runInit(t, exitOK, "--dir prod --hosts c.test")
 	out, files := runInit(t, exitOK, "--dir prod --hosts b.test --replace b.test")
-	listsHosts := map[string]bool{"prod/fleet.yaml": true, "prod/init.yaml": true, "prod/prometheus-targets.yaml": true}
+	listsHosts := map[string]bool{"prod/fleet.yaml": true, "prod/init.yaml": true, "prod/prometheus-targets.yaml": true, "prod/app-gate/gate.yaml": true}
 	for path, data := range first {
 		if files[strings.Replace(path, "/b.test/", "/replaced/b.test.1/", 1)] != data && !listsHosts[path] {
 			t.Errorf("%s was overwritten", path)

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"golang.org/x/time/rate"
+
+	"github.com/hastate/hastate/internal/base/input"
 )
 
 // maxIdle is how many clients without a request in progress a table remembers.
@@ -81,7 +83,7 @@ func New(cfg Config) (*Table, error) {
 	case cfg.Rate == "":
 		return t, nil
 	}
-	count, period, err := parseRate(cfg.Rate)
+	count, period, err := input.Rate(cfg.Rate)
 	if err != nil {
 		return nil, err
 	}

@@ -90,6 +90,12 @@ func syntaxError(data []byte, err error) error {
 	return err
 }
 
+// SeveralForms is a type that can be written in more than one way.
+type SeveralForms interface {
+	// DecodeForm calls decode with the node and the value that fit the form of n, which is not null.
+	DecodeForm(n *yaml.Node, decode func(n *yaml.Node, out any)) error
+}
+
 // decoder walks a YAML tree and a Go value together, and collects the mistakes.
 type decoder struct{ errs []string }
 
@@ -101,10 +107,15 @@ func (d *decoder) decode(n *yaml.Node, v reflect.Value, path, form string) {
 	if n.Kind == yaml.AliasNode {
 		n = n.Alias
 	}
+	custom, hasForms := v.Addr().Interface().(SeveralForms)
 	switch kind := v.Kind(); {
 	case n.ShortTag() == "!!null": // empties a list, and leaves the default of anything else
 		if kind == reflect.Slice || kind == reflect.Map {
 			v.SetZero()
+		}
+	case hasForms:
+		if err := custom.DecodeForm(n, func(n *yaml.Node, out any) { d.decode(n, reflect.ValueOf(out).Elem(), path, form) }); err != nil {
+			d.failf(n, path, "%v", err)
 		}
 	case kind == reflect.Struct || kind == reflect.Map:
 		d.mapping(n, v, path, form)
@@ -189,7 +200,7 @@ func (d *decoder) list(n *yaml.Node, v reflect.Value, path, form string) {
 	case n.Kind == yaml.ScalarNode && form == "command":
 		argv, err := shellCommand(n.Value)
 		if err != nil {
-			d.failf(n, path, "invalid value %q: %v", n.Value, err)
+			d.failf(n, path, "%v", err) // a command may have a secret
 		}
 		v.Set(reflect.ValueOf(argv))
 	default:

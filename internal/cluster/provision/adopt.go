@@ -141,13 +141,13 @@ func (p *Plan) withEdits(f File, configs []oldHost) File {
 			m.PerHost[f.Hosts[i]] = own
 		}
 	}
-	f.Models, f.Keys = map[string]Model{hastate.DefaultGroup: m}, map[string][]string{}
+	f.Models, f.Keys = map[string]Model{hastate.DefaultGroup: m}, map[string]clientEntry{}
 	inFile, _ := os.ReadFile(p.Path(ClientKeyFile)) // the operator may have moved it away
 	for _, pair := range p.readPairs(first.ID, gateKeysFile, ": ") {
 		if pair[1] == strings.TrimSpace(string(inFile)) {
-			f.Keys[pair[0]] = append(f.Keys[pair[0]], ClientKeyFile)
+			f.Keys[pair[0]] = f.Keys[pair[0]].with(ClientKeyFile)
 		} else if keyText.MatchString(pair[1]) && len(pair[1]) >= minKeyLength {
-			f.Keys[pair[0]] = append(f.Keys[pair[0]], pair[1])
+			f.Keys[pair[0]] = f.Keys[pair[0]].with(pair[1])
 		}
 	}
 	return f

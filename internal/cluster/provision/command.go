@@ -27,6 +27,9 @@ var (
 	metricsVariable = regexp.MustCompile(`\bLLAMA_ARG_ENDPOINT_METRICS=(?:1|true)\b`)
 	// dpAttention matches the flags with which SGLang binds further ports, at fixed offsets from its own.
 	dpAttention = regexp.MustCompile(` --(?:enable-dp-attention|attn-dp-size|attention-data-parallel-size)\b`)
+	// flagWithValue matches a flag and its value in one word, and shellVariable what a shell would expand.
+	flagWithValue = regexp.MustCompile(`^(--?[A-Za-z][\w.-]*) +\S`)
+	shellVariable = regexp.MustCompile(`\$\{\w+|^\$[A-Z_]+\b|:\$[A-Z_]+\b`)
 	// rolloutPlaceholder matches what hanode replaces with the group's model.
 	rolloutPlaceholder = regexp.MustCompile(`\{(?:name|version|digest)\}`)
 )
@@ -328,7 +331,7 @@ func (s *server) warnings() (list []string) {
 		add(s.Remote, "hanode cannot restart the servers in urls, and only a firewall keeps clients from bypassing the gate")
 		return list
 	}
-	list = append(list, s.notes...)
+	list = slices.Concat(list, s.notes, s.pasteWarnings())
 	add(len(s.added) > 0 && s.Slot == 0, "the server's command in each %s also has %s: to keep it as written, set verbatim: true in %s", ConfigFile, strings.Join(s.added, " "), FleetFile)
 	add(hasFlag(s.Command, "--disable-log-stats"), "with --disable-log-stats, hangs and aborted responses cannot be detected: remove it from the server's command")
 	add(s.metricsWarning() != "", "%s", s.metricsWarning())
@@ -340,6 +343,21 @@ func (s *server) warnings() (list []string) {
 	}
 	add(s.exposure() != "" && !s.AllowExposed, "%s", s.exposure())
 	add(strings.Contains(s.line(), "--api-key") && s.APIKeyFile == "", "the gate checks the clients' keys and does not pass them on: remove the server's own key, or set api_key_file in %s", FleetFile)
+	return list
+}
+
+// pasteWarnings lists what a shell would have split or expanded. They quote no value, which may be secret.
+func (s *server) pasteWarnings() (list []string) {
+	for _, word := range s.Command {
+		if m := flagWithValue.FindStringSubmatch(word); m != nil && !s.Verbatim {
+			list = append(list, fmt.Sprintf("%s and its value are one argument of the command: make them two items, or join them with =", m[1]))
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.Env)) {
+		if shellVariable.MatchString(s.Env[name]) {
+			list = append(list, fmt.Sprintf("the $ in the value of %s is not expanded: write the full value, or {env: NAME} for a variable of the machine where hactl runs", name))
+		}
+	}
 	return list
 }
 

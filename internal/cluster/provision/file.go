@@ -4,13 +4,11 @@ package provision
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -29,17 +27,46 @@ const fileVersion, maxFileBytes = 1, 1 << 20
 
 // File is the content of FleetFile. docs/reference/fleet-file.md describes each key.
 type File struct {
-	Version    int                 `yaml:"version,omitempty"`
-	Hosts      []string            `yaml:"hosts,flow" input:"list"`
-	Witness    []string            `yaml:"witness,flow,omitempty" input:"list"`
-	VIP        string              `yaml:"vip,omitempty"`
-	BackupTo   string              `yaml:"backup_to,omitempty"`
-	S3Endpoint string              `yaml:"s3_endpoint,omitempty"`
-	Profile    string              `yaml:"profile,omitempty"`
-	AccessLog  bool                `yaml:"access_log,omitempty"`
-	AllowPaths []string            `yaml:"allow_paths,flow,omitempty" input:"list"`
-	Keys       map[string][]string `yaml:"keys,flow,omitempty" input:"list"`
-	Models     map[string]Model    `yaml:"models"`
+	Version    int                    `yaml:"version,omitempty"`
+	Hosts      []string               `yaml:"hosts,flow" input:"list"`
+	Witness    []string               `yaml:"witness,flow,omitempty" input:"list"`
+	VIP        string                 `yaml:"vip,omitempty"`
+	BackupTo   string                 `yaml:"backup_to,omitempty"`
+	S3Endpoint string                 `yaml:"s3_endpoint,omitempty"`
+	Profile    string                 `yaml:"profile,omitempty"`
+	AccessLog  bool                   `yaml:"access_log,omitempty"`
+	AllowPaths []string               `yaml:"allow_paths,flow,omitempty" input:"list"`
+	GateTLS    gateTLS                `yaml:"gate_tls,flow,omitempty"`
+	Keys       map[string]clientEntry `yaml:"keys,flow,omitempty"`
+	Models     map[string]Model       `yaml:"models"`
+}
+
+// DecodeForm implements input.SeveralForms. As in a Compose file, keys that begin with x- only hold anchors.
+func (f *File) DecodeForm(n *yaml.Node, decode func(*yaml.Node, any)) error {
+	type plain File
+	known := *n
+	known.Content = nil
+	for pair := range slices.Chunk(n.Content, 2) {
+		if !strings.HasPrefix(pair[0].Value, "x-") {
+			known.Content = append(known.Content, pair...)
+		}
+	}
+	decode(&known, (*plain)(f))
+	return nil
+}
+
+// gpuList has the GPUs of each server.
+type gpuList []string
+
+const gpuAdvice = "[0, 1] is two servers, and [0+1] one server on two GPUs"
+
+// DecodeForm implements input.SeveralForms. It explains the list to those who write CUDA's 0,1.
+func (g *gpuList) DecodeForm(n *yaml.Node, decode func(*yaml.Node, any)) error {
+	if n.Kind != yaml.SequenceNode {
+		return fmt.Errorf("expected a list of GPUs' numbers: %s", gpuAdvice)
+	}
+	decode(n, (*[]string)(g))
+	return nil
 }
 
 // Model is a group of equal servers.
@@ -47,9 +74,9 @@ type Model struct {
 	Names          []string             `yaml:"names,flow,omitempty" input:"list"`
 	Preset         string               `yaml:"preset"`
 	Command        []string             `yaml:"command,flow,omitempty" input:"command"`
-	Env            map[string]string    `yaml:"env,omitempty"`
+	Env            variables            `yaml:"env,omitempty"`
 	Hosts          []string             `yaml:"hosts,flow,omitempty" input:"list"`
-	GPUs           []string             `yaml:"gpus,flow,omitempty"`
+	GPUs           gpuList              `yaml:"gpus,flow,omitempty"`
 	Replicas       int                  `yaml:"replicas,omitempty"`
 	Target         string               `yaml:"target,omitempty"`
 	URLs           []string             `yaml:"urls,omitempty" input:"list"`
@@ -74,11 +101,11 @@ type Stall struct {
 
 // Placement is the part of a Model that may differ between hosts.
 type Placement struct {
-	Command  []string          `yaml:"command,flow,omitempty" input:"command"`
-	Env      map[string]string `yaml:"env,omitempty"`
-	GPUs     []string          `yaml:"gpus,flow,omitempty"`
-	Replicas int               `yaml:"replicas,omitempty"`
-	Target   string            `yaml:"target,omitempty"`
+	Command  []string  `yaml:"command,flow,omitempty" input:"command"`
+	Env      variables `yaml:"env,omitempty"`
+	GPUs     gpuList   `yaml:"gpus,flow,omitempty"`
+	Replicas int       `yaml:"replicas,omitempty"`
+	Target   string    `yaml:"target,omitempty"`
 }
 
 // position is a value in the file, or the closest one that exists. It gives errors their line.
@@ -133,6 +160,8 @@ func parseFile(name string, text []byte) (f File, root position, err error) {
 	if err := cmp.Or(input.DecodeYAML(text, &f), yaml.Unmarshal(input.Text(text), &doc)); err != nil {
 		if before, _, fenced := strings.Cut("\n"+string(input.Text(text)), "\n```"); fenced {
 			err = fmt.Errorf("line %d: remove the lines with ```, which are Markdown", strings.Count(before, "\n")+1)
+		} else if yaml.Unmarshal(input.Text(text), &doc) != nil {
+			err = cmp.Or(explainCommandSyntax(string(text)), err)
 		}
 		return f, root, fmt.Errorf("%s: %w", name, err)
 	}
@@ -178,6 +207,8 @@ func (f *File) check(root position) error {
 		return root.key("models").errorf("it is required: describe at least one model")
 	case f.VIP != "" && !f.vip().IsGlobalUnicast():
 		return root.key("vip").errorf("%q is not a free IP address in the hosts' subnet, such as 10.0.0.100", f.VIP)
+	case (f.GateTLS.Cert == "") != (f.GateTLS.Key == ""):
+		return root.key("gate_tls").errorf("it needs both cert and key")
 	case badProfile != nil:
 		return root.key("profile").errorf("%w", badProfile)
 	case badPath >= 0:
@@ -266,7 +297,7 @@ func (m Model) on(host string) Placement {
 func (p *Placement) normalize(at position) (err error) {
 	// DecodeYAML gives a string to /bin/sh, which would hide the server's flags.
 	if node := at.key("command").node; node != nil && node.Kind == yaml.ScalarNode && len(p.Command) == 3 && p.Command[2] == node.Value {
-		if p.Command, err = splitWords(node.Value); err != nil {
+		if p.Command, err = splitWords(node.Value, node.Style&yaml.LiteralStyle != 0); err != nil {
 			return at.key("command").errorf("%w", err)
 		}
 	}
@@ -286,14 +317,14 @@ func (p *Placement) normalize(at position) (err error) {
 		return at.key("replicas").errorf("gpus already gives one server for each item: remove one of the two")
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.Env)) {
-		if !variableName.MatchString(name) || strings.HasPrefix(name, "HANODE_") || strings.Contains(p.Env[name], "\x00") {
+		if !variableName.MatchString(name) || strings.HasPrefix(name, "HANODE_") || strings.Contains(secretOf(p.Env[name]).Value, "\x00") {
 			return at.key("env").key(name).errorf("write NAME: VALUE, with letters, digits and _ in a name that does not begin with HANODE_")
 		}
 	}
 	var used []string
 	for i, set := range p.GPUs {
 		if p.GPUs[i] = strings.NewReplacer("+", ",", " ", "").Replace(set); !gpuSet.MatchString(p.GPUs[i]) || strings.HasSuffix(p.GPUs[i], ",") {
-			return at.key("gpus").item(i).errorf("%q is not a GPU's number or UUID: [0, 1] is two servers, and [0+1] one server on two GPUs", set)
+			return at.key("gpus").item(i).errorf("%q is not a GPU's number or UUID: %s", set, gpuAdvice)
 		}
 		for gpu := range strings.SplitSeq(p.GPUs[i], ",") {
 			if slices.Contains(used, gpu) {
@@ -303,47 +334,4 @@ func (p *Placement) normalize(at position) (err error) {
 		}
 	}
 	return nil
-}
-
-var (
-	// shellWord matches one word of a command line, and wordPart its quoted and escaped parts.
-	shellWord   = regexp.MustCompile(`^(?:'[^']*'|"(?:[^"\\]|\\.)*"|\\\S|[^\s'"\\])+`)
-	wordPart    = regexp.MustCompile(`'[^']*'|"(?:[^"\\]|\\.)*"|\\\S`)
-	quoteEscape = regexp.MustCompile(`\\(["\\$])`)
-	// wordGap includes a line continuation, whose line break YAML may have turned into a space.
-	wordGap     = regexp.MustCompile(`^(?:\s|\\(?:\s|$))*`)
-	shellSyntax = regexp.MustCompile("[$`|&;<>]|^[#~]")
-)
-
-// splitWords splits a command line as a shell does, and refuses what only a shell could run.
-func splitWords(line string) (words []string, err error) {
-	if i := strings.IndexAny(line, "\u00a0\u200b“”‘’–—"); i >= 0 {
-		return nil, fmt.Errorf("it has the typographic character %+q: replace it, or write the command as a list", []rune(line[i:])[0])
-	}
-	for {
-		if line = line[len(wordGap.FindString(line)):]; line == "" {
-			return words, nil
-		}
-		word := shellWord.FindString(line)
-		if word == "" {
-			return nil, errors.New("a quote is not closed")
-		}
-		bare := wordPart.ReplaceAllStringFunc(word, func(part string) string {
-			return map[bool]string{true: "$", false: "_"}[part[0] == '"' && strings.Contains(quoteEscape.ReplaceAllString(part, ""), "$")]
-		})
-		if found := shellSyntax.FindString(bare); found != "" {
-			return nil, fmt.Errorf("no shell runs the command, so %s has no effect: write the full value, or put it in single quotes", strconv.Quote(found))
-		}
-		words, line = append(words, wordPart.ReplaceAllStringFunc(word, unquote)), line[len(word):]
-	}
-}
-
-func unquote(part string) string {
-	switch part[0] {
-	case '\\':
-		return part[1:]
-	case '"':
-		part = quoteEscape.ReplaceAllString(part, "$1")
-	}
-	return part[1 : len(part)-1]
 }

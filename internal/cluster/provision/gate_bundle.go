@@ -6,7 +6,10 @@ import (
 	"cmp"
 	"fmt"
 	"os"
+	"path"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -35,6 +38,33 @@ members: [%s]
 tls: {cert: gate.pem, key: gate.key, ca: ca.pem}
 `
 
+// generatedMembers matches the line of gateBundleConfig, unless it was edited to have other ports or another form.
+var generatedMembers = regexp.MustCompile(`(?m)^members: \[((?:"[^"]+:` + strconv.Itoa(grpcPorts) + `"(?:, )?)+)\]`)
+
+func quoteAll(endpoints []string) string {
+	quoted := make([]string, len(endpoints))
+	for i, endpoint := range endpoints {
+		quoted[i] = strconv.Quote(endpoint)
+	}
+	return strings.Join(quoted, ", ")
+}
+
+// planGateMembers keeps the members of an existing bundle current.
+func (p *Plan) planGateMembers() {
+	name := path.Join(GateBundleDir, "gate.yaml")
+	data, err := os.ReadFile(p.Path(name))
+	if err != nil || slices.ContainsFunc(p.moves, func(move [2]string) bool { return move[0] == GateBundleDir }) {
+		return // Write makes a new one, if it can
+	}
+	text, members := string(data), quoteAll(p.Endpoints())
+	if at := generatedMembers.FindStringSubmatchIndex(text); at == nil && len(p.Leaving) > 0 {
+		p.Warnings = append(p.Warnings, fmt.Sprintf("the members in %s were edited by hand: make sure that they are still hosts of the cluster", p.Path(name)))
+	} else if at != nil && text[at[2]:at[3]] != members {
+		p.writes[name] = text[:at[2]] + members + text[at[3]:]
+		p.note(name, "new members, so copy it to the applications' hosts again; a running gate needs no restart")
+	}
+}
+
 // writeGateBundle writes GateBundleDir, unless that exists or dir has no CA key. endpoints are the members' gRPC addresses.
 func writeGateBundle(dir string, endpoints []string) (written bool, err error) {
 	bundle := filepath.Join(dir, GateBundleDir)
@@ -51,13 +81,9 @@ func writeGateBundle(dir string, endpoints []string) (written bool, err error) {
 		return false, err
 	}
 	defer func() { _ = os.RemoveAll(draft) }()
-	quoted := make([]string, len(endpoints))
-	for i, endpoint := range endpoints {
-		quoted[i] = strconv.Quote(endpoint)
-	}
 	_, err = pki.Issue(dir, pki.Request{Name: "gate", Role: auth.Gate, ValidFor: 365 * 24 * time.Hour, OutDir: draft})
 	err = cmp.Or(err, fsutil.WriteFile(filepath.Join(draft, "ca.pem"), ca),
-		fsutil.WriteFile(filepath.Join(draft, "gate.yaml"), fmt.Appendf(nil, gateBundleConfig, gateBundleListen, strings.Join(quoted, ", "))))
+		fsutil.WriteFile(filepath.Join(draft, "gate.yaml"), fmt.Appendf(nil, gateBundleConfig, gateBundleListen, quoteAll(endpoints))))
 	if err == nil {
 		err = os.Rename(draft, bundle)
 	}

@@ -150,10 +150,12 @@ func describeChange(name string, from, to []string) (list []string) {
 		for _, line := range text {
 			switch key, _, found := strings.Cut(line, map[string]string{envFile: "=", gateKeysFile: ":"}[path.Base(name)]); {
 			case path.Ext(name) == ".yaml" || name == KeepalivedFile:
-				list = append(list, sign+line)
+				list = append(list, sign+hideSecrets(line))
+			case found && keyName.MatchString(key) && path.Base(name) == gateKeysFile:
+				list = append(list, sign+key+":(hidden)"+keyOptions.FindString(strings.TrimSpace(line[len(key)+1:])))
 			case found && keyName.MatchString(key):
 				list = append(list, sign+line[:len(key)+1]+"(hidden)")
-			default:
+			case !slices.Contains(list, sign+"(hidden)"):
 				list = append(list, sign+"(hidden)")
 			}
 		}

@@ -119,6 +119,8 @@ func (p *Plan) compare() error {
 	} else if !exists(p.Path(GateBundleDir)) && exists(p.Path("ca.key")) {
 		p.note(GateBundleDir, "written, with a new certificate")
 	}
+	p.planGateMembers()
+	p.warnOfGateExpiry()
 	p.order(ranks)
 	return errors.Join(errs...)
 }

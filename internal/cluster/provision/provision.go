@@ -295,7 +295,7 @@ func (p *Plan) URL() string {
 	if p.VIP != "" {
 		host = p.vip().String()
 	}
-	return "https://" + net.JoinHostPort(host, strconv.Itoa(gatePorts))
+	return "https://" + net.JoinHostPort(p.gateName(host), strconv.Itoa(gatePorts))
 }
 
 // Drill describes a test of the first model's failover.

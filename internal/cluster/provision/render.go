@@ -10,7 +10,6 @@ import (
 	"net"
 	"os"
 	"path"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -49,6 +48,10 @@ type renderer struct {
 // render replaces the files of each host.
 func (r renderer) render() error {
 	parsed := template.Must(template.New("").Funcs(template.FuncMap{"quote": quote}).ParseFS(templates, "*.tmpl"))
+	gateFiles, err := r.GateTLS.read(r.dir)
+	if err != nil {
+		return r.root.key("gate_tls").errorf("%w", err)
+	}
 	for _, h := range r.hosts {
 		files, list := map[string]string{gateKeysFile: r.clientKeys}, ServerList{Version: ServerListVersion}
 		execute := func(name, template string, s *server) error {
@@ -65,9 +68,12 @@ func (r renderer) render() error {
 			files[credentialsFile] = string(r.credentials)
 		}
 		// A file that is no longer needed stays, empty, so that it replaces the installed one.
-		if _, had := h.Files[envFile]; had {
-			files[envFile] = ""
+		for _, name := range []string{envFile, gateCertFile, gateKeyFile} {
+			if _, had := h.Files[name]; had {
+				files[name] = ""
+			}
 		}
+		maps.Copy(files, gateFiles)
 		for _, s := range h.servers {
 			dir := ""
 			if s.Slot > 0 {
@@ -75,7 +81,8 @@ func (r renderer) render() error {
 				err = cmp.Or(err, execute(path.Join(dir, ConfigFile), ConfigFile+".tmpl", s))
 			}
 			if s.Slot > 0 || len(s.Env) > 0 {
-				files[path.Join(dir, envFile)] = environmentFile(s.Env)
+				env, envErr := r.readVariables(h, s)
+				files[path.Join(dir, envFile)], err = environmentFile(env), cmp.Or(err, envErr)
 			}
 			err = cmp.Or(err, r.copyServerFiles(s, dir, files))
 		}
@@ -90,14 +97,31 @@ func (r renderer) render() error {
 	return nil
 }
 
+// readVariables returns a server's variables, with the texts that their references stand for.
+func (r renderer) readVariables(h *placedHost, s *server) (env map[string]string, err error) {
+	env = map[string]string{}
+	for _, name := range slices.Sorted(maps.Keys(s.Env)) {
+		if env[name], err = secretOf(s.Env[name]).read(r.dir); err == nil {
+			continue
+		}
+		at := r.root.key("models").key(s.Group)
+		for host, own := range s.PerHost {
+			if r.host(host) == h && own.Env[name] != "" {
+				at = at.key("per_host").key(host)
+			}
+		}
+		return nil, at.key("env").key(name).errorf("%w", err)
+	}
+	return env, nil
+}
+
 // copyServerFiles adds the operator's files that a node needs to reach its server.
 func (r renderer) copyServerFiles(s *server, dir string, files map[string]string) error {
 	for _, file := range []struct{ key, from, to string }{{"api_key_file", s.APIKeyFile, "server-key"}, {"ca_file", s.CAFile, "server-ca.pem"}} {
 		if file.from == "" {
 			continue
-		} else if !filepath.IsAbs(file.from) {
-			file.from = filepath.Join(r.dir, file.from)
 		}
+		file.from = userPath(r.dir, file.from)
 		data, err := os.ReadFile(file.from)
 		if err == nil && file.key == "ca_file" {
 			_, err = preset.TLS(file.from, "", "")

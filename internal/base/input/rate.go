@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package clientlimit
+package input
 
 import (
 	"fmt"
@@ -14,8 +14,8 @@ var periods = map[string]time.Duration{
 	"h": time.Hour, "hour": time.Hour, "d": 24 * time.Hour, "day": 24 * time.Hour,
 }
 
-// parseRate reads a rate such as 100/s, 5/day or 20/10m.
-func parseRate(text string) (count int, period time.Duration, err error) {
+// Rate reads a rate such as 100/s, 5/day or 20/10m.
+func Rate(text string) (count int, period time.Duration, err error) {
 	number, unit, _ := strings.Cut(strings.ToLower(text), "/")
 	count, err = strconv.Atoi(strings.TrimSpace(number))
 	period, named := periods[strings.TrimSpace(unit)]
