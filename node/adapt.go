@@ -43,6 +43,7 @@ func (h holders) For(group string) (api.Holder, bool) {
 // Drains is how the instances of this node drain, and what was taken back of that.
 func (h holders) Drains() *pb.DrainsResponse {
 	all := &pb.DrainsResponse{BackupsConfigured: map[string]bool{h.n.cfg.NodeID: h.n.cfg.Backup.To != ""}, Warnings: h.n.backups.Warnings()}
+	all.FleetRevision = h.n.cfg.FleetRevision
 	if h.n.gate != nil {
 		all.Warnings = append(all.Warnings, h.n.gate.Warnings()...)
 		all.Warnings = append(all.Warnings, h.n.cfg.Gate.APIKeys.Warnings()...)

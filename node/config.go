@@ -82,6 +82,8 @@ type Config struct {
 	Certificates []*Certificate
 	// Version is reported to people and to other nodes.
 	Version string
+	// FleetRevision is the revision.json of a host's directory from hactl. Status compares those of all nodes.
+	FleetRevision []byte
 	// Logger must not wait for a reader: the end of a lease would.
 	Logger *slog.Logger
 	// Bind opens the listener named "grpc", "http", "api" or "gate". The default is a new TCP socket.

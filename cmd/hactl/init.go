@@ -18,11 +18,13 @@ import (
 	"github.com/hastate/hastate/internal/cluster/provision"
 )
 
+func checkBackupStore(location, endpoint, credentials string) error {
+	_, err := backupstore.Open(backupstore.Config{Location: location, Endpoint: endpoint, CredentialsFile: credentials})
+	return err
+}
+
 func (a *app) initCmd() *cobra.Command {
-	r := provision.Request{CheckStore: func(location, endpoint, credentials string) error {
-		_, err := backupstore.Open(backupstore.Config{Location: location, Endpoint: endpoint, CredentialsFile: credentials})
-		return err
-	}}
+	r := provision.Request{CheckStore: checkBackupStore}
 	var dryRun bool
 	cmd := &cobra.Command{
 		Use:   "init --dir DIR [--hosts A,B --witness C --preset PRESET [flags] -- SERVER COMMAND]",
@@ -32,7 +34,8 @@ host, an admin context and a client key, and print the next commands. The config
 has mutual TLS, and a protected HTTPS gate with API keys, resumed streams, balancing and
 cache warming. The context is named after DIR, or by --context.
 
-After a change to the file, run it again. It shows what changes, keeps edits that were
+'hactl apply' does the same, and then runs those commands over ssh. To work without it,
+run init again after a change to the file. It shows what changes, keeps edits that were
 made by hand in the hosts' directories, and prints the commands in a safe order.
 
 The flags are a shorthand. They write the file for one model with one server on each
@@ -103,9 +106,9 @@ func (a *app) initCluster(r provision.Request, dryRun bool) error {
 	for _, warning := range plan.Warnings {
 		a.notef("warning: %s", warning)
 	}
-	steps := nextSteps(plan, name)
+	steps, earlier := nextSteps(plan, name), earlierSteps(plan, name)
 	if !a.forPeople() {
-		return a.printValue(map[string]any{"context": name, "url": plan.URL(), "hosts": plan.Hosts, "steps": steps, "changes": append([]provision.Change{}, plan.Changes...)}, nil)
+		return a.printValue(map[string]any{"context": name, "url": plan.URL(), "hosts": plan.Hosts, "steps": steps, "earlier_steps": earlier, "changes": append([]provision.Change{}, plan.Changes...)}, nil)
 	}
 	// Not a table, which would wrap the commands.
 	text := describeChanges(plan.Changes)
@@ -113,22 +116,33 @@ func (a *app) initCluster(r provision.Request, dryRun bool) error {
 		_, err = fmt.Fprint(a.out, text, "Nothing was written. Run it without --dry-run to write that, and to get the commands.\n")
 		return err
 	}
-	secrets := plan.Path("ca.key")
-	if plan.BackupTo != "" {
-		secrets += " and " + plan.Path(provision.IdentityFile)
-	}
-	text += fmt.Sprintf("Hosts in %s: %d, of which %d new. The admin context is %s.\nKeep %s safe and off the hosts.\nClients use %s, with the API key in %s and the CA %s.\n",
-		r.Dir, len(plan.Hosts), len(plan.Added), name, secrets, plan.URL(), cmp.Or(plan.KeyFile, plan.Path(provision.FleetFile)), plan.Path("ca.pem"))
+	text += fmt.Sprintf("Hosts in %s: %d, of which %d new. The admin context is %s.\n", r.Dir, len(plan.Hosts), len(plan.Added), name)
 	if cfg.Current != name {
 		text += fmt.Sprintf("The current context is still %s. To switch, run: hactl context use %s\n", oneLine(cfg.Current), shellWord(name))
 	}
-	text += fmt.Sprintf("For a gate beside an application, copy %s to its host, run 'hanode gate %s' there, and use %s/v1.\n",
-		plan.Path(provision.GateBundleDir), provision.GateBundleDir, provision.GateBundleURL)
-	for _, step := range steps {
+	text += describeAccess(plan)
+	text += fmt.Sprintf("\nNext, run 'hactl apply --dir %s'. Or do its steps by hand, as follows.\n", shellWord(r.Dir))
+	last := len(steps) - 1 // the check
+	for _, step := range slices.Concat(steps[:last], earlier, steps[last:]) {
 		text += "\n" + step.Title + ":\n  " + strings.Join(step.Commands, "\n  ") + "\n"
 	}
 	_, err = fmt.Fprint(a.out, text)
 	return err
+}
+
+// describeAccess says what to keep safe, and how clients connect.
+func describeAccess(plan *provision.Plan) string {
+	secrets := plan.Path("ca.key")
+	if plan.BackupTo != "" {
+		secrets += " and " + plan.Path(provision.IdentityFile)
+	}
+	ca := ""
+	if plan.GateTLS.Cert == "" {
+		ca = " and the CA " + plan.Path("ca.pem")
+	}
+	return fmt.Sprintf("Keep %s safe and off the hosts.\nClients use %s, with the API key in %s%s.\n", secrets, plan.URL(), cmp.Or(plan.KeyFile, plan.Path(provision.FleetFile)), ca) +
+		fmt.Sprintf("For a gate beside an application, copy %s to its host, run 'hanode gate %s' there, and use %s/v1.\n",
+			plan.Path(provision.GateBundleDir), provision.GateBundleDir, provision.GateBundleURL)
 }
 
 // describeChanges indents no line, so that only commands are indented.
@@ -191,7 +205,16 @@ type initStep struct {
 	Commands []string `json:"commands"`
 }
 
-func nextSteps(plan *provision.Plan, context string) (steps []initStep) {
+// earlierSteps repeats those of earlier runs, because init cannot see whether they are done.
+func earlierSteps(plan *provision.Plan, context string) []initStep {
+	steps := append([]initStep{}, changeSteps(plan.Earlier, initStep{}, context)...)
+	for i := range steps {
+		steps[i].Title = "From an earlier run, unless you have done it. " + steps[i].Title
+	}
+	return steps
+}
+
+func changeSteps(plan provision.Steps, install initStep, context string) (steps []initStep) {
 	hactl := "hactl --context " + shellWord(context)
 	add := func(title string, commands []string) {
 		if len(commands) > 0 {
@@ -209,7 +232,7 @@ func nextSteps(plan *provision.Plan, context string) (steps []initStep) {
 			add("Make sure that the old host is off, and remove it", append(each("member remove", h.Nodes), each("auth revoke", h.Certificates)...))
 		}
 	}
-	add(installCommands(plan))
+	add(install.Title, install.Commands)
 	for _, h := range plan.Promote {
 		add("Give "+h.Address+" a vote", each("member promote", []string{h.ID}))
 	}
@@ -220,17 +243,26 @@ func nextSteps(plan *provision.Plan, context string) (steps []initStep) {
 		}
 	}
 	add("Delete the groups of the removed models", each("group delete", plan.DeadGroups))
+	return steps
+}
+
+func nextSteps(plan *provision.Plan, context string) []initStep {
+	hactl := "hactl --context " + shellWord(context)
+	title, commands := installCommands(plan)
+	steps := changeSteps(plan.Steps, initStep{title, commands}, context)
 	if len(plan.Added) == 0 && len(plan.Changes) > 0 {
-		add("Check the result", []string{hactl + " status"})
-		return steps
+		return append(steps, initStep{"Check the result", []string{hactl + " status"}})
 	}
-	d := plan.Drill()
+	return append(steps, initStep{"When the models have loaded and status shows no problem, test a failover", []string{hactl + " status", drillCommand(plan, context)}})
+}
+
+func drillCommand(plan *provision.Plan, context string) string {
+	hactl, d := "hactl --context "+shellWord(context), plan.Drill()
 	drill := fmt.Sprintf("%s --fault %s --probe %s --probe-key-file %s", strings.TrimSpace(hactl+" drill "+d.Group), d.Fault, shellWord(d.URL), shellWord(cmp.Or(plan.KeyFile, "KEY_FILE")))
 	if d.Model != "" && streamBase(d.URL) != "" {
 		drill += " --probe-model " + shellWord(d.Model)
 	}
-	add("When the models have loaded and status shows no problem, test a failover", []string{hactl + " status", drill})
-	return steps
+	return drill
 }
 
 func installCommands(plan *provision.Plan) (title string, commands []string) {
@@ -240,7 +272,7 @@ func installCommands(plan *provision.Plan) (title string, commands []string) {
 	}
 	switch {
 	case len(hosts) == 0 && len(plan.Leaving) == 0:
-		hosts, title = plan.Hosts, "To install the hosts again, run these one after another"
+		hosts, title = plan.LastOrder(), "To install the hosts again, run these one after another"
 	case len(plan.Added) == 0:
 		title = "Run these one after another, and stop if one fails"
 	default:

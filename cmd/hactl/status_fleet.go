@@ -32,6 +32,9 @@ func fleetStatus(t table, resp *pb.StatusResponse) {
 	t.line("%s; leader %s", votersText(resp.GetQuorum()), cmp.Or(resp.GetLeaderId(), "none"))
 	t.line("nodes: %d of %d reachable on %s, version %s (details: -o wide)", len(reachable), len(resp.GetMembers()),
 		describe.Count(len(describe.Hosts(resp)), "host"), strings.Join(slices.Compact(versions), " and "))
+	if fleet := resp.GetFleet(); fleet != nil {
+		t.line("fleet.yaml: revision %d", fleet.GetRevision())
+	}
 	replicaLines(t, slices.DeleteFunc(slices.Clone(resp.GetReplicas()), func(r *pb.ReplicaLag) bool {
 		// Without a leader, all replicas lag. That is a problem already, and so is an unreachable one.
 		explained := resp.GetLeaderId() == "" || !reachable[r.GetNodeId()]

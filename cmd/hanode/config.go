@@ -18,6 +18,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/cluster/revision"
 	"github.com/hastate/hastate/node"
 )
 
@@ -56,6 +57,8 @@ type options struct {
 	Log              logOptions        `yaml:"log"`
 	Instances        []instanceOptions `yaml:"instances"`
 	Child            childOptions      `yaml:"child"`
+	// FleetRevision is read together with the file.
+	FleetRevision []byte `yaml:"-"`
 }
 
 type tlsOptions struct {
@@ -233,6 +236,7 @@ func loadOptions(file string, getenv func(string) (string, bool), given *pflag.F
 			return o, err
 		}
 		o.findFilesIn(filepath.Dir(file))
+		o.FleetRevision, _ = os.ReadFile(filepath.Join(filepath.Dir(file), revision.File)) // only a fleet's host has one
 	}
 	if len(o.Instances) > 1 {
 		return o, mergeFlags(&o, &instanceOptions{}, getenv, given, true)

@@ -126,6 +126,9 @@ func keysOfType(typ reflect.Type) []string {
 	var keys []string
 	for i := range typ.NumField() {
 		key := typ.Field(i).Tag.Get("yaml")
+		if key == "-" {
+			continue
+		}
 		keys = append(keys, key)
 		if typ.Field(i).Type.Kind() == reflect.Struct {
 			for _, k := range keysOfType(typ.Field(i).Type) {

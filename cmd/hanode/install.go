@@ -28,6 +28,7 @@ import (
 
 	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/cluster/provision"
+	"github.com/hastate/hastate/internal/cluster/revision"
 )
 
 // Where the packages have their files.
@@ -221,9 +222,17 @@ func planInstall(ctx context.Context, dir string, stderr io.Writer) (*hostInstal
 		}
 		h.nodes = append(h.nodes, in)
 	}
+	warnOfOlderRevision(revision.Parse(h.nodes[0].options.FleetRevision), stderr)
 	installed, _ := os.ReadFile(manifestPath) // there is none at first
 	h.files[manifestPath] = manifest(string(installed), h.files)
 	return h, nil
+}
+
+func warnOfOlderRevision(next revision.Revision, stderr io.Writer) {
+	data, _ := os.ReadFile(filepath.Join(configDir, revision.File)) // there is none at first
+	if now := revision.Parse(data); next.Number > 0 && next.Number <= now.Number && next.Own() != now.Own() {
+		fmt.Fprintf(stderr, "hanode: warning: this host has revision %d, and the directory has another, %d: it may undo someone's changes\n", now.Number, next.Number)
+	}
 }
 
 // readFiles adds the files of the node's directory.

@@ -239,7 +239,7 @@ func nodeConfig(o options, logTo io.Writer) (node.Config, error) {
 		LogStore:       logstore.Kind(o.LogStore),
 		Backup:         node.BackupConfig(o.Backup),
 		S3:             node.S3Config(o.S3),
-		Version:        build.Version(), Logger: logger,
+		Version:        build.Version(), FleetRevision: o.FleetRevision, Logger: logger,
 	}
 	if secure != nil {
 		cfg.ServerTLS, cfg.ClientTLS = secure.Mutual(), secure.Mutual()

@@ -88,6 +88,9 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 	addBackupSettings(res, there.backups)
 	res.Warnings = slices.Concat(res.Warnings, singleHostWarnings(res), there.warnings)
 	res.ResumeSupport = there.resume
+	if req.GetAskOthers() {
+		s.addRevision(res, there)
+	}
 	return res, nil
 }
 

@@ -113,7 +113,7 @@ func (c *Caller) tailorReply(reply any) {
 	case *pb.StatusResponse:
 		if c.who.Role == auth.App { // enough to find the leader, and to tell why there is none
 			r.Groups, r.Instances, r.Primaries, r.Drains, r.Standbys, r.Problems, r.Warnings = nil, nil, nil, nil, nil, nil, nil
-			r.ResumeSupport, r.AppGates = nil, nil
+			r.ResumeSupport, r.AppGates, r.Fleet = nil, nil, nil
 		} else if len(r.GetMembers()) > 0 && !c.s.cfg.Policy.AuthEnforced() {
 			r.Warnings = append(r.Warnings, c.s.roleWarning())
 		}

@@ -41,6 +41,11 @@ type state struct {
 	// KeyFiles are the contents of the clients' key files, which the operator may move away.
 	KeyFiles map[string]string     `yaml:"key_files,omitempty"`
 	Hosts    map[string]hostRecord `yaml:"hosts"`
+	// History has the IDs of this directory's revision, and of those that it descends from.
+	History     []string    `yaml:"history,flow,omitempty"`
+	Unconfirmed unconfirmed `yaml:"unconfirmed,omitempty"`
+	// Formed is set once "hactl apply" has seen the cluster.
+	Formed bool `yaml:"formed,omitempty"`
 }
 
 type hostRecord struct {

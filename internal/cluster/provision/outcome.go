@@ -29,11 +29,9 @@ type Outcome struct {
 	Added []Host
 	// Install are the hosts whose directories change, in an order that keeps each model available.
 	Install []Host
-	// Promote are the hosts that get a vote that has become free.
-	Promote []Host
-	Leaving []LeavingHost
-	// DeadGroups are those of removed models.
-	DeadGroups []string
+	Steps
+	// Earlier are the steps of earlier runs, which may have been done by hand.
+	Earlier Steps
 }
 
 // Change is one change, with the files or directories that get it.
@@ -44,7 +42,7 @@ type Change struct {
 
 // LeavingHost is a host that is no longer in the file.
 type LeavingHost struct {
-	Host
+	Host `yaml:",inline"`
 	// Replaced is set if the host is known to be off.
 	Replaced bool
 	// Nodes are its nodes' IDs, with the host's own last, and Certificates the paths of their certificates.
@@ -52,11 +50,15 @@ type LeavingHost struct {
 }
 
 func (p *Plan) note(name string, lines ...string) {
-	if i := slices.IndexFunc(p.Changes, func(c Change) bool { return slices.Equal(c.Lines, lines) }); i >= 0 {
-		p.Changes[i].Paths = append(p.Changes[i].Paths, name)
-	} else {
-		p.Changes = append(p.Changes, Change{[]string{name}, lines})
+	p.Changes = withChange(p.Changes, name, lines)
+}
+
+func withChange(changes []Change, name string, lines []string) []Change {
+	if i := slices.IndexFunc(changes, func(c Change) bool { return slices.Equal(c.Lines, lines) }); i >= 0 {
+		changes[i].Paths = append(changes[i].Paths, name)
+		return changes
 	}
+	return append(changes, Change{[]string{name}, lines})
 }
 
 // unusedName returns a free path in replacedDir.
@@ -108,6 +110,9 @@ func (p *Plan) compare() error {
 		}
 		if errs = append(errs, p.planCertificates(h)); len(p.writes)+len(p.moves)+len(p.certificates) > pending {
 			p.Install = append(p.Install, h.Host)
+		} else if p.changedByHand(h.Host) {
+			p.Install = append(p.Install, h.Host)
+			p.note(h.ID, "changed since the last run")
 		}
 	}
 	if len(edited) > 0 {
@@ -121,7 +126,12 @@ func (p *Plan) compare() error {
 	}
 	p.planGateMembers()
 	p.warnOfGateExpiry()
+	if cert, err := pki.Read(p.Path("admin.pem")); err == nil && cert.Name == "admin" && needsRenewal(cert, ca) && exists(p.Path("ca.key")) && exists(p.Path("admin.key")) {
+		p.note("admin.pem", "renewed")
+		p.certificates = append(p.certificates, pki.Request{Name: "admin", Role: auth.Admin, ValidFor: year, Replace: true})
+	}
 	p.order(ranks)
+	p.carrySteps()
 	return errors.Join(errs...)
 }
 
@@ -143,8 +153,8 @@ func (p *Plan) findLeaving() {
 			}
 		}
 		leaving.Nodes, leaving.Certificates = append(leaving.Nodes, id), append(leaving.Certificates, filepath.Join(dir, id+".pem"))
-		if p.Leaving = append(p.Leaving, leaving); h.BootstrapExpect > 0 && !leaving.Replaced {
-			p.Warnings = append(p.Warnings, fmt.Sprintf("a cluster that has never started would wait for %s: in that case, delete everything in %s except %s, and run init again", h.Address, p.dir, FleetFile))
+		if p.Leaving = append(p.Leaving, leaving); h.BootstrapExpect > 0 && !leaving.Replaced && !p.before.Formed {
+			p.Warnings = append(p.Warnings, fmt.Sprintf("a cluster that has never started would wait for %s: only in that case, start over in a new directory with a copy of %s", h.Address, FleetFile))
 		}
 	}
 	slices.Sort(p.DeadGroups)
@@ -184,6 +194,10 @@ func (p *Plan) compareServers(h *placedHost, before hostRecord) int {
 		p.retire(path.Join(h.ID, KeepalivedFile), "removed")
 		p.Warnings = append(p.Warnings, fmt.Sprintf("on %s, delete any old copy of its directory before the install, and run 'systemctl disable --now keepalived'", h.Address))
 	}
+	return rankOf(gained, lost)
+}
+
+func rankOf(gained, lost bool) int {
 	switch {
 	case gained && lost:
 		return exchanges

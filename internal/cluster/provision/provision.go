@@ -87,6 +87,7 @@ type Plan struct {
 	moves        [][2]string
 	writes       map[string]string
 	certificates []pki.Request
+	written      bool
 }
 
 // NewPlan checks a request against the directory, and writes nothing.
@@ -110,7 +111,7 @@ func NewPlan(r Request) (*Plan, error) {
 		return nil, err
 	}
 	p.Warnings = append(p.Warnings, p.layout.warnings()...)
-	p.next = state{Recipient: p.before.Recipient, KeyFiles: map[string]string{}}
+	p.next = state{Recipient: p.before.Recipient, KeyFiles: map[string]string{}, History: p.before.History, Formed: p.before.Formed}
 	if err := p.render(p.layout, KeepalivedFile+".tmpl"); err != nil {
 		return nil, err
 	}
@@ -270,6 +271,11 @@ func (p *Plan) Write() error {
 	if _, err := writeGateBundle(p.dir, p.Endpoints()); err != nil {
 		return err
 	}
+	p.written = true
+	return p.WriteRevision()
+}
+
+func (p *Plan) writeState() error {
 	return p.write(stateFile, append([]byte("# What `hactl init` has decided and written. Do not edit it: edit "+FleetFile+".\n"), encodeYAML(p.next)...))
 }
 

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hastate/hastate/internal/cluster/revision"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/pki"
 )
@@ -238,6 +239,91 @@ func TestPlan_RenewsCertificates(t *testing.T) {
 	apply(t, dir, file+"vip: 192.0.2.9")
 	if cert, _ := pki.Read(p.Path("b", "b.pem")); !slices.Contains(cert.Hosts, "192.0.2.9") {
 		t.Errorf("with a new virtual address: %+v", cert)
+	}
+}
+
+func TestPlan_Revisions(t *testing.T) {
+	dir, older := t.TempDir(), t.TempDir()
+	revisionOf := func(p *Plan) revision.Revision {
+		r, err := p.Revision()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return r
+	}
+	first, stamp := revisionOf(apply(t, dir, twoModels)), get(dir, "w/"+revision.File)
+	if err := os.CopyFS(older, os.DirFS(dir)); err != nil {
+		t.Fatal(err)
+	}
+	if again := revisionOf(apply(t, dir, twoModels)); again.ID() != first.ID() || first.Number != 1 {
+		t.Errorf("the same file has the revisions %s and %s", first.ID(), again.ID())
+	}
+	put(t, dir, FleetFile, strings.Replace(twoModels, "/m", "/new", 1))
+	p, _ := NewPlan(Request{Dir: dir})
+	planned := revisionOf(p)
+	p = run(t, Request{Dir: dir})
+	if second := revisionOf(p); second.ID() != planned.ID() || second.Number != 2 || !p.Knows(first) || get(dir, "w/"+revision.File) != stamp {
+		t.Errorf("planned %s, wrote %s; the unchanged witness has %s", planned.ID(), second.ID(), get(dir, "w/"+revision.File))
+	}
+	diverged := apply(t, older, twoModels+"access_log: true\n")
+	if diverged.Knows(planned) || p.Knows(revisionOf(diverged)) {
+		t.Error("two changes to the same revision know each other")
+	}
+	if diverged.Supersede(revision.Revision{Number: 7}); revisionOf(diverged).Number != 8 {
+		t.Errorf("after revision 7 comes %d", revisionOf(diverged).Number)
+	}
+	put(t, dir, "w/hanode.yaml", get(dir, "w/hanode.yaml")+"nice: 5\n")
+	if p = run(t, Request{Dir: dir}); ids(p.Install) != "w" || revisionOf(p).Number != 3 {
+		t.Errorf("an edit by hand installs %v", p.Install)
+	}
+}
+
+func TestPlan_KeepsStepsUntilTheyAreConfirmed(t *testing.T) {
+	dir := t.TempDir()
+	apply(t, dir, twoModels)
+	changed := strings.NewReplacer("[a, b]", "[a, c]", "  chat:", "  talk:").Replace(twoModels)
+	order := ids(apply(t, dir, changed).Install)
+	p := apply(t, dir, changed)
+	if e := p.Earlier; ids(p.LastOrder()) != order || len(e.Leaving) != 1 || len(e.Leaving[0].Nodes) != 5 || !exists(e.Leaving[0].Certificates[4]) || fmt.Sprint(e.DeadGroups) != "[chat]" {
+		t.Fatalf("order %s, then %v and %+v", order, p.LastOrder(), e)
+	}
+	p = apply(t, dir, twoModels) // what is back must not be removed, but its old certificates are revoked
+	if e := p.Earlier; len(e.Leaving[0].Nodes)+len(e.DeadGroups) > 0 || !e.Leaving[0].Replaced || len(p.AllSteps().Leaving) != 2 {
+		t.Errorf("after the change was undone: %+v", e)
+	}
+	if err := p.Confirm(); err != nil {
+		t.Fatal(err)
+	}
+	if all := apply(t, dir, twoModels).AllSteps(); len(all.Leaving)+len(all.DeadGroups) > 0 {
+		t.Errorf("after Confirm: %+v", all)
+	}
+}
+
+func TestCompare_OrdersAnInterruptedExchange(t *testing.T) {
+	dir := t.TempDir()
+	filesOf := func(p *Plan) map[string]Files {
+		all := map[string]Files{}
+		for _, h := range p.Hosts {
+			all[h.ID], _ = p.HostFiles(h)
+		}
+		return all
+	}
+	installed := filesOf(apply(t, dir, twoModels))
+	p := apply(t, dir, strings.NewReplacer("  chat:", "  talk:", "gpus: [3]", "gpus: [3], env: {TOKEN: secret}").Replace(twoModels))
+	wanted := filesOf(p)
+	for _, want := range []string{"awb", "wb", "b"} {
+		var hosts []Host
+		differences := map[string]Difference{}
+		for _, h := range p.Hosts {
+			if differences[h.ID] = Compare(h, installed[h.ID], wanted[h.ID]); len(differences[h.ID].Changes) > 0 {
+				hosts = append(hosts, h)
+			}
+		}
+		if Order(hosts, differences, installed); ids(hosts) != want {
+			t.Fatalf("order %s, want %s", ids(hosts), want)
+		}
+		expect(t, fmt.Sprint(differences["b"]), "b-chat-gpu2 b-embed-gpu3]", "+ TOKEN=(hidden)", "!secret", "!PRIVATE")
+		installed[want[:1]] = wanted[want[:1]]
 	}
 }
 

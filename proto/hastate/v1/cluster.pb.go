@@ -500,7 +500,9 @@ type StatusResponse struct {
 	// One for each checked chat server, sorted by group and node ID. It needs ask_others.
 	ResumeSupport []*ResumeSupport `protobuf:"bytes,45,rep,name=resume_support,json=resumeSupport,proto3" json:"resume_support,omitempty"`
 	// The application gates that have reported in the last seconds, sorted by name. The whole list needs ask_others.
-	AppGates      []*AppGateStatus `protobuf:"bytes,60,rep,name=app_gates,json=appGates,proto3" json:"app_gates,omitempty"`
+	AppGates []*AppGateStatus `protobuf:"bytes,60,rep,name=app_gates,json=appGates,proto3" json:"app_gates,omitempty"`
+	// Unset unless the cluster is set up from a fleet file. It needs ask_others.
+	Fleet         *FleetRevision `protobuf:"bytes,70,opt,name=fleet,proto3" json:"fleet,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -738,6 +740,77 @@ func (x *StatusResponse) GetAppGates() []*AppGateStatus {
 	return nil
 }
 
+func (x *StatusResponse) GetFleet() *FleetRevision {
+	if x != nil {
+		return x.Fleet
+	}
+	return nil
+}
+
+// FleetRevision says whether the hosts match the fleet file.
+type FleetRevision struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The highest that "hactl apply" has recorded, or that any host has.
+	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The hosts that are known to have another configuration, sorted.
+	DifferingHosts []string `protobuf:"bytes,2,rep,name=differing_hosts,json=differingHosts,proto3" json:"differing_hosts,omitempty"`
+	// A digest of the files that each host runs with, for those that have reported one.
+	HostDigests   map[string]string `protobuf:"bytes,3,rep,name=host_digests,json=hostDigests,proto3" json:"host_digests,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FleetRevision) Reset() {
+	*x = FleetRevision{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FleetRevision) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FleetRevision) ProtoMessage() {}
+
+func (x *FleetRevision) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FleetRevision.ProtoReflect.Descriptor instead.
+func (*FleetRevision) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *FleetRevision) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *FleetRevision) GetDifferingHosts() []string {
+	if x != nil {
+		return x.DifferingHosts
+	}
+	return nil
+}
+
+func (x *FleetRevision) GetHostDigests() map[string]string {
+	if x != nil {
+		return x.HostDigests
+	}
+	return nil
+}
+
 // ResumeSupport is which chat responses of another server a model server can continue.
 type ResumeSupport struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -755,7 +828,7 @@ type ResumeSupport struct {
 
 func (x *ResumeSupport) Reset() {
 	*x = ResumeSupport{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -767,7 +840,7 @@ func (x *ResumeSupport) String() string {
 func (*ResumeSupport) ProtoMessage() {}
 
 func (x *ResumeSupport) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[6]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -780,7 +853,7 @@ func (x *ResumeSupport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeSupport.ProtoReflect.Descriptor instead.
 func (*ResumeSupport) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ResumeSupport) GetGroup() string {
@@ -837,7 +910,7 @@ type ReplicaLag struct {
 
 func (x *ReplicaLag) Reset() {
 	*x = ReplicaLag{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -849,7 +922,7 @@ func (x *ReplicaLag) String() string {
 func (*ReplicaLag) ProtoMessage() {}
 
 func (x *ReplicaLag) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[7]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -862,7 +935,7 @@ func (x *ReplicaLag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaLag.ProtoReflect.Descriptor instead.
 func (*ReplicaLag) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ReplicaLag) GetNodeId() string {
@@ -914,7 +987,7 @@ type Quorum struct {
 
 func (x *Quorum) Reset() {
 	*x = Quorum{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -926,7 +999,7 @@ func (x *Quorum) String() string {
 func (*Quorum) ProtoMessage() {}
 
 func (x *Quorum) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[8]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -939,7 +1012,7 @@ func (x *Quorum) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quorum.ProtoReflect.Descriptor instead.
 func (*Quorum) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Quorum) GetVoters() uint32 {
@@ -981,7 +1054,7 @@ type Standbys struct {
 
 func (x *Standbys) Reset() {
 	*x = Standbys{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -993,7 +1066,7 @@ func (x *Standbys) String() string {
 func (*Standbys) ProtoMessage() {}
 
 func (x *Standbys) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[9]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1006,7 +1079,7 @@ func (x *Standbys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standbys.ProtoReflect.Descriptor instead.
 func (*Standbys) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Standbys) GetGroup() string {
@@ -1056,7 +1129,7 @@ type IneligibleStandby struct {
 
 func (x *IneligibleStandby) Reset() {
 	*x = IneligibleStandby{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1068,7 +1141,7 @@ func (x *IneligibleStandby) String() string {
 func (*IneligibleStandby) ProtoMessage() {}
 
 func (x *IneligibleStandby) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[10]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1081,7 +1154,7 @@ func (x *IneligibleStandby) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IneligibleStandby.ProtoReflect.Descriptor instead.
 func (*IneligibleStandby) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *IneligibleStandby) GetNodeId() string {
@@ -1108,7 +1181,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1120,7 +1193,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[11]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1133,7 +1206,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListMembersRequest) GetLevel() ReadLevel {
@@ -1153,7 +1226,7 @@ type ListMembersResponse struct {
 
 func (x *ListMembersResponse) Reset() {
 	*x = ListMembersResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1165,7 +1238,7 @@ func (x *ListMembersResponse) String() string {
 func (*ListMembersResponse) ProtoMessage() {}
 
 func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[12]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1178,7 +1251,7 @@ func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersResponse.ProtoReflect.Descriptor instead.
 func (*ListMembersResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListMembersResponse) GetHeader() *ReplyHeader {
@@ -1207,7 +1280,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1219,7 +1292,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[13]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1232,7 +1305,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AddMemberRequest) GetNodeId() string {
@@ -1266,7 +1339,7 @@ type AddMemberResponse struct {
 
 func (x *AddMemberResponse) Reset() {
 	*x = AddMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1278,7 +1351,7 @@ func (x *AddMemberResponse) String() string {
 func (*AddMemberResponse) ProtoMessage() {}
 
 func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[14]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1291,7 +1364,7 @@ func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberResponse.ProtoReflect.Descriptor instead.
 func (*AddMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AddMemberResponse) GetHeader() *ReplyHeader {
@@ -1319,7 +1392,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1331,7 +1404,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[15]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1344,7 +1417,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RemoveMemberRequest) GetNodeId() string {
@@ -1370,7 +1443,7 @@ type RemoveMemberResponse struct {
 
 func (x *RemoveMemberResponse) Reset() {
 	*x = RemoveMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1382,7 +1455,7 @@ func (x *RemoveMemberResponse) String() string {
 func (*RemoveMemberResponse) ProtoMessage() {}
 
 func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[16]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1395,7 +1468,7 @@ func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
 func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RemoveMemberResponse) GetHeader() *ReplyHeader {
@@ -1414,7 +1487,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1426,7 +1499,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[17]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1439,7 +1512,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PromoteMemberRequest) GetNodeId() string {
@@ -1458,7 +1531,7 @@ type PromoteMemberResponse struct {
 
 func (x *PromoteMemberResponse) Reset() {
 	*x = PromoteMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1470,7 +1543,7 @@ func (x *PromoteMemberResponse) String() string {
 func (*PromoteMemberResponse) ProtoMessage() {}
 
 func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[18]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1483,7 +1556,7 @@ func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*PromoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PromoteMemberResponse) GetHeader() *ReplyHeader {
@@ -1502,7 +1575,7 @@ type DemoteMemberRequest struct {
 
 func (x *DemoteMemberRequest) Reset() {
 	*x = DemoteMemberRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1514,7 +1587,7 @@ func (x *DemoteMemberRequest) String() string {
 func (*DemoteMemberRequest) ProtoMessage() {}
 
 func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[19]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1527,7 +1600,7 @@ func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*DemoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DemoteMemberRequest) GetNodeId() string {
@@ -1546,7 +1619,7 @@ type DemoteMemberResponse struct {
 
 func (x *DemoteMemberResponse) Reset() {
 	*x = DemoteMemberResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1558,7 +1631,7 @@ func (x *DemoteMemberResponse) String() string {
 func (*DemoteMemberResponse) ProtoMessage() {}
 
 func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[20]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1571,7 +1644,7 @@ func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*DemoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DemoteMemberResponse) GetHeader() *ReplyHeader {
@@ -1591,7 +1664,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1603,7 +1676,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[21]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1616,7 +1689,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TransferLeadershipRequest) GetTo() string {
@@ -1636,7 +1709,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1648,7 +1721,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[22]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1661,7 +1734,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TransferLeadershipResponse) GetHeader() *ReplyHeader {
@@ -1690,7 +1763,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1702,7 +1775,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[23]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1715,7 +1788,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SaveSnapshotRequest) GetLevel() ReadLevel {
@@ -1746,7 +1819,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1758,7 +1831,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[24]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1771,7 +1844,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SaveSnapshotResponse) GetChunk() []byte {
@@ -1805,7 +1878,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1817,7 +1890,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[25]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1830,7 +1903,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RestoreSnapshotRequest) GetChunk() []byte {
@@ -1854,7 +1927,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1866,7 +1939,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[26]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1879,7 +1952,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RestoreSnapshotResponse) GetHeader() *ReplyHeader {
@@ -1916,7 +1989,7 @@ type GateStatus struct {
 
 func (x *GateStatus) Reset() {
 	*x = GateStatus{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1928,7 +2001,7 @@ func (x *GateStatus) String() string {
 func (*GateStatus) ProtoMessage() {}
 
 func (x *GateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[27]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1941,7 +2014,7 @@ func (x *GateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateStatus.ProtoReflect.Descriptor instead.
 func (*GateStatus) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GateStatus) GetNodeId() string {
@@ -1987,7 +2060,7 @@ type AppGateStatus struct {
 
 func (x *AppGateStatus) Reset() {
 	*x = AppGateStatus{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1999,7 +2072,7 @@ func (x *AppGateStatus) String() string {
 func (*AppGateStatus) ProtoMessage() {}
 
 func (x *AppGateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[28]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2012,7 +2085,7 @@ func (x *AppGateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppGateStatus.ProtoReflect.Descriptor instead.
 func (*AppGateStatus) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *AppGateStatus) GetId() string {
@@ -2085,7 +2158,7 @@ type GateTraffic struct {
 
 func (x *GateTraffic) Reset() {
 	*x = GateTraffic{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2097,7 +2170,7 @@ func (x *GateTraffic) String() string {
 func (*GateTraffic) ProtoMessage() {}
 
 func (x *GateTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[29]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2110,7 +2183,7 @@ func (x *GateTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateTraffic.ProtoReflect.Descriptor instead.
 func (*GateTraffic) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GateTraffic) GetRequests() *RequestCounts {
@@ -2150,7 +2223,7 @@ type GroupLoad struct {
 
 func (x *GroupLoad) Reset() {
 	*x = GroupLoad{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2162,7 +2235,7 @@ func (x *GroupLoad) String() string {
 func (*GroupLoad) ProtoMessage() {}
 
 func (x *GroupLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[30]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2175,7 +2248,7 @@ func (x *GroupLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLoad.ProtoReflect.Descriptor instead.
 func (*GroupLoad) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GroupLoad) GetGroup() string {
@@ -2222,7 +2295,7 @@ type ServerLoad struct {
 
 func (x *ServerLoad) Reset() {
 	*x = ServerLoad{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2234,7 +2307,7 @@ func (x *ServerLoad) String() string {
 func (*ServerLoad) ProtoMessage() {}
 
 func (x *ServerLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2247,7 +2320,7 @@ func (x *ServerLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerLoad.ProtoReflect.Descriptor instead.
 func (*ServerLoad) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ServerLoad) GetRunning() uint32 {
@@ -2316,7 +2389,7 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"ask_others\x18\x02 \x01(\bR\taskOthers\x12\x1f\n" +
 	"\vonly_leader\x18\x03 \x01(\bR\n" +
-	"onlyLeader\"\xb3\n" +
+	"onlyLeader\"\xe4\n" +
 	"\n" +
 	"\x0eStatusResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x1d\n" +
@@ -2351,8 +2424,16 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\x05gates\x18( \x03(\v2\x16.hastate.v1.GateStatusR\x05gates\x12]\n" +
 	"\x11failing_primaries\x18) \x03(\v20.hastate.v1.StatusResponse.FailingPrimariesEntryR\x10failingPrimaries\x12@\n" +
 	"\x0eresume_support\x18- \x03(\v2\x19.hastate.v1.ResumeSupportR\rresumeSupport\x126\n" +
-	"\tapp_gates\x18< \x03(\v2\x19.hastate.v1.AppGateStatusR\bappGates\x1aC\n" +
+	"\tapp_gates\x18< \x03(\v2\x19.hastate.v1.AppGateStatusR\bappGates\x12/\n" +
+	"\x05fleet\x18F \x01(\v2\x19.hastate.v1.FleetRevisionR\x05fleet\x1aC\n" +
 	"\x15FailingPrimariesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe3\x01\n" +
+	"\rFleetRevision\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x12'\n" +
+	"\x0fdiffering_hosts\x18\x02 \x03(\tR\x0edifferingHosts\x12M\n" +
+	"\fhost_digests\x18\x03 \x03(\v2*.hastate.v1.FleetRevision.HostDigestsEntryR\vhostDigests\x1a>\n" +
+	"\x10HostDigestsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x88\x01\n" +
 	"\rResumeSupport\x12\x14\n" +
@@ -2490,7 +2571,7 @@ func file_hastate_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_hastate_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                    // 0: hastate.v1.MemberRole
 	(*UpgradeClusterRequest)(nil),      // 1: hastate.v1.UpgradeClusterRequest
@@ -2499,104 +2580,108 @@ var file_hastate_v1_cluster_proto_goTypes = []any{
 	(*Member)(nil),                     // 4: hastate.v1.Member
 	(*StatusRequest)(nil),              // 5: hastate.v1.StatusRequest
 	(*StatusResponse)(nil),             // 6: hastate.v1.StatusResponse
-	(*ResumeSupport)(nil),              // 7: hastate.v1.ResumeSupport
-	(*ReplicaLag)(nil),                 // 8: hastate.v1.ReplicaLag
-	(*Quorum)(nil),                     // 9: hastate.v1.Quorum
-	(*Standbys)(nil),                   // 10: hastate.v1.Standbys
-	(*IneligibleStandby)(nil),          // 11: hastate.v1.IneligibleStandby
-	(*ListMembersRequest)(nil),         // 12: hastate.v1.ListMembersRequest
-	(*ListMembersResponse)(nil),        // 13: hastate.v1.ListMembersResponse
-	(*AddMemberRequest)(nil),           // 14: hastate.v1.AddMemberRequest
-	(*AddMemberResponse)(nil),          // 15: hastate.v1.AddMemberResponse
-	(*RemoveMemberRequest)(nil),        // 16: hastate.v1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),       // 17: hastate.v1.RemoveMemberResponse
-	(*PromoteMemberRequest)(nil),       // 18: hastate.v1.PromoteMemberRequest
-	(*PromoteMemberResponse)(nil),      // 19: hastate.v1.PromoteMemberResponse
-	(*DemoteMemberRequest)(nil),        // 20: hastate.v1.DemoteMemberRequest
-	(*DemoteMemberResponse)(nil),       // 21: hastate.v1.DemoteMemberResponse
-	(*TransferLeadershipRequest)(nil),  // 22: hastate.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 23: hastate.v1.TransferLeadershipResponse
-	(*SaveSnapshotRequest)(nil),        // 24: hastate.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 25: hastate.v1.SaveSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 26: hastate.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 27: hastate.v1.RestoreSnapshotResponse
-	(*GateStatus)(nil),                 // 28: hastate.v1.GateStatus
-	(*AppGateStatus)(nil),              // 29: hastate.v1.AppGateStatus
-	(*GateTraffic)(nil),                // 30: hastate.v1.GateTraffic
-	(*GroupLoad)(nil),                  // 31: hastate.v1.GroupLoad
-	(*ServerLoad)(nil),                 // 32: hastate.v1.ServerLoad
-	nil,                                // 33: hastate.v1.FeatureLevels.MembersEntry
-	nil,                                // 34: hastate.v1.StatusResponse.FailingPrimariesEntry
-	nil,                                // 35: hastate.v1.Standbys.ModesEntry
-	(*ReplyHeader)(nil),                // 36: hastate.v1.ReplyHeader
-	(*Group)(nil),                      // 37: hastate.v1.Group
-	(*Instance)(nil),                   // 38: hastate.v1.Instance
-	(*Primary)(nil),                    // 39: hastate.v1.Primary
-	(*Drain)(nil),                      // 40: hastate.v1.Drain
-	(ReadLevel)(0),                     // 41: hastate.v1.ReadLevel
-	(*RequestCounts)(nil),              // 42: hastate.v1.RequestCounts
+	(*FleetRevision)(nil),              // 7: hastate.v1.FleetRevision
+	(*ResumeSupport)(nil),              // 8: hastate.v1.ResumeSupport
+	(*ReplicaLag)(nil),                 // 9: hastate.v1.ReplicaLag
+	(*Quorum)(nil),                     // 10: hastate.v1.Quorum
+	(*Standbys)(nil),                   // 11: hastate.v1.Standbys
+	(*IneligibleStandby)(nil),          // 12: hastate.v1.IneligibleStandby
+	(*ListMembersRequest)(nil),         // 13: hastate.v1.ListMembersRequest
+	(*ListMembersResponse)(nil),        // 14: hastate.v1.ListMembersResponse
+	(*AddMemberRequest)(nil),           // 15: hastate.v1.AddMemberRequest
+	(*AddMemberResponse)(nil),          // 16: hastate.v1.AddMemberResponse
+	(*RemoveMemberRequest)(nil),        // 17: hastate.v1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),       // 18: hastate.v1.RemoveMemberResponse
+	(*PromoteMemberRequest)(nil),       // 19: hastate.v1.PromoteMemberRequest
+	(*PromoteMemberResponse)(nil),      // 20: hastate.v1.PromoteMemberResponse
+	(*DemoteMemberRequest)(nil),        // 21: hastate.v1.DemoteMemberRequest
+	(*DemoteMemberResponse)(nil),       // 22: hastate.v1.DemoteMemberResponse
+	(*TransferLeadershipRequest)(nil),  // 23: hastate.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 24: hastate.v1.TransferLeadershipResponse
+	(*SaveSnapshotRequest)(nil),        // 25: hastate.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 26: hastate.v1.SaveSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 27: hastate.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 28: hastate.v1.RestoreSnapshotResponse
+	(*GateStatus)(nil),                 // 29: hastate.v1.GateStatus
+	(*AppGateStatus)(nil),              // 30: hastate.v1.AppGateStatus
+	(*GateTraffic)(nil),                // 31: hastate.v1.GateTraffic
+	(*GroupLoad)(nil),                  // 32: hastate.v1.GroupLoad
+	(*ServerLoad)(nil),                 // 33: hastate.v1.ServerLoad
+	nil,                                // 34: hastate.v1.FeatureLevels.MembersEntry
+	nil,                                // 35: hastate.v1.StatusResponse.FailingPrimariesEntry
+	nil,                                // 36: hastate.v1.FleetRevision.HostDigestsEntry
+	nil,                                // 37: hastate.v1.Standbys.ModesEntry
+	(*ReplyHeader)(nil),                // 38: hastate.v1.ReplyHeader
+	(*Group)(nil),                      // 39: hastate.v1.Group
+	(*Instance)(nil),                   // 40: hastate.v1.Instance
+	(*Primary)(nil),                    // 41: hastate.v1.Primary
+	(*Drain)(nil),                      // 42: hastate.v1.Drain
+	(ReadLevel)(0),                     // 43: hastate.v1.ReadLevel
+	(*RequestCounts)(nil),              // 44: hastate.v1.RequestCounts
 }
 var file_hastate_v1_cluster_proto_depIdxs = []int32{
-	36, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
-	33, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
+	38, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
+	34, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
 	0,  // 2: hastate.v1.Member.role:type_name -> hastate.v1.MemberRole
-	36, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
+	38, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 4: hastate.v1.StatusResponse.members:type_name -> hastate.v1.Member
-	37, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
-	38, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
-	39, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
-	40, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
-	9,  // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
-	10, // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
+	39, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
+	40, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
+	41, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
+	42, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
+	10, // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
+	11, // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
 	3,  // 11: hastate.v1.StatusResponse.feature_levels:type_name -> hastate.v1.FeatureLevels
-	8,  // 12: hastate.v1.StatusResponse.replicas:type_name -> hastate.v1.ReplicaLag
-	28, // 13: hastate.v1.StatusResponse.gates:type_name -> hastate.v1.GateStatus
-	34, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
-	7,  // 15: hastate.v1.StatusResponse.resume_support:type_name -> hastate.v1.ResumeSupport
-	29, // 16: hastate.v1.StatusResponse.app_gates:type_name -> hastate.v1.AppGateStatus
-	11, // 17: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
-	35, // 18: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
-	41, // 19: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
-	36, // 20: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 21: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
-	36, // 22: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 23: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
-	36, // 24: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	36, // 25: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	36, // 26: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	36, // 27: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
-	41, // 28: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
-	36, // 29: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
-	30, // 30: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	30, // 31: hastate.v1.AppGateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	42, // 32: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
-	31, // 33: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
-	32, // 34: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
-	5,  // 35: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
-	12, // 36: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
-	14, // 37: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
-	16, // 38: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
-	18, // 39: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
-	20, // 40: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
-	22, // 41: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
-	24, // 42: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
-	26, // 43: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
-	1,  // 44: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
-	6,  // 45: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
-	13, // 46: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
-	15, // 47: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
-	17, // 48: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
-	19, // 49: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
-	21, // 50: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
-	23, // 51: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
-	25, // 52: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
-	27, // 53: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
-	2,  // 54: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
-	45, // [45:55] is the sub-list for method output_type
-	35, // [35:45] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	9,  // 12: hastate.v1.StatusResponse.replicas:type_name -> hastate.v1.ReplicaLag
+	29, // 13: hastate.v1.StatusResponse.gates:type_name -> hastate.v1.GateStatus
+	35, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
+	8,  // 15: hastate.v1.StatusResponse.resume_support:type_name -> hastate.v1.ResumeSupport
+	30, // 16: hastate.v1.StatusResponse.app_gates:type_name -> hastate.v1.AppGateStatus
+	7,  // 17: hastate.v1.StatusResponse.fleet:type_name -> hastate.v1.FleetRevision
+	36, // 18: hastate.v1.FleetRevision.host_digests:type_name -> hastate.v1.FleetRevision.HostDigestsEntry
+	12, // 19: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
+	37, // 20: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
+	43, // 21: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
+	38, // 22: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 23: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
+	38, // 24: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 25: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
+	38, // 26: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	38, // 27: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	38, // 28: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	38, // 29: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
+	43, // 30: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
+	38, // 31: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
+	31, // 32: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
+	31, // 33: hastate.v1.AppGateStatus.traffic:type_name -> hastate.v1.GateTraffic
+	44, // 34: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
+	32, // 35: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
+	33, // 36: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
+	5,  // 37: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
+	13, // 38: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
+	15, // 39: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
+	17, // 40: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
+	19, // 41: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
+	21, // 42: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
+	23, // 43: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
+	25, // 44: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
+	27, // 45: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
+	1,  // 46: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
+	6,  // 47: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
+	14, // 48: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
+	16, // 49: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
+	18, // 50: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
+	20, // 51: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
+	22, // 52: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
+	24, // 53: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
+	26, // 54: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
+	28, // 55: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
+	2,  // 56: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
+	47, // [47:57] is the sub-list for method output_type
+	37, // [37:47] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_cluster_proto_init() }
@@ -2613,7 +2698,7 @@ func file_hastate_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_cluster_proto_rawDesc), len(file_hastate_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   35,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -2937,7 +2937,9 @@ type DrainsResponse struct {
 	// Of the node's own model servers.
 	ResumeSupport []*ResumeSupport `protobuf:"bytes,35,rep,name=resume_support,json=resumeSupport,proto3" json:"resume_support,omitempty"`
 	// The application gates that report to this node.
-	AppGates      []*AppGateStatus `protobuf:"bytes,60,rep,name=app_gates,json=appGates,proto3" json:"app_gates,omitempty"`
+	AppGates []*AppGateStatus `protobuf:"bytes,60,rep,name=app_gates,json=appGates,proto3" json:"app_gates,omitempty"`
+	// The revision.json that the node has started with, if it is the own node of a fleet's host.
+	FleetRevision []byte `protobuf:"bytes,70,opt,name=fleet_revision,json=fleetRevision,proto3" json:"fleet_revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3038,6 +3040,13 @@ func (x *DrainsResponse) GetResumeSupport() []*ResumeSupport {
 func (x *DrainsResponse) GetAppGates() []*AppGateStatus {
 	if x != nil {
 		return x.AppGates
+	}
+	return nil
+}
+
+func (x *DrainsResponse) GetFleetRevision() []byte {
+	if x != nil {
+		return x.FleetRevision
 	}
 	return nil
 }
@@ -3556,7 +3565,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x06serves\x18\x01 \x01(\bR\x06serves\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"2\n" +
 	"\rDrainsRequest\x12!\n" +
-	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\"\xd4\x05\n" +
+	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\"\xfb\x05\n" +
 	"\x0eDrainsResponse\x12)\n" +
 	"\x06drains\x18\x01 \x03(\v2\x11.hastate.v1.DrainR\x06drains\x124\n" +
 	"\tcancelled\x18\x02 \x03(\v2\x16.hastate.v1.TransitionR\tcancelled\x12\x1a\n" +
@@ -3569,7 +3578,8 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\atraffic\x18\x1e \x01(\v2\x17.hastate.v1.GateTrafficR\atraffic\x12,\n" +
 	"\amembers\x18\x1f \x03(\v2\x12.hastate.v1.MemberR\amembers\x12@\n" +
 	"\x0eresume_support\x18# \x03(\v2\x19.hastate.v1.ResumeSupportR\rresumeSupport\x126\n" +
-	"\tapp_gates\x18< \x03(\v2\x19.hastate.v1.AppGateStatusR\bappGates\x1aZ\n" +
+	"\tapp_gates\x18< \x03(\v2\x19.hastate.v1.AppGateStatusR\bappGates\x12%\n" +
+	"\x0efleet_revision\x18F \x01(\fR\rfleetRevision\x1aZ\n" +
 	"\x0fCandidatesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x121\n" +
 	"\x05value\x18\x02 \x01(\v2\x1b.hastate.v1.CanvassResponseR\x05value:\x028\x01\x1aD\n" +

@@ -1,0 +1,93 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/hastate/hastate/internal/cluster/revision"
+	"github.com/hastate/hastate/internal/security/auth"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// addRevision names the hosts whose files are not those of the newest revision that the store or any host has.
+func (s *Services) addRevision(res *pb.StatusResponse, there surroundings) {
+	record, _, _ := s.cfg.State.Session(auth.FleetGroup, revision.Session) // a failing disk is a problem of its own
+	running := map[string]revision.Revision{s.cfg.NodeID: revision.Parse(s.cfg.Holders.Drains().GetFleetRevision())}
+	for id, response := range there.responses {
+		if response != nil {
+			running[id] = revision.Parse(response.GetFleetRevision())
+		}
+	}
+	compareRevisions(res, revision.Parse(record.GetValue()), running)
+}
+
+// compareRevisions takes what each node that has responded runs.
+func compareRevisions(res *pb.StatusResponse, stored revision.Revision, running map[string]revision.Revision) {
+	all := []revision.Revision{stored}
+	for _, id := range slices.Sorted(maps.Keys(running)) {
+		all = append(all, running[id])
+	}
+	newest := revision.Newest(all...)
+	if newest.Number == 0 {
+		return
+	}
+	res.Fleet = &pb.FleetRevision{Revision: uint64(newest.Number), HostDigests: map[string]string{}}
+	var silent []string
+	for _, id := range slices.Sorted(maps.Keys(newest.Hosts)) {
+		switch own, responded := running[id]; {
+		case own.Number > 0 && own.Own() != newest.Hosts[id], !responded && slices.Contains(newest.Pending, id):
+			res.Fleet.DifferingHosts = append(res.Fleet.DifferingHosts, id)
+		case responded && own.Number == 0:
+			silent = append(silent, id)
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(running)) {
+		if own := running[id]; own.Number > 0 {
+			if res.Fleet.HostDigests[id] = own.Own(); newest.Hosts[id] == "" {
+				res.Problems = append(res.Problems, fmt.Sprintf("host %s is no longer in fleet.yaml, but is still running: run 'hactl apply'", id))
+			}
+		}
+	}
+	if hosts := res.GetFleet().GetDifferingHosts(); len(hosts) > 0 {
+		res.Problems = append(res.Problems, fmt.Sprintf("the configuration of %s differs from revision %d of fleet.yaml: run 'hactl apply'", hostList(hosts), newest.Number))
+	}
+	if len(silent) > 0 {
+		res.Warnings = append(res.Warnings, fmt.Sprintf("no revision is known for the configuration of %s, so it may differ from fleet.yaml: run 'hactl apply', with --package for a release before 0.5.0", hostList(silent)))
+	}
+	for _, lines := range [][]string{res.GetProblems(), res.GetWarnings()} {
+		for i := range lines {
+			for _, advice := range fleetAdvice {
+				lines[i] = advice.flags.ReplaceAllString(lines[i], advice.file)
+			}
+		}
+	}
+}
+
+func hostList(hosts []string) string {
+	if len(hosts) == 1 {
+		return "host " + hosts[0]
+	}
+	return "hosts " + strings.Join(hosts, ", ")
+}
+
+// fleetAdvice rewrites advice about flags, which the user of a fleet file does not have.
+var fleetAdvice = []struct {
+	flags *regexp.Regexp
+	file  string
+}{
+	{regexp.MustCompile(`start hanode with '--group \S+'`), "add it to models in fleet.yaml and run 'hactl apply'"},
+	{regexp.MustCompile(`restart it with the --backup-\* settings of .*`), "set backup_to in fleet.yaml, and run 'hactl apply'"},
+	{regexp.MustCompile(`give all nodes the same --profile`), "set profile in fleet.yaml, and run 'hactl apply'"},
+	{regexp.MustCompile(`--instance-address`), "the model's target in fleet.yaml"},
+	{regexp.MustCompile(`--instance-api-key-file`), "the model's api_key_file in fleet.yaml"},
+	{regexp.MustCompile(`--gate-advertise( or --gate-listen)?`), "the host's address in fleet.yaml"},
+	{regexp.MustCompile(`(running and reachable), or (replace|remove) it$`), "$1, or replace the host in fleet.yaml and run 'hactl apply'"},
+	{regexp.MustCompile(`add a server on another host$`), "add a host to the model in fleet.yaml"},
+	{regexp.MustCompile(`(after which new connections fail): replace the file .*`), "$1: run 'hactl apply', which renews the certificates that it has issued"},
+	{regexp.MustCompile(`issue a new one with the role gate, and replace its files`), "run 'hactl apply', and copy app-gate to its host again"},
+}

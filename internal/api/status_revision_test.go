@@ -1,0 +1,49 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/hastate/hastate/internal/cluster/revision"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+func TestCompareRevisions(t *testing.T) {
+	type running = map[string]revision.Revision
+	first := revision.Revision{Number: 1, Hosts: map[string]string{"a": "a1", "b": "b1", "c": "c1"}}
+	second := revision.Revision{Number: 2, Hosts: map[string]string{"a": "a2", "b": "b2", "c": "c1"}}
+	pending, smaller := second, revision.Revision{Number: 3, Hosts: map[string]string{"a": "a1"}}
+	pending.Pending = []string{"a", "b"}
+	on := func(host string, r revision.Revision) revision.Revision { r.Host = host; return r }
+	for name, c := range map[string]struct {
+		stored  revision.Revision
+		running running
+		want    string
+	}{
+		"no fleet":            {running: running{"a": {}}},
+		"unchanged host":      {second, running{"a": on("a", second), "b": on("b", second), "c": on("c", first), "a-chat": {}}, ""},
+		"missed install":      {first, running{"a": on("a", second), "b": on("b", first)}, "the configuration of host b differs from revision 2"},
+		"pending and down":    {pending, running{"a": on("a", second)}, "the configuration of host b differs"},
+		"only down":           {second, running{"a": on("a", second)}, ""},
+		"no host has it":      {second, running{"a": on("a", first), "b": on("b", first)}, "the configuration of hosts a, b differs"},
+		"removed but running": {smaller, running{"a": on("a", first), "b": on("b", first)}, "host b is no longer in fleet.yaml"},
+		"older release":       {second, running{"a": on("a", second), "b": {}}, "no revision is known for the configuration of host b"},
+	} {
+		res := &pb.StatusResponse{}
+		compareRevisions(res, c.stored, c.running)
+		if lines := append(res.GetProblems(), res.GetWarnings()...); len(lines) != min(1, len(c.want)) || !strings.HasPrefix(strings.Join(lines, ""), c.want) {
+			t.Errorf("%s: got %q, want %q", name, lines, c.want)
+		}
+	}
+}
+
+func TestAdviceNamesTheFleetFile(t *testing.T) {
+	res := &pb.StatusResponse{LeaderId: "a", Members: []*pb.Member{{NodeId: "a", Role: pb.MemberRole_MEMBER_ROLE_VOTER}, {NodeId: "b"}}}
+	addBackupSettings(res, map[string]bool{"a": false, "b": true})
+	compareRevisions(res, revision.Revision{Number: 1}, nil)
+	if text := strings.Join(append(res.GetProblems(), res.GetWarnings()...), "\n"); strings.Contains(text, "--") || !strings.Contains(text, "backup_to in fleet.yaml") {
+		t.Error(text)
+	}
+}
