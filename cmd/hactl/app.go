@@ -102,7 +102,7 @@ func (a *app) root() *cobra.Command {
 		Use:   "hactl",
 		Short: "Operate a hastate cluster",
 		Long: `hactl shows and changes the state of a hastate cluster: primaries, members, models,
-sessions and snapshots. 'hactl init' sets up a new cluster, and 'hactl preset test URL'
+sessions and snapshots. 'hactl apply' sets up and changes a fleet, and 'hactl preset test URL'
 checks a model server.
 
 Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown, 5 permission denied.`,
@@ -137,7 +137,7 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown, 5 permissio
 		a.statusCmd(), a.primaryCmd(), a.watchCmd(), a.switchoverCmd(), a.failoverCmd(), a.drillCmd(),
 		a.groupCmd(), a.historyCmd(), a.availabilityCmd(), a.memberCmd(), a.clusterCmd(), a.leaderCmd(), a.sessionCmd(),
 		a.modelCmd(), a.rolloutCmd(), a.presetCmd(), a.snapshotCmd(), a.backupCmd(), a.contextCmd(), a.versionCmd(),
-		a.recoverCmd(), a.certCmd(), a.authCmd(), a.auditCmd(), a.dashboardCmd(), a.chartCmd(), a.initCmd(),
+		a.recoverCmd(), a.certCmd(), a.authCmd(), a.auditCmd(), a.dashboardCmd(), a.chartCmd(), a.initCmd(), a.applyCmd(),
 	)
 	a.addVersionFlag(root)
 	acceptInputForms(root)

@@ -25,6 +25,7 @@ const (
 	exitNoLeader = 3
 	exitUnknown  = 4
 	exitDenied   = 5
+	exitDiffers  = 6
 )
 
 // usageError is a command line that makes no sense. Nothing was done.
@@ -50,6 +51,8 @@ func exitCode(err error) int {
 		return exitOK
 	case errors.As(err, &usage):
 		return exitUsage
+	case errors.Is(err, errDiffers):
+		return exitDiffers
 	case errors.Is(err, hastate.ErrOutcomeUnknown):
 		return exitUnknown
 	case errors.Is(err, hastate.ErrNoLeader), errors.Is(err, hastate.ErrNotLeader):

@@ -134,6 +134,9 @@ func (s *site) followPage(server hostedServer, current bool) {
 		server.variables = strings.Fields(strings.ReplaceAll(strings.Join(server.variables, " "), "/srv/ollama", "/var/cache/hanode/ollama"))
 	}
 	s.on(operatorHost, page.configure+"\nprintf '%s\\n' "+strings.Join(server.variables, " ")+" | tee prod/10.0.0.{1,2}/node.env")
+	if !current {
+		page.install = installCommand(1, "") + "\n" + installCommand(2, "") + "\n" + installCommand(witnessHost, "")
+	}
 	s.t.Log(s.on(operatorHost, page.install))
 	if current && server.pull != "" {
 		s.await(operatorHost, "hactl status", "ollama pull")

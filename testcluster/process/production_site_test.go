@@ -49,12 +49,12 @@ type site struct {
 	patience time.Duration
 }
 
-// newSite boots the hosts and installs a package on them. binds are SOURCE:TARGET.
+// newSite boots the hosts and installs a package on them, or without one only on the operator's. binds are SOURCE:TARGET.
 func newSite(t *testing.T, deb string, hosts []int, binds ...string) *site {
 	if *hostImage == "" {
 		t.Skip("it needs root and the hosts' image: use make test-production")
 	}
-	binds = append(binds, deb+":/srv/first.deb", *packageFile+":/srv/hastate.deb")
+	binds = append(binds, cmp.Or(deb, *packageFile)+":/srv/first.deb", *packageFile+":/srv/hastate.deb")
 	s := &site{t: t, hosts: hosts, patience: 2 * patience, env: append(os.Environ(), "IMAGE="+*hostImage, "HOSTS="+t.TempDir(), "BINDS="+strings.Join(binds, " "))}
 	lan := s.rig(context.WithoutCancel(t.Context()), "lan")
 	lan.Stderr = os.Stderr
@@ -81,10 +81,13 @@ func newSite(t *testing.T, deb string, hosts []int, binds ...string) *site {
 		boot = append(boot, strconv.Itoa(host))
 	}
 	s.must(s.run(boot...))
-	s.on(operatorHost, "dpkg -i /srv/first.deb")
+	s.on(operatorHost, "dpkg -i /srv/first.deb; ln -s /srv/hastate.deb /home/op/hastate_test_linux_amd64.deb")
 	for _, host := range hosts {
+		if deb != "" {
+			s.on(host, "dpkg -i /srv/first.deb")
+		}
 		// The long lease of wan keeps the test's own load from causing a failover.
-		s.on(host, "dpkg -i /srv/first.deb; systemctl set-environment HANODE_PROFILE=wan; mkdir /etc/systemd/system.conf.d;"+
+		s.on(host, "systemctl set-environment HANODE_PROFILE=wan; mkdir /etc/systemd/system.conf.d;"+
 			`printf '[Manager]\nDefaultEnvironment=HANODE_PROFILE=wan\n' >/etc/systemd/system.conf.d/test.conf`)
 	}
 	return s
@@ -183,7 +186,7 @@ func (s *site) reboot(host int) {
 	s.await(host, "systemctl is-active hanode | sed s/^/is:/", "is:active")
 }
 
-// installCommand is the production page's command for one host.
+// installCommand is the command that init prints for one host.
 func installCommand(host int, flags string) string {
 	return fmt.Sprintf("scp -r prod/10.0.0.%d 10.0.0.%[1]d: && ssh -t 10.0.0.%[1]d sudo hanode install %s 10.0.0.%[1]d", host, flags)
 }

@@ -22,12 +22,12 @@ func readProductionPage(t *testing.T) productionPage {
 	commands := 0
 	for _, m := range shellBlock.FindAllStringSubmatch(read(t, "../../docs/production.md"), -1) {
 		blocks = append(blocks, m[1])
-		commands += strings.Count(m[1], "\n") - strings.Count(m[1], "\\\n") + strings.Count(m[1], "&&") - strings.Count(m[1], "scp ")
+		commands += strings.Count(m[1], "\n") - strings.Count(m[1], "\\\n") + strings.Count(m[1], "&&")
 	}
-	if commands > 8 || len(blocks) != 4 {
-		t.Fatalf("want at most 8 commands apart from copying files, in 4 blocks: %q", blocks)
+	if commands > 4 || len(blocks) != 4 {
+		t.Fatalf("want at most 4 commands, in 4 blocks: %q", blocks)
 	}
-	return productionPage{blocks[0], blocks[1], strings.Replace(blocks[2], " drill ", " drill --yes ", 1), blocks[3]}
+	return productionPage{blocks[0], strings.Replace(blocks[1], " apply ", " apply --yes ", 1), strings.Replace(blocks[2], " drill ", " drill --yes ", 1), blocks[3]}
 }
 
 // TestProduction_Page runs the page word for word, and then loses a GPU host and the witness.
@@ -49,10 +49,8 @@ func TestProduction_Page(t *testing.T) {
 		s.relay(host, &stalled)
 	}
 	printed := s.on(op, page.configure) + "\n"
-	for line := range strings.Lines(page.install + strings.Replace(page.drill, " --yes", "", 1)) {
-		if !strings.Contains(printed, line) {
-			t.Errorf("init did not print %q:\n%s", line, printed)
-		}
+	if line := strings.Replace(page.drill, " --yes", "", 1); !strings.Contains(printed, line) {
+		t.Errorf("init did not print %q:\n%s", line, printed)
 	}
 	s.expect(op, "scp -r prod/10.0.0.1 10.0.0.2: && ssh 10.0.0.2 sudo hanode install 10.0.0.1", 1, "not an address of this host")
 	t.Log(s.on(op, page.install))

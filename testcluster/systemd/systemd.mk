@@ -3,10 +3,12 @@
 
 HOST_IMAGE ?= $(TOOLS)/host-image
 PREVIOUS_RELEASE := a08b2259
+# The first release with a fleet file.
+FLEET_RELEASE := 25488831
 PACKAGE = GORELEASER=$(TOOLS)/goreleaser testcluster/systemd/package.sh
 PRODUCTION_TEST = go test -count=1 -tags process -timeout 90m -v ./testcluster/process
-PRODUCTION_ARGS = -args -host-image '$(abspath $(HOST_IMAGE))' -package $(TOOLS)/hastate.deb
-.PHONY: host-image production-package test-production test-production-quick
+PRODUCTION_ARGS = -args -host-image '$(abspath $(HOST_IMAGE))' -package $(TOOLS)/hastate.deb -fleet-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb
+.PHONY: host-image production-package test-production test-production-quick test-apply
 test-production: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
 
 host-image:
@@ -16,13 +18,16 @@ host-image:
 production-package: $(TOOLS)/goreleaser-$(GORELEASER_VERSION)
 	@$(PACKAGE) $(TOOLS)/hastate.deb
 
-$(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb: | $(TOOLS)/goreleaser-$(GORELEASER_VERSION)
-	@$(PACKAGE) $@ $(PREVIOUS_RELEASE)
+$(TOOLS)/hastate-%.deb: | $(TOOLS)/goreleaser-$(GORELEASER_VERSION)
+	@$(PACKAGE) $@ $*
 
 test-production-quick: host-image production-package ## as root: install, reload, reboot and purge on real systemd, with a fake model server
 	$(PRODUCTION_TEST) -run '^TestProduction_Install$$' $(PRODUCTION_ARGS)
 
-test-production: host-image production-package $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb testcluster/clients/node_modules/.package-lock.json ## the same, docs/production.md and upgrades with real servers; RUN=Servers/ollama, VLLM_ENV
+test-apply: host-image production-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb ## as root: every kind of change by hactl apply under load, and interrupted; RUN=Changes
+	$(PRODUCTION_TEST) -run '^TestProduction_Apply$(RUN)' $(PRODUCTION_ARGS)
+
+test-production: host-image production-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb testcluster/clients/node_modules/.package-lock.json ## the same, docs/production.md and upgrades with real servers; RUN=Servers/ollama, VLLM_ENV
 	@llama='$(LLAMA_SERVER)' ollama='$(OLLAMA)'; \
 		llama=$${llama:-$$(scripts/model-server.sh llama-server)} && ollama=$${ollama:-$$(scripts/model-server.sh ollama)} && \
 		vllm=$$($(call server_env,vllm,$(VLLM_ENV))) && $(PRODUCTION_TEST) -run '^TestProduction_$(RUN)' $(PRODUCTION_ARGS) -previous-package $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb \

@@ -1,0 +1,177 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"os"
+	"os/user"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"github.com/hastate/hastate/internal/cluster/apply"
+	"github.com/hastate/hastate/internal/cluster/provision"
+)
+
+// errDiffers is the result of a dry run that has found something to do.
+var errDiffers = errors.New("the fleet differs from its file")
+
+type applyFlags struct {
+	apply.Options
+	dir, packageFile string
+	dryRun, yes      bool
+}
+
+func (a *app) applyCmd() *cobra.Command {
+	var o applyFlags
+	cmd := &cobra.Command{
+		Use: "apply --dir DIR", Short: "Make the hosts and the cluster match DIR/fleet.yaml, over ssh", Args: cobra.NoArgs,
+		Long: `Inspect the hosts and the cluster, show a plan, ask, and carry it out: first installs,
+changes, removed and replaced hosts, certificate renewals, and upgrades. Hosts that
+serve are changed one at a time. It stops at the first failure. After any failure or
+interruption, run it again.
+
+It writes DIR as 'hactl init' does. It runs your ssh, with your configuration, and needs
+root or sudo on the hosts. It refuses a directory that lacks a change that the fleet has.
+
+With --dry-run, the exit code is 0 if nothing differs, and 6 if something does.`,
+		Example: `  hactl apply --dir prod --package hastate_0.5.0_linux_amd64.deb
+  hactl apply --dir prod --dry-run -o json`,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			var advised apply.Error
+			err := a.apply(cmd.Context(), o)
+			if errors.As(err, &advised) {
+				return adviceError{err, advised.Advice}
+			}
+			return err
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&o.dir, "dir", "", "`directory` with fleet.yaml; it holds the CA key, so keep it private")
+	f.StringVar(&o.packageFile, "package", "", "the hastate .deb or .rpm `file` to install on the hosts that do not have it")
+	f.BoolVar(&o.dryRun, "dry-run", false, "show the plan, and change nothing")
+	f.BoolVar(&o.yes, "yes", false, "do not prompt for confirmation")
+	f.BoolVar(&o.Force, "force", false, "go on without a quorum, and even if a step interrupts service or leaves no redundancy")
+	f.BoolVar(&o.Overwrite, "overwrite", false, "apply a directory that is older than the fleet or has diverged, and undo the changes that it lacks")
+	return cmd
+}
+
+// applyOptions reads the directory and the package.
+func (a *app) applyOptions(f applyFlags) (o apply.Options, err error) {
+	if o = f.Options; f.dir == "" {
+		return o, usagef("--dir is required")
+	} else if len(a.target.Endpoints) > 0 {
+		return o, usagef("apply takes the endpoints from %s: remove --endpoints", provision.FleetFile)
+	} else if f.packageFile != "" {
+		if o.Package, err = apply.ReadPackage(f.packageFile); err != nil {
+			return o, usagef("--package: %w", err)
+		}
+	}
+	if _, err := os.Stat(filepath.Join(f.dir, provision.FleetFile)); err != nil {
+		return o, usageError{adviceError{err, "write that file, or let 'hactl init' write it"}}
+	}
+	cfg, err := loadConfig()
+	if err != nil {
+		return o, err
+	}
+	if o.Plan, err = provision.NewPlan(provision.Request{Dir: f.dir, CheckStore: checkBackupStore}); err != nil {
+		return o, usageError{err}
+	}
+	if a.contextName, err = cfg.addAdminContext(a.contextName, o.Plan); err != nil {
+		return o, err
+	}
+	o.Write = func() error {
+		if err := o.Plan.Write(); err != nil {
+			return err
+		}
+		return cfg.save()
+	}
+	o.TLS = func() (*tls.Config, error) { return a.target.over(cfg.Contexts[a.contextName]).tlsConfig() }
+	o.Progress = func(line string) { a.notef("%s", line) }
+	machine, _ := os.Hostname() // both only tell others whom to ask
+	account, _ := user.Current()
+	o.Operator = cmp.Or(account, &user.User{Username: "someone"}).Username + "@" + machine
+	if terminal := a.terminal(); terminal != nil {
+		o.Password = func(host string) (string, error) {
+			_, _ = fmt.Fprintf(a.err, "sudo password on %s: ", host)
+			defer a.notef("")
+			password, err := term.ReadPassword(int(terminal.Fd()))
+			return string(password), err
+		}
+	}
+	return o, nil
+}
+
+func (a *app) apply(ctx context.Context, f applyFlags) error {
+	o, err := a.applyOptions(f)
+	if err != nil {
+		return err
+	}
+	for _, warning := range o.Plan.Warnings {
+		a.notef("warning: %s", warning)
+	}
+	run, err := apply.Inspect(ctx, o)
+	defer run.Close(ctx)
+	if a.forPeople() {
+		_, _ = fmt.Fprint(a.out, describeSteps(run.Steps))
+	}
+	var problems []string
+	switch unreachable := run.Unreachable(); {
+	case err != nil:
+	case f.dryRun && len(run.Steps) > 0:
+		err = cmp.Or(unreachable, error(adviceError{errDiffers, "run it without --dry-run"}))
+	case f.dryRun:
+		err = unreachable
+	default:
+		if unreachable != nil {
+			a.notef("warning: %v", unreachable)
+		}
+		if err = a.confirm(f.yes || len(run.Steps) == 0, "carry this plan out?"); err == nil {
+			problems, err = run.Do(ctx)
+		}
+	}
+	if !a.forPeople() {
+		return cmp.Or(err, a.printValue(map[string]any{
+			"context": a.contextName, "url": o.Plan.URL(), "revision": run.Revision.Number,
+			"steps": append([]apply.Step{}, run.Steps...), "problems": append([]string{}, problems...),
+		}, nil))
+	} else if err != nil {
+		return err
+	}
+	text := fmt.Sprintf("The fleet matches revision %d of %s.\n", run.Revision.Number, o.Plan.Path(provision.FleetFile))
+	for _, problem := range problems {
+		text += "problem: " + oneLine(problem) + "\n"
+	}
+	if run.Starts {
+		text += describeAccess(o.Plan) + "To test a failover, run:\n  " + drillCommand(o.Plan, a.contextName) + "\n"
+	}
+	_, err = fmt.Fprint(a.out, text)
+	return err
+}
+
+// describeSteps shows a change once, at the first step that has it.
+func describeSteps(steps []apply.Step) string {
+	var text strings.Builder
+	shown := map[string]string{}
+	for i, step := range steps {
+		fmt.Fprintf(&text, "%d. %s: %s\n", i+1, oneLine(step.Target), oneLine(step.Summary))
+		if len(step.Changes) == 0 {
+			continue
+		}
+		changes := strings.TrimSpace(describeChanges(step.Changes))
+		if same, ok := shown[changes]; ok {
+			changes = "the same changes as on " + same
+		} else {
+			shown[changes] = step.Target
+		}
+		text.WriteString("     " + strings.ReplaceAll(changes, "\n", "\n     ") + "\n")
+	}
+	return text.String()
+}

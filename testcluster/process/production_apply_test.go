@@ -1,0 +1,244 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build process
+
+package process
+
+import (
+	"encoding/json"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+var fleetPackage = flag.String("fleet-package", "", "the .deb of release 0.4.0, whose fleet the production tests upgrade with hactl apply")
+
+const (
+	applyNow, applyDry = "hactl apply --dir prod --yes", "hactl apply --dir prod --dry-run"
+	withPackage        = " --package /srv/hastate.deb"
+	exitDiffers        = 6
+)
+
+// pacedServer takes the arguments of "vllm serve".
+const pacedServer = `#!/bin/bash
+while [ $# -gt 0 ]; do case $1 in --port) port=$2;; --served-model-name) name=$2;; --broken) echo "no such flag"; exit 2;; esac; shift; done
+exec /opt/fakeengine -dialect vllm -models "$name" -http 127.0.0.1:$port -control 127.0.0.1:$((port + 2000)) -load-time 0s -tokens-per-second 100 -prefill-per-token 0s
+`
+
+const appliedFleet = `hosts: [10.0.0.1, 10.0.0.2]
+witness: 10.0.0.3
+vip: 10.0.0.100
+keys: {default: [client-key], old: [client-key-old]}
+models:
+  chat: {preset: vllm, command: /opt/vllm serve /srv, env: {ROUND: "0"}}
+`
+
+func newApplySite(t *testing.T, deb string, hosts ...int) *site {
+	s := newSite(t, deb, hosts, enginePath+":/opt/fakeengine")
+	for _, host := range hosts {
+		s.on(host, "cat >/opt/vllm <<'EOF'\n"+pacedServer+"EOF\nchmod 755 /opt/vllm")
+	}
+	s.on(operatorHost, "mkdir prod; cat >prod/fleet.yaml <<'EOF'\n"+appliedFleet+"EOF")
+	return s
+}
+
+func (s *site) edit(script string) { s.on(operatorHost, "sed -i '"+script+"' prod/fleet.yaml") }
+
+// converge runs apply, which must print each of want, and leave nothing to do and no problem.
+func (s *site) converge(flags string, want ...string) {
+	s.t.Helper()
+	began := time.Now()
+	output := s.on(operatorHost, applyNow+flags)
+	s.t.Logf("after %v:\n%s", time.Since(began).Round(time.Second), output)
+	if strings.Contains(output, "\nproblem: ") || slices.ContainsFunc(want, func(text string) bool { return !strings.Contains(output, text) }) {
+		s.t.Fatalf("want %q, and no problem", want)
+	}
+	s.expect(operatorHost, applyDry+flags, 0)
+}
+
+func (s *site) chatLoad() *fleetLoad {
+	s.await(witnessHost, "ip address", "10.0.0.100")
+	load := s.newFleetLoad()
+	load.chat("chat")
+	load.proceed()
+	return load
+}
+
+func keyStatus(host int, keyFile string) string {
+	return fmt.Sprintf(`curl -s -m 5 -o /dev/null -w 'status %%{http_code}' --cacert prod/ca.pem -H "Authorization: Bearer $(cat prod/%s)" https://10.0.0.%d:8443/v1/models`, keyFile, host)
+}
+
+// TestProduction_ApplyChanges begins with hosts that lack the package, and makes each kind of change with one command.
+func TestProduction_ApplyChanges(t *testing.T) {
+	const op = operatorHost
+	s := newApplySite(t, "", 1, 2, witnessHost, 4)
+	s.expect(op, applyNow, 1, "10.0.0.1 does not have hastate", "--package")
+	s.expect(op, applyDry+withPackage+"; [ -e prod/ca.pem ] || exit 9", exitDiffers, "first install")
+	s.edit("s,/srv,& --broken,")
+	s.expect(op, applyNow+withPackage, 1, "no such flag", "run apply again")
+	s.edit("s, --broken,,")
+	s.converge(withPackage)
+	load := s.chatLoad()
+	s.on(op, "cp -r prod older")
+
+	s.edit(`s/, old: .client-key-old.//; s/ROUND: "0"/ROUND: "$(touch \/run\/injected); ` + "`id`" + `"/; $a\  code: {preset: vllm, command: /opt/vllm serve /srv}`)
+	s.converge("", "refuse the removed keys of old", "code-1: new server", "restarts the servers of 10.0.0.1-chat-1")
+	s.expect(op, keyStatus(2, "client-key-old"), 0, "status 401")
+	s.on(1, "test ! -e /run/injected; test ! -e /run/hastate-apply; grep -qF '$(touch' /etc/hanode/chat-1/node.env")
+	s.expect(op, "hactl apply --dir older --yes", 1, "older than the fleet", "which op@host9 applied", "code-1: removed server", "+ old:(hidden)")
+
+	s.edit("/^  code:/d; s/10.0.0.2/10.0.0.4/")
+	s.converge(withPackage, "10.0.0.2: stop its nodes", "revoke", "code: delete the group")
+	s.awaitServers(2, 5)
+	s.on(2, "! pgrep hanode && ! pgrep keepalived")
+
+	s.powerOff(1)
+	s.await(op, "hactl status", "replace the host in fleet.yaml")
+	s.edit("s/10.0.0.1,/10.0.0.2,/")
+	s.converge("", "10.0.0.1: its nodes are gone")
+	s.awaitServers(2, 5)
+
+	// The host is lost, and comes back empty at the same address.
+	s.on(4, "systemctl stop keepalived 'hanode*'; dpkg --purge hastate; rm -r /var/lib/hanode*")
+	s.converge(withPackage, "10.0.0.4: its nodes are gone", "10.0.0.4: first install")
+	s.awaitServers(2, 5)
+
+	// From here on, only ssh reaches the hosts' nodes, and one host wants a password.
+	s.on(op, "sudo ip rule add ipproto 6 dport 7001-7099 prohibit")
+	s.on(witnessHost, "echo 'op ALL=(ALL) ALL' >/etc/sudoers.d/op; echo 'op:it is $ecret' | chpasswd")
+	s.on(op, "hactl cert issue 10.0.0.3 --role node --host 10.0.0.100 --valid-for 24h --dir prod && mv prod/10.0.0.3.* prod/10.0.0.3/")
+	s.expect(op, applyDry, 1, "a password is required")
+	s.expect(op, `printf '%s\n' wrong 'it is $ecret' y | script -qec 'hactl apply --dir prod' /dev/null`, 0, "sudo password on 10.0.0.3", "10.0.0.3.pem: replaced", "The fleet matches")
+	load.proceed()
+}
+
+// TestProduction_ApplyInterrupted kills apply at random points, runs two at once, and loses a host.
+func TestProduction_ApplyInterrupted(t *testing.T) {
+	const op = operatorHost
+	s := newApplySite(t, *packageFile, 1, 2, witnessHost)
+	s.converge("")
+	load := s.chatLoad()
+	round := 0
+	change := func() {
+		round++
+		s.edit(fmt.Sprintf(`s/ROUND: "[0-9]*"/ROUND: "%d"/; s/^keys: {/&k%[1]d: [client-key-%[1]d], /`, round))
+	}
+
+	change()
+	began := time.Now()
+	s.expect(op, applyNow+" >first 2>&1 & until grep -q reloading first; do sleep 0.1; done; "+applyNow+" && exit 9; wait $!", 0, "another apply is running, by op@host9")
+	whole := time.Since(began)
+	for range 10 {
+		change()
+		after := rand.N(whole)
+		// In odd rounds its ssh lives on.
+		killed := s.try(op, fmt.Sprintf("timeout %s -s KILL %.2f %s >killed 2>&1 </dev/null; :", []string{"", "--foreground"}[round%2], after.Seconds()+0.01, applyNow))
+		t.Logf("killed after %v (%d) at: %s", after.Round(time.Millisecond), killed.code, s.on(op, "tail -n 1 killed"))
+		s.statusIsTrue(round)
+		s.converge("")
+		if differing := s.statusIsTrue(round); len(differing) > 0 {
+			t.Fatalf("%q still differ", differing)
+		}
+	}
+
+	// With only its ssh down, the other hosts get the change.
+	s.on(2, "systemctl stop ssh")
+	change()
+	s.expect(op, applyNow, 1, "10.0.0.2 is unreachable")
+	if differing := s.statusIsTrue(round); !slices.Equal(differing, []string{"10.0.0.2"}) {
+		t.Errorf("status says that %q differ", differing)
+	}
+	s.on(2, "systemctl start ssh")
+	s.converge("")
+
+	// With the host down, they are needed for the quorum, but a key can be removed.
+	s.powerOff(2)
+	s.await(op, "hactl status", "2 of 3")
+	s.edit("s/, old: .client-key-old.//")
+	s.expect(op, applyNow, 1, "the quorum needs this host while 10.0.0.2 is down")
+	s.expect(op, "hactl status", 0, "hosts 10.0.0.1, 10.0.0.2, 10.0.0.3 differs")
+	s.must(s.run("boot", "2"))
+	s.awaitServers(2, 5)
+	for _, host := range s.hosts {
+		s.await(op, keyStatus(host, "client-key-old"), "status 401")
+	}
+	s.converge("")
+	load.proceed()
+}
+
+// statusIsTrue returns the hosts that status names. Each other host must have the round's key and
+// variable, unless none has, because the change has not begun.
+func (s *site) statusIsTrue(round int) []string {
+	s.t.Helper()
+	var status struct {
+		Fleet struct {
+			Differing []string `json:"differing_hosts"`
+		}
+	}
+	current := func() (hosts []int) {
+		for _, host := range s.hosts {
+			check := fmt.Sprintf("grep -q '^k%d:' /etc/hanode/client-keys; for pid in $(pgrep -f ^/opt/fakeengine); do grep -qz '^ROUND=%[1]d$' /proc/$pid/environ; done", round)
+			if s.try(host, check).code == 0 {
+				hosts = append(hosts, host)
+			}
+		}
+		return hosts
+	}
+	before := current()
+	if err := json.Unmarshal([]byte(s.on(operatorHost, "hactl status -o json 2>/dev/null")), &status); err != nil {
+		s.t.Fatal(err)
+	}
+	after := current() // a host's install continues by itself
+	s.t.Logf("current: %v, then %v; status names %q", before, after, status.Fleet.Differing)
+	for _, host := range s.hosts {
+		named := slices.Contains(status.Fleet.Differing, fmt.Sprint("10.0.0.", host))
+		if !named && !slices.Contains(after, host) && len(before)+len(status.Fleet.Differing) > 0 {
+			s.t.Errorf("status does not name host %d", host)
+		}
+	}
+	return status.Fleet.Differing
+}
+
+// TestProduction_ApplyUpgrade takes over a fleet that release 0.4.0 has set up by hand, and then loses its directory.
+func TestProduction_ApplyUpgrade(t *testing.T) {
+	if *fleetPackage == "" {
+		t.Skip("it needs a package: use make test-apply")
+	}
+	s := newApplySite(t, *fleetPackage, 1, 2, witnessHost)
+	s.applyFile(3)
+	s.awaitServers(2, 5)
+	load := s.chatLoad()
+	const serverAndNode = "pgrep -f ^/opt/fakeengine; systemctl show -p MainPID hanode"
+	before := s.on(1, serverAndNode)
+	s.on(operatorHost, "dpkg --force-confold -i /srv/hastate.deb")
+	s.converge(withPackage, "install hastate.deb over v0.4.0")
+	if after := s.on(1, serverAndNode); after != before {
+		t.Errorf("the upgrade replaced %s with %s", before, after)
+	}
+	s.on(operatorHost, "[ $(hactl status -o json | grep -cE '\"10.0.0..\": \"[0-9a-f]{12}\"') = 3 ]")
+	load.proceed()
+	load.stop()
+
+	// The directory is lost. First an older copy is left, and then none.
+	const op = operatorHost
+	s.on(op, "cp -r prod copy; echo 'access_log: true' >>prod/fleet.yaml")
+	s.converge("")
+	s.on(op, "rm -r prod; mv copy prod")
+	s.expect(op, applyNow, 1, "- ", "access_log: true", "--overwrite")
+	s.converge(" --overwrite")
+	s.on(op, "hactl session put kept value; mv prod lost; mkdir prod; cp lost/fleet.yaml lost/client-key* prod")
+	s.expect(op, applyNow, 1, "another CA")
+	s.on(op, "ssh 10.0.0.1 sudo hactl snapshot save - --endpoints 10.0.0.1:7001 --tls-ca /etc/hanode/ca.pem --tls-cert /etc/hanode/10.0.0.1.pem --tls-key /etc/hanode/10.0.0.1.key >state.hasnap")
+	for _, host := range s.hosts {
+		s.on(host, "dpkg --purge hastate; rm -rf /etc/hanode /var/lib/hanode /var/lib/hanode-servers")
+	}
+	s.converge(withPackage)
+	s.on(op, "hactl snapshot restore state.hasnap --yes")
+	s.converge(" --overwrite")
+	s.expect(op, "hactl session get kept", 0, "value")
+	s.await(op, keyStatus(100, "client-key"), "status 200")
+}
