@@ -201,7 +201,9 @@ type StartDrillRequest struct {
 	// Only check the preconditions.
 	DryRun bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	// Refuse if the group's epoch is not this one. 0: any epoch.
-	IfEpoch       uint64 `protobuf:"varint,4,opt,name=if_epoch,json=ifEpoch,proto3" json:"if_epoch,omitempty"`
+	IfEpoch uint64 `protobuf:"varint,4,opt,name=if_epoch,json=ifEpoch,proto3" json:"if_epoch,omitempty"`
+	// In place of a fault, start each spare of the group once. There is no record: see Spare.trial_due.
+	StartSpares   bool `protobuf:"varint,5,opt,name=start_spares,json=startSpares,proto3" json:"start_spares,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -264,10 +266,17 @@ func (x *StartDrillRequest) GetIfEpoch() uint64 {
 	return 0
 }
 
+func (x *StartDrillRequest) GetStartSpares() bool {
+	if x != nil {
+		return x.StartSpares
+	}
+	return false
+}
+
 type StartDrillResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Drill *Drill                 `protobuf:"bytes,1,opt,name=drill,proto3" json:"drill,omitempty"`
-	// The nodes whose instances can take over.
+	// The nodes whose instances can take over, or those of the spares.
 	Standbys      []string `protobuf:"bytes,2,rep,name=standbys,proto3" json:"standbys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -423,12 +432,13 @@ const file_hastate_v1_drill_proto_rawDesc = "" +
 	"\vtakeover_ms\x18\b \x01(\x04R\n" +
 	"takeoverMs\x12\x1f\n" +
 	"\vrecovery_ms\x18\t \x01(\x04R\n" +
-	"recoveryMs\"\x8b\x01\n" +
+	"recoveryMs\"\xae\x01\n" +
 	"\x11StartDrillRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12,\n" +
 	"\x05fault\x18\x02 \x01(\x0e2\x16.hastate.v1.DrillFaultR\x05fault\x12\x17\n" +
 	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12\x19\n" +
-	"\bif_epoch\x18\x04 \x01(\x04R\aifEpoch\"Y\n" +
+	"\bif_epoch\x18\x04 \x01(\x04R\aifEpoch\x12!\n" +
+	"\fstart_spares\x18\x05 \x01(\bR\vstartSpares\"Y\n" +
 	"\x12StartDrillResponse\x12'\n" +
 	"\x05drill\x18\x01 \x01(\v2\x11.hastate.v1.DrillR\x05drill\x12\x1a\n" +
 	"\bstandbys\x18\x02 \x03(\tR\bstandbys\"\x11\n" +

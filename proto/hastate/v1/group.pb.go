@@ -79,6 +79,70 @@ func (GroupPhase) EnumDescriptor() ([]byte, []int) {
 	return file_hastate_v1_group_proto_rawDescGZIP(), []int{0}
 }
 
+// SpareNeed orders the claims to a GPU: a greater one takes it from a lesser one.
+type SpareNeed int32
+
+const (
+	SpareNeed_SPARE_NEED_UNSPECIFIED SpareNeed = 0
+	// A start that shows that the spare works.
+	SpareNeed_SPARE_NEED_TRIAL SpareNeed = 1
+	// The server that it replaced has only just returned.
+	SpareNeed_SPARE_NEED_SETTLING SpareNeed = 2
+	// Requests have queued.
+	SpareNeed_SPARE_NEED_LOAD SpareNeed = 3
+	// The group has lost some of its servers.
+	SpareNeed_SPARE_NEED_LOST_SERVER SpareNeed = 4
+	// The group has no other server.
+	SpareNeed_SPARE_NEED_NO_SERVER SpareNeed = 5
+)
+
+// Enum value maps for SpareNeed.
+var (
+	SpareNeed_name = map[int32]string{
+		0: "SPARE_NEED_UNSPECIFIED",
+		1: "SPARE_NEED_TRIAL",
+		2: "SPARE_NEED_SETTLING",
+		3: "SPARE_NEED_LOAD",
+		4: "SPARE_NEED_LOST_SERVER",
+		5: "SPARE_NEED_NO_SERVER",
+	}
+	SpareNeed_value = map[string]int32{
+		"SPARE_NEED_UNSPECIFIED": 0,
+		"SPARE_NEED_TRIAL":       1,
+		"SPARE_NEED_SETTLING":    2,
+		"SPARE_NEED_LOAD":        3,
+		"SPARE_NEED_LOST_SERVER": 4,
+		"SPARE_NEED_NO_SERVER":   5,
+	}
+)
+
+func (x SpareNeed) Enum() *SpareNeed {
+	p := new(SpareNeed)
+	*p = x
+	return p
+}
+
+func (x SpareNeed) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (SpareNeed) Descriptor() protoreflect.EnumDescriptor {
+	return file_hastate_v1_group_proto_enumTypes[1].Descriptor()
+}
+
+func (SpareNeed) Type() protoreflect.EnumType {
+	return &file_hastate_v1_group_proto_enumTypes[1]
+}
+
+func (x SpareNeed) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use SpareNeed.Descriptor instead.
+func (SpareNeed) EnumDescriptor() ([]byte, []int) {
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{1}
+}
+
 // TransitionKind says what kind of change a history record is about.
 type TransitionKind int32
 
@@ -128,11 +192,11 @@ func (x TransitionKind) String() string {
 }
 
 func (TransitionKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_hastate_v1_group_proto_enumTypes[1].Descriptor()
+	return file_hastate_v1_group_proto_enumTypes[2].Descriptor()
 }
 
 func (TransitionKind) Type() protoreflect.EnumType {
-	return &file_hastate_v1_group_proto_enumTypes[1]
+	return &file_hastate_v1_group_proto_enumTypes[2]
 }
 
 func (x TransitionKind) Number() protoreflect.EnumNumber {
@@ -141,7 +205,7 @@ func (x TransitionKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TransitionKind.Descriptor instead.
 func (TransitionKind) EnumDescriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{1}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{2}
 }
 
 // TransitionOutcome says how a transition ended.
@@ -188,11 +252,11 @@ func (x TransitionOutcome) String() string {
 }
 
 func (TransitionOutcome) Descriptor() protoreflect.EnumDescriptor {
-	return file_hastate_v1_group_proto_enumTypes[2].Descriptor()
+	return file_hastate_v1_group_proto_enumTypes[3].Descriptor()
 }
 
 func (TransitionOutcome) Type() protoreflect.EnumType {
-	return &file_hastate_v1_group_proto_enumTypes[2]
+	return &file_hastate_v1_group_proto_enumTypes[3]
 }
 
 func (x TransitionOutcome) Number() protoreflect.EnumNumber {
@@ -201,7 +265,7 @@ func (x TransitionOutcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TransitionOutcome.Descriptor instead.
 func (TransitionOutcome) EnumDescriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{2}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{3}
 }
 
 // GroupPolicy is what an operator may set for a group.
@@ -656,6 +720,245 @@ func (x *Instance) GetRevision() uint64 {
 	return 0
 }
 
+// Spare is a model server on spare GPUs. It runs only while its group needs it.
+type Spare struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Group  string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	NodeId string                 `protobuf:"bytes,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// Its GPUs, such as "0" or "0,1".
+	Gpus string `protobuf:"bytes,3,opt,name=gpus,proto3" json:"gpus,omitempty"`
+	// "untested", "testing", "standing by", "unavailable", "waiting", "starting", "serving", "leaving" or "failed".
+	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
+	// Why, for people.
+	Reason string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
+	// What it wants its GPUs for.
+	Need SpareNeed `protobuf:"varint,6,opt,name=need,proto3,enum=hastate.v1.SpareNeed" json:"need,omitempty"`
+	// The greatest need of another spare on its GPUs.
+	RivalNeed SpareNeed `protobuf:"varint,7,opt,name=rival_need,json=rivalNeed,proto3,enum=hastate.v1.SpareNeed" json:"rival_need,omitempty"`
+	// True while it has the locks of its GPUs.
+	Holds bool `protobuf:"varint,8,opt,name=holds,proto3" json:"holds,omitempty"`
+	// One identifier for each GPU. Spares that share a GPU share its identifier.
+	Locks []string `protobuf:"bytes,9,rep,name=locks,proto3" json:"locks,omitempty"`
+	// How long its last start or wake-up took; 0 if it has had none with this configuration.
+	LastStartMs uint64 `protobuf:"varint,10,opt,name=last_start_ms,json=lastStartMs,proto3" json:"last_start_ms,omitempty"`
+	// True if its process runs, and has freed the GPUs.
+	Asleep bool `protobuf:"varint,11,opt,name=asleep,proto3" json:"asleep,omitempty"`
+	// True until a trial start that is due has succeeded or failed.
+	TrialDue bool `protobuf:"varint,12,opt,name=trial_due,json=trialDue,proto3" json:"trial_due,omitempty"`
+	// Why its last start failed, or empty.
+	Failure string `protobuf:"bytes,13,opt,name=failure,proto3" json:"failure,omitempty"`
+	// The losses of one or two hosts that would leave its group without a server, such as "a and b". Only in Status.
+	Uncovered     []string `protobuf:"bytes,14,rep,name=uncovered,proto3" json:"uncovered,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Spare) Reset() {
+	*x = Spare{}
+	mi := &file_hastate_v1_group_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Spare) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Spare) ProtoMessage() {}
+
+func (x *Spare) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_group_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Spare.ProtoReflect.Descriptor instead.
+func (*Spare) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Spare) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *Spare) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *Spare) GetGpus() string {
+	if x != nil {
+		return x.Gpus
+	}
+	return ""
+}
+
+func (x *Spare) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *Spare) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Spare) GetNeed() SpareNeed {
+	if x != nil {
+		return x.Need
+	}
+	return SpareNeed_SPARE_NEED_UNSPECIFIED
+}
+
+func (x *Spare) GetRivalNeed() SpareNeed {
+	if x != nil {
+		return x.RivalNeed
+	}
+	return SpareNeed_SPARE_NEED_UNSPECIFIED
+}
+
+func (x *Spare) GetHolds() bool {
+	if x != nil {
+		return x.Holds
+	}
+	return false
+}
+
+func (x *Spare) GetLocks() []string {
+	if x != nil {
+		return x.Locks
+	}
+	return nil
+}
+
+func (x *Spare) GetLastStartMs() uint64 {
+	if x != nil {
+		return x.LastStartMs
+	}
+	return 0
+}
+
+func (x *Spare) GetAsleep() bool {
+	if x != nil {
+		return x.Asleep
+	}
+	return false
+}
+
+func (x *Spare) GetTrialDue() bool {
+	if x != nil {
+		return x.TrialDue
+	}
+	return false
+}
+
+func (x *Spare) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
+func (x *Spare) GetUncovered() []string {
+	if x != nil {
+		return x.Uncovered
+	}
+	return nil
+}
+
+// SpareMove is a change of a spare's state.
+type SpareMove struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Group  string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	NodeId string                 `protobuf:"bytes,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	UnixMs int64                  `protobuf:"varint,3,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
+	// As in Spare.
+	State         string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
+	Reason        string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SpareMove) Reset() {
+	*x = SpareMove{}
+	mi := &file_hastate_v1_group_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SpareMove) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SpareMove) ProtoMessage() {}
+
+func (x *SpareMove) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_group_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SpareMove.ProtoReflect.Descriptor instead.
+func (*SpareMove) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *SpareMove) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *SpareMove) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *SpareMove) GetUnixMs() int64 {
+	if x != nil {
+		return x.UnixMs
+	}
+	return 0
+}
+
+func (x *SpareMove) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *SpareMove) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 // InstanceTags steer the choice of a candidate.
 type InstanceTags struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -670,7 +973,7 @@ type InstanceTags struct {
 
 func (x *InstanceTags) Reset() {
 	*x = InstanceTags{}
-	mi := &file_hastate_v1_group_proto_msgTypes[3]
+	mi := &file_hastate_v1_group_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -682,7 +985,7 @@ func (x *InstanceTags) String() string {
 func (*InstanceTags) ProtoMessage() {}
 
 func (x *InstanceTags) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[3]
+	mi := &file_hastate_v1_group_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -695,7 +998,7 @@ func (x *InstanceTags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceTags.ProtoReflect.Descriptor instead.
 func (*InstanceTags) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{3}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *InstanceTags) GetNoFailover() bool {
@@ -741,7 +1044,7 @@ type Primary struct {
 
 func (x *Primary) Reset() {
 	*x = Primary{}
-	mi := &file_hastate_v1_group_proto_msgTypes[4]
+	mi := &file_hastate_v1_group_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -753,7 +1056,7 @@ func (x *Primary) String() string {
 func (*Primary) ProtoMessage() {}
 
 func (x *Primary) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[4]
+	mi := &file_hastate_v1_group_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -766,7 +1069,7 @@ func (x *Primary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Primary.ProtoReflect.Descriptor instead.
 func (*Primary) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{4}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Primary) GetGroup() string {
@@ -859,7 +1162,7 @@ type Transition struct {
 
 func (x *Transition) Reset() {
 	*x = Transition{}
-	mi := &file_hastate_v1_group_proto_msgTypes[5]
+	mi := &file_hastate_v1_group_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -871,7 +1174,7 @@ func (x *Transition) String() string {
 func (*Transition) ProtoMessage() {}
 
 func (x *Transition) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[5]
+	mi := &file_hastate_v1_group_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -884,7 +1187,7 @@ func (x *Transition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transition.ProtoReflect.Descriptor instead.
 func (*Transition) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{5}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Transition) GetGroup() string {
@@ -1017,7 +1320,7 @@ type GetPrimaryRequest struct {
 
 func (x *GetPrimaryRequest) Reset() {
 	*x = GetPrimaryRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[6]
+	mi := &file_hastate_v1_group_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1029,7 +1332,7 @@ func (x *GetPrimaryRequest) String() string {
 func (*GetPrimaryRequest) ProtoMessage() {}
 
 func (x *GetPrimaryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[6]
+	mi := &file_hastate_v1_group_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1042,7 +1345,7 @@ func (x *GetPrimaryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPrimaryRequest.ProtoReflect.Descriptor instead.
 func (*GetPrimaryRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{6}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *GetPrimaryRequest) GetGroup() string {
@@ -1076,7 +1379,7 @@ type GetPrimaryResponse struct {
 
 func (x *GetPrimaryResponse) Reset() {
 	*x = GetPrimaryResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[7]
+	mi := &file_hastate_v1_group_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1088,7 +1391,7 @@ func (x *GetPrimaryResponse) String() string {
 func (*GetPrimaryResponse) ProtoMessage() {}
 
 func (x *GetPrimaryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[7]
+	mi := &file_hastate_v1_group_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1101,7 +1404,7 @@ func (x *GetPrimaryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPrimaryResponse.ProtoReflect.Descriptor instead.
 func (*GetPrimaryResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{7}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *GetPrimaryResponse) GetHeader() *ReplyHeader {
@@ -1142,7 +1445,7 @@ type GetGroupRequest struct {
 
 func (x *GetGroupRequest) Reset() {
 	*x = GetGroupRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[8]
+	mi := &file_hastate_v1_group_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1154,7 +1457,7 @@ func (x *GetGroupRequest) String() string {
 func (*GetGroupRequest) ProtoMessage() {}
 
 func (x *GetGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[8]
+	mi := &file_hastate_v1_group_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1167,7 +1470,7 @@ func (x *GetGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGroupRequest.ProtoReflect.Descriptor instead.
 func (*GetGroupRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{8}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetGroupRequest) GetGroup() string {
@@ -1199,7 +1502,7 @@ type GetGroupResponse struct {
 
 func (x *GetGroupResponse) Reset() {
 	*x = GetGroupResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[9]
+	mi := &file_hastate_v1_group_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1211,7 +1514,7 @@ func (x *GetGroupResponse) String() string {
 func (*GetGroupResponse) ProtoMessage() {}
 
 func (x *GetGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[9]
+	mi := &file_hastate_v1_group_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1224,7 +1527,7 @@ func (x *GetGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGroupResponse.ProtoReflect.Descriptor instead.
 func (*GetGroupResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{9}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GetGroupResponse) GetHeader() *ReplyHeader {
@@ -1271,7 +1574,7 @@ type ListGroupsRequest struct {
 
 func (x *ListGroupsRequest) Reset() {
 	*x = ListGroupsRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[10]
+	mi := &file_hastate_v1_group_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1283,7 +1586,7 @@ func (x *ListGroupsRequest) String() string {
 func (*ListGroupsRequest) ProtoMessage() {}
 
 func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[10]
+	mi := &file_hastate_v1_group_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1296,7 +1599,7 @@ func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsRequest.ProtoReflect.Descriptor instead.
 func (*ListGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{10}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListGroupsRequest) GetLevel() ReadLevel {
@@ -1321,7 +1624,7 @@ type ListGroupsResponse struct {
 
 func (x *ListGroupsResponse) Reset() {
 	*x = ListGroupsResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[11]
+	mi := &file_hastate_v1_group_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1333,7 +1636,7 @@ func (x *ListGroupsResponse) String() string {
 func (*ListGroupsResponse) ProtoMessage() {}
 
 func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[11]
+	mi := &file_hastate_v1_group_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1346,7 +1649,7 @@ func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsResponse.ProtoReflect.Descriptor instead.
 func (*ListGroupsResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{11}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListGroupsResponse) GetHeader() *ReplyHeader {
@@ -1396,7 +1699,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[12]
+	mi := &file_hastate_v1_group_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1408,7 +1711,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[12]
+	mi := &file_hastate_v1_group_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1421,7 +1724,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{12}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *WatchRequest) GetGroups() []string {
@@ -1467,7 +1770,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[13]
+	mi := &file_hastate_v1_group_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1479,7 +1782,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[13]
+	mi := &file_hastate_v1_group_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1492,7 +1795,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{13}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *WatchResponse) GetHeader() *ReplyHeader {
@@ -1575,7 +1878,7 @@ type ConfigureRequest struct {
 
 func (x *ConfigureRequest) Reset() {
 	*x = ConfigureRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[14]
+	mi := &file_hastate_v1_group_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1587,7 +1890,7 @@ func (x *ConfigureRequest) String() string {
 func (*ConfigureRequest) ProtoMessage() {}
 
 func (x *ConfigureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[14]
+	mi := &file_hastate_v1_group_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1600,7 +1903,7 @@ func (x *ConfigureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureRequest.ProtoReflect.Descriptor instead.
 func (*ConfigureRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{14}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ConfigureRequest) GetRequest() *RequestId {
@@ -1648,7 +1951,7 @@ type ConfigureResponse struct {
 
 func (x *ConfigureResponse) Reset() {
 	*x = ConfigureResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[15]
+	mi := &file_hastate_v1_group_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1660,7 +1963,7 @@ func (x *ConfigureResponse) String() string {
 func (*ConfigureResponse) ProtoMessage() {}
 
 func (x *ConfigureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[15]
+	mi := &file_hastate_v1_group_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1673,7 +1976,7 @@ func (x *ConfigureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureResponse.ProtoReflect.Descriptor instead.
 func (*ConfigureResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{15}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ConfigureResponse) GetHeader() *ReplyHeader {
@@ -1703,7 +2006,7 @@ type DeleteGroupRequest struct {
 
 func (x *DeleteGroupRequest) Reset() {
 	*x = DeleteGroupRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[16]
+	mi := &file_hastate_v1_group_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1715,7 +2018,7 @@ func (x *DeleteGroupRequest) String() string {
 func (*DeleteGroupRequest) ProtoMessage() {}
 
 func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[16]
+	mi := &file_hastate_v1_group_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1728,7 +2031,7 @@ func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupRequest.ProtoReflect.Descriptor instead.
 func (*DeleteGroupRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{16}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DeleteGroupRequest) GetRequest() *RequestId {
@@ -1761,7 +2064,7 @@ type DeleteGroupResponse struct {
 
 func (x *DeleteGroupResponse) Reset() {
 	*x = DeleteGroupResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[17]
+	mi := &file_hastate_v1_group_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1773,7 +2076,7 @@ func (x *DeleteGroupResponse) String() string {
 func (*DeleteGroupResponse) ProtoMessage() {}
 
 func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[17]
+	mi := &file_hastate_v1_group_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1786,7 +2089,7 @@ func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupResponse.ProtoReflect.Descriptor instead.
 func (*DeleteGroupResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{17}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DeleteGroupResponse) GetHeader() *ReplyHeader {
@@ -1811,7 +2114,7 @@ type SwitchoverRequest struct {
 
 func (x *SwitchoverRequest) Reset() {
 	*x = SwitchoverRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[18]
+	mi := &file_hastate_v1_group_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1823,7 +2126,7 @@ func (x *SwitchoverRequest) String() string {
 func (*SwitchoverRequest) ProtoMessage() {}
 
 func (x *SwitchoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[18]
+	mi := &file_hastate_v1_group_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1836,7 +2139,7 @@ func (x *SwitchoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchoverRequest.ProtoReflect.Descriptor instead.
 func (*SwitchoverRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{18}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SwitchoverRequest) GetGroup() string {
@@ -1877,7 +2180,7 @@ type SwitchoverResponse struct {
 
 func (x *SwitchoverResponse) Reset() {
 	*x = SwitchoverResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[19]
+	mi := &file_hastate_v1_group_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1889,7 +2192,7 @@ func (x *SwitchoverResponse) String() string {
 func (*SwitchoverResponse) ProtoMessage() {}
 
 func (x *SwitchoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[19]
+	mi := &file_hastate_v1_group_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1902,7 +2205,7 @@ func (x *SwitchoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchoverResponse.ProtoReflect.Descriptor instead.
 func (*SwitchoverResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{19}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SwitchoverResponse) GetHeader() *ReplyHeader {
@@ -1928,7 +2231,7 @@ type CancelSwitchoverRequest struct {
 
 func (x *CancelSwitchoverRequest) Reset() {
 	*x = CancelSwitchoverRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[20]
+	mi := &file_hastate_v1_group_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1940,7 +2243,7 @@ func (x *CancelSwitchoverRequest) String() string {
 func (*CancelSwitchoverRequest) ProtoMessage() {}
 
 func (x *CancelSwitchoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[20]
+	mi := &file_hastate_v1_group_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1953,7 +2256,7 @@ func (x *CancelSwitchoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSwitchoverRequest.ProtoReflect.Descriptor instead.
 func (*CancelSwitchoverRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{20}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *CancelSwitchoverRequest) GetGroup() string {
@@ -1972,7 +2275,7 @@ type CancelSwitchoverResponse struct {
 
 func (x *CancelSwitchoverResponse) Reset() {
 	*x = CancelSwitchoverResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[21]
+	mi := &file_hastate_v1_group_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1984,7 +2287,7 @@ func (x *CancelSwitchoverResponse) String() string {
 func (*CancelSwitchoverResponse) ProtoMessage() {}
 
 func (x *CancelSwitchoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[21]
+	mi := &file_hastate_v1_group_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1997,7 +2300,7 @@ func (x *CancelSwitchoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSwitchoverResponse.ProtoReflect.Descriptor instead.
 func (*CancelSwitchoverResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{21}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CancelSwitchoverResponse) GetHeader() *ReplyHeader {
@@ -2028,7 +2331,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_hastate_v1_group_proto_msgTypes[22]
+	mi := &file_hastate_v1_group_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2040,7 +2343,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[22]
+	mi := &file_hastate_v1_group_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2053,7 +2356,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{22}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Drain) GetGroup() string {
@@ -2122,7 +2425,7 @@ type FailoverRequest struct {
 
 func (x *FailoverRequest) Reset() {
 	*x = FailoverRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[23]
+	mi := &file_hastate_v1_group_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2134,7 +2437,7 @@ func (x *FailoverRequest) String() string {
 func (*FailoverRequest) ProtoMessage() {}
 
 func (x *FailoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[23]
+	mi := &file_hastate_v1_group_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2147,7 +2450,7 @@ func (x *FailoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailoverRequest.ProtoReflect.Descriptor instead.
 func (*FailoverRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{23}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *FailoverRequest) GetGroup() string {
@@ -2195,7 +2498,7 @@ type FailoverResponse struct {
 
 func (x *FailoverResponse) Reset() {
 	*x = FailoverResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[24]
+	mi := &file_hastate_v1_group_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2207,7 +2510,7 @@ func (x *FailoverResponse) String() string {
 func (*FailoverResponse) ProtoMessage() {}
 
 func (x *FailoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[24]
+	mi := &file_hastate_v1_group_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2220,7 +2523,7 @@ func (x *FailoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailoverResponse.ProtoReflect.Descriptor instead.
 func (*FailoverResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{24}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *FailoverResponse) GetHeader() *ReplyHeader {
@@ -2247,7 +2550,7 @@ type PauseRequest struct {
 
 func (x *PauseRequest) Reset() {
 	*x = PauseRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[25]
+	mi := &file_hastate_v1_group_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2259,7 +2562,7 @@ func (x *PauseRequest) String() string {
 func (*PauseRequest) ProtoMessage() {}
 
 func (x *PauseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[25]
+	mi := &file_hastate_v1_group_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2272,7 +2575,7 @@ func (x *PauseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRequest.ProtoReflect.Descriptor instead.
 func (*PauseRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{25}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PauseRequest) GetGroup() string {
@@ -2298,7 +2601,7 @@ type PauseResponse struct {
 
 func (x *PauseResponse) Reset() {
 	*x = PauseResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[26]
+	mi := &file_hastate_v1_group_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2310,7 +2613,7 @@ func (x *PauseResponse) String() string {
 func (*PauseResponse) ProtoMessage() {}
 
 func (x *PauseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[26]
+	mi := &file_hastate_v1_group_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2323,7 +2626,7 @@ func (x *PauseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseResponse.ProtoReflect.Descriptor instead.
 func (*PauseResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{26}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PauseResponse) GetHeader() *ReplyHeader {
@@ -2342,7 +2645,7 @@ type ResumeRequest struct {
 
 func (x *ResumeRequest) Reset() {
 	*x = ResumeRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[27]
+	mi := &file_hastate_v1_group_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2354,7 +2657,7 @@ func (x *ResumeRequest) String() string {
 func (*ResumeRequest) ProtoMessage() {}
 
 func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[27]
+	mi := &file_hastate_v1_group_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2367,7 +2670,7 @@ func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeRequest.ProtoReflect.Descriptor instead.
 func (*ResumeRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{27}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ResumeRequest) GetGroup() string {
@@ -2386,7 +2689,7 @@ type ResumeResponse struct {
 
 func (x *ResumeResponse) Reset() {
 	*x = ResumeResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[28]
+	mi := &file_hastate_v1_group_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2398,7 +2701,7 @@ func (x *ResumeResponse) String() string {
 func (*ResumeResponse) ProtoMessage() {}
 
 func (x *ResumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[28]
+	mi := &file_hastate_v1_group_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2411,7 +2714,7 @@ func (x *ResumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeResponse.ProtoReflect.Descriptor instead.
 func (*ResumeResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{28}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ResumeResponse) GetHeader() *ReplyHeader {
@@ -2434,7 +2737,7 @@ type HistoryRequest struct {
 
 func (x *HistoryRequest) Reset() {
 	*x = HistoryRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[29]
+	mi := &file_hastate_v1_group_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2446,7 +2749,7 @@ func (x *HistoryRequest) String() string {
 func (*HistoryRequest) ProtoMessage() {}
 
 func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[29]
+	mi := &file_hastate_v1_group_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2459,7 +2762,7 @@ func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
 func (*HistoryRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{29}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *HistoryRequest) GetGroup() string {
@@ -2494,14 +2797,16 @@ type HistoryResponse struct {
 	Outages map[uint64]*Outage `protobuf:"bytes,4,rep,name=outages,proto3" json:"outages,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The outages that no transition ended, such as a pause or one that is ongoing, newest first.
 	// At most limit, and none from before the oldest of transitions.
-	OtherOutages  []*Outage `protobuf:"bytes,5,rep,name=other_outages,json=otherOutages,proto3" json:"other_outages,omitempty"`
+	OtherOutages []*Outage `protobuf:"bytes,5,rep,name=other_outages,json=otherOutages,proto3" json:"other_outages,omitempty"`
+	// The moves of the group's spares, newest first and at most limit. A node remembers its last 100 for as long as it runs.
+	SpareMoves    []*SpareMove `protobuf:"bytes,6,rep,name=spare_moves,json=spareMoves,proto3" json:"spare_moves,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HistoryResponse) Reset() {
 	*x = HistoryResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[30]
+	mi := &file_hastate_v1_group_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2513,7 +2818,7 @@ func (x *HistoryResponse) String() string {
 func (*HistoryResponse) ProtoMessage() {}
 
 func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[30]
+	mi := &file_hastate_v1_group_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2526,7 +2831,7 @@ func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryResponse.ProtoReflect.Descriptor instead.
 func (*HistoryResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{30}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *HistoryResponse) GetHeader() *ReplyHeader {
@@ -2560,6 +2865,13 @@ func (x *HistoryResponse) GetOutages() map[uint64]*Outage {
 func (x *HistoryResponse) GetOtherOutages() []*Outage {
 	if x != nil {
 		return x.OtherOutages
+	}
+	return nil
+}
+
+func (x *HistoryResponse) GetSpareMoves() []*SpareMove {
+	if x != nil {
+		return x.SpareMoves
 	}
 	return nil
 }
@@ -2615,7 +2927,30 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\x05model\x18\x06 \x01(\v2\x14.hastate.v1.ModelRefR\x05model\x12,\n" +
 	"\x04tags\x18\a \x01(\v2\x18.hastate.v1.InstanceTagsR\x04tags\x12\x16\n" +
 	"\x06engine\x18\b \x01(\tR\x06engine\x12\x1a\n" +
-	"\brevision\x18\t \x01(\x04R\brevision\"_\n" +
+	"\brevision\x18\t \x01(\x04R\brevision\"\x96\x03\n" +
+	"\x05Spare\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x17\n" +
+	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x12\n" +
+	"\x04gpus\x18\x03 \x01(\tR\x04gpus\x12\x14\n" +
+	"\x05state\x18\x04 \x01(\tR\x05state\x12\x16\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\x12)\n" +
+	"\x04need\x18\x06 \x01(\x0e2\x15.hastate.v1.SpareNeedR\x04need\x124\n" +
+	"\n" +
+	"rival_need\x18\a \x01(\x0e2\x15.hastate.v1.SpareNeedR\trivalNeed\x12\x14\n" +
+	"\x05holds\x18\b \x01(\bR\x05holds\x12\x14\n" +
+	"\x05locks\x18\t \x03(\tR\x05locks\x12\"\n" +
+	"\rlast_start_ms\x18\n" +
+	" \x01(\x04R\vlastStartMs\x12\x16\n" +
+	"\x06asleep\x18\v \x01(\bR\x06asleep\x12\x1b\n" +
+	"\ttrial_due\x18\f \x01(\bR\btrialDue\x12\x18\n" +
+	"\afailure\x18\r \x01(\tR\afailure\x12\x1c\n" +
+	"\tuncovered\x18\x0e \x03(\tR\tuncovered\"\x81\x01\n" +
+	"\tSpareMove\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x17\n" +
+	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x17\n" +
+	"\aunix_ms\x18\x03 \x01(\x03R\x06unixMs\x12\x14\n" +
+	"\x05state\x18\x04 \x01(\tR\x05state\x12\x16\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\"_\n" +
 	"\fInstanceTags\x12\x1f\n" +
 	"\vno_failover\x18\x01 \x01(\bR\n" +
 	"noFailover\x12\x1a\n" +
@@ -2754,13 +3089,15 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\x0eHistoryRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\x12+\n" +
-	"\x05level\x18\x03 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"\xff\x02\n" +
+	"\x05level\x18\x03 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"\xb7\x03\n" +
 	"\x0fHistoryResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x128\n" +
 	"\vtransitions\x18\x02 \x03(\v2\x16.hastate.v1.TransitionR\vtransitions\x124\n" +
 	"\tcancelled\x18\x03 \x03(\v2\x16.hastate.v1.TransitionR\tcancelled\x12B\n" +
 	"\aoutages\x18\x04 \x03(\v2(.hastate.v1.HistoryResponse.OutagesEntryR\aoutages\x127\n" +
-	"\rother_outages\x18\x05 \x03(\v2\x12.hastate.v1.OutageR\fotherOutages\x1aN\n" +
+	"\rother_outages\x18\x05 \x03(\v2\x12.hastate.v1.OutageR\fotherOutages\x126\n" +
+	"\vspare_moves\x18\x06 \x03(\v2\x15.hastate.v1.SpareMoveR\n" +
+	"spareMoves\x1aN\n" +
 	"\fOutagesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12(\n" +
 	"\x05value\x18\x02 \x01(\v2\x12.hastate.v1.OutageR\x05value:\x028\x01*s\n" +
@@ -2769,7 +3106,14 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\x17GROUP_PHASE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12GROUP_PHASE_VACANT\x10\x01\x12\x17\n" +
 	"\x13GROUP_PHASE_GRANTED\x10\x02\x12\x17\n" +
-	"\x13GROUP_PHASE_SERVING\x10\x03*\xc5\x01\n" +
+	"\x13GROUP_PHASE_SERVING\x10\x03*\xa1\x01\n" +
+	"\tSpareNeed\x12\x1a\n" +
+	"\x16SPARE_NEED_UNSPECIFIED\x10\x00\x12\x14\n" +
+	"\x10SPARE_NEED_TRIAL\x10\x01\x12\x17\n" +
+	"\x13SPARE_NEED_SETTLING\x10\x02\x12\x13\n" +
+	"\x0fSPARE_NEED_LOAD\x10\x03\x12\x1a\n" +
+	"\x16SPARE_NEED_LOST_SERVER\x10\x04\x12\x18\n" +
+	"\x14SPARE_NEED_NO_SERVER\x10\x05*\xc5\x01\n" +
 	"\x0eTransitionKind\x12\x1f\n" +
 	"\x1bTRANSITION_KIND_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17TRANSITION_KIND_INITIAL\x10\x01\x12\x1c\n" +
@@ -2812,134 +3156,140 @@ func file_hastate_v1_group_proto_rawDescGZIP() []byte {
 	return file_hastate_v1_group_proto_rawDescData
 }
 
-var file_hastate_v1_group_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_hastate_v1_group_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_hastate_v1_group_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_hastate_v1_group_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_hastate_v1_group_proto_goTypes = []any{
 	(GroupPhase)(0),                  // 0: hastate.v1.GroupPhase
-	(TransitionKind)(0),              // 1: hastate.v1.TransitionKind
-	(TransitionOutcome)(0),           // 2: hastate.v1.TransitionOutcome
-	(*GroupPolicy)(nil),              // 3: hastate.v1.GroupPolicy
-	(*Group)(nil),                    // 4: hastate.v1.Group
-	(*Instance)(nil),                 // 5: hastate.v1.Instance
-	(*InstanceTags)(nil),             // 6: hastate.v1.InstanceTags
-	(*Primary)(nil),                  // 7: hastate.v1.Primary
-	(*Transition)(nil),               // 8: hastate.v1.Transition
-	(*GetPrimaryRequest)(nil),        // 9: hastate.v1.GetPrimaryRequest
-	(*GetPrimaryResponse)(nil),       // 10: hastate.v1.GetPrimaryResponse
-	(*GetGroupRequest)(nil),          // 11: hastate.v1.GetGroupRequest
-	(*GetGroupResponse)(nil),         // 12: hastate.v1.GetGroupResponse
-	(*ListGroupsRequest)(nil),        // 13: hastate.v1.ListGroupsRequest
-	(*ListGroupsResponse)(nil),       // 14: hastate.v1.ListGroupsResponse
-	(*WatchRequest)(nil),             // 15: hastate.v1.WatchRequest
-	(*WatchResponse)(nil),            // 16: hastate.v1.WatchResponse
-	(*ConfigureRequest)(nil),         // 17: hastate.v1.ConfigureRequest
-	(*ConfigureResponse)(nil),        // 18: hastate.v1.ConfigureResponse
-	(*DeleteGroupRequest)(nil),       // 19: hastate.v1.DeleteGroupRequest
-	(*DeleteGroupResponse)(nil),      // 20: hastate.v1.DeleteGroupResponse
-	(*SwitchoverRequest)(nil),        // 21: hastate.v1.SwitchoverRequest
-	(*SwitchoverResponse)(nil),       // 22: hastate.v1.SwitchoverResponse
-	(*CancelSwitchoverRequest)(nil),  // 23: hastate.v1.CancelSwitchoverRequest
-	(*CancelSwitchoverResponse)(nil), // 24: hastate.v1.CancelSwitchoverResponse
-	(*Drain)(nil),                    // 25: hastate.v1.Drain
-	(*FailoverRequest)(nil),          // 26: hastate.v1.FailoverRequest
-	(*FailoverResponse)(nil),         // 27: hastate.v1.FailoverResponse
-	(*PauseRequest)(nil),             // 28: hastate.v1.PauseRequest
-	(*PauseResponse)(nil),            // 29: hastate.v1.PauseResponse
-	(*ResumeRequest)(nil),            // 30: hastate.v1.ResumeRequest
-	(*ResumeResponse)(nil),           // 31: hastate.v1.ResumeResponse
-	(*HistoryRequest)(nil),           // 32: hastate.v1.HistoryRequest
-	(*HistoryResponse)(nil),          // 33: hastate.v1.HistoryResponse
-	nil,                              // 34: hastate.v1.HistoryResponse.OutagesEntry
-	(*ModelRef)(nil),                 // 35: hastate.v1.ModelRef
-	(InstanceState)(0),               // 36: hastate.v1.InstanceState
-	(ReadLevel)(0),                   // 37: hastate.v1.ReadLevel
-	(*ReplyHeader)(nil),              // 38: hastate.v1.ReplyHeader
-	(*Staleness)(nil),                // 39: hastate.v1.Staleness
-	(*RequestId)(nil),                // 40: hastate.v1.RequestId
-	(*Outage)(nil),                   // 41: hastate.v1.Outage
+	(SpareNeed)(0),                   // 1: hastate.v1.SpareNeed
+	(TransitionKind)(0),              // 2: hastate.v1.TransitionKind
+	(TransitionOutcome)(0),           // 3: hastate.v1.TransitionOutcome
+	(*GroupPolicy)(nil),              // 4: hastate.v1.GroupPolicy
+	(*Group)(nil),                    // 5: hastate.v1.Group
+	(*Instance)(nil),                 // 6: hastate.v1.Instance
+	(*Spare)(nil),                    // 7: hastate.v1.Spare
+	(*SpareMove)(nil),                // 8: hastate.v1.SpareMove
+	(*InstanceTags)(nil),             // 9: hastate.v1.InstanceTags
+	(*Primary)(nil),                  // 10: hastate.v1.Primary
+	(*Transition)(nil),               // 11: hastate.v1.Transition
+	(*GetPrimaryRequest)(nil),        // 12: hastate.v1.GetPrimaryRequest
+	(*GetPrimaryResponse)(nil),       // 13: hastate.v1.GetPrimaryResponse
+	(*GetGroupRequest)(nil),          // 14: hastate.v1.GetGroupRequest
+	(*GetGroupResponse)(nil),         // 15: hastate.v1.GetGroupResponse
+	(*ListGroupsRequest)(nil),        // 16: hastate.v1.ListGroupsRequest
+	(*ListGroupsResponse)(nil),       // 17: hastate.v1.ListGroupsResponse
+	(*WatchRequest)(nil),             // 18: hastate.v1.WatchRequest
+	(*WatchResponse)(nil),            // 19: hastate.v1.WatchResponse
+	(*ConfigureRequest)(nil),         // 20: hastate.v1.ConfigureRequest
+	(*ConfigureResponse)(nil),        // 21: hastate.v1.ConfigureResponse
+	(*DeleteGroupRequest)(nil),       // 22: hastate.v1.DeleteGroupRequest
+	(*DeleteGroupResponse)(nil),      // 23: hastate.v1.DeleteGroupResponse
+	(*SwitchoverRequest)(nil),        // 24: hastate.v1.SwitchoverRequest
+	(*SwitchoverResponse)(nil),       // 25: hastate.v1.SwitchoverResponse
+	(*CancelSwitchoverRequest)(nil),  // 26: hastate.v1.CancelSwitchoverRequest
+	(*CancelSwitchoverResponse)(nil), // 27: hastate.v1.CancelSwitchoverResponse
+	(*Drain)(nil),                    // 28: hastate.v1.Drain
+	(*FailoverRequest)(nil),          // 29: hastate.v1.FailoverRequest
+	(*FailoverResponse)(nil),         // 30: hastate.v1.FailoverResponse
+	(*PauseRequest)(nil),             // 31: hastate.v1.PauseRequest
+	(*PauseResponse)(nil),            // 32: hastate.v1.PauseResponse
+	(*ResumeRequest)(nil),            // 33: hastate.v1.ResumeRequest
+	(*ResumeResponse)(nil),           // 34: hastate.v1.ResumeResponse
+	(*HistoryRequest)(nil),           // 35: hastate.v1.HistoryRequest
+	(*HistoryResponse)(nil),          // 36: hastate.v1.HistoryResponse
+	nil,                              // 37: hastate.v1.HistoryResponse.OutagesEntry
+	(*ModelRef)(nil),                 // 38: hastate.v1.ModelRef
+	(InstanceState)(0),               // 39: hastate.v1.InstanceState
+	(ReadLevel)(0),                   // 40: hastate.v1.ReadLevel
+	(*ReplyHeader)(nil),              // 41: hastate.v1.ReplyHeader
+	(*Staleness)(nil),                // 42: hastate.v1.Staleness
+	(*RequestId)(nil),                // 43: hastate.v1.RequestId
+	(*Outage)(nil),                   // 44: hastate.v1.Outage
 }
 var file_hastate_v1_group_proto_depIdxs = []int32{
 	0,  // 0: hastate.v1.Group.phase:type_name -> hastate.v1.GroupPhase
-	3,  // 1: hastate.v1.Group.policy:type_name -> hastate.v1.GroupPolicy
-	35, // 2: hastate.v1.Group.desired_model:type_name -> hastate.v1.ModelRef
-	36, // 3: hastate.v1.Instance.state:type_name -> hastate.v1.InstanceState
-	35, // 4: hastate.v1.Instance.model:type_name -> hastate.v1.ModelRef
-	6,  // 5: hastate.v1.Instance.tags:type_name -> hastate.v1.InstanceTags
-	0,  // 6: hastate.v1.Primary.phase:type_name -> hastate.v1.GroupPhase
-	35, // 7: hastate.v1.Primary.model:type_name -> hastate.v1.ModelRef
-	1,  // 8: hastate.v1.Transition.kind:type_name -> hastate.v1.TransitionKind
-	2,  // 9: hastate.v1.Transition.outcome:type_name -> hastate.v1.TransitionOutcome
-	37, // 10: hastate.v1.GetPrimaryRequest.level:type_name -> hastate.v1.ReadLevel
-	38, // 11: hastate.v1.GetPrimaryResponse.header:type_name -> hastate.v1.ReplyHeader
-	7,  // 12: hastate.v1.GetPrimaryResponse.primary:type_name -> hastate.v1.Primary
-	39, // 13: hastate.v1.GetPrimaryResponse.staleness:type_name -> hastate.v1.Staleness
-	37, // 14: hastate.v1.GetGroupRequest.level:type_name -> hastate.v1.ReadLevel
-	38, // 15: hastate.v1.GetGroupResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 16: hastate.v1.GetGroupResponse.group:type_name -> hastate.v1.Group
-	5,  // 17: hastate.v1.GetGroupResponse.instances:type_name -> hastate.v1.Instance
-	7,  // 18: hastate.v1.GetGroupResponse.primary:type_name -> hastate.v1.Primary
-	25, // 19: hastate.v1.GetGroupResponse.drain:type_name -> hastate.v1.Drain
-	37, // 20: hastate.v1.ListGroupsRequest.level:type_name -> hastate.v1.ReadLevel
-	38, // 21: hastate.v1.ListGroupsResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 22: hastate.v1.ListGroupsResponse.groups:type_name -> hastate.v1.Group
-	5,  // 23: hastate.v1.ListGroupsResponse.instances:type_name -> hastate.v1.Instance
-	7,  // 24: hastate.v1.ListGroupsResponse.primaries:type_name -> hastate.v1.Primary
-	25, // 25: hastate.v1.ListGroupsResponse.drains:type_name -> hastate.v1.Drain
-	38, // 26: hastate.v1.WatchResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 27: hastate.v1.WatchResponse.group:type_name -> hastate.v1.Group
-	7,  // 28: hastate.v1.WatchResponse.primary:type_name -> hastate.v1.Primary
-	8,  // 29: hastate.v1.WatchResponse.transition:type_name -> hastate.v1.Transition
-	7,  // 30: hastate.v1.WatchResponse.primaries:type_name -> hastate.v1.Primary
-	40, // 31: hastate.v1.ConfigureRequest.request:type_name -> hastate.v1.RequestId
-	3,  // 32: hastate.v1.ConfigureRequest.policy:type_name -> hastate.v1.GroupPolicy
-	35, // 33: hastate.v1.ConfigureRequest.desired_model:type_name -> hastate.v1.ModelRef
-	38, // 34: hastate.v1.ConfigureResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 35: hastate.v1.ConfigureResponse.group:type_name -> hastate.v1.Group
-	40, // 36: hastate.v1.DeleteGroupRequest.request:type_name -> hastate.v1.RequestId
-	38, // 37: hastate.v1.DeleteGroupResponse.header:type_name -> hastate.v1.ReplyHeader
-	38, // 38: hastate.v1.SwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
-	8,  // 39: hastate.v1.SwitchoverResponse.transition:type_name -> hastate.v1.Transition
-	38, // 40: hastate.v1.CancelSwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
-	38, // 41: hastate.v1.FailoverResponse.header:type_name -> hastate.v1.ReplyHeader
-	8,  // 42: hastate.v1.FailoverResponse.transition:type_name -> hastate.v1.Transition
-	38, // 43: hastate.v1.PauseResponse.header:type_name -> hastate.v1.ReplyHeader
-	38, // 44: hastate.v1.ResumeResponse.header:type_name -> hastate.v1.ReplyHeader
-	37, // 45: hastate.v1.HistoryRequest.level:type_name -> hastate.v1.ReadLevel
-	38, // 46: hastate.v1.HistoryResponse.header:type_name -> hastate.v1.ReplyHeader
-	8,  // 47: hastate.v1.HistoryResponse.transitions:type_name -> hastate.v1.Transition
-	8,  // 48: hastate.v1.HistoryResponse.cancelled:type_name -> hastate.v1.Transition
-	34, // 49: hastate.v1.HistoryResponse.outages:type_name -> hastate.v1.HistoryResponse.OutagesEntry
-	41, // 50: hastate.v1.HistoryResponse.other_outages:type_name -> hastate.v1.Outage
-	41, // 51: hastate.v1.HistoryResponse.OutagesEntry.value:type_name -> hastate.v1.Outage
-	9,  // 52: hastate.v1.GroupService.GetPrimary:input_type -> hastate.v1.GetPrimaryRequest
-	11, // 53: hastate.v1.GroupService.GetGroup:input_type -> hastate.v1.GetGroupRequest
-	13, // 54: hastate.v1.GroupService.ListGroups:input_type -> hastate.v1.ListGroupsRequest
-	15, // 55: hastate.v1.GroupService.Watch:input_type -> hastate.v1.WatchRequest
-	17, // 56: hastate.v1.GroupService.Configure:input_type -> hastate.v1.ConfigureRequest
-	19, // 57: hastate.v1.GroupService.DeleteGroup:input_type -> hastate.v1.DeleteGroupRequest
-	21, // 58: hastate.v1.GroupService.Switchover:input_type -> hastate.v1.SwitchoverRequest
-	23, // 59: hastate.v1.GroupService.CancelSwitchover:input_type -> hastate.v1.CancelSwitchoverRequest
-	26, // 60: hastate.v1.GroupService.Failover:input_type -> hastate.v1.FailoverRequest
-	28, // 61: hastate.v1.GroupService.Pause:input_type -> hastate.v1.PauseRequest
-	30, // 62: hastate.v1.GroupService.Resume:input_type -> hastate.v1.ResumeRequest
-	32, // 63: hastate.v1.GroupService.History:input_type -> hastate.v1.HistoryRequest
-	10, // 64: hastate.v1.GroupService.GetPrimary:output_type -> hastate.v1.GetPrimaryResponse
-	12, // 65: hastate.v1.GroupService.GetGroup:output_type -> hastate.v1.GetGroupResponse
-	14, // 66: hastate.v1.GroupService.ListGroups:output_type -> hastate.v1.ListGroupsResponse
-	16, // 67: hastate.v1.GroupService.Watch:output_type -> hastate.v1.WatchResponse
-	18, // 68: hastate.v1.GroupService.Configure:output_type -> hastate.v1.ConfigureResponse
-	20, // 69: hastate.v1.GroupService.DeleteGroup:output_type -> hastate.v1.DeleteGroupResponse
-	22, // 70: hastate.v1.GroupService.Switchover:output_type -> hastate.v1.SwitchoverResponse
-	24, // 71: hastate.v1.GroupService.CancelSwitchover:output_type -> hastate.v1.CancelSwitchoverResponse
-	27, // 72: hastate.v1.GroupService.Failover:output_type -> hastate.v1.FailoverResponse
-	29, // 73: hastate.v1.GroupService.Pause:output_type -> hastate.v1.PauseResponse
-	31, // 74: hastate.v1.GroupService.Resume:output_type -> hastate.v1.ResumeResponse
-	33, // 75: hastate.v1.GroupService.History:output_type -> hastate.v1.HistoryResponse
-	64, // [64:76] is the sub-list for method output_type
-	52, // [52:64] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	4,  // 1: hastate.v1.Group.policy:type_name -> hastate.v1.GroupPolicy
+	38, // 2: hastate.v1.Group.desired_model:type_name -> hastate.v1.ModelRef
+	39, // 3: hastate.v1.Instance.state:type_name -> hastate.v1.InstanceState
+	38, // 4: hastate.v1.Instance.model:type_name -> hastate.v1.ModelRef
+	9,  // 5: hastate.v1.Instance.tags:type_name -> hastate.v1.InstanceTags
+	1,  // 6: hastate.v1.Spare.need:type_name -> hastate.v1.SpareNeed
+	1,  // 7: hastate.v1.Spare.rival_need:type_name -> hastate.v1.SpareNeed
+	0,  // 8: hastate.v1.Primary.phase:type_name -> hastate.v1.GroupPhase
+	38, // 9: hastate.v1.Primary.model:type_name -> hastate.v1.ModelRef
+	2,  // 10: hastate.v1.Transition.kind:type_name -> hastate.v1.TransitionKind
+	3,  // 11: hastate.v1.Transition.outcome:type_name -> hastate.v1.TransitionOutcome
+	40, // 12: hastate.v1.GetPrimaryRequest.level:type_name -> hastate.v1.ReadLevel
+	41, // 13: hastate.v1.GetPrimaryResponse.header:type_name -> hastate.v1.ReplyHeader
+	10, // 14: hastate.v1.GetPrimaryResponse.primary:type_name -> hastate.v1.Primary
+	42, // 15: hastate.v1.GetPrimaryResponse.staleness:type_name -> hastate.v1.Staleness
+	40, // 16: hastate.v1.GetGroupRequest.level:type_name -> hastate.v1.ReadLevel
+	41, // 17: hastate.v1.GetGroupResponse.header:type_name -> hastate.v1.ReplyHeader
+	5,  // 18: hastate.v1.GetGroupResponse.group:type_name -> hastate.v1.Group
+	6,  // 19: hastate.v1.GetGroupResponse.instances:type_name -> hastate.v1.Instance
+	10, // 20: hastate.v1.GetGroupResponse.primary:type_name -> hastate.v1.Primary
+	28, // 21: hastate.v1.GetGroupResponse.drain:type_name -> hastate.v1.Drain
+	40, // 22: hastate.v1.ListGroupsRequest.level:type_name -> hastate.v1.ReadLevel
+	41, // 23: hastate.v1.ListGroupsResponse.header:type_name -> hastate.v1.ReplyHeader
+	5,  // 24: hastate.v1.ListGroupsResponse.groups:type_name -> hastate.v1.Group
+	6,  // 25: hastate.v1.ListGroupsResponse.instances:type_name -> hastate.v1.Instance
+	10, // 26: hastate.v1.ListGroupsResponse.primaries:type_name -> hastate.v1.Primary
+	28, // 27: hastate.v1.ListGroupsResponse.drains:type_name -> hastate.v1.Drain
+	41, // 28: hastate.v1.WatchResponse.header:type_name -> hastate.v1.ReplyHeader
+	5,  // 29: hastate.v1.WatchResponse.group:type_name -> hastate.v1.Group
+	10, // 30: hastate.v1.WatchResponse.primary:type_name -> hastate.v1.Primary
+	11, // 31: hastate.v1.WatchResponse.transition:type_name -> hastate.v1.Transition
+	10, // 32: hastate.v1.WatchResponse.primaries:type_name -> hastate.v1.Primary
+	43, // 33: hastate.v1.ConfigureRequest.request:type_name -> hastate.v1.RequestId
+	4,  // 34: hastate.v1.ConfigureRequest.policy:type_name -> hastate.v1.GroupPolicy
+	38, // 35: hastate.v1.ConfigureRequest.desired_model:type_name -> hastate.v1.ModelRef
+	41, // 36: hastate.v1.ConfigureResponse.header:type_name -> hastate.v1.ReplyHeader
+	5,  // 37: hastate.v1.ConfigureResponse.group:type_name -> hastate.v1.Group
+	43, // 38: hastate.v1.DeleteGroupRequest.request:type_name -> hastate.v1.RequestId
+	41, // 39: hastate.v1.DeleteGroupResponse.header:type_name -> hastate.v1.ReplyHeader
+	41, // 40: hastate.v1.SwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
+	11, // 41: hastate.v1.SwitchoverResponse.transition:type_name -> hastate.v1.Transition
+	41, // 42: hastate.v1.CancelSwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
+	41, // 43: hastate.v1.FailoverResponse.header:type_name -> hastate.v1.ReplyHeader
+	11, // 44: hastate.v1.FailoverResponse.transition:type_name -> hastate.v1.Transition
+	41, // 45: hastate.v1.PauseResponse.header:type_name -> hastate.v1.ReplyHeader
+	41, // 46: hastate.v1.ResumeResponse.header:type_name -> hastate.v1.ReplyHeader
+	40, // 47: hastate.v1.HistoryRequest.level:type_name -> hastate.v1.ReadLevel
+	41, // 48: hastate.v1.HistoryResponse.header:type_name -> hastate.v1.ReplyHeader
+	11, // 49: hastate.v1.HistoryResponse.transitions:type_name -> hastate.v1.Transition
+	11, // 50: hastate.v1.HistoryResponse.cancelled:type_name -> hastate.v1.Transition
+	37, // 51: hastate.v1.HistoryResponse.outages:type_name -> hastate.v1.HistoryResponse.OutagesEntry
+	44, // 52: hastate.v1.HistoryResponse.other_outages:type_name -> hastate.v1.Outage
+	8,  // 53: hastate.v1.HistoryResponse.spare_moves:type_name -> hastate.v1.SpareMove
+	44, // 54: hastate.v1.HistoryResponse.OutagesEntry.value:type_name -> hastate.v1.Outage
+	12, // 55: hastate.v1.GroupService.GetPrimary:input_type -> hastate.v1.GetPrimaryRequest
+	14, // 56: hastate.v1.GroupService.GetGroup:input_type -> hastate.v1.GetGroupRequest
+	16, // 57: hastate.v1.GroupService.ListGroups:input_type -> hastate.v1.ListGroupsRequest
+	18, // 58: hastate.v1.GroupService.Watch:input_type -> hastate.v1.WatchRequest
+	20, // 59: hastate.v1.GroupService.Configure:input_type -> hastate.v1.ConfigureRequest
+	22, // 60: hastate.v1.GroupService.DeleteGroup:input_type -> hastate.v1.DeleteGroupRequest
+	24, // 61: hastate.v1.GroupService.Switchover:input_type -> hastate.v1.SwitchoverRequest
+	26, // 62: hastate.v1.GroupService.CancelSwitchover:input_type -> hastate.v1.CancelSwitchoverRequest
+	29, // 63: hastate.v1.GroupService.Failover:input_type -> hastate.v1.FailoverRequest
+	31, // 64: hastate.v1.GroupService.Pause:input_type -> hastate.v1.PauseRequest
+	33, // 65: hastate.v1.GroupService.Resume:input_type -> hastate.v1.ResumeRequest
+	35, // 66: hastate.v1.GroupService.History:input_type -> hastate.v1.HistoryRequest
+	13, // 67: hastate.v1.GroupService.GetPrimary:output_type -> hastate.v1.GetPrimaryResponse
+	15, // 68: hastate.v1.GroupService.GetGroup:output_type -> hastate.v1.GetGroupResponse
+	17, // 69: hastate.v1.GroupService.ListGroups:output_type -> hastate.v1.ListGroupsResponse
+	19, // 70: hastate.v1.GroupService.Watch:output_type -> hastate.v1.WatchResponse
+	21, // 71: hastate.v1.GroupService.Configure:output_type -> hastate.v1.ConfigureResponse
+	23, // 72: hastate.v1.GroupService.DeleteGroup:output_type -> hastate.v1.DeleteGroupResponse
+	25, // 73: hastate.v1.GroupService.Switchover:output_type -> hastate.v1.SwitchoverResponse
+	27, // 74: hastate.v1.GroupService.CancelSwitchover:output_type -> hastate.v1.CancelSwitchoverResponse
+	30, // 75: hastate.v1.GroupService.Failover:output_type -> hastate.v1.FailoverResponse
+	32, // 76: hastate.v1.GroupService.Pause:output_type -> hastate.v1.PauseResponse
+	34, // 77: hastate.v1.GroupService.Resume:output_type -> hastate.v1.ResumeResponse
+	36, // 78: hastate.v1.GroupService.History:output_type -> hastate.v1.HistoryResponse
+	67, // [67:79] is the sub-list for method output_type
+	55, // [55:67] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_group_proto_init() }
@@ -2950,14 +3300,14 @@ func file_hastate_v1_group_proto_init() {
 	file_hastate_v1_availability_proto_init()
 	file_hastate_v1_common_proto_init()
 	file_hastate_v1_instance_proto_init()
-	file_hastate_v1_group_proto_msgTypes[23].OneofWrappers = []any{}
+	file_hastate_v1_group_proto_msgTypes[25].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_group_proto_rawDesc), len(file_hastate_v1_group_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   32,
+			NumEnums:      4,
+			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

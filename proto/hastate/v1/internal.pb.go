@@ -2211,9 +2211,18 @@ type CanvassResponse struct {
 	// The instance failed nearly all requests as a primary, and has neither restarted nor served since.
 	FailedBefore bool `protobuf:"varint,32,opt,name=failed_before,json=failedBefore,proto3" json:"failed_before,omitempty"`
 	// The instance has served requests reliably at some time in its latest epoch.
-	HasServed     bool `protobuf:"varint,33,opt,name=has_served,json=hasServed,proto3" json:"has_served,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	HasServed bool `protobuf:"varint,33,opt,name=has_served,json=hasServed,proto3" json:"has_served,omitempty"`
+	// Set if the instance is a spare.
+	Spare *Spare `protobuf:"bytes,40,opt,name=spare,proto3" json:"spare,omitempty"`
+	// The node is starting its model server, and expects that to work.
+	Restarting bool `protobuf:"varint,41,opt,name=restarting,proto3" json:"restarting,omitempty"`
+	// How long the model server has been down or starting, and how long its last start took; 0 if unknown.
+	DownMs      uint64 `protobuf:"varint,42,opt,name=down_ms,json=downMs,proto3" json:"down_ms,omitempty"`
+	LastStartMs uint64 `protobuf:"varint,43,opt,name=last_start_ms,json=lastStartMs,proto3" json:"last_start_ms,omitempty"`
+	// The requests that gates have sent to it, and that have not ended.
+	RequestsRunning uint32 `protobuf:"varint,44,opt,name=requests_running,json=requestsRunning,proto3" json:"requests_running,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *CanvassResponse) Reset() {
@@ -2384,6 +2393,41 @@ func (x *CanvassResponse) GetHasServed() bool {
 		return x.HasServed
 	}
 	return false
+}
+
+func (x *CanvassResponse) GetSpare() *Spare {
+	if x != nil {
+		return x.Spare
+	}
+	return nil
+}
+
+func (x *CanvassResponse) GetRestarting() bool {
+	if x != nil {
+		return x.Restarting
+	}
+	return false
+}
+
+func (x *CanvassResponse) GetDownMs() uint64 {
+	if x != nil {
+		return x.DownMs
+	}
+	return 0
+}
+
+func (x *CanvassResponse) GetLastStartMs() uint64 {
+	if x != nil {
+		return x.LastStartMs
+	}
+	return 0
+}
+
+func (x *CanvassResponse) GetRequestsRunning() uint32 {
+	if x != nil {
+		return x.RequestsRunning
+	}
+	return 0
 }
 
 type NominateRequest struct {
@@ -2936,6 +2980,7 @@ type DrainsResponse struct {
 	Members []*Member `protobuf:"bytes,31,rep,name=members,proto3" json:"members,omitempty"`
 	// Of the node's own model servers.
 	ResumeSupport []*ResumeSupport `protobuf:"bytes,35,rep,name=resume_support,json=resumeSupport,proto3" json:"resume_support,omitempty"`
+	SpareMoves    []*SpareMove     `protobuf:"bytes,45,rep,name=spare_moves,json=spareMoves,proto3" json:"spare_moves,omitempty"`
 	// The application gates that report to this node.
 	AppGates []*AppGateStatus `protobuf:"bytes,60,rep,name=app_gates,json=appGates,proto3" json:"app_gates,omitempty"`
 	// The revision.json that the node has started with, if it is the own node of a fleet's host.
@@ -3037,6 +3082,13 @@ func (x *DrainsResponse) GetResumeSupport() []*ResumeSupport {
 	return nil
 }
 
+func (x *DrainsResponse) GetSpareMoves() []*SpareMove {
+	if x != nil {
+		return x.SpareMoves
+	}
+	return nil
+}
+
 func (x *DrainsResponse) GetAppGates() []*AppGateStatus {
 	if x != nil {
 		return x.AppGates
@@ -3059,6 +3111,7 @@ type ReportHealthRequest struct {
 	//
 	//	*ReportHealthRequest_GateReachable
 	//	*ReportHealthRequest_ImpairedGroup
+	//	*ReportHealthRequest_QueuedGroup
 	Report        isReportHealthRequest_Report `protobuf_oneof:"report"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3126,6 +3179,15 @@ func (x *ReportHealthRequest) GetImpairedGroup() string {
 	return ""
 }
 
+func (x *ReportHealthRequest) GetQueuedGroup() string {
+	if x != nil {
+		if x, ok := x.Report.(*ReportHealthRequest_QueuedGroup); ok {
+			return x.QueuedGroup
+		}
+	}
+	return ""
+}
+
 type isReportHealthRequest_Report interface {
 	isReportHealthRequest_Report()
 }
@@ -3140,9 +3202,16 @@ type ReportHealthRequest_ImpairedGroup struct {
 	ImpairedGroup string `protobuf:"bytes,3,opt,name=impaired_group,json=impairedGroup,proto3,oneof"`
 }
 
+type ReportHealthRequest_QueuedGroup struct {
+	// For a spare: requests of this group are waiting at the sender's gate, its application gates or its server.
+	QueuedGroup string `protobuf:"bytes,4,opt,name=queued_group,json=queuedGroup,proto3,oneof"`
+}
+
 func (*ReportHealthRequest_GateReachable) isReportHealthRequest_Report() {}
 
 func (*ReportHealthRequest_ImpairedGroup) isReportHealthRequest_Report() {}
+
+func (*ReportHealthRequest_QueuedGroup) isReportHealthRequest_Report() {}
 
 type ReportHealthResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3505,7 +3574,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\vcount_since\x18\x02 \x01(\x04R\n" +
 	"countSince\x12\x19\n" +
 	"\bprobe_ms\x18\x03 \x01(\rR\aprobeMs\x12\x1b\n" +
-	"\tcanary_ms\x18\x04 \x01(\rR\bcanaryMs\"\x89\x05\n" +
+	"\tcanary_ms\x18\x04 \x01(\rR\bcanaryMs\"\xba\x06\n" +
 	"\x0fCanvassResponse\x12\x18\n" +
 	"\apresent\x18\x01 \x01(\bR\apresent\x12/\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x19.hastate.v1.InstanceStateR\x05state\x12\x16\n" +
@@ -3529,7 +3598,14 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\afailing\x18\x1f \x01(\tR\afailing\x12#\n" +
 	"\rfailed_before\x18  \x01(\bR\ffailedBefore\x12\x1d\n" +
 	"\n" +
-	"has_served\x18! \x01(\bR\thasServed\"\xe1\x01\n" +
+	"has_served\x18! \x01(\bR\thasServed\x12'\n" +
+	"\x05spare\x18( \x01(\v2\x11.hastate.v1.SpareR\x05spare\x12\x1e\n" +
+	"\n" +
+	"restarting\x18) \x01(\bR\n" +
+	"restarting\x12\x17\n" +
+	"\adown_ms\x18* \x01(\x04R\x06downMs\x12\"\n" +
+	"\rlast_start_ms\x18+ \x01(\x04R\vlastStartMs\x12)\n" +
+	"\x10requests_running\x18, \x01(\rR\x0frequestsRunning\"\xe1\x01\n" +
 	"\x0fNominateRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1e\n" +
 	"\n" +
@@ -3565,7 +3641,7 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x06serves\x18\x01 \x01(\bR\x06serves\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"2\n" +
 	"\rDrainsRequest\x12!\n" +
-	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\"\xfb\x05\n" +
+	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\"\xb3\x06\n" +
 	"\x0eDrainsResponse\x12)\n" +
 	"\x06drains\x18\x01 \x03(\v2\x11.hastate.v1.DrainR\x06drains\x124\n" +
 	"\tcancelled\x18\x02 \x03(\v2\x16.hastate.v1.TransitionR\tcancelled\x12\x1a\n" +
@@ -3578,6 +3654,8 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\atraffic\x18\x1e \x01(\v2\x17.hastate.v1.GateTrafficR\atraffic\x12,\n" +
 	"\amembers\x18\x1f \x03(\v2\x12.hastate.v1.MemberR\amembers\x12@\n" +
 	"\x0eresume_support\x18# \x03(\v2\x19.hastate.v1.ResumeSupportR\rresumeSupport\x126\n" +
+	"\vspare_moves\x18- \x03(\v2\x15.hastate.v1.SpareMoveR\n" +
+	"spareMoves\x126\n" +
 	"\tapp_gates\x18< \x03(\v2\x19.hastate.v1.AppGateStatusR\bappGates\x12%\n" +
 	"\x0efleet_revision\x18F \x01(\fR\rfleetRevision\x1aZ\n" +
 	"\x0fCandidatesEntry\x12\x10\n" +
@@ -3585,11 +3663,12 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\v2\x1b.hastate.v1.CanvassResponseR\x05value:\x028\x01\x1aD\n" +
 	"\x16BackupsConfiguredEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"\x8a\x01\n" +
+	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"\xaf\x01\n" +
 	"\x13ReportHealthRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12'\n" +
 	"\x0egate_reachable\x18\x02 \x01(\bH\x00R\rgateReachable\x12'\n" +
-	"\x0eimpaired_group\x18\x03 \x01(\tH\x00R\rimpairedGroupB\b\n" +
+	"\x0eimpaired_group\x18\x03 \x01(\tH\x00R\rimpairedGroup\x12#\n" +
+	"\fqueued_group\x18\x04 \x01(\tH\x00R\vqueuedGroupB\b\n" +
 	"\x06report\"\x16\n" +
 	"\x14ReportHealthResponse*\xec\x01\n" +
 	"\vRaftLogType\x12\x1d\n" +
@@ -3687,15 +3766,17 @@ var file_hastate_v1_internal_proto_goTypes = []any{
 	nil,                             // 46: hastate.v1.DrainsResponse.BackupsConfiguredEntry
 	(InstanceState)(0),              // 47: hastate.v1.InstanceState
 	(*InstanceTags)(nil),            // 48: hastate.v1.InstanceTags
-	(*Group)(nil),                   // 49: hastate.v1.Group
-	(*Drain)(nil),                   // 50: hastate.v1.Drain
-	(*Transition)(nil),              // 51: hastate.v1.Transition
-	(*GateTraffic)(nil),             // 52: hastate.v1.GateTraffic
-	(*Member)(nil),                  // 53: hastate.v1.Member
-	(*ResumeSupport)(nil),           // 54: hastate.v1.ResumeSupport
-	(*AppGateStatus)(nil),           // 55: hastate.v1.AppGateStatus
-	(*Command)(nil),                 // 56: hastate.v1.Command
-	(*Result)(nil),                  // 57: hastate.v1.Result
+	(*Spare)(nil),                   // 49: hastate.v1.Spare
+	(*Group)(nil),                   // 50: hastate.v1.Group
+	(*Drain)(nil),                   // 51: hastate.v1.Drain
+	(*Transition)(nil),              // 52: hastate.v1.Transition
+	(*GateTraffic)(nil),             // 53: hastate.v1.GateTraffic
+	(*Member)(nil),                  // 54: hastate.v1.Member
+	(*ResumeSupport)(nil),           // 55: hastate.v1.ResumeSupport
+	(*SpareMove)(nil),               // 56: hastate.v1.SpareMove
+	(*AppGateStatus)(nil),           // 57: hastate.v1.AppGateStatus
+	(*Command)(nil),                 // 58: hastate.v1.Command
+	(*Result)(nil),                  // 59: hastate.v1.Result
 }
 var file_hastate_v1_internal_proto_depIdxs = []int32{
 	0,  // 0: hastate.v1.RaftLog.type:type_name -> hastate.v1.RaftLogType
@@ -3723,59 +3804,61 @@ var file_hastate_v1_internal_proto_depIdxs = []int32{
 	44, // 22: hastate.v1.ForwardResponse.items:type_name -> hastate.v1.ForwardResponse.Item
 	47, // 23: hastate.v1.CanvassResponse.state:type_name -> hastate.v1.InstanceState
 	48, // 24: hastate.v1.CanvassResponse.tags:type_name -> hastate.v1.InstanceTags
-	49, // 25: hastate.v1.GrantedRequest.group:type_name -> hastate.v1.Group
-	50, // 26: hastate.v1.DrainsResponse.drains:type_name -> hastate.v1.Drain
-	51, // 27: hastate.v1.DrainsResponse.cancelled:type_name -> hastate.v1.Transition
-	45, // 28: hastate.v1.DrainsResponse.candidates:type_name -> hastate.v1.DrainsResponse.CandidatesEntry
-	46, // 29: hastate.v1.DrainsResponse.backups_configured:type_name -> hastate.v1.DrainsResponse.BackupsConfiguredEntry
-	52, // 30: hastate.v1.DrainsResponse.traffic:type_name -> hastate.v1.GateTraffic
-	53, // 31: hastate.v1.DrainsResponse.members:type_name -> hastate.v1.Member
-	54, // 32: hastate.v1.DrainsResponse.resume_support:type_name -> hastate.v1.ResumeSupport
-	55, // 33: hastate.v1.DrainsResponse.app_gates:type_name -> hastate.v1.AppGateStatus
-	56, // 34: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
-	57, // 35: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
-	29, // 36: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
-	5,  // 37: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
-	3,  // 38: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
-	7,  // 39: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
-	9,  // 40: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
-	11, // 41: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
-	13, // 42: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
-	15, // 43: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
-	18, // 44: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
-	22, // 45: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
-	24, // 46: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
-	26, // 47: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
-	28, // 48: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
-	30, // 49: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
-	32, // 50: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
-	34, // 51: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
-	36, // 52: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
-	38, // 53: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
-	40, // 54: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
-	6,  // 55: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
-	4,  // 56: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
-	8,  // 57: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
-	10, // 58: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
-	12, // 59: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
-	14, // 60: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
-	17, // 61: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
-	21, // 62: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
-	23, // 63: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
-	25, // 64: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
-	27, // 65: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
-	29, // 66: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
-	31, // 67: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
-	33, // 68: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
-	35, // 69: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
-	37, // 70: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
-	39, // 71: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
-	41, // 72: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
-	55, // [55:73] is the sub-list for method output_type
-	37, // [37:55] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	49, // 25: hastate.v1.CanvassResponse.spare:type_name -> hastate.v1.Spare
+	50, // 26: hastate.v1.GrantedRequest.group:type_name -> hastate.v1.Group
+	51, // 27: hastate.v1.DrainsResponse.drains:type_name -> hastate.v1.Drain
+	52, // 28: hastate.v1.DrainsResponse.cancelled:type_name -> hastate.v1.Transition
+	45, // 29: hastate.v1.DrainsResponse.candidates:type_name -> hastate.v1.DrainsResponse.CandidatesEntry
+	46, // 30: hastate.v1.DrainsResponse.backups_configured:type_name -> hastate.v1.DrainsResponse.BackupsConfiguredEntry
+	53, // 31: hastate.v1.DrainsResponse.traffic:type_name -> hastate.v1.GateTraffic
+	54, // 32: hastate.v1.DrainsResponse.members:type_name -> hastate.v1.Member
+	55, // 33: hastate.v1.DrainsResponse.resume_support:type_name -> hastate.v1.ResumeSupport
+	56, // 34: hastate.v1.DrainsResponse.spare_moves:type_name -> hastate.v1.SpareMove
+	57, // 35: hastate.v1.DrainsResponse.app_gates:type_name -> hastate.v1.AppGateStatus
+	58, // 36: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
+	59, // 37: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
+	29, // 38: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
+	5,  // 39: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
+	3,  // 40: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
+	7,  // 41: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
+	9,  // 42: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
+	11, // 43: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
+	13, // 44: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
+	15, // 45: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
+	18, // 46: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
+	22, // 47: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
+	24, // 48: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
+	26, // 49: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
+	28, // 50: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
+	30, // 51: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
+	32, // 52: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
+	34, // 53: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
+	36, // 54: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
+	38, // 55: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
+	40, // 56: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
+	6,  // 57: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
+	4,  // 58: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
+	8,  // 59: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
+	10, // 60: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
+	12, // 61: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
+	14, // 62: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
+	17, // 63: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
+	21, // 64: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
+	23, // 65: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
+	25, // 66: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
+	27, // 67: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
+	29, // 68: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
+	31, // 69: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
+	33, // 70: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
+	35, // 71: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
+	37, // 72: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
+	39, // 73: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
+	41, // 74: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
+	57, // [57:75] is the sub-list for method output_type
+	39, // [39:57] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_internal_proto_init() }
@@ -3794,6 +3877,7 @@ func file_hastate_v1_internal_proto_init() {
 	file_hastate_v1_internal_proto_msgTypes[39].OneofWrappers = []any{
 		(*ReportHealthRequest_GateReachable)(nil),
 		(*ReportHealthRequest_ImpairedGroup)(nil),
+		(*ReportHealthRequest_QueuedGroup)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
