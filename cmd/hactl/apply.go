@@ -11,11 +11,13 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
+	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/cluster/apply"
 	"github.com/hastate/hastate/internal/cluster/provision"
 )
@@ -83,6 +85,9 @@ func (a *app) applyOptions(f applyFlags) (o apply.Options, err error) {
 	}
 	if o.Plan, err = provision.NewPlan(provision.Request{Dir: f.dir, CheckStore: checkBackupStore}); err != nil {
 		return o, usageError{err}
+	}
+	if !slices.ContainsFunc(o.Plan.Hosts, func(h provision.Host) bool { return !input.Loopback(h.Address) }) && len(o.Plan.Hosts) > 1 {
+		return o, usageError{adviceError{errors.New("all hosts are on this machine, and apply needs one machine for each"), "run 'hactl up --dir " + shellWord(f.dir) + "'"}}
 	}
 	if a.contextName, err = cfg.addAdminContext(a.contextName, o.Plan); err != nil {
 		return o, err
