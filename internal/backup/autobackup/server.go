@@ -42,7 +42,7 @@ func (s Server) leading() (context.Context, error) {
 	st := s.Scheduler.current()
 	switch {
 	case s.Scheduler.plan == nil && s.IsLeader():
-		return nil, fmt.Errorf("%w: backups are not configured on the leader: start every voter with --backup-to", hastate.ErrPrecondition)
+		return nil, fmt.Errorf("%w: backups are not configured on the leader: start every voter with --backup-to, or for a fleet set backup_to in fleet.yaml", hastate.ErrPrecondition)
 	case !st.leading():
 		return nil, s.NotLeader()
 	}
