@@ -1047,7 +1047,9 @@ type Standbys struct {
 	Ineligible    []*IneligibleStandby `protobuf:"bytes,4,rep,name=ineligible,proto3" json:"ineligible,omitempty"`
 	// The standby mode, "sleep" or "cold", by node ID, also of the primary. Hot instances are omitted. The mode of
 	// another node is only known with ask_others.
-	Modes         map[string]string `protobuf:"bytes,5,rep,name=modes,proto3" json:"modes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Modes map[string]string `protobuf:"bytes,5,rep,name=modes,proto3" json:"modes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The group's spares whose nodes have responded. Those of other nodes need ask_others.
+	Spares        []*Spare `protobuf:"bytes,6,rep,name=spares,proto3" json:"spares,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1113,6 +1115,13 @@ func (x *Standbys) GetIneligible() []*IneligibleStandby {
 func (x *Standbys) GetModes() map[string]string {
 	if x != nil {
 		return x.Modes
+	}
+	return nil
+}
+
+func (x *Standbys) GetSpares() []*Spare {
+	if x != nil {
+		return x.Spares
 	}
 	return nil
 }
@@ -2452,7 +2461,7 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\x06Quorum\x12\x16\n" +
 	"\x06voters\x18\x01 \x01(\rR\x06voters\x12\x1c\n" +
 	"\treachable\x18\x02 \x01(\rR\treachable\x12\x19\n" +
-	"\bcan_lose\x18\x03 \x01(\rR\acanLose\"\x93\x02\n" +
+	"\bcan_lose\x18\x03 \x01(\rR\acanLose\"\xbe\x02\n" +
 	"\bStandbys\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1a\n" +
 	"\beligible\x18\x02 \x01(\rR\beligible\x12%\n" +
@@ -2460,7 +2469,8 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"ineligible\x18\x04 \x03(\v2\x1d.hastate.v1.IneligibleStandbyR\n" +
 	"ineligible\x125\n" +
-	"\x05modes\x18\x05 \x03(\v2\x1f.hastate.v1.Standbys.ModesEntryR\x05modes\x1a8\n" +
+	"\x05modes\x18\x05 \x03(\v2\x1f.hastate.v1.Standbys.ModesEntryR\x05modes\x12)\n" +
+	"\x06spares\x18\x06 \x03(\v2\x11.hastate.v1.SpareR\x06spares\x1a8\n" +
 	"\n" +
 	"ModesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -2616,8 +2626,9 @@ var file_hastate_v1_cluster_proto_goTypes = []any{
 	(*Instance)(nil),                   // 40: hastate.v1.Instance
 	(*Primary)(nil),                    // 41: hastate.v1.Primary
 	(*Drain)(nil),                      // 42: hastate.v1.Drain
-	(ReadLevel)(0),                     // 43: hastate.v1.ReadLevel
-	(*RequestCounts)(nil),              // 44: hastate.v1.RequestCounts
+	(*Spare)(nil),                      // 43: hastate.v1.Spare
+	(ReadLevel)(0),                     // 44: hastate.v1.ReadLevel
+	(*RequestCounts)(nil),              // 45: hastate.v1.RequestCounts
 }
 var file_hastate_v1_cluster_proto_depIdxs = []int32{
 	38, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
@@ -2641,47 +2652,48 @@ var file_hastate_v1_cluster_proto_depIdxs = []int32{
 	36, // 18: hastate.v1.FleetRevision.host_digests:type_name -> hastate.v1.FleetRevision.HostDigestsEntry
 	12, // 19: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
 	37, // 20: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
-	43, // 21: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
-	38, // 22: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 23: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
-	38, // 24: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 25: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
-	38, // 26: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	38, // 27: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	38, // 28: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	38, // 29: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
-	43, // 30: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
-	38, // 31: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
-	31, // 32: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	31, // 33: hastate.v1.AppGateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	44, // 34: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
-	32, // 35: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
-	33, // 36: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
-	5,  // 37: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
-	13, // 38: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
-	15, // 39: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
-	17, // 40: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
-	19, // 41: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
-	21, // 42: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
-	23, // 43: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
-	25, // 44: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
-	27, // 45: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
-	1,  // 46: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
-	6,  // 47: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
-	14, // 48: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
-	16, // 49: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
-	18, // 50: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
-	20, // 51: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
-	22, // 52: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
-	24, // 53: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
-	26, // 54: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
-	28, // 55: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
-	2,  // 56: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
-	47, // [47:57] is the sub-list for method output_type
-	37, // [37:47] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	43, // 21: hastate.v1.Standbys.spares:type_name -> hastate.v1.Spare
+	44, // 22: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
+	38, // 23: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 24: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
+	38, // 25: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 26: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
+	38, // 27: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	38, // 28: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	38, // 29: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	38, // 30: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
+	44, // 31: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
+	38, // 32: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
+	31, // 33: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
+	31, // 34: hastate.v1.AppGateStatus.traffic:type_name -> hastate.v1.GateTraffic
+	45, // 35: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
+	32, // 36: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
+	33, // 37: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
+	5,  // 38: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
+	13, // 39: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
+	15, // 40: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
+	17, // 41: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
+	19, // 42: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
+	21, // 43: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
+	23, // 44: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
+	25, // 45: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
+	27, // 46: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
+	1,  // 47: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
+	6,  // 48: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
+	14, // 49: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
+	16, // 50: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
+	18, // 51: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
+	20, // 52: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
+	22, // 53: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
+	24, // 54: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
+	26, // 55: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
+	28, // 56: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
+	2,  // 57: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
+	48, // [48:58] is the sub-list for method output_type
+	38, // [38:48] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_cluster_proto_init() }

@@ -92,7 +92,7 @@ class StatusRequest(_message.Message):
     def __init__(self, with_hash: _Optional[bool] = ..., ask_others: _Optional[bool] = ..., only_leader: _Optional[bool] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("header", "raft_state", "leader_id", "leader_address", "last_log_index", "commit_index", "applied_index", "leader_contact_ms", "state_hash", "members", "groups", "instances", "primaries", "version", "uptime_ms", "profile", "problems", "hash_index", "leader_known", "drains", "quorum", "standbys", "feature_levels", "warnings", "replicas", "gates", "failing_primaries", "resume_support", "app_gates")
+    __slots__ = ("header", "raft_state", "leader_id", "leader_address", "last_log_index", "commit_index", "applied_index", "leader_contact_ms", "state_hash", "members", "groups", "instances", "primaries", "version", "uptime_ms", "profile", "problems", "hash_index", "leader_known", "drains", "quorum", "standbys", "feature_levels", "warnings", "replicas", "gates", "failing_primaries", "resume_support", "app_gates", "fleet")
     class FailingPrimariesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -129,6 +129,7 @@ class StatusResponse(_message.Message):
     FAILING_PRIMARIES_FIELD_NUMBER: _ClassVar[int]
     RESUME_SUPPORT_FIELD_NUMBER: _ClassVar[int]
     APP_GATES_FIELD_NUMBER: _ClassVar[int]
+    FLEET_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ReplyHeader
     raft_state: str
     leader_id: str
@@ -158,7 +159,25 @@ class StatusResponse(_message.Message):
     failing_primaries: _containers.ScalarMap[str, str]
     resume_support: _containers.RepeatedCompositeFieldContainer[ResumeSupport]
     app_gates: _containers.RepeatedCompositeFieldContainer[AppGateStatus]
-    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., raft_state: _Optional[str] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., last_log_index: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., leader_contact_ms: _Optional[int] = ..., state_hash: _Optional[str] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[_group_pb2.Group, _Mapping]]] = ..., instances: _Optional[_Iterable[_Union[_group_pb2.Instance, _Mapping]]] = ..., primaries: _Optional[_Iterable[_Union[_group_pb2.Primary, _Mapping]]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., profile: _Optional[str] = ..., problems: _Optional[_Iterable[str]] = ..., hash_index: _Optional[int] = ..., leader_known: _Optional[bool] = ..., drains: _Optional[_Iterable[_Union[_group_pb2.Drain, _Mapping]]] = ..., quorum: _Optional[_Union[Quorum, _Mapping]] = ..., standbys: _Optional[_Iterable[_Union[Standbys, _Mapping]]] = ..., feature_levels: _Optional[_Union[FeatureLevels, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., replicas: _Optional[_Iterable[_Union[ReplicaLag, _Mapping]]] = ..., gates: _Optional[_Iterable[_Union[GateStatus, _Mapping]]] = ..., failing_primaries: _Optional[_Mapping[str, str]] = ..., resume_support: _Optional[_Iterable[_Union[ResumeSupport, _Mapping]]] = ..., app_gates: _Optional[_Iterable[_Union[AppGateStatus, _Mapping]]] = ...) -> None: ...
+    fleet: FleetRevision
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., raft_state: _Optional[str] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., last_log_index: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., leader_contact_ms: _Optional[int] = ..., state_hash: _Optional[str] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[_group_pb2.Group, _Mapping]]] = ..., instances: _Optional[_Iterable[_Union[_group_pb2.Instance, _Mapping]]] = ..., primaries: _Optional[_Iterable[_Union[_group_pb2.Primary, _Mapping]]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., profile: _Optional[str] = ..., problems: _Optional[_Iterable[str]] = ..., hash_index: _Optional[int] = ..., leader_known: _Optional[bool] = ..., drains: _Optional[_Iterable[_Union[_group_pb2.Drain, _Mapping]]] = ..., quorum: _Optional[_Union[Quorum, _Mapping]] = ..., standbys: _Optional[_Iterable[_Union[Standbys, _Mapping]]] = ..., feature_levels: _Optional[_Union[FeatureLevels, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., replicas: _Optional[_Iterable[_Union[ReplicaLag, _Mapping]]] = ..., gates: _Optional[_Iterable[_Union[GateStatus, _Mapping]]] = ..., failing_primaries: _Optional[_Mapping[str, str]] = ..., resume_support: _Optional[_Iterable[_Union[ResumeSupport, _Mapping]]] = ..., app_gates: _Optional[_Iterable[_Union[AppGateStatus, _Mapping]]] = ..., fleet: _Optional[_Union[FleetRevision, _Mapping]] = ...) -> None: ...
+
+class FleetRevision(_message.Message):
+    __slots__ = ("revision", "differing_hosts", "host_digests")
+    class HostDigestsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    DIFFERING_HOSTS_FIELD_NUMBER: _ClassVar[int]
+    HOST_DIGESTS_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    differing_hosts: _containers.RepeatedScalarFieldContainer[str]
+    host_digests: _containers.ScalarMap[str, str]
+    def __init__(self, revision: _Optional[int] = ..., differing_hosts: _Optional[_Iterable[str]] = ..., host_digests: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class ResumeSupport(_message.Message):
     __slots__ = ("group", "node_id", "model", "verified", "detail")
@@ -199,7 +218,7 @@ class Quorum(_message.Message):
     def __init__(self, voters: _Optional[int] = ..., reachable: _Optional[int] = ..., can_lose: _Optional[int] = ...) -> None: ...
 
 class Standbys(_message.Message):
-    __slots__ = ("group", "eligible", "eligible_nodes", "ineligible", "modes")
+    __slots__ = ("group", "eligible", "eligible_nodes", "ineligible", "modes", "spares")
     class ModesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -212,12 +231,14 @@ class Standbys(_message.Message):
     ELIGIBLE_NODES_FIELD_NUMBER: _ClassVar[int]
     INELIGIBLE_FIELD_NUMBER: _ClassVar[int]
     MODES_FIELD_NUMBER: _ClassVar[int]
+    SPARES_FIELD_NUMBER: _ClassVar[int]
     group: str
     eligible: int
     eligible_nodes: _containers.RepeatedScalarFieldContainer[str]
     ineligible: _containers.RepeatedCompositeFieldContainer[IneligibleStandby]
     modes: _containers.ScalarMap[str, str]
-    def __init__(self, group: _Optional[str] = ..., eligible: _Optional[int] = ..., eligible_nodes: _Optional[_Iterable[str]] = ..., ineligible: _Optional[_Iterable[_Union[IneligibleStandby, _Mapping]]] = ..., modes: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    spares: _containers.RepeatedCompositeFieldContainer[_group_pb2.Spare]
+    def __init__(self, group: _Optional[str] = ..., eligible: _Optional[int] = ..., eligible_nodes: _Optional[_Iterable[str]] = ..., ineligible: _Optional[_Iterable[_Union[IneligibleStandby, _Mapping]]] = ..., modes: _Optional[_Mapping[str, str]] = ..., spares: _Optional[_Iterable[_Union[_group_pb2.Spare, _Mapping]]] = ...) -> None: ...
 
 class IneligibleStandby(_message.Message):
     __slots__ = ("node_id", "reason")

@@ -18,6 +18,15 @@ class GroupPhase(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     GROUP_PHASE_GRANTED: _ClassVar[GroupPhase]
     GROUP_PHASE_SERVING: _ClassVar[GroupPhase]
 
+class SpareNeed(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    SPARE_NEED_UNSPECIFIED: _ClassVar[SpareNeed]
+    SPARE_NEED_TRIAL: _ClassVar[SpareNeed]
+    SPARE_NEED_SETTLING: _ClassVar[SpareNeed]
+    SPARE_NEED_LOAD: _ClassVar[SpareNeed]
+    SPARE_NEED_LOST_SERVER: _ClassVar[SpareNeed]
+    SPARE_NEED_NO_SERVER: _ClassVar[SpareNeed]
+
 class TransitionKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     TRANSITION_KIND_UNSPECIFIED: _ClassVar[TransitionKind]
@@ -38,6 +47,12 @@ GROUP_PHASE_UNSPECIFIED: GroupPhase
 GROUP_PHASE_VACANT: GroupPhase
 GROUP_PHASE_GRANTED: GroupPhase
 GROUP_PHASE_SERVING: GroupPhase
+SPARE_NEED_UNSPECIFIED: SpareNeed
+SPARE_NEED_TRIAL: SpareNeed
+SPARE_NEED_SETTLING: SpareNeed
+SPARE_NEED_LOAD: SpareNeed
+SPARE_NEED_LOST_SERVER: SpareNeed
+SPARE_NEED_NO_SERVER: SpareNeed
 TRANSITION_KIND_UNSPECIFIED: TransitionKind
 TRANSITION_KIND_INITIAL: TransitionKind
 TRANSITION_KIND_FAILOVER: TransitionKind
@@ -137,6 +152,52 @@ class Instance(_message.Message):
     engine: str
     revision: int
     def __init__(self, group: _Optional[str] = ..., node_id: _Optional[str] = ..., address: _Optional[str] = ..., state: _Optional[_Union[_instance_pb2.InstanceState, str]] = ..., reason: _Optional[str] = ..., model: _Optional[_Union[_common_pb2.ModelRef, _Mapping]] = ..., tags: _Optional[_Union[InstanceTags, _Mapping]] = ..., engine: _Optional[str] = ..., revision: _Optional[int] = ...) -> None: ...
+
+class Spare(_message.Message):
+    __slots__ = ("group", "node_id", "gpus", "state", "reason", "need", "rival_need", "holds", "locks", "last_start_ms", "asleep", "trial_due", "failure", "uncovered")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    GPUS_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    NEED_FIELD_NUMBER: _ClassVar[int]
+    RIVAL_NEED_FIELD_NUMBER: _ClassVar[int]
+    HOLDS_FIELD_NUMBER: _ClassVar[int]
+    LOCKS_FIELD_NUMBER: _ClassVar[int]
+    LAST_START_MS_FIELD_NUMBER: _ClassVar[int]
+    ASLEEP_FIELD_NUMBER: _ClassVar[int]
+    TRIAL_DUE_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_FIELD_NUMBER: _ClassVar[int]
+    UNCOVERED_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    node_id: str
+    gpus: str
+    state: str
+    reason: str
+    need: SpareNeed
+    rival_need: SpareNeed
+    holds: bool
+    locks: _containers.RepeatedScalarFieldContainer[str]
+    last_start_ms: int
+    asleep: bool
+    trial_due: bool
+    failure: str
+    uncovered: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, group: _Optional[str] = ..., node_id: _Optional[str] = ..., gpus: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., need: _Optional[_Union[SpareNeed, str]] = ..., rival_need: _Optional[_Union[SpareNeed, str]] = ..., holds: _Optional[bool] = ..., locks: _Optional[_Iterable[str]] = ..., last_start_ms: _Optional[int] = ..., asleep: _Optional[bool] = ..., trial_due: _Optional[bool] = ..., failure: _Optional[str] = ..., uncovered: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class SpareMove(_message.Message):
+    __slots__ = ("group", "node_id", "unix_ms", "state", "reason")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    node_id: str
+    unix_ms: int
+    state: str
+    reason: str
+    def __init__(self, group: _Optional[str] = ..., node_id: _Optional[str] = ..., unix_ms: _Optional[int] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class InstanceTags(_message.Message):
     __slots__ = ("no_failover", "priority", "zone")
@@ -442,7 +503,7 @@ class HistoryRequest(_message.Message):
     def __init__(self, group: _Optional[str] = ..., limit: _Optional[int] = ..., level: _Optional[_Union[_common_pb2.ReadLevel, str]] = ...) -> None: ...
 
 class HistoryResponse(_message.Message):
-    __slots__ = ("header", "transitions", "cancelled", "outages", "other_outages")
+    __slots__ = ("header", "transitions", "cancelled", "outages", "other_outages", "spare_moves")
     class OutagesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -455,9 +516,11 @@ class HistoryResponse(_message.Message):
     CANCELLED_FIELD_NUMBER: _ClassVar[int]
     OUTAGES_FIELD_NUMBER: _ClassVar[int]
     OTHER_OUTAGES_FIELD_NUMBER: _ClassVar[int]
+    SPARE_MOVES_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ReplyHeader
     transitions: _containers.RepeatedCompositeFieldContainer[Transition]
     cancelled: _containers.RepeatedCompositeFieldContainer[Transition]
     outages: _containers.MessageMap[int, _availability_pb2.Outage]
     other_outages: _containers.RepeatedCompositeFieldContainer[_availability_pb2.Outage]
-    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., transitions: _Optional[_Iterable[_Union[Transition, _Mapping]]] = ..., cancelled: _Optional[_Iterable[_Union[Transition, _Mapping]]] = ..., outages: _Optional[_Mapping[int, _availability_pb2.Outage]] = ..., other_outages: _Optional[_Iterable[_Union[_availability_pb2.Outage, _Mapping]]] = ...) -> None: ...
+    spare_moves: _containers.RepeatedCompositeFieldContainer[SpareMove]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., transitions: _Optional[_Iterable[_Union[Transition, _Mapping]]] = ..., cancelled: _Optional[_Iterable[_Union[Transition, _Mapping]]] = ..., outages: _Optional[_Mapping[int, _availability_pb2.Outage]] = ..., other_outages: _Optional[_Iterable[_Union[_availability_pb2.Outage, _Mapping]]] = ..., spare_moves: _Optional[_Iterable[_Union[SpareMove, _Mapping]]] = ...) -> None: ...
