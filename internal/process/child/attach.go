@@ -26,6 +26,9 @@ func (c *Child) Attach(cfg instance.Config) (instance.Instance, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := c.gpus.open(); err != nil {
+		return nil, errors.Join(err, in.Close())
+	}
 	return &attached{Instance: in, child: c, passive: len(cfg.Hooks.Promote) == 0 && !servers.Of(cfg.Kind).Generic}, nil
 }
 

@@ -12,6 +12,8 @@ import (
 	"math/rand/v2"
 	"os/exec"
 	"path/filepath"
+	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -46,6 +48,11 @@ type Config struct {
 	Once bool
 	// Cold makes the server a cold standby: it is not started until its instance is told to load.
 	Cold bool
+	// SpareGPUs makes it a spare: it starts or wakes only while it has the locks of these GPUs, and is not started
+	// again after a crash. Unless it is Cold, it gives them up by sleeping.
+	SpareGPUs []string
+	// HidesSleep is set if a new adapter could not tell that the server is asleep.
+	HidesSleep bool
 	// Crashes within Window are a crash loop: then the server is left alone for a Window.
 	Crashes int
 	Window  time.Duration
@@ -113,6 +120,8 @@ type Child struct {
 	container *container.Run
 	// again has a token when the next start must not wait.
 	again chan struct{}
+	// gpus is nil unless the server is a spare.
+	gpus *gpuLocks
 	// tail has the end of the current life's output.
 	tail tail
 
@@ -137,6 +146,11 @@ type Child struct {
 	endTurn func()
 	// flagDropped is set once the server has rejected a retired flag.
 	flagDropped bool
+	// began is when the current life did, and downSince when the server was last up; zero while it is.
+	began, downSince time.Time
+	// lastStart is how long the last successful start took. startFailed is set if one has failed since.
+	lastStart   time.Duration
+	startFailed bool
 }
 
 // New checks the configuration; it starts nothing. The error matches hastate.ErrInvalid.
@@ -157,6 +171,11 @@ func New(cfg Config) (*Child, error) {
 	case cfg.StartTimeout != 0 && (cfg.StartTimeout < time.Millisecond || cfg.StartTimeout > maxTime):
 		return nil, fmt.Errorf("%w: start timeout %v must be between 1ms and %v, or 0 for none", hastate.ErrInvalid, cfg.StartTimeout, maxTime)
 	}
+	for i, gpu := range cfg.SpareGPUs {
+		if !gpuName.MatchString(gpu) || slices.Contains(cfg.SpareGPUs[:i], gpu) {
+			return nil, fmt.Errorf("%w: spare GPU %q is not a GPU's number or UUID, or is listed twice", hastate.ErrInvalid, gpu)
+		}
+	}
 	if _, err := fill(cfg.Command, cfg.Model); err != nil {
 		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, err)
 	}
@@ -176,7 +195,11 @@ func New(cfg Config) (*Child, error) {
 		return nil, fmt.Errorf("%w: model server: %w: check that the binary exists and is executable", hastate.ErrInvalid, err)
 	}
 	c := &Child{cfg: cfg, path: path, container: run, model: cfg.Model, log: cfg.Logger, again: make(chan struct{}, 1), news: make(chan struct{}), endTurn: func() {}}
-	if cfg.Cold {
+	if c.downSince = time.Now(); len(cfg.SpareGPUs) > 0 {
+		c.gpus = &gpuLocks{names: cfg.SpareGPUs}
+		c.cfg.Mark += " on spare GPU " + strings.Join(cfg.SpareGPUs, ",")
+	}
+	if cfg.Cold || c.gpus != nil {
 		c.state.Suspended, c.state.Model = true, cfg.Model
 	}
 	c.warnOfHarmfulFlag()
@@ -202,7 +225,9 @@ func (c *Child) State() (s State, changed <-chan struct{}) {
 
 // set changes the state. mu must be held.
 func (c *Child) set(change func(*State)) {
-	change(&c.state)
+	if change(&c.state); c.state.Phase != Running && c.downSince.IsZero() {
+		c.downSince = time.Now()
+	}
 	close(c.news)
 	c.news = make(chan struct{})
 }
@@ -238,6 +263,10 @@ func (c *Child) Run(ctx context.Context) error {
 		}
 		if c.noteCrash(how); c.cfg.Once {
 			return how
+		} else if c.gpus != nil {
+			c.log.Warn("the spare's model server exited", "reason", how.Reason)
+			c.update(func(s *State) { s.Suspended, s.Reason = true, how.Reason })
+			continue
 		}
 		wait, loop := rules.ended(time.Now(), rand.Float64()) //nolint:gosec // it is no secret
 		c.rest(ctx, how, wait, loop)
@@ -333,12 +362,15 @@ func (c *Child) crashed(life uint64, reason string) {
 
 // clear ends what a former node, or a keeper that was killed, has left. It reports whether none of
 // it is there any more; if not, ctx has ended.
-func (c *Child) clear(ctx context.Context) bool {
+func (c *Child) clear(ctx context.Context) bool { return c.clearMarked(ctx, c.cfg.Mark) }
+
+// clearMarked is clear for the server of any node.
+func (c *Child) clearMarked(ctx context.Context, mark string) bool {
 	for tries := 0; ; tries++ {
 		wait := retry.Delay(tries, time.Millisecond, time.Second)
-		left, err := marked(c.cfg.Mark)
+		left, err := marked(mark)
 		if err == nil && len(left) == 0 {
-			return c.container == nil || c.removeContainers(ctx)
+			return c.container == nil || c.removeContainers(ctx, mark)
 		}
 		for _, p := range left {
 			err = errors.Join(err, end(p))

@@ -38,12 +38,12 @@ func (k *keeper) keepContainer(run *container.Run, mark string, keep func(argv [
 // no certain time, so a kill is no fence.
 func (c *Child) InContainer() bool { return c.container != nil }
 
-// removeContainers removes what this node has left at the container runtime, and reports whether it
+// removeContainers removes what a node has left at the container runtime, and reports whether it
 // has. It waits while the runtime is down, because a start would fail and count as a crash.
-func (c *Child) removeContainers(ctx context.Context) bool {
+func (c *Child) removeContainers(ctx context.Context, mark string) bool {
 	var reported string
 	for backoff := (retry.Backoff{First: 100 * time.Millisecond, Max: 2 * time.Second}); ; {
-		err := c.container.Remove(ctx, nodeLabel(c.cfg.Mark))
+		err := c.container.Remove(ctx, nodeLabel(mark))
 		if err == nil && reported != "" {
 			c.update(func(*State) { c.startup.Failure = "" })
 		}

@@ -73,7 +73,7 @@ func (c *Child) begin() (*life, error) {
 	defer func() { _ = theirOutput.Close() }()
 	cmd := exec.Command("/proc/self/exe") //nolint:gosec // it is this program
 	cmd.Args = append([]string{keeperName, c.cfg.Mark, strconv.Itoa(priority.Original()), c.path}, command...)
-	cmd.ExtraFiles = []*os.File{theirOrders, theirReports}
+	cmd.ExtraFiles = c.gpus.passOn(theirOrders, theirReports)
 	// A Ctrl-C at the terminal is for the node.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Stdout, cmd.Stderr = theirOutput, theirOutput // one pipe: the order is kept
@@ -92,6 +92,9 @@ func (c *Child) live(ctx context.Context) (how *EndedError, ordered, started boo
 		c.mu.Unlock()
 		return c.supervise(ctx, l, s.Phase == Ending)
 	}
+	if c.gpus != nil && !c.gpus.isHeld() { // it has ended in its sleep
+		c.state.Suspended = true
+	}
 	for ready := false; !ready; ready = !c.state.Suspended && !c.leaving && ctx.Err() == nil {
 		if c.endTurn(); !c.awaitResume(ctx) || c.leaving {
 			c.mu.Unlock()
@@ -108,7 +111,7 @@ func (c *Child) live(ctx context.Context) (how *EndedError, ordered, started boo
 		c.mu.Unlock()
 		return &EndedError{Code: 127, Reason: err.Error()}, false, true
 	}
-	c.now = l
+	c.now, c.began = l, time.Now()
 	c.set(func(s *State) { *s = State{Phase: Running, Life: s.Life + 1, Model: c.model} })
 	c.mu.Unlock()
 	return c.supervise(ctx, l, false)

@@ -19,6 +19,10 @@ type Released struct {
 	// Command has its placeholders filled in, with the model that the other fields name.
 	Command               []string
 	Name, Version, Digest string
+	// LastStart is how long its start took, or 0.
+	LastStart time.Duration
+	// SpareGPUs are those whose locks follow the pipes.
+	SpareGPUs []string
 }
 
 // Release makes Run leave a running server alone, and never start another. The server lives for as
@@ -27,7 +31,7 @@ type Released struct {
 func (c *Child) Release() (*Released, []*os.File) {
 	c.Leave()
 	c.mu.Lock()
-	l, s := c.now, c.state
+	l, s, lastStart := c.now, c.state, c.lastStart
 	c.mu.Unlock()
 	if l == nil || s.Phase != Running {
 		return nil, nil
@@ -42,7 +46,8 @@ func (c *Child) Release() (*Released, []*os.File) {
 	}
 	return &Released{
 		Keeper: l.keeper.Pid, Command: l.command, Name: s.Model.GetName(), Version: s.Model.GetVersion(), Digest: s.Model.GetDigest(),
-	}, []*os.File{l.orders, l.reports, l.output}
+		LastStart: lastStart, SpareGPUs: c.cfg.SpareGPUs,
+	}, append([]*os.File{l.orders, l.reports, l.output}, c.gpus.handOver()...)
 }
 
 // Adopt takes over what Release returned in the previous process. Call it before Run. The server is
@@ -60,17 +65,22 @@ func (c *Child) Adopt(r *Released, pipes []*os.File, keep bool) error {
 	c.now = newLife(keeper, r.Command, pipes[0], pipes[1], pipes[2])
 	c.set(func(s *State) { *s = State{Phase: Running, Life: 1, Model: c.model, adopted: true} })
 	reason := ""
+	c.lastStart = r.LastStart
 	command, _ := c.command()
 	if without, flag := withoutRetiredFlag(command); flag != "" && slices.Equal(without, r.Command) {
 		command, c.flagDropped = without, true
 	}
-	if !keep || !slices.Equal(command, r.Command) {
+	if !c.gpus.adopt(r.SpareGPUs, pipes[3:], c.cfg.Mark) {
+		reason = "restarting the model server: its spare GPUs have changed"
+	} else if c.gpus != nil && !c.gpus.isHeld() && c.cfg.HidesSleep {
+		reason = "restarting the model server: it would not show that it is asleep"
+	} else if !keep || !slices.Equal(command, r.Command) {
 		reason = "restarting the model server: its command or fence has changed"
 	} else if names := changedVariables(r.Keeper); len(names) > 0 {
 		reason = "restarting the model server: its environment has changed: " + strings.Join(names, ", ")
 	}
 	if reason != "" {
-		c.set(func(s *State) { s.Phase, s.Ordered, s.Reason = Ending, true, reason })
+		c.set(func(s *State) { s.Phase, s.Ordered, s.Reason, s.Suspended = Ending, true, reason, c.gpus != nil })
 		c.log.Info(reason)
 	}
 	return nil

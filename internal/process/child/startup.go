@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/hastate/hastate/internal/base/input"
 )
@@ -53,8 +54,24 @@ func (c *Child) noteHealth(life uint64, up bool, detail string) {
 		c.upLife, c.startup.Failure = life, ""
 	}
 	if up && life == c.state.Life && c.state.Phase == Running {
+		if !c.downSince.IsZero() && !c.began.IsZero() {
+			c.lastStart = time.Since(c.began)
+		}
+		c.downSince, c.startFailed = time.Time{}, false
 		c.endTurn()
 	}
+}
+
+// Restart says for how long the server has not been up, and how long its last start took. hopeful is set
+// while a start is under way or due, and none has failed.
+func (a *attached) Restart() (down, lastStart time.Duration, hopeful bool) {
+	c := a.child
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.downSince.IsZero() {
+		return 0, c.lastStart, false
+	}
+	return time.Since(c.downSince), c.lastStart, !c.startFailed && !c.leaving && !c.state.Suspended && c.state.Phase != Failed
 }
 
 // noteCrash records an exit that was not ordered. If the server never came up, it adds the cause
@@ -65,7 +82,7 @@ func (c *Child) noteCrash(how *EndedError) {
 	defer c.mu.Unlock()
 	lines := c.tail.lines()
 	cause := exceptionIn(lines)
-	if cause == "" && c.upLife != c.state.Life {
+	if c.startFailed = c.upLife != c.state.Life; cause == "" && c.startFailed {
 		cause = errorIn(lastLines(lines))
 	}
 	if cause != "" && how.Code != 128+int(syscall.SIGKILL) {
