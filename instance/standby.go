@@ -5,6 +5,7 @@ package instance
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/hastate/hastate/instance/preset"
@@ -31,6 +32,9 @@ const (
 	ReasonCold   = "cold standby: the model server starts on promotion"
 )
 
+// ReasonSpare begins the reason of a server on spare GPUs. Its state is WARM unless it serves.
+const ReasonSpare = "spare GPU "
+
 // sleepTimeout bounds falling asleep and waking, which copy the model to and from host memory.
 const sleepTimeout = 3 * time.Minute
 
@@ -43,13 +47,17 @@ type Suspender interface {
 // Suspends reports whether a standby in this mode is put to sleep or stopped.
 func (s Standby) Suspends() bool { return s == StandbySleep || s == StandbyCold }
 
-// Suspended returns the mode of an instance whose record shows a suspended standby, or "".
+// Suspended returns the mode of an instance whose record shows a suspended standby, or "". A spare
+// that does not serve counts as cold.
 func Suspended(in *pb.Instance) Standby {
 	if in.GetState() == pb.InstanceState_INSTANCE_STATE_WARM {
 		switch in.GetReason() {
 		case ReasonAsleep:
 			return StandbySleep
 		case ReasonCold:
+			return StandbyCold
+		}
+		if strings.HasPrefix(in.GetReason(), ReasonSpare) {
 			return StandbyCold
 		}
 	}
