@@ -52,6 +52,9 @@ func (h holders) Drains() *pb.DrainsResponse {
 	for _, support := range h.n.resumeSupport.Range {
 		all.ResumeSupport = append(all.ResumeSupport, support.(*pb.ResumeSupport))
 	}
+	for _, s := range h.n.spares {
+		all.SpareMoves = append(all.SpareMoves, s.Moves()...)
+	}
 	for _, held := range h.n.holders {
 		if d := held.Draining(); d != nil {
 			all.Drains = append(all.Drains, d)
@@ -80,6 +83,7 @@ type peerHolder struct {
 func (p peerHolder) Canvass(ctx context.Context, req *pb.CanvassRequest) (*pb.CanvassResponse, error) {
 	r := p.h.Canvass(ctx, req)
 	p.n.impairment.Describe(cmp.Or(req.GetGroup(), hastate.DefaultGroup), r)
+	p.n.describeForSpares(cmp.Or(req.GetGroup(), hastate.DefaultGroup), r)
 	if since := req.GetCountSince(); since != 0 && p.n.gate != nil {
 		t := p.n.gate.Tally(cmp.Or(req.GetGroup(), hastate.DefaultGroup), since)
 		r.Requests, r.Failed = t.Requests, t.Failed

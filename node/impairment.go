@@ -80,6 +80,10 @@ func (n *Node) receiveHealth(req *pb.ReportHealthRequest) {
 		if c := n.coordinator.Load(); c != nil {
 			c.ReplaceImpaired(report.ImpairedGroup)
 		}
+	case *pb.ReportHealthRequest_QueuedGroup:
+		if s := n.spares[report.QueuedGroup]; s != nil {
+			s.observer.NoteQueue()
+		}
 	}
 }
 

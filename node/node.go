@@ -76,6 +76,9 @@ type Node struct {
 	promises *failsafe.Promises
 	locator  *failsafe.Locator
 	holders  map[string]*holder.Holder
+	// spares and restarters are the instances on spare GPUs, and those whose servers this node starts, by group.
+	spares     map[string]*localSpare
+	restarters map[string]restarter
 	// instances are the model servers beside this node, closed with it.
 	instances []instance.Instance
 	tasks     *tasks.List

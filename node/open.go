@@ -3,6 +3,7 @@
 package node
 
 import (
+	"context"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -98,6 +99,9 @@ func (n *Node) openServices() error {
 		NotLeader: n.notLeader, Clock: n.cfg.Clock, Logger: n.log,
 	}}
 	appGates := n.newAppGates()
+	if n.gate != nil {
+		n.tasks.Add(tasks.NodeOptional, "report queues to spares", func(ctx context.Context) error { return n.reportQueues(ctx, appGates.List) })
+	}
 	var err error
 	if n.services, err = api.New(api.Config{
 		NodeID: n.cfg.NodeID, Version: n.cfg.Version, Profile: n.cfg.Profile, State: api.Machine{Machine: n.machine}, Proposer: n.proposer,
@@ -146,6 +150,9 @@ func (n *Node) openProbes() error {
 		if in.Metrics != nil {
 			cfg.Collectors = append(cfg.Collectors, in.Metrics)
 		}
+	}
+	for _, s := range n.spares {
+		cfg.Collectors = append(cfg.Collectors, s)
 	}
 	cfg.Collectors = append(cfg.Collectors, n.backups)
 	cfg.Collectors = append(cfg.Collectors, replicalag.Collector(n.members.ReplicaLag))
@@ -204,6 +211,7 @@ func (n *Node) openHolders() (err error) {
 	if n.moved, err = n.dir.Moved(n.fingerprint()); err != nil {
 		return err
 	}
+	n.spares, n.restarters = map[string]*localSpare{}, map[string]restarter{}
 	for _, in := range n.cfg.Instances {
 		if n.gate != nil {
 			in.Attach.Served = func() (uint64, bool) { return n.gate.Pulse(in.Group) }
@@ -214,16 +222,18 @@ func (n *Node) openHolders() (err error) {
 		}
 		n.drills.addInstance(in.Group, attached)
 		suspender, _ := attached.(instance.Suspender)
+		bare := attached
 		if in.Attach.Kind != instance.KindGRPC {
 			attached = modeldigest.Wrap(attached, n.machine.Model, in.Version)
 		}
+		attached = n.openSpare(in.Group, attached, bare)
 		n.instances = append(n.instances, attached)
 		h, err := holder.New(holder.Config{
 			NodeID: n.cfg.NodeID, Group: in.Group, Instance: attached, Requests: n.requestsOf(in.Group), Address: in.Address, Tags: in.Tags,
 			Profile: n.cfg.Profile, Clock: n.cfg.Clock, State: n.machine, Proposer: n.proposer, Logger: n.log, Moved: n.moved,
 			Current: func() bool { ready, _ := n.Ready(); return ready },
 			OnRole:  n.tellGate(in.Group), OnLease: in.tellOf(n.cfg.Faults.OnLease), Kill: in.Kill,
-			Standby: in.Attach.Standby, Suspender: suspender, Failsafe: n.promises.Collect, MaxPause: n.maxPause(in),
+			Standby: in.Attach.Standby, Suspender: suspender, Spare: n.spares[in.Group] != nil, Failsafe: n.promises.Collect, MaxPause: n.maxPause(in),
 			DemoteAborts: in.Attach.Kind == instance.KindGRPC || len(in.Attach.Hooks.Demote) > 0, DiskTrouble: n.diskTrouble,
 			Preload: in.Attach.Model != "" && servers.Of(in.Attach.Kind).Init.NeedsModel,
 		})

@@ -12,6 +12,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/hastate/hastate/internal/primary/spare"
 	"github.com/hastate/hastate/internal/process/child"
 	"github.com/hastate/hastate/internal/testutil/refdoc"
 )
@@ -37,6 +38,7 @@ func TestReferenceDocs(t *testing.T) {
 		defer close(descs)
 		n.httpServer.Registry.Describe(descs)
 		new(child.Child).Metrics("default").Describe(descs)
+		new(spare.Controller).Describe(descs)
 	}()
 	var rows []string
 	for desc := range descs {

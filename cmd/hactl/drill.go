@@ -48,6 +48,7 @@ is as redundant as before. This causes a short outage and needs the admin role.
                 hanode started it (hanode run ... -- COMMAND)
   isolate-node  drop the node's cluster traffic and close its gate until a standby
                 serves, for at most 15s or three leases, whichever is longer
+  start-spares  no fault and no outage: start each of the group's spares once
 
 A drill is refused if no standby is eligible, the quorum cannot take the fault, or
 another drill is running. Once started, it continues and ends without hactl.
@@ -61,13 +62,13 @@ system's CAs and hactl's.`,
 		Args: cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
 		RunE: a.onGroup(changes, func(cmd *cobra.Command, group string) error { return a.drill(cmd, group, o) }),
 	}
-	cmd.Flags().StringVar(&o.fault, "fault", "", "`fault` to inject: switchover, kill-server or isolate-node")
+	cmd.Flags().StringVar(&o.fault, "fault", "", "`fault` to inject: switchover, kill-server, isolate-node or start-spares")
 	cmd.Flags().StringVar(&o.probe, "probe", "", "`URL` to request throughout the drill, to measure the gap that a client sees")
 	cmd.Flags().StringVar(&o.keyFile, "probe-key-file", "", "`file` with the API key that the probe sends")
 	cmd.Flags().StringVar(&o.model, "probe-model", "", "`model` of the probe's completions (default: the first that the server lists)")
 	cmd.Flags().DurationVar(&o.maxGap, "max-gap", 0, "fail if the gap is longer: the probe's, or else the downtime in the history (default: no limit)")
 	cmd.Flags().BoolVar(&o.yes, "yes", false, "do not prompt for confirmation")
-	_ = cmd.RegisterFlagCompletionFunc("fault", cobra.FixedCompletions([]string{"switchover", "kill-server", "isolate-node"}, cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("fault", cobra.FixedCompletions([]string{"switchover", "kill-server", "isolate-node", "start-spares"}, cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }
 
@@ -75,8 +76,12 @@ func (a *app) drill(cmd *cobra.Command, group string, o drillOptions) error {
 	o.fault = input.Keyword(o.fault)
 	req := &pb.StartDrillRequest{Group: group, Fault: drillFaults[o.fault], DryRun: true}
 	switch u, err := url.Parse(o.probe); {
-	case req.GetFault() == pb.DrillFault_DRILL_FAULT_UNSPECIFIED:
-		return usagef("--fault is %q: use switchover, kill-server or isolate-node", o.fault)
+	case req.GetFault() == pb.DrillFault_DRILL_FAULT_UNSPECIFIED && o.fault != "start-spares":
+		return usagef("--fault is %q: use switchover, kill-server, isolate-node or start-spares", o.fault)
+	case o.fault == "start-spares" && (o.probe != "" || o.maxGap != 0):
+		return usagef("start-spares causes no gap: remove --probe and --max-gap")
+	case o.fault == "start-spares":
+		return a.drillSpares(cmd, group)
 	case o.maxGap < 0:
 		return usagef("--max-gap %v is negative", o.maxGap)
 	case cmd.Flags().Changed("probe") && (err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https"):

@@ -29,7 +29,8 @@ and the cause in brackets are those of 'hactl availability'. -o wide adds the ph
 that running nodes measured: detection, grant, promotion and announcement.
 An outage that is ongoing or ended without a grant has the kind 'outage' and its
 start time. It does not displace a change of the primary from --limit.
-A canceled switchover has no number, and is listed only until its primary's node exits.`,
+A canceled switchover has no number, and is listed only until its primary's node exits.
+The moves of the group's spares follow, as far as their running nodes remember them.`,
 		Args: cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			from, err := parseSince(since, time.Now())
@@ -66,11 +67,15 @@ func (a *app) history(cmd *cobra.Command, group string, limit uint32, since int6
 			a.notef("the period may have older entries than these: %s", why)
 		}
 		resp.Transitions, resp.Cancelled = slices.DeleteFunc(all, before), slices.DeleteFunc(resp.GetCancelled(), before)
+		resp.SpareMoves = slices.DeleteFunc(resp.GetSpareMoves(), func(m *pb.SpareMove) bool { return m.GetUnixMs() < since })
 		resp.OtherOutages = slices.DeleteFunc(resp.GetOtherOutages(), func(o *pb.Outage) bool {
 			return !o.GetOngoing() && o.GetStartUnixMs()+int64(o.GetDownMs()) < since
 		})
 	}
-	return cmp.Or(a.print(resp, func(t table) { historyTable(t, describe.Events(resp, int(limit))) }), old)
+	return cmp.Or(a.print(resp, func(t table) {
+		historyTable(t, describe.Events(resp, int(limit)))
+		spareMovesTable(t, resp.GetSpareMoves())
+	}), old)
 }
 
 var detail = describe.TransitionDetail

@@ -114,6 +114,7 @@ func nodeStatus(t table, resp *pb.StatusResponse) {
 	}
 	appGatesTable(t, resp.GetAppGates())
 	redundancyLines(t, resp)
+	spareLines(t, resp)
 	resumeLines(t, resp.GetResumeSupport())
 	replicaLines(t, resp.GetReplicas())
 }

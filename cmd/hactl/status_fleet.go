@@ -28,6 +28,7 @@ func fleetStatus(t table, resp *pb.StatusResponse) {
 	for _, g := range resp.GetGroups() {
 		t.line("%s", poolLine(g, resp))
 	}
+	spareLines(t, resp)
 	resumeLines(t, resp.GetResumeSupport())
 	t.line("%s; leader %s", votersText(resp.GetQuorum()), cmp.Or(resp.GetLeaderId(), "none"))
 	t.line("nodes: %d of %d reachable on %s, version %s (details: -o wide)", len(reachable), len(resp.GetMembers()),

@@ -41,6 +41,7 @@ type childOptions struct {
 	StopTimeout  time.Duration `yaml:"stop_timeout"`
 	Log          string        `yaml:"log"`
 	LogBytes     int64         `yaml:"log_bytes"`
+	SpareGPUs    []string      `yaml:"spare_gpus" input:"list"`
 }
 
 // The values of childOptions.Restart.
@@ -59,7 +60,7 @@ const (
 func defaultChildOptions() childOptions {
 	return childOptions{
 		Command: []string{}, Restart: restartAlways, Crashes: child.DefaultCrashes, Window: child.DefaultWindow,
-		StopTimeout: child.DefaultStopTimeout, LogBytes: 64 << 20,
+		StopTimeout: child.DefaultStopTimeout, LogBytes: 64 << 20, SpareGPUs: []string{},
 	}
 }
 
@@ -87,7 +88,9 @@ type server struct {
 // of it; nil: somebody else runs it.
 func newServer(o options, cfg *node.Config) (*server, error) {
 	c := o.Child
-	if len(c.Command) == 0 {
+	if len(c.Command) == 0 && len(c.SpareGPUs) > 0 {
+		return nil, errors.New("a spare needs the model server's command: hanode run ... -- COMMAND")
+	} else if len(c.Command) == 0 {
 		return nil, nil //nolint:nilnil // there is none
 	}
 	switch {
@@ -99,6 +102,12 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 		return nil, fmt.Errorf("child log bytes are %d: use at least %d", c.LogBytes, minOutputFile)
 	}
 	in := &cfg.Instances[0]
+	if len(c.SpareGPUs) > 0 {
+		if o.Gate.Listen == "" || c.Restart == restartNever || in.Attach.Standby == instance.StandbyHot {
+			return nil, errors.New("a spare needs --gate-listen, and cannot have --child-restart never or --instance-standby hot")
+		}
+		in.Attach.Standby = cmp.Or(in.Attach.Standby, instance.StandbyCold)
+	}
 	version := in.Version
 	if child.TakesModel(c.Command) {
 		switch {
@@ -128,7 +137,7 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 	if s.Child, err = child.New(child.Config{
 		Command: c.Command, Model: version, Mark: o.NodeID + " " + mark, Once: c.Restart == restartNever, Crashes: c.Crashes, Window: c.Window,
 		StartTimeout: c.StartTimeout, StopTimeout: c.StopTimeout, Output: child.Lines(s.output, prefix), Logger: cfg.Logger,
-		Cold: in.Attach.Standby == instance.StandbyCold,
+		Cold: in.Attach.Standby == instance.StandbyCold, SpareGPUs: c.SpareGPUs, HidesSleep: servers.Of(in.Attach.Kind).HidesSleep,
 	}); err != nil {
 		return nil, errors.Join(err, s.close())
 	}

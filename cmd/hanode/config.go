@@ -211,6 +211,7 @@ func bindChildFlags(fs *pflag.FlagSet, c *childOptions) {
 	fs.DurationVar(&c.StopTimeout, "child-stop-timeout", c.StopTimeout, "time between SIGTERM and SIGKILL when the node stops")
 	fs.StringVar(&c.Log, "child-log", c.Log, "log file for the output of COMMAND, rotated to FILE.1 through FILE.3 (default: standard error, prefixed with its name)")
 	fs.Int64Var(&c.LogBytes, "child-log-bytes", c.LogBytes, "`size` at which --child-log is rotated")
+	fs.Var(input.ListValue(&c.SpareGPUs), "child-spare-gpus", "make COMMAND a spare on these GPUs, comma-separated: it runs only while its group needs it, and never beside another spare of this host on one of them; COMMAND must select the GPUs itself")
 }
 
 // stallUsage is the text of a flag that says for how long an engine may stand still.

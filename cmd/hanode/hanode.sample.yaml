@@ -269,6 +269,9 @@ child:
   log: ""
   # Size at which the log file is rotated; three old files are kept.
   log_bytes: 64MiB
+  # Make it a spare on these GPUs: it runs only while its group needs it, and never beside another
+  # spare of this host on one of them. The command must select the GPUs itself.
+  spare_gpus: []
 
 # The local model servers, at most one per group. For example:
 #

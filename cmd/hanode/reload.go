@@ -39,8 +39,14 @@ const (
 	alreadyReloading = "the node is already reloading or stopping"
 )
 
-// serverPipes name the files of child.Release.
-var serverPipes = []string{"server orders", "server reports", "server output"}
+// serverFiles names the files of child.Release.
+func serverFiles(r *child.Released) []string {
+	names := []string{"server orders", "server reports", "server output"}
+	for _, gpu := range r.SpareGPUs {
+		names = append(names, "lock of GPU "+gpu)
+	}
+	return names
+}
 
 // handover is what a process tells the next one, which may be another release.
 type handover struct {
@@ -126,7 +132,7 @@ func (r *reloader) check(ctx context.Context, o options) error {
 func (r *reloader) takeOver(s *server) (err error) {
 	if r.server = s; s != nil && r.previous.Server != nil {
 		var pipes []*os.File
-		for _, name := range serverPipes {
+		for _, name := range serverFiles(r.previous.Server) {
 			pipes = append(pipes, r.Take(name))
 		}
 		if err := s.Adopt(r.previous.Server, pipes, s.gateFenced); err != nil {
@@ -246,7 +252,7 @@ func (r *reloader) release(s *server) (err error) {
 	var pipes []*os.File
 	r.released, pipes = s.Release()
 	for i, pipe := range pipes {
-		err = errors.Join(err, r.Keep(serverPipes[i], pipe), pipe.Close())
+		err = errors.Join(err, r.Keep(serverFiles(r.released)[i], pipe), pipe.Close())
 	}
 	return err
 }

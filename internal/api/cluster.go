@@ -69,6 +69,7 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 		}
 		res.Standbys = append(res.Standbys, standbys)
 	}
+	addSpares(res, there.candidates)
 	res.Primaries = s.primariesOf(res.GetGroups())
 	if req.GetWithHash() {
 		// It walks the whole state: one at a time.

@@ -48,6 +48,7 @@ func (s *Services) drains(ctx context.Context, members []*pb.Member, req *pb.Dra
 		byNode[others[i].GetNodeId()] = resp
 		all.Drains = append(all.Drains, resp.GetDrains()...)
 		all.Cancelled = append(all.Cancelled, resp.GetCancelled()...)
+		all.SpareMoves = append(all.SpareMoves, resp.GetSpareMoves()...)
 		all.Warnings = append(all.Warnings, resp.GetWarnings()...)
 		all.ResumeSupport = append(all.ResumeSupport, resp.GetResumeSupport()...)
 		all.Problems = append(all.Problems, resp.GetProblems()...)
@@ -75,12 +76,8 @@ func (s *Services) drainsOf(ctx context.Context, node string, req *pb.DrainsRequ
 	return resp
 }
 
-// cancelled are the switchovers of a group that were cancelled, newest first, as far as the nodes remember them. members are those
-// to ask beside this one.
-func (s *Services) cancelled(ctx context.Context, group string, members []*pb.Member) []*pb.Transition {
-	ctx, cancel := context.WithTimeout(ctx, peerPatience)
-	defer cancel()
-	known, _, _ := s.drains(ctx, members, &pb.DrainsRequest{})
+// cancelled are the switchovers of a group that were cancelled, newest first, as far as the nodes remember them.
+func cancelled(group string, known *pb.DrainsResponse) []*pb.Transition {
 	all := slices.DeleteFunc(known.GetCancelled(), func(t *pb.Transition) bool { return t.GetGroup() != group })
 	slices.SortStableFunc(all, func(a, b *pb.Transition) int {
 		return cmp.Or(cmp.Compare(b.GetEpoch(), a.GetEpoch()), cmp.Compare(b.GetEndedUnixMs(), a.GetEndedUnixMs()))

@@ -11,6 +11,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/primary/eligibility"
+	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -41,6 +42,8 @@ func (s *Services) standbys(g *pb.Group, instances []*pb.Instance, asked canvass
 		id := in.GetNodeId()
 		switch r, ok := asked[id][g.GetName()]; {
 		case id == g.GetHolder():
+		case spare.Rests(in):
+			candidates = append(candidates, restingSpare(in, newest))
 		case ok && in.GetReason() != silentReason:
 			candidates = append(candidates, eligibility.Candidate(id, r))
 		default:

@@ -232,5 +232,11 @@ func (x *groupServer) History(ctx context.Context, req *pb.HistoryRequest) (*pb.
 	}
 	history := x.s.cfg.State.History(g.GetName(), limit)
 	ended, rest := x.s.cfg.Outages(g, history, req.GetLevel())
-	return &pb.HistoryResponse{Transitions: history, Outages: ended, OtherOutages: rest[:min(len(rest), limit)], Cancelled: x.s.cancelled(ctx, g.GetName(), others)}, nil
+	ctx, cancel := context.WithTimeout(ctx, peerPatience)
+	defer cancel()
+	known, _, _ := x.s.drains(ctx, others, &pb.DrainsRequest{})
+	return &pb.HistoryResponse{
+		Transitions: history, Outages: ended, OtherOutages: rest[:min(len(rest), limit)],
+		Cancelled: cancelled(g.GetName(), known), SpareMoves: spareMoves(g.GetName(), known, limit),
+	}, nil
 }

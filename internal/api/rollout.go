@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -85,7 +86,7 @@ func (x *modelServer) StartRollout(ctx context.Context, req *pb.StartRolloutRequ
 	if err != nil {
 		return nil, err
 	}
-	if n := len(x.s.cfg.State.Instances(name)); n < 2 {
+	if n := len(slices.DeleteFunc(x.s.cfg.State.Instances(name), spare.Rests)); n < 2 {
 		return nil, fmt.Errorf("%w: group %q has %d instances: a rollout needs a standby to serve during the update", hastate.ErrPrecondition, name, n)
 	}
 	if !req.GetPlan().GetAllowSessionMove() {

@@ -82,6 +82,8 @@ type Init struct {
 	ImagePort string
 	// MemoryFlag limits a server that by default takes most of a GPU's memory.
 	MemoryFlag string
+	// SleepNeeds are the flags and variables with which the server can be put to sleep.
+	SleepNeeds []string
 	// Image is part of the name of the container images that count as Launchers.
 	Image string
 	// AddressVariable sets the listen address of a server that has no flags for it.
@@ -108,7 +110,8 @@ var table = []Kind{
 			ProbePath: chatPath, LoopbackFlag: "--host",
 			Launchers: []string{"vllm serve", "vllm.entrypoints.openai.api_server"}, RetiredFlag: []string{"--shutdown-timeout", "5"},
 			NameFlags: []string{"--served-model-name"}, Image: "vllm-openai", MemoryFlag: "--gpu-memory-utilization",
-			CacheDir: "/root/.cache/vllm", CacheVariable: "VLLM_CACHE_ROOT",
+			SleepNeeds: []string{"--enable-sleep-mode", "VLLM_SERVER_DEV_MODE=1"},
+			CacheDir:   "/root/.cache/vllm", CacheVariable: "VLLM_CACHE_ROOT",
 		},
 	},
 	{
@@ -118,6 +121,7 @@ var table = []Kind{
 			ProbePath: chatPath, MetricsFlag: "--enable-metrics",
 			Launchers: []string{"sglang serve", "sglang.launch_server"}, AbortFlag: []string{"--enable-metrics"},
 			NameFlags: []string{"--served-model-name"}, NotInName: ":", MemoryFlag: "--mem-fraction-static",
+			SleepNeeds:     []string{"--enable-memory-saver", "--enable-weights-cpu-backup", "--admin-api-key"},
 			RendezvousFlag: "--dist-init-addr", CacheDir: "/root/.cache", CacheVariable: "SGLANG_CACHE_DIR",
 		},
 	},

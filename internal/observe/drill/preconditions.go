@@ -12,6 +12,7 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/primary/eligibility"
+	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -39,13 +40,18 @@ func (s *Server) prepare(ctx context.Context, g *pb.Group, fault pb.DrillFault) 
 		drill:  &pb.Drill{Group: g.GetName(), Fault: fault, NodeId: s.NodeID, Epoch: g.GetEpoch()},
 		voters: st.GetQuorum().GetReachable(),
 	}
+	spares := 0
 	// Status lists a node that has only just failed as eligible.
 	for _, node := range standbysOf(st, g.GetName()).GetEligibleNodes() {
-		if s.groupAt(ctx, node, g.GetName()) != nil {
+		if in, _ := s.State.Instance(g.GetName(), node); spare.Rests(in) {
+			spares++
+		} else if s.groupAt(ctx, node, g.GetName()) != nil {
 			p.standbys = append(p.standbys, node)
 		}
 	}
-	if len(p.standbys) == 0 {
+	if len(p.standbys) == 0 && spares > 0 {
+		return nil, refused("only spares could take over, and they do not come for a short fault: use the fault start-spares")
+	} else if len(p.standbys) == 0 {
 		return nil, refused("no standby is eligible to take over: their nodes do not respond")
 	}
 	return p, nil

@@ -45,6 +45,8 @@ type Server struct {
 	Conn       func(raft.ServerID) (*grpc.ClientConn, error)
 	Status     func(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error)
 	Switchover func(context.Context, *pb.SwitchoverRequest) (*pb.SwitchoverResponse, error)
+	// TrySpare has the local spare of a group started once.
+	TrySpare func(group string)
 
 	// mu is held while a start is proposed, so that Run does not see a record before its plan.
 	mu       sync.Mutex
@@ -53,6 +55,9 @@ type Server struct {
 
 // StartDrill checks the preconditions on the primary's node, and starts the drill there.
 func (s *Server) StartDrill(ctx context.Context, req *pb.StartDrillRequest) (*pb.StartDrillResponse, error) {
+	if req.GetStartSpares() {
+		return s.startSpares(ctx, cmp.Or(req.GetGroup(), hastate.DefaultGroup), req)
+	}
 	if _, known := pb.DrillFault_name[int32(req.GetFault())]; !known || req.GetFault() == pb.DrillFault_DRILL_FAULT_UNSPECIFIED {
 		return nil, fmt.Errorf("%w: the fault must be switchover, kill-server or isolate-node", hastate.ErrInvalid)
 	}
@@ -107,12 +112,12 @@ func (s *Server) GetDrill(ctx context.Context, _ *pb.GetDrillRequest) (*pb.GetDr
 func (s *Server) forward(ctx context.Context, node string, req *pb.StartDrillRequest) (*pb.StartDrillResponse, error) {
 	conn, err := s.Conn(raft.ServerID(node))
 	if err != nil {
-		return nil, refused(fmt.Sprintf("cannot reach the primary's node %s: %v", node, err))
+		return nil, refused(fmt.Sprintf("cannot reach node %s: %v", node, err))
 	}
 	resp, err := pb.NewDrillServiceClient(conn).StartDrill(rpc.MarkForwarded(ctx), req)
 	switch status.Code(err) {
 	case codes.Unavailable, codes.Canceled, codes.DeadlineExceeded:
-		why := fmt.Sprintf("the request to the primary's node %s failed: %s", node, status.Convert(err).Message())
+		why := fmt.Sprintf("the request to node %s failed: %s", node, status.Convert(err).Message())
 		if req.GetDryRun() {
 			return nil, refused(why)
 		}

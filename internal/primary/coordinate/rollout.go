@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/primary/spare"
 	"github.com/hastate/hastate/internal/state/cause"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
@@ -102,6 +103,9 @@ func (c *Coordinator) viewRollout(ctx context.Context, r *pb.Rollout, seen *memo
 		seen.complete(answers, c.cfg.Clock.Now())
 	}
 	for _, i := range c.cfg.State.Instances(r.GetGroup()) {
+		if spare.Rests(i) {
+			continue // it tries the new version when the rollout has ended
+		}
 		cand, answered := answers[i.GetNodeId()]
 		if !answered {
 			cand = election.Candidate{NodeID: i.GetNodeId(), Tags: i.GetTags()}

@@ -31,6 +31,8 @@ type Config struct {
 	// Standby is what the instance does while another one serves. Suspender is needed unless it is hot.
 	Standby   instance.Standby
 	Suspender instance.Suspender
+	// Spare is set if the instance is on spare GPUs. It is then woken and suspended by others: see Join and Rest.
+	Spare bool
 	// Preload is set if the server loads its configured model only when it is told to.
 	Preload bool
 	// Address is where the instance's clients reach it.
@@ -146,6 +148,7 @@ func New(cfg Config) (*Holder, error) {
 		wakeRequested: make(chan struct{}, 1),
 		news:          make(chan struct{}),
 	}
+	h.standby.suspending = cfg.Spare
 	h.snap = Snapshot{Group: cfg.Group, NodeID: cfg.NodeID, Phase: phaseIdle.String()}
 	return h, nil
 }

@@ -86,9 +86,11 @@ func (h *Holder) Run(ctx context.Context) error {
 	l.wg.Go(func() { l.inform(calls) })
 	l.wg.Go(func() { l.keepModel(calls) })
 	l.wg.Go(func() { l.tryBare(calls) })
-	if h.cfg.Standby.Suspends() {
+	switch {
+	case h.cfg.Spare:
+	case h.cfg.Standby.Suspends():
 		l.wg.Go(func() { l.keepStandby(calls) })
-	} else if l.cfg.Preload {
+	case l.cfg.Preload:
 		l.wg.Go(func() { l.keepPreloaded(calls) })
 	}
 	l.run(ctx)

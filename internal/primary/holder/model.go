@@ -74,6 +74,9 @@ func (h *Holder) toLoad(s Snapshot) *pb.ModelRef {
 	if h.cfg.Clock.Now() < s.PromisedUntil {
 		return nil // it may be the primary in a moment, with the model that it has
 	}
+	if h.cfg.Spare && s.Status.State == pb.InstanceState_INSTANCE_STATE_WARM {
+		return nil // its next start is with the wanted model
+	}
 	started := s.Status.Started.GetDigest()
 	has := cmp.Or(s.Status.Model.GetDigest(), started)
 	if s.Lacks != "" && s.Status.State != pb.InstanceState_INSTANCE_STATE_FAILED && rollout.Enough(s.Rollout, has, want.GetDigest()) {

@@ -103,6 +103,9 @@ func (h *Holder) describeStandby(r *pb.CanvassResponse, s Snapshot) *pb.CanvassR
 	if h.cfg.Standby.Suspends() {
 		r.StandbyMode = string(h.cfg.Standby)
 	}
+	if h.cfg.Spare && h.standby.suspending {
+		r.Unwilling, r.UnwillingReason = true, cmp.Or(r.GetUnwillingReason(), reasonResting)
+	}
 	// A server that is starting or stopping looks down, but remains a candidate.
 	if w := h.standby.wake; !s.Stopping && (h.standby.suspending || w != nil && s.Status.State != pb.InstanceState_INSTANCE_STATE_READY) {
 		r.State, r.Waking = pb.InstanceState_INSTANCE_STATE_WARM, w != nil
@@ -155,6 +158,8 @@ func (h *Holder) reserve(req *pb.NominateRequest) (w *wake, refusal string) {
 		return nil, "the nomination was withdrawn"
 	case req.GetEpoch() < g.GetEpoch():
 		return nil, fmt.Sprintf("the node already knows epoch %d, but the leader sees %d", g.GetEpoch(), req.GetEpoch())
+	case h.cfg.Spare && (b.suspending || s.Status.State == pb.InstanceState_INSTANCE_STATE_WARM):
+		return nil, reasonResting
 	}
 	b.reservedUntil, b.reservedEpoch, b.unneededSince = now.Add(timeouts+reserveSlack), req.GetEpoch(), 0
 	switch unwilling := s.unwilling(now); {

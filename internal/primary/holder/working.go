@@ -21,7 +21,7 @@ func (h *Holder) TryServer() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch s, b := h.snap, &h.standby; {
-	case !free(s) || b.wake != nil || now < b.nextTrial:
+	case h.cfg.Spare || !free(s) || b.wake != nil || now < b.nextTrial:
 	case s.NeverRan:
 		b.nextTrial = now.Add(trialInterval)
 		b.wake = &wake{trial: true, digest: s.Status.Model.GetDigest(), done: make(chan struct{})}

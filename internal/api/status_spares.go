@@ -1,0 +1,51 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"cmp"
+	"net"
+	"slices"
+
+	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/internal/primary/eligibility"
+	"github.com/hastate/hastate/internal/primary/spare"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// addSpares completes the standbys in a status with what the spares' nodes have said.
+func addSpares(st *pb.StatusResponse, asked canvasses) {
+	for _, standbys := range st.GetStandbys() {
+		for _, in := range instancesOf(standbys.GetGroup(), st.GetInstances()) {
+			if s := asked[in.GetNodeId()][in.GetGroup()].GetSpare(); s != nil {
+				standbys.Spares = append(standbys.Spares, s)
+			}
+		}
+	}
+	all, hosts := spare.All(st), map[string]string{}
+	if len(all) == 0 {
+		return
+	}
+	for _, m := range st.GetMembers() {
+		hosts[m.GetNodeId()], _, _ = net.SplitHostPort(m.GetAddress()) // addresses are validated when members join
+	}
+	uncovered := spare.Uncovered(st.GetInstances(), all, hosts)
+	for _, s := range all {
+		s.Uncovered = uncovered[s.GetGroup()]
+	}
+}
+
+// spareMoves returns the newest moves of a group's spares, as far as their nodes remember them.
+func spareMoves(group string, known *pb.DrainsResponse, limit int) []*pb.SpareMove {
+	moves := slices.DeleteFunc(known.GetSpareMoves(), func(m *pb.SpareMove) bool { return m.GetGroup() != group })
+	slices.Reverse(moves)
+	slices.SortStableFunc(moves, func(a, b *pb.SpareMove) int { return cmp.Compare(b.GetUnixMs(), a.GetUnixMs()) })
+	return moves[:min(len(moves), limit)]
+}
+
+// restingSpare is the candidate of a spare that does not serve. No election wakes it, but it comes by itself if it is cover.
+func restingSpare(in *pb.Instance, applied uint64) election.Candidate {
+	c := eligibility.FromRecord(in, applied)
+	c.Unwilling = !spare.Covers(spare.StateOf(in))
+	return c
+}
