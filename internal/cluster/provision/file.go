@@ -90,6 +90,7 @@ type Model struct {
 	Verbatim       bool                 `yaml:"verbatim,omitempty"`
 	Stall          Stall                `yaml:"stall,flow,omitempty"`
 	PerHost        map[string]Placement `yaml:"per_host,omitempty"`
+	Spares         map[string]gpuList   `yaml:"spares,flow,omitempty"`
 }
 
 // Stall has the timeouts after which a server without progress counts as hung. Zero is the default.
@@ -259,6 +260,8 @@ func (m *Model) normalize(group string, at position) error {
 		return at.key("version").errorf("write %q as NAME:VERSION, as it is registered", m.Version)
 	case len(m.URLs) > 0 && local:
 		return at.key("urls").errorf("these servers already run: remove command, env, gpus, replicas, target and per_host")
+	case len(m.Spares) > 0 && len(m.URLs) > 0:
+		return at.key("spares").errorf("a spare needs a command, so it cannot be used with urls")
 	case len(m.URLs) == 0 && m.CAFile != "":
 		return at.key("ca_file").errorf("it is only for urls")
 	case at.key("hosts").node != nil && len(m.Hosts) == 0:
@@ -276,7 +279,7 @@ func (m *Model) normalize(group string, at position) error {
 		}
 		m.PerHost[host] = p
 	}
-	return nil
+	return m.normalizeSpares(at.key("spares"))
 }
 
 // on returns the model's placement with the values of one key of PerHost.
@@ -321,14 +324,19 @@ func (p *Placement) normalize(at position) (err error) {
 			return at.key("env").key(name).errorf("write NAME: VALUE, with letters, digits and _ in a name that does not begin with HANODE_")
 		}
 	}
+	return p.GPUs.normalize(at.key("gpus"))
+}
+
+// normalize checks the items, and joins the GPUs of each by commas.
+func (g gpuList) normalize(at position) error {
 	var used []string
-	for i, set := range p.GPUs {
-		if p.GPUs[i] = strings.NewReplacer("+", ",", " ", "").Replace(set); !gpuSet.MatchString(p.GPUs[i]) || strings.HasSuffix(p.GPUs[i], ",") {
-			return at.key("gpus").item(i).errorf("%q is not a GPU's number or UUID: %s", set, gpuAdvice)
+	for i, set := range g {
+		if g[i] = strings.NewReplacer("+", ",", " ", "").Replace(set); !gpuSet.MatchString(g[i]) || strings.HasSuffix(g[i], ",") {
+			return at.item(i).errorf("%q is not a GPU's number or UUID: %s", set, gpuAdvice)
 		}
-		for gpu := range strings.SplitSeq(p.GPUs[i], ",") {
+		for gpu := range strings.SplitSeq(g[i], ",") {
 			if slices.Contains(used, gpu) {
-				return at.key("gpus").item(i).errorf("GPU %s is listed twice", gpu)
+				return at.item(i).errorf("GPU %s is listed twice", gpu)
 			}
 			used = append(used, gpu)
 		}

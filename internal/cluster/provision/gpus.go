@@ -127,6 +127,9 @@ var (
 // gpuWarnings lists why a server would probably fail to start on its GPUs.
 func (s *server) gpuWarnings(neighbors []*server) (list []string) {
 	if s.gpus == "" {
+		if other := slices.IndexFunc(neighbors, func(o *server) bool { return o != s && o.fillsFirstGPU() }); other >= 0 && s.fillsFirstGPU() {
+			return []string{fmt.Sprintf("it shares a host with model %s, and both take most of GPU 0's memory: set gpus, or %s", neighbors[other].Group, s.kind.MemoryFlag)}
+		}
 		return nil
 	}
 	line, own := strings.ReplaceAll(s.line(), "_", "-"), strings.Split(s.gpus, ",")
@@ -143,12 +146,19 @@ func (s *server) gpuWarnings(neighbors []*server) (list []string) {
 	}
 	for _, other := range neighbors {
 		for gpu := range strings.SplitSeq(other.gpus, ",") {
-			if other != s && slices.Contains(own, gpu) {
+			if other != s && s.spareAt == nil && slices.Contains(own, gpu) {
 				list = append(list, fmt.Sprintf("it shares GPU %s with model %s, but takes most of a GPU's memory: change gpus, or set %s", gpu, other.Group, s.kind.MemoryFlag))
 			}
 		}
 	}
 	return list
+}
+
+// fillsFirstGPU reports whether the server takes most of its host's first GPU, because nothing selects another or limits it.
+func (s *server) fillsFirstGPU() bool {
+	line := s.line()
+	return s.gpus == "" && s.kind.MemoryFlag != "" && s.isDirect() && !memoryLimit.MatchString(strings.ReplaceAll(line, "_", "-")) &&
+		!deviceVariable.MatchString(line) && !hasFlag(s.Command, "--device") && !hasFlag(s.Command, "--base-gpu-id") && (s.run == nil || !s.picksGPUs())
 }
 
 // These match values of a container's --device.

@@ -84,6 +84,8 @@ type server struct {
 	run                 *container.Run
 	added, notes        []string
 	commandAt, targetAt position
+	// spareAt is nil unless the server is a spare.
+	spareAt *position
 }
 
 // placedHost is a host with its servers.
@@ -140,7 +142,7 @@ func newLayout(name string, text []byte, before state) (l *layout, err error) {
 				h.LastSlot = max(h.LastSlot, other.LastSlot) // they are one machine, so their servers share its ports
 			}
 		}
-		if err := h.assignPorts(ids); err != nil {
+		if err := cmp.Or(h.checkSpares(), h.assignPorts(ids)); err != nil {
 			return nil, err
 		}
 	}
@@ -212,8 +214,12 @@ func (l *layout) placeModel(group string) error {
 		}
 		hosts = append(hosts, l.host(text))
 	}
+	spares, err := l.spareHosts(m, at.key("spares"))
+	if err != nil {
+		return err
+	}
 	for _, text := range slices.Sorted(maps.Keys(m.PerHost)) {
-		if h := l.host(text); !slices.Contains(hosts, h) || overrides[h] != "" {
+		if h := l.host(text); !slices.Contains(hosts, h) && spares[h] == "" || overrides[h] != "" {
 			return at.key("per_host").key(text).errorf("it is not one of this model's hosts, or is listed twice")
 		}
 		overrides[l.host(text)] = text
@@ -224,7 +230,10 @@ func (l *layout) placeModel(group string) error {
 		return nil
 	}
 	for _, h := range hosts {
-		h.placeReplicas(base, overrides[h], at)
+		h.placeReplicas(base, overrides[h], at, "")
+	}
+	for h, key := range spares {
+		h.placeReplicas(base, overrides[h], at, key)
 	}
 	return nil
 }
@@ -257,8 +266,12 @@ func (l *layout) addRoutes(group string, at position) (served string, err error)
 var notInName = regexp.MustCompile(`[^A-Za-z0-9]+`)
 
 // placeReplicas names a server after its GPUs, so that it stays the same when another one is removed.
-func (h *placedHost) placeReplicas(base server, override string, at position) {
-	p, own := base.on(override), at.key("per_host").key(override)
+// With a key of Spares, it places those instead.
+func (h *placedHost) placeReplicas(base server, override string, at position, spares string) {
+	p, own, kind := base.on(override), at.key("per_host").key(override), "-gpu"
+	if spares != "" {
+		p.GPUs, p.Replicas, kind, base.spareAt = base.Spares[spares], 0, "-spare", new(at.key("spares").key(spares))
+	}
 	base.commandAt, base.targetAt = at.key("command"), at.key("target")
 	if own.key("command").node != nil {
 		base.commandAt = own.key("command")
@@ -272,7 +285,7 @@ func (h *placedHost) placeReplicas(base server, override string, at position) {
 		if len(p.GPUs) > 0 {
 			s.gpus = slices.Sorted(slices.Values(p.GPUs))[i]
 			first, _, _ := strings.Cut(strings.TrimPrefix(s.gpus, "GPU"), ",")
-			s.Name = s.Group + "-gpu" + first[:min(len(first), len("MIG-01234567"))]
+			s.Name = s.Group + kind + first[:min(len(first), len("MIG-01234567"))]
 		}
 		h.servers = append(h.servers, &s)
 	}
@@ -370,7 +383,7 @@ func (h *placedHost) assignPorts(ids map[string]bool) error {
 
 // ownServer returns the server that runs in the host's own node, or nil.
 func (h *placedHost) ownServer() *server {
-	if i := slices.IndexFunc(h.servers, func(s *server) bool { return s.Group == hastate.DefaultGroup && !s.Remote }); i >= 0 {
+	if i := slices.IndexFunc(h.servers, func(s *server) bool { return s.Group == hastate.DefaultGroup && !s.Remote && s.spareAt == nil }); i >= 0 {
 		return h.servers[i]
 	}
 	return nil
@@ -389,7 +402,7 @@ func (l *layout) warnings() (warnings []string) {
 		}
 		for _, s := range h.servers {
 			hostsOf[s.Group] = slices.Compact(append(hostsOf[s.Group], h.Address))
-			for _, warning := range slices.Concat(s.warnings(), s.gpuWarnings(h.servers), s.portWarnings(h.servers)) {
+			for _, warning := range slices.Concat(s.warnings(), s.gpuWarnings(h.servers), s.spareWarnings(h.servers), s.portWarnings(h.servers)) {
 				if len(l.groups) > 1 {
 					warning = "model " + s.Group + ": " + warning
 				}
