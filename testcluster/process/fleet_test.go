@@ -28,9 +28,14 @@ type localFleet struct {
 
 // initFleet runs the program hactl on a fleet.yaml with up to three hosts. models is the value of that key.
 func initFleet(t *testing.T, hactl string, hosts int, models string) localFleet {
-	f := localFleet{dir: t.TempDir(), at: newAddresses()[:hosts]}
+	at := newAddresses()[:hosts]
 	// With the long lease of wan, the test's own load causes no failover.
-	text := fmt.Sprintf("hosts: [%s]\nprofile: wan\nmodels: %s\n", strings.Join(f.at, ", "), models)
+	return initFleetFile(t, hactl, at, fmt.Sprintf("hosts: [%s]\nprofile: wan\nmodels: %s\n", strings.Join(at, ", "), models))
+}
+
+// initFleetFile is initFleet for any fleet.yaml.
+func initFleetFile(t *testing.T, hactl string, at []string, text string) localFleet {
+	f := localFleet{dir: t.TempDir(), at: at}
 	if err := os.WriteFile(filepath.Join(f.dir, "fleet.yaml"), []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
