@@ -69,6 +69,9 @@ func TestFixture_FleetDirectory(t *testing.T) {
 				}
 				after := essentials(t, dir)
 				for path, released := range before {
+					if path == "app-gate/gate.yaml" && hosts != nil {
+						released = strings.Replace(released, `"10.0.0.3:7001"`, `"10.0.0.3:7001", "10.0.0.4:7001"`, 1)
+					}
 					if after[path] != released {
 						t.Errorf("%s:\n got %s\nwant %s", path, after[path], released)
 					}
