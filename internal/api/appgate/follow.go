@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
-	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -72,6 +71,11 @@ type follower struct {
 	members []*member
 	// source is the table whose settings are in use.
 	source *gate.AppTable
+	// appeared has the value of updates at which each of the cluster's groups was first seen.
+	appeared map[string]int
+	updates  int
+	// outdated is set while the bundle names none of the members.
+	outdated bool
 }
 
 // learn replaces the members that are not from the bundle. It needs mu.
@@ -200,8 +204,20 @@ func (f *follower) update(m *member, client pb.AppGateServiceClient, res *pb.Get
 		f.cfg.Logger.Info("following a member", "member", m.address, "node", table.Node)
 	}
 	m.table, m.client, m.changed, m.err = table, client, time.Now(), nil
+	f.checkSeeds(res.GetMembers())
 	f.apply()
 	return nil
+}
+
+// checkSeeds warns once if the gate could not start again. An address in the bundle may be another name
+// for a member, so it also must have failed. It needs mu.
+func (f *follower) checkSeeds(members []string) {
+	usable := func(m *member) bool { return m.seed && (m.err == nil || slices.Contains(members, m.address)) }
+	outdated := !slices.ContainsFunc(f.members, usable)
+	if outdated && !f.outdated {
+		f.cfg.Logger.Warn("none of the configured members is in the cluster any more, so this gate could not start again: copy the current app-gate directory")
+	}
+	f.outdated = outdated
 }
 
 // release ends a watch. A gate that all members refuse at its start gives up.
@@ -245,17 +261,5 @@ func (f *follower) apply() {
 	table.Settings = f.source.Settings
 	if err := f.gate.Follow(&table); err != nil {
 		f.cfg.Logger.Error("cannot use a member's gate settings: upgrade this gate", "node", f.source.Node, "error", err)
-	}
-}
-
-// chooseSettings keeps the settings while any member has them, so that a rolling change switches them
-// once. Members with a model server come first, because they check the requests.
-func (f *follower) chooseSettings(members []*member) {
-	if f.source != nil && f.source.HasServer || slices.ContainsFunc(members, func(m *member) bool { return m.table.HasServer }) {
-		members = slices.DeleteFunc(members, func(m *member) bool { return !m.table.HasServer })
-	}
-	same := slices.IndexFunc(members, func(m *member) bool { return f.source != nil && reflect.DeepEqual(m.table.Settings, f.source.Settings) })
-	if len(members) > 0 {
-		f.source = members[max(0, same)].table
 	}
 }

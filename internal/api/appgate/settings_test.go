@@ -1,0 +1,62 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package appgate
+
+import (
+	"log/slog"
+	"strings"
+	"testing"
+
+	"github.com/hastate/hastate/gate"
+)
+
+func TestChooseSettings_FollowsAChangeOfModels(t *testing.T) {
+	const before, replaced, added, removed = "chat=old other=other", "chat=new other=other", "chat=old other=other code=code", "chat=old"
+	const outdated = "chat=first other=other"
+	// A step has the groups, with ! if there is no primary, and the routes of a witness. The one watched server always has before.
+	type step struct{ groups, witness, want string }
+	for name, steps := range map[string][]step{
+		"a replacement is used once it serves": {{"old other !new", replaced, before}, {"old other new", replaced, replaced}, {"!old other new", replaced, replaced}},
+		"a failed replacement is left again":   {{"old other new", replaced, replaced}, {"old other !new", replaced, before}},
+		"a new model is used at once":          {{"old other !code", added, before}, {"old other code", added, added}},
+		"a model stays while it has a route":   {{"old other", removed, before}, {"old !other", removed, before}},
+		"unrelated routes are not taken":       {{"old other new", "talk=new", before}},
+		"an older group is the last resort":    {{"old other first", outdated, before}, {"!old other first", outdated, outdated}},
+	} {
+		f := &follower{}
+		for _, s := range append([]step{{"old other !first", before, before}}, steps...) {
+			groups := map[string]gate.GroupRouting{}
+			for group := range strings.FieldsSeq(s.groups) {
+				name, down := strings.CutPrefix(group, "!")
+				groups[name] = gate.GroupRouting{Primary: gate.Primary{Node: map[bool]string{false: "n1"}[down]}}
+			}
+			with := func(routes string, hasServer bool) *member {
+				table := &gate.AppTable{Node: routes, HasServer: hasServer, RoutingTable: gate.RoutingTable{Groups: groups}}
+				for route := range strings.FieldsSeq(routes) {
+					model, group, _ := strings.Cut(route, "=")
+					table.Settings.Routes = append(table.Settings.Routes, gate.Route{Model: model, Group: group})
+				}
+				return &member{table: table}
+			}
+			if f.chooseSettings([]*member{with(before, true), with(s.witness, false)}); f.source.Node != s.want {
+				t.Errorf("%s: with the groups %q, it uses %q, want %q", name, s.groups, f.source.Node, s.want)
+			}
+		}
+	}
+}
+
+func TestCheckSeeds_WarnsOnceOfAnOutdatedBundle(t *testing.T) {
+	var log strings.Builder
+	seed := &member{address: "a:7001", seed: true}
+	f := &follower{cfg: Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}, members: []*member{seed}}
+	for i, step := range []struct {
+		err      error
+		member   string
+		warnings int
+	}{{nil, "10.0.0.1:7001", 0}, {errRefused, "a:7001", 0}, {errRefused, "b:7001", 1}, {errRefused, "b:7001", 1}} {
+		seed.err = step.err
+		if f.checkSeeds([]string{step.member}); strings.Count(log.String(), "could not start again") != step.warnings {
+			t.Errorf("step %d: %s", i, log.String())
+		}
+	}
+}
