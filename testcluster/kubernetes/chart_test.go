@@ -159,7 +159,11 @@ func TestChart_Values(t *testing.T) {
 		}},
 		"cert-manager and HTTPS": {"--set tls.mode=certManager,service.tlsSecretName=web", map[string]any{
 			"Certificate/llm spec.issuerRef.name": "llm-ca", "Issuer/llm-ca spec.ca.secretName": "llm-ca", "Certificate/llm spec.uris": "[hastate://role/node]",
-			config + ".allow_plaintext": false, pod + "volumes.3.secret.secretName": "web",
+			config + ".allow_plaintext": false, pod + "volumes.3.secret.secretName": "web", "Certificate/llm-app-gate kind": absent,
+		}},
+		"a sidecar's certificate": {"--set tls.mode=certManager,tls.certManager.appGate=true", map[string]any{
+			"Certificate/llm-app-gate spec.secretName": "llm-app-gate", "Certificate/llm-app-gate spec.issuerRef.name": "llm-ca",
+			"Certificate/llm-app-gate spec.uris": "[hastate://role/gate]", "Certificate/llm-app-gate spec.usages": "[digital signature client auth]",
 		}},
 		"own issuer": {"--set tls.mode=certManager,tls.secretName=nodes,tls.certManager.issuerRef.name=corp", map[string]any{
 			"Certificate/llm spec.issuerRef.name": "corp", "Issuer/llm-ca kind": absent,
@@ -231,6 +235,7 @@ func TestChart_BadValues(t *testing.T) {
 		"replicaCount=5":                       "replicaCount",
 		"tls.mode=off":                         "mode",
 		"tls.certManager.issuerRef.name=a":     "unless tls.mode is certManager",
+		"tls.certManager.appGate=true":         "unless tls.mode is certManager",
 		"server.image=vllm":                    "server.image and server.command together",
 		"server.stopTimeoutSeconds=30s":        "stopTimeoutSeconds",
 		"server.image=a,server.command={b}":    "server.instance.kind",

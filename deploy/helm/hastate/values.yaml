@@ -82,6 +82,8 @@ tls:
     # Empty: the chart creates a CA and the Issuer NAME-ca.
     issuerRef: {}
     duration: 2160h
+    # Also issue the Secret NAME-app-gate, for gates that run as sidecars of applications.
+    appGate: false
 
 # The Service for clients. It selects the gates of all ready pods.
 service:

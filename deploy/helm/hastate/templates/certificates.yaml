@@ -60,6 +60,25 @@ spec:
     - {{ printf "*.%s" (include "hastate.domain" .) | quote }}
     - hastate-cluster
   issuerRef: {name: {{ required "tls.certManager.issuerRef needs a name" $issuer.name | quote }}, kind: {{ $issuer.kind | default "Issuer" | quote }}, group: {{ $issuer.group | default "cert-manager.io" | quote }}}
+{{- if .Values.tls.certManager.appGate }}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: {{ $name }}-app-gate
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "hastate.labels" . | nindent 4 }}
+spec:
+  commonName: app-gate
+  secretName: {{ $name }}-app-gate
+  duration: {{ .Values.tls.certManager.duration }}
+  privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
+  usages: [digital signature, client auth]
+  uris: ["hastate://role/gate"]
+  issuerRef: {name: {{ $issuer.name | quote }}, kind: {{ $issuer.kind | default "Issuer" | quote }}, group: {{ $issuer.group | default "cert-manager.io" | quote }}}
+{{- end }}
+{{- else if .Values.tls.certManager.appGate }}
+{{- fail "tls.certManager.appGate has no effect unless tls.mode is certManager: use 'hactl cert issue app-gate --role gate'" }}
 {{- else if $issuer }}
 {{- fail "tls.certManager.issuerRef has no effect unless tls.mode is certManager" }}
 {{- end }}
