@@ -19,8 +19,8 @@ import (
 
 var shellBlock = regexp.MustCompile("(?ms)^```sh\n(.*?)^```$")
 
-// TestGettingStarted runs the sh blocks of docs/getting-started.md. The first section that has any
-// sets up the shell: its first block builds, and the rest are run before each later section.
+// TestGettingStarted runs the sh blocks of docs/getting-started.md. The first section builds, the second
+// runs a fleet, and the third defines what each later one needs.
 func TestGettingStarted(t *testing.T) {
 	program(t, "curl", "apt install curl")
 	page, err := os.ReadFile("../../docs/getting-started.md")
@@ -39,8 +39,8 @@ func TestGettingStarted(t *testing.T) {
 			titles, sections = append(titles, title), append(sections, blocks)
 		}
 	}
-	if len(sections) < 5 {
-		t.Fatalf("sections with commands: %q, want the setup and at least four more", titles)
+	if len(sections) < 6 {
+		t.Fatalf("sections with commands: %q, want the setup, the fleet, the functions and at least three more", titles)
 	}
 
 	// Build into a temporary directory instead of the checkout.
@@ -49,12 +49,23 @@ func TestGettingStarted(t *testing.T) {
 	path := strings.TrimSpace(runScript(t, "cd ../..\n"+build+`echo "$PATH"`, "-eu"))
 	path = path[strings.LastIndexByte(path, '\n')+1:]
 
-	for i := 1; i < len(sections); i++ {
+	pid := os.Getpid()
+	t.Run(titles[1], func(t *testing.T) {
+		t.Parallel()
+		script := strings.ReplaceAll(strings.Join(sections[1], ""), "127.0.2.", fmt.Sprintf("127.%d.%d.10", 1+pid/256%254, pid%256))
+		script += `echo "tokens: $(grep -c '"text":"[^"]' response)"; cat fleet/logs/app-gate.log; echo "left: [$(ls "$TMPDIR" | grep hastate-up)]"`
+		out := runScript(t, script, "-eu", "PATH="+path, "TMPDIR="+memdir.New(t))
+		for _, want := range []string{"\ntokens: 100\n", "data: [DONE]", "has ended, and starts again", "request moved", "\nleft: []"} {
+			if !strings.Contains(out, want) || strings.HasPrefix(out, "warning") {
+				t.Fatalf("want %q, and no warning about the file:\n%s", want, out)
+			}
+		}
+	})
+	for i := 3; i < len(sections); i++ {
 		t.Run(titles[i], func(t *testing.T) {
 			t.Parallel()
-			script := strings.Join(sections[0][1:], "") + strings.Join(sections[i], "")
+			script := strings.Join(sections[2], "") + strings.Join(sections[i], "")
 			// The page uses fixed ports, so each section gets a loopback address of its own.
-			pid := os.Getpid()
 			script = strings.ReplaceAll(script, "127.0.0.1", fmt.Sprintf("127.%d.%d.%d", 1+pid/256%254, pid%256, i))
 			out := runScript(t, script, "-eux", "PATH="+path, "TMPDIR="+memdir.New(t))
 			if !strings.Contains(out, `"object":"text_completion"`) {

@@ -1,0 +1,85 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/hastate/hastate/internal/cluster/localfleet"
+	"github.com/hastate/hastate/internal/cluster/provision"
+)
+
+func (a *app) upCmd() *cobra.Command {
+	var dir string
+	o := localfleet.Options{}
+	cmd := &cobra.Command{
+		Use:   "up --dir DIR",
+		Short: "Run a fleet whose hosts are loopback addresses on this machine, until Ctrl-C",
+		Long: `Do what init does with DIR/fleet.yaml, and then run all its nodes, their model servers and an
+application gate in the foreground. It needs no root and no systemd. A node that is killed
+starts again after five seconds. Each run begins with an empty store, and logs to DIR/logs.`,
+		Example: "  hactl up --dir fleet",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			plan, err := a.prepareUp(dir, &o)
+			if err != nil {
+				return err
+			}
+			return localfleet.Run(cmd.Context(), plan, o)
+		},
+	}
+	cmd.Flags().StringVar(&dir, "dir", "", "`directory` that has fleet.yaml")
+	cmd.Flags().StringVar(&o.Listen, "listen", strings.TrimPrefix(provision.GateBundleURL, "http://"), "loopback `address` for clients")
+	return cmd
+}
+
+// prepareUp writes the directory and the admin context, and completes o.
+func (a *app) prepareUp(dir string, o *localfleet.Options) (*provision.Plan, error) {
+	if dir == "" {
+		return nil, usagef("--dir is required")
+	} else if _, err := os.Stat(filepath.Join(dir, provision.FleetFile)); err != nil {
+		return nil, usagef("%v: describe the hosts and the models there", err)
+	}
+	plan, err := provision.NewPlan(provision.Request{Dir: dir})
+	if err == nil {
+		err = localfleet.Check(plan)
+	}
+	if err != nil {
+		return nil, usageError{err}
+	}
+	if o.Hanode, err = findHanode(); err != nil {
+		return nil, err
+	}
+	cfg, err := loadConfig()
+	if err != nil {
+		return nil, err
+	}
+	if o.Context, err = cfg.addAdminContext(a.contextName, plan); err != nil {
+		return nil, err
+	}
+	for _, warning := range plan.Warnings {
+		a.notef("warning: %s", warning)
+	}
+	if err = plan.Write(); err == nil {
+		err = cfg.save()
+	}
+	o.Context, o.Out = shellWord(oneLine(o.Context)), a.out
+	return plan, err
+}
+
+// findHanode prefers the one beside this program, which is of the same release.
+func findHanode() (string, error) {
+	self, _ := os.Executable() // PATH remains
+	for _, name := range []string{filepath.Join(filepath.Dir(self), "hanode"), "hanode"} {
+		if path, err := exec.LookPath(name); err == nil {
+			return path, nil
+		}
+	}
+	return "", errors.New("cannot find hanode: put it beside hactl, or into PATH")
+}

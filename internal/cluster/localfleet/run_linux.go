@@ -1,0 +1,130 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package localfleet
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"os"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/cluster/provision"
+	"github.com/hastate/hastate/internal/process/proc"
+)
+
+const (
+	// logDir is in the plan's directory, and has a log for each process.
+	logDir = "logs"
+	// restartDelay is how long a killed node stays down, which leaves time to watch the failover.
+	restartDelay = 5 * time.Second
+	stopTimeout  = 30 * time.Second
+)
+
+// fleet supervises the processes.
+type fleet struct {
+	Options
+	plan    *provision.Plan
+	fail    context.CancelCauseFunc
+	running sync.WaitGroup
+	// printing serializes the writes to Out.
+	printing sync.Mutex
+}
+
+// Run starts the nodes and an application gate, and stops them when ctx ends or one of them fails. The
+// cluster's data lasts only as long.
+func Run(ctx context.Context, plan *provision.Plan, o Options) error {
+	nodes, err := readNodes(plan)
+	if err = cmp.Or(err, os.MkdirAll(plan.Path(logDir), 0o700)); err != nil {
+		return err
+	}
+	dataDir, err := os.MkdirTemp("", "hastate-up-")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = os.RemoveAll(dataDir) }()
+	live, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	f := &fleet{Options: o, plan: plan, fail: fail}
+	for _, n := range nodes {
+		f.start(live, n.ID, n.args(nodes, dataDir))
+	}
+	f.start(live, provision.GateBundleDir, []string{"gate", plan.Path(provision.GateBundleDir), "--listen", o.Listen, "--stop-timeout", "2s"})
+	f.printf("Waiting for the model servers. The logs are in %s, and 'hactl --context %s status' shows the progress.", plan.Path(logDir), o.Context)
+	if awaitReady(live, nodes) == nil {
+		f.printf("Ready at http://%s/v1, with the API key in %s. Ctrl-C stops the fleet.", o.Listen, cmp.Or(plan.KeyFile, plan.Path(provision.FleetFile)))
+	}
+	if <-live.Done(); ctx.Err() == nil {
+		err = context.Cause(live)
+	}
+	f.running.Wait() // it prints nothing more: Ctrl-C may have ended the reader of a pipe
+	return err
+}
+
+func (f *fleet) printf(format string, args ...any) {
+	f.printing.Lock()
+	defer f.printing.Unlock()
+	_, _ = fmt.Fprintf(f.Out, format+"\n", args...)
+}
+
+// start returns when the process has started or failed to.
+func (f *fleet) start(ctx context.Context, name string, args []string) {
+	started := make(chan struct{})
+	notify := sync.OnceFunc(func() { close(started) })
+	f.running.Go(func() {
+		defer notify()
+		f.fail(f.supervise(ctx, name, args, notify))
+	})
+	<-started
+}
+
+// supervise starts a process again if it was killed or stopped. One that fails would only fail again.
+func (f *fleet) supervise(ctx context.Context, name string, args []string, started func()) error {
+	log, err := os.Create(f.plan.Path(logDir, name+".log"))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = log.Close() }()
+	for ctx.Err() == nil {
+		p, err := proc.Start(proc.Spec{Name: name, Path: f.Hanode, Args: args, Output: log})
+		if err != nil {
+			return err
+		}
+		f.printf("%s runs as process %d", name, p.Pid())
+		started()
+		select {
+		case <-ctx.Done():
+			return p.Stop(stopTimeout)
+		case <-p.Exited():
+		}
+		if p.ExitCode() > 0 {
+			tail := strings.TrimSpace(p.Tail())
+			return fmt.Errorf("%s has failed (see %s): %s", name, log.Name(), input.Clean(tail[strings.LastIndexByte(tail, '\n')+1:], 1000))
+		}
+		f.printf("%s has ended, and starts again in %v", name, restartDelay)
+		_ = retry.Sleep(ctx, restartDelay) // the loop checks ctx
+	}
+	return nil
+}
+
+func awaitReady(ctx context.Context, nodes []node) error {
+	client := &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+	for _, n := range nodes {
+		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+n.HTTP+"/readyz?instances=true", http.NoBody)
+		if err == nil {
+			err = retry.Poll(ctx, 200*time.Millisecond, func() bool {
+				res, err := client.Do(req)
+				return err == nil && res.Body.Close() == nil && res.StatusCode == http.StatusOK
+			})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
