@@ -64,6 +64,22 @@ linters:
               desc: decisions are pure
             - pkg: sync
               desc: decisions are pure
+        gate-internal:
+          files: ["**/gate/internal/**", "!$test"]
+          deny:
+            - {pkg: github.com/hastate/hastate/gate$, desc: package gate assembles its parts}
+        gate-halves:
+          files: ["**/gate/internal/**", "!**/gate/internal/clientside/**"]
+          deny:
+            - {pkg: github.com/hastate/hastate/gate/internal/clientside, desc: only package gate uses the client's side}
+        gate-shared:
+          files: ["**/gate/internal/**", "!**/gate/internal/clientside/**", "!**/gate/internal/serverside/**"]
+          deny:
+            - {pkg: github.com/hastate/hastate/gate/internal/serverside, desc: what both halves use knows neither}
+        gate-protocol:
+          files: ["**/gate/internal/protocol/**", "**/gate/internal/routing/**", "**/gate/internal/downstream/**"]
+          deny:
+            - {pkg: github.com/hastate/hastate/gate/, desc: these are the gate's lowest layer}
         transport:
           files: ["**/transport/*.go"]
           deny:

@@ -4,34 +4,15 @@ package gate
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"net/http"
 	"strings"
-	"time"
 
+	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/clientlimit"
 	"github.com/hastate/hastate/gate/internal/inference"
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
-
-// ClientLimits bound what each client may do on a route. Each gate counts for itself. Zero fields set
-// no limit, but a client always gets only a fair share of Limits.Held. Routes that point to the same
-// ClientLimits share their counts.
-type ClientLimits struct {
-	// Key identifies a client: "address" (the default), "api-key" or "header:NAME". A request without
-	// the key or header is identified by its address, which Settings.TrustedProxies may supply.
-	// With Settings.APIKeys, the default and "api-key" are the name of the key.
-	Key string
-	// Rate is a number of requests per period, such as "100/s" or "5/day". Health checks, model
-	// lists and CORS preflights do not count.
-	Rate string
-	// Burst is how many requests may come at once. The default is the number in Rate.
-	Burst int
-	// Concurrent limits the requests in progress, including held ones.
-	Concurrent int
-	// BodyBytes limits the size of a request body.
-	BodyBytes int64
-}
 
 func (l *ClientLimits) newTable(s *Settings) (*clientlimit.Table, error) {
 	if l.BodyBytes < 0 {
@@ -39,7 +20,7 @@ func (l *ClientLimits) newTable(s *Settings) (*clientlimit.Table, error) {
 	}
 	key := l.Key
 	if s.APIKeys != nil && (key == "" || clientlimit.IsAPIKey(key)) {
-		key = "header:" + headerClient
+		key = "header:" + protocol.HeaderClient
 	}
 	return clientlimit.New(clientlimit.Config{Key: key, Rate: l.Rate, Burst: l.Burst, Concurrent: l.Concurrent, Trusted: s.TrustedProxies})
 }
@@ -47,7 +28,7 @@ func (l *ClientLimits) newTable(s *Settings) (*clientlimit.Table, error) {
 // admission is the state of the checks that a client's request passes before it is forwarded.
 type admission struct {
 	clients map[*ClientLimits]*clientlimit.Table
-	// support has the tables for the support requests of guests.
+	// support has the tables for the support requests of application gates.
 	support         map[*ClientLimits]*clientlimit.Table
 	allowed, denied inference.Rules
 }
@@ -73,44 +54,45 @@ func (a admission) countClients() (n int64) {
 	return n
 }
 
-// admit applies the route's path rule and client limits. A request from another member's gate has passed them there.
-func (s *screening) admit() *failure {
+// admit applies the route's path rule and client limits.
+func (s *checker) admit() *protocol.Failure {
 	g, x, r := s.Gate, s.x, s.r
 	x.stored = s.storedCall()
 	if reason := g.admission.forbids(x, r.Method); reason != "" {
-		return g.rejected(x, "path", &failure{status: http.StatusForbidden, reason: reason})
+		return x.Reject("path", &protocol.Failure{Status: http.StatusForbidden, Reason: reason})
 	}
 	if x.stored != nil {
-		x.setServerPath(r.Method, x.CleanPath)
+		x.setServerPath(r.Method, x.Info.CleanPath)
 		x.transport = x.stored
 	}
-	if x.Clients == nil {
+	if x.route.Clients == nil {
 		return nil
 	}
-	clients := g.admission.clients[x.Clients]
-	if x.guest != nil && x.guest.support {
-		clients, x.Clients = g.admission.support[x.Clients], supportLimits(x.Clients)
+	clients := g.admission.clients[x.route.Clients]
+	if x.app != nil && x.app.support {
+		clients, x.route.Clients = g.admission.support[x.route.Clients], supportLimits(x.route.Clients)
 	}
-	switch limit := x.Clients.BodyBytes; {
-	case limit > 0 && (x.length > limit || x.body != nil && x.body.read > limit):
-		return g.tooLarge(x)
-	case limit > 0 && x.length < 0 && x.body != nil:
-		x.body.src = http.MaxBytesReader(nil, io.NopCloser(x.body.src), limit-x.body.read)
-	case limit > 0 && x.length < 0:
+	x.MaxBody = x.route.Clients.BodyBytes
+	switch limit := x.MaxBody; {
+	case limit > 0 && (x.Length > limit || x.Body != nil && x.Body.BytesRead > limit):
+		return x.TooLarge()
+	case limit > 0 && x.Length < 0 && x.Body != nil:
+		x.Body.Source = http.MaxBytesReader(nil, io.NopCloser(x.Body.Source), limit-x.Body.BytesRead)
+	case limit > 0 && x.Length < 0:
 		r.Body = http.MaxBytesReader(nil, r.Body, limit)
 	}
 	var refusal *clientlimit.Refusal
-	if isPreflight(r) || x.Unrated {
-		x.client, refusal = clients.AdmitUnrated(r)
+	if isPreflight(r) || x.Info.Unrated {
+		x.Client, refusal = clients.AdmitUnrated(r)
 	} else {
-		x.client, refusal = clients.Admit(r, x.began)
+		x.Client, refusal = clients.Admit(r, x.Began)
 	}
 	if refusal != nil {
-		return g.rejected(x, refusal.Limit, &failure{status: http.StatusTooManyRequests, reason: refusal.Reason, retryAfter: refusal.RetryAfter})
+		return x.Reject(refusal.Limit, &protocol.Failure{Status: http.StatusTooManyRequests, Reason: refusal.Reason, RetryAfter: refusal.RetryAfter})
 	}
-	if b := x.body; b != nil { // it was read before its route and its client's share were known
-		b.total = g.keptBytesFor(x)
-		b.once = b.read > smallBody && b.total < g.cfg.Limits.KeptBytes && g.kept.Load() > b.total
+	if b := x.Body; b != nil { // it was read before its route and its client's share were known
+		b.MaxInUse = x.MaxKept()
+		b.Once = b.BytesRead > buffer.SmallBody && b.MaxInUse < g.cfg.Limits.KeptBytes && g.shared.Kept.Load() > b.MaxInUse
 	}
 	return nil
 }
@@ -119,8 +101,8 @@ func (s *screening) admit() *failure {
 var storeRequests, _ = inference.Parse("DELETE:/v1/responses/*", "DELETE:/responses/*", "GET:/responses/**")
 
 // forbids returns why a protected route refuses a request, or "".
-func (a admission) forbids(x *exchange, method string) string {
-	path, stored := x.ServerPath, x.stored != nil
+func (a admission) forbids(x *request, method string) string {
+	path, stored := x.Info.ServerPath, x.stored != nil
 	bare := strings.TrimPrefix(path, "/v1") // the store has both spellings, and a rule for one denies the other
 	switch {
 	case !x.Protect:
@@ -135,36 +117,4 @@ func (a admission) forbids(x *exchange, method string) string {
 // isPreflight reports whether r is a browser's CORS preflight, which precedes the request that the user made.
 func isPreflight(r *http.Request) bool {
 	return r.Method == http.MethodOptions && r.ContentLength == 0 && r.Header.Get("Access-Control-Request-Method") != ""
-}
-
-// enqueue takes one of the client's share of the hold queue. held includes this request.
-func (g *Gate) enqueue(x *exchange, held int64, f *failure) *failure {
-	if x.client.Enqueue(int64(g.cfg.Limits.Held) - held + 1) {
-		return nil
-	}
-	return g.rejected(x, "held", &failure{
-		status: http.StatusTooManyRequests, started: f.started, retryAfter: time.Second,
-		reason: f.reason + ", and this client already has its share of the waiting requests",
-	})
-}
-
-// keptBytesFor is how full the retry buffer may get with a request's body. On a route with client limits,
-// half of it is reserved for clients with few requests in progress.
-func (g *Gate) keptBytesFor(x *exchange) int64 {
-	const few = 16
-	if x.client != nil && x.client.Running() > few {
-		return g.cfg.Limits.KeptBytes / 2
-	}
-	return g.cfg.Limits.KeptBytes
-}
-
-func (g *Gate) tooLarge(x *exchange) *failure {
-	return g.rejected(x, "body", &failure{status: http.StatusRequestEntityTooLarge, reason: fmt.Sprintf("the request body exceeds the limit of %d bytes", x.Clients.BodyBytes)})
-}
-
-// rejected counts a refusal and makes it final.
-func (g *Gate) rejected(x *exchange, reason string, f *failure) *failure {
-	g.metrics.rejections.WithLabelValues(x.label(), reason).Inc()
-	f.final = true
-	return f
 }

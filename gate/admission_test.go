@@ -10,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/hastate/hastate/gate/internal/buffer"
 )
 
 func TestProtect_RefusesEverySpellingOfAnAdministrativePath(t *testing.T) {
@@ -116,7 +118,7 @@ func TestClientLimits_AFloodDuringAFailoverRefusesNoOtherClient(t *testing.T) {
 	}
 	settled := func(want int, done ...chan int) {
 		until(t, func() error {
-			got := int(n.gate.held.Load())
+			got := int(n.gate.client.Held())
 			for _, codes := range done {
 				got += len(codes)
 			}
@@ -146,20 +148,20 @@ func TestClientLimits_AFloodDuringAFailoverRefusesNoOtherClient(t *testing.T) {
 }
 
 func TestClientLimits_AFloodLeavesRoomInTheRetryBuffer(t *testing.T) {
-	const flood, size = 64, 2 * smallBody
+	const flood, size = 64, 2 * buffer.SmallBody
 	w := newWorld(t)
 	n := w.add("n1", echo, func(c *Config) { c.Limits.KeptBytes, c.Clients = flood*size, &ClientLimits{} })
 	var clients sync.WaitGroup
 	for i := range int64(flood) {
 		clients.Go(func() { ask(t, n, "POST", chatPath, strings.Repeat("x", size)) })
 		until(t, func() error {
-			if n.gate.held.Load() <= i {
+			if n.gate.client.Held() <= i {
 				return fmt.Errorf("request %d is not held", i)
 			}
 			return nil
 		})
 	}
-	if kept := n.gate.kept.Load(); kept != flood*size/2 {
+	if kept := n.gate.shared.Kept.Load(); kept != flood*size/2 {
 		t.Errorf("one client has %d of %d bytes", kept, flood*size)
 	}
 	w.serve(n, 7)

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 func ofKind(kind string) func(*Config) {
@@ -77,7 +79,7 @@ func TestRequestID(t *testing.T) {
 	w := newWorld(t)
 	w.serve(w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/version" {
-			w.Header().Set(headerRequestID, "from-server")
+			w.Header().Set(protocol.HeaderPublicID, "from-server")
 		}
 	}), logged), 7)
 	entry := w.add("n2", nil, logged)
@@ -92,8 +94,8 @@ func TestRequestID(t *testing.T) {
 		{"/health", strings.Repeat("x", maxRequestID+1), "req_", 2},
 		{"/refused", "", "req_", 1},
 	} {
-		res, _ := ask(t, entry, "GET", c.path, "", headerRequestID, c.sent)
-		ids := res.Header.Values(headerRequestID)
+		res, _ := ask(t, entry, "GET", c.path, "", protocol.HeaderPublicID, c.sent)
+		ids := res.Header.Values(protocol.HeaderPublicID)
 		if len(ids) != 1 || !strings.HasPrefix(ids[0], c.want) {
 			t.Fatalf("%+v: got %q", c, ids)
 		}

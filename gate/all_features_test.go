@@ -18,7 +18,7 @@ func TestAllFeatures(t *testing.T) {
 		TestResend, TestResend_ServerError, TestResume, TestResume_AnyTail, TestResume_Unanswered, TestResume_OtherModelVersion,
 		TestDrain_MovesStreams, TestDrain_MovesQueuedStream, TestDrain_FinishesInPlaceWithFallback, TestDrain_WithUnmovableRequest,
 		TestRetry_OnlyWhatMayRunTwice, TestRetry_RefusedConnection, TestHold_UntilSomebodyServes,
-		TestStreamError_Formats, TestStreamError_EndMarkers, TestStreamError_CleanEnd,
+
 		TestAPIKeys, TestAPIKeys_PrecedeHoldingAndFallback, TestProtect_UnguardedAndDeniedPaths, TestProtect_DenyListAlone,
 		TestProtect_RefusesEverySpellingOfAnAdministrativePath, TestClientLimits_RefuseInTheCallersFormat, TestClientLimits_BodySize,
 		TestFallback_StandbyServesWhileThePrimaryRefusesConnections, TestFallback_ARequestRunsOnAtMostTwoServers,

@@ -5,6 +5,7 @@ package gate
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"strings"
 	"time"
@@ -12,15 +13,8 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/gate/internal/apikeys"
 	"github.com/hastate/hastate/gate/internal/inference"
-)
-
-const (
-	// headerClient has the name of the client's key, for other gates and the model server.
-	headerClient = "X-Ha-Client"
-	// keysPoll is how often the key file is read. A change takes two reads.
-	keysPoll = time.Second
-	// anonymousShare is the inverse of the part of Limits.Held that requests without a key may fill.
-	anonymousShare = 8
+	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // keyHeaders are where OpenAI, Anthropic and Azure OpenAI clients send their key.
@@ -38,6 +32,14 @@ func OpenAPIKeys(path string) (*APIKeys, error) {
 	return &APIKeys{file}, nil
 }
 
+// Warnings lists the lines of the file that are ignored as notes, and the keys that are too short. k may be nil.
+func (k *APIKeys) Warnings() []string {
+	if k == nil {
+		return nil
+	}
+	return k.file.Warnings()
+}
+
 func (k *APIKeys) problem() string {
 	if k == nil {
 		return ""
@@ -45,12 +47,13 @@ func (k *APIKeys) problem() string {
 	return k.file.Problem()
 }
 
-func (g *Gate) reloadKeys(ctx context.Context) {
-	if keys := g.cfg.APIKeys; keys != nil {
-		every(ctx, keysPoll, func() {
-			before := keys.problem()
-			if keys.file.Reload(); keys.problem() != before && keys.problem() != "" {
-				g.log.Warn("check the API keys file", "problem", keys.problem())
+// reload reads the file each second until ctx ends. A change takes two reads. k may be nil.
+func (k *APIKeys) reload(ctx context.Context, log *slog.Logger) {
+	if k != nil {
+		retry.Every(ctx, time.Second, func() {
+			before := k.problem()
+			if k.file.Reload(); k.problem() != before && k.problem() != "" {
+				log.Warn("check the API keys file", "problem", k.problem())
 			}
 		})
 	}
@@ -58,61 +61,21 @@ func (g *Gate) reloadKeys(ctx context.Context) {
 
 // authenticate replaces a client's key with its name. Health checks, CORS preflights and a
 // server's web page need no key, because load balancers and browsers send none.
-func (s *screening) authenticate() *failure {
+func (s *checker) authenticate() *protocol.Failure {
 	g, x, r := s.Gate, s.x, s.r
-	if x.trusted() {
-		x.keyName = r.Header.Get(headerClient)
-	}
-	if x.trusted() || g.cfg.APIKeys == nil {
+	if g.cfg.APIKeys == nil {
 		return nil
 	}
 	for _, header := range keyHeaders {
-		if words := strings.Fields(r.Header.Get(header)); len(words) > 0 && x.keyName == "" {
-			x.keyName = g.cfg.APIKeys.file.Name(words[len(words)-1])
+		if words := strings.Fields(r.Header.Get(header)); len(words) > 0 && x.KeyName == "" {
+			x.KeyName = g.cfg.APIKeys.file.Name(words[len(words)-1])
 		}
 		r.Header.Del(header)
 	}
-	r.Header.Set(headerClient, x.keyName) // for the client limits
+	r.Header.Set(protocol.HeaderClient, x.KeyName) // for the client limits
 	empty := r.ContentLength == 0 && r.Method != http.MethodPost && r.Header.Get("Upgrade") == ""
-	if x.keyName != "" || empty && (isPreflight(r) || x.HealthCheck || inference.WebPage(r.Method, x.ServerPath) && g.cfg.kindOf(x.Group).WebPage) {
+	if x.KeyName != "" || empty && (isPreflight(r) || x.Info.HealthCheck || inference.WebPage(r.Method, x.Info.ServerPath) && g.shared.Cluster.Kind(x.Group).WebPage) {
 		return nil
 	}
-	return g.unauthorized(x)
-}
-
-func (g *Gate) unauthorized(x *exchange) *failure {
-	return g.rejected(x, "key", &failure{status: http.StatusUnauthorized, reason: "the API key is missing or invalid"})
-}
-
-// heldLimit is how full the hold queue may be with a request in it.
-func (g *Gate) heldLimit(x *exchange) int64 {
-	if g.cfg.APIKeys != nil && x.keyName == "" {
-		return int64(g.cfg.Limits.Held / anonymousShare)
-	}
-	return int64(g.cfg.Limits.Held)
-}
-
-// authorize adds the server's own key to a request.
-func (b *localServer) authorize(h http.Header) {
-	if b.Authorization == nil {
-		return
-	}
-	if value := b.Authorization(); value != "" {
-		h.Set("Authorization", value)
-	}
-}
-
-// checkServerKey keeps a client without the server's key from the routes on which vLLM checks none.
-// It asks the server, which may have several keys, on a route that is guarded.
-func (g *Gate) checkServerKey(x *exchange, t target, req *http.Request) *failure {
-	if !x.Protect || x.keyName != "" || !inference.Unguarded(req.Method, req.URL.Path) {
-		return nil
-	}
-	switch status, _, err := g.sideChannel(t, req).do(req.Context(), renderTimeout, http.MethodGet, "/v1/models", nil); {
-	case err != nil:
-		return failureIf(true, "cannot check the API key: "+err.Error())
-	case status == http.StatusUnauthorized:
-		return g.unauthorized(x)
-	}
-	return nil
+	return x.Unauthorized()
 }

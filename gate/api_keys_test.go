@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 func withKeys(t *testing.T) func(*Config) {
@@ -30,7 +32,7 @@ func withKeys(t *testing.T) func(*Config) {
 
 func TestAPIKeys(t *testing.T) {
 	server := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		fmt.Fprintf(w, "[%s|%s|%s]", r.Header.Get("Authorization"), r.Header.Get("X-Api-Key"), r.Header.Get(headerClient))
+		fmt.Fprintf(w, "[%s|%s|%s]", r.Header.Get("Authorization"), r.Header.Get("X-Api-Key"), r.Header.Get(protocol.HeaderClient))
 	})
 	twoSteps(t, server, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
 		for _, c := range []struct {
@@ -42,8 +44,8 @@ func TestAPIKeys(t *testing.T) {
 			{"POST", "/v1/messages", "X-Api-Key", "k3", "[Bearer server||ci]", 200},
 			{"POST", "/v1/messages", "X-Api-Key", "k4", "authentication_error", 401},
 			{"POST", chatPath, "Authorization", "Bearer server", "invalid_api_key", 401},
-			{"GET", "/v1/models", headerClient, "web", "invalid_api_key", 401},
-			{"GET", "/health", headerClient, "web", "[||]", 200},
+			{"GET", "/v1/models", protocol.HeaderClient, "web", "invalid_api_key", 401},
+			{"GET", "/health", protocol.HeaderClient, "web", "[||]", 200},
 			{"OPTIONS", chatPath, "Access-Control-Request-Method", "POST", "[||]", 200},
 		} {
 			if res, text := ask(t, entry, c.method, c.path, "", c.header, c.value); res.StatusCode != c.status || !strings.Contains(text, c.want) {

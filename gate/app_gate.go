@@ -3,9 +3,11 @@
 package gate
 
 import (
+	"cmp"
 	"context"
-	"errors"
+	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"net/http"
 	"reflect"
@@ -14,6 +16,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/gate/internal/downstream"
+	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/gate/internal/routing"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/primary/traffic"
 )
@@ -30,99 +37,80 @@ type AppConfig struct {
 // AppGate is a gate beside an application. It is no member, and routes by the tables that Follow gets.
 //
 // A Gate's settings never change, so each new version of them gets a Gate of its own. All share the
-// connections that front accepts, and an old one ends with its last request.
+// port and the view, and an old one ends with its last request.
 type AppGate struct {
 	cfg   AppConfig
-	front *Gate
+	front *downstream.Server
+	view  routing.View
 	table atomic.Pointer[AppTable]
 	// current is set before ready is closed.
-	current atomic.Pointer[Reloader]
-	ready   chan struct{}
+	current  atomic.Pointer[Gate]
+	ready    chan struct{}
+	requests atomic.Int64
 
 	// ctx ends with Run, and running has the goroutines of the gates.
 	ctx     context.Context
 	cancel  context.CancelFunc
 	running sync.WaitGroup
-	// mu guards gates, which have not ended, and serializes Follow.
-	mu    sync.Mutex
-	gates []*Reloader
+	// mu serializes Follow and the end of Run.
+	mu sync.Mutex
 }
 
 // NewAppGate does no I/O. The caller must call Run.
-func NewAppGate(cfg AppConfig) (a *AppGate, err error) {
-	a = &AppGate{cfg: cfg, ready: make(chan struct{})}
-	if a.front, err = New(Config{Node: cfg.ID, Cluster: switchedCluster{}, Logger: cfg.Logger}); err != nil {
-		return nil, err
+func NewAppGate(cfg AppConfig) (*AppGate, error) {
+	if cfg.ID == "" {
+		return nil, fmt.Errorf("%w: an application gate needs an ID", hastate.ErrInvalid)
 	}
-	a.front.server.Handler = a
+	a := &AppGate{cfg: cfg, ready: make(chan struct{})}
+	a.front = newFront(a, &Config{Settings: Settings{Limits: DefaultLimits}, Logger: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))}, a.requests.Load)
 	a.ctx, a.cancel = context.WithCancel(context.Background())
 	return a, nil
 }
 
 // Follow makes the gate route by t. If its settings are invalid, the previous ones stay.
-func (a *AppGate) Follow(t *AppTable) (err error) {
+func (a *AppGate) Follow(t *AppTable) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if old := a.table.Swap(t); a.ctx.Err() == nil && (old == nil || !reflect.DeepEqual(old.Settings, t.Settings)) {
-		err = a.start(t)
+	old := a.table.Swap(t)
+	if a.view.Follow(&t.RoutingTable, t.Quorum); a.ctx.Err() != nil || old != nil && reflect.DeepEqual(old.Settings, t.Settings) {
+		return nil
 	}
-	for _, r := range a.gates {
-		r.table.Store(&t.RoutingTable)
-		r.g.PrimaryChanged()
-	}
-	return err
-}
-
-// start replaces the current gate. It needs mu.
-func (a *AppGate) start(t *AppTable) error {
-	cfg := Config{Settings: t.Settings, Node: a.cfg.ID, Cluster: switchedCluster{}, Logger: a.cfg.Logger, Traffic: a.cfg.Traffic, app: a}
+	cfg := Config{Settings: t.Settings, Node: a.cfg.ID, Logger: a.cfg.Logger, Traffic: a.cfg.Traffic, app: a}
 	cfg.AccessLog = a.cfg.AccessLog
-	g, err := New(cfg)
+	g, err := assemble(cfg, &a.view)
 	if err != nil {
 		return err
 	}
-	r := NewReloader(g)
-	r.table.Store(&t.RoutingTable)
-	g.cfg.Quorum = func() bool { return a.table.Load().Quorum }
-	g.cfg.Kind = func(group string) string { return a.table.Load().Groups[group].Kind }
-	for _, p := range g.pools {
-		p.poll(0, 0)
-	}
-	a.gates = append(a.gates, r)
-	if a.current.Swap(r) == nil {
-		a.running.Go(func() { awaitFirstReports(a.ctx, g); close(a.ready) })
+	g.front = a.front
+	if g.client.PollAll(); a.current.Swap(g) == nil {
+		a.running.Go(func() { g.client.AwaitReports(a.ctx); close(a.ready) })
 	}
 	ctx, cancel := context.WithCancel(a.ctx)
-	a.running.Go(func() { _ = g.Run(ctx, newIdleListener()) }) // it has no connections that could fail
-	a.running.Go(func() { followDrains(ctx, g) })
+	a.running.Go(func() { g.work(ctx) })
+	a.running.Go(func() { g.client.FollowDrains(ctx) })
 	a.running.Go(func() {
 		defer cancel()
 		// The second round is for a request that had chosen this gate, and not yet entered it.
 		for unused := 0; unused < 2 && retry.Sleep(ctx, time.Second) == nil; unused++ {
-			if a.current.Load() == r || g.requests.Load() > 0 {
+			if a.current.Load() == g || g.requests.Load() > 0 {
 				unused = -1
 			}
 		}
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		a.gates = slices.DeleteFunc(a.gates, func(other *Reloader) bool { return other == r })
 	})
 	return nil
 }
 
-// awaitFirstReports waits for the polls of a new gate. Until they return, its pools are empty, and every request goes to the primary.
-func awaitFirstReports(ctx context.Context, g *Gate) {
-	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
-	defer cancel()
-	for _, p := range g.pools {
-		for _, node := range p.members() {
-			_ = retry.Poll(ctx, time.Millisecond, func() bool { return !p.gates.Polling(node, p.group) || p.silent(node) && len(p.servers()) > 0 })
-		}
-	}
+// members returns the nodes that have a gate, first the one whose table is in use.
+func (a *AppGate) members() []string {
+	t := a.table.Load()
+	others := slices.DeleteFunc(slices.Sorted(maps.Keys(t.Peers)), func(node string) bool { return node == t.Node })
+	return append([]string{t.Node}, others...)
 }
 
 // ServeHTTP implements http.Handler. It holds requests until a member has responded.
 func (a *AppGate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	a.requests.Add(1)
+	defer a.requests.Add(-1)
 	select {
 	case <-a.ready:
 	default:
@@ -131,13 +119,13 @@ func (a *AppGate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		select {
 		case <-a.ready:
 		case <-ctx.Done():
-			writeFailure(w, r, &exchange{}, &failure{
-				status: http.StatusServiceUnavailable, code: "no_routes", reason: "the application gate has not reached any member of its cluster yet: see its log",
+			writeFailure(w, r, new(exchange.Exchange), &protocol.Failure{
+				Status: http.StatusServiceUnavailable, Code: "no_routes", Reason: "the application gate has not reached any member of its cluster yet: see its log",
 			})
 			return
 		}
 	}
-	a.current.Load().g.ServeHTTP(w, r)
+	a.current.Load().ServeHTTP(w, r)
 }
 
 // Run serves until ctx ends; then it cuts what still runs and waits for it.
@@ -153,32 +141,5 @@ func (a *AppGate) Run(ctx context.Context, l net.Listener) error {
 
 // Shutdown is Gate.Shutdown.
 func (a *AppGate) Shutdown(ctx context.Context) error {
-	a.mu.Lock()
-	gates := []*Gate{a.front}
-	for _, r := range a.gates {
-		gates = append(gates, r.g)
-	}
-	a.mu.Unlock()
-	errs := make([]error, len(gates))
-	var stops sync.WaitGroup
-	for i, g := range gates {
-		stops.Go(func() { errs[i] = g.Shutdown(ctx) })
-	}
-	stops.Wait()
-	return errors.Join(errs...)
+	return a.front.Shutdown(ctx, downstream.LastCall, false)
 }
-
-// idleListener accepts nothing.
-type idleListener struct {
-	closed context.Context
-	close  context.CancelFunc
-}
-
-func newIdleListener() (l idleListener) {
-	l.closed, l.close = context.WithCancel(context.Background())
-	return l
-}
-
-func (l idleListener) Accept() (net.Conn, error) { <-l.closed.Done(); return nil, net.ErrClosed }
-func (l idleListener) Close() error              { l.close(); return nil }
-func (l idleListener) Addr() net.Addr            { return &net.TCPAddr{} }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/clientlimit"
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 // memberURL stands for a fallback URL. An application gate sends such requests through a member, which has the URL's key.
@@ -25,8 +26,8 @@ type AppTable struct {
 
 // AppTable returns this gate's routes. peers must include this gate. The result has their secrets: see WithPasses.
 func (r *Reloader) AppTable(groups []string, peers map[string]Peer) *AppTable {
-	c := &r.g.cfg
-	t := &AppTable{RoutingTable: *r.copyTable(groups, peers, ""), Node: c.Node, HasServer: len(c.Instances) > 0, Quorum: c.Quorum()}
+	c, view := &r.g.cfg, r.g.shared.Cluster
+	t := &AppTable{RoutingTable: *view.Table(groups, peers, c.Node, c.Node), Node: c.Node, HasServer: len(c.Instances) > 0, Quorum: view.Quorum()}
 	t.Settings = Settings{
 		Group: c.Group, Routes: slices.Clone(c.Routes), Resume: c.Resume, Warm: c.Warm, Balance: c.Balance, StoreResponses: c.StoreResponses,
 		Fallback: c.Fallback.forApp(), Protect: c.Protect, AllowPaths: c.AllowPaths, DenyPaths: c.DenyPaths,
@@ -47,7 +48,7 @@ func (t *AppTable) WithPasses(certificate string, expires time.Time) *AppTable {
 	out := *t
 	out.Peers = maps.Clone(t.Peers)
 	for node, peer := range out.Peers {
-		peer.Pass = guestPass(peer.Pass, certificate, expires.Unix())
+		peer.Pass = protocol.AppPass(peer.Pass, certificate, expires.Unix())
 		out.Peers[node] = peer
 	}
 	return &out

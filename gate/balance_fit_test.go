@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -14,6 +13,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 func chatWith(model string, conversation int) string {
@@ -24,7 +24,7 @@ func chatWith(model string, conversation int) string {
 func untilReports(t *testing.T, entry *node, n int64, test func(balance.Server) bool) {
 	t.Helper()
 	until(t, equals("reports", func() (count int64) {
-		for _, s := range entry.gate.pools["default"].servers() {
+		for _, s := range entry.pool() {
 			if test(s) {
 				count++
 			}
@@ -72,7 +72,7 @@ func TestFit_ServersDiffer(t *testing.T) {
 	} {
 		for i := range 8 {
 			res, text := ask(t, nodes[0], "POST", chatPath, chatWith(c.model, i)+strings.Repeat(" ", c.padding))
-			if server := res.Header.Get(headerServer); res.StatusCode != c.status || c.server != "" && server != c.server || !strings.Contains(text, c.text) {
+			if server := res.Header.Get(protocol.HeaderServer); res.StatusCode != c.status || c.server != "" && server != c.server || !strings.Contains(text, c.text) {
 				t.Fatalf("%+v: %d %q from %s", c, res.StatusCode, text, server)
 			}
 		}
@@ -123,7 +123,7 @@ func TestFit_BothVersionsServe(t *testing.T) {
 	for i := range 18 {
 		homes[i] = serverOf(t, entry, i)
 		used[homes[i]] = true
-		if res, _ := ask(t, entry, "POST", "/v1/embeddings", chatWith("m", i)); res.Header.Get(headerServer) == "n3" {
+		if res, _ := ask(t, entry, "POST", "/v1/embeddings", chatWith("m", i)); res.Header.Get(protocol.HeaderServer) == "n3" {
 			t.Fatal("embeddings came from two versions")
 		}
 	}
@@ -153,33 +153,6 @@ func TestFit_BothVersionsServe(t *testing.T) {
 	}
 	if stayed == 0 {
 		t.Error("no conversation has moved to the new version")
-	}
-}
-
-// A gate that has never seen a conversation must keep it on the version that another gate has given it.
-func TestFit_AllGatesGiveAConversationTheSameVersion(t *testing.T) {
-	fresh := func() *pool { return &pool{cfg: &Config{}} }
-	pool := []balance.Server{{Node: "n1"}, {Node: "n2"}, {Node: "n3"}, {Node: "n4"}}
-	for _, mode := range []Balance{BalanceSpread, BalanceSpill} {
-		upgraded := map[byte]bool{}
-		for step := range len(pool) + 1 {
-			for i := range pool {
-				pool[i].Weight, pool[i].Incoming = 1, i >= len(pool)-step
-			}
-			for conversation := range byte(64) {
-				x := &exchange{}
-				x.Balance, x.Generates, x.fallback, x.balanced = mode, true, &fallbackState{}, &balanceState{key: balance.Key{conversation}}
-				servers := fresh().candidates(x, slices.Clone(pool))
-				if twoVersions(servers) || upgraded[conversation] && !servers[0].Incoming {
-					t.Fatalf("%s, step %d: conversation %d may go to %v", mode, step, conversation, servers)
-				} else if servers[0].Incoming {
-					upgraded[conversation] = true
-				}
-			}
-			if share := 64 * step / len(pool); len(upgraded) < share-12 || len(upgraded) > share+12 {
-				t.Errorf("%s, step %d: %d of 64 conversations have the new version", mode, step, len(upgraded))
-			}
-		}
 	}
 }
 

@@ -3,188 +3,20 @@
 package gate
 
 import (
-	"context"
 	"net/http"
-	"strconv"
-	"sync/atomic"
 	"testing"
-	"testing/synctest"
-	"time"
 
-	"github.com/hastate/hastate/gate/internal/balance"
-	"github.com/hastate/hastate/gate/internal/peers"
-	"github.com/hastate/hastate/internal/testutil/wait"
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
-
-// polledPool is a pool of full servers, whose load differs in every report. It needs synctest.
-type polledPool struct {
-	*pool
-	nodes    []string
-	polls    atomic.Int64
-	draining atomic.Bool
-}
-
-func newPolledPool(t *testing.T, size int) *polledPool {
-	t.Helper()
-	p := &polledPool{}
-	for i := range size {
-		p.nodes = append(p.nodes, strconv.Itoa(i))
-	}
-	gates := peers.New(peers.Transport{Report: func(context.Context, string, string) (balance.Report, error) {
-		return balance.Report{Accepting: !p.draining.Load(), Weight: 1, Window: 1, Running: int(p.polls.Add(1))}, nil
-	}})
-	t.Cleanup(func() {
-		if gates.Close(); gates.Sent() != p.polls.Load() {
-			t.Errorf("%d of %d polls were counted", gates.Sent(), p.polls.Load())
-		}
-	})
-	p.pool = &pool{cfg: &Config{Node: "entry", Members: func(string) []string { return p.nodes }}, gates: gates, queue: newQueue()}
-	return p
-}
-
-// run acts as the watcher for d, and returns the polls per second.
-func (p *polledPool) run(d, step time.Duration, each func(*pool)) float64 {
-	before := p.polls.Load()
-	for range d / step {
-		wait.Elapse(step)
-		each(p.pool)
-		p.refresh(time.Now())
-		synctest.Wait()
-	}
-	return float64(p.polls.Load()-before) / d.Seconds()
-}
-
-func TestPool_PollsDoNotGrowWithSize(t *testing.T) {
-	t.Parallel()
-	for name, c := range map[string]struct {
-		step time.Duration
-		most float64
-		each func(*pool)
-	}{
-		"idle":          {time.Second, 0.4, func(*pool) {}},
-		"health checks": {time.Second, 1.4, func(p *pool) { p.reachable() }},
-		"requests":      {reportInterval, 8, func(p *pool) { p.used.Store(time.Now().UnixNano()) }},
-		"streams": {reportInterval, 8, func(p *pool) {
-			for _, node := range p.members() {
-				p.pollRunning(node, nil, time.Now())
-			}
-		}},
-		"queue": {queuedInterval, 40, func(p *pool) { p.enqueue(&ticket{}, nil, true) }},
-	} {
-		for _, size := range []int{2, 32} {
-			synctest.Test(t, func(t *testing.T) {
-				p := newPolledPool(t, size)
-				for _, node := range p.nodes {
-					p.pollMember(node, 0, 0)
-				}
-				p.run(320*c.step, c.step, c.each)
-				if got := p.run(320*c.step, c.step, c.each); got == 0 || got > c.most {
-					t.Errorf("%s, %d servers: %v polls per second, want at most %v", name, size, got, c.most)
-				}
-			})
-		}
-	}
-}
-
-// The first polls of a gate, and those while no server accepts requests, are not spared by a long interval.
-func TestPool_PollsDoNotGrowAtTheStartOrInAnOutage(t *testing.T) {
-	t.Parallel()
-	for name, c := range map[string]struct {
-		most float64
-		each func(*pool)
-	}{
-		"idle":          {0.3, func(*pool) {}},
-		"health checks": {4.3, func(p *pool) { p.reachable() }},
-		"requests":      {4 * maxPolls, func(p *pool) { p.used.Store(time.Now().UnixNano()) }},
-	} {
-		for _, outage := range []bool{false, true} {
-			synctest.Test(t, func(t *testing.T) {
-				p := newPolledPool(t, 128)
-				if p.draining.Store(outage); len(p.servers()) != 128 {
-					t.Errorf("a new gate would use %d servers", len(p.servers()))
-				}
-				if got := p.run(20*time.Second, reportInterval, c.each); got == 0 || got > c.most {
-					t.Errorf("%s, outage %v: %v polls per second, want at most %v", name, outage, got, c.most)
-				}
-			})
-		}
-	}
-}
-
-func TestPool_PollsSoonAfterChange(t *testing.T) {
-	t.Parallel()
-	for name, change := range map[string]func(*polledPool){
-		"refusal":     func(p *polledPool) { p.release("0", false) },
-		"request":     func(p *polledPool) { p.used.Store(time.Now().UnixNano()) },
-		"new version": func(p *polledPool) { p.cfg.Model = func(_, _ string) string { return "v2" } },
-		"return":      func(p *polledPool) { delete(p.known, "0") },
-		"stall": func(p *polledPool) {
-			p.draining.Store(false)
-			p.poll(0, 0)
-			a := &liveAttempt{}
-			a.BeginWait(time.Now())
-			wait.Elapse(reportInterval)
-			p.draining.Store(true)
-			p.pollRunning("0", []*liveAttempt{a}, time.Now())
-		},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			p := newPolledPool(t, smallPool)
-			p.run(100*time.Second, time.Second, func(*pool) {})
-			p.draining.Store(true)
-			change(p)
-			if p.run(reportInterval, reportInterval, func(*pool) {}); p.report("0").Accepting {
-				t.Errorf("%s: the report is out of date", name)
-			}
-		})
-	}
-}
-
-func TestBalance_FullPoolIsNotSearched(t *testing.T) {
-	t.Parallel()
-	servers := make([]balance.Server, 32)
-	for i := range servers {
-		servers[i] = balance.Server{Node: strconv.Itoa(i), Report: balance.Report{Capacity: 4, Window: 4, Running: 4}}
-	}
-	servers[20].Running = 3
-	var s balanceState
-	for node := s.place(servers, BalanceSpill); s.choice != choiceQueued; node = s.place(servers, BalanceSpill) {
-		s.full = append(s.full, node)
-	}
-	if len(s.full) != 4 || s.full[3] != "20" {
-		t.Errorf("the request tried %v, want the first three servers and the one with room", s.full)
-	}
-}
 
 func TestBalance_AServerGivesItsLoadToAGateThatAsks(t *testing.T) {
 	t.Parallel()
-	n := newPool(t, BalanceSpread, func(_ string, w http.ResponseWriter, _ *http.Request) { w.Header().Set(headerLoad, "9 9") })[1]
+	n := newPool(t, BalanceSpread, func(_ string, w http.ResponseWriter, _ *http.Request) { w.Header().Set(protocol.HeaderLoad, "9 9") })[1]
 	for asks, want := range map[bool]string{false: "", true: "1 1"} {
-		res, _ := ask(t, n, "POST", "/v1/embeddings", "{}", headerPass, n.gate.pass, headerGroup, "default", headerBalance, placement{wantsLoad: asks}.encode("n3"))
-		if got := res.Header.Get(headerLoad); res.StatusCode != http.StatusOK || got != want {
+		res, _ := ask(t, n, "POST", "/v1/embeddings", "{}", protocol.HeaderPass, n.gate.pass, protocol.HeaderGroup, "default", protocol.HeaderBalance, protocol.Placement{WantsLoad: asks}.Encode("n3"))
+		if got := res.Header.Get(protocol.HeaderLoad); res.StatusCode != http.StatusOK || got != want {
 			t.Errorf("asked %v: %s with the load %q, want %q", asks, res.Status, got, want)
 		}
 		until(t, equals("requests", n.gate.requests.Load, 0))
-	}
-}
-
-func TestBalance_ResponsesUpdateTheLoadInALargePool(t *testing.T) {
-	t.Parallel()
-	for _, c := range []struct {
-		size         int
-		load         string
-		running, own int
-	}{{smallPool + 1, "7 3", 7, 3}, {smallPool, "7 3", 1, 0}, {smallPool + 1, "", 1, 0}, {smallPool + 1, "7", 1, 0}} {
-		synctest.Test(t, func(t *testing.T) {
-			p, x, res := newPolledPool(t, c.size), &exchange{}, &http.Response{Header: http.Header{}}
-			g := &Gate{gates: p.gates, pools: map[string]*pool{"": p.pool}}
-			p.pollMember("0", 0, 0)
-			synctest.Wait()
-			x.balanced = &balanceState{}
-			g.passLoad(x, g.assign(x, "0", make([]balance.Server, c.size)), res, c.load)
-			if r := p.report("0"); r.Running != c.running || r.Own != c.own || len(res.Header) > 0 {
-				t.Errorf("%+v: %d running and %d own, and the client gets %v", c, r.Running, r.Own, res.Header)
-			}
-		})
 	}
 }

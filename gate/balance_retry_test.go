@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 func TestBalance_AHealthyServersErrorIsTriedOnceElsewhere(t *testing.T) {
@@ -31,7 +33,7 @@ func TestBalance_AHealthyServersErrorIsTriedOnceElsewhere(t *testing.T) {
 			const requests = 12
 			for i := range requests {
 				res, text := ask(t, nodes[0], "POST", chatPath, fmt.Sprintf(`{"messages":[{"role":"user","content":"%d"}]}`, i))
-				if res.StatusCode != c.want || c.want != 200 && text != "its own words\n" || res.Header.Get(headerShouldRetry) != "" {
+				if res.StatusCode != c.want || c.want != 200 && text != "its own words\n" || res.Header.Get(protocol.HeaderShouldRetry) != "" {
 					t.Fatalf("%d %v %s", res.StatusCode, res.Header, text)
 				}
 			}
@@ -55,7 +57,7 @@ func TestBalance_AContinuationLeavesAServerThatOnlyReturnsErrors(t *testing.T) {
 	}), spill)
 	w.add("n3", newHalfway(t, 0), spill)
 	w.serve(entry, 7)
-	until(t, equals("servers", func() int64 { return int64(len(entry.gate.pools["default"].servers())) }, 3))
+	until(t, equals("servers", func() int64 { return int64(len(entry.pool())) }, 3))
 	if got, err := interrupted(t, entry, textPath, completion(textPath, `,"temperature":0`), func() { close(first.die) }); err != nil || !strings.Contains(got, "[DONE]") {
 		t.Errorf("%v after %q", err, got)
 	}

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 // newPool starts the primary n1 and two standbys, which report a capacity of 2.
@@ -30,7 +32,7 @@ func newPool(t *testing.T, mode Balance, serve func(id string, w http.ResponseWr
 	w.serve(nodes[0], 7)
 	for _, n := range nodes {
 		until(t, equals("capacity", func() (sum int64) {
-			for _, s := range n.gate.pools["default"].servers() {
+			for _, s := range n.pool() {
 				sum += int64(s.Capacity)
 			}
 			return sum
@@ -48,7 +50,7 @@ func serverOf(t *testing.T, n *node, conversation int) string {
 	for _, n := range n.w.all() {
 		until(t, equals("requests", n.gate.requests.Load, 0))
 	}
-	return res.Header.Get(headerServer)
+	return res.Header.Get(protocol.HeaderServer)
 }
 
 func TestBalance_Spread(t *testing.T) {
@@ -63,7 +65,7 @@ func TestBalance_Spread(t *testing.T) {
 	}
 	for request, balanced := range map[string]bool{`/v1/responses {"store":false}`: true, "/v1/responses {}": true, `/v1/responses {"previous_response_id":"a"}`: false, "/sleep {}": false, `/v2/models/m/infer {"sequence_id":1}`: false} {
 		path, body, _ := strings.Cut(request, " ")
-		if res, _ := ask(t, nodes[1], "POST", path, body); (res.Header.Get(headerEpoch) != "7") != balanced {
+		if res, _ := ask(t, nodes[1], "POST", path, body); (res.Header.Get(protocol.HeaderEpoch) != "7") != balanced {
 			t.Errorf("%s: %v", request, res.Header)
 		}
 	}
@@ -136,14 +138,15 @@ func TestBalance_ResponsesStayOnAPrimaryThatMayStoreThem(t *testing.T) {
 					http.NotFound(w, r)
 				}
 			}, func(c *Config) { c.Instances[0].Kind, c.Instances[0].Capacity = strings.Fields(name)[0], 2 })
-			g := nodes[0].gate
-			b := g.local["default"]
-			if b.detectStore(t.Context(), sideChannel{through: g.instances.http1, address: b.Address, header: http.Header{}, limit: bufferBytes}) && b.storesNothing.Load() != storeOff {
-				t.Errorf("storesNothing is not %v", storeOff)
-			}
+			until(t, func() error {
+				if r := nodes[0].gate.server.Server("default").Report(); r.StoresNothing != storeOff {
+					return fmt.Errorf("the report is %+v", r)
+				}
+				return nil
+			})
 			for body, balanced := range map[string]bool{"{}": storeOff, `{"store":false}`: true} {
 				until(t, func() error {
-					if res, _ := ask(t, nodes[1], "POST", "/v1/responses", body); (res.Header.Get(headerServer) != "") != balanced {
+					if res, _ := ask(t, nodes[1], "POST", "/v1/responses", body); (res.Header.Get(protocol.HeaderServer) != "") != balanced {
 						return fmt.Errorf("%s: %v", body, res.Header)
 					}
 					return nil
@@ -164,7 +167,7 @@ func TestBalance_LeavesAHungHost(t *testing.T) {
 			<-thaw
 		}
 	}, func(c *Config) {
-		c.probeTimeout = reportTimeout
+		c.probeTimeout = protocol.ReportTimeout
 		c.Instances[0].Available = func() bool { // the gate calls it for each report
 			if c.Node == "n1" && hung.Load() {
 				<-thaw
@@ -173,7 +176,7 @@ func TestBalance_LeavesAHungHost(t *testing.T) {
 		}
 	})
 	for !hung.Load() {
-		if res, text := ask(t, nodes[1], "POST", "/v1/embeddings", "{}"); res.StatusCode != http.StatusOK || res.Header.Get(headerServer) == "n1" {
+		if res, text := ask(t, nodes[1], "POST", "/v1/embeddings", "{}"); res.StatusCode != http.StatusOK || res.Header.Get(protocol.HeaderServer) == "n1" {
 			t.Fatal(res.Status, res.Header, text)
 		}
 	}

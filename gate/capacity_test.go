@@ -9,42 +9,7 @@ import (
 	"net/http"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
-
-	"github.com/hastate/hastate/internal/testutil/wait"
 )
-
-func TestCapacity_ByServerKind(t *testing.T) {
-	const workers = `"internal_states":[{"effective_max_running_requests_per_dp":8},{"effective_max_running_requests_per_dp":8}]`
-	for name, c := range map[string]struct {
-		kind, path, body      string
-		setting, queued, want int
-	}{
-		"llama.cpp with a queue": {"llamacpp", "/props", `{"total_slots":4}`, 0, 1, 4},
-		"SGLang, data parallel":  {"sglang", "/server_info", `{"max_running_requests":8,` + workers + `}`, 0, 0, 16},
-		"SGLang without a limit": {"sglang", "/server_info", `{"max_running_requests":null,` + workers + `}`, 0, 0, 0},
-		"older SGLang":           {"sglang", "/get_server_info", `{"max_running_requests":8}`, 0, 0, 8},
-		"TGI":                    {"tgi", "/info", `{"max_concurrent_requests":128}`, 0, 0, 128},
-		"TGI with a queue":       {"tgi", "/info", `{"max_concurrent_requests":128}`, 0, 1, 3},
-		"vLLM":                   {"vllm", "/", "", 0, 0, 0},
-		"vLLM with a queue":      {"vllm", "/", "", 0, 1, 3},
-		"setting":                {"vllm", "/", "", 9, 1, 9},
-	} {
-		t.Run(name, func(t *testing.T) {
-			server := http.NewServeMux()
-			server.HandleFunc(c.path, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, c.body) })
-			g := newWorld(t).add("n1", server, func(cfg *Config) {
-				in := &cfg.Instances[0]
-				in.Kind, in.Capacity, in.Status = c.kind, c.setting, func() InstanceStatus { return InstanceStatus{Running: 3, Queued: c.queued} }
-			}).gate
-			b := g.local["default"]
-			until(t, equals("capacity", func() int64 {
-				b.detectCapacity(t.Context(), sideChannel{through: g.instances.http1, address: b.Address, header: http.Header{}, limit: bufferBytes})
-				return int64(b.capacity())
-			}, int64(c.want)))
-		})
-	}
-}
 
 func TestCapacity_TheFirstBurstWaitsAtTheGate(t *testing.T) {
 	t.Parallel()
@@ -86,7 +51,7 @@ func TestCapacity_TheFirstBurstWaitsAtTheGate(t *testing.T) {
 				clients.send(ctx, n, "k1", "{}")
 			}
 			until(t, func() error {
-				got, queued := arrived.Load(), int64(n.gate.pools["default"].queue.length())
+				got, queued := arrived.Load(), int64(n.queued())
 				if got+queued < burst || got <= capacity || got > c.most || c.most == burst && queued > 0 {
 					return fmt.Errorf("%d requests are at the server, and %d at the gate", got, queued)
 				}
@@ -94,36 +59,4 @@ func TestCapacity_TheFirstBurstWaitsAtTheGate(t *testing.T) {
 			})
 		})
 	}
-}
-
-// infoCounter is an SGLang that counts the requests for /server_info.
-type infoCounter struct{ atomic.Int64 }
-
-func (c *infoCounter) RoundTrip(r *http.Request) (*http.Response, error) {
-	if r.URL.Path == "/server_info" {
-		c.Add(1)
-	}
-	return &http.Response{StatusCode: http.StatusOK, Body: http.NoBody}, nil
-}
-
-func TestCapacity_SGLangIsAskedOncePerStart(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var asked infoCounter
-		var ready atomic.Bool
-		transport := &http.Transport{}
-		transport.RegisterProtocol("http", &asked)
-		in := Instance{Kind: "sglang", Address: "127.0.0.1:1", Ready: ready.Load}
-		g, b := &Gate{instances: transports{http1: settled{transport}}}, &localServer{Instance: in, capacityWanted: make(chan struct{}), slots: newSlots(in)}
-		close(b.capacityWanted)
-		go g.watchCapacity(t.Context(), b)
-		for start := range int64(2) {
-			ready.Store(true)
-			wait.Elapse(5 * capacityInterval)
-			if got := asked.Load(); got != start+1 {
-				t.Errorf("%d requests after %d starts", got, start+1)
-			}
-			ready.Store(false)
-			wait.Elapse(capacityInterval)
-		}
-	})
 }

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -22,29 +23,29 @@ func TestClientConn_Connection(t *testing.T) {
 		t.Helper()
 		v := visit(t, entry)
 		long := strings.Repeat("x", 200_000)
-		v.send(request("POST", "/1", "a") + request("HEAD", "/2", "") + request("POST", "/3", long) + request("GET", "/%34", ""))
+		v.send(rawRequest("POST", "/1", "a") + rawRequest("HEAD", "/2", "") + rawRequest("POST", "/3", long) + rawRequest("GET", "/%34", ""))
 		v.receives("POST", "POST /1 1")
 		v.receives("HEAD", "")
 		v.receives("POST", "POST /3 200000")
 		v.receives("GET", "GET /4 0")
-		head, body, _ := strings.Cut(request("PUT", "/5", "part"), "pa")
+		head, body, _ := strings.Cut(rawRequest("PUT", "/5", "part"), "pa")
 		v.send(head)
 		v.send("pa" + body)
 		v.receives("PUT", "PUT /5 4")
 
 		entry.w.serve(nil, 8)
-		v.send(request("POST", "/6", "held"))
+		v.send(rawRequest("POST", "/6", "held"))
 		until(t, func() error {
-			if entry.gate.held.Load() == 0 {
+			if entry.gate.client.Held() == 0 {
 				return fmt.Errorf("it does not wait for a primary")
 			}
 			return nil
 		})
 		entry.w.serve(entry.w.nodes["n1"], 9)
-		if got := v.receives("POST", "POST /6 4").Header.Get(headerEpoch); got != "9" {
+		if got := v.receives("POST", "POST /6 4").Header.Get(protocol.HeaderEpoch); got != "9" {
 			t.Errorf("epoch %q", got)
 		}
-		v.send(request("POST", "/7", "") + "POST /8 HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n")
+		v.send(rawRequest("POST", "/7", "") + "POST /8 HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n")
 		v.receives("POST", "POST /7 0")
 		v.receives("POST", "POST /8 1")
 	})
@@ -55,15 +56,15 @@ func TestClientConn_Headers(t *testing.T) {
 	in := newCanned(t, okay, "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 Fine\r\nTransfer-Encoding: chunked\r\nTrailer: Sum\r\n"+
 		"Connection: Hop\r\nHop: a\r\nKeep-Alive: 5\r\nX-Ha-Epoch: 99\r\nSet-Cookie: a\r\nSet-Cookie: b\r\nOdd one: a\r\n\r\n2\r\nok\r\n0\r\nSum: 7\r\n\r\n")
 	v := visit(t, in.before(t))
-	v.send(request("POST", "/", "")) // it makes the connection
+	v.send(rawRequest("POST", "/", "")) // it makes the connection
 	v.receives("POST", "ok")
-	v.send(request("POST", "/", ""))
+	v.send(rawRequest("POST", "/", ""))
 	if res := v.receives("POST", ""); res.StatusCode != http.StatusEarlyHints || res.Header.Get("Link") != "</a>" {
 		t.Errorf("%s %v before the answer", res.Status, res.Header)
 	}
 	res := v.receives("POST", "ok")
 	res.Header.Del("Date")
-	res.Header.Del(headerRequestID)
+	res.Header.Del(protocol.HeaderPublicID)
 	want := `map[Set-Cookie:[a b] X-Ha-Epoch:[7]] map[Sum:[7]]`
 	if got := fmt.Sprint(res.Header, " ", res.Trailer); got != want {
 		t.Errorf("%s, not %s", got, want)
@@ -74,7 +75,7 @@ func TestClientConn_Headers(t *testing.T) {
 func TestClientConn_EndsWithTheAnswer(t *testing.T) {
 	in := newCanned(t, okay, "HTTP/1.1 200 OK\r\n\r\nsome"+hangUp, other)
 	v := visitAgain(t, in.before(t))
-	v.send(request("POST", "/1", "") + request("POST", "/2", ""))
+	v.send(rawRequest("POST", "/1", "") + rawRequest("POST", "/2", ""))
 	if res := v.receives("POST", "some"); !res.Close || len(res.Header.Values("Date")) != 1 {
 		t.Errorf("%v, closed %v", res.Header, res.Close)
 	}
@@ -113,7 +114,7 @@ func TestHeaderTime_SecondRequest(t *testing.T) {
 	until(t, func() error { // in a stall, the first request can time out as well
 		before := stalls.Load()
 		v := visit(t, n)
-		_, _ = io.WriteString(v.conn, request("POST", "/", "five.")+"POST / HT")
+		_, _ = io.WriteString(v.conn, rawRequest("POST", "/", "five.")+"POST / HT")
 		got, err := io.ReadAll(v.in)
 		if os.IsTimeout(err) {
 			t.Fatalf("the connection stays open after %q", got)
@@ -133,7 +134,7 @@ func TestHeaderTime_SecondRequest(t *testing.T) {
 func TestHeaderBytes(t *testing.T) {
 	w := newWorld(t)
 	n := w.add("n1", echo, func(cfg *Config) { cfg.Limits.HeaderBytes = 1 })
-	connect(t, n.gate.instances, n.instance.Listener.Addr().String())
+	connect(t, n.gate.server.Transports, n.instance.Listener.Addr().String())
 	w.serve(n, 7)
 	if got := raw(t, n, "GET / HTTP/1.1\r\nHost: h\r\nA: "+strings.Repeat("x", 6000)+"\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 431") {
 		t.Errorf("%.100q", got)
@@ -146,20 +147,20 @@ func TestClientConn_LineAfterBody(t *testing.T) {
 	n := w.add("n1", echo)
 	w.serve(n, 7)
 	v := visit(t, n)
-	v.send(request("POST", "/1", "a") + "\r\n" + request("POST", "/2", "b"))
+	v.send(rawRequest("POST", "/1", "a") + "\r\n" + rawRequest("POST", "/2", "b"))
 	v.receives("POST", "POST /1 1")
 	v.receives("POST", "POST /2 1")
 	v.send("\r\n")
-	v.send(request("POST", "/3", "c"))
+	v.send(rawRequest("POST", "/3", "c"))
 	v.receives("POST", "POST /3 1")
-	v.send("\r\n\r\n" + request("GET", "/4", ""))
+	v.send("\r\n\r\n" + rawRequest("GET", "/4", ""))
 	v.receives("GET", "GET /4 0")
 }
 
 // An answer has a date, as RFC 9110 wants of whoever forwards it, if its instance has given it none.
 func TestClientConn_Date(t *testing.T) {
 	v := visit(t, newCanned(t, okay).before(t))
-	v.send(request("GET", "/", ""))
+	v.send(rawRequest("GET", "/", ""))
 	if _, err := http.ParseTime(v.receives("GET", "ok").Header.Get("Date")); err != nil {
 		t.Error(err)
 	}
@@ -181,10 +182,10 @@ func TestClientConn_Panic(t *testing.T) {
 	})
 	w.serve(n, 7)
 	v := visit(t, n)
-	v.send(request("POST", "/", "a"))
+	v.send(rawRequest("POST", "/", "a"))
 	v.receives("POST", "POST / 1")
 	fails.Store(true)
-	v.send(request("POST", "/", "a"))
+	v.send(rawRequest("POST", "/", "a"))
 	if b, err := v.in.ReadByte(); err == nil {
 		t.Errorf("it goes on with %q", b)
 	}
@@ -192,7 +193,7 @@ func TestClientConn_Panic(t *testing.T) {
 		t.Error("a switchover would wait for a request that is over")
 	}
 	v = visit(t, n)
-	v.send(request("POST", "/", "a"))
+	v.send(rawRequest("POST", "/", "a"))
 	v.receives("POST", "POST / 1")
 }
 
@@ -208,7 +209,7 @@ func TestClientConn_Silent(t *testing.T) {
 			w.serve(n, 7)
 			v := visit(t, n)
 			if name == "idle" {
-				v.send(request("GET", "/", ""))
+				v.send(rawRequest("GET", "/", ""))
 				v.receives("GET", "GET / 0")
 			}
 			if _, err := v.in.ReadByte(); !errors.Is(err, io.EOF) {
@@ -224,9 +225,9 @@ func TestClientConn_HalfBody(t *testing.T) {
 	n := w.add("n1", tell("n1", nil), func(c *Config) { c.Limits.Idle = time.Hour })
 	w.serve(n, 7)
 	v := visit(t, n)
-	v.send(request("POST", "/", "of another request"))
+	v.send(rawRequest("POST", "/", "of another request"))
 	v.receives("POST", "n1 epoch=7 group=default of another request")
-	all := request("POST", "/", "of this")
+	all := rawRequest("POST", "/", "of this")
 	v.send(all[:len(all)-4])
 	until(t, func() error {
 		if n.gate.requests.Load() == 0 {

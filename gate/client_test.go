@@ -209,7 +209,7 @@ func TestLogAndMetrics(t *testing.T) {
 	n1 := w.add("n1", echo)
 	entry := w.add("n2", nil, func(c *Config) { c.AccessLog, c.Logger = true, slog.New(slog.NewTextHandler(&log, nil)) })
 	w.serve(n1, 7)
-	connect(t, entry.gate.peers, "n1")
+	connect(t, entry.gate.shared.Peers.Transports, "n1")
 	ask(t, entry, "POST", "/v1/completions?key=secret", "x", "X-HA-Group", "default")
 	ask(t, entry, "HEAD", "/", "") // net/http's way
 	ask(t, n1, "POST", "/", "", "X-HA-Group", "default")

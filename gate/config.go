@@ -4,32 +4,30 @@ package gate
 
 import (
 	"cmp"
-	"context"
 	"crypto/tls"
-	"errors"
-	"fmt"
 	"log/slog"
 	"net/netip"
 	"runtime/debug"
-	"strings"
+	"slices"
 	"time"
 
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/gate/internal/routing"
+	"github.com/hastate/hastate/gate/internal/serverside"
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/cluster/vip"
 	"github.com/hastate/hastate/internal/primary/traffic"
 )
 
-// Settings are what an operator chooses. The zero value is one group, the default limits
-// and no access log.
+// Settings are what an operator chooses. The zero value is one group, the default limits and no access log.
 type Settings struct {
-	// Group is for requests that name none and fit no route. Empty: that of the only instance beside the
-	// gate, or else the default group.
+	// Group is for requests that name none and match no route. The default is the group of the only local
+	// instance, or else the default group.
 	Group string
-	// Routes find the group of a request that names none. The first that fits counts.
+	// Routes select the group of a request that names none. The first match wins.
 	Routes []Route
 	// Resume is the mode for requests that match no route, and for routes that set none.
 	Resume resume.Mode
@@ -64,17 +62,17 @@ type Settings struct {
 	Limits      Limits
 	// AccessLog writes a line for each request.
 	AccessLog bool
-	// TLS serves TLS instead of plaintext, nil: plaintext. It needs a certificate in Certificates.
+	// TLS turns on TLS, unless it is nil. It needs a certificate in Certificates.
 	TLS *tls.Config `json:"-"`
-	// Tracer makes spans for the traces of clients; nil: nobody does.
+	// Tracer adds spans to the traces of clients. It may be nil.
 	Tracer trace.Tracer
 }
 
-// Route leads requests to a group. Empty fields fit everything.
+// Route directs requests to a group. An empty field matches everything.
 type Route struct {
 	// Host is the name that the client asked for, without a port; "*.example.org" is any name below.
 	Host string
-	// Path is what the path begins with, in whole segments: /chat fits /chat and /chat/x.
+	// Path is a prefix of whole segments: /chat matches /chat and /chat/x.
 	Path string
 	// Model is the model that the request names; a final * matches any rest. A request that names
 	// none prefers a route without Model, and then one to Settings.Group.
@@ -84,9 +82,9 @@ type Route struct {
 	ServedModel string
 	// Group is that of Settings if empty.
 	Group string
-	// StripPath takes Path away before the instance sees it.
+	// StripPath removes Path before the request is forwarded.
 	StripPath bool
-	// Standbys: the requests only read, and ready standbys answer them in turn.
+	// Standbys sends the requests, which must only read, to the ready standbys in turn.
 	Standbys bool
 	// Balance distributes stateless inference over all ready servers.
 	Balance Balance
@@ -106,6 +104,66 @@ type Route struct {
 	Protect bool
 }
 
+// Balance says how a route distributes stateless inference over the primary and the ready standbys
+// with its model version, or with either version of a rollout. These requests need no lease, and may run twice. Empty turns it off.
+type Balance string
+
+const (
+	// BalanceSpread keeps each conversation on one server, unless that one is full.
+	BalanceSpread Balance = exchange.BalanceSpread
+	// BalanceSpill fills the servers in priority order.
+	BalanceSpill Balance = exchange.BalanceSpill
+)
+
+// The values of Fallback.Targets other than a URL.
+const (
+	// FallbackStandby is a ready standby with the primary's model.
+	FallbackStandby = exchange.FallbackStandby
+	// FallbackLocal is this node's own healthy instance, while there is no quorum.
+	FallbackLocal = exchange.FallbackLocal
+)
+
+// Fallback says who serves a route's stateless inference requests while the primary cannot. It gives up
+// the guarantee that one server serves at a time, and such a request may run twice.
+type Fallback struct {
+	// Targets are tried in order: FallbackStandby, FallbackLocal, and last the base URL of another server.
+	Targets []string
+	// Authorization returns the Authorization header for the URL. If it is nil, none is sent.
+	Authorization func() string `json:"-"`
+	// Model replaces the model name in requests to the URL, unless it is empty.
+	Model string
+}
+
+// URL returns the URL among the targets, or "" if there is none.
+func (f *Fallback) URL() string { return (*exchange.Fallback)(f).URL() }
+
+// ClientLimits bound what each client may do on a route. Each gate counts for itself. Zero fields set
+// no limit, but a client always gets only a fair share of Limits.Held. Routes that point to the same
+// ClientLimits share their counts.
+type ClientLimits struct {
+	// Key identifies a client: "address" (the default), "api-key" or "header:NAME". A request without
+	// the key or header is identified by its address, which Settings.TrustedProxies may supply.
+	// With Settings.APIKeys, the default and "api-key" are the name of the key.
+	Key string
+	// Rate is a number of requests per period, such as "100/s" or "5/day". Health checks, model
+	// lists and CORS preflights do not count.
+	Rate string
+	// Burst is how many requests may come at once. The default is the number in Rate.
+	Burst int
+	// Concurrent limits the requests in progress, including held ones.
+	Concurrent int
+	// BodyBytes limits the size of a request body.
+	BodyBytes int64
+}
+
+// ResponseLimits bound what routes with StoreResponses keep. Zero fields use the defaults.
+type ResponseLimits struct {
+	// TTL is how long a chain of responses is kept after its last change. The default is 30 days.
+	TTL time.Duration
+	// Quota is the number of bytes for each API key. The default is 1 GiB.
+	Quota int64
+}
+
 // Warming bounds the warming of standbys. Zero fields use the defaults.
 type Warming struct {
 	// MinBytes is the size of the smallest request worth sending. The default is 2 KiB.
@@ -121,7 +179,7 @@ type Warming struct {
 // Limits bound what clients can make a gate do. Zero fields are those of DefaultLimits, except
 // that Requests and KeptBytes are lower if the Go runtime's memory limit (GOMEMLIMIT) calls for that.
 type Limits struct {
-	// Requests under way, held ones included. More are refused.
+	// Requests limits those in progress, including held ones.
 	Requests int
 	// Held is how many requests wait for a primary at once, HoldTime how long each may. Held also
 	// bounds the queue of each balanced group, in which requests wait without a time limit.
@@ -133,8 +191,7 @@ type Limits struct {
 	// HeaderBytes bounds the headers of a request, HeaderTime the time that they take.
 	HeaderBytes int
 	HeaderTime  time.Duration
-	// Slow is how long a client may send nothing of a body that it has begun, or take nothing of
-	// its answer. An answer that pauses by itself is not bounded.
+	// Slow is how long a client may stall its upload, or read nothing of its response. A pause of the server does not count.
 	Slow time.Duration
 	// Idle is how long a connection without requests is kept.
 	Idle time.Duration
@@ -169,61 +226,9 @@ func (l Limits) within(memory int64) Limits {
 	return l
 }
 
-// maxRoutes bounds the table: it is read from its beginning for each request.
-const maxRoutes = 1000
-
-// Validate checks what can be checked without I/O; every error says what to do.
-func (s Settings) Validate() error {
-	var errs []error
-	l := s.Limits.withDefaults()
-	for name, value := range map[string]int64{
-		"requests": int64(l.Requests), "held": int64(l.Held), "hold time": int64(l.HoldTime), "kept bytes": l.KeptBytes, "kept body": l.KeptBody,
-		"header bytes": int64(l.HeaderBytes), "header time": int64(l.HeaderTime), "slow": int64(l.Slow), "idle": int64(l.Idle),
-		"warming min bytes": s.Warming.MinBytes, "warming queue bytes": s.Warming.QueueBytes, "warming queue": int64(s.Warming.Queue),
-		"warming concurrency": int64(s.Warming.Concurrency),
-	} {
-		if value < 0 {
-			errs = append(errs, fmt.Errorf("gate: %s is negative: omit it to use the default", name))
-		}
-	}
-	if len(s.Routes) > maxRoutes {
-		errs = append(errs, fmt.Errorf("gate: %d routes: at most %d are allowed", len(s.Routes), maxRoutes))
-	}
-	for i, r := range s.Routes {
-		if r.Path != "" && !strings.HasPrefix(r.Path, "/") {
-			errs = append(errs, fmt.Errorf("gate: path %q of route %d must begin with /: write it as clients request it", r.Path, i))
-		}
-		if r.Host != "" && strings.ContainsAny(r.Host, ":/ ") {
-			errs = append(errs, fmt.Errorf("gate: host %q of route %d is not a host name: omit the scheme, port and path", r.Host, i))
-		}
-		if r.StripPath && strings.Trim(r.Path, "/") == "" {
-			errs = append(errs, fmt.Errorf("gate: route %d strips its path prefix but has no path: set one", i))
-		}
-		if !r.Resume.Valid() {
-			errs = append(errs, fmt.Errorf("gate: unknown resume mode %q in route %d: use auto, always, off, same or any, or leave it out", r.Resume, i))
-		}
-		if r.Standbys && r.Warm {
-			errs = append(errs, fmt.Errorf("gate: route %d has both standbys and warm: warming needs requests that the primary serves", i))
-		}
-		if len(r.Group) > hastate.MaxNameBytes {
-			errs = append(errs, fmt.Errorf("gate: group of route %d is longer than %d bytes", i, hastate.MaxNameBytes))
-		}
-	}
-	if !s.Resume.Valid() {
-		errs = append(errs, fmt.Errorf("gate: unknown resume mode %q: use auto, always, off, same or any, or leave it out", s.Resume))
-	}
-	for i, p := range s.TrustedProxies {
-		if !p.IsValid() || p.Addr().Is4In6() {
-			errs = append(errs, fmt.Errorf("gate: trusted proxy %d (%s) is not an IPv4 or IPv6 CIDR range: write it as 10.0.0.0/8 or fd00::/8", i, p))
-		}
-	}
-	if len(s.Group) > hastate.MaxNameBytes {
-		errs = append(errs, fmt.Errorf("gate: group is longer than %d bytes", hastate.MaxNameBytes))
-	}
-	if s.TLS != nil && len(s.TLS.Certificates) == 0 {
-		errs = append(errs, errors.New("gate: TLS without a certificate: specify a certificate and key"))
-	}
-	return errors.Join(append(errs, s.validateOptions())...)
+// StoresResponses reports whether any route stores responses, and so needs Config.Client.
+func (s *Settings) StoresResponses() bool {
+	return slices.ContainsFunc(s.allRoutes(), func(r Route) bool { return r.StoreResponses })
 }
 
 // Config is what a Gate needs. All fields are required but Settings, Instances and Logger.
@@ -265,88 +270,29 @@ type Config struct {
 	Revoked func(certificateID string) bool
 	// app is set in the gates of an AppGate.
 	app *AppGate
-	// connections of clients that are open at most; 0: maxConnections. Only tests have another limit.
+	// connections limits those of clients in tests. 0 is the default.
 	connections int
-	// lastCall and cooldown are the constants if they are 0. Only tests have others.
+	// LastCall and cooldown are the constants if they are 0. Only tests have others.
 	lastCall, cooldown time.Duration
-	// probeTimeout replaces the timeouts of fallback probes in tests.
+	// ProbeTimeout replaces the timeouts of fallback probes in tests.
 	probeTimeout time.Duration
 }
 
-// Cluster is what this node knows of the others. It is asked for each request and must
-// answer from memory.
-type Cluster interface {
-	// Primary is who serves a group. Its Node is empty if nobody is known to at the moment.
-	Primary(group string) Primary
-	// Standbys are the nodes whose instances are ready and are not the primary.
-	Standbys(group string) []string
-	// Peer says how to reach the gate of another node; false: it has none, or none is known yet.
-	// Of this node, only the address is used, to tell which servers share its host.
-	Peer(node string) (Peer, bool)
-	// Changed is closed at the next change of any answer above. It is to be got before
-	// looking.
-	Changed() <-chan struct{}
-}
-
-// Primary is who serves a group, as far as this node knows.
-type Primary struct {
-	Node string
-	// Epoch is the newest of the group, whether somebody serves under it or not.
-	Epoch uint64
-	// Exists: there is such a group, or there may be, as long as this node does not know the newest state.
-	Exists bool
-	// Silent: nothing was heard of its node when something was due. Its host may be lost.
-	Silent bool
-	// Holder is the node that Epoch was granted to, whether it serves or not. It may be empty.
-	Holder string
-}
-
-// Peer is how to reach the gate of another node.
-type Peer struct {
-	// Address is host:port.
-	Address string
-	// Pass is what that gate knows another one by.
-	Pass string
-	// Certificate is the SHA-256 of the one that it serves TLS with; empty: it serves plaintext.
-	Certificate string
-}
-
-// Instance is a model server beside this node.
-type Instance struct {
-	Group string
-	// Address is host:port, where it takes requests.
-	Address string
-	// GRPCAddress is where it takes gRPC calls, if not at Address.
-	GRPCAddress string
-	// TLS is what it shows a certificate for; nil: it speaks plaintext.
-	TLS *tls.Config
-	// RewriteHost is Settings.RewriteHost for this instance alone, except for same-origin browser requests.
-	RewriteHost bool
-	// Authorization returns the header that replaces a key of Settings.APIKeys. It may be nil, or return "".
-	Authorization func() string
-	// Capacity is how many requests it runs at once. If it is 0, the gate asks a server whose Kind, the
-	// name of its preset, can tell.
-	Capacity int
-	Kind     string
-	// Weight is its relative share of conversations with BalanceSpread. The default is 1.
-	Weight float64
-	// Status must not block, and may be nil.
-	Status func() InstanceStatus
-	// SurvivesDemotion is set if a demotion leaves its running requests alone.
-	SurvivesDemotion bool
-	// Lease is the epoch under which it may be given requests at this moment; false: under none.
-	Lease func() (epoch uint64, ok bool)
-	// Holds: the lease of an epoch is valid at this moment, also when it allows no new requests any more because
-	// the instance drains.
-	Holds func(epoch uint64) bool
-	// AwaitLease is called when Holds is false. It waits while requests of the epoch are paused, and
-	// reports whether they may continue under a valid lease. If it is nil, they never do.
-	AwaitLease func(ctx context.Context, epoch uint64) bool
-	// Ready: it can answer requests that only read.
-	Ready func() bool
-	// Available reports whether a ready instance may be given fallback requests: it is not being drained, fenced or
-	// put to sleep. If it is nil, Ready decides.
-	Available func() bool
-	// Warmed is called after each warming request that it completed as a standby. It may be nil.
-	Warmed func()
-}
+type (
+	// Cluster is what a node knows about the others.
+	Cluster = routing.Cluster
+	// Primary is the node that serves a group.
+	Primary = routing.Primary
+	// Peer is how to reach the gate of another node.
+	Peer = routing.Peer
+	// RoutingTable is a copy of what a gate knows about the cluster.
+	RoutingTable = routing.Table
+	// GroupRouting is the part of a RoutingTable for one group.
+	GroupRouting = routing.Group
+	// Instance is a model server beside this node.
+	Instance = serverside.Instance
+	// InstanceStatus is what a node's health checks know about its model server.
+	InstanceStatus = serverside.InstanceStatus
+	// Tally counts an instance's requests and failures.
+	Tally = serverside.Tally
+)

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/hastate/hastate/gate/internal/buffer"
 )
 
 // After a long answer, what is too much is still in the socket, not in the buffer of the transport.
@@ -51,7 +53,7 @@ func TestSurplus_AfterLongAnswer(t *testing.T) {
 					t.Error(err)
 					return
 				}
-				res, err := n.gate.instances.http1.RoundTrip(r)
+				res, err := n.gate.server.Transports.HTTP1.RoundTrip(r)
 				if err != nil {
 					t.Error(err)
 					return
@@ -74,9 +76,9 @@ func TestReuse_NotAfterStreamWithKeepAlive(t *testing.T) {
 	const stream = "HTTP/1.1 200 OK\r\nKeep-Alive: timeout=5, max=100\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n" +
 		"e\r\ndata: [DONE]\n\n\r\n0\r\n\r\n"
 	v := visit(t, newCanned(t, stream, hangUp).before(t))
-	for _, size := range []int{1, smallBody + 1} {
+	for _, size := range []int{1, buffer.SmallBody + 1} {
 		for range 3 {
-			v.send(request("POST", "/", strings.Repeat("x", size)))
+			v.send(rawRequest("POST", "/", strings.Repeat("x", size)))
 			v.receives("POST", "data: [DONE]\n\n")
 		}
 	}

@@ -40,7 +40,7 @@ func newCrashingPool(t *testing.T, change ...func(*Config)) *crashingPool {
 		body, _ := io.ReadAll(r.Body)
 		if strings.Contains(string(body), "poison") && !p.cured.Load() {
 			for _, n := range p.nodes { // real servers crash more slowly than records spread
-				n.gate.crashes.updates.Wait()
+				private[sync.WaitGroup](n.gate.server, "crashChecks").Wait()
 			}
 			p.crashes.Add(1)
 			p.down.Store(id, true)
@@ -68,8 +68,8 @@ func (p *crashingPool) send(t *testing.T, entry *node, body string, status int, 
 // restart brings all servers back, after the gates have recorded their crashes.
 func (p *crashingPool) restart() {
 	for _, n := range p.nodes {
-		n.gate.crashes.updates.Wait()
-		n.gate.local["default"].doubtedUntil.Store(0)
+		private[sync.WaitGroup](n.gate.server, "crashChecks").Wait()
+		private[atomic.Int64](n.gate.server.Server("default"), "doubtedUntil").Store(0)
 	}
 	p.down.Clear()
 }
@@ -158,15 +158,15 @@ func TestCrashGuard_ASecondAttemptIsRefusedToo(t *testing.T) {
 	id := strconv.FormatUint(digest.Sum64(), 16)
 	for _, n := range s.entry.w.all() {
 		if n.id == "n2" {
-			n.gate.crashes.table.Put(suspects.Record{ID: id, Convicted: true, Expires: time.Now().Add(suspects.TTL)}, time.Now())
+			n.gate.shared.Suspects.Put(suspects.Record{ID: id, Refused: true, Expires: time.Now().Add(suspects.TTL)}, time.Now())
 		}
 	}
 	client := visit(t, s.entry)
-	client.send(request("POST", chatPath, poison))
+	client.send(rawRequest("POST", chatPath, poison))
 	<-first.arrived
 	s.stall()
 	until(t, func() error {
-		if len(second.arrived) == 0 && !s.entry.gate.crashes.table.Get(id, time.Now()).Convicted {
+		if len(second.arrived) == 0 && !s.entry.gate.shared.Suspects.Get(id, time.Now()).Refused {
 			return errors.New("n2 has not been asked")
 		}
 		return nil
@@ -239,8 +239,8 @@ func TestCrashGuard_WithoutBalancing(t *testing.T) {
 		}
 		for _, n := range nodes {
 			until(t, equals("requests", n.gate.requests.Load, 0))
-			n.gate.crashes.updates.Wait()
-			n.gate.local["default"].doubtedUntil.Store(0)
+			private[sync.WaitGroup](n.gate.server, "crashChecks").Wait()
+			private[atomic.Int64](n.gate.server.Server("default"), "doubtedUntil").Store(0)
 		}
 	}
 }

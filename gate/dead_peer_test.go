@@ -67,7 +67,7 @@ const longBody = 4 << 20
 func TestSilence_LostHost(t *testing.T) {
 	entry, _, told := atStandby(t, func(c net.Conn) { vanish(t, c) })
 	until(t, func() error {
-		entry.gate.silences.look(300 * time.Millisecond)
+		entry.gate.shared.Peers.CloseSilent(300 * time.Millisecond)
 		select {
 		case line := <-told:
 			if !strings.HasPrefix(line, "HTTP/1.1 502 ") {
@@ -78,38 +78,4 @@ func TestSilence_LostHost(t *testing.T) {
 			return errors.New("the request still waits")
 		}
 	})
-}
-
-// A host that has no room for more is not lost.
-func TestSilence_NoRoom(t *testing.T) {
-	entry, _, _ := atStandby(t, func(c net.Conn) {
-		if err := c.(*net.TCPConn).SetReadBuffer(8 << 10); err != nil { // it drops what comes then, and does not confirm it
-			t.Error(err)
-		}
-	})
-	s := &entry.gate.silences
-	full := func(w *observed) (yes bool) {
-		_ = w.raw.Control(func(fd uintptr) {
-			info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
-			yes = err == nil && info.Snd_wnd == 0 && info.Last_ack_recv > 0
-		})
-		return yes
-	}
-	until(t, func() error {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		for w := range s.conns {
-			if full(w) {
-				return nil
-			}
-		}
-		return errors.New("there is room")
-	})
-	s.look(time.Nanosecond)
-	s.look(time.Nanosecond) // it forgets those that are closed
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if len(s.conns) != 1 {
-		t.Error("the connection was cut")
-	}
 }

@@ -40,6 +40,12 @@
 // secrets and name its certificate. With one it may choose a request's server, but the gate there
 // routes the request again and applies every check that it would apply to a client.
 //
+// # Layout
+//
+// This package has the API, the checks that each role must pass (checks.go) and the assembly. Below it,
+// internal/clientside works for clients, internal/serverside stands before the local servers, and
+// internal/protocol is what gates say to each other.
+//
 // # API
 //
 // Settings and its parts are a supported API for programs that embed a node, as part of node.Config.

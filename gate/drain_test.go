@@ -11,6 +11,9 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/gate/internal/serverside"
 )
 
 // drainLeft is a drain whose timeout is always the same time away.
@@ -21,7 +24,7 @@ type drainLeft struct {
 
 func (d drainLeft) Deadline() (time.Time, bool) { return time.Now().Add(d.left), true }
 
-func (n *node) drain() drain { return drain{n.gate, n.gate.local["default"]} }
+func (n *node) drain() *serverside.Server { return n.gate.server.Server("default") }
 
 func TestDrain_WithUnmovableRequest(t *testing.T) {
 	const tools = `,"tools":[{"type":"function","function":{"name":"f"}}]`
@@ -31,7 +34,7 @@ func TestDrain_WithUnmovableRequest(t *testing.T) {
 		moves  bool
 	}{
 		"text runs on":                        {"", 9 * time.Second, false},
-		"text moves before the timeout":       {"", lastMove, true},
+		"text moves before the timeout":       {"", time.Second, true},
 		"a tool call may follow":              {tools, 9 * time.Second, true},
 		"the wait would exceed the hold time": {tools, time.Minute, false},
 	} {
@@ -51,11 +54,11 @@ func TestDrain_WithUnmovableRequest(t *testing.T) {
 			}
 			defer job.Body.Close()
 			d := old.drain()
-			movable := func() int64 { return int64(d.ask(t.Context(), "n2", drainCount)) }
+			movable := func() int64 { return int64(d.AskToMove(t.Context(), "n2", protocol.DrainCount)) }
 			got, err := interrupted(t, next, chatPath, completion(chatPath, c.fields), func() {
 				until(t, equals("movable streams", movable, 1))
 				old.hold(0, false)
-				d.moveAll(drainLeft{t.Context(), c.left})
+				d.MoveStreams(drainLeft{t.Context(), c.left})
 				if moved := movable() == 0; moved != c.moves {
 					t.Errorf("moved: %v", moved)
 				}
@@ -95,6 +98,6 @@ func TestDrain_MovesQueuedStream(t *testing.T) {
 	})
 	until(t, equals("calls", calls.Load, 1))
 	old.hold(0, false)
-	old.drain().moveAll(t.Context())
+	old.drain().MoveStreams(t.Context())
 	w.serve(next, 9)
 }

@@ -8,12 +8,10 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 )
@@ -53,7 +51,7 @@ func TestEarlyAnswer_NextRequest(t *testing.T) {
 		}
 		_, _ = io.WriteString(w, "ok")
 	}))
-	transport, first := n.gate.instances.http1.Transport, true
+	transport, first := n.gate.server.Transports.HTTP1.Transport, true
 	dial := transport.DialContext
 	transport.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := dial(ctx, network, address)
@@ -126,49 +124,6 @@ func TestEarlyAnswer_ReachesUploader(t *testing.T) {
 					t.Errorf("%s through %s: sending: %v; response: %v, %v", path, entry.id, sendErr, res, err)
 				}
 			})
-		}
-	}
-}
-
-// brokenPipe fails every write after the first, and lets reads through only after that.
-type brokenPipe struct {
-	net.Conn
-	writes int
-	failed chan struct{}
-}
-
-func (c *brokenPipe) Write(p []byte) (int, error) {
-	if c.writes++; c.writes == 1 {
-		return c.Conn.Write(p)
-	}
-	close(c.failed)
-	return 0, syscall.EPIPE
-}
-
-func (c *brokenPipe) Read(p []byte) (int, error) {
-	<-c.failed
-	return c.Conn.Read(p)
-}
-
-func TestEarlyAnswer_WinsOverWriteError(t *testing.T) {
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Connection", "close")
-		w.WriteHeader(http.StatusUnauthorized)
-		_ = http.NewResponseController(w).Flush()
-	}))
-	defer server.Close()
-	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
-		conn, err := new(net.Dialer).DialContext(ctx, network, address)
-		return &brokenPipe{Conn: conn, failed: make(chan struct{})}, err
-	}
-	for _, transport := range []http.RoundTripper{settled{newTransport(nil, time.Hour, dial)}} {
-		res, err := (&http.Client{Transport: transport}).Post(server.URL, "text/plain", strings.NewReader(strings.Repeat("x", smallBody)))
-		if err != nil {
-			t.Fatalf("%T: %v", transport, err)
-		}
-		res.Body.Close()
-		if res.StatusCode != http.StatusUnauthorized {
-			t.Errorf("%T: status %d", transport, res.StatusCode)
 		}
 	}
 }

@@ -20,6 +20,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
+	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/internal/primary/traffic"
 )
 
@@ -119,14 +120,14 @@ func TestTally_CutBeforeItsAnswer(t *testing.T) {
 	}), func(t *testing.T, primary, entry *node) {
 		t.Helper()
 		v := visit(t, entry)
-		v.send(request("POST", "/", ""))
+		v.send(rawRequest("POST", "/", ""))
 		<-begun
 		primary.hold(0, true)
 		res, err := http.ReadResponse(v.in, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if text, err := io.ReadAll(res.Body); err != nil || !strings.Contains(string(text), errLeaseOver.Error()) {
+		if text, err := io.ReadAll(res.Body); err != nil || !strings.Contains(string(text), exchange.ErrLeaseOver.Error()) {
 			t.Errorf("%q, %v", text, err)
 		}
 		primary.stop() // all is counted then

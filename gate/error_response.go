@@ -4,7 +4,6 @@ package gate
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
@@ -15,90 +14,78 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/hastate/hastate/gate/internal/clientside"
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
-// codeGone is what the log and the metrics say of a client that did not wait for its answer.
+// codeGone is the status in logs and metrics of a request whose client has left.
 const codeGone = 499
 
-// fail answers a request for which there is no answer of an instance.
+// fail responds to a request that has no response from a model server.
 func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
-	x, reply := exchangeOf(r.Context()), w.(*reply)
-	var f *failure
+	x, reply := requestOf(r.Context()), w.(*reply)
+	var f *protocol.Failure
 	switch {
-	case x.body != nil && x.body.refusal.Load() != nil: // the server got an incomplete request
-		f = x.body.refusal.Load()
+	case x.Body != nil && x.Body.Refusal.Load() != nil: // the server got an incomplete request
+		f = x.Body.Refusal.Load()
 	case errors.As(err, &f):
-	case x.slow.Load():
-		f = &failure{status: http.StatusRequestTimeout, reason: errSlow.Error()}
+	case x.Slow.Load():
+		f = &protocol.Failure{Status: http.StatusRequestTimeout, Reason: exchange.ErrSlow.Error()}
 	case errors.Is(err, context.Canceled):
 		reply.code = codeGone
-		panic(http.ErrAbortHandler) // nobody reads an answer
-	case x.status != 0: // the reverse proxy cannot pass the response on, such as an unrequested upgrade
-		f = &failure{status: http.StatusBadGateway, started: true, reason: err.Error()}
+		panic(http.ErrAbortHandler) // the client has left
+	case x.Result.Status != 0: // the reverse proxy cannot pass the response on, such as an unrequested upgrade
+		f = &protocol.Failure{Status: http.StatusBadGateway, Started: true, Reason: err.Error()}
 	default: // such as the cause with which the node stops
-		f = &failure{status: http.StatusServiceUnavailable, started: x.at != (target{}), reason: err.Error()}
+		f = &protocol.Failure{Status: http.StatusServiceUnavailable, Started: x.Owner != nil && x.Owner.Attempted(), Reason: err.Error()}
 	}
-	x.goOn(false)
+	x.Upload.Resolve(false)
 	h := w.Header()
-	if x.guest != nil && (!x.peer || f.status < http.StatusInternalServerError) {
-		if f.status < http.StatusInternalServerError {
-			h.Set(headerRefusal, refusedClient)
+	if x.app != nil && (!x.FromGate() || f.Status < http.StatusInternalServerError) {
+		if f.Status < http.StatusInternalServerError {
+			h.Set(protocol.HeaderRefusal, protocol.RefusedClient)
 		}
-		h.Set(headerReason, f.reason)
-	} else if x.peer {
-		h.Set(headerOutcome, outcomeOf(f))
-		h.Set(headerReason, f.reason)
-		if f.refusal != "" {
-			h.Set(headerRefusal, f.refusal)
-		}
-		h.Set("Content-Length", "0")
-		w.WriteHeader(f.status)
+		h.Set(protocol.HeaderReason, f.Reason)
+	} else if x.FromGate() {
+		f.Write(w)
 		return
 	}
 	h.Set("Cache-Control", "no-store")
-	if f.status == http.StatusServiceUnavailable || f.status == http.StatusTooManyRequests {
-		h.Set("Retry-After", strconv.Itoa(max(1, int(math.Ceil(f.retryAfter.Seconds())))))
+	if f.Status == http.StatusServiceUnavailable || f.Status == http.StatusTooManyRequests {
+		h.Set("Retry-After", strconv.Itoa(max(1, int(math.Ceil(f.RetryAfter.Seconds())))))
 	}
 	// SDKs sleep for all of Retry-After, and would carry a request that crashes servers to the next one.
-	if f.retryAfter > time.Minute || x.exhausted() {
-		h.Set(headerShouldRetry, "false")
+	if f.RetryAfter > time.Minute || clientside.Exhausted(x.Exchange) {
+		h.Set(protocol.HeaderShouldRetry, "false")
 	}
-	if f.status == http.StatusUnauthorized {
+	if f.Status == http.StatusUnauthorized {
 		h.Set("WWW-Authenticate", "Bearer")
 	}
-	if r.Header.Get("Origin") != "" && (f.status == http.StatusTooManyRequests || f.status == http.StatusUnauthorized) {
+	if r.Header.Get("Origin") != "" && (f.Status == http.StatusTooManyRequests || f.Status == http.StatusUnauthorized) {
 		h.Set("Access-Control-Allow-Origin", "*") // or a browser reports only a network error
-		h.Set("Access-Control-Expose-Headers", "Retry-After, "+headerShouldRetry)
+		h.Set("Access-Control-Expose-Headers", "Retry-After, "+protocol.HeaderShouldRetry)
 	}
-	writeFailure(w, r, x, f)
+	writeFailure(w, r, x.Exchange, f)
 }
 
-// outcomeOf is the word of headerOutcome for a failure.
-func outcomeOf(f *failure) string {
-	if f.started {
-		return unknown
-	}
-	return notStarted
-}
-
-// writeFailure speaks as the servers do that the client expects: gRPC, the OpenAI API, or
-// plain JSON as most others.
-func writeFailure(w http.ResponseWriter, r *http.Request, x *exchange, f *failure) {
-	text := fmt.Sprintf("no response from the primary of group %q: %s", x.Group, f.reason)
-	if f.status < http.StatusInternalServerError {
-		text = fmt.Sprintf("group %q: %s", x.Group, f.reason) // the client's doing, not the primary's
+// writeFailure uses the error format that the client expects: that of gRPC, or of its HTTP API.
+func writeFailure(w http.ResponseWriter, r *http.Request, x *exchange.Exchange, f *protocol.Failure) {
+	text := fmt.Sprintf("no response from the primary of group %q: %s", x.Group, f.Reason)
+	if f.Status < http.StatusInternalServerError {
+		text = fmt.Sprintf("group %q: %s", x.Group, f.Reason) // the client's doing, not the primary's
 	}
 	switch {
-	case f.code != "":
-		text = f.reason
-	case f.started:
+	case f.Code != "":
+		text = f.Reason
+	case f.Started:
 		text += ": the request may have had an effect, retry only if it is idempotent"
-	case f.status == http.StatusServiceUnavailable:
+	case f.Status == http.StatusServiceUnavailable:
 		text += ": the request was not processed, try again"
 	}
 	h := w.Header()
-	if x.grpc {
+	if x.GRPC {
 		// The status is in the headers when nothing else follows.
 		h.Set("Content-Type", "application/grpc")
 		h.Set("Grpc-Status", strconv.Itoa(int(grpcCode(f))))
@@ -107,33 +94,24 @@ func writeFailure(w http.ResponseWriter, r *http.Request, x *exchange, f *failur
 		return
 	}
 	h.Set("Content-Type", "application/json")
-	w.WriteHeader(f.status)
-	_, _ = w.Write(dialect.WithErrorCode(dialect.ErrorBody(r.URL.Path, f.status, text), f.code)) // the client is gone: nobody to tell
+	w.WriteHeader(f.Status)
+	_, _ = w.Write(dialect.WithErrorCode(dialect.ErrorBody(r.URL.Path, f.Status, text), f.Code)) // the client may have left
 }
 
-// jsonLine encodes v as one line of JSON.
-func jsonLine(v any) []byte {
-	line, err := json.Marshal(v)
-	if err != nil {
-		return []byte("{}\n") // strings and numbers can always be written
-	}
-	return append(line, '\n')
-}
-
-// grpcCode is UNAVAILABLE, on which clients try again by themselves, only if nothing was done.
-func grpcCode(f *failure) codes.Code {
+// grpcCode is UNAVAILABLE, which clients retry by themselves, only if the request did not start.
+func grpcCode(f *protocol.Failure) codes.Code {
 	switch {
-	case f.started:
+	case f.Started:
 		return codes.Aborted
-	case f.status == http.StatusUnauthorized:
+	case f.Status == http.StatusUnauthorized:
 		return codes.Unauthenticated
-	case f.status == http.StatusForbidden:
+	case f.Status == http.StatusForbidden:
 		return codes.PermissionDenied
-	case f.status == http.StatusTooManyRequests || f.status == http.StatusRequestEntityTooLarge:
+	case f.Status == http.StatusTooManyRequests || f.Status == http.StatusRequestEntityTooLarge:
 		return codes.ResourceExhausted
-	case f.status == http.StatusNotFound:
+	case f.Status == http.StatusNotFound:
 		return codes.NotFound
-	case f.status == http.StatusServiceUnavailable || f.status == http.StatusBadGateway:
+	case f.Status == http.StatusServiceUnavailable || f.Status == http.StatusBadGateway:
 		return codes.Unavailable
 	}
 	return codes.InvalidArgument

@@ -5,24 +5,26 @@ package gate
 import (
 	"net/http"
 	"testing"
+
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 // Releases up to 0.3.0 send and read only the reason.
 func TestPeerFailure_RefusalsWorkAcrossReleases(t *testing.T) {
 	nodes := newPool(t, BalanceSpill, nil)
 	n := nodes[0]
-	startAttempt(t, n.gate, target{local: n.gate.local["default"], epoch: 7})
+	startAttempt(t, n.gate, localServer)
 	for refusal, c := range map[string]struct{ pass, reason string }{
-		refusedFull: {n.gate.Pass(), "the model server is full"},
-		refusedPass: {"stale", "node n1 does not know this gate: it was restarted, or the request is not from a cluster member"},
+		protocol.RefusedFull: {n.gate.Pass(), "the model server is full"},
+		protocol.RefusedPass: {"stale", "node n1 does not know this gate: it was restarted, or the request is not from a cluster member"},
 	} {
-		res, _ := ask(t, n, "POST", chatPath, "{}", headerPass, c.pass, headerGroup, "default", headerBalance, "limit=1")
-		if got := res.Header.Get(headerReason); got != c.reason {
+		res, _ := ask(t, n, "POST", chatPath, "{}", protocol.HeaderPass, c.pass, protocol.HeaderGroup, "default", protocol.HeaderBalance, "limit=1")
+		if got := res.Header.Get(protocol.HeaderReason); got != c.reason {
 			t.Errorf("an older gate reads %q, want %q", got, c.reason)
 		}
-		res.Header.Set(headerReason, "reworded")
-		for _, h := range []http.Header{res.Header, {headerOutcome: {notStarted}, headerReason: {c.reason}}} {
-			if f := peerFailure(h); f.refusal != refusal || f.started {
+		res.Header.Set(protocol.HeaderReason, "reworded")
+		for _, h := range []http.Header{res.Header, {protocol.HeaderOutcome: {protocol.OutcomeNotStarted}, protocol.HeaderReason: {c.reason}}} {
+			if f := protocol.ReadFailure(h); f.Refusal != refusal || f.Started {
 				t.Errorf("%v is read as %+v", h, *f)
 			}
 		}

@@ -3,7 +3,6 @@
 package gate
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -15,9 +14,10 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/resume"
 )
 
@@ -37,7 +37,7 @@ func (w *world) setStandbys(ids ...string) {
 func wantFallback(t *testing.T, n *node, kind, server string) {
 	t.Helper()
 	res, text := ask(t, n, "POST", chatPath, "{}")
-	if res.Header.Get(headerFallback) != kind || res.Header.Get(headerEpoch) != "" || text != server+" epoch= group=default {}" {
+	if res.Header.Get(protocol.HeaderFallback) != kind || res.Header.Get(protocol.HeaderEpoch) != "" || text != server+" epoch= group=default {}" {
 		t.Errorf("got %q with %v, want %s as %s", text, res.Header, server, kind)
 	}
 }
@@ -61,7 +61,7 @@ func TestFallback_StandbyServesWhileThePrimaryRefusesConnections(t *testing.T) {
 	w.serve(n1, 7)
 	w.setStandbys("dead", "n2")
 	dead.stop()
-	if res, text := ask(t, n3, "POST", chatPath, "{}"); res.Header.Get(headerFallback) != "" || text != "n1 epoch=7 group=default {}" {
+	if res, text := ask(t, n3, "POST", chatPath, "{}"); res.Header.Get(protocol.HeaderFallback) != "" || text != "n1 epoch=7 group=default {}" {
 		t.Errorf("with a healthy primary: %s %v", text, res.Header)
 	}
 	n1.instance.Close()
@@ -85,11 +85,11 @@ func TestFallback_IsOnlyForStatelessRequestsOnItsRoute(t *testing.T) {
 	ask(t, entry, "POST", chatPath, "{}") // the standby is being fenced
 	available.Store(true)
 	for _, path := range []string{"/sleep", "/v1/responses", "/fenced" + chatPath} {
-		if res, _ := ask(t, entry, "POST", path, `{"previous_response_id":"r"}`, headerFallback, FallbackStandby); res.StatusCode != http.StatusServiceUnavailable {
+		if res, _ := ask(t, entry, "POST", path, `{"previous_response_id":"r"}`, protocol.HeaderFallback, FallbackStandby); res.StatusCode != http.StatusServiceUnavailable {
 			t.Errorf("%s: %s", path, res.Status)
 		}
 	}
-	if ask(t, entry, "POST", chatPath, "{}", headerGroup, "other"); calls.Load() != 0 {
+	if ask(t, entry, "POST", chatPath, "{}", protocol.HeaderGroup, "other"); calls.Load() != 0 {
 		t.Errorf("the standby got %d requests", calls.Load())
 	}
 	wantFallback(t, entry, FallbackStandby, "n2")
@@ -102,7 +102,7 @@ func TestFallback_LocalServesOnlyWithoutAQuorum(t *testing.T) {
 	done := make(chan struct{})
 	go func() { defer close(done); wantFallback(t, n, FallbackLocal, "n1") }()
 	until(t, func() error {
-		if n.gate.held.Load() != 1 {
+		if n.gate.client.Held() != 1 {
 			return errors.New("the request is not held")
 		}
 		return nil
@@ -115,7 +115,7 @@ func TestFallback_LocalServesOnlyWithoutAQuorum(t *testing.T) {
 func TestFallback_AnswersHealthChecksWithoutAQuorum(t *testing.T) {
 	n := newWorld(t).add("n1", tell("n1", nil), fallBackTo(FallbackLocal), shortHold, func(c *Config) { c.Quorum = func() bool { return false } })
 	for method, path := range map[string]string{"GET": "/health", "HEAD": "/"} {
-		if res, _ := ask(t, n, method, path, ""); res.StatusCode != http.StatusOK || res.Header.Get(headerFallback) != FallbackLocal {
+		if res, _ := ask(t, n, method, path, ""); res.StatusCode != http.StatusOK || res.Header.Get(protocol.HeaderFallback) != FallbackLocal {
 			t.Errorf("%s %s: %s with %v", method, path, res.Status, res.Header)
 		}
 	}
@@ -194,7 +194,7 @@ func TestFallback_TheURLGetsNothingOfTheClientButItsRequest(t *testing.T) {
 	remote := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		w.Header().Set("Set-Cookie", "account")
-		w.Header().Set(headerEpoch, "9")
+		w.Header().Set(protocol.HeaderEpoch, "9")
 		fmt.Fprintf(w, "%s %s %s %s", r.RequestURI, slices.Sorted(maps.Keys(r.Header)), r.Header["Authorization"], body)
 	}))
 	defer remote.Close()
@@ -203,13 +203,13 @@ func TestFallback_TheURLGetsNothingOfTheClientButItsRequest(t *testing.T) {
 	})
 	for _, prompt := range []string{"a", strings.Repeat("a", 100<<10)} {
 		res, text := ask(t, n, "POST", textPath+"?key=secret", `{"model":"small","prompt":"`+prompt+`"}`, "Content-Type", "application/json",
-			"Authorization", "Bearer secret", "X-Api-Key", "secret", "Cookie", "secret", "X-Custom", "secret", headerGroup, "default")
+			"Authorization", "Bearer secret", "X-Api-Key", "secret", "Cookie", "secret", "X-Custom", "secret", protocol.HeaderGroup, "default")
 		want := `/base/v1/completions [Authorization Content-Length Content-Type User-Agent Via] [Bearer ours] {"model":"big","prompt":"` + prompt + `"}`
-		if text != want || res.Header.Get(headerFallback) != fallbackURL || res.Header.Get(headerEpoch)+res.Header.Get("Set-Cookie") != "" {
+		if text != want || res.Header.Get(protocol.HeaderFallback) != exchange.FallbackURL || res.Header.Get(protocol.HeaderEpoch)+res.Header.Get("Set-Cookie") != "" {
 			t.Errorf("%.200s with %v", text, res.Header)
 		}
 	}
-	if res, _ := ask(t, n, "POST", textPath, "{}", "Via", viaFallback); res.StatusCode != http.StatusServiceUnavailable {
+	if res, _ := ask(t, n, "POST", textPath, "{}", "Via", "1.1 hastate-fallback"); res.StatusCode != http.StatusServiceUnavailable {
 		t.Errorf("another gate's fallback request was passed on: %s", res.Status)
 	}
 }
@@ -229,67 +229,10 @@ func TestFallback_AfterTheURLFailsTheRequestWaitsForAPrimary(t *testing.T) {
 	}
 }
 
-func TestFallback_TheURLIsNotUsedForASwitchover(t *testing.T) {
-	w := newWorld(t)
-	n := w.add("n1", nil, fallBackTo("http://"+quietAddress))
-	w.setStandbys("n2")
-	r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, textPath, nil)
-	x := newExchange(r, &n.gate.cfg.Settings, false)
-	n.gate.classify(x, r)
-	if got, f := n.gate.choose(x); f == nil {
-		t.Errorf("while a standby takes over: %+v", got)
-	}
-	x.budget.Hold(urlDelay)
-	if got, _ := n.gate.choose(x); got.fallback != fallbackURL {
-		t.Errorf("after the delay: %+v", got)
-	}
-}
-
-func TestFallback_TheURLIsABaseURLAsSDKsTakeIt(t *testing.T) {
-	for _, test := range [][3]string{
-		{"http://v1", "/v1/completions", "http://v1/v1/completions"},
-		{"https://h/v1/", "/v1/completions", "https://h/v1/completions"},
-		{"https://h/vllm", "/v1/completions", "https://h/vllm/v1/completions"},
-		{"https://h/v1beta/openai/", "/v1/chat/completions", "https://h/v1beta/openai/chat/completions"},
-		{"https://h/api/paas/v4", "/v1/embeddings", "https://h/api/paas/v4/embeddings"},
-		{"https://h/v1", "/chat/completions", "https://h/v1/chat/completions"},
-		{"https://h/v1", "/api/chat", "https://h/api/chat"},
-		{"https://h/v1", "/v1/messages", "https://h/v1/messages"},
-		{"https://h/v1/account/anthropic", "/v1/messages", "https://h/v1/account/anthropic/v1/messages"},
-	} {
-		if got := joinURL(test[0], test[1]); got != test[2] || validateFallbackURL(test[0]) != nil {
-			t.Errorf("%s with %s is %s, want %s (%v)", test[0], test[1], got, test[2], validateFallbackURL(test[0]))
-		}
-	}
-	for _, endpoint := range []string{"https://h/v1/chat/completions", "https://h/v1/messages/", "https://h/api/chat"} {
-		if err := validateFallbackURL(endpoint); err == nil || !strings.Contains(err.Error(), "base URL") {
-			t.Errorf("%s: %v", endpoint, err)
-		}
-	}
-}
-
-func TestFallback_AURLThatNeverRespondsTimesOut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		client, server := net.Pipe()
-		go func() { _, _ = io.Copy(io.Discard, server) }()
-		transport := newURLTransport()
-		transport.Proxy, transport.DialContext = nil, func(context.Context, string, string) (net.Conn, error) { return client, nil }
-		req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://fallback.invalid", http.NoBody)
-		began := time.Now()
-		res, err := transport.RoundTrip(req)
-		if err == nil {
-			res.Body.Close()
-		}
-		if err == nil || time.Since(began) != urlTimeout {
-			t.Errorf("%v after %v", err, time.Since(began))
-		}
-	})
-}
-
 func TestFallback_CountersStartAtZero(t *testing.T) {
 	n := newWorld(t).add("n1", nil, fallBackTo(FallbackLocal, "https://fallback.invalid"))
-	counters := n.gate.metrics.fallbacks
-	for _, kind := range []string{FallbackLocal, fallbackURL} {
+	counters := n.counter("fallbacks")
+	for _, kind := range []string{FallbackLocal, exchange.FallbackURL} {
 		if !counters.DeleteLabelValues("default", kind, "served") || !counters.DeleteLabelValues("default", kind, "failed") {
 			t.Errorf("target %s is not exported before its first use", kind)
 		}

@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hastate/hastate/gate/internal/buffer"
+	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -29,7 +31,7 @@ func TestForward_ClientHasLeft(t *testing.T) {
 	}))
 	w.serve(n, 7)
 	v := visitAgain(t, n)
-	v.send(request("POST", "/", ""))
+	v.send(rawRequest("POST", "/", ""))
 	until(t, func() error {
 		if calls.Load() < 2 {
 			return fmt.Errorf("the instance has not got it")
@@ -61,8 +63,8 @@ func TestForward_PeerDecides(t *testing.T) {
 	w.serve(n, 7)
 	v := visitAgain(t, n)
 	v.send("GET / HTTP/1.1\r\nHost: h\r\nX-Ha-Group: default\r\nX-Ha-Epoch: 7\r\nX-Ha-Pass: " + n.gate.Pass() + "\r\n\r\n")
-	if res := v.receives("GET", ""); res.Header.Get(headerOutcome) != unknown || calls.Load() != 2 {
-		t.Errorf("%s, outcome %q, after %d requests", res.Status, res.Header.Get(headerOutcome), calls.Load()-1)
+	if res := v.receives("GET", ""); res.Header.Get(protocol.HeaderOutcome) != protocol.OutcomeUnknown || calls.Load() != 2 {
+		t.Errorf("%s, outcome %q, after %d requests", res.Status, res.Header.Get(protocol.HeaderOutcome), calls.Load()-1)
 	}
 }
 
@@ -80,18 +82,18 @@ func TestForward_WorkOfOthers(t *testing.T) {
 			w := newWorld(t)
 			primary, entry := w.add("n1", handler), w.add("n2", handler, func(c *Config) { c.Routes = []Route{route} })
 			w.standbys = []string{"n2"}
-			connect(t, entry.gate.peers, "n1")
-			connect(t, entry.gate.instances, entry.instance.Listener.Addr().String())
+			connect(t, entry.gate.shared.Peers.Transports, "n1")
+			connect(t, entry.gate.server.Transports, entry.instance.Listener.Addr().String())
 			w.serve(primary, 7)
 			v := visit(t, entry)
-			v.send(request("POST", "/", ""))
+			v.send(rawRequest("POST", "/", ""))
 			<-begun
 			if entry.gate.Running("default") != 0 {
 				t.Error("a switchover would wait for it")
 			}
 			entry.gate.RoleChanged("default", true)
 			close(more)
-			if got, want := v.receives("POST", "done").Header.Get(headerEpoch), map[bool]string{false: "7"}[route.Standbys]; got != want {
+			if got, want := v.receives("POST", "done").Header.Get(protocol.HeaderEpoch), map[bool]string{false: "7"}[route.Standbys]; got != want {
 				t.Errorf("it was answered under epoch %q, not %q", got, want)
 			}
 		})
@@ -105,13 +107,13 @@ func TestForward_ChangedPeer(t *testing.T) {
 			var calls atomic.Int64
 			w := newWorld(t)
 			primary, entry := w.add("n1", tell("n1", &calls)), w.add("n2", nil)
-			connect(t, entry.gate.peers, "n1")
+			connect(t, entry.gate.shared.Peers.Transports, "n1")
 			w.peers = map[string]Peer{"n1": peer}
 			w.serve(primary, 7)
 			v := visit(t, entry)
-			v.send(request("POST", "/", ""))
+			v.send(rawRequest("POST", "/", ""))
 			until(t, func() error {
-				if entry.gate.held.Load() == 0 && calls.Load() == 0 {
+				if entry.gate.client.Held() == 0 && calls.Load() == 0 {
 					return fmt.Errorf("it does not wait")
 				}
 				return nil
@@ -142,7 +144,7 @@ func TestHeadersFirst(t *testing.T) {
 	}), func(t *testing.T, _, entry *node) {
 		t.Helper()
 		v := visit(t, entry)
-		v.send(request("GET", "/", ""))
+		v.send(rawRequest("GET", "/", ""))
 		lengths := 0
 		for line := ""; line != "\r\n"; {
 			var err error
@@ -168,7 +170,7 @@ func TestReplaced_WhileConnecting(t *testing.T) {
 		name string
 		body int
 		grpc bool
-	}{{"short", 0, false}, {"long", smallBody + 1, false}, {"gRPC", 5, true}} {
+	}{{"short", 0, false}, {"long", buffer.SmallBody + 1, false}, {"gRPC", 5, true}} {
 		t.Run(c.name, func(t *testing.T) {
 			w := newWorld(t)
 			n1, n2, entry := w.add("n1", tell("n1", nil)), w.add("n2", tell("n2", nil)), w.add("n3", nil)
@@ -185,7 +187,7 @@ func TestReplaced_WhileConnecting(t *testing.T) {
 				}
 			}
 			g := entry.gate
-			for _, t := range []*http.Transport{g.peers.http1.Transport, g.peers.http2.Transport} {
+			for _, t := range []*http.Transport{g.shared.Peers.HTTP1.Transport, g.shared.Peers.HTTP2.Transport} {
 				t.DialContext = lost(t.DialContext)
 			}
 			r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/", strings.NewReader(strings.Repeat("x", c.body)))
@@ -226,17 +228,17 @@ func TestLeaseOver_BeforeRequestIsSent(t *testing.T) {
 			w := newWorld(t)
 			n := w.add("n1", tell("n1", &calls), p.in)
 			if c.last == 1 {
-				connect(t, n.gate.instances, n.instance.Listener.Addr().String())
+				connect(t, n.gate.server.Transports, n.instance.Listener.Addr().String())
 			}
 			w.serve(n, 7)
 			v := visit(t, n)
 			p.next.Store(c.last)
-			v.send(request("POST", "/", ""))
+			v.send(rawRequest("POST", "/", ""))
 			<-p.here
 			n.hold(0, c.over)
 			close(p.onward)
 			until(t, func() error {
-				if n.gate.held.Load() == 0 && calls.Load() == 0 {
+				if n.gate.client.Held() == 0 && calls.Load() == 0 {
 					return fmt.Errorf("it does not wait")
 				}
 				return nil
@@ -252,13 +254,13 @@ func TestRequests_CountedAtOnce(t *testing.T) {
 	p := newPausing()
 	w := newWorld(t)
 	n := w.add("n1", echo, p.in, func(cfg *Config) { cfg.Limits.Requests = 1 })
-	connect(t, n.gate.instances, n.instance.Listener.Addr().String())
+	connect(t, n.gate.server.Transports, n.instance.Listener.Addr().String())
 	w.serve(n, 7)
 	first, second := visit(t, n), visit(t, n)
 	p.next.Store(1)
-	first.send(request("GET", "/1", ""))
+	first.send(rawRequest("GET", "/1", ""))
 	<-p.here
-	second.send(request("GET", "/2", ""))
+	second.send(rawRequest("GET", "/2", ""))
 	res, err := http.ReadResponse(second.in, nil)
 	close(p.onward)
 	if err != nil || res.StatusCode != http.StatusServiceUnavailable {
@@ -279,7 +281,7 @@ func TestRequests_SecondAttempt(t *testing.T) {
 	}), func(cfg *Config) { cfg.Limits.Requests = 1 })
 	w.serve(n, 7)
 	v := visit(t, n)
-	v.send(request("GET", "/", ""))
+	v.send(rawRequest("GET", "/", ""))
 	v.receives("GET", "GET / 0")
 }
 
@@ -288,7 +290,7 @@ func TestSwitchover_HalfBody(t *testing.T) {
 	w := newWorld(t)
 	n1, n2 := w.add("n1", tell("n1", nil)), w.add("n2", tell("n2", nil))
 	w.serve(n1, 7)
-	connect(t, n1.gate.instances, n1.instance.Listener.Addr().String())
+	connect(t, n1.gate.server.Transports, n1.instance.Listener.Addr().String())
 	v := visit(t, n1)
 	v.send("POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\n01234")
 	until(t, func() error {

@@ -13,126 +13,106 @@ import (
 	"net"
 	"net/http"
 	"net/http/httputil"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/singleflight"
-	"golang.org/x/time/rate"
+	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/gate/internal/aborts"
-	"github.com/hastate/hastate/gate/internal/peers"
+	"github.com/hastate/hastate/gate/internal/buffer"
+	"github.com/hastate/hastate/gate/internal/clientside"
+	"github.com/hastate/hastate/gate/internal/downstream"
+	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/responses"
+	"github.com/hastate/hastate/gate/internal/routing"
+	"github.com/hastate/hastate/gate/internal/serverside"
+	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/gate/internal/warm"
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // Gate forwards requests. It is an http.Handler; Run serves it.
 type Gate struct {
-	// responses is nil unless a route stores them.
+	cfg  Config
+	log  *slog.Logger
+	pass string
+	// client and server are the two halves, and shared is what both use.
+	client    *clientside.Gate
+	server    *serverside.Gate
+	shared    *exchange.Config
+	front     *downstream.Server
+	proxy     *httputil.ReverseProxy
+	metrics   *metrics
+	admission admission
+	lookups   modelLookups
+	// responses is nil unless a route stores them here.
 	responses *responses.Store
-
-	cfg     Config
-	log     *slog.Logger
-	pass    string
-	local   map[string]*localServer
-	pools   map[string]*pool
-	proxy   *httputil.ReverseProxy
-	server  *http.Server
-	metrics *metrics
-	warmer  *warm.Warmer
-	// instances and peers carry requests to the local instances and to other gates.
-	instances, peers transports
-	// external carries requests to fallback URLs. urlWarning limits how often their failures are logged.
-	external   *http.Transport
-	urlWarning rate.Sometimes
-	admission  admission
-	crashes    crashGuard
-	prefills   prefillProbes
-	lookups    modelLookups
-	// forcedUsage has a bool for each group that probeUsage has checked.
-	forcedUsage sync.Map
-	// guestDrains is how drains reach application gates.
-	guestDrains guestDrains
-	// healthChecks are those of side channels.
-	healthChecks singleflight.Group
-	// buffers are those that answers are copied with.
-	buffers buffers
-
-	// requests are under way, held of them wait; kept bytes of their bodies are in memory.
-	requests, held, kept atomic.Int64
-	// warmings counts the warming requests from other gates, which are not among requests.
-	warmings atomic.Int64
-	// holdMu serializes increments of held.
-	holdMu sync.Mutex
-	// turn is for standbys.
-	turn atomic.Uint64
-
-	// attempts are those that are running, and gates is what is known about the other gates.
-	attempts   attemptTable
-	gates      *peers.Set
-	peerClient peerClient
-	silences   silences
-
-	// ending is set once it accepts no more connections, and full while it has as many as it may.
-	// retiring is set once a new process has taken over.
-	ending, full, retiring atomic.Bool
-
-	// mu guards all below.
-	mu sync.Mutex
-	// clients are the connections of clients; nil: nobody takes any yet.
-	clients *limited
-	// roles is closed, and replaced, when the role of a local instance changes.
-	roles chan struct{}
+	// requests are those in progress, without calls of endpoints.
+	requests atomic.Int64
 }
-
-// headersWithin is how long net/http may keep the headers of an answer back, to send them together with its body.
-const headersWithin = 10 * time.Millisecond
 
 // New checks the configuration; it does no I/O.
 func New(cfg Config) (*Gate, error) {
-	if err := cfg.Validate(); err != nil {
-		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, err)
-	}
 	if cfg.Node == "" || cfg.Cluster == nil {
-		return nil, fmt.Errorf("%w: a gate needs a node ID and a view of the cluster", hastate.ErrInvalid)
+		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, cmp.Or(cfg.Validate(), errors.New("a gate needs a node ID and a view of the cluster")))
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
-	cfg.Limits, cfg.Group = cfg.Limits.withDefaults(), groupOf(cfg)
-	g := &Gate{
-		cfg: cfg, log: cfg.Logger, pass: rand.Text(), local: map[string]*localServer{},
-		roles: make(chan struct{}),
-	}
-	for _, in := range cfg.Instances {
-		g.local[in.Group] = &localServer{Instance: in, attempts: &g.attempts, aborts: aborts.New(in.Kind), capacityWanted: make(chan struct{}, 1), slots: newSlots(in)}
-	}
-	g.admission, g.external, g.urlWarning.Interval = newAdmission(&g.cfg.Settings), newURLTransport(), warnEvery
-	g.prefills.byKey = map[prefillKey]*prefillProbe{}
-	var err error
-	if g.responses, err = openResponses(&g.cfg); err != nil {
+	g, err := assemble(cfg, &routing.View{Live: routing.Live{
+		Cluster: cfg.Cluster, Candidates: cfg.Candidates, Members: cfg.Members, Quorum: cfg.Quorum, Inference: cfg.Inference, Kind: cfg.Kind, Model: cfg.Model,
+	}})
+	if err != nil {
 		return nil, err
 	}
-	g.warmer, g.crashes.g = g.newWarmer(), g
-	g.instances, g.peers = instanceTransports(cfg.Instances), peerTransports(&g.cfg, &g.silences)
-	g.peerClient = peerClient{&g.cfg, g.peers.http1}
-	g.gates = peers.New(peers.Transport{Probe: g.peerClient.probe, Report: g.peerClient.report})
-	g.pools = newPools(&g.cfg, g.local, g.gates)
-	if g.metrics = newMetrics(g); cfg.Traffic != nil {
-		cfg.Traffic.SetLoad(groupLoads{g.pools, g.local}.list)
-	}
-	errorLog := slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug)
-	g.proxy = &httputil.ReverseProxy{
-		Transport: g, Rewrite: g.rewrite, ErrorHandler: g.fail, ModifyResponse: sameEnd, ErrorLog: errorLog, BufferPool: &g.buffers,
-		FlushInterval: headersWithin,
-	}
-	g.server = newServer(g, &g.cfg.Settings, errorLog)
+	g.front = newFront(g, &g.cfg, g.requests.Load)
 	return g, nil
 }
 
-// Pass is what other gates must show to be taken for one. It is for the members of the cluster only.
+// assemble builds a gate without its front.
+func assemble(cfg Config, view *routing.View) (g *Gate, err error) {
+	if err := cfg.Validate(); err != nil {
+		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, err)
+	}
+	cfg.Limits, cfg.Group, cfg.Logger = cfg.Limits.withDefaults(), groupOf(cfg), cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	l, w := cfg.Limits, cfg.Warming
+	g = &Gate{cfg: cfg, log: cfg.Logger, pass: rand.Text(), shared: &exchange.Config{
+		Node: cfg.Node, Cluster: view, Peers: upstream.NewPeers(cfg.Node, view), Log: cfg.Logger, TrustedProxies: cfg.TrustedProxies,
+		Limits:  exchange.Limits{Held: l.Held, HoldTime: l.HoldTime, KeptBytes: l.KeptBytes, KeptBody: l.KeptBody},
+		HasKeys: cfg.APIKeys != nil, IsApp: cfg.app != nil, Cooldown: cmp.Or(cfg.cooldown, clientside.Cooldown), ProbeTimeout: cfg.probeTimeout,
+	}}
+	for _, r := range cfg.allRoutes() {
+		g.shared.Routes = append(g.shared.Routes, r.policy())
+	}
+	if g.responses, err = openResponses(&g.cfg); err != nil {
+		return nil, err
+	}
+	queueBytes := cmp.Or(w.QueueBytes, min(warm.DefaultLimits.QueueBytes, l.KeptBytes/4))
+	g.server = serverside.New(g.shared, cfg.Instances, warm.Limits{MinBytes: w.MinBytes, Queue: w.Queue, QueueBytes: queueBytes, Concurrency: w.Concurrency}, g.overloaded)
+	g.client, g.admission = clientside.New(g.shared, g.server, cfg.app.members), newAdmission(&g.cfg.Settings)
+	if g.metrics = newMetrics(g); cfg.Traffic != nil {
+		cfg.Traffic.SetLoad(g.loads)
+	}
+	g.proxy = &httputil.ReverseProxy{
+		Transport: g, Rewrite: g.rewrite, ErrorHandler: g.fail, ModifyResponse: keepUnframed, BufferPool: new(buffer.CopyPool),
+		ErrorLog:      slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug),
+		FlushInterval: 10 * time.Millisecond, // how long headers may wait to be sent together with the body
+	}
+	return g, nil
+}
+
+// newFront returns the server for a gate's port.
+func newFront(handler http.Handler, cfg *Config, requests func() int64) *downstream.Server {
+	server := downstream.NewHTTP(handler, cfg.Limits.Idle, cfg.Logger)
+	server.TLSConfig, server.ReadHeaderTimeout, server.MaxHeaderBytes = cfg.TLS, cfg.Limits.HeaderTime, cfg.Limits.HeaderBytes
+	return &downstream.Server{HTTP: server, Log: cfg.Logger, Requests: requests, Address: cfg.VirtualAddress, Connections: cfg.connections}
+}
+
+// overloaded reports whether the gate has used up half of its requests or of its body buffer.
+func (g *Gate) overloaded() bool {
+	return g.requests.Load() > int64(g.cfg.Limits.Requests+1)/2 || g.shared.Kept.Load() > g.cfg.Limits.KeptBytes/2 || g.front.Full.Load()
+}
+
+// Pass is the secret by which this gate recognizes others. Only the cluster's members may know it.
 func (g *Gate) Pass() string { return g.pass }
 
 // Certificate is the SHA-256 of the certificate that is served, empty if none is.
@@ -144,115 +124,73 @@ func (g *Gate) Certificate() string {
 	return string(sum[:])
 }
 
-// rolesChanged is closed at the next change of a local instance's role.
-func (g *Gate) rolesChanged() <-chan struct{} {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.roles
-}
-
 // Run serves until ctx ends; then it cuts what still runs and waits for it.
 func (g *Gate) Run(ctx context.Context, l net.Listener) error {
-	var wait sync.WaitGroup
-	defer wait.Wait()
+	var background sync.WaitGroup
+	defer background.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	clients := newLimited(l, cmp.Or(g.cfg.connections, maxConnections()))
-	l, clients.address = clients, g.cfg.VirtualAddress
-	g.mu.Lock()
-	g.clients = clients
-	g.mu.Unlock()
-	wait.Go(func() { g.warmer.Run(ctx) })
-	wait.Go(func() {
-		every(ctx, slowWatch, func() { g.checkConnections(time.Now(), clients) })
-		_ = g.server.Close()
-	})
-	wait.Go(func() { newWatcher(g).run(ctx) })
-	wait.Go(func() { g.cfg.VirtualAddress.Run(ctx, g.sendClients) })
-	wait.Go(func() { g.reloadKeys(ctx) })
-	for _, b := range g.local {
-		wait.Go(func() { g.watchCapacity(ctx, b) })
-		wait.Go(func() { b.probeLoad(ctx, g.instances.http1) })
-	}
-	g.server.BaseContext = func(net.Listener) context.Context { return ctx } // connections that were taken over, too
-	defer g.instances.close()
-	defer g.peers.close()
-	defer g.gates.Close()
-	defer g.external.CloseIdleConnections()
-	defer g.prefills.close()
-	defer g.crashes.updates.Wait()
-	serve := g.server.Serve
-	if g.cfg.TLS != nil {
-		serve = func(l net.Listener) error { return g.server.ServeTLS(l, "", "") }
-	}
-	if err := serve(l); !errors.Is(err, http.ErrServerClosed) && !g.ending.Load() {
-		return fmt.Errorf("serve the gate: %w", err)
-	}
-	<-ctx.Done() // Shutdown lets running requests finish
-	soon, end := context.WithTimeout(context.WithoutCancel(ctx), dialTimeout)
-	defer end()
-	_ = awaitNone(soon, func() int64 { return g.requests.Load() + g.warmings.Load() }) // their connections were closed: it takes moments
-	return nil
+	background.Go(func() { g.work(ctx) })
+	return g.front.Run(ctx, l)
 }
 
-// checkConnections closes connections to lost hosts, and idle ones of clients if there are too many.
-func (g *Gate) checkConnections(now time.Time, clients *limited) {
-	if now.Sub(g.silences.looked) > unconfirmed/4 {
-		g.silences.looked = now
-		g.silences.look(unconfirmed)
+// work runs the background tasks until ctx ends, and then closes the gate's own connections.
+func (g *Gate) work(ctx context.Context) {
+	var tasks sync.WaitGroup
+	tasks.Go(func() { g.server.Run(ctx) })
+	tasks.Go(func() { g.shared.Peers.Run(ctx) })
+	tasks.Go(func() { g.cfg.VirtualAddress.Run(ctx, g.sendClients) })
+	tasks.Go(func() { g.cfg.APIKeys.reload(ctx, g.log) })
+	for pause := 20 * time.Millisecond; retry.Sleep(ctx, pause) == nil; pause = g.client.Check(time.Now()) {
+		g.server.Check(time.Now())
 	}
-	crowded := clients.crowded()
-	g.full.Store(clients.full())
-	if crowded {
-		clients.rest()
-		if now.Sub(clients.warned) > warnEvery {
-			clients.warned = now
-			g.log.Warn("the gate is near its connection limit; closing idle connections", "limit", cap(clients.slots))
-		}
-	}
+	// The clients' connections are being closed, so their requests end in a moment.
+	retry.PollFor(context.WithoutCancel(ctx), upstream.DialTimeout, time.Millisecond, func() bool { return g.requests.Load() <= 0 })
+	tasks.Wait()
+	g.client.Close()
+	g.server.Close()
+	g.shared.Peers.Close()
 }
-
-// last reports whether an answer is the last one on its connection, so that another client gets that. Other gates keep theirs.
-func (g *Gate) last(x *exchange) bool {
-	return g.ending.Load() || !x.peer && (g.full.Load() || g.cfg.VirtualAddress.Releasing())
-}
-
-// awaitNone waits until count returns 0, or ctx ends.
-func awaitNone(ctx context.Context, count func() int64) error {
-	return retry.Poll(ctx, time.Millisecond, func() bool { return count() <= 0 })
-}
-
-// lastCall is for how long connections without a request stay open when the gate ends. Clients that ask again and again have their next
-// request on its way at any moment, and it would be lost. So they are told with an answer first.
-const lastCall = 250 * time.Millisecond
 
 // Shutdown takes no more connections and waits until all requests have ended, or ctx has.
 func (g *Gate) Shutdown(ctx context.Context) error {
-	g.ending.Store(true)
-	g.mu.Lock()
-	clients := g.clients
-	g.mu.Unlock()
-	if clients != nil {
-		if err := clients.Close(); err != nil {
-			g.log.Warn("failed to close the gate's listener", "error", err)
-		}
-		g.awaitLastCall(ctx, clients)
-	}
-	// net/http does not wait for connections that were taken over, such as WebSockets.
-	if err := errors.Join(g.server.Shutdown(ctx), awaitNone(ctx, g.requests.Load)); err != nil {
-		return fmt.Errorf("wait for the gate's requests to finish: %w", err)
-	}
-	return nil
+	g.shared.Stopping.Store(true)
+	return g.front.Shutdown(ctx, cmp.Or(g.cfg.lastCall, downstream.LastCall), g.shared.Cluster.Following())
 }
 
-// awaitLastCall waits until the clients have closed their connections, or the last call is over. In a reload, that counts from the
-// end of the last request: a response that began earlier has promised its client that the connection stays open.
-func (g *Gate) awaitLastCall(ctx context.Context, clients *limited) {
-	since := time.Now()
-	_ = retry.Poll(ctx, 5*time.Millisecond, func() bool {
-		if g.retiring.Load() && g.requests.Load() > 0 {
-			since = time.Now()
-		}
-		return len(clients.slots) == 0 || time.Since(since) >= cmp.Or(g.cfg.lastCall, lastCall)
-	})
+// Check returns why a request for a group could not be forwarded now, or nil if the primary or a
+// fallback would get it. An empty group is the gate's default one.
+func (g *Gate) Check(ctx context.Context, group string) error {
+	if g.front.Stopping.Load() {
+		return errors.New("the gate is shutting down")
+	} else if r, byModel := g.cfg.route("", "", "/"); group == "" && byModel != nil {
+		group = r.Group
+	}
+	return g.client.Ready(ctx, cmp.Or(group, g.cfg.Group))
+}
+
+// ReachesRemotePrimary reports whether the primary of the default group is on another node, and that
+// node's gate responds.
+func (g *Gate) ReachesRemotePrimary(ctx context.Context) bool {
+	local, err := g.client.CheckPrimary(ctx, g.cfg.Group)
+	return err == nil && !local
+}
+
+// Problems returns what an operator should fix about this gate, one line each. g may be nil.
+func (g *Gate) Problems() []string {
+	if g == nil {
+		return nil
+	}
+	lines := append(g.client.Problems(), g.cfg.APIKeys.problem())
+	slices.Sort(lines)
+	return slices.DeleteFunc(lines, func(line string) bool { return line == "" })
+}
+
+// Warnings names the requests that crash servers, the differences within pools, and the servers
+// that could not continue a chat response when this gate last checked.
+func (g *Gate) Warnings() []string { return g.client.Warnings() }
+
+// Collectors are the gate's metrics, to be registered once.
+func (g *Gate) Collectors() []prometheus.Collector {
+	return slices.Concat(g.metrics.all, g.client.Collectors(), g.server.Warmer.Collectors())
 }

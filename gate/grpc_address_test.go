@@ -3,16 +3,12 @@
 package gate
 
 import (
-	"bufio"
-	"context"
-	"errors"
 	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -56,45 +52,4 @@ func TestGRPCAddress(t *testing.T) {
 			t.Errorf("gRPC address %q: got %v, want %q", address, err, wantError)
 		}
 	}
-}
-
-// The transport reports whichever of its reader and writer fails first, so the preface's write must fail.
-func TestDialGRPC_FailsBeforeTheRequest(t *testing.T) {
-	for _, response := range []string{"", "HTTP/1.1 400 Bad Request\r\n\r\n"} {
-		client, server := net.Pipe()
-		go func() {
-			defer server.Close()
-			_, _ = server.Read(make([]byte, 64))
-			_, _ = io.WriteString(server, response)
-		}()
-		conn, err := dialGRPC(nil, func(context.Context, string, string) (net.Conn, error) { return client, nil })(t.Context(), "tcp", "server")
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := io.WriteString(conn, "preface"); !errors.Is(err, errNoGRPC) {
-			t.Errorf("after %q: %v", response, err)
-		}
-		_ = conn.Close()
-	}
-}
-
-func TestPrefaceConn_ServerThatWaitsForTheRequest(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		client, server := net.Pipe()
-		defer client.Close()
-		go func() {
-			defer server.Close()
-			_, _ = io.CopyN(io.Discard, server, int64(len("preface"+"request")))
-			_, _ = io.WriteString(server, "response")
-		}()
-		conn := &prefaceConn{Conn: client, reader: bufio.NewReader(client)}
-		for _, part := range []string{"preface", "request"} {
-			if _, err := io.WriteString(conn, part); err != nil {
-				t.Fatalf("writing the %s: %v", part, err)
-			}
-		}
-		if got, err := io.ReadAll(conn); string(got) != "response" || err != nil {
-			t.Errorf("read %q, %v", got, err)
-		}
-	})
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/resume"
 )
 
@@ -68,13 +69,13 @@ func TestRewriteHost(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			w := newWorld(t)
-			primary, entry := w.add("n1", echoHeaders("X-Forwarded-Host", headerRewriteHost), c.primary), w.add("n2", nil, c.entry)
+			primary, entry := w.add("n1", echoHeaders("X-Forwarded-Host", protocol.HeaderRewriteHost), c.primary), w.add("n2", nil, c.entry)
 			w.serve(primary, 7)
 			host := entry.address
 			if c.rewritten {
 				host = primary.instance.Listener.Addr().String()
 			}
-			if _, got := ask(t, entry, "GET", "/", "", headerRewriteHost, "1"); got != host+"|"+entry.address+"|" {
+			if _, got := ask(t, entry, "GET", "/", "", protocol.HeaderRewriteHost, "1"); got != host+"|"+entry.address+"|" {
 				t.Errorf("got %q, want Host %s and X-Forwarded-Host %s", got, host, entry.address)
 			}
 		})

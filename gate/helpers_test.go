@@ -4,16 +4,22 @@ package gate
 
 import (
 	"bufio"
+	"context"
 	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"reflect"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/hastate/hastate/gate/internal/balance"
 )
 
 // visitor is a client that has one connection.
@@ -57,7 +63,7 @@ func (v *visitor) receives(method, want string) *http.Response {
 	return res
 }
 
-func request(method, path, body string) string {
+func rawRequest(method, path, body string) string {
 	return fmt.Sprintf("%s %s HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n%s", method, path, len(body), body)
 }
 
@@ -71,7 +77,7 @@ var echo = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 func visitAgain(t *testing.T, n *node) *visitor {
 	t.Helper()
 	v := visit(t, n)
-	v.send(request("GET", "/first", ""))
+	v.send(rawRequest("GET", "/first", ""))
 	if res, err := http.ReadResponse(v.in, nil); err != nil {
 		t.Fatal(err)
 	} else if _, err := io.Copy(io.Discard, res.Body); err != nil {
@@ -202,3 +208,28 @@ func (p *pausing) in(cfg *Config) {
 		return epoch, ok
 	}
 }
+
+// private returns a field that one of the halves does not export.
+func private[T any](owner any, path ...string) *T {
+	v := reflect.ValueOf(owner).Elem()
+	for _, name := range path {
+		v = v.FieldByName(name)
+	}
+	return reflect.NewAt(v.Type(), v.Addr().UnsafePointer()).Interface().(*T)
+}
+
+func (n *node) counter(name string) *prometheus.CounterVec {
+	return *private[*prometheus.CounterVec](n.gate.client, "metrics", name)
+}
+
+func (n *node) pool() []balance.Server {
+	servers, _ := n.gate.client.Pool("default")
+	return servers
+}
+
+func (n *node) queued() int {
+	length, _ := n.gate.client.Queued("default")
+	return length
+}
+
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)

@@ -20,7 +20,9 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
-	"github.com/hastate/hastate/gate/internal/peers"
+	"github.com/hastate/hastate/gate/internal/attempts"
+	"github.com/hastate/hastate/gate/internal/buffer"
+	"github.com/hastate/hastate/gate/internal/upstream"
 )
 
 func TestHold_UntilSomebodyServes(t *testing.T) {
@@ -34,7 +36,7 @@ func TestHold_UntilSomebodyServes(t *testing.T) {
 		}()
 	}
 	until(t, func() error {
-		if n := n1.gate.held.Load() + entry.gate.held.Load(); n != 20 {
+		if n := n1.gate.client.Held() + entry.gate.client.Held(); n != 20 {
 			return fmt.Errorf("%d are held", n)
 		}
 		return nil
@@ -45,7 +47,7 @@ func TestHold_UntilSomebodyServes(t *testing.T) {
 			t.Error(got)
 		}
 	}
-	if n := n1.gate.held.Load() + n1.gate.kept.Load() + entry.gate.held.Load() + entry.gate.kept.Load(); n != 0 {
+	if n := n1.gate.client.Held() + n1.gate.shared.Kept.Load() + entry.gate.client.Held() + entry.gate.shared.Kept.Load(); n != 0 {
 		t.Errorf("%d requests or bytes are still held", n)
 	}
 }
@@ -92,8 +94,8 @@ func TestHold_CountLimit(t *testing.T) {
 		first <- err
 	}()
 	until(t, func() error {
-		if n.gate.held.Load() != 1 {
-			return fmt.Errorf("%d are held", n.gate.held.Load())
+		if n.gate.client.Held() != 1 {
+			return fmt.Errorf("%d are held", n.gate.client.Held())
 		}
 		return nil
 	})
@@ -159,7 +161,7 @@ func TestHold_GroupThatBegins(t *testing.T) {
 				answer <- fmt.Sprint(text, err)
 			}()
 			until(t, func() error {
-				if n.gate.held.Load() == 0 && len(answer) == 0 {
+				if n.gate.client.Held() == 0 && len(answer) == 0 {
 					return fmt.Errorf("it does not wait")
 				}
 				return nil
@@ -222,8 +224,8 @@ func TestRetry_RefusedConnection(t *testing.T) {
 			answer <- fmt.Sprint(text, err)
 		}()
 		until(t, func() error {
-			if entry.gate.held.Load() != 1 {
-				return fmt.Errorf("%d are held", entry.gate.held.Load())
+			if entry.gate.client.Held() != 1 {
+				return fmt.Errorf("%d are held", entry.gate.client.Held())
 			}
 			return nil
 		})
@@ -250,8 +252,8 @@ func TestRetry_LargeBody(t *testing.T) {
 		answer <- fmt.Sprint(text, err)
 	}()
 	until(t, func() error {
-		if entry.gate.held.Load() != 1 {
-			return fmt.Errorf("%d are held", entry.gate.held.Load())
+		if entry.gate.client.Held() != 1 {
+			return fmt.Errorf("%d are held", entry.gate.client.Held())
 		}
 		return nil
 	})
@@ -259,14 +261,14 @@ func TestRetry_LargeBody(t *testing.T) {
 	if got := <-answer; got != "5242880 <nil><nil>" && got != "5242880<nil><nil>" {
 		t.Error(got)
 	}
-	if kept := entry.gate.kept.Load(); kept != 0 {
+	if kept := entry.gate.shared.Kept.Load(); kept != 0 {
 		t.Errorf("%d bytes are kept", kept)
 	}
 }
 
 func TestBody_SentAgain(t *testing.T) {
 	var budget atomic.Int64
-	b := &body{src: strings.NewReader("0123456789"), limit: 8, total: 100, budget: &budget}
+	b := &buffer.Body{Source: strings.NewReader("0123456789"), MaxBody: 8, MaxInUse: 100, InUse: &budget}
 	read := func(a io.ReadCloser, n int) string {
 		t.Helper()
 		p := make([]byte, n)
@@ -276,7 +278,7 @@ func TestBody_SentAgain(t *testing.T) {
 		}
 		return string(p[:got])
 	}
-	first, _ := b.attempt()
+	first, _ := b.NewReader()
 	if got := read(first, 4); got != "0123" || budget.Load() != 8 {
 		t.Fatalf("%q, %d are kept", got, budget.Load())
 	}
@@ -284,38 +286,38 @@ func TestBody_SentAgain(t *testing.T) {
 	if _, err := first.Read(make([]byte, 1)); err == nil {
 		t.Error("a closed attempt reads on")
 	}
-	second, _ := b.attempt()
+	second, _ := b.NewReader()
 	if got := read(second, 7); got != "0123456" {
 		t.Fatalf("%q", got)
 	}
 	// More than the limit: this attempt goes on, there is no other.
-	if got := read(second, 3); got != "789" || b.again() || budget.Load() != 0 {
-		t.Errorf("%q, again %v, %d are kept", got, b.again(), budget.Load())
+	if got := read(second, 3); got != "789" || b.Replayable() || budget.Load() != 0 {
+		t.Errorf("%q, again %v, %d are kept", got, b.Replayable(), budget.Load())
 	}
-	if _, err := b.attempt(); err == nil {
+	if _, err := b.NewReader(); err == nil {
 		t.Error("another attempt without a whole body")
 	}
 	// Together they keep no more than the budget.
 	budget.Store(98)
-	b = &body{src: strings.NewReader("0123456789"), limit: 8, total: 100, budget: &budget}
-	third, _ := b.attempt()
-	if got := read(third, 4); got != "0123" || b.again() || budget.Load() != 98 {
-		t.Errorf("%q, again %v, %d are kept", got, b.again(), budget.Load())
+	b = &buffer.Body{Source: strings.NewReader("0123456789"), MaxBody: 8, MaxInUse: 100, InUse: &budget}
+	third, _ := b.NewReader()
+	if got := read(third, 4); got != "0123" || b.Replayable() || budget.Load() != 98 {
+		t.Errorf("%q, again %v, %d are kept", got, b.Replayable(), budget.Load())
 	}
 	// When the answer has begun nothing is kept.
 	budget.Store(0)
-	b = &body{src: strings.NewReader("0123456789"), limit: 100, total: 100, budget: &budget}
-	fourth, _ := b.attempt()
+	b = &buffer.Body{Source: strings.NewReader("0123456789"), MaxBody: 100, MaxInUse: 100, InUse: &budget}
+	fourth, _ := b.NewReader()
 	read(fourth, 5)
-	b.settle()
-	if b.kept != nil || budget.Load() != 0 || read(fourth, 5) != "56789" || budget.Load() != 0 {
-		t.Errorf("%q is kept, %d counted", b.kept, budget.Load())
+	b.Release()
+	if b.Kept != nil || budget.Load() != 0 || read(fourth, 5) != "56789" || budget.Load() != 0 {
+		t.Errorf("%q is kept, %d counted", b.Kept, budget.Load())
 	}
 }
 
 func TestRequests_Limit(t *testing.T) {
 	w := newWorld(t)
-	n := w.add("n1", stream(nil), func(c *Config) { c.Limits.Requests = 1 })
+	n := w.add("n1", streaming(nil), func(c *Config) { c.Limits.Requests = 1 })
 	w.serve(n, 7)
 	open(t, n)
 	if res, text := ask(t, n, "POST", "/", ""); res.StatusCode != 503 || !strings.Contains(text, "too many requests in progress") {
@@ -324,10 +326,10 @@ func TestRequests_Limit(t *testing.T) {
 }
 
 func TestFailed_DialIsNotStarted(t *testing.T) {
-	if f := failed(fmt.Errorf("x: %w", &net.OpError{Op: "dial"})); f.started {
+	if f := upstream.Failure(fmt.Errorf("x: %w", &net.OpError{Op: "dial"})); f.Started {
 		t.Error("a refused connection counts as started")
 	}
-	if f := failed(&net.OpError{Op: "read"}); !f.started {
+	if f := upstream.Failure(&net.OpError{Op: "read"}); !f.Started {
 		t.Error("a broken connection counts as not started")
 	}
 }
@@ -347,11 +349,13 @@ func (s slow) Primary(string) Primary {
 // The end of a lease does not wait for what the gate asks the state.
 func TestAbandon_HoldsNobodyUp(t *testing.T) {
 	view := slow{asked: make(chan struct{}), disk: make(chan struct{})}
-	g := &Gate{cfg: Config{Cluster: view}, roles: make(chan struct{})}
-	g.local = map[string]*localServer{"g": {attempts: &g.attempts}}
-	startAttempt(t, g, target{node: "n1", epoch: 7})
+	g, err := New(Config{Node: "n2", Cluster: view, Instances: []Instance{{Group: "g"}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	startAttempt(t, g, attempts.Server{Node: "n1"})
 	var asking, told sync.WaitGroup
-	asking.Go(func() { newWatcher(g).check(time.Now()) })
+	asking.Go(func() { g.client.Check(time.Now()) })
 	<-view.asked
 	done := make(chan struct{})
 	told.Go(func() {
@@ -366,29 +370,6 @@ func TestAbandon_HoldsNobodyUp(t *testing.T) {
 	close(view.disk)
 	asking.Wait()
 	told.Wait()
-}
-
-// After a planned change the last answers of the old primary are on their way, whatever delays them.
-func TestAbandon_Planned(t *testing.T) {
-	for _, silent := range []bool{true, false} {
-		w := newWorld(t)
-		w.primary = Primary{Node: "n1", Epoch: 7, Exists: true, Silent: silent}
-		g := &Gate{cfg: Config{Cluster: view{world: w}}, gates: peers.New(peers.Transport{})}
-		x := startAttempt(t, g, target{node: "n1", epoch: 7})
-		now := time.Now()
-		newWatcher(g).check(now)
-		w.primary = Primary{Epoch: 7, Exists: true} // it has given its lease back, or that has run out
-		newWatcher(g).check(now)
-		w.primary = Primary{Node: "n2", Epoch: 8, Exists: true}
-		newWatcher(g).check(now)
-		if cut := x.why() != nil; cut != silent {
-			t.Errorf("silent %v: it is cut at once: %v", silent, cut)
-		}
-		newWatcher(g).check(now.Add(handoverTime))
-		if x.why() == nil {
-			t.Errorf("silent %v: it is never cut", silent)
-		}
-	}
 }
 
 // A stream that was held at its start may need the whole hold time again in a planned move.
@@ -408,14 +389,14 @@ func TestHold_AResponseRenewsTheHoldTime(t *testing.T) {
 		res, _ := browser(t).Do(req) //nolint:bodyclose // it is closed below
 		responses <- res
 	}()
-	until(t, equals("held", n.gate.held.Load, 1))
+	until(t, equals("held", n.gate.client.Held, 1))
 	w.serve(n, 2)
 	res := <-responses
 	if res == nil || res.StatusCode != http.StatusOK {
 		t.Fatalf("response: %v", res)
 	}
 	defer res.Body.Close()
-	if held := n.gate.attempts.At(n.gate.local["default"].key())[0].Request.allowance().Held; held != 0 {
+	if held := private[attempts.Budget](n.gate.shared.Attempts.At(localServer)[0].Request.Owner, "budget").State().Held; held != 0 {
 		t.Errorf("%v of the hold time are spent", held)
 	}
 }

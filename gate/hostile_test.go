@@ -19,6 +19,8 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 
+	"github.com/hastate/hastate/gate/internal/buffer"
+	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/resume"
 )
 
@@ -77,7 +79,7 @@ func TestSurplus(t *testing.T) {
 					t.Error(err)
 					return ""
 				}
-				res, err := n.gate.instances.http1.RoundTrip(r)
+				res, err := n.gate.server.Transports.HTTP1.RoundTrip(r)
 				if err != nil {
 					t.Error(err)
 					return ""
@@ -148,7 +150,7 @@ func TestTally_Resumed(t *testing.T) {
 	h := newHalfway(t, 10)
 	w := newWorld(t)
 	n := w.add("n1", h, routed(resume.Same))
-	connect(t, n.gate.instances, n.instance.Listener.Addr().String())
+	connect(t, n.gate.server.Transports, n.instance.Listener.Addr().String())
 	w.serve(n, 7)
 	if text, err := interrupted(t, n, chatPath, completion(chatPath, `,"temperature":0`), func() { close(h.die) }); err != nil || !strings.Contains(text, "[DONE]") {
 		t.Fatal(err, text)
@@ -160,8 +162,8 @@ func TestTally_Resumed(t *testing.T) {
 func TestGather_Promised(t *testing.T) {
 	half := strings.Repeat("a", 5000)
 	var budget atomic.Int64
-	b := &body{src: io.MultiReader(strings.NewReader(half), funcReader(func() { budget.Store(1 << 30) }), strings.NewReader(half)), limit: 1 << 20, total: 16000, budget: &budget}
-	if content, ok := b.gather(10000); !ok || string(content) != half+half {
+	b := &buffer.Body{Source: io.MultiReader(strings.NewReader(half), funcReader(func() { budget.Store(1 << 30) }), strings.NewReader(half)), MaxBody: 1 << 20, MaxInUse: 16000, InUse: &budget}
+	if content, ok := b.Gather(10000); !ok || string(content) != half+half {
 		t.Errorf("%d bytes, %v", len(content), ok)
 	}
 }
@@ -185,7 +187,7 @@ func TestStranger_EndlessBody(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.Header.Set(headerPass, "x")
+	r.Header.Set(protocol.HeaderPass, "x")
 	client := browser(t)
 	protocols := new(http.Protocols)
 	protocols.SetUnencryptedHTTP2(true)
@@ -195,7 +197,7 @@ func TestStranger_EndlessBody(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer res.Body.Close()
-	if res.StatusCode != http.StatusServiceUnavailable || res.Header.Get(headerOutcome) != notStarted {
+	if res.StatusCode != http.StatusServiceUnavailable || res.Header.Get(protocol.HeaderOutcome) != protocol.OutcomeNotStarted {
 		t.Errorf("it is answered %d %v", res.StatusCode, res.Header)
 	}
 	until(t, func() error {

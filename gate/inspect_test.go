@@ -19,6 +19,7 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/gate/internal/jsonscan"
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 func compress(encoding, text string) string {
@@ -42,7 +43,7 @@ func nested(depth int) string { return strings.Repeat("[", depth) + strings.Repe
 // describeRequest responds with what the server got, if it got a whole request.
 var describeRequest = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 	if body, err := io.ReadAll(r.Body); err == nil {
-		fmt.Fprintf(w, "group=%s encoding=%s bytes=%d", r.Header.Get(headerGroup), r.Header.Get("Content-Encoding")+r.Header.Get("X-Body-Compressed"), len(body))
+		fmt.Fprintf(w, "group=%s encoding=%s bytes=%d", r.Header.Get(protocol.HeaderGroup), r.Header.Get("Content-Encoding")+r.Header.Get("X-Body-Compressed"), len(body))
 	} else {
 		panic(http.ErrAbortHandler)
 	}
@@ -124,7 +125,7 @@ func TestInspect_GateAndServerAgreeOnTheModel(t *testing.T) {
 func TestInspect_UnreadableBodyGoesToThePrimaryUnchanged(t *testing.T) {
 	nodes := newPool(t, BalanceSpread, func(_ string, w http.ResponseWriter, r *http.Request) { describeRequest(w, r) })
 	res, text := ask(t, nodes[1], "POST", chatPath, "????", "Content-Encoding", "br")
-	if want := "group=default encoding=br bytes=4"; text != want || res.Header.Get(headerEpoch) != "7" {
+	if want := "group=default encoding=br bytes=4"; text != want || res.Header.Get(protocol.HeaderEpoch) != "7" {
 		t.Errorf("%q with headers %v, want %q from the primary", text, res.Header, want)
 	}
 }
@@ -143,8 +144,8 @@ func TestInspect_SessionRequestsAreNotBalanced(t *testing.T) {
 	for _, path := range []string{"/generate", chatPath} {
 		for i := range 10 {
 			res, _ := ask(t, nodes[1], "POST", path, fmt.Sprintf(`{"text":"t%d","messages":[{"role":"user","content":"t%[1]d"}],"session_params":{"id":"s1"}}`, i))
-			if res.Header.Get(headerEpoch) != "7" {
-				t.Fatalf("%s went to %s, not to the primary", path, res.Header.Get(headerServer))
+			if res.Header.Get(protocol.HeaderEpoch) != "7" {
+				t.Fatalf("%s went to %s, not to the primary", path, res.Header.Get(protocol.HeaderServer))
 			}
 		}
 	}
@@ -160,7 +161,7 @@ func TestInspect_DeepJSONFromServersAndPeers(t *testing.T) {
 	w.serve(n, 7)
 	for name, header := range map[string][]string{
 		"client": nil,
-		"peer":   {headerPass, n.gate.Pass(), headerGroup, "default", headerEpoch, "7", headerWarm, "1"},
+		"peer":   {protocol.HeaderPass, n.gate.Pass(), protocol.HeaderGroup, "default", protocol.HeaderEpoch, "7", protocol.HeaderWarm, "1"},
 	} {
 		body := map[string]string{"client": "{}", "peer": `{"messages":` + nested(8e6) + `}`}[name]
 		if res, text := ask(t, n, "POST", chatPath, body, header...); res.StatusCode != http.StatusOK || !strings.Contains(text, deep) {
@@ -197,7 +198,7 @@ func TestKeptBytes_BoundHeldRequests(t *testing.T) {
 						t.Errorf("request %d of %d bytes was not held: %s", i, len(body), res.Status)
 					}
 				})
-				until(t, equals("held requests", entry.gate.held.Load, i+1))
+				until(t, equals("held requests", entry.gate.client.Held, i+1))
 			}
 			if grown := heap() - before; grown > 5*budget {
 				t.Errorf("the heap grew by %d MiB", grown>>20)
@@ -247,11 +248,11 @@ func TestStoredResponses_CopiesCountAgainstTheBuffer(t *testing.T) {
 	for _, c := range []struct{ others, size, want int64 }{
 		{0, budget / 6, 200}, {0, budget / 4, 413}, {0, budget * 2 / 9, 413}, {budget / 2, budget / 6, 503}, {budget, budget / 6, 503}, {budget, 1000, 200},
 	} {
-		n.gate.kept.Add(c.others)
+		n.gate.shared.Kept.Add(c.others)
 		res, text := ask(t, n, "POST", "/v1/responses", `{"store":false,"input":"`+strings.Repeat("x", int(c.size))+`"}`)
-		if n.gate.kept.Add(-c.others); int64(res.StatusCode) != c.want {
+		if n.gate.shared.Kept.Add(-c.others); int64(res.StatusCode) != c.want {
 			t.Errorf("%+v: %d %s", c, res.StatusCode, text)
 		}
-		until(t, equals("kept bytes", n.gate.kept.Load, 0))
+		until(t, equals("kept bytes", n.gate.shared.Kept.Load, 0))
 	}
 }

@@ -5,76 +5,18 @@ package gate
 import (
 	"context"
 	"fmt"
-	"sync/atomic"
-	"time"
+	"slices"
 
-	"github.com/hastate/hastate/gate/internal/aborts"
 	"github.com/hastate/hastate/gate/internal/attempts"
-	"github.com/hastate/hastate/gate/internal/balance"
-	"github.com/hastate/hastate/gate/internal/warm"
-	"github.com/hastate/hastate/internal/primary/traffic"
+	"github.com/hastate/hastate/gate/internal/exchange"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
-
-// localServer is the model server of a group on this node.
-type localServer struct {
-	Instance
-	attempts *attemptTable
-	tally    tally
-	warming  warm.Standby
-	slots    slots
-	aborts   *aborts.Detector
-	// reportedCapacity is the server's own figure. capacityWanted starts the polling for it.
-	reportedCapacity atomic.Int64
-	capacityWanted   chan struct{}
-	// offer is what the server last said that it can serve, or nil.
-	offer atomic.Pointer[balance.Offer]
-	// storesNothing is set if the server is known to keep no responses.
-	storesNothing atomic.Bool
-	// parts counts the parts of responses that show that it works: see Gate.Pulse.
-	parts atomic.Uint64
-	// entered counts the attempts that may use its engine.
-	entered atomic.Uint64
-	// doubtedUntil is until when, in Unix nanoseconds, no new attempt is blamed for a crash.
-	doubtedUntil atomic.Int64
-	// recent counts its responses, for its share in status.
-	recent traffic.Recent
-}
-
-// key identifies the server in the table of attempts.
-func (b *localServer) key() attempts.Server { return attempts.Server{Group: b.Group} }
-
-func (b *localServer) count() attempts.Count { return b.attempts.Count(b.key()) }
-
-// raise applies an event to the server's attempts. It does not block.
-func (b *localServer) raise(e event) actionCounts {
-	e.survivesDemotion = b.SurvivesDemotion
-	return b.attempts.raise(b.key(), e)
-}
-
-// check is the watcher's round for the server's attempts.
-func (b *localServer) check(running []*liveAttempt, now time.Time) {
-	if b.observeWork(running, now); b.status().Failed {
-		b.raise(event{Event: attempts.ServerFailed})
-	}
-	for _, a := range running {
-		// The server no longer has it. Only a stalled client keeps it, which must not delay a drain.
-		if a.CanceledBefore(now.Add(-slowWatch)) {
-			b.attempts.Remove(a)
-		}
-	}
-}
 
 // RoleChanged is to be called when the role of a group's local instance has changed, and Lease
 // already says so. If over is set, nothing may run under its lease anymore. It does not block.
 func (g *Gate) RoleChanged(group string, over bool) {
-	b := g.local[group]
-	if b == nil {
-		return
-	}
 	if over {
-		if n := b.raise(event{Event: attempts.LeaseEnded}).canceled(); n > 0 {
-			g.log.Warn("lease expired; aborting running requests", "group", group, "requests", n)
-		}
+		g.abort(group, attempts.LeaseEnded, "lease expired; aborting running requests")
 	}
 	g.PrimaryChanged()
 }
@@ -82,50 +24,101 @@ func (g *Gate) RoleChanged(group string, over bool) {
 // Paused is to be called in place of RoleChanged when the lease of a group has lapsed but may
 // return. It cuts only the requests that can move to a fallback. It does not block.
 func (g *Gate) Paused(group string) {
-	if b := g.local[group]; b != nil {
-		b.raise(event{Event: attempts.LeasePaused, alternative: func(x *exchange) bool { return x.fallback != nil }})
+	if b := g.server.Server(group); b != nil {
+		b.Raise(exchange.Event{Event: attempts.LeasePaused})
 		g.PrimaryChanged()
 	}
 }
 
 // PrimaryChanged makes held requests look for the primary again. It is for changes that
 // Cluster.Changed does not signal, and does not block.
-func (g *Gate) PrimaryChanged() {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	close(g.roles)
-	g.roles = make(chan struct{})
-}
+func (g *Gate) PrimaryChanged() { g.shared.Cluster.Notify() }
 
 // Cut ends what still runs at a group's local instance when a planned change of the primary waits
 // no longer. It does not block.
 func (g *Gate) Cut(group string) {
-	if b := g.local[group]; b != nil {
-		if n := b.raise(event{Event: attempts.DrainExpired}).canceled(); n > 0 {
-			g.log.Warn("drain timeout exceeded; aborting running requests", "group", group, "requests", n)
+	g.abort(group, attempts.DrainExpired, "drain timeout exceeded; aborting running requests")
+}
+
+func (g *Gate) abort(group string, e attempts.Event, message string) {
+	if b := g.server.Server(group); b != nil {
+		if n := b.Raise(exchange.Event{Event: e}).Canceled(); n > 0 {
+			g.log.Warn(message, "group", group, "requests", n)
 		}
 	}
 }
 
 // Running is how many requests run under the lease of a group's local instance.
 func (g *Gate) Running(group string) int {
-	if b := g.local[group]; b != nil {
-		return b.count().Leased
-	}
-	return 0
+	return g.shared.Attempts.Count(attempts.Server{Group: group}).Leased
 }
 
 // Drained waits until a demotion of a group's local instance would end no request, or ctx ends. It
 // is for the time in which Lease allows no new ones.
 func (g *Gate) Drained(ctx context.Context, group string) error {
-	b := g.local[group]
-	if b == nil {
-		return nil
-	}
-	defer drain{g, b}.start(ctx)()
-	err := g.attempts.Wait(ctx, b.key(), func(c attempts.Count) bool { return c.Leased == 0 && (b.SurvivesDemotion || c.Balanced == 0) })
-	if err != nil {
-		return fmt.Errorf("wait for running requests of group %s: %w", group, err)
+	if b := g.server.Server(group); b != nil {
+		if err := b.Drain(ctx); err != nil {
+			return fmt.Errorf("wait for running requests of group %s: %w", group, err)
+		}
 	}
 	return nil
+}
+
+// Cordon keeps new balanced requests from the local instance of a group until restore is called. It
+// waits until the running ones have finished or ctx ends, and neither moves nor cuts them.
+func (g *Gate) Cordon(ctx context.Context, group string) (restore func()) {
+	if b := g.server.Server(group); b != nil {
+		return b.Cordon(ctx)
+	}
+	return func() {}
+}
+
+// Withdraw keeps balanced requests from the local instance of a group until restore is called. It
+// waits for the running ones to finish or move, and cuts them when ctx ends.
+func (g *Gate) Withdraw(ctx context.Context, group string) (restore func()) {
+	if b := g.server.Server(group); b != nil {
+		return b.Withdraw(ctx)
+	}
+	return func() {}
+}
+
+// Tally counts what a group's local instance has served since a log index was first passed here, or since
+// its latest grant if that is newer. A newer index restarts the count, and an older one gets zero.
+func (g *Gate) Tally(group string, since uint64) Tally {
+	if b := g.server.Server(group); b != nil {
+		return b.Tally(since)
+	}
+	return Tally{}
+}
+
+// Pulse shows whether a group's local instance works. parts grows with its engine's output, and busy is
+// set while a client waits for such output.
+func (g *Gate) Pulse(group string) (parts uint64, busy bool) {
+	if b := g.server.Server(group); b != nil {
+		return b.Pulse()
+	}
+	return 0, false
+}
+
+// loads describes the queues and the local servers for status.
+func (g *Gate) loads() (loads []*pb.GroupLoad) {
+	var groups []string
+	for _, r := range g.shared.Routes {
+		groups = append(groups, r.Group)
+	}
+	for _, in := range g.cfg.Instances {
+		groups = append(groups, in.Group)
+	}
+	slices.Sort(groups)
+	for _, group := range slices.Compact(groups) {
+		queued, balanced := g.client.Queued(group)
+		load := &pb.GroupLoad{Group: group, Balanced: balanced, Queued: uint32(queued)}
+		if b := g.server.Server(group); b != nil {
+			load.Server = b.Load(balanced && slices.Contains(g.shared.Cluster.Members(group), g.cfg.Node))
+		} else if !balanced {
+			continue
+		}
+		loads = append(loads, load)
+	}
+	return loads
 }

@@ -13,7 +13,11 @@ import (
 
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
+	"github.com/hastate/hastate/gate/internal/attempts"
+	"github.com/hastate/hastate/gate/internal/buffer"
+	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/base/sockets"
 )
 
 // endless is a server that works on each request until its connection or stream is closed.
@@ -54,12 +58,12 @@ func TestCut_CancelsEveryUpstreamRequest(t *testing.T) {
 			n := w.add("n1", endless(&working), routed(resume.Same), func(c *Config) { c.Limits.HoldTime = 10 * patienceOfTests })
 			w.serve(n, 7)
 			requests := []string{
-				request("POST", "/small", "x"),
-				request("POST", "/large", strings.Repeat("x", smallBody+1)),
+				rawRequest("POST", "/small", "x"),
+				rawRequest("POST", "/large", strings.Repeat("x", buffer.SmallBody+1)),
 				"POST /upload HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n",
 				"GET / HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
-				request("POST", chatPath, "{}"),
-				request("POST", chatPath, completion(chatPath, `,"temperature":0`)),
+				rawRequest("POST", chatPath, "{}"),
+				rawRequest("POST", chatPath, completion(chatPath, `,"temperature":0`)),
 			}
 			for _, text := range requests {
 				visit(t, n).send(text)
@@ -83,26 +87,33 @@ func TestCut_CancelsEveryUpstreamRequest(t *testing.T) {
 func TestCut_StalledClientDoesNotDelayDrain(t *testing.T) {
 	w := newWorld(t)
 	n := w.add("n1", echo)
-	b := n.gate.local["default"]
+	b := n.gate.server.Server("default")
 	w.serve(n, 7)
-	startAttempt(t, n.gate, target{local: b, epoch: 7})
+	startAttempt(t, n.gate, localServer)
 	n.gate.Cut("default")
-	startAttempt(t, n.gate, target{local: b, epoch: 7})
+	startAttempt(t, n.gate, localServer)
 	until(t, equals("running", func() int64 { return int64(n.gate.Running("default")) }, 1))
-	if b.check(n.gate.attempts.At(b.key()), time.Now().Add(time.Hour)); b.count().Leased != 1 {
+	if n.gate.server.Check(time.Now().Add(time.Hour)); b.Count().Leased != 1 {
 		t.Error("a request that was not cut is forgotten")
 	}
 }
 
 // startAttempt registers an attempt that never makes progress.
-func startAttempt(t *testing.T, g *Gate, at target) *exchange {
+func startAttempt(t *testing.T, g *Gate, server attempts.Server) {
 	t.Helper()
-	x := &exchange{Route: Route{Group: "default"}}
-	x.begin(t.Context(), &g.attempts, at)
-	t.Cleanup(x.end)
-	if f := at.enter(x, http.MethodGet); f != nil {
-		t.Fatal(f)
-	}
-	x.attempt.BeginWait(past)
-	return x
+	a := &exchange.Attempt{Request: &exchange.Exchange{Config: g.shared, Owner: unresponsive{}}, Server: server, Epoch: 7}
+	a.Start(t.Context(), attempts.Leased)
+	a.BeginWait(sockets.Past)
+	g.shared.Attempts.Add(a)
+	t.Cleanup(func() { a.End(); g.shared.Attempts.Remove(a) })
 }
+
+// unresponsive owns an attempt that cannot be repeated, and does not end when it is canceled.
+type unresponsive struct{ exchange.Owner }
+
+func (unresponsive) Handle(a *exchange.Attempt, e exchange.Event) attempts.Action {
+	action, _ := e.Apply(a, e.State(a), false)
+	return action
+}
+
+var localServer = attempts.Server{Group: "default"}

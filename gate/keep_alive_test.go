@@ -6,39 +6,11 @@ import (
 	"bufio"
 	"io"
 	"net/http"
-	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
-	"time"
 
-	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/resume"
 )
-
-// Output postpones a keep-alive, but a server's comment does not.
-func TestKeepAlive(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r, w := io.Pipe()
-		e := newEventStream(&exchange{}, *formatOpenAI, dialect.SSE, &http.Response{Body: r})
-		defer e.Close()
-		var sent []time.Duration
-		began := time.Now()
-		e.startKeepAlives(func() string { return "data: alive\n\n" }, func(p []byte) error {
-			if string(p) == "data: alive\n\n" {
-				sent = append(sent, time.Since(began))
-			}
-			return nil
-		})
-		time.AfterFunc(keepAliveInterval*3/2, func() { _, _ = io.WriteString(w, "data: a\n\n") })
-		time.AfterFunc(keepAliveInterval*2, func() { _, _ = io.WriteString(w, ":\n\n") })
-		time.AfterFunc(keepAliveInterval*3, func() { _ = w.Close() })
-		got, err := io.ReadAll(e)
-		if err != nil || string(got) != "data: a\n\n:\n\n" || !slices.Equal(sent, []time.Duration{keepAliveInterval, keepAliveInterval * 5 / 2}) {
-			t.Errorf("%v after %q, with keep-alives at %v", err, got, sent)
-		}
-	})
-}
 
 // A client gets events with data while a tool call is buffered, and while its stream waits for a server.
 func TestKeepAlive_EventsWithData(t *testing.T) {

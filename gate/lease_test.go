@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
+	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 // tell answers with what the instance was shown.
@@ -61,7 +63,7 @@ func TestEpoch_StaleIsRefused(t *testing.T) {
 			answer <- fmt.Sprint(text, err)
 		}()
 		until(t, func() error {
-			if entry.gate.held.Load() == 0 {
+			if entry.gate.client.Held() == 0 {
 				return fmt.Errorf("%s: nothing is held, %d answers", name, len(answer))
 			}
 			return nil
@@ -94,23 +96,23 @@ func TestStrangers(t *testing.T) {
 		}
 		h := <-shown
 		for name, values := range h {
-			if ours(name) && name != headerEpoch && name != headerGroup && name != headerAttemptOf || len(values) != 1 {
+			if protocol.IsOurs(name) && name != protocol.HeaderEpoch && name != protocol.HeaderGroup && name != protocol.HeaderRequestID || len(values) != 1 {
 				t.Errorf("the instance is shown %s: %q", name, values)
 			}
 		}
-		if h.Get(headerEpoch) != "7" || h.Get("X-Forwarded-Proto") != "http" || h.Get("X-Forwarded-For") != "1.2.3.4, 127.0.0.1" || h.Get("X-Forwarded-Host") != at.address {
+		if h.Get(protocol.HeaderEpoch) != "7" || h.Get("X-Forwarded-Proto") != "http" || h.Get("X-Forwarded-For") != "1.2.3.4, 127.0.0.1" || h.Get("X-Forwarded-Host") != at.address {
 			t.Errorf("the instance is shown %v", h)
 		}
 	}
 	// With a wrong pass nothing is believed, and nothing done.
 	res, _ := ask(t, n, "GET", "/", "", "X-HA-Pass", "guess", "X-HA-Epoch", "7", "X-HA-Group", "default")
-	if res.Header.Get(headerOutcome) != notStarted || len(shown) != 0 {
+	if res.Header.Get(protocol.HeaderOutcome) != protocol.OutcomeNotStarted || len(shown) != 0 {
 		t.Errorf("a wrong pass: %d %v", res.StatusCode, res.Header)
 	}
 }
 
-// stream sends an event, and more until the client is gone or stop is closed.
-func stream(stop <-chan struct{}) http.Handler {
+// streaming sends an event, and more until the client is gone or stop is closed.
+func streaming(stop <-chan struct{}) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/event-stream")
 		tick := time.NewTicker(5 * time.Millisecond)
@@ -150,7 +152,7 @@ func open(t *testing.T, n *node) (*http.Response, func() string) {
 }
 
 func TestLeaseOver_CutsAndCloses(t *testing.T) {
-	twoSteps(t, stream(nil), func(t *testing.T, primary, entry *node) {
+	twoSteps(t, streaming(nil), func(t *testing.T, primary, entry *node) {
 		t.Helper()
 		res, _ := open(t, entry)
 		primary.w.serve(nil, 8)
@@ -169,14 +171,14 @@ func TestLeaseOver_CutsAndCloses(t *testing.T) {
 
 // Who is cut by a planned change must not be told that a primary was lost.
 func TestDrainIsOver_SaysWhatItWas(t *testing.T) {
-	twoSteps(t, stream(nil), func(t *testing.T, primary, entry *node) {
+	twoSteps(t, streaming(nil), func(t *testing.T, primary, entry *node) {
 		t.Helper()
 		res, _ := open(t, entry)
 		primary.gate.Cut("default")
 		primary.w.serve(nil, 8) // the lease ends soon after
 		text, err := io.ReadAll(res.Body)
 		got := string(text)
-		if err == nil || strings.Count(got, "data: {") != 1 || !strings.Contains(got, "stream aborted: "+errDrained.Error()+`"`) || strings.Contains(got, drainedEvent) {
+		if err == nil || strings.Count(got, "data: {") != 1 || !strings.Contains(got, "stream aborted: "+exchange.ErrDrained.Error()+`"`) || strings.Contains(got, protocol.DrainedEvent) {
 			t.Errorf("%v, %q", err, got[max(0, len(got)-300):])
 		}
 	})
@@ -239,7 +241,7 @@ func TestLeaseOver_WhileSuspended(t *testing.T) {
 
 func TestSwitchover_FinishesAndHolds(t *testing.T) {
 	stop := make(chan struct{})
-	twoSteps(t, stream(stop), func(t *testing.T, primary, entry *node) {
+	twoSteps(t, streaming(stop), func(t *testing.T, primary, entry *node) {
 		t.Helper()
 		other := primary.w.add("n9", tell("n9", nil))
 		res, _ := open(t, entry)
@@ -255,8 +257,8 @@ func TestSwitchover_FinishesAndHolds(t *testing.T) {
 			answer <- fmt.Sprint(text, err)
 		}()
 		until(t, func() error {
-			if entry.gate.held.Load() != 1 {
-				return fmt.Errorf("%d requests are held", entry.gate.held.Load())
+			if entry.gate.client.Held() != 1 {
+				return fmt.Errorf("%d requests are held", entry.gate.client.Held())
 			}
 			return nil
 		})
@@ -294,7 +296,7 @@ func replaced(t *testing.T, free int) {
 	}))
 	next, entry := w.add("n2", tell("n2", nil)), w.add("n3", nil)
 	if free > 0 {
-		connect(t, entry.gate.peers, "n1")
+		connect(t, entry.gate.shared.Peers.Transports, "n1")
 	}
 	w.serve(hung, 7)
 	type result struct {
@@ -316,7 +318,7 @@ func replaced(t *testing.T, free int) {
 		}()
 	}
 	until(t, equals("attempts", func() int64 {
-		return int64(entry.gate.attempts.Count(attempts.Server{Group: "default", Node: "n1"}).Leased)
+		return int64(entry.gate.shared.Attempts.Count(attempts.Server{Group: "default", Node: "n1"}).Leased)
 	}, 3))
 	// The others hear nothing of the hung node, and grant the group; it hears nothing of that.
 	w.see("n1", Primary{Node: "n1", Epoch: 7, Exists: true})
@@ -381,8 +383,8 @@ func TestStandbys_TurnsOfReads(t *testing.T) {
 	v, by := visit(t, entry), map[string]int{}
 	for range 4 {
 		for _, path := range []string{"/read", "/write"} {
-			entry.gate.peers.close()
-			v.send(request("POST", path, ""))
+			entry.gate.shared.Peers.Transports.Close()
+			v.send(rawRequest("POST", path, ""))
 			res, err := http.ReadResponse(v.in, nil)
 			if err != nil {
 				t.Fatal(err)
@@ -403,7 +405,7 @@ func TestStandbys_NotReadyHere(t *testing.T) {
 		n1 := w.add("n1", tell("n1", nil))
 		n2 := w.add("n2", tell("n2", nil), func(c *Config) { c.Routes = []Route{{Standbys: true}} })
 		if free > 0 {
-			connect(t, n2.gate.instances, n2.instance.Listener.Addr().String())
+			connect(t, n2.gate.server.Transports, n2.instance.Listener.Addr().String())
 		}
 		w.standbys = []string{"n2"}
 		w.serve(n1, 7)
@@ -424,13 +426,13 @@ func TestRetry_HeadersOfGates(t *testing.T) {
 	w := newWorld(t)
 	w.add("n1", nil)
 	n2 := w.add("n2", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		fmt.Fprint(w, r.Header[headerPass], r.Header[headerEpoch])
+		fmt.Fprint(w, r.Header[protocol.HeaderPass], r.Header[protocol.HeaderEpoch])
 	}))
 	w.see("n2", Primary{Node: "n1", Epoch: 7, Exists: true}) // which refuses
 	v := visit(t, n2)
 	v.send("POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 0\r\nKeep-Alive: 5\r\n\r\n")
 	until(t, func() error {
-		if n2.gate.held.Load() == 0 {
+		if n2.gate.client.Held() == 0 {
 			return fmt.Errorf("it does not wait")
 		}
 		return nil
@@ -468,8 +470,5 @@ func TestTLS(t *testing.T) {
 		if err != nil || string(text) != "n1 epoch=7 group=default " || (res.ProtoMajor == 2) != two {
 			t.Errorf("%s %q, %v", res.Proto, text, err)
 		}
-	}
-	if err := pinned("other", "h2").VerifyPeerCertificate(cert.Certificate, nil); err == nil {
-		t.Error("another certificate is accepted")
 	}
 }

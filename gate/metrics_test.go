@@ -25,7 +25,7 @@ func TestMetrics_FirstByteAndHeld(t *testing.T) {
 		done <- err
 	}()
 	until(t, func() error {
-		if n.gate.held.Load() == 0 {
+		if n.gate.client.Held() == 0 {
 			return errors.New("no request is held")
 		}
 		return nil

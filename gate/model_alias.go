@@ -11,7 +11,10 @@ import (
 
 	"github.com/tidwall/gjson"
 
+	"github.com/hastate/hastate/gate/internal/buffer"
+	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/jsonscan"
+	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
 	"github.com/hastate/hastate/internal/base/retry"
 )
@@ -20,22 +23,22 @@ import (
 const lookupPause = 50 * time.Millisecond
 
 // renameModel puts Route.ServedModel in place of the model that a request names, if that is an alias.
-func (s *screening) renameModel() *failure {
+func (s *checker) renameModel() *protocol.Failure {
 	x, r := s.x, s.r
-	if x.ServedModel == "" || x.grpc {
+	if x.route.ServedModel == "" || x.GRPC {
 		return nil
 	}
 	model, f := s.findModel()
-	if model == "" || model == x.ServedModel {
+	if model == "" || model == x.route.ServedModel {
 		return f
 	} else if alias, f := s.isAlias(model); !alias {
 		return f
 	}
-	x.alias, x.ModelName = model, x.ServedModel
+	x.Alias, x.Info.ModelName = model, x.route.ServedModel
 	r.Header.Del("Accept-Encoding") // the response is rewritten
-	if x.body == nil {              // the name is in the URL
+	if x.Body == nil {              // the name is in the URL
 		if query := r.URL.Query(); query.Has("model") {
-			query.Set("model", x.ServedModel)
+			query.Set("model", x.route.ServedModel)
 			r.URL.RawQuery = query.Encode()
 		}
 		return nil
@@ -43,45 +46,45 @@ func (s *screening) renameModel() *failure {
 	if f := s.readBody(nil); f != nil {
 		return f
 	}
-	data, whole := x.body.whole(x.length)
+	data, whole := x.Body.Whole(x.Length)
 	if !whole {
-		return s.notBuffered(x.body, "a request for a model alias")
+		return s.notBuffered(x.Body, "a request for a model alias")
 	}
-	data = reqinfo.WithModel(r.Header.Get("Content-Type"), data, x.ServedModel)
-	if x.ServerPath == ollamaShow {
-		data = reqinfo.WithString(data, "name", x.ServedModel)
+	data = reqinfo.WithModel(r.Header.Get("Content-Type"), data, x.route.ServedModel)
+	if x.Info.ServerPath == ollamaShow {
+		data = reqinfo.WithString(data, "name", x.route.ServedModel)
 	}
-	renamed := wholeBody(data, &s.kept)
-	renamed.once = x.body.once
+	renamed := buffer.Whole(data, &s.shared.Kept)
+	renamed.Once = x.Body.Once
 	x.replaceBody(renamed)
 	s.fields = new(reqinfo.Fields) // their offsets have changed
 	if err := s.fields.Scan(data); err != nil {
-		return badRequest(err)
+		return protocol.BadRequest(err)
 	}
 	return nil
 }
 
 // isAlias reports whether the route's servers do not list a name. If they have never said, the request
 // waits as it would for a primary: a wrong guess would let the base model answer for an adapter.
-func (s *screening) isAlias(model string) (bool, *failure) {
+func (s *checker) isAlias(model string) (bool, *protocol.Failure) {
 	x := s.x
-	if x.guest != nil && x.guest.alias != "" {
+	if x.app != nil && x.app.alias != "" {
 		return true, nil // the alias has selected the route, so the body must not name another route's model
 	} else if s.reserved(x, x.Group, model) {
 		return true, nil
 	}
 	for {
-		if listed, sure := s.serverLists(x.Route, model); sure || x.Fallback != nil {
+		if listed, sure := s.serverLists(x.route, model); sure || x.Fallback != nil {
 			return !listed, nil
 		}
-		if time.Since(x.began) >= s.cfg.Limits.HoldTime {
+		if time.Since(x.Began) >= s.cfg.Limits.HoldTime {
 			break
 		} else if err := retry.Sleep(s.r.Context(), lookupPause); err != nil {
-			return false, failureIf(true, err.Error())
+			return false, protocol.UnavailableIf(true, err.Error())
 		}
 	}
-	if s.cfg.Cluster.Primary(x.Group).Node == "" {
-		return false, failureIf(true, "there is no primary; timed out after waiting "+s.cfg.Limits.HoldTime.String())
+	if s.shared.Cluster.Primary(x.Group).Node == "" {
+		return false, protocol.UnavailableIf(true, "there is no primary; timed out after waiting "+s.cfg.Limits.HoldTime.String())
 	}
 	s.lookups.set(lookupKey{x.Group, model}, false) // its server never responds with a list
 	return true, nil
@@ -89,16 +92,16 @@ func (s *screening) isAlias(model string) (bool, *failure) {
 
 // restoreAlias makes a document name the model that the client asked for. Agents compare the two,
 // and look up the context size and the prices by it.
-func (x *exchange) restoreAlias(res *http.Response) {
-	if x.alias != "" && res.StatusCode == http.StatusOK && res.Header.Get("Content-Encoding") == "" && isJSON(res) {
+func (x *request) restoreAlias(res *http.Response) {
+	if x.Alias != "" && res.StatusCode == http.StatusOK && res.Header.Get("Content-Encoding") == "" && exchange.IsJSON(res) {
 		res.Header.Del("Content-Length")
-		res.Body, res.ContentLength = newRenamedDocument(res.Body, bytes.TrimSpace(jsonLine(x.alias))), -1
+		res.Body, res.ContentLength = newRenamedDocument(res.Body, bytes.TrimSpace(jsonscan.Line(x.Alias))), -1
 	}
 }
 
 // withAlias returns a function that does the same for the data of an event.
-func (x *exchange) withAlias() func(data []byte) []byte {
-	name := bytes.TrimSpace(jsonLine(x.alias))
+func (x *request) withAlias() func(data []byte) []byte {
+	name := bytes.TrimSpace(jsonscan.Line(x.Alias))
 	return func(data []byte) []byte {
 		for _, path := range []string{"model", "response.model", "message.model"} {
 			if old := jsonscan.View(data).Get(path); old.Type == gjson.String && old.Index > 0 {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
+	"github.com/hastate/hastate/gate/internal/clientside"
 	"github.com/hastate/hastate/gate/internal/jsonscan"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
 )
@@ -35,9 +36,9 @@ var (
 // entry describes a model of which only the name is known.
 func (f listFormat) entry(name string) json.RawMessage {
 	if f == openAIList {
-		return jsonLine(map[string]any{"id": name, "object": "model", "created": 0, "owned_by": "hastate"})
+		return jsonscan.Line(map[string]any{"id": name, "object": "model", "created": 0, "owned_by": "hastate"})
 	}
-	return jsonLine(map[string]any{"name": name, "model": name, "digest": strings.Repeat("0", 64), "size": 0, "details": struct{}{}})
+	return jsonscan.Line(map[string]any{"name": name, "model": name, "digest": strings.Repeat("0", 64), "size": 0, "details": struct{}{}})
 }
 
 // aliasEntry describes an alias as the server's list describes the model behind it.
@@ -72,19 +73,19 @@ func (l *groupList) response(out *http.Request) *http.Response {
 var corsHeaders = []string{"Access-Control-Allow-Origin", "Access-Control-Allow-Credentials", "Vary"}
 
 // describeAlias responds to GET /v1/models/NAME from the server's list, because most servers lack that endpoint.
-func (g *Gate) describeAlias(x *exchange, out *http.Request) *http.Response {
+func (g *Gate) describeAlias(x *request, out *http.Request) *http.Response {
 	req := out.Clone(out.Context())
 	req.URL = &url.URL{Path: "/v1/models"}
-	list := g.fetchList(x, x.Route, req)
+	list := g.fetchList(x, x.route, req)
 	if !list.refused() {
-		list = groupList{http.StatusOK, copyHeaders(list.header, corsHeaders), openAIList.aliasEntry(x.alias, x.ServedModel, list.body)}
+		list = groupList{http.StatusOK, clientside.CopyHeaders(list.header, corsHeaders), openAIList.aliasEntry(x.Alias, x.route.ServedModel, list.body)}
 		list.header.Set("Content-Type", "application/json")
 	}
 	return list.response(out)
 }
 
 // listModels responds with the models of all routes that a client can select by name.
-func (g *Gate) listModels(x *exchange, out *http.Request, format listFormat) *http.Response {
+func (g *Gate) listModels(x *request, out *http.Request, format listFormat) *http.Response {
 	lists := map[string]*groupList{}
 	var fetches sync.WaitGroup
 	for _, r := range x.byModel {
@@ -96,10 +97,10 @@ func (g *Gate) listModels(x *exchange, out *http.Request, format listFormat) *ht
 	}
 	fetches.Wait()
 	entries := format.merge(x.byModel, lists, func(group, model string) bool { return g.reserved(x, group, model) })
-	merged := &groupList{http.StatusOK, http.Header{"Content-Type": {"application/json"}}, jsonLine(map[string]any{"object": "list", format.array: entries})}
+	merged := &groupList{http.StatusOK, http.Header{"Content-Type": {"application/json"}}, jsonscan.Line(map[string]any{"object": "list", format.array: entries})}
 	all := slices.Collect(maps.Values(lists))
 	for _, list := range all {
-		maps.Copy(merged.header, copyHeaders(list.header, corsHeaders))
+		maps.Copy(merged.header, clientside.CopyHeaders(list.header, corsHeaders))
 	}
 	accepted := slices.ContainsFunc(all, func(l *groupList) bool { return l.status == http.StatusOK })
 	if i := slices.IndexFunc(all, (*groupList).refused); i >= 0 && !accepted {
@@ -142,17 +143,16 @@ func (f listFormat) unrouted(routes []Route, lists map[string]*groupList, reserv
 }
 
 // fetchList sends a client's request for the list of models along one route.
-func (g *Gate) fetchList(client *exchange, r Route, out *http.Request) groupList {
-	x := &exchange{Route: r, requestInfo: client.requestInfo}
-	ctx, cancel := context.WithTimeout(context.WithValue(out.Context(), exchangeKey{}, x), listTimeout)
+func (g *Gate) fetchList(client *request, r Route, out *http.Request) groupList {
+	x := client.Copy()
+	ctx, cancel := context.WithTimeout(out.Context(), listTimeout)
 	defer cancel()
-	x.all, x.keyName, x.cooldown = func(error) { cancel() }, client.keyName, client.cooldown
-	defer x.end()
+	x.Policy, x.Cancel = r.policy(), func(error) { cancel() }
 	req := out.Clone(ctx)
 	req.Body, req.ContentLength, req.TransferEncoding = nil, 0, nil
 	req.Header.Del("Accept-Encoding")
-	g.classify(x, req)
-	res, err := g.reach(x, req)
+	res, err := g.client.Forward(x, req)
+	defer x.Owner.End()
 	if err != nil {
 		return groupList{}
 	}

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
 )
 
@@ -60,20 +61,18 @@ func (l *modelLookups) set(key lookupKey, listed bool) {
 }
 
 // serverLists reports whether a server of a route's group lists a model. sure is false if no server has said.
-func (s *screening) serverLists(r Route, model string) (listed, sure bool) {
+func (s *checker) serverLists(r Route, model string) (listed, sure bool) {
 	key := lookupKey{r.Group, model}
 	if len(model) > maxModelBytes {
 		return false, true
 	}
-	var pooled []balance.Server // those that have reported their models
-	if p := s.pools[r.Group]; p != nil {
-		pooled = slices.DeleteFunc(p.servers(), func(server balance.Server) bool { return server.Models == "" })
-	}
+	pooled, _ := s.client.Pool(r.Group)
+	pooled = slices.DeleteFunc(pooled, func(server balance.Server) bool { return server.Models == "" }) // they have not reported theirs
 	if slices.ContainsFunc(pooled, func(server balance.Server) bool { return server.Lists(model) }) {
 		return true, true // the primary may lack an adapter that was loaded elsewhere
 	}
 	last, known := s.lookups.get(key)
-	if time.Since(last.at) < lookupTTL || s.cfg.Cluster.Primary(r.Group).Node == "" {
+	if time.Since(last.at) < lookupTTL || s.shared.Cluster.Primary(r.Group).Node == "" {
 		return last.listed, known || len(pooled) > 0
 	}
 	timeout := listTimeout
@@ -93,7 +92,7 @@ func (s *screening) serverLists(r Route, model string) (listed, sure bool) {
 }
 
 // sharedList fetches a group's /v1/models with the client's credentials. Concurrent requests share the fetch.
-func (s *screening) sharedList(r Route, timeout time.Duration) groupList {
+func (s *checker) sharedList(r Route, timeout time.Duration) groupList {
 	header := http.Header{}
 	for _, name := range keyHeaders {
 		if value := s.r.Header.Get(name); value != "" {
@@ -102,12 +101,11 @@ func (s *screening) sharedList(r Route, timeout time.Duration) groupList {
 	}
 	shared, _, _ := s.lookups.fetches.Do(fmt.Sprint(r.Group, header), func() (any, error) {
 		const path = "/v1/models"
-		x := &exchange{Route: r, requestInfo: requestInfo{
-			began: time.Now(), idempotent: true, rewriteHost: s.x.rewriteHost, Info: reqinfo.New(http.MethodGet, path, false),
+		x := &request{pathChanged: true, Exchange: &exchange.Exchange{
+			Config: s.shared, Role: exchange.Client, Began: time.Now(), Idempotent: true, RewriteHost: s.x.RewriteHost, KeyName: s.x.KeyName, Info: reqinfo.New(http.MethodGet, path, false),
 		}}
-		x.keyName, x.cooldown = s.x.keyName, s.x.cooldown
-		x.pathChanged = true
-		ctx, cancel := context.WithTimeout(context.WithValue(context.WithoutCancel(s.r.Context()), exchangeKey{}, x), timeout)
+		x.route = r
+		ctx, cancel := context.WithTimeout(context.WithValue(context.WithoutCancel(s.r.Context()), requestKey{}, x), timeout)
 		defer cancel()
 		out := (&http.Request{Method: http.MethodGet, URL: &url.URL{}, Host: s.r.Host, Header: header}).WithContext(ctx)
 		s.rewrite(&httputil.ProxyRequest{In: s.r.WithContext(ctx), Out: out})

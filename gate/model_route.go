@@ -13,6 +13,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
 )
 
@@ -68,42 +69,41 @@ func ownRoute(routes []Route, r Route, model string) Route {
 }
 
 // reserved reports whether only routes for other hosts or paths name a model of a group.
-func (g *Gate) reserved(x *exchange, group, model string) bool {
+func (g *Gate) reserved(x *request, group, model string) bool {
 	names := func(r Route) bool {
 		fits := func(name string) bool {
 			return r.serves(name) || strings.TrimSuffix(r.Model, "*") != "" && fitsModel(r.Model, name)
 		}
 		return cmp.Or(r.Group, g.cfg.Group) == group && (fits(model) || fits(adapterOf(model)))
 	}
-	return !names(x.Route) && !slices.ContainsFunc(x.byModel, names) && slices.ContainsFunc(g.cfg.Routes, names)
+	return !names(x.route) && !slices.ContainsFunc(x.byModel, names) && slices.ContainsFunc(g.cfg.Routes, names)
 }
 
 // routeByModel selects among the routes that differ by model, if the request names one.
-func (s *screening) routeByModel() *failure {
+func (s *checker) routeByModel() *protocol.Failure {
 	x := s.x
-	if len(x.byModel) == 0 || x.grpc {
+	if len(x.byModel) == 0 || x.GRPC {
 		return nil
 	}
 	model, f := s.findModel()
 	if model == "" {
 		return f
 	}
-	if i := routeFor(x.byModel, model); i >= 0 {
-		if x.Route = x.byModel[i]; x.ServedModel != "" {
-			x.Route = ownRoute(x.byModel, x.Route, model)
-		}
+	if i := routeFor(x.byModel, model); i >= 0 && x.byModel[i].ServedModel != "" {
+		x.setRoute(ownRoute(x.byModel, x.byModel[i], model), s.r)
+	} else if i >= 0 {
+		x.setRoute(x.byModel[i], s.r)
 	} else if r, ok := s.routeByListing(model); ok {
-		x.Route = r
+		x.setRoute(r, s.r)
 	} else {
-		return s.rejected(x, "model", &failure{status: http.StatusNotFound, reason: fmt.Sprintf("model %.200q not found: see /v1/models", model), code: "model_not_found"})
+		return x.Reject("model", &protocol.Failure{Status: http.StatusNotFound, Reason: fmt.Sprintf("model %.200q not found: see /v1/models", model), Code: "model_not_found"})
 	}
-	x.Info = x.describe(s.r)
-	x.ModelName = model
+	x.Info.ModelName = model
 	return nil
 }
 
 // routeByListing returns a route to the first group that lists a model which no route names, such as an adapter.
-func (s *screening) routeByListing(model string) (Route, bool) {
+func (s *checker) routeByListing(model string) (Route, bool) {
 	var routes []Route // one of each group, with limits if it has any
 	for _, r := range s.x.byModel {
 		if i := slices.IndexFunc(routes, func(o Route) bool { return o.Group == r.Group }); i < 0 {
@@ -130,24 +130,24 @@ func (s *screening) routeByListing(model string) (Route, bool) {
 }
 
 // findModel returns the model that a request names in its path, its query or its body, or "".
-func (s *screening) findModel() (model string, _ *failure) {
+func (s *checker) findModel() (model string, _ *protocol.Failure) {
 	x, r := s.x, s.r
-	if model, ok := strings.CutPrefix(x.ServerPath, modelPath); ok {
+	if model, ok := strings.CutPrefix(x.Info.ServerPath, modelPath); ok {
 		return model, nil
 	}
 	var err error
-	if x.ServerPath == "/v1/realtime" && r.URL.Query().Has("model") {
+	if x.Info.ServerPath == "/v1/realtime" && r.URL.Query().Has("model") {
 		if model, err = reqinfo.OneModel(r.URL.Query()["model"]); err != nil {
-			return "", badRequest(err)
+			return "", protocol.BadRequest(err)
 		}
 		return model, nil
 	} else if !x.mayNameModel(r) {
 		return "", nil
 	}
 	missing := func() bool {
-		model, err = s.fields.Model(r.Header.Get("Content-Type"), x.body.kept)
-		if model == "" && x.ServerPath == ollamaShow {
-			model = gjson.GetBytes(x.body.kept, "name").Str
+		model, err = s.fields.Model(r.Header.Get("Content-Type"), x.Body.Kept)
+		if model == "" && x.Info.ServerPath == ollamaShow {
+			model = gjson.GetBytes(x.Body.Kept, "name").Str
 		}
 		return model == "" && err == nil
 	}
@@ -156,17 +156,17 @@ func (s *screening) findModel() (model string, _ *failure) {
 		return "", f
 	case s.unreadable != nil:
 		return "", s.unreadable
-	case missing() && !x.body.ended.Load():
-		return "", s.notBuffered(x.body, "the part of a request before its model")
+	case missing() && !x.Body.Ended.Load():
+		return "", s.notBuffered(x.Body, "the part of a request before its model")
 	case err != nil:
-		return "", badRequest(err)
+		return "", protocol.BadRequest(err)
 	}
 	return model, nil
 }
 
 // mayNameModel reports whether a request's body may select a route. File uploads and administrative requests do not.
-func (x *exchange) mayNameModel(r *http.Request) bool {
-	path, isJSON := x.ServerPath, strings.HasPrefix(r.Header.Get("Content-Type"), "application/json")
+func (x *request) mayNameModel(r *http.Request) bool {
+	path, isJSON := x.Info.ServerPath, strings.HasPrefix(r.Header.Get("Content-Type"), "application/json")
 	other := strings.HasPrefix(path, "/v1/images/") || isJSON && (strings.HasPrefix(path, "/v1/") || path == "/invocations")
-	return r.Method == http.MethodPost && r.ContentLength != 0 && (x.Repeatable || x.Dialect == dialect.Responses || other)
+	return r.Method == http.MethodPost && r.ContentLength != 0 && (x.Info.Repeatable || x.Info.Dialect == dialect.Responses || other)
 }

@@ -10,12 +10,14 @@ import (
 	"testing"
 
 	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 func TestRoute_ByModel(t *testing.T) {
 	server := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		n, _ := io.Copy(io.Discard, r.Body)
-		fmt.Fprintf(w, `{"group":%q,"bytes":%d,"data":[{"id":"qwen-%[3]s"}],"models":[{"name":"qwen-%[3]s"}]}`, r.Header.Get(headerGroup), n, r.Header.Get(headerGroup))
+		fmt.Fprintf(w, `{"group":%q,"bytes":%d,"data":[{"id":"qwen-%[3]s"}],"models":[{"name":"qwen-%[3]s"}]}`, r.Header.Get(protocol.HeaderGroup), n, r.Header.Get(protocol.HeaderGroup))
 	})
 	twoSteps(t, server, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
 		const form = "--b\r\nContent-Disposition: form-data; name=\"model\"\r\n\r\nqwen\r\n--b--\r\n"

@@ -61,7 +61,7 @@ func TestHold_ANodeThatStopsAnswers503(t *testing.T) {
 		n.gate.ServeHTTP(res, httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil))
 	}()
 	until(t, func() error {
-		if n.gate.held.Load() == 0 {
+		if n.gate.client.Held() == 0 {
 			return errors.New("nothing is held")
 		}
 		return nil

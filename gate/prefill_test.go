@@ -3,12 +3,10 @@
 package gate
 
 import (
-	"context"
 	"net/http"
 	"testing"
 
 	"github.com/hastate/hastate/gate/resume"
-	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
 func TestWarnings_DoNotAdviseWhatIsSet(t *testing.T) {
@@ -23,23 +21,9 @@ func TestWarnings_DoNotAdviseWhatIsSet(t *testing.T) {
 			t.Fatal(err)
 		}
 		until(t, equals("requests", entry.gate.requests.Load, 0))
-		entry.gate.prefills.running.Wait()
+		_ = entry.awaitProbes(t.Context())
 		if got := entry.gate.Warnings(); len(got) != want {
 			t.Errorf("%s: warnings %q, want %d", mode, got, want)
 		}
-	}
-}
-
-// While a probe is renewed, streams can use the old result.
-func TestPrefillProbes_KeepTheExpiredResult(t *testing.T) {
-	probes, want := &prefillProbes{byKey: map[prefillKey]*prefillProbe{}}, prefill.Support{Text: true}
-	defer probes.close()
-	start := func() *prefillProbe {
-		return probes.start(prefillKey{}, 0, func() sideChannel { return sideChannel{} }, func(context.Context, sideChannel) (prefill.Support, error) { return want, nil })
-	}
-	first := start()
-	<-first.done
-	if second := start(); second == first || first.expired.Text || second.expired != want {
-		t.Errorf("the probes have %+v and %+v", first.expired, second.expired)
 	}
 }

@@ -18,7 +18,7 @@ func TestSilentHost_Answers(t *testing.T) {
 	w.serve(primary, 7)
 	w.see("n2", Primary{Node: "n1", Epoch: 7, Exists: true, Silent: true})
 	for range 2 {
-		if _, text := ask(t, entry, "POST", "/", "x"); text != "n1 epoch=7 group=default x" || entry.gate.held.Load() > 0 {
+		if _, text := ask(t, entry, "POST", "/", "x"); text != "n1 epoch=7 group=default x" || entry.gate.client.Held() > 0 {
 			t.Error(text)
 		}
 	}
@@ -48,7 +48,7 @@ func TestSilentHost_GetsNothing(t *testing.T) {
 					accepted <- conn
 				}
 			}()
-			connect(t, entry.gate.peers, "n1")
+			connect(t, entry.gate.shared.Peers.Transports, "n1")
 			old := <-accepted
 			defer old.Close()
 			if c.hangs {
@@ -58,9 +58,9 @@ func TestSilentHost_GetsNothing(t *testing.T) {
 			}
 			w.see("n3", Primary{Node: "n1", Epoch: 7, Exists: true, Silent: true})
 			v := visit(t, entry)
-			v.send(request("POST", c.path, "x"))
+			v.send(rawRequest("POST", c.path, "x"))
 			until(t, func() error {
-				if entry.gate.held.Load() == 0 {
+				if entry.gate.client.Held() == 0 {
 					return fmt.Errorf("it does not wait for another primary")
 				}
 				return nil

@@ -18,6 +18,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
+
+	"github.com/hastate/hastate/gate/internal/buffer"
 )
 
 // h2cClient speaks HTTP/2 without TLS.
@@ -52,13 +54,13 @@ func TestTarget_Unchanged(t *testing.T) {
 			"/e?z=1&prompt=a%20cat;%20a%20dog&a=2", "/e?q=100%&b=%zz", "/e?", "/e?a|b=\"c\"+é",
 			"/org%2Fm|x", "/%41%2f", "/a/../b/./c//d", "//a//b%2F", "/é{x}", "/a;v=1",
 		} {
-			for _, size := range []int{0, smallBody + 1} {
-				v.send(request("POST", target, strings.Repeat("x", size)))
+			for _, size := range []int{0, buffer.SmallBody + 1} {
+				v.send(rawRequest("POST", target, strings.Repeat("x", size)))
 				v.receives("POST", target)
 			}
 		}
 		// net/http cannot send this one as it is, but its meaning stays.
-		v.send(request("GET", "//a%2Fb|c", "") + request("GET", "http://h/a%2F|?b;c", ""))
+		v.send(rawRequest("GET", "//a%2Fb|c", "") + rawRequest("GET", "http://h/a%2F|?b;c", ""))
 		v.receives("GET", "//a%2Fb%7Cc")
 		v.receives("GET", "/a%2F|?b;c")
 	})
@@ -70,7 +72,7 @@ func TestTarget_StrippedKeepsEncoding(t *testing.T) {
 	w.serve(n, 7)
 	v := visit(t, n)
 	for target, want := range map[string]string{"/chat/a%2F|?b;c": "/a%2F|?b;c", "/%63hat/a%2Fb": "/a%2Fb", "/chat%2Fa": "/a", "/%63hat": "/"} {
-		v.send(request("GET", target, ""))
+		v.send(rawRequest("GET", target, ""))
 		v.receives("GET", want)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -65,7 +66,7 @@ func (p *fullPool) send(ctx context.Context, n *node, key, body string) {
 
 func (p *fullPool) awaitQueue(n *node, length int64) {
 	p.t.Helper()
-	until(p.t, equals("queued", func() int64 { return int64(n.gate.pools["default"].queue.length()) }, length))
+	until(p.t, equals("queued", func() int64 { return int64(n.queued()) }, length))
 }
 
 // enqueue adds requests to the queue of n2.
@@ -73,7 +74,7 @@ func (p *fullPool) enqueue(count int, key, body string) {
 	p.t.Helper()
 	n := p.nodes[1]
 	for range count {
-		before := n.gate.pools["default"].queue.length()
+		before := n.queued()
 		p.send(p.t.Context(), n, key, body)
 		p.awaitQueue(n, int64(before+1))
 	}
@@ -156,18 +157,18 @@ func TestCordon_RequestsFinishInPlace(t *testing.T) {
 	cancel()
 	g := p.nodes[0].gate
 	restore := g.Cordon(expired, "default")
-	if r := g.local["default"].report(); r.Accepting || r.Draining || r.Running != 2 {
+	if r := g.server.Server("default").Report(); r.Accepting || r.Draining || r.Running != 2 {
 		t.Errorf("a cordoned server reports %+v", r)
 	}
 	served := map[string]int{}
 	for range 6 {
 		p.finish <- struct{}{}
-		served[(<-p.responses).Header.Get(headerServer)]++
+		served[(<-p.responses).Header.Get(protocol.HeaderServer)]++
 	}
 	if served["n1"] != 2 {
 		t.Errorf("responses by server: %v", served)
 	}
-	if restore(); !g.local["default"].report().Accepting {
+	if restore(); !g.server.Server("default").Report().Accepting {
 		t.Error("the server stays cordoned")
 	}
 }
@@ -192,7 +193,7 @@ func TestQueue_RequestsLeaveAPoolWithoutServers(t *testing.T) {
 	p := newFullPool(t, shortHold)
 	p.enqueue(1, "k3", "other")
 	for _, n := range p.nodes {
-		n.gate.local["default"].slots.withdrawn.Add(1)
+		private[atomic.Int64](n.gate.server.Server("default"), "slots", "withdrawn").Add(1)
 	}
 	if got := <-p.arrived; got != "other" { // at the primary, under its lease
 		t.Errorf("got %q", got)

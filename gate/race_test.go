@@ -6,14 +6,13 @@ import (
 	"context"
 	"io"
 	"net/http"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 // stalling is a pool that fills n1 first. The gate of n1 sends no reports while stalled is locked.
@@ -40,10 +39,10 @@ func newStalling(t *testing.T, first, second http.Handler) *stalling {
 		}
 	})
 	w.add("n2", second, inferenceGroup, pooled)
-	s.entry = w.add("n3", nil, inferenceGroup, pooled, func(c *Config) { c.probeTimeout = reportTimeout })
+	s.entry = w.add("n3", nil, inferenceGroup, pooled, func(c *Config) { c.probeTimeout = protocol.ReportTimeout })
 	t.Cleanup(func() { s.thaw() })
 	w.serve(s.first, 7)
-	until(t, equals("servers", func() int64 { return int64(len(s.entry.gate.pools["default"].servers())) }, 2))
+	until(t, equals("servers", func() int64 { return int64(len(s.entry.pool())) }, 2))
 	return s
 }
 
@@ -106,7 +105,7 @@ func TestRace_TheFirstResponseWins(t *testing.T) {
 			first, second := newManual("n1"), newManual("n2")
 			s := newStalling(t, first, second)
 			client := visit(t, s.entry)
-			client.send(request("POST", chatPath, "{}"))
+			client.send(rawRequest("POST", chatPath, "{}"))
 			<-first.arrived
 			s.stall()
 			<-second.arrived
@@ -114,7 +113,7 @@ func TestRace_TheFirstResponseWins(t *testing.T) {
 				t.Fatal("the first attempt was canceled")
 			}
 			c.then(s, first, second)
-			if res := client.receives("POST", c.want); res.Header.Get(headerServer) != c.want {
+			if res := client.receives("POST", c.want); res.Header.Get(protocol.HeaderServer) != c.want {
 				t.Errorf("headers: %v", res.Header)
 			}
 			if n := len(first.arrived) + len(second.arrived); n > 0 {
@@ -146,7 +145,7 @@ func TestRace_AStreamContinuesOnTheSecondServer(t *testing.T) {
 	if err != nil || plain(t, got) != plain(t, want) {
 		t.Errorf("%v\n%s\nwant\n%s", err, got, want)
 	}
-	if got := counts(t, s.entry.gate.metrics.pools.races); !strings.Contains(got, "used") {
+	if got := counts(t, s.entry.counter("races")); !strings.Contains(got, "used") {
 		t.Errorf("races: %s", got)
 	}
 }
@@ -155,13 +154,13 @@ func TestRace_ARequestOnALostHostGoesFirstInTheQueue(t *testing.T) {
 	t.Parallel()
 	first, second := newManual("n1"), newManual("n2")
 	s := newStalling(t, first, second)
-	queued := func() int64 { return int64(s.entry.gate.pools["default"].queue.length()) }
+	queued := func() int64 { return int64(s.entry.queued()) }
 	client := visit(t, s.entry)
-	client.send(request("POST", chatPath, "{}"))
+	client.send(rawRequest("POST", chatPath, "{}"))
 	<-first.arrived
-	visit(t, s.entry).send(request("POST", chatPath, "{}"))
+	visit(t, s.entry).send(rawRequest("POST", chatPath, "{}"))
 	<-second.arrived
-	visit(t, s.entry).send(request("POST", chatPath, "{}"))
+	visit(t, s.entry).send(rawRequest("POST", chatPath, "{}"))
 	until(t, equals("queued", queued, 1))
 	s.stall()
 	until(t, equals("queued", queued, 2))
@@ -196,15 +195,8 @@ func TestRace_AFinishedStreamDoesNotWaitForASilentHost(t *testing.T) {
 }
 
 // awaitProbes waits until the gate knows what the servers of its streams can continue.
-func (n *node) awaitProbes(ctx context.Context) error {
-	c := &n.gate.prefills
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, p := range c.byKey {
-		if _, err := p.wait(ctx); err != nil {
-			return err
-		}
-	}
+func (n *node) awaitProbes(context.Context) error {
+	private[sync.WaitGroup](n.gate.client, "prefills", "running").Wait()
 	return nil
 }
 
@@ -216,33 +208,20 @@ func TestRace_NeedsASilentHostAndAFreePlace(t *testing.T) {
 			first, second := newManual("n1"), newManual("n2")
 			s := newStalling(t, first, second)
 			client := visit(t, s.entry)
-			client.send(request("POST", chatPath, "{}"))
+			client.send(rawRequest("POST", chatPath, "{}"))
 			<-first.arrived
 			if full {
-				visit(t, s.entry).send(request("POST", chatPath, "{}"))
+				visit(t, s.entry).send(rawRequest("POST", chatPath, "{}"))
 				<-second.arrived
 				s.stall()
 			}
 			select {
 			case <-second.arrived:
 				t.Error("the request was raced")
-			case <-time.After(2 * reportTimeout):
+			case <-time.After(2 * protocol.ReportTimeout):
 			}
 			first.respond <- struct{}{}
 			client.receives("POST", "n1")
 		})
-	}
-}
-
-func TestBalance_RetriesPreferAnotherHost(t *testing.T) {
-	w := newWorld(t)
-	w.peers = map[string]Peer{"a1": {Address: "a:1"}, "a2": {Address: "a:2"}, "b1": {Address: "b:1"}}
-	p, x := &pool{cfg: &Config{Node: "n1", Cluster: view{w, "n1"}}}, &exchange{}
-	x.balanced = &balanceState{}
-	x.fallback = &fallbackState{}
-	x.fallback.avoid(p.target("a1"))
-	got := p.candidates(x, []balance.Server{{Node: "a2"}, {Node: "b1"}})
-	if want := []balance.Server{{Node: "b1"}, {Node: "a2"}}; !slices.EqualFunc(got, want, func(a, b balance.Server) bool { return a.Node == b.Node }) {
-		t.Errorf("got %v", got)
 	}
 }

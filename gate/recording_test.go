@@ -122,7 +122,7 @@ func replayScene(t *testing.T, kind string, mode resume.Mode, scene, undisturbed
 			responses[name] = got
 		})
 	}
-	until(t, equals("requests that have ended or wait for a server", func() int64 { return ended.Load() + entry.gate.held.Load() }, total))
+	until(t, equals("requests that have ended or wait for a server", func() int64 { return ended.Load() + entry.gate.client.Held() }, total))
 	w.serve(next, 9)
 	clients.Wait()
 	return responses, retries.Load()

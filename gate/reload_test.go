@@ -11,8 +11,9 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 // addReloadable starts a node whose gate has a Reloader.
@@ -117,7 +118,7 @@ func TestQuiesce_ServesAgainAfterARefusal(t *testing.T) {
 		if res, _ := ask(t, n, "POST", "/", "x"); (res.StatusCode == http.StatusOK) == force {
 			t.Errorf("force %v: a new request got %s", force, res.Status)
 		}
-		if report := n.gate.local["default"].report(); report.Accepting == force {
+		if report := n.gate.server.Server("default").Report(); report.Accepting == force {
 			t.Errorf("force %v: the server reports %+v", force, report)
 		}
 	}
@@ -131,8 +132,8 @@ func TestRetire_AHeldRequestReachesTheServerThroughTheSuccessor(t *testing.T) {
 		t.Fatal(err)
 	}
 	client := visit(t, old)
-	client.send(request("POST", "/", "x"))
-	until(t, equals("held", old.gate.held.Load, 1))
+	client.send(rawRequest("POST", "/", "x"))
+	until(t, equals("held", old.gate.client.Held, 1))
 	retiring.Follow(retiring.Table([]string{"default"}, nil))
 
 	next, successor := w.addReloadable("n1", tell("n1", nil))
@@ -163,7 +164,7 @@ func TestRetire_StreamsLeaveADrainingPrimary(t *testing.T) {
 		retiring.Follow(table)
 	}
 	got, err := interrupted(t, entry, chatPath, completion(chatPath, ""), func() {
-		until(t, equals("movable streams", func() int64 { return int64(primary.drain().ask(t.Context(), "n3", drainCount)) }, 1))
+		until(t, equals("movable streams", func() int64 { return int64(primary.drain().AskToMove(t.Context(), "n3", protocol.DrainCount)) }, 1))
 		follow(Primary{Node: "n1", Epoch: 7, Exists: true})
 		w.hang("n3")
 		if err := quiescing.Quiesce(t.Context(), func(string) time.Duration { return patienceOfTests }, false); err != nil {
@@ -190,27 +191,10 @@ func TestRoutingTable_SurvivesJSON(t *testing.T) {
 	}
 	r.Follow(table)
 	w.setStandbys()
-	cfg := &n.gate.cfg
-	known, _ := cfg.Cluster.Peer("n2")
-	got := []any{known, cfg.Cluster.Primary("default").Node, cfg.Cluster.Standbys("default"), cfg.Members("default"), cfg.Model("default", "n2"), cfg.Inference("default")}
+	cfg := n.gate.shared.Cluster
+	known, _ := cfg.Peer("n2")
+	got := []any{known, cfg.Primary("default").Node, cfg.Standbys("default"), cfg.Members("default"), cfg.Model("default", "n2"), cfg.Inference("default")}
 	if want := []any{peer, "n1" + successorSuffix, []string{"n2"}, []string{"n2"}, "v1", true}; !reflect.DeepEqual(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
-}
-
-// A response that began before a reload has told its client to keep the connection, however late it ends.
-func TestReload_KeepsTheConnectionOfALongResponse(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		g, clients := &Gate{cfg: Config{lastCall: reloadLastCall}}, newLimited(newIdleListener(), 1)
-		defer clients.Close()
-		clients.slots <- struct{}{}
-		g.retiring.Store(true)
-		g.requests.Add(1)
-		time.AfterFunc(time.Minute, func() { g.requests.Add(-1) })
-		began := time.Now()
-		g.awaitLastCall(t.Context(), clients)
-		if got, want := time.Since(began).Round(time.Second), time.Minute+reloadLastCall; got != want {
-			t.Errorf("connections are closed after %v, want %v", got, want)
-		}
-	})
 }

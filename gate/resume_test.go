@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/hastate/hastate/examples/fakeengine/engine"
+	"github.com/hastate/hastate/gate/internal/clientside"
 	"github.com/hastate/hastate/gate/resume"
 )
 
@@ -129,7 +130,7 @@ func routed(mode resume.Mode) func(*Config) {
 // resumes is what the metrics of a gate say of streams that have lost a primary.
 func resumes(t *testing.T, n *node) string {
 	t.Helper()
-	return counts(t, n.gate.metrics.resumes)
+	return counts(t, n.counter("resumes"))
 }
 
 // counts lists the values of a counter by its second label.
@@ -205,7 +206,7 @@ func TestResume(t *testing.T) {
 						t.Errorf("metrics: %q", text)
 					}
 					until(t, func() error {
-						if n := entry.gate.kept.Load(); n != 0 {
+						if n := entry.gate.shared.Kept.Load(); n != 0 {
 							return fmt.Errorf("%d bytes are still kept", n)
 						}
 						return nil
@@ -277,7 +278,7 @@ func TestResume_Unanswered(t *testing.T) {
 				return
 			}
 			now := time.Now().UnixNano()
-			if before := last.Swap(now); before != 0 && r.URL.Path == chatPath && now-before < int64(cooldown/2) {
+			if before := last.Swap(now); before != 0 && r.URL.Path == chatPath && now-before < int64(clientside.Cooldown/2) {
 				t.Error("it is sent at once to the primary that was lost with it: a host that goes down would break it again")
 			}
 			_, _ = io.Copy(io.Discard, r.Body)
@@ -317,7 +318,7 @@ func TestResume_LongText(t *testing.T) {
 		t.Errorf("%d bytes have come", len(text))
 	}
 	until(t, func() error {
-		if kept := n.gate.kept.Load(); kept != 0 {
+		if kept := n.gate.shared.Kept.Load(); kept != 0 {
 			return fmt.Errorf("%d bytes are still kept", kept)
 		}
 		return nil

@@ -78,7 +78,7 @@ func TestBalance_FailingLinksAreNoCrashes(t *testing.T) {
 			restore := entry.gate.Cordon(t.Context(), "default") // so that it comes last
 			last.Store(&restore)
 			w.serve(primary, 7)
-			until(t, equals("servers", func() int64 { return int64(len(entry.gate.pools["default"].servers())) }, 3))
+			until(t, equals("servers", func() int64 { return int64(len(entry.pool())) }, 3))
 			_, text, err := tryAsk(t, entry, http.MethodPost, textPath, completion(textPath, `,"temperature":0`))
 			if served := err == nil && strings.Contains(text, "[DONE]"); served != (c.health == http.StatusOK) || lost.Load() != 3 {
 				t.Errorf("%d lost attempts, then %v after %q", lost.Load(), err, text)
@@ -105,7 +105,7 @@ func TestBalance_LinkFailuresAreLimited(t *testing.T) {
 	}
 	w.serve(w.add("n1", remote, spill), 7)
 	entry := w.add("witness", nil, spill)
-	until(t, equals("servers", func() int64 { return int64(len(entry.gate.pools["default"].servers())) }, 9))
+	until(t, equals("servers", func() int64 { return int64(len(entry.pool())) }, 9))
 	if res, text := ask(t, entry, http.MethodPost, textPath, completion(textPath, "")); res.StatusCode != http.StatusBadGateway || lost.Load() != 8 {
 		t.Errorf("%s after %d attempts: %s", res.Status, lost.Load(), text)
 	}

@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/hastate/hastate/gate/internal/buffer"
 )
 
 // equals checks a counter, for until.
@@ -38,7 +40,7 @@ func TestRetry_AtMostOnce(t *testing.T) {
 		calls.Add(1)
 		panic(http.ErrAbortHandler)
 	})
-	large := strings.Repeat("x", smallBody+1)
+	large := strings.Repeat("x", buffer.SmallBody+1)
 	twoSteps(t, handler, func(t *testing.T, _, entry *node) {
 		t.Helper()
 		for _, c := range []struct {
@@ -95,7 +97,7 @@ func TestHold_ClientLeftDuringUpload(t *testing.T) {
 			n := newWorld(t).add("n1", echo, func(c *Config) { c.Limits.HoldTime = time.Hour })
 			v := visit(t, n)
 			v.send(text)
-			until(t, equals("held", n.gate.held.Load, 1))
+			until(t, equals("held", n.gate.client.Held, 1))
 			v.conn.Close()
 			until(t, equals("requests", n.gate.requests.Load, 0))
 		})
@@ -108,7 +110,7 @@ func TestHold_UploadStaysComplete(t *testing.T) {
 	n := w.add("n1", echo, func(c *Config) { c.Limits.KeptBody = 10_000 })
 	v := visit(t, n)
 	v.send("POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n7530\r\n" + strings.Repeat("x", 30_000) + "\r\n0\r\n\r\n")
-	until(t, equals("kept bytes", n.gate.kept.Load, 10_000))
+	until(t, equals("kept bytes", n.gate.shared.Kept.Load, 10_000))
 	w.serve(n, 7)
 	v.receives("POST", "POST / 30000")
 }

@@ -4,7 +4,6 @@ package gate
 
 import (
 	"cmp"
-	"net"
 	"net/http"
 	"net/url"
 	"path"
@@ -12,10 +11,12 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
+	"github.com/hastate/hastate/gate/internal/routing"
 )
 
-// groupOf is the group of requests that say nothing of theirs.
+// groupOf returns the group of requests that name none and match no route.
 func groupOf(cfg Config) string {
 	if cfg.Group == "" && len(cfg.Instances) == 1 {
 		return cfg.Instances[0].Group
@@ -23,14 +24,14 @@ func groupOf(cfg Config) string {
 	return cmp.Or(cfg.Group, hastate.DefaultGroup)
 }
 
-// Groups are those to which requests are led that name none, without repetitions.
+// Groups are those that requests can reach without naming one, sorted.
 func (g *Gate) Groups() []string {
 	groups, all := []string{}, false
 	for _, t := range g.cfg.Routes {
 		groups = append(groups, cmp.Or(t.Group, g.cfg.Group))
 		anywhere := t.Host == "" && strings.Trim(t.Path, "/") == ""
 		if all = all || anywhere; anywhere && t.Model == "" {
-			break // the others, and the group without a route, are never asked for
+			break // no request reaches the others, or the default route
 		}
 	}
 	if !all {
@@ -40,14 +41,13 @@ func (g *Gate) Groups() []string {
 	return slices.Compact(groups)
 }
 
-// route finds the route of a request for a path of a host. A group that the client has named wins; of that
-// group's routes it then is the first that fits.
+// route finds the first route that matches a request. If the client has named a group, only that group's routes match.
 // If the request's model matters, byModel has the routes that routeByModel selects from.
 func (s *Settings) route(named, host, asked string) (r Route, byModel []Route) {
 	if len(s.Routes) == 0 {
 		return s.defaultRoute(named), nil
 	}
-	host, clean := hostOf(host), path.Clean("/"+asked)
+	host, clean := routing.HostOf(host), path.Clean("/"+asked)
 	for _, t := range s.Routes {
 		t.Group, t.Resume = cmp.Or(t.Group, s.Group), cmp.Or(t.Resume, s.Resume)
 		t.Protect = t.Protect || s.Protect
@@ -68,6 +68,15 @@ func (s *Settings) route(named, host, asked string) (r Route, byModel []Route) {
 	return byModel[max(0, slices.IndexFunc(byModel, func(t Route) bool { return t.Group == s.Group }))], byModel
 }
 
+// allRoutes returns the configured routes followed by the default route.
+func (s *Settings) allRoutes() []Route {
+	routes := append(slices.Clone(s.Routes), s.defaultRoute(""))
+	for i := range routes {
+		routes[i].Group = cmp.Or(routes[i].Group, s.Group)
+	}
+	return routes
+}
+
 // defaultRoute is the route of a request that matches none. A client that names another group does
 // not get the options that were chosen for Settings.Group, and does not escape the restrictions on
 // that group's routes.
@@ -84,22 +93,6 @@ func (s *Settings) defaultRoute(named string) Route {
 		}
 	}
 	return r
-}
-
-// candidates returns the standbys that may serve in place of a group's primary, best first.
-func (c *Config) candidates(group string) []string {
-	if c.Candidates == nil {
-		return c.Cluster.Standbys(group)
-	}
-	return c.Candidates(group)
-}
-
-// hostOf is the name in a Host header, in lower case.
-func hostOf(s string) string {
-	if host, _, err := net.SplitHostPort(s); err == nil {
-		s = host
-	}
-	return strings.ToLower(strings.TrimSuffix(s, "."))
 }
 
 func fitsHost(want, host string) bool {
@@ -133,28 +126,17 @@ func strip(u *url.URL, prefix string) {
 	u.Path, u.RawPath = cmp.Or(u.Path[len(prefix):], "/"), "/"+raw
 }
 
-// describe returns what the request line says about a request on its route.
-func (x *exchange) describe(r *http.Request) reqinfo.Info {
-	u := *r.URL
-	if x.StripPath {
-		strip(&u, x.Path)
+func (r Route) policy() exchange.Policy {
+	return exchange.Policy{
+		Group: r.Group, Balance: string(r.Balance), Resume: r.Resume, Fallback: (*exchange.Fallback)(r.Fallback), Standbys: r.Standbys, Warm: r.Warm, Protect: r.Protect,
 	}
-	return reqinfo.New(r.Method, u.Path, r.ContentLength != 0)
 }
 
-// keepPath makes net/http send the path as the client wrote it. It would otherwise decode and
-// re-encode all of a path that has one unusual character, which turns %2F into a slash.
-func keepPath(u *url.URL) {
-	switch {
-	case u.RawPath == "" || u.RawPath == u.EscapedPath():
-	case strings.HasPrefix(u.RawPath, "//"): // as Opaque it would be sent as an authority
-		segments := strings.Split(u.RawPath, "/")
-		for i, s := range segments {
-			s, _ = url.PathUnescape(s) // net/http has validated it
-			segments[i] = url.PathEscape(s)
-		}
-		u.RawPath = strings.Join(segments, "/")
-	default:
-		u.Opaque = u.RawPath
+// setRoute gives a request its route, and reads its request line accordingly.
+func (x *request) setRoute(route Route, r *http.Request) {
+	u := *r.URL
+	if route.StripPath {
+		strip(&u, route.Path)
 	}
+	x.route, x.Policy, x.Info = route, route.policy(), reqinfo.New(r.Method, u.Path, r.ContentLength != 0)
 }

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 func TestRoute(t *testing.T) {
@@ -39,7 +41,7 @@ func TestRoute(t *testing.T) {
 		if c.named != "" {
 			r.Header.Set("X-HA-Group", c.named)
 		}
-		if got, _ := s.route(r.Header.Get(headerGroup), r.Host, r.URL.Path); got.Group != c.group || got.Standbys != c.standbys {
+		if got, _ := s.route(r.Header.Get(protocol.HeaderGroup), r.Host, r.URL.Path); got.Group != c.group || got.Standbys != c.standbys {
 			t.Errorf("%s %s: %+v", c.url, c.named, got)
 		}
 	}
@@ -69,7 +71,7 @@ func TestGate_Groups(t *testing.T) {
 		if got := strings.Join(g.Groups(), " "); got != c.want {
 			t.Errorf("%s: requests go to %s, want %s", c.name, got, c.want)
 		}
-		if x := newExchange(httptest.NewRequest("GET", "/c", nil), &g.cfg.Settings, false); !strings.Contains(c.want, x.Group) {
+		if x := g.newRequest(httptest.NewRequest("GET", "/c", nil), nil); !strings.Contains(c.want, x.Group) {
 			t.Errorf("%s: a request goes to %s, want %s", c.name, x.Group, c.want)
 		}
 	}

@@ -6,107 +6,192 @@ import (
 	"cmp"
 	"context"
 	"crypto/subtle"
+	"encoding/json"
+	"io"
 	"net/http"
-	"net/http/httputil"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
-	"golang.org/x/net/http/httpguts"
-
-	"github.com/hastate/hastate/gate/internal/reqinfo"
+	"github.com/hastate/hastate/gate/internal/attempts"
+	"github.com/hastate/hastate/gate/internal/buffer"
+	"github.com/hastate/hastate/gate/internal/downstream"
+	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/gate/internal/stream"
+	"github.com/hastate/hastate/gate/internal/suspects"
+	"github.com/hastate/hastate/gate/internal/usage"
 )
 
-// ServeHTTP implements http.Handler. A request passes these stages:
+// request is an exchange with what only the checks and the response's rewriting need.
+type request struct {
+	*exchange.Exchange
+	// route is zero for a member's request. byModel are the routes among which the model decides, or nil.
+	route   Route
+	byModel []Route
+	// app is nil unless an application gate has sent the request.
+	app   *appRequest
+	reply *reply
+	// replaced is set if the body is not the client's, and pathChanged if the path is not.
+	replaced, pathChanged bool
+	// stored is set if the request is for the gate's response store.
+	stored *storedCall
+	// transport wraps Gate.RoundTrip, and rewriteIDs is its stream step. Both may be nil.
+	transport  http.RoundTripper
+	rewriteIDs stream.Step
+	// tokens is the response's usage. hideUsage is set if only the gate has asked for it.
+	tokens    usage.Counts
+	hideUsage bool
+}
+
+type requestKey struct{}
+
+// requestOf finds the request in the context of one that the reverse proxy sends.
+func requestOf(ctx context.Context) *request { return ctx.Value(requestKey{}).(*request) }
+
+// ServeHTTP implements http.Handler. Unless it calls an endpoint, a request passes these stages:
 //
-//  1. open selects its route and starts its exchange.
-//  2. screen decides what it is, and refuses it if it is malformed, forbidden or over a limit.
-//  3. relay runs the reverse proxy, whose RoundTrip chooses a target, holds, retries and resumes.
-//  4. done releases its resources and records the result.
+//  1. open gives it a role and a route.
+//  2. The checks of that role decide what it is, and may refuse it.
+//  3. relay runs the reverse proxy, whose RoundTrip passes it to one of the halves.
+//  4. done records the result and releases its resources.
 func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	visitor := guestOf(&g.cfg, g.pass, r)
-	if g.serveGuest(w, r, visitor) || g.serveWarming(w, r) || g.serveDrain(w, r) || g.serveReport(w, r) || g.serveClients(w, r) || g.crashes.serve(r) {
+	app := appRequestOf(&g.cfg, g.pass, r)
+	if g.serveEndpoint(w, r, app) {
 		return
 	}
 	client, complete := r.Context(), false
-	x, r, reply := g.open(w, r, visitor)
-	defer func() {
-		broken := !complete && client.Err() == nil
-		g.crashes.ended(x, complete, client.Err() == nil)
-		g.done(x, r, reply, broken)
-	}()
-	s := &screening{Gate: g, x: x, r: r, w: reply, leaveAddress: func() {}}
+	x, r := g.open(w, r, app)
+	defer func() { g.done(x, r, complete, client.Err() == nil) }()
+	s := &checker{Gate: g, x: x, r: r, leaveAddress: func() {}}
 	defer func() { s.leaveAddress() }()
-	if f := s.screen(); f != nil {
-		g.fail(reply, r, f)
+	if f := s.run(); f != nil {
+		g.fail(x.reply, r, f)
 	} else {
-		g.relay(x, r, reply)
+		g.relay(x, r)
 	}
 	complete = true
 }
 
-// open starts an exchange. The returned request carries it in its context.
-func (g *Gate) open(w http.ResponseWriter, r *http.Request, visitor *guest) (*exchange, *http.Request, *reply) {
-	x := newExchange(r, &g.cfg.Settings, visitor == nil && r.Header.Get(headerPass) != "")
-	if x.guest = visitor; visitor != nil { // it is routed like a client's request, and then served like a peer's
-		x.peer = visitor.relay == "" || visitor.refusal != nil
-		x.prefilled = r.Header.Get(headerPrefilled)
-	}
-	x.spans = beginSpans(g.cfg.Tracer, r, x)
-	ctx, cancel := context.WithCancelCause(context.WithValue(r.Context(), exchangeKey{}, x))
-	x.all, x.cooldown = cancel, cmp.Or(g.cfg.cooldown, cooldown)
-	x.copies.budget = &g.kept
-	r = r.WithContext(ctx)
-	reply := newReply(w, r, g)
-	x.reply = reply
-	if r.ProtoMajor == 1 {
-		_ = reply.control.SetWriteDeadline(time.Time{}) // set for the previous request, see done
-	}
-	g.requests.Add(1)
-	return x, r, reply
+// hasPass reports whether a request carries this gate's own pass, which only members know.
+func (g *Gate) hasPass(r *http.Request) bool {
+	return subtle.ConstantTimeCompare([]byte(r.Header.Get(protocol.HeaderPass)), []byte(g.pass)) == 1
 }
 
-// screening is the state of the checks that precede forwarding.
-type screening struct {
-	*Gate
-	x *exchange
-	r *http.Request
-	w *reply
-	// fields has what was read of the body so far. It is nil until readBody.
-	fields *reqinfo.Fields
-	// unreadable is why the gate cannot tell what the body means, or nil. Such a request is refused if its
-	// route or owner depends on that. Otherwise it goes to the primary as it is, and only once.
-	unreadable *failure
-	// leaveAddress tells the virtual address that the request has ended.
-	leaveAddress func()
-}
-
-func (s *screening) screen() *failure {
-	for _, check := range [...]func(*screening) *failure{
-		(*screening).refuse, (*screening).authenticate, (*screening).checkAddress, (*screening).selectRoute, (*screening).admit,
-		(*screening).renameModel, (*screening).checkOwner, (*screening).inspect, (*screening).checkTarget, (*screening).checkCrashes,
-		(*screening).askForUsage,
-	} {
-		if f := check(s); f != nil {
-			return f
+// serveEndpoint serves a gate's call of one of the protocol.Endpoints, and reports whether r is one.
+func (g *Gate) serveEndpoint(w http.ResponseWriter, r *http.Request, app *appRequest) bool {
+	i := slices.IndexFunc(protocol.Endpoints[:], func(e protocol.Endpoint) bool {
+		return r.Header[e.Header] != nil && r.Header.Get(e.Header) != "" && (g.hasPass(r) || e.ForApps && app != nil && app.refusal == nil)
+	})
+	if i < 0 {
+		return false
+	}
+	header, group, sender := protocol.Endpoints[i].Header, r.Header.Get(protocol.HeaderGroup), r.Header.Get(protocol.HeaderOrigin)
+	if app != nil {
+		sender = app.name
+	}
+	switch value := r.Header.Get(header); { // after a failed write, the sender asks again
+	case header == protocol.HeaderWarming:
+		g.server.ServeWarming(w, r)
+	case header == protocol.HeaderReport:
+		_ = json.NewEncoder(w).Encode(g.server.Server(group).ReportTo(sender))
+	case header == protocol.HeaderDrain && app != nil:
+		movable, _ := strconv.Atoi(value)
+		_, _ = io.WriteString(w, g.server.PollDrain(group, sender, movable))
+	case header == protocol.HeaderDrain:
+		movable := g.shared.Attempts.Raise(attempts.Server{Group: group, Node: sender}, g.shared.DrainEvent(group, value)).Movable()
+		w.Header().Set(protocol.HeaderDrain, strconv.Itoa(movable))
+	case header == protocol.HeaderSuspect:
+		g.shared.Suspects.Put(suspects.Decode(value, time.Now()), time.Now())
+	case g.cfg.VirtualAddress == nil:
+		return false
+	default:
+		if err := g.cfg.VirtualAddress.Receive(r.Body, sender == g.cfg.Node); err != nil {
+			http.Error(w, err.Error(), http.StatusBadRequest)
 		}
 	}
-	return nil
+	return true
+}
+
+// open starts an exchange. The returned http.Request carries it in its context.
+func (g *Gate) open(w http.ResponseWriter, r *http.Request, app *appRequest) (*request, *http.Request) {
+	x := g.newRequest(r, app)
+	x.Spans = exchange.BeginSpans(g.cfg.Tracer, r, x.Group)
+	ctx, cancel := context.WithCancelCause(context.WithValue(r.Context(), requestKey{}, x))
+	r = r.WithContext(ctx)
+	if x.Cancel, x.reply = cancel, newReply(w, r, g); r.ProtoMajor == 1 {
+		_ = x.reply.control.SetWriteDeadline(time.Time{}) // set for the previous request, see finishHTTP1
+	}
+	g.requests.Add(1)
+	return x, r
+}
+
+// newRequest reads the request line and the headers.
+func (g *Gate) newRequest(r *http.Request, app *appRequest) *request {
+	h := r.Header
+	x := &request{app: app, Exchange: &exchange.Exchange{
+		Config: g.shared, Role: roleOf(r, app), Began: time.Now(), ID: requestID(h), Length: r.ContentLength, GRPC: isGRPC(r), RewriteHost: g.cfg.RewriteHost || r.Host == "",
+	}}
+	x.Copies.InUse, x.Upload.Expects = &g.shared.Kept, r.ProtoAtLeast(1, 1) && h.Get("Expect") != ""
+	if r.ProtoMajor == 1 {
+		x.Upload.HasBody, x.Upload.Conn = r.ContentLength != 0, downstream.ConnOf(r)
+	}
+	switch r.Method {
+	case http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace, http.MethodPut, http.MethodDelete:
+		x.Idempotent = !x.GRPC && h.Get("Upgrade") == ""
+	default:
+		x.Idempotent = h.Get("Idempotency-Key") != "" || h.Get("X-Idempotency-Key") != ""
+	}
+	if x.Trusted() {
+		x.setRoute(Route{Group: h.Get(protocol.HeaderGroup), Warm: h.Get(protocol.HeaderWarm) != ""}, r)
+		x.From = senderOf(h)
+		x.MayDetach, x.RewriteHost = h.Get(protocol.HeaderDetach) != "", x.RewriteHost || h.Get(protocol.HeaderRewriteHost) != ""
+		return x
+	} else if g.cfg.IgnoreGroupHeader {
+		h.Del(protocol.HeaderGroup)
+	}
+	route, byModel := g.cfg.route(h.Get(protocol.HeaderGroup), r.Host, r.URL.Path)
+	x.setRoute(route, r)
+	if x.byModel, x.Named = byModel, h.Get(protocol.HeaderGroup) != ""; app != nil {
+		x.From.Prefilled = h.Get(protocol.HeaderPrefilled)
+	}
+	return x
+}
+
+// senderOf reads how another gate wants the local server to be used.
+func senderOf(h http.Header) exchange.Sender {
+	s := exchange.Sender{
+		Origin: h.Get(protocol.HeaderOrigin), Placement: protocol.ReadPlacement(h), AsFallback: h.Get(protocol.HeaderFallback) != "", Prefilled: h.Get(protocol.HeaderPrefilled),
+	}
+	s.Epoch, _ = strconv.ParseUint(h.Get(protocol.HeaderEpoch), 10, 64)
+	s.Resends = (s.Origin != "" || s.Placement != nil) && h.Get(protocol.HeaderLastTry) == ""
+	return s
+}
+
+// isGRPC reports whether a request is gRPC, which needs HTTP/2. gRPC-Web is ordinary HTTP.
+func isGRPC(r *http.Request) bool {
+	rest, ok := strings.CutPrefix(r.Header.Get("Content-Type"), "application/grpc")
+	return ok && r.ProtoMajor == 2 && (rest == "" || rest[0] == '+' || rest[0] == ';')
 }
 
 // relay forwards a request and copies its response. It panics with http.ErrAbortHandler if the
 // response is cut.
-func (g *Gate) relay(x *exchange, r *http.Request, w *reply) {
+func (g *Gate) relay(x *request, r *http.Request) {
 	if g.countsTraffic(x) {
 		g.cfg.Traffic.Begin(x.Group)
 		defer g.cfg.Traffic.End(x.Group)
 	}
-	x.sample = g.newSample(x, r)
+	// A server whose engine has failed still responds to monitoring and tokenizes.
+	if g.cfg.Traffic != nil && g.server.Server(x.Group) != nil && !x.Info.SkipsEngine {
+		x.BeginSample(g.cfg.Traffic.Server(x.Group), r)
+	}
 	if r.ContentLength != 0 && r.Body != nil {
-		if x.body == nil {
-			r.Body = newUpload(r, w.control, x, g.cfg.Limits.Slow)
+		if x.Body == nil {
+			r.Body = newUpload(r, x)
 		}
-		if r.ProtoMajor == 1 && x.expects {
-			x.tell = func() { w.ResponseWriter.WriteHeader(http.StatusContinue) }
+		if r.ProtoMajor == 1 && x.Upload.Expects {
+			x.Upload.Continue = func() { x.reply.ResponseWriter.WriteHeader(http.StatusContinue) }
 		}
 	}
 	proxy := g.proxy
@@ -114,98 +199,66 @@ func (g *Gate) relay(x *exchange, r *http.Request, w *reply) {
 		proxy = new(*proxy)
 		proxy.Transport = x.transport
 	}
-	proxy.ServeHTTP(w, r)
+	proxy.ServeHTTP(x.reply, r)
 }
 
-// ownAPI is in the path of each call of hastate's services: an instance would obey them. What is before it may be stripped.
-const ownAPI = "/hastate.v1."
-
-// unknownGate is in the reason for refusing a wrong pass. Releases up to 0.3.0 look for it.
-const unknownGate = "does not know this gate"
-
-// fromGate reports whether a request carries this gate's pass.
-func (g *Gate) fromGate(r *http.Request) bool {
-	return subtle.ConstantTimeCompare([]byte(r.Header.Get(headerPass)), []byte(g.pass)) == 1
-}
-
-// refuse rejects what no route accepts.
-func (s *screening) refuse() *failure {
-	g, r := s.Gate, s.r
-	if up := r.Header.Get("Upgrade"); up != "" && (!strings.EqualFold(up, "websocket") || !r.ProtoAtLeast(1, 1)) {
-		// A server may ignore the wish. One that became h2c would carry requests past this gate.
-		r.Header.Del("Upgrade")
+// RoundTrip is the transport of the gate's reverse proxy, and is not meant for other callers.
+func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
+	x := requestOf(out.Context())
+	if format, ok := listFormats[out.URL.Path]; ok && x.byModel != nil && out.Method == http.MethodGet {
+		return g.listModels(x, out, format), nil
+	} else if x.Alias != "" && out.Method == http.MethodGet && strings.HasPrefix(x.Info.ServerPath, modelPath) {
+		return g.describeAlias(x, out), nil
 	}
-	switch {
-	case s.x.guest != nil && s.x.guest.refusal != nil:
-		return s.x.guest.refusal
-	case s.x.trusted() && !g.fromGate(r):
-		return refuseAs(refusedPass, "node "+g.cfg.Node+" "+unknownGate+": it was restarted, or the request is not from a cluster member")
-	case !httpguts.ValidHeaderFieldName(r.Method): // over HTTP/2 it could hold a whole request line
-		return &failure{status: http.StatusBadRequest, reason: "the method is malformed", final: true}
-	case strings.Contains(r.URL.RawPath, " ") || strings.Contains(r.URL.RawQuery, " "): // only HTTP/2 lets it through
-		return &failure{status: http.StatusBadRequest, reason: "the request target contains a space", final: true}
-	case strings.Contains(r.URL.Path, ownAPI):
-		return &failure{status: http.StatusBadRequest, reason: "this port is the gate, for model server clients: the hastate API is at hanode's --listen address", final: true}
-	case r.Method == http.MethodConnect:
-		return &failure{status: http.StatusMethodNotAllowed, reason: "the gate does not support CONNECT"}
-	case g.requests.Load() > int64(g.cfg.Limits.Requests):
-		return failureIf(true, "too many requests in progress at this node")
-	}
-	return nil
-}
-
-// rewrite makes the request that is sent on; each attempt adds where it goes.
-func (g *Gate) rewrite(p *httputil.ProxyRequest) {
-	x := exchangeOf(p.In.Context())
-	dropOurs(p.Out.Header)
-	if x.keyName != "" {
-		p.Out.Header.Set(headerClient, x.keyName)
-	}
-	if g.cfg.app != nil {
-		x.describeRoute(p.Out.Header, g.cfg.Node)
-	}
-	g.cfg.forwarded(p.In, p.Out.Header, x.trusted())
-	p.Out.Header.Del("Expect") // the client is told to go on when its body is read
-	dropReserved(p.In.Trailer) // the announced names; upload.Read drops the values
-	p.Out.Trailer = p.In.Trailer
-	p.Out.URL.Opaque, p.Out.URL.RawQuery = "", p.In.URL.RawQuery // the reverse proxy drops what it cannot parse
-	if x.pathChanged {
-		p.Out.URL.Path, p.Out.URL.RawPath = x.ServerPath, ""
-	} else if x.StripPath {
-		strip(p.Out.URL, x.Path)
-	}
-	keepPath(p.Out.URL)
-	x.describeBody(p.Out)
-}
-
-// done ends an exchange, however it went. broken: the client waits for the rest of its answer.
-func (g *Gate) done(x *exchange, r *http.Request, w *reply, broken bool) {
-	x.end()
-	x.body.settle()
-	x.copies.release()
-	x.all(nil)
-	defer g.requests.Add(-1)
-	if x.client != nil {
-		if x.peer && !x.Unrated && w.Header().Get(headerOutcome) == notStarted {
-			x.client.Refund() // the guest will send it again
+	if out.Body != nil && x.Body == nil {
+		x.Body = &buffer.Body{Source: out.Body, Length: x.Length, MaxBody: g.cfg.Limits.KeptBody, MaxInUse: x.MaxKept(), InUse: &g.shared.Kept}
+		if x.Length <= buffer.SmallBody {
+			x.Body.Floor = buffer.SmallBody
 		}
-		x.client.Done()
+	}
+	forward := g.client.Forward
+	if x.FromGate() {
+		forward = g.server.Forward
+	}
+	res, err := forward(x.Exchange, out)
+	if err == nil {
+		g.rewriteResponse(x, res)
+	}
+	return res, err
+}
+
+// done ends an exchange. complete is set unless its response was cut, and waiting if its client is still there.
+func (g *Gate) done(x *request, r *http.Request, complete, waiting bool) {
+	defer g.requests.Add(-1)
+	w, h := x.reply, x.reply.Header()
+	o := exchange.Outcome{Code: x.Code(cmp.Or(w.code, x.Result.Status, codeGone), h), Header: h, Complete: complete, Waiting: waiting}
+	if x.Owner != nil {
+		x.Owner.End()
+		x.Owner.Record(o)
+	} else if !x.FromGate() {
+		g.client.Record(x.Exchange, o)
+	}
+	x.Body.Release()
+	x.Copies.Release()
+	x.Cancel(nil)
+	if x.Client != nil {
+		if x.Role == exchange.App && !x.Info.Unrated && h.Get(protocol.HeaderOutcome) == protocol.OutcomeNotStarted {
+			x.Client.Refund() // the application gate will send it again
+		}
+		x.Client.Done()
 	}
 	if r.ProtoMajor == 1 {
-		w.finishHTTP1(x, broken)
+		w.finishHTTP1(x, o.Broken())
 	}
-	for name := range w.Header() {
-		if trailer, ok := strings.CutPrefix(name, http.TrailerPrefix); ok && ours(trailer) {
-			delete(w.Header(), name)
+	for name := range h {
+		if trailer, ok := strings.CutPrefix(name, http.TrailerPrefix); ok && protocol.IsOurs(trailer) {
+			delete(h, name)
 		}
 	}
-	code := x.outcome(cmp.Or(w.code, x.status, codeGone), w.Header())
-	x.correctGuestTokens(broken)
-	g.metrics.count(x, code, w.firstByte, broken)
-	g.countTraffic(x, code, w.firstByte, broken)
-	x.spans.end(x, code, broken)
-	x.judge(w.Header(), broken)
-	if g.logStory(x, w.Header(), code, broken); g.cfg.AccessLog {
-		logAccess(g.requestLog(x, w.Header()), x, r, code, w.bytes, broken)
+	x.correctAppTokens(o.Broken())
+	g.metrics.count(x, o)
+	g.countTraffic(x, o)
+	if x.Spans.End(&x.Result, o); g.cfg.AccessLog {
+		logAccess(x, r, o)
 	}
 }

@@ -38,7 +38,7 @@ func TestHold_ForNobody(t *testing.T) {
 		}()
 		held := func(want int64) func() error {
 			return func() error {
-				if n := n1.gate.held.Load(); n != want {
+				if n := n1.gate.client.Held(); n != want {
 					return fmt.Errorf("%d are held, not %d", n, want)
 				}
 				return nil
@@ -159,7 +159,7 @@ func TestShutdown_LastCall(t *testing.T) {
 				v.conn = tls.Client(v.conn, &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS12})
 				v.in = bufio.NewReader(v.conn)
 			}
-			v.send(request("POST", c.path, "1"))
+			v.send(rawRequest("POST", c.path, "1"))
 			v.receives("POST", c.answer)
 			ended := make(chan error, 1)
 			go func() { ended <- n.gate.Shutdown(context.Background()) }()
@@ -169,7 +169,7 @@ func TestShutdown_LastCall(t *testing.T) {
 				}
 				return nil
 			})
-			v.send(request("POST", c.path, "2"))
+			v.send(rawRequest("POST", c.path, "2"))
 			if res := v.receives("POST", c.answer); !res.Close {
 				t.Error("the client may send more")
 			}
@@ -191,7 +191,7 @@ func TestShutdown_HTTP2(t *testing.T) {
 	}))
 	w.serve(n, 7)
 	busy := visit(t, n)
-	busy.send(request("GET", "/", ""))
+	busy.send(rawRequest("GET", "/", ""))
 	<-begun
 	conn, err := net.Dial("tcp", n.address)
 	if err != nil {
@@ -245,12 +245,12 @@ func TestShutdown_NextRequest(t *testing.T) {
 			}))
 			w.serve(n, 7)
 			v := visitAgain(t, n)
-			v.send(request("POST", path, "") + request("POST", path, ""))
+			v.send(rawRequest("POST", path, "") + rawRequest("POST", path, ""))
 			<-begun
 			ended := make(chan error, 1)
 			go func() { ended <- n.gate.Shutdown(context.Background()) }()
 			until(t, func() error {
-				if !n.gate.ending.Load() {
+				if !n.gate.front.Stopping.Load() {
 					return errors.New("it has not begun to end")
 				}
 				return nil
@@ -280,13 +280,13 @@ func TestShutdown_IdleAndBusy(t *testing.T) {
 			_ = http.NewResponseController(w).Flush()
 		}
 	}))
-	connect(t, n.gate.instances, n.instance.Listener.Addr().String())
+	connect(t, n.gate.server.Transports, n.instance.Listener.Addr().String())
 	w.serve(n, 7)
 	idle, busy, chunks := visit(t, n), visit(t, n), visit(t, n)
-	idle.send(request("GET", "/", ""))
+	idle.send(rawRequest("GET", "/", ""))
 	idle.receives("GET", "done")
-	busy.send(request("GET", "/long", ""))
-	chunks.send(request("GET", "/chunks", ""))
+	busy.send(rawRequest("GET", "/long", ""))
+	chunks.send(rawRequest("GET", "/chunks", ""))
 	<-begun
 	<-begun
 	ended := make(chan error, 1)
@@ -322,10 +322,10 @@ func TestRun_EndsBeforeRequestIsSent(t *testing.T) {
 	}), p.in)
 	w.serve(n, 7)
 	v := visit(t, n)
-	v.send(request("GET", "/", ""))
+	v.send(rawRequest("GET", "/", ""))
 	v.receives("GET", "done")
 	p.next.Store(1)
-	v.send(request("GET", "/long", ""))
+	v.send(rawRequest("GET", "/long", ""))
 	<-p.here
 	ended := make(chan struct{})
 	go func() { n.stop(); close(ended) }()
@@ -350,9 +350,9 @@ func TestRun_EndsWhatRuns(t *testing.T) {
 		begun <- struct{}{}
 		<-r.Context().Done()
 	}))
-	connect(t, n.gate.instances, n.instance.Listener.Addr().String())
+	connect(t, n.gate.server.Transports, n.instance.Listener.Addr().String())
 	w.serve(n, 7)
-	visit(t, n).send(request("POST", "/", ""))
+	visit(t, n).send(rawRequest("POST", "/", ""))
 	<-begun
 	ended := make(chan struct{})
 	go func() { n.stop(); close(ended) }()

@@ -10,39 +10,18 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
 	"github.com/hastate/hastate/gate/internal/responses"
+	"github.com/hastate/hastate/gate/internal/stream"
 )
-
-// ResponseLimits bound what routes with StoreResponses keep. Zero fields use the defaults.
-type ResponseLimits struct {
-	// TTL is how long a chain of responses is kept after its last change. The default is 30 days.
-	TTL time.Duration
-	// Quota is the number of bytes for each API key. The default is 1 GiB.
-	Quota int64
-}
-
-// StoresResponses reports whether any route stores responses, and so needs Config.Client.
-func (s *Settings) StoresResponses() bool {
-	return slices.ContainsFunc(s.allRoutes(), func(r Route) bool { return r.StoreResponses })
-}
-
-func (s *Settings) validateResponses() error {
-	const maxTTL = 10 * 365 * 24 * time.Hour
-	if l := s.Responses; l.TTL < 0 || l.TTL > maxTTL || l.Quota < 0 {
-		return errors.New("gate: the responses TTL must be between 0 and 10 years, and the quota must not be negative")
-	} else if l != (ResponseLimits{}) && !s.StoresResponses() {
-		return errors.New("gate: the responses TTL and quota have no effect without store_responses: turn it on, or remove them")
-	}
-	return nil
-}
 
 // openResponses returns nil if no route stores responses, or members do it for this gate.
 func openResponses(c *Config) (*responses.Store, error) {
@@ -58,27 +37,27 @@ func openResponses(c *Config) (*responses.Store, error) {
 // therefore be resumed, warmed and balanced like any other.
 type storedCall struct {
 	*Gate
-	x *exchange
+	x *request
 	// id is empty if the request creates a response.
 	id    string
 	owner responses.Owner
 }
 
 // storedCall returns nil unless the request is for the response store.
-func (s *screening) storedCall() *storedCall {
+func (s *checker) storedCall() *storedCall {
 	x, method := s.x, s.r.Method
-	rest, found := strings.CutPrefix(strings.TrimPrefix(x.CleanPath, "/v1"), "/responses")
+	rest, found := strings.CutPrefix(strings.TrimPrefix(x.Info.CleanPath, "/v1"), "/responses")
 	id, hasID := strings.CutPrefix(rest, "/")
-	creates := rest == "" && method == http.MethodPost && x.StoreResponses
-	if x.guest != nil { // it asks for the steps one by one
-		creates = x.guest.support && x.guest.relay != relayRequest && rest == ""
+	creates := rest == "" && method == http.MethodPost && x.route.StoreResponses
+	if x.app != nil { // it asks for the steps one by one
+		creates = x.app.support && x.app.relay != protocol.RelayRequest && rest == ""
 	}
 	// A request for an ID names no model, so it may not get the route that stored it.
-	names := hasID && (method == http.MethodGet || method == http.MethodDelete) && (x.StoreResponses || strings.HasPrefix(id, responses.IDPrefix))
-	if stores := s.responses != nil || s.cfg.app != nil && found && s.cfg.StoresResponses(); !stores || x.peer || !found || !creates && !names {
+	names := hasID && (method == http.MethodGet || method == http.MethodDelete) && (x.route.StoreResponses || strings.HasPrefix(id, responses.IDPrefix))
+	if stores := s.responses != nil || s.cfg.app != nil && found && s.cfg.StoresResponses(); !stores || x.FromGate() || !found || !creates && !names {
 		return nil
 	}
-	call := &storedCall{Gate: s.Gate, x: x, id: id, owner: responses.Owner{Key: x.keyName}}
+	call := &storedCall{Gate: s.Gate, x: x, id: id, owner: responses.Owner{Key: x.KeyName}}
 	for _, header := range keyHeaders { // they are gone if the gate has verified the key
 		if words := strings.Fields(s.r.Header.Get(header)); len(words) > 0 {
 			call.owner.Credential = cmp.Or(call.owner.Credential, words[len(words)-1])
@@ -90,25 +69,25 @@ func (s *screening) storedCall() *storedCall {
 // caller lets the store count its memory against the gate's buffer.
 func (s *storedCall) caller() responses.Caller {
 	return responses.Caller{Owner: s.owner, Reserve: func(n int) error {
-		if s.x.answered.Load() { // the model has run
-			s.x.copies.add(n)
+		if s.x.Answered.Load() { // the model has run
+			s.x.Copies.Add(n)
 			return nil
 		}
 		most := s.cfg.Limits.KeptBytes
-		if s.x.body != nil {
-			most -= s.x.body.size.Load()
+		if s.x.Body != nil {
+			most -= s.x.Body.Size.Load()
 		}
-		return s.x.copies.reserve(n, s.keptBytesFor(s.x), most)
+		return s.x.Copies.Reserve(n, s.x.MaxKept(), most)
 	}}
 }
 
 // RoundTrip implements http.RoundTripper.
 func (s *storedCall) RoundTrip(out *http.Request) (*http.Response, error) {
-	if s.id == "" && s.x.guest == nil {
+	if s.id == "" && s.x.app == nil {
 		return s.create(out)
 	}
 	if strings.Contains(s.id, "/") || out.URL.Query().Get("stream") == "true" {
-		return nil, &failure{status: http.StatusBadRequest, reason: "a stored response can only be retrieved whole, or deleted"}
+		return nil, &protocol.Failure{Status: http.StatusBadRequest, Reason: "a stored response can only be retrieved whole, or deleted"}
 	}
 	ctx, cancel := s.withTimeout(out)
 	defer cancel()
@@ -116,8 +95,8 @@ func (s *storedCall) RoundTrip(out *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, storeFailure(err, false)
 	}
-	s.x.copies.release()
-	s.x.copies.add(len(data))
+	s.x.Copies.Release()
+	s.x.Copies.Add(len(data))
 	header := http.Header{"Content-Type": {"application/json"}, "Cache-Control": {"no-store"}}
 	return withBody(&http.Response{StatusCode: http.StatusOK, Header: header}, data), nil
 }
@@ -126,10 +105,10 @@ func (s *storedCall) RoundTrip(out *http.Request) (*http.Response, error) {
 func (s *storedCall) call(ctx context.Context, out *http.Request) ([]byte, error) {
 	switch {
 	case s.cfg.app != nil:
-		return s.viaMember(out)(ctx, relayRequest, nil)
+		return s.client.RemoteStore(s.x.Exchange, out)(ctx, protocol.RelayRequest, nil)
 	case s.id == "":
-		body, _ := s.x.body.whole(s.x.length) // see inspect
-		return s.responses.Serve(ctx, s.caller(), s.x.guest.relay, body)
+		body, _ := s.x.Body.Whole(s.x.Length) // see inspect
+		return s.responses.Serve(ctx, s.caller(), s.x.app.relay, body)
 	case out.Method == http.MethodDelete:
 		return s.responses.Delete(ctx, s.caller(), s.id)
 	}
@@ -166,38 +145,38 @@ func (s *storedCall) create(out *http.Request) (*http.Response, error) {
 // expand replaces a request's body with one that has its history.
 func (s *storedCall) expand(out *http.Request) (*responses.Turn, error) {
 	x := s.x
-	data, _ := x.body.whole(x.length) // see inspect
+	data, _ := x.Body.Whole(x.Length) // see inspect
 	ctx, cancel := s.withTimeout(out)
 	defer cancel()
 	begin := s.responses.Begin
 	if s.cfg.app != nil {
-		begin = s.viaMember(out).Begin
+		begin = s.client.RemoteStore(s.x.Exchange, out).Begin
 	}
 	turn, data, err := begin(ctx, s.caller(), data)
 	if err != nil {
 		return nil, storeFailure(err, false)
 	}
-	x.replaceBody(wholeBody(data, &s.kept))
-	x.copies.release()
-	x.copies.add(turn.Memory())
+	x.replaceBody(buffer.Whole(data, &s.shared.Kept))
+	x.Copies.Release()
+	x.Copies.Add(turn.Memory())
 	x.describeBody(out)
 	out.Header.Del("Accept-Encoding")
 	var fields reqinfo.Fields
 	if err := fields.Scan(data); err != nil {
-		return nil, badRequest(err)
+		return nil, protocol.BadRequest(err)
 	}
-	x.SetBody(data, &fields, s.cfg.kindOf(x.Group))
+	x.Info.SetBody(data, &fields, s.shared.Cluster.Kind(x.Group))
 	return turn, nil
 }
 
 // readResponse reads a response that the gate rewrites, and ends its attempt: losing the server no longer matters.
-func (x *exchange) readResponse(res *http.Response, limit int64) ([]byte, error) {
+func (x *request) readResponse(res *http.Response, limit int64) ([]byte, error) {
 	data, err := io.ReadAll(io.LimitReader(res.Body, limit+1))
 	_ = res.Body.Close() // it was read
-	x.end()
-	x.copies.add(2 * len(data)) // with the rewritten one
+	x.Owner.End()
+	x.Copies.Add(2 * len(data)) // with the rewritten one
 	if int64(len(data)) > limit {
-		return nil, &failure{status: http.StatusBadGateway, started: true, reason: fmt.Sprintf("the response exceeds %d bytes (gate.limits.kept_body)", limit)}
+		return nil, &protocol.Failure{Status: http.StatusBadGateway, Started: true, Reason: fmt.Sprintf("the response exceeds %d bytes (gate.limits.kept_body)", limit)}
 	}
 	return data, err
 }
@@ -211,33 +190,33 @@ func withBody(res *http.Response, data []byte) *http.Response {
 // storeFailure explains an error of the store. started is set if the model has run.
 func storeFailure(err error, started bool) error {
 	if refusal, ok := errors.AsType[*responses.Error](err); ok {
-		return &failure{status: refusal.Status, reason: refusal.Message}
-	} else if _, ok := errors.AsType[*failure](err); ok || errors.Is(err, context.Canceled) {
+		return &protocol.Failure{Status: refusal.Status, Reason: refusal.Message}
+	} else if _, ok := errors.AsType[*protocol.Failure](err); ok || errors.Is(err, context.Canceled) {
 		return err
 	} else if errors.Is(err, hastate.ErrLimit) || errors.Is(err, hastate.ErrPrecondition) {
-		return &failure{status: http.StatusInternalServerError, reason: "the response store failed: " + err.Error()}
+		return &protocol.Failure{Status: http.StatusInternalServerError, Reason: "the response store failed: " + err.Error()}
 	}
-	return &failure{
-		status: http.StatusServiceUnavailable, started: started || errors.Is(err, hastate.ErrOutcomeUnknown), cause: err,
-		reason: "the response store is unavailable, because this node cannot reach a quorum",
+	return &protocol.Failure{
+		Status: http.StatusServiceUnavailable, Started: started || errors.Is(err, hastate.ErrOutcomeUnknown), Cause: err,
+		Reason: "the response store is unavailable, because this node cannot reach a quorum",
 	}
 }
 
 // storeStep returns the step for a streamed response. It holds the final event until the response is committed.
-func (s *storedCall) storeStep(out *http.Request, turn *responses.Turn) step {
-	return func(e *streamEvent) error {
-		if e.start == e.end {
+func (s *storedCall) storeStep(out *http.Request, turn *responses.Turn) stream.Step {
+	return func(e *stream.Event) error {
+		if len(e.Data()) == 0 {
 			return nil
 		}
 		ctx, cancel := s.withTimeout(out)
 		defer cancel()
-		data, err := turn.Event(ctx, e.data())
+		data, err := turn.Event(ctx, e.Data())
 		if err != nil {
 			err = storeFailure(err, true)
-			e.raw = dialect.Responses.ErrorEvent("the response was not stored: "+err.Error(), e.data())
+			e.Raw = dialect.Responses.ErrorEvent("the response was not stored: "+err.Error(), e.Data())
 			return err
 		}
-		e.setData(data)
+		e.SetData(data)
 		return nil
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/resume"
 )
 
@@ -50,7 +51,7 @@ func TestStory_OneIDIsInEachAttemptAndInTheLog(t *testing.T) {
 				}
 				w.Header().Set("Content-Type", "text/event-stream")
 				_ = http.NewResponseController(w).Flush()
-				if ids <- r.Header.Get(headerAttemptOf); len(ids) <= c.failures {
+				if ids <- r.Header.Get(protocol.HeaderRequestID); len(ids) <= c.failures {
 					fmt.Fprint(w, `data: {"error":{"message":"EngineCore encountered an issue: secret","type":"InternalServerError","code":500}}`+"\n\n")
 				} else {
 					fmt.Fprint(w, lastChunks)
@@ -58,7 +59,7 @@ func TestStory_OneIDIsInEachAttemptAndInTheLog(t *testing.T) {
 			}, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) })
 			res, text, _ := tryAsk(t, nodes[2], "POST", chatPath, `{"stream":true,"messages":[{"role":"user","content":"secret"}]}`)
 			until(t, equals("requests", nodes[2].gate.requests.Load, 0))
-			id, got := res.Header.Get(headerRequestID), log.String()
+			id, got := res.Header.Get(protocol.HeaderPublicID), log.String()
 			for len(ids) > 0 {
 				if seen := <-ids; seen != id {
 					t.Errorf("a server saw the ID %q, and the client %q", seen, id)
@@ -86,7 +87,7 @@ func TestStory_NamesTheServerThatCutAResponse(t *testing.T) {
 	}, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) })
 	_, _, _ = tryAsk(t, nodes[2], "POST", "/speak", "{}")
 	until(t, equals("requests", nodes[2].gate.requests.Load, 0))
-	if got := log.String(); !strings.Contains(got, `attempts="n1: `+errStreamLost.Error()) {
+	if got := log.String(); !strings.Contains(got, `attempts="n1: `+"the connection was lost during the stream") {
 		t.Errorf("log: %s", got)
 	}
 }

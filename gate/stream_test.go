@@ -24,6 +24,7 @@ import (
 	"google.golang.org/grpc/reflection"
 	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
 
+	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -126,7 +127,7 @@ func TestWebSocket(t *testing.T) {
 func TestGRPC_WithLength(t *testing.T) {
 	twoSteps(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Proto) }), func(t *testing.T, _, entry *node) {
 		t.Helper()
-		transport := newTransport(&http.HTTP2Config{}, time.Minute, (&net.Dialer{}).DialContext)
+		transport := upstream.ForServers().HTTP2
 		defer transport.CloseIdleConnections()
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+entry.address, strings.NewReader("x"))
 		if err != nil {
@@ -223,7 +224,7 @@ func TestGRPC_ClientTakesNothing(t *testing.T) {
 		}
 		defer res.Body.Close()
 		until(t, func() error {
-			if sent.Load() < nearWindow {
+			if sent.Load() < 256<<10 {
 				return errors.New("it has not begun")
 			}
 			return nil
@@ -286,7 +287,7 @@ func TestGRPC_ServerReadsNothing(t *testing.T) {
 				}
 			}
 		})
-		for last := int64(-1); last != taken.Load() || last < nearWindow; { // until nobody takes any more; a busy machine may stop too soon
+		for last := int64(-1); last != taken.Load() || last < 256<<10; { // until nobody takes any more; a busy machine may stop too soon
 			last = taken.Load()
 			wait.Holds(t, 50*time.Millisecond, func() error {
 				if ended.Load() {

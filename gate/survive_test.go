@@ -13,11 +13,12 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/resume"
 )
 
 func inferenceGroup(c *Config) {
-	c.Inference, c.cooldown = func(string) bool { return true }, firstPause
+	c.Inference, c.cooldown = func(string) bool { return true }, 5*time.Millisecond
 }
 
 // respond sends the headers and a part of a response.
@@ -107,7 +108,7 @@ func TestResend_ServerError(t *testing.T) {
 					w.serve(next, 9)
 				}
 			})), 7)
-			if res, text := ask(t, next, "POST", chatPath, "{}"); res.StatusCode != c.want || calls.Load() != c.calls || res.Header.Get(headerShouldRetry) != c.shouldRetry {
+			if res, text := ask(t, next, "POST", chatPath, "{}"); res.StatusCode != c.want || calls.Load() != c.calls || res.Header.Get(protocol.HeaderShouldRetry) != c.shouldRetry {
 				t.Errorf("%d calls: %d %v %s", calls.Load(), res.StatusCode, res.Header, text)
 			}
 		})
@@ -121,7 +122,7 @@ func TestResume_OtherModelVersion(t *testing.T) {
 	w.standbys = []string{"n2"}
 	w.serve(old, 7)
 	got, err := interrupted(t, next, textPath, completion(textPath, ""), func() {
-		if old.drain().ask(t.Context(), "n2", drainCount) != 0 {
+		if old.drain().AskToMove(t.Context(), "n2", protocol.DrainCount) != 0 {
 			t.Error("a drain would move the stream")
 		}
 		w.serve(next, 9)
@@ -141,7 +142,7 @@ func TestDrain_MovesStreams(t *testing.T) {
 		w.serve(old, 7)
 		got, err := interrupted(t, w.nodes[entry], chatPath, completion(chatPath, ""), func() {
 			until(t, equals("movable streams", func() int64 {
-				return int64(old.drain().ask(t.Context(), entry, drainCount))
+				return int64(old.drain().AskToMove(t.Context(), entry, protocol.DrainCount))
 			}, 1))
 			old.hold(0, false)
 			if err := old.gate.Drained(t.Context(), "default"); err != nil {
@@ -185,7 +186,7 @@ func TestClientLimits_DailyQuota(t *testing.T) {
 	w.serve(n, 7)
 	ask(t, n, "POST", chatPath, "{}")
 	res, _ := ask(t, n, "POST", chatPath, "{}", "Origin", "https://app.example.org")
-	if h := res.Header; res.StatusCode != http.StatusTooManyRequests || h.Get(headerShouldRetry) != "false" || h.Get("Access-Control-Allow-Origin") != "*" {
+	if h := res.Header; res.StatusCode != http.StatusTooManyRequests || h.Get(protocol.HeaderShouldRetry) != "false" || h.Get("Access-Control-Allow-Origin") != "*" {
 		t.Errorf("%d %v", res.StatusCode, h)
 	}
 	if res, _ := ask(t, n, "GET", "/v1/models", ""); res.StatusCode != http.StatusOK {

@@ -5,15 +5,12 @@ package gate
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"io"
 	"log/slog"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
-	"time"
 )
 
 // addSecure starts a node whose instance takes requests by TLS.
@@ -78,65 +75,9 @@ func TestInstanceTLS(t *testing.T) {
 		t.Errorf("a gRPC server saw %q", text)
 	}
 	other := addSecure(w, "n2", "other.example", handler)
-	other.gate.cfg.Limits.HoldTime = 1 // it may not become right
+	other.gate.shared.Limits.HoldTime = 1 // it may not become right
 	w.serve(other, 4)
 	if res, text := ask(t, other, "GET", "/", ""); res.StatusCode != http.StatusServiceUnavailable {
 		t.Errorf("a server with another name was believed: %d %s", res.StatusCode, text)
-	}
-}
-
-// corked keeps what is written while hold is set.
-type corked struct {
-	net.Conn
-	hold bool
-	kept []byte
-}
-
-func (c *corked) Write(p []byte) (int, error) {
-	if !c.hold {
-		return c.Conn.Write(p)
-	}
-	c.kept = append(c.kept, p...)
-	return len(p), nil
-}
-
-// Records that arrive together are read together, and an incomplete one neither delays them nor is lost.
-func TestUpstream_ReadsBufferedRecords(t *testing.T) {
-	s := httptest.NewTLSServer(http.NotFoundHandler())
-	certificates := s.TLS.Certificates
-	s.Close()
-	l, err := net.Listen("tcp", quietAddress)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	socket, err := dialObserved(t.Context(), new(net.Dialer), l.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer socket.Close()
-	accepted, err := l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer accepted.Close()
-	_ = socket.SetDeadline(time.Now().Add(patienceOfTests))
-	cork := &corked{Conn: accepted}
-	server, shaken := tls.Server(cork, &tls.Config{Certificates: certificates, SessionTicketsDisabled: true}), make(chan error, 1)
-	go func() { shaken <- server.Handshake() }()
-	secure, err := handshake(t.Context(), socket, &tls.Config{InsecureSkipVerify: true})
-	if err = errors.Join(err, <-shaken); err != nil {
-		t.Fatal(err)
-	}
-	cork.hold = true
-	for _, record := range []string{"a", "b", "c"} {
-		_, _ = io.WriteString(server, record)
-	}
-	c, split, p := &upstream{Conn: secure}, len(cork.kept)-3, make([]byte, 10)
-	for i, part := range [][]byte{cork.kept[:split], cork.kept[split:]} {
-		_, _ = accepted.Write(part)
-		if n, err := c.Read(p); err != nil || string(p[:n]) != []string{"ab", "c"}[i] {
-			t.Errorf("read %d: %q, %v", i, p[:n], err)
-		}
 	}
 }

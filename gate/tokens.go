@@ -12,52 +12,42 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/gate/internal/stream"
 	"github.com/hastate/hastate/gate/internal/usage"
 )
 
 // Tokens are counted at the first member that a request reaches, which knows the key's name. For an
 // application gate's request, that is the gate of the server that finishes the response.
 
-const (
-	// headerPrefilled is on each attempt of an application gate. It is the number of input tokens that
-	// an earlier server has generated.
-	headerPrefilled = "X-Ha-Prefilled"
-	// maxModelLabels bounds the series, because some servers accept any model name.
-	maxModelLabels = 64
-)
-
-// tokenState is the usage of a response.
-type tokenState struct {
-	tokens usage.Counts
-	// hideUsage is set if only the gate has asked for it.
-	hideUsage bool
-	// prefilled is headerPrefilled. An application gate's own probes have none.
-	prefilled string
-}
+// maxModelLabels bounds the series, because some servers accept any model name.
+const maxModelLabels = 64
 
 // askForUsage changes a request whose stream would otherwise have no token counts.
-func (s *screening) askForUsage() *failure {
+func (s *checker) askForUsage() *protocol.Failure {
 	x := s.x
-	if x.trusted() || !x.Streams || x.Dialect != dialect.Chat && x.Dialect != dialect.Completions || !s.cfg.kindOf(x.Group).UsageOnRequest {
+	if !x.Info.Streams || x.Info.Dialect != dialect.Chat && x.Info.Dialect != dialect.Completions || !s.shared.Cluster.Kind(x.Group).UsageOnRequest {
 		return nil
 	}
-	data, _ := x.body.whole(x.length) // Streams is set only for a whole body
+	data, _ := x.Body.Whole(x.Length) // Streams is set only for a whole body
 	if data = s.fields.WithUsage(data); data != nil && int64(len(data)) <= s.cfg.Limits.KeptBody {
-		x.replaceBody(wholeBody(data, &s.kept))
+		x.replaceBody(buffer.Whole(data, &s.shared.Kept))
 		x.hideUsage = true
 		s.r.Header.Del("Accept-Encoding") // the response is rewritten
 	}
 	return nil
 }
 
-func (x *exchange) countsTokens() bool {
-	return !x.trusted() && !x.SkipsEngine && (x.RunsModel || x.ModelSpecific)
+func (x *request) countsTokens() bool {
+	return !x.Trusted() && !x.Info.SkipsEngine && (x.Info.RunsModel || x.Info.ModelSpecific)
 }
 
 // readUsage makes a response that is not streamed fill x.tokens.
-func (x *exchange) readUsage(res *http.Response) {
-	if x.countsTokens() && res.StatusCode == http.StatusOK && res.Header.Get("Content-Encoding") == "" && isJSON(res) {
+func (x *request) readUsage(res *http.Response) {
+	if x.countsTokens() && res.StatusCode == http.StatusOK && res.Header.Get("Content-Encoding") == "" && exchange.IsJSON(res) {
 		res.Body = x.tokens.Document(res.Body)
 	}
 }
@@ -65,44 +55,38 @@ func (x *exchange) readUsage(res *http.Response) {
 // usageStep returns the step that fills x.tokens. After a failover it sees the joined stream. It drops a
 // usage chunk that only the gate has asked for, whose empty choices would break some clients. It must be
 // the last step, because it may join two events.
-func (g *Gate) usageStep(x *exchange, res *http.Response) step {
+func (g *Gate) usageStep(x *request, res *http.Response) stream.Step {
 	// finish is a chunk with a finish_reason. It waits for the next event, because vLLM has moved its
 	// system_fingerprint to the usage chunk.
 	var finish []byte
-	forced := g.probeUsage(x, res.Request)
-	return func(e *streamEvent) error {
-		isUsage, held := x.tokens.Event(e.data()), finish
-		if !x.hideUsage || e.sent > 0 {
+	var forced func() bool
+	if x.hideUsage {
+		forced = g.client.ProbeUsage(x.reply.request.Context(), x.Exchange, res.Request)
+	}
+	return func(e *stream.Event) error {
+		isUsage, held := x.tokens.Event(e.Data()), finish
+		if !x.hideUsage || e.Sent > 0 {
 			return nil
 		}
 		finish = nil
 		if isUsage && !forced() {
-			held, e.raw = usage.CopyFingerprint(held, e.data()), nil
-		} else if usage.AwaitsFingerprint(e.data()) {
-			finish, e.raw = bytes.Clone(e.raw), nil
+			held, e.Raw = usage.CopyFingerprint(held, e.Data()), nil
+		} else if usage.AwaitsFingerprint(e.Data()) {
+			finish, e.Raw = bytes.Clone(e.Raw), nil
 		}
 		if held != nil {
-			e.raw = append(held, e.raw...)
+			e.Raw = append(held, e.Raw...)
 		}
 		return nil
 	}
 }
 
-// describePrefill sets headerPrefilled.
-func (x *exchange) describePrefill(h http.Header) {
-	prefilled := 0
-	if x.stream != nil {
-		prefilled = x.stream.stream.Prefilled()
-	}
-	h.Set(headerPrefilled, strconv.Itoa(prefilled))
-}
-
-// correctGuestTokens makes the attempts of an application gate count as one response.
-func (x *exchange) correctGuestTokens(broken bool) {
-	if x.guest == nil || !x.peer || !x.Generates {
+// correctAppTokens makes the attempts of an application gate count as one response.
+func (x *request) correctAppTokens(broken bool) {
+	if x.Role != exchange.App || !x.Info.Generates {
 		return
 	}
-	prefilled, err := strconv.ParseInt(x.prefilled, 10, 64)
+	prefilled, err := strconv.ParseInt(x.From.Prefilled, 10, 64)
 	if isProbe := err != nil && x.tokens.Output <= 1; isProbe || broken || x.tokens.Output == 0 {
 		x.tokens = usage.Counts{}
 		return
@@ -123,11 +107,11 @@ func newTokenMetrics() *tokenMetrics {
 	}, []string{"group", "model", "key", "type"})}
 }
 
-func (m *tokenMetrics) count(x *exchange) {
+func (m *tokenMetrics) count(x *request) {
 	if x.tokens == (usage.Counts{}) {
 		return
 	}
-	model, key := m.label(cmp.Or(x.ModelName, x.Group)), strings.ToValidUTF8(x.keyName, "?")
+	model, key := m.label(cmp.Or(x.Info.ModelName, x.Group)), strings.ToValidUTF8(x.KeyName, "?")
 	m.WithLabelValues(x.Group, model, key, "input").Add(float64(x.tokens.Input))
 	m.WithLabelValues(x.Group, model, key, "output").Add(float64(x.tokens.Output))
 }

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/usage"
 	"github.com/hastate/hastate/gate/resume"
 )
@@ -69,10 +70,10 @@ func TestTokens_HidesOnlyWhatTheGateAskedFor(t *testing.T) {
 }
 
 func TestTokens_BoundsTheModelLabels(t *testing.T) {
-	m, x := newTokenMetrics(), &exchange{}
-	x.keyName, x.tokens = "team", usage.Counts{Input: 1}
+	m, x := newTokenMetrics(), &request{Exchange: new(exchange.Exchange)}
+	x.KeyName, x.tokens = "team", usage.Counts{Input: 1}
 	for i := range 3 * maxModelLabels {
-		x.ModelName = fmt.Sprint("\xff", i)
+		x.Info.ModelName = fmt.Sprint("\xff", i)
 		m.count(x)
 	}
 	if !m.DeleteLabelValues("", "other", "team", "input") || len(m.models) != maxModelLabels || m.label("\xff0") != "?0" || m.label(strings.Repeat("x", 1e4)) != "other" {

@@ -8,11 +8,12 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-	"time"
 
 	"go.opentelemetry.io/otel/codes"
 	sdk "go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
+
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 // traced has a gate make spans, which the recorder keeps.
@@ -59,8 +60,8 @@ func TestTrace_TwoGates(t *testing.T) {
 	w, got, spans := newWorld(t), make(parents, 1), tracetest.NewSpanRecorder()
 	primary := w.add("n1", got, traced(spans, sdk.ParentBased(sdk.AlwaysSample())))
 	entry := w.add("n2", nil, traced(spans, sdk.ParentBased(sdk.AlwaysSample())))
-	connect(t, primary.gate.instances, primary.instance.Listener.Addr().String())
-	connect(t, entry.gate.peers, "n1")
+	connect(t, primary.gate.server.Transports, primary.instance.Listener.Addr().String())
+	connect(t, entry.gate.shared.Peers.Transports, "n1")
 	w.serve(primary, 7)
 	ask(t, entry, "POST", "/v1/completions?key=secret", "{}", "Traceparent", clientParent, "Tracestate", "vendor=1")
 	all := ended(t, spans, 4)
@@ -73,10 +74,10 @@ func TestTrace_TwoGates(t *testing.T) {
 		}
 	}
 	for i, want := range []map[string]string{
-		{attrGroup: "default", attrNode: "n1", attrEpoch: "7", "http.response.status_code": "200", "url.path": "/v1/completions"},
-		{attrNode: "n1", attrEpoch: "7", attrOutcome: answered},
-		{attrGroup: "default", attrNode: "n1", attrEpoch: "7"},
-		{attrNode: "n1", attrEpoch: "7", attrOutcome: answered},
+		{"hastate.group": "default", "hastate.node": "n1", "hastate.epoch": "7", "http.response.status_code": "200", "url.path": "/v1/completions"},
+		{"hastate.node": "n1", "hastate.epoch": "7", "hastate.outcome": "answered"},
+		{"hastate.group": "default", "hastate.node": "n1", "hastate.epoch": "7"},
+		{"hastate.node": "n1", "hastate.epoch": "7", "hastate.outcome": "answered"},
 	} {
 		s := byParent[parent]
 		if s == nil {
@@ -109,7 +110,7 @@ func TestTrace_Held(t *testing.T) {
 		}
 	}()
 	until(t, func() error {
-		if n.gate.held.Load() == 0 {
+		if n.gate.client.Held() == 0 {
 			return fmt.Errorf("nothing is held")
 		}
 		return nil
@@ -118,10 +119,10 @@ func TestTrace_Held(t *testing.T) {
 	<-done
 	all := ended(t, spans, 3)
 	wait, request := all[0], all[2]
-	if wait.Name() != "wait for a primary" || attributes(wait)[attrReason] != "the group has no serving primary" {
+	if wait.Name() != "wait for a primary" || attributes(wait)["hastate.reason"] != "the group has no serving primary" {
 		t.Errorf("the first span is %s %v", wait.Name(), attributes(wait))
 	}
-	if held := attributes(request)[attrHeld]; held == "" || held == "0" {
+	if held := attributes(request)["hastate.held"]; held == "" || held == "0" {
 		t.Errorf("the request was held for %q seconds", held)
 	}
 }
@@ -132,7 +133,7 @@ func TestTrace_Failure(t *testing.T) {
 	w.serve(n, 3)
 	ask(t, n, "POST", "/", "{}")
 	all := ended(t, spans, 2)
-	if s := all[0]; s.Status().Code != codes.Error || attributes(s)[attrOutcome] != unknown {
+	if s := all[0]; s.Status().Code != codes.Error || attributes(s)["hastate.outcome"] != protocol.OutcomeUnknown {
 		t.Errorf("the attempt ended with %v %v", s.Status(), attributes(s))
 	}
 	if s := all[1]; s.Status().Code != codes.Error || attributes(s)["http.response.status_code"] != "502" {
@@ -157,25 +158,5 @@ func TestTrace_NotOurs(t *testing.T) {
 	}
 	if n := len(spans.Ended()); n != 0 {
 		t.Errorf("%d spans were recorded against the client's wish", n)
-	}
-}
-
-func BenchmarkSpans(b *testing.B) {
-	for name, sampler := range map[string]sdk.Sampler{"recorded": sdk.AlwaysSample(), "not sampled": sdk.NeverSample()} {
-		b.Run(name, func(b *testing.B) {
-			tracer := sdk.NewTracerProvider(sdk.WithSampler(sampler)).Tracer("test")
-			r, err := http.NewRequestWithContext(b.Context(), "POST", "/v1/completions", nil)
-			if err != nil {
-				b.Fatal(err)
-			}
-			x, res := &exchange{requestInfo: requestInfo{began: time.Now()}}, &http.Response{Header: http.Header{}}
-			for b.Loop() {
-				s := beginSpans(tracer, r, x)
-				s.try("n1", 7, r)
-				s.answered(res)
-				s.tried()
-				s.end(x, 200, false)
-			}
-		})
 	}
 }

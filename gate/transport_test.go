@@ -13,6 +13,9 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/hastate/hastate/gate/internal/buffer"
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 // A client gets the same response to a large upload, which is streamed, as to a small
@@ -81,12 +84,12 @@ func oneWay(t *testing.T, answer string, beside, small bool) string {
 	}
 	content := "x"
 	if !small {
-		content = strings.Repeat("x", smallBody+1)
+		content = strings.Repeat("x", buffer.SmallBody+1)
 	}
 	var seen strings.Builder
 	v := visit(t, entry)
 	for _, path := range []string{"/1", "/2"} {
-		v.send(request("POST", path, content))
+		v.send(rawRequest("POST", path, content))
 		res, err := http.ReadResponse(v.in, &http.Request{Method: "POST"})
 		if err != nil {
 			fmt.Fprintln(&seen, err)
@@ -97,7 +100,7 @@ func oneWay(t *testing.T, answer string, beside, small bool) string {
 		if _, err := http.ParseTime(res.Header.Get("Date")); err == nil {
 			res.Header.Set("Date", "now")
 		}
-		res.Header.Del(headerRequestID)
+		res.Header.Del(protocol.HeaderPublicID)
 		fmt.Fprintln(&seen, res.StatusCode, res.ContentLength, res.TransferEncoding, res.Close, res.Header, announced, res.Trailer, string(body), err)
 		if res.Close || err != nil {
 			break
@@ -122,7 +125,7 @@ func TestTransports_IgnoreProxyEnvironment(t *testing.T) {
 	t.Setenv("NO_PROXY", "")
 	twoSteps(t, echo, func(t *testing.T, _, entry *node) {
 		t.Helper()
-		for _, size := range []int{1, smallBody + 1} {
+		for _, size := range []int{1, buffer.SmallBody + 1} {
 			if _, text := ask(t, entry, "POST", "/", strings.Repeat("x", size)); text != fmt.Sprint("POST / ", size) {
 				t.Errorf("got %q; the proxy saw %q", text, proxy.requests())
 			}
@@ -135,8 +138,8 @@ func TestPeer_WrongGateIsRedialed(t *testing.T) {
 	// Release 0.1.0 refuses the pass and keeps the connection.
 	old := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
-		w.Header().Set(headerOutcome, notStarted)
-		w.Header().Set(headerReason, "node n3 does not know this gate: it was restarted, or the request is not from a cluster member")
+		w.Header().Set(protocol.HeaderOutcome, protocol.OutcomeNotStarted)
+		w.Header().Set(protocol.HeaderReason, "node n3 does not know this gate: it was restarted, or the request is not from a cluster member")
 		w.WriteHeader(http.StatusServiceUnavailable)
 	}))
 	old.Config.Protocols = new(http.Protocols)
@@ -147,7 +150,7 @@ func TestPeer_WrongGateIsRedialed(t *testing.T) {
 	for _, c := range []struct {
 		kind string
 		size int
-	}{{"text/plain", 1}, {"text/plain", smallBody + 1}, {"application/grpc", 5}} {
+	}{{"text/plain", 1}, {"text/plain", buffer.SmallBody + 1}, {"application/grpc", 5}} {
 		for _, release := range []string{"this", "0.1.0"} {
 			t.Run(fmt.Sprint(c, release), func(t *testing.T) {
 				w := newWorld(t)
@@ -160,7 +163,7 @@ func TestPeer_WrongGateIsRedialed(t *testing.T) {
 				var corrected sync.WaitGroup
 				defer corrected.Wait()
 				corrected.Go(func() {
-					until(t, equals("held", entry.gate.held.Load, 1))
+					until(t, equals("held", entry.gate.client.Held, 1))
 					w.mu.Lock()
 					defer w.mu.Unlock()
 					w.peers = nil

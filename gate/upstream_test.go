@@ -105,13 +105,13 @@ func TestUpstream_CutBeforeTheAnswer(t *testing.T) {
 				answers, visits = []string{okay, answer}, visitAgain
 			}
 			n := newCanned(t, answers...).before(t)
-			b := n.gate.local["default"]
+			b := n.gate.server.Server("default")
 			v := visits(t, n)
 			b.Holds = func(uint64) bool {
 				n.gate.RoleChanged("default", true)
 				return true
 			}
-			v.send(request("POST", "/", ""))
+			v.send(rawRequest("POST", "/", ""))
 			if res, err := http.ReadResponse(v.in, nil); err != nil || res.StatusCode != http.StatusBadGateway {
 				t.Errorf("again %v: %v, %v", again, res, err)
 			}

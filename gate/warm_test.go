@@ -9,6 +9,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 // warmedWorld has a client's gate with a warm route, a primary that streams until its client leaves,
@@ -112,7 +114,7 @@ func (r warmingRequest) awaitCanceled(t *testing.T) {
 func TestWarming_ReachesStandbyDuringStream(t *testing.T) {
 	w := newWarmedWorld(t)
 	key := http.Header{"Authorization": {"Bearer tenant"}}
-	w.stream(t, "/v1/completions", "another route "+longPrompt, http.Header{"Authorization": key["Authorization"], headerWarm: {"1"}, headerWarming: {"1"}})
+	w.stream(t, "/v1/completions", "another route "+longPrompt, http.Header{"Authorization": key["Authorization"], protocol.HeaderWarm: {"1"}, protocol.HeaderWarming: {"1"}})
 	w.stream(t, "/warm/v1/completions", "refused "+longPrompt, http.Header{})
 	w.stream(t, "/warm/v1/completions", "short", key)
 
@@ -121,7 +123,7 @@ func TestWarming_ReachesStandbyDuringStream(t *testing.T) {
 		t.Errorf("the standby got %s for %s with %v", got.RequestURI, got.Host, got.Header)
 	}
 	for name := range got.Header {
-		if ours(name) && name != headerGroup {
+		if protocol.IsOurs(name) && name != protocol.HeaderGroup {
 			t.Errorf("the model server got %s", name)
 		}
 	}
@@ -163,15 +165,15 @@ func TestWarming_RefusedByStandbyThatIsNotReady(t *testing.T) {
 	w.standby.mu.Lock()
 	w.standby.ready = false
 	w.standby.mu.Unlock()
-	res, _ := ask(t, w.standby, http.MethodPost, "/v1/completions", "{}", headerPass, w.standby.gate.Pass(), headerWarming, "1", headerGroup, "default")
-	if res.Header.Get(headerOutcome) != notStarted || len(w.received) != 0 {
+	res, _ := ask(t, w.standby, http.MethodPost, "/v1/completions", "{}", protocol.HeaderPass, w.standby.gate.Pass(), protocol.HeaderWarming, "1", protocol.HeaderGroup, "default")
+	if res.Header.Get(protocol.HeaderOutcome) != protocol.OutcomeNotStarted || len(w.received) != 0 {
 		t.Errorf("got %s with %v, and the model server got %d requests", res.Status, res.Header, len(w.received))
 	}
 }
 
 func TestWarming_ClientCannotReachStandby(t *testing.T) {
 	w := newWarmedWorld(t)
-	res, _ := ask(t, w.standby, http.MethodPost, "/v1/embeddings", "{}", headerWarming, "1", headerGroup, "default")
+	res, _ := ask(t, w.standby, http.MethodPost, "/v1/embeddings", "{}", protocol.HeaderWarming, "1", protocol.HeaderGroup, "default")
 	if res.StatusCode != http.StatusUnauthorized || w.warmed.Load() != 0 {
 		t.Errorf("got %s, want the primary's 401", res.Status)
 	}

@@ -23,6 +23,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -196,7 +197,7 @@ func (w *world) awaitRound(n *node) {
 // left is what a gate without requests still has of them; empty: nothing.
 func (n *node) left() string {
 	g := n.gate
-	left := map[string]int64{"requests": g.requests.Load(), "held": g.held.Load(), "kept bytes": g.kept.Load(), "servers with attempts": int64(len(g.attempts.Servers()))}
+	left := map[string]int64{"requests": g.requests.Load(), "held": g.client.Held(), "kept bytes": g.shared.Kept.Load(), "servers with attempts": int64(len(g.shared.Attempts.Servers()))}
 	maps.DeleteFunc(left, func(_ string, n int64) bool { return n == 0 })
 	if len(left) == 0 {
 		return ""
@@ -364,12 +365,12 @@ func twoSteps(t *testing.T, handler http.Handler, test func(t *testing.T, primar
 			primary := w.add("n1", handler, change...)
 			entry := primary
 			if step.free {
-				connect(t, primary.gate.instances, primary.instance.Listener.Addr().String())
+				connect(t, primary.gate.server.Transports, primary.instance.Listener.Addr().String())
 			}
 			if !step.beside {
 				entry = w.add("n2", nil, change...)
 				if step.free {
-					connect(t, entry.gate.peers, primary.id)
+					connect(t, entry.gate.shared.Peers.Transports, primary.id)
 				}
 			}
 			w.serve(primary, 7)
@@ -379,9 +380,9 @@ func twoSteps(t *testing.T, handler http.Handler, test func(t *testing.T, primar
 }
 
 // connect leaves an idle connection to a host in the pool.
-func connect(t *testing.T, through transports, host string) {
+func connect(t *testing.T, through upstream.Transports, host string) {
 	t.Helper()
-	res, err := through.http1.RoundTrip(&http.Request{Method: http.MethodOptions, URL: &url.URL{Scheme: "http", Host: host, Opaque: "*"}, Header: http.Header{}})
+	res, err := through.HTTP1.RoundTrip(&http.Request{Method: http.MethodOptions, URL: &url.URL{Scheme: "http", Host: host, Opaque: "*"}, Header: http.Header{}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -389,4 +390,4 @@ func connect(t *testing.T, through transports, host string) {
 }
 
 // retryAtOnce shortens the pause before a request is sent to the same server again.
-func retryAtOnce(c *Config) { c.cooldown = firstPause }
+func retryAtOnce(c *Config) { c.cooldown = 5 * time.Millisecond }

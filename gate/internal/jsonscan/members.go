@@ -3,6 +3,7 @@
 package jsonscan
 
 import (
+	"encoding/json"
 	"iter"
 	"strings"
 	"unsafe"
@@ -41,4 +42,10 @@ func Members(container string) iter.Seq2[string, string] {
 			}
 		}
 	}
+}
+
+// Line encodes strings, numbers, maps and slices as one line of JSON.
+func Line(v any) []byte {
+	line, _ := json.Marshal(v) // those types never fail
+	return append(line, '\n')
 }

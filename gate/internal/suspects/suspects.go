@@ -30,8 +30,8 @@ const (
 	Clear Level = iota
 	// Suspect requests have crashed two. Only gates of release 0.4.0 restrict them.
 	Suspect
-	// Convicted requests have crashed three, and are refused.
-	Convicted
+// Refused requests have crashed three.
+	Refused
 )
 
 // Record is what is known about one request.
@@ -39,7 +39,7 @@ type Record struct {
 	ID string
 	// Nodes are those whose servers crashed with it, once for each crash.
 	Nodes     []string
-	Convicted bool
+	Refused bool
 	Expires   time.Time
 	// Group and Key are for status. They are set only at the gate that saw the last crash.
 	Group, Key string
@@ -48,8 +48,8 @@ type Record struct {
 // Level returns how much speaks against the request.
 func (r Record) Level() Level {
 	switch {
-	case r.Convicted:
-		return Convicted
+	case r.Refused:
+		return Refused
 	case len(r.Nodes) >= 2:
 		return Suspect
 	}
@@ -60,20 +60,20 @@ func (r Record) Level() Level {
 func (r Record) With(node string, now time.Time) Record {
 	const maxCrashes = 3
 	r.Expires, r.Nodes = now.Add(TTL), append(slices.Clip(r.Nodes), node)
-	r.Convicted = r.Convicted || len(r.Nodes) >= maxCrashes
+	r.Refused = r.Refused || len(r.Nodes) >= maxCrashes
 	return r
 }
 
 // Encode returns the record in the form that gates exchange. It does not depend on their clocks.
 func (r Record) Encode(now time.Time) string {
-	return url.Values{"id": {r.ID}, "node": r.Nodes, "convicted": {strconv.FormatBool(r.Convicted)}, "ttl": {r.Expires.Sub(now).String()}}.Encode()
+	return url.Values{"id": {r.ID}, "node": r.Nodes, "convicted": {strconv.FormatBool(r.Refused)}, "ttl": {r.Expires.Sub(now).String()}}.Encode()
 }
 
 // Decode reverses Encode. What it cannot read has expired.
 func Decode(text string, now time.Time) Record {
 	query, _ := url.ParseQuery(text)
 	ttl, _ := time.ParseDuration(query.Get("ttl"))
-	return Record{ID: query.Get("id"), Nodes: query["node"], Convicted: query.Get("convicted") == "true", Expires: now.Add(min(ttl, TTL))}
+	return Record{ID: query.Get("id"), Nodes: query["node"], Refused: query.Get("convicted") == "true", Expires: now.Add(min(ttl, TTL))}
 }
 
 // Table is safe for concurrent use. Its zero value is empty.
@@ -115,7 +115,7 @@ func (t *Table) Warnings(now time.Time) (lines []string) {
 	keys := map[string][]string{}
 	t.mu.Lock()
 	for _, r := range t.records {
-		if r.Group != "" && r.Convicted && now.Before(r.Expires) {
+		if r.Group != "" && r.Refused && now.Before(r.Expires) {
 			keys[r.Group] = append(keys[r.Group], r.Key)
 		}
 	}

@@ -23,7 +23,7 @@ func TestTable(t *testing.T) {
 	if len(table.records) > maxRecords {
 		t.Errorf("%d records", len(table.records))
 	}
-	if level := table.Get("a", now.Add(TTL-time.Second)).Level(); level != Convicted {
+	if level := table.Get("a", now.Add(TTL-time.Second)).Level(); level != Refused {
 		t.Errorf("after a flood of suspects: level %d", level)
 	}
 	if level := table.Get("a", now.Add(TTL)).Level(); level != Clear {

@@ -78,3 +78,10 @@ func PollFor(ctx context.Context, limit, interval time.Duration, done func() boo
 	defer cancel()
 	return Poll(ctx, interval, done) == nil
 }
+
+// Every calls do after each interval until ctx ends.
+func Every(ctx context.Context, interval time.Duration, do func()) {
+	for Sleep(ctx, interval) == nil {
+		do()
+	}
+}

@@ -7,6 +7,7 @@ package sockets
 import (
 	"context"
 	"net"
+	"time"
 
 	"google.golang.org/grpc"
 )
@@ -50,3 +51,6 @@ func GRPCDialer() grpc.DialOption {
 		return Dial(ctx, &net.Dialer{}, address)
 	})
 }
+
+// Past is a deadline that ends the reads or writes in progress.
+var Past = time.Unix(1, 0)

@@ -9,7 +9,7 @@ var gateMutants = []Mutant{
 	{
 		Name:      "gate-ignores-lease",
 		What:      "The gate relays running responses after its lease has lapsed.",
-		Changes:   []Change{{File: "gate/lease.go", Old: `if !t.late() ||`, New: `if true ||`}},
+		Changes:   []Change{{File: "gate/internal/serverside/visit.go", Old: `if !v.Late() ||`, New: `if true ||`}},
 		Guarantee: "G1", Check: Fence, Gates: true, Faults: "quorum-blip", Limit: time.Minute,
 		How:      "A client of the primary's gate receives tokens while no node has a lease.",
 		UnitTest: "./gate TestLeaseOver_WhileSuspended",
@@ -25,7 +25,7 @@ var gateMutants = []Mutant{
 	{
 		Name:      "cut-stream-ends-cleanly",
 		What:      "The gate ends a stream without an error when its server dies.",
-		Changes:   []Change{{File: "gate/resume.go", Old: `if whole {`, New: `if whole || lost != nil {`}},
+		Changes:   []Change{{File: "gate/internal/clientside/resume.go", Old: `if whole {`, New: `if whole || lost != nil {`}},
 		Guarantee: "G5", Check: Stream, Gates: true, Faults: "crash-engine", Limit: time.Minute,
 		How:      "A client receives part of the text and no error.",
 		UnitTest: "./gate TestResume",
@@ -33,7 +33,7 @@ var gateMutants = []Mutant{
 	{
 		Name:      "balanced-not-retried",
 		What:      "A balanced request is not sent to another server when its own is lost.",
-		Changes:   []Change{{File: "gate/retry.go", Old: `|| x.repeatable())`, New: `|| !balanced && x.repeatable())`}},
+		Changes:   []Change{{File: "gate/internal/clientside/retry.go", Old: `|| x.repeatable())`, New: `|| !balanced && x.repeatable())`}},
 		Guarantee: "G5", Check: Availability, Init: true, Faults: "crash-engine", Limit: time.Minute,
 		How:      "A request that has no output yet fails although two servers are healthy.",
 		UnitTest: "./gate TestCrashGuard_RefusesAfterTheThirdCrashAtAnyGate",
@@ -41,7 +41,7 @@ var gateMutants = []Mutant{
 	{
 		Name:      "tool-call-not-buffered",
 		What:      "With resume always, the gate delivers a tool call while it is generated.",
-		Changes:   []Change{{File: "gate/resume.go", Old: `Hold: x.Resume == resume.Always`, New: `Hold: false`}},
+		Changes:   []Change{{File: "gate/internal/clientside/resume.go", Old: `Hold: x.Resume == resume.Always`, New: `Hold: false`}},
 		Guarantee: "G5", Check: Availability, Init: true, Faults: "crash-engine", Limit: time.Minute,
 		How:      "A client receives half a tool call, and then an error.",
 		UnitTest: "./gate TestResend",

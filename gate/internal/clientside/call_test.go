@@ -1,0 +1,141 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clientside
+
+import (
+	"context"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/gate/internal/routing"
+	"github.com/hastate/hastate/gate/internal/serverside"
+	"github.com/hastate/hastate/gate/internal/upstream"
+	"github.com/hastate/hastate/gate/internal/warm"
+	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/servers/prefill"
+)
+
+// cluster has one primary, a standby, and the gates that are listed.
+type cluster struct {
+	primary routing.Primary
+	peers   map[string]routing.Peer
+}
+
+func (c *cluster) Primary(string) routing.Primary { return c.primary }
+func (c *cluster) Standbys(string) []string       { return []string{"standby"} }
+func (c *cluster) Changed() <-chan struct{}       { return nil }
+func (c *cluster) Peer(node string) (routing.Peer, bool) {
+	p, ok := c.peers[node]
+	return p, ok
+}
+
+func configOf(c *cluster) *exchange.Config {
+	cfg := &exchange.Config{Node: "entry", Cluster: &routing.View{Live: routing.Live{Cluster: c}}, Limits: exchange.Limits{Held: 1, HoldTime: time.Minute}}
+	cfg.Peers = upstream.NewPeers(cfg.Node, c)
+	return cfg
+}
+
+// newCall returns a request at a gate without servers.
+func newCall(t *testing.T, c *cluster, instances ...serverside.Instance) *call {
+	t.Helper()
+	cfg := configOf(c)
+	x := &call{Exchange: &exchange.Exchange{Config: cfg, Role: exchange.Client}, g: New(cfg, serverside.New(cfg, instances, warm.Limits{}, nil), nil)}
+	x.Owner = x
+	t.Cleanup(func() { x.End(); x.g.Close(); x.g.server.Close() })
+	return x
+}
+
+func TestCheck_AbandonsAReplacedPrimary(t *testing.T) {
+	for _, silent := range []bool{true, false} {
+		c := &cluster{primary: routing.Primary{Node: "n1", Epoch: 7, Exists: true, Silent: silent}}
+		x, now := newCall(t, c), time.Now()
+		x.begin(t.Context(), target{node: "n1", epoch: 7}, http.MethodGet)
+		x.attempt.BeginWait(sockets.Past)
+		x.g.Check(now)
+		c.primary = routing.Primary{Epoch: 7, Exists: true} // it has released its lease, or that has expired
+		x.g.Check(now)
+		c.primary = routing.Primary{Node: "n2", Epoch: 8, Exists: true}
+		x.g.Check(now)
+		if cut := x.Cause() != nil; cut != silent {
+			t.Errorf("silent %v: it is cut at once: %v", silent, cut)
+		}
+		if x.g.Check(now.Add(handoverTime)); x.Cause() == nil {
+			t.Errorf("silent %v: it is never cut", silent)
+		}
+	}
+}
+
+func TestFallback_TheURLIsNotUsedForASwitchover(t *testing.T) {
+	x := newCall(t, &cluster{primary: routing.Primary{Exists: true}})
+	x.Fallback = &exchange.Fallback{Targets: []string{"http://127.0.0.1:1"}}
+	x.allowFallback(httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/completions", nil))
+	if got, f := x.g.choose(x); f == nil {
+		t.Errorf("while a standby takes over: %+v", got)
+	}
+	x.budget.Hold(urlDelay)
+	if got, _ := x.g.choose(x); got.fallback != exchange.FallbackURL {
+		t.Errorf("after the delay: %+v", got)
+	}
+}
+
+func TestFallback_TheURLIsABaseURLAsSDKsTakeIt(t *testing.T) {
+	for _, test := range [][3]string{
+		{"http://v1", "/v1/completions", "http://v1/v1/completions"},
+		{"https://h/v1/", "/v1/completions", "https://h/v1/completions"},
+		{"https://h/vllm", "/v1/completions", "https://h/vllm/v1/completions"},
+		{"https://h/v1beta/openai/", "/v1/chat/completions", "https://h/v1beta/openai/chat/completions"},
+		{"https://h/api/paas/v4", "/v1/embeddings", "https://h/api/paas/v4/embeddings"},
+		{"https://h/v1", "/chat/completions", "https://h/v1/chat/completions"},
+		{"https://h/v1", "/api/chat", "https://h/api/chat"},
+		{"https://h/v1", "/v1/messages", "https://h/v1/messages"},
+		{"https://h/v1/account/anthropic", "/v1/messages", "https://h/v1/account/anthropic/v1/messages"},
+	} {
+		if got := joinURL(test[0], test[1]); got != test[2] || ValidateFallbackURL(test[0]) != nil {
+			t.Errorf("%s with %s is %s, want %s (%v)", test[0], test[1], got, test[2], ValidateFallbackURL(test[0]))
+		}
+	}
+	for _, endpoint := range []string{"https://h/v1/chat/completions", "https://h/v1/messages/", "https://h/api/chat"} {
+		if err := ValidateFallbackURL(endpoint); err == nil || !strings.Contains(err.Error(), "base URL") {
+			t.Errorf("%s: %v", endpoint, err)
+		}
+	}
+}
+
+func TestFallback_AURLThatNeverRespondsTimesOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client, server := net.Pipe()
+		go func() { _, _ = io.Copy(io.Discard, server) }()
+		transport := newURLTransport()
+		transport.Proxy, transport.DialContext = nil, func(context.Context, string, string) (net.Conn, error) { return client, nil }
+		req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://fallback.invalid", http.NoBody)
+		began := time.Now()
+		res, err := transport.RoundTrip(req)
+		if err == nil {
+			res.Body.Close()
+		}
+		if err == nil || time.Since(began) != urlTimeout {
+			t.Errorf("%v after %v", err, time.Since(began))
+		}
+	})
+}
+
+// While a probe is renewed, streams can use the old result.
+func TestPrefillProbes_KeepTheExpiredResult(t *testing.T) {
+	probes, want := &prefillProbes{byKey: map[prefillKey]*prefillProbe{}}, prefill.Support{Text: true}
+	defer probes.close()
+	start := func() *prefillProbe {
+		return probes.start(prefillKey{}, 0, func() upstream.Channel { return upstream.Channel{} }, func(context.Context, upstream.Channel) (prefill.Support, error) { return want, nil })
+	}
+	first := start()
+	<-first.done
+	if second := start(); second == first || first.expired.Text || second.expired != want {
+		t.Errorf("the probes have %+v and %+v", first.expired, second.expired)
+	}
+}

@@ -1,0 +1,171 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clientside
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hastate/hastate/gate/internal/buffer"
+	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/jsonscan"
+	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/gate/internal/reqinfo"
+	"github.com/hastate/hastate/gate/internal/upstream"
+)
+
+// viaFallback marks a request to a fallback URL. If the URL is another gate, that one does not send it to its
+// own URL, so two clusters can back each other up without a loop.
+const viaFallback = "1.1 hastate-fallback"
+
+// urlTimeout is how long the URL has to begin its response. Without streaming that includes the whole
+// generation, so it is as long as the default timeout of the OpenAI SDKs.
+const urlTimeout = 10 * time.Minute
+
+// Only these headers pass between a client and the fallback URL. Any other may hold a credential or
+// describe the cluster or the operator's account.
+var (
+	urlRequestHeaders  = []string{"Content-Type", "Content-Encoding", "Accept", "Anthropic-Version"}
+	urlResponseHeaders = []string{"Content-Type", "Content-Encoding", "Content-Length", "Cache-Control"}
+)
+
+// ValidateFallbackURL does not quote the URL, which may contain a secret.
+func ValidateFallbackURL(text string) error {
+	switch u, err := url.Parse(text); {
+	case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "":
+		return errors.New("invalid URL: write it as https://api.example.org/v1")
+	case u.User != nil || u.RawQuery != "" || u.Fragment != "":
+		return errors.New("the URL must not contain credentials, a query or a fragment: put the key in an API key file")
+	case namesEndpoint(strings.TrimSuffix(u.Path, "/")):
+		return errors.New("the URL names an endpoint, but the gate appends the request's path: write the base URL, such as https://api.example.org/v1")
+	}
+	return nil
+}
+
+// namesEndpoint reports whether a URL's path was copied from a provider's example request.
+func namesEndpoint(path string) bool {
+	return dialect.Lookup(http.MethodPost, path).Generates || strings.HasSuffix(path, "/embeddings")
+}
+
+var (
+	// unversioned are the OpenAI endpoints that servers also accept without /v1.
+	unversioned = []string{"/chat/completions", "/completions", "/embeddings", "/rerank", "/responses"}
+	// apiVersion finds the version in the path of a base URL, as in /v1, /v1beta/openai and /api/paas/v4.
+	apiVersion = regexp.MustCompile(`//[^/]+.*/v\d+((alpha|beta)\d*)?(/|$)`)
+)
+
+// joinURL returns the URL for a request's path. base is a server's root, or the base URL that an OpenAI SDK
+// takes, which includes the API version.
+func joinURL(base, path string) string {
+	base = strings.TrimSuffix(base, "/")
+	switch endpoint, isV1 := strings.CutPrefix(path, "/v1/"); {
+	case !apiVersion.MatchString(base), slices.Contains(unversioned, path):
+		return base + path
+	case isV1 && !strings.HasPrefix(endpoint, "messages"): // an Anthropic SDK appends the version itself
+		return base + "/" + endpoint
+	}
+	return strings.TrimSuffix(base, "/v1") + path
+}
+
+func newURLTransport() *http.Transport {
+	return &http.Transport{
+		Proxy: http.ProxyFromEnvironment, DialContext: (&net.Dialer{Timeout: upstream.DialTimeout}).DialContext, TLSHandshakeTimeout: upstream.DialTimeout,
+		DisableCompression: true, IdleConnTimeout: upstream.ServerIdle, MaxIdleConnsPerHost: upstream.IdleConnections, ResponseHeaderTimeout: urlTimeout,
+	}
+}
+
+// sendToURL makes an attempt at the fallback URL. If that cannot serve, the request keeps waiting for a primary.
+func (g *Gate) sendToURL(ctx context.Context, x *call, t target, out *http.Request) (*http.Response, *protocol.Failure) {
+	req, err := urlRequest(ctx, x, out)
+	if err != nil {
+		return nil, protocol.UnavailableIf(true, "the request cannot be sent to the fallback URL: "+err.Error())
+	}
+	res, err := g.external.RoundTrip(req)
+	if err == nil && !isForClient(res.StatusCode) {
+		_ = res.Body.Close() // it may quote the operator's key
+		err = errors.New("status " + res.Status)
+	}
+	if err != nil {
+		if ctx.Err() == nil {
+			g.urlWarning.Do(func() {
+				g.cfg.Log.Warn("request to the fallback URL failed", "group", x.Group, "host", req.URL.Host, "error", err)
+			})
+		}
+		return nil, &protocol.Failure{Status: http.StatusBadGateway, Started: res == nil && upstream.Failure(err).Started, Reason: "the fallback URL failed", Cause: err}
+	}
+	res.Header, res.Trailer = CopyHeaders(res.Header, urlResponseHeaders), nil
+	return res, g.accept(ctx, x, t, res, nil)
+}
+
+// isForClient reports whether a status of the fallback URL is a result or the client's own error.
+func isForClient(status int) bool {
+	return status/100 == 2 || slices.Contains([]int{http.StatusBadRequest, http.StatusRequestEntityTooLarge, http.StatusUnprocessableEntity}, status)
+}
+
+// CopyHeaders returns the headers with the given names.
+func CopyHeaders(from http.Header, names []string) http.Header {
+	to := http.Header{}
+	for _, name := range names {
+		if values, ok := from[name]; ok {
+			to[name] = values
+		}
+	}
+	return to
+}
+
+// urlRequest builds a request from the client's path and body. It omits the query, which may hold a key.
+func urlRequest(ctx context.Context, x *call, out *http.Request) (*http.Request, error) {
+	path := (&url.URL{Path: out.URL.Path}).EscapedPath()
+	req, err := http.NewRequestWithContext(ctx, out.Method, joinURL(x.Fallback.URL(), path), http.NoBody)
+	if err != nil {
+		return nil, err
+	}
+	req.Header = CopyHeaders(out.Header, urlRequestHeaders)
+	req.Header.Set("Via", viaFallback)
+	if x.Fallback.Authorization != nil {
+		authorization := x.Fallback.Authorization()
+		req.Header.Set("Authorization", authorization)
+		if x.Info.Dialect == dialect.Messages {
+			req.Header.Set("X-Api-Key", strings.TrimPrefix(authorization, "Bearer "))
+		}
+	}
+	if x.Body == nil {
+		return req, nil
+	}
+	// The whole body is buffered first, so the request can still go to a primary if the URL fails.
+	for !x.Body.Ended.Load() && x.Body.ReadMore() {
+	}
+	body, ok := x.Body.Whole(out.ContentLength)
+	if !ok {
+		return nil, buffer.ErrNotKept
+	}
+	if x.Fallback.Model != "" {
+		if body, err = withModel(body, x.Fallback.Model); err != nil {
+			return nil, err
+		}
+	} else if x.Alias != "" { // Route.ServedModel is a name of this cluster's servers
+		body = reqinfo.WithModel(out.Header.Get("Content-Type"), body, x.Alias)
+	}
+	req.Body, req.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
+	return req, nil
+}
+
+// withModel sets the model of a JSON request.
+func withModel(body []byte, model string) ([]byte, error) {
+	var fields map[string]json.RawMessage
+	if json.Unmarshal(body, &fields) != nil || fields == nil {
+		return nil, errors.New("the model name can only be replaced in a JSON object")
+	}
+	fields["model"] = jsonscan.Line(model)
+	return json.Marshal(fields)
+}

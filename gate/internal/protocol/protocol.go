@@ -1,0 +1,162 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package protocol defines what gates say to each other: headers, endpoints, passes and failures.
+// Gates of all releases work together, so a name or a value here never changes.
+package protocol
+
+import (
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"maps"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// The headers. The first column of the comment is the release that introduced one. An older gate drops it.
+const (
+	HeaderPass           = "X-Ha-Pass"            // 0.1.0 request: the receiver's secret, or an AppPass
+	HeaderGroup          = "X-Ha-Group"           // 0.1.0 request: the group. Clients may set it, and servers see it
+	HeaderEpoch          = "X-Ha-Epoch"           // 0.1.0 both: the primary's epoch. Without it, any ready server will do
+	HeaderOutcome        = "X-Ha-Outcome"         // 0.1.0 response: there is no response from the server
+	HeaderReason         = "X-Ha-Reason"          // 0.1.0 response: Failure.Reason
+	HeaderFallback       = "X-Ha-Fallback"        // 0.2.0 both: the kind of fallback target
+	HeaderRewriteHost    = "X-Ha-Rewrite-Host"    // 0.2.0 request: send the server its own address as Host
+	HeaderWarm           = "X-Ha-Warm"            // 0.2.0 request: the route warms standbys
+	HeaderWarming        = "X-Ha-Warming"         // 0.2.0 endpoint: the sender's epoch
+	HeaderClient         = "X-Ha-Client"          // 0.3.0 request: the name of the client's key. Servers see it
+	HeaderOrigin         = "X-Ha-Origin"          // 0.3.0 request: the sender, which a drain may ask to move the stream
+	HeaderDetach         = "X-Ha-Detach"          // 0.3.0 request: it may finish on a former primary
+	HeaderBalance        = "X-Ha-Balance"         // 0.3.0 request: a Placement
+	HeaderServer         = "X-Ha-Server"          // 0.3.0 response: the node that began a balanced response
+	HeaderReport         = "X-Ha-Report"          // 0.3.0 endpoint
+	HeaderDrain          = "X-Ha-Drain"           // 0.3.0 endpoint: a drain action, or the number of movable streams
+	HeaderRefusal        = "X-Ha-Refusal"         // 0.4.0 response: Failure.Refusal
+	HeaderLastTry        = "X-Ha-Last-Try"        // 0.4.0 request: the sender cannot send it again
+	HeaderDigest         = "X-Ha-Request"         // 0.4.0 request: its digest, and the suspects.Level that the sender knows
+	HeaderSuspect        = "X-Ha-Suspect"         // 0.4.0 endpoint: a suspects.Record
+	HeaderAddressClients = "X-Ha-Address-Clients" // 0.4.0 endpoint
+	HeaderPrefix         = "X-Ha-Prefix"          // 0.4.0 request: the path prefix that an application gate has stripped
+	HeaderAlias          = "X-Ha-Alias"           // 0.4.0 request: the model that an application gate has renamed
+	HeaderRelay          = "X-Ha-Relay"           // 0.4.0 request: RelayRequest, or a step of the response store
+	HeaderPrefilled      = "X-Ha-Prefilled"       // 0.4.0 request: the input tokens that an earlier server has generated
+	HeaderRequestID      = "X-Ha-Request-Id"      // 0.5.0 request: its ID. vLLM would derive the response's ID from X-Request-Id
+	HeaderLoad           = "X-Ha-Load"            // 0.5.0 response: the server's requests, and how many are the receiver's
+)
+
+// Headers for clients. Some agents retry a failed stream only if it has an ID, and the other overrides the retry
+// rules of the OpenAI and Anthropic SDKs.
+const HeaderPublicID, HeaderShouldRetry = "X-Request-Id", "X-Should-Retry"
+
+// Endpoint is a request that a gate serves itself, at any path.
+type Endpoint struct {
+	// Header selects the endpoint, and Since is the release that introduced it.
+	Header, Since string
+	// ForApps is set if application gates may call it too.
+	ForApps bool
+}
+
+// Endpoints lists them in the order in which they are matched.
+var Endpoints = [...]Endpoint{
+	{HeaderWarming, "0.2.0", false},        // runs the body's prompt on the receiver's standby
+	{HeaderDrain, "0.3.0", true},           // moves the receiver's streams; an application gate asks whether to move its own
+	{HeaderReport, "0.3.0", true},          // returns a balance.Report
+	{HeaderAddressClients, "0.4.0", false}, // takes the sender's connections to the virtual address
+	{HeaderSuspect, "0.4.0", false},        // stores the record of a request that crashed a server
+}
+
+// The values of HeaderOutcome, HeaderRefusal, HeaderDrain and HeaderRelay.
+const (
+	OutcomeNotStarted = "not-started" // the server has seen nothing of the request
+	OutcomeUnknown    = "unknown"     // the server may have run some of it
+
+	RefusedFull    = "full"     // the server has no room for a balanced request
+	RefusedPass    = "pass"     // the request did not have the receiver's pass
+	RefusedClient  = "client"   // the response is meant for the application gate's client, such as 401
+	RefusedSuspect = "suspect?" // the request has crashed servers; its record follows
+
+	DrainCount, DrainMove, DrainMoveAtRisk = "count", "move", "move-at-risk" // move no streams, all, or those that may not stay movable
+
+	RelayRequest = "request" // the member serves the request as its own client's
+)
+
+const (
+	// ReasonFull and ReasonUnknownGate are in HeaderReason, where releases without HeaderRefusal look for them.
+	ReasonFull, ReasonUnknownGate = "the model server is full", "does not know this gate"
+	// NoEpoch in HeaderEpoch keeps a gate that lacks an endpoint from forwarding the call to its server.
+	NoEpoch = "18446744073709551615"
+	// DrainedEvent is a comment in a stream, and says that the drain timeout cuts the stream. The client's gate removes it.
+	DrainedEvent = ": drained\n\n"
+	// AppPrefix starts an application gate's pass, and its name among gates. No node ID contains a slash.
+	AppPrefix = "guest/"
+	// MoveGrace lets short responses finish before a drain moves the others. A drain then asks at each MovePoll.
+	MoveGrace, MovePoll = 500 * time.Millisecond, 100 * time.Millisecond
+	// After ReportTimeout, a gate that owes a report counts as lost. PollTimeout allows for a new connection over a slow link.
+	ReportTimeout, PollTimeout = time.Second, 3 * time.Second
+	// AppDrainPoll is how often an application gate asks a primary that has its requests whether it drains.
+	AppDrainPoll = 200 * time.Millisecond
+)
+
+// AppPass derives an application gate's pass from a member's, which it does not reveal.
+func AppPass(pass, certificate string, expires int64) string {
+	claim := AppPrefix + certificate + "/" + strconv.FormatInt(expires, 10) + "/"
+	mac := hmac.New(sha256.New, []byte(pass))
+	mac.Write([]byte(claim))
+	return claim + hex.EncodeToString(mac.Sum(nil))
+}
+
+// IsOurs reports whether a header belongs to the gates.
+func IsOurs(name string) bool { return HasNamePrefix(name, "x-ha-") }
+
+// HasNamePrefix ignores case and treats '_' as '-', as servers do that pass headers on as variables.
+func HasNamePrefix(name, prefix string) bool {
+	return len(name) >= len(prefix) && strings.EqualFold(strings.ReplaceAll(name[:len(prefix)], "_", "-"), prefix)
+}
+
+// DropOurs removes the headers of gates.
+func DropOurs(h http.Header) {
+	maps.DeleteFunc(h, func(name string, _ []string) bool { return IsOurs(name) })
+}
+
+// Placement is what the client's gate asks of the gate at a server.
+type Placement struct {
+	// limit is the number of running requests at which to refuse this one, or 0 for none.
+	Limit int
+	// model is the version that the server must have.
+	Model string
+	// second is the node whose cache to warm, or empty.
+	Second string
+	// conversation identifies a request with a prompt that is worth caching, and is otherwise empty.
+	Conversation string
+	// waited is set if the request has waited in its gate's queue. gate is that node, at the server's gate.
+	Waited bool
+	Gate   string
+	// WantsLoad asks for HeaderLoad.
+	WantsLoad bool
+}
+
+func (p Placement) Encode(gate string) string {
+	query := url.Values{"limit": {strconv.Itoa(p.Limit)}, "model": {p.Model}, "second": {p.Second}, "gate": {gate}}
+	if p.Waited { // it takes any free place, so the server must not turn its conversation away
+		query.Set("waited", "1")
+	} else {
+		query.Set("conversation", p.Conversation)
+	}
+	if p.WantsLoad {
+		query.Set("load", "1")
+	}
+	return query.Encode()
+}
+
+// ReadPlacement returns the placement in a request's headers, or nil.
+func ReadPlacement(h http.Header) *Placement {
+	query, _ := url.ParseQuery(h.Get(HeaderBalance))
+	if len(query) == 0 {
+		return nil
+	}
+	limit, _ := strconv.Atoi(query.Get("limit"))
+	return &Placement{limit, query.Get("model"), query.Get("second"), query.Get("conversation"), query.Has("waited"), query.Get("gate"), query.Has("load")}
+}

@@ -1,0 +1,69 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package upstream
+
+import (
+	"errors"
+	"net"
+	"sync"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/hastate/hastate/gate/internal/routing"
+	"github.com/hastate/hastate/internal/testutil/wait"
+)
+
+func TestUnacknowledgedFor(t *testing.T) {
+	for name, c := range map[string]struct {
+		info unix.TCPInfo
+		want time.Duration
+	}{
+		"idle":                        {unix.TCPInfo{Snd_wnd: 1000}, 0},
+		"a lost host":                 {unix.TCPInfo{Snd_wnd: 1000, Unacked: 1}, time.Minute},
+		"this host has a new address": {unix.TCPInfo{Snd_wnd: 1000, Notsent_bytes: 300}, time.Minute},
+		"a receiver without room":     {unix.TCPInfo{Notsent_bytes: 300}, 0},
+	} {
+		c.info.Last_ack_recv = 60_000
+		if got := unacknowledgedFor(&c.info); got != c.want {
+			t.Errorf("%s: %v", name, got)
+		}
+	}
+}
+
+type onePeer struct {
+	routing.Cluster
+	address string
+}
+
+func (c onePeer) Peer(string) (routing.Peer, bool) { return routing.Peer{Address: c.address}, true }
+
+func TestCloseSilent_KeepsAReceiverWithoutRoom(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	p := NewPeers("n1", onePeer{address: l.Addr().String()})
+	conn, err := p.dialer("http/1.1", 0)(t.Context(), "tcp", "n2:80")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var writer sync.WaitGroup
+	defer writer.Wait()
+	defer conn.Close()
+	writer.Go(func() { conn.Write(make([]byte, 64<<20)) })
+	wait.Until(t, time.Minute, func() (err error) {
+		conn.(*socket).raw.Control(func(fd uintptr) {
+			if info, _ := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); info.Snd_wnd != 0 || info.Last_ack_recv == 0 {
+				err = errors.New("there is room")
+			}
+		})
+		return err
+	})
+	p.CloseSilent(time.Nanosecond)
+	if _, open := conn.(*socket).silent(); !open {
+		t.Error("the connection was closed")
+	}
+}

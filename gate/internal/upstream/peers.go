@@ -1,0 +1,143 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package upstream
+
+import (
+	"bufio"
+	"context"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/gate/internal/routing"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/base/sockets"
+)
+
+// Peers reaches other gates by the ID of their node.
+type Peers struct {
+	Transports
+	self    string
+	cluster routing.Cluster
+	// sockets has a *socket key for each HTTP/1.1 connection, and some closed ones.
+	sockets sync.Map
+}
+
+// NewPeers returns those of the node self. The caller must call Run.
+func NewPeers(self string, cluster routing.Cluster) *Peers {
+	p := &Peers{self: self, cluster: cluster}
+	two := &http.HTTP2Config{MaxReceiveBufferPerStream: farWindow, SendPingTimeout: pingAfter, PingTimeout: pingTimeout}
+	p.HTTP1, p.HTTP2 = Transport{newTransport(nil, peerIdle, p.dialer("http/1.1", 0))}, Transport{newTransport(two, peerIdle, p.dialer("h2", ackTimeout))}
+	return p
+}
+
+// Run closes the HTTP/1.1 connections to lost hosts until ctx ends. TCP_USER_TIMEOUT would also close those
+// whose receiver is alive and has had no room for a while.
+func (p *Peers) Run(ctx context.Context) {
+	retry.Every(ctx, ackTimeout/4, func() { p.CloseSilent(ackTimeout) })
+}
+
+// CloseSilent closes the connections whose other end has acknowledged nothing for limit.
+func (p *Peers) CloseSilent(limit time.Duration) {
+	for key := range p.sockets.Range {
+		if silent, open := key.(*socket).silent(); !open {
+			p.sockets.Delete(key)
+		} else if silent >= limit {
+			_ = key.(*socket).Close() // its reader gets an error
+		}
+	}
+}
+
+// dialer connects to other gates. limit is TCP_USER_TIMEOUT, or 0 to leave that to Run.
+func (p *Peers) dialer(alpn string, limit time.Duration) dialFunc {
+	dialer := &net.Dialer{Timeout: DialTimeout, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: pingAfter, Interval: time.Second, Count: int(ackTimeout / time.Second)}}
+	setAckTimeout(dialer, limit)
+	return func(ctx context.Context, network, node string) (net.Conn, error) {
+		node, _, err := net.SplitHostPort(node)
+		if err != nil {
+			return nil, fmt.Errorf("peer gate address: %w", err)
+		}
+		peer, ok := p.cluster.Peer(node)
+		if !ok {
+			return nil, &net.OpError{Op: "dial", Net: network, Err: errors.New("unknown peer gate")}
+		}
+		conn, err := dialSocket(ctx, dialer, peer.Address)
+		if w, ok := conn.(*socket); ok && limit == 0 {
+			p.sockets.Store(w, nil)
+		}
+		if err != nil || peer.Certificate == "" {
+			return conn, err
+		}
+		return handshake(ctx, conn, pinned(peer.Certificate, alpn))
+	}
+}
+
+// pinned accepts only the certificate that a node has advertised to the cluster, whatever its issuer and name.
+func pinned(certificate, protocol string) *tls.Config {
+	return &tls.Config{
+		MinVersion: tls.VersionTLS12, NextProtos: []string{protocol},
+		InsecureSkipVerify: true, // VerifyPeerCertificate is stricter
+		VerifyPeerCertificate: func(raw [][]byte, _ [][]*x509.Certificate) error {
+			if len(raw) > 0 {
+				if sum := sha256.Sum256(raw[0]); string(sum[:]) == certificate {
+					return nil
+				}
+			}
+			return errors.New("the peer gate's certificate differs from the one its node advertised")
+		},
+	}
+}
+
+// PoolName is the URL host for a node's gate; the transport finds the address. The port only selects a pool
+// of connections. TLS has its own, so that no earlier plaintext connection is reused, and so has each pass:
+// after a reload, the old connections still lead to the old process.
+func PoolName(p routing.Peer, node string) string {
+	port := 1024 + 2*(xxhash.Sum64String(p.Pass)%30000)
+	if p.Certificate != "" {
+		port++
+	}
+	return node + ":" + strconv.FormatUint(port, 10)
+}
+
+// Probe checks that another gate responds. A hung node's kernel still accepts connections, so
+// the probe is a request that net/http handles itself, in every release.
+func (p *Peers) Probe(ctx context.Context, node string) error {
+	ctx, cancel := context.WithTimeout(ctx, DialTimeout)
+	defer cancel()
+	conn, err := p.HTTP1.DialContext(ctx, "tcp", net.JoinHostPort(node, "80"))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close() }()
+	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(sockets.Past) })()
+	if _, err = io.WriteString(conn, "OPTIONS * HTTP/1.1\r\nHost: gate\r\nConnection: close\r\n\r\n"); err == nil {
+		_, err = http.ReadResponse(bufio.NewReader(io.LimitReader(conn, maxGateResponse)), nil) //nolint:bodyclose // the connection is closed
+	}
+	return err
+}
+
+// Endpoint returns the way to one of the protocol.Endpoints at a node's gate.
+func (p *Peers) Endpoint(node, group, header, value string) Channel {
+	c := p.Standby(node, group)
+	c.Header[header], c.Header[protocol.HeaderEpoch] = []string{value}, []string{protocol.NoEpoch}
+	return c
+}
+
+// Standby returns the way to a node's server, for requests that need no lease.
+func (p *Peers) Standby(node, group string) Channel {
+	peer, _ := p.cluster.Peer(node) // the dial fails if it is unknown
+	return Channel{Through: p.HTTP1, Address: PoolName(peer, node), Limit: maxGateResponse, Header: http.Header{
+		protocol.HeaderPass: {peer.Pass}, protocol.HeaderGroup: {group}, protocol.HeaderOrigin: {p.self},
+	}}
+}
