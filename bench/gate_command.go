@@ -32,6 +32,8 @@ const (
 	workFirstByte = "first-byte"
 	// workChat and workAgent do the same for real chat requests, which routers and gates parse.
 	workChat, workAgent = "chat", "agent"
+	// workTokens has tokenClients chat streams at a real model's pace.
+	workTokens, tokenClients = "tokens", 200
 
 	uploadMiB, streamMiB = 1, 16
 	eventsEach           = 2000
@@ -85,7 +87,7 @@ func parseGate(args []string, stderr io.Writer) (gatePlan, error) {
 	p := gatePlan{}
 	fs := newFlags("bench gate", stderr)
 	fronts := fs.String("fronts", strings.Join(front.Names(), ","), "what stands before the engine: nothing, the gate beside it, that of another node, others")
-	work := fs.String("work", "small,upload,stream,events,first-byte,chat,agent,memory", "small (requests of 200 bytes), upload (1 MiB each), stream (answers in chunks), events (16 clients read server-sent events), first-byte (time to the first event), chat and agent (the same for chat requests of 200 bytes and 100 kB), memory (of the front during one long answer)")
+	work := fs.String("work", "small,upload,stream,events,first-byte,chat,agent,tokens,memory", "small (requests of 200 bytes), upload (1 MiB each), stream (answers in chunks), events (16 clients read server-sent events), first-byte (time to the first event), chat and agent (the same for chat requests of 200 bytes and 100 kB), tokens (CPU time per token, with 200 streams of 30 tokens/s), memory (of the front during one long answer)")
 	clients := fs.String("clients", "1,16,64", "how many clients send small requests at once, one run each")
 	fs.IntVar(&p.repetitions, "repetitions", 5, "how often all is done")
 	fs.DurationVar(&p.duration, "time", 3*time.Second, "of one run")
@@ -105,8 +107,8 @@ func parseGate(args []string, stderr io.Writer) (gatePlan, error) {
 		p.fronts = append(p.fronts, name)
 	}
 	for name := range strings.SplitSeq(*work, ",") {
-		if !slices.Contains([]string{workSmall, workUpload, workStream, workEvents, workFirstByte, workChat, workAgent, workMemory}, name) {
-			return p, fmt.Errorf("work %q is not known: small, upload, stream, events, first-byte, chat, agent or memory", name)
+		if !slices.Contains([]string{workSmall, workUpload, workStream, workEvents, workFirstByte, workChat, workAgent, workTokens, workMemory}, name) {
+			return p, fmt.Errorf("work %q is not known: small, upload, stream, events, first-byte, chat, agent, tokens or memory", name)
 		}
 		p.work = append(p.work, name)
 	}
@@ -183,6 +185,8 @@ func (p *gatePlan) clientsOf(work string) []int {
 		return p.clients
 	case workEvents:
 		return []int{eventClients}
+	case workTokens:
+		return []int{tokenClients}
 	}
 	return []int{1}
 }
@@ -202,6 +206,8 @@ func requestOf(f *front.Front, work string) (q front.Request, units float64) {
 		return f.Chat(), 1
 	case workAgent:
 		return f.Agent(), 1
+	case workTokens:
+		return f.Paced(), front.TokensEach
 	}
 	return front.Small(), 1
 }
@@ -209,7 +215,7 @@ func requestOf(f *front.Front, work string) (q front.Request, units float64) {
 // one run.
 func (p *gatePlan) one(ctx context.Context, found *gateFound, f *front.Front, work string, clients, repetition int) (err error) {
 	isChat := work == workChat || work == workAgent
-	if front.ChatOnly(f.Name) && !isChat {
+	if front.ChatOnly(f.Name) && !isChat && work != workTokens {
 		return nil
 	}
 	if work == workMemory {

@@ -117,6 +117,15 @@ func (f *gateFound) headlines(w io.Writer) {
 	if ratio := f.ratio(place{workEvents, eventClients}, front.Gate, perSecond); ratio > 0 && f.TLS {
 		fmt.Fprintf(w, "events per second with TLS: the gate has %.2fx of HAProxy (goal: at least %.1fx)\n", ratio, eventsGoal)
 	}
+	for _, name := range []string{front.Init, front.AppGate} {
+		peer, tokens, chat, cpu := front.LikeForLike[name], place{workTokens, tokenClients}, place{workChat, 1}, func(r report.Run) float64 { return r.CPUMicros }
+		if own, other := f.median(tokens, name, cpu), f.median(tokens, peer, cpu); own > 0 && other > 0 {
+			fmt.Fprintf(w, "CPU time per token: %s has %.2fx of %s\n", name, own/other, peer)
+		}
+		if own, other := f.added(chat, name, p50), f.added(chat, peer, p50); own > 0 && other > 0 && f.median(chat, front.Direct, p50) > 0 {
+			fmt.Fprintf(w, "added time to first byte: %s has %.2fx of %s\n", name, own/other, peer)
+		}
+	}
 	for _, at := range []place{{workFirstByte, 1}, {workChat, 1}, {workAgent, 1}} {
 		for _, name := range front.Names() {
 			if name != front.Direct && f.median(at, name, p50) > 0 && f.median(at, front.Direct, p50) > 0 {

@@ -12,9 +12,11 @@ import (
 	"net/url"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/hastate/hastate/bench/routers"
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 const (
@@ -40,6 +42,24 @@ func (f *Front) Agent() Request {
 			i, strings.Repeat("\tif err := open(name); err != nil {\n\t\treturn fmt.Errorf(\"open the file: %w\", err)\n\t}\n", 22)))
 	}
 	return f.chat(strings.Join(turns, ""), `,"tools":[`+strings.Join(tools, ",")+`]`)
+}
+
+// TokensEach is how many tokens a Paced response has, at tokenRate per second.
+const TokensEach, tokenRate, pacedField = 90, 30, `,"user":"paced"`
+
+// Paced is Chat with a response at a real model's pace.
+func (f *Front) Paced() Request { return f.chat("", pacedField) }
+
+// pace sends all tokens of a Paced response but the last two. As in a real engine, one step serves all streams.
+func pace(w http.ResponseWriter, r *http.Request, head string) {
+	const step = time.Second / tokenRate
+	for i := range TokensEach - 2 {
+		if retry.Sleep(r.Context(), time.Until(time.Now().Truncate(step).Add(step))) != nil {
+			return
+		}
+		fmt.Fprintf(w, `%s[{"index":0,"delta":{"content":" word%d"},"logprobs":null,"finish_reason":null}]}`+"\n\n", head, i)
+		_ = http.NewResponseController(w).Flush() // the client notices a failure
+	}
 }
 
 func (f *Front) chat(turns, fields string) Request {
@@ -82,9 +102,12 @@ func chatEngine() http.HandlerFunc {
 			return
 		}
 		w.Header().Set("Content-Type", "text/event-stream")
-		for _, event := range events {
+		for i, event := range events {
 			fmt.Fprint(w, event)
 			_ = http.NewResponseController(w).Flush() // the client notices a failure
+			if i == 0 && r.ContentLength < 1<<10 && bytes.Contains(body.Bytes(), []byte(pacedField)) {
+				pace(w, r, head)
+			}
 		}
 	}
 }

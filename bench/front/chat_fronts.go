@@ -5,6 +5,9 @@ package front
 import (
 	"context"
 	"crypto/tls"
+	"errors"
+	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 
@@ -17,7 +20,13 @@ import (
 // The gates of a cluster with the settings of hactl init: beside the engine, on the witness, and beside the client.
 const Init, Witness, AppGate = "init", "witness", "app-gate"
 
-var chatFronts = []string{Init, Witness, AppGate, routers.VLLM, routers.LiteLLM}
+// HAProxyTLS has the TLS of Init. TwoHAProxies have that of AppGate: only between them.
+const HAProxyTLS, TwoHAProxies = "haproxy-tls", "two-haproxies"
+
+// LikeForLike names the HAProxy setup with the same TLS and number of hops as a gate.
+var LikeForLike = map[string]string{Init: HAProxyTLS, AppGate: TwoHAProxies}
+
+var chatFronts = []string{Init, Witness, AppGate, HAProxyTLS, TwoHAProxies, routers.VLLM, routers.LiteLLM}
 
 // ChatOnly reports whether a front passes only inference requests.
 func ChatOnly(name string) bool { return slices.Contains(chatFronts, name) }
@@ -29,6 +38,8 @@ func (r *Rig) Missing(name string) string {
 		return Missing(name)
 	case r.cert != "":
 		return "it needs an engine without TLS"
+	case name == HAProxyTLS || name == TwoHAProxies:
+		return Missing(HAProxy)
 	case isRouter && r.Routers == "", !isRouter && r.Hactl == "":
 		return "it needs -hactl and -routers: use make bench-gate"
 	}
@@ -46,6 +57,27 @@ func (r *Rig) startRouter(f *Front) error {
 		return err
 	}
 	return r.run(f, "env", slices.Concat(spec.Env, []string{spec.Path}, spec.Args)...)
+}
+
+// startHAProxies starts one that serves TLS, and for TwoHAProxies another in front of it.
+func (r *Rig) startHAProxies(f *Front) error {
+	secure := Rig{Dir: filepath.Join(r.Dir, f.Name)}
+	at, err := proc.Addresses(2)
+	if err = errors.Join(err, os.Mkdir(secure.Dir, 0o700), secure.UseTLS()); err != nil {
+		return err
+	}
+	configs := []string{haproxyConfig(at[0]+" ssl crt "+secure.cert, r.engine, "", "")}
+	if f.Address, f.client = at[0], secure.client; f.Name == TwoHAProxies {
+		f.Address, f.client = at[1], nil
+		configs = append(configs, haproxyConfig(at[1], at[0]+" ssl verify required ca-file "+secure.cert+" verifyhost "+serverName, "", ""))
+	}
+	for i, config := range configs {
+		file := filepath.Join(secure.Dir, fmt.Sprint(i, ".conf"))
+		if err := errors.Join(os.WriteFile(file, []byte(config), 0o600), r.run(f, HAProxy, "-db", "-f", file)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // startInit starts the whole cluster when the first of its gates is wanted.

@@ -133,6 +133,8 @@ func (r *Rig) Start(ctx context.Context, name string) (*Front, error) {
 		f, err = r.startInit(ctx, name)
 	case routers.VLLM, routers.LiteLLM:
 		err = r.startRouter(f)
+	case HAProxyTLS, TwoHAProxies:
+		err = r.startHAProxies(f)
 	case HAProxy:
 		err = r.other(f, haproxyConfig, "-db", "-f")
 	case Nginx:
