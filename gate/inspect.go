@@ -40,7 +40,7 @@ func (s *checker) inspect() *protocol.Failure {
 	case required && !whole:
 		return s.notBuffered(x.Body, "a request whose response is stored")
 	case whole && !x.Body.Once && s.unreadable == nil:
-		x.Info.SetBody(data, s.fields, s.shared.Cluster.Kind(x.Group))
+		x.describe(s.r.Header, data, s.fields)
 		if x.Info.ModelName == "" {
 			x.Info.ModelName, _ = s.fields.Model(s.r.Header.Get("Content-Type"), data) // only a route by model refuses an ambiguous one
 		}
@@ -48,6 +48,13 @@ func (s *checker) inspect() *protocol.Failure {
 		x.Info.Kept = whole && !x.Body.Once
 	}
 	return nil
+}
+
+// describe records what a whole, uncompressed body says. fields has scanned it.
+func (x *request) describe(header http.Header, body []byte, fields *reqinfo.Fields) {
+	if x.Info.SetBody(body, fields, x.Config.Cluster.Kind(x.Group)); x.Balance != "" && !x.FromGate() {
+		x.Info.SetPlacement(header, body, fields)
+	}
 }
 
 // readBody buffers the whole body if there is room, and otherwise only while wanted, which may be

@@ -165,7 +165,7 @@ func (s *storedCall) expand(out *http.Request) (*responses.Turn, error) {
 	if err := fields.Scan(data); err != nil {
 		return nil, protocol.BadRequest(err)
 	}
-	x.Info.SetBody(data, &fields, s.shared.Cluster.Kind(x.Group))
+	x.describe(out.Header, data, &fields)
 	return turn, nil
 }
 

@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"crypto/rand"
 	"encoding/hex"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -40,15 +39,13 @@ type balanceState struct {
 }
 
 // allowBalancing lets a client's request go to any server.
-func (g *Gate) allowBalancing(x *call, header http.Header) {
-	body, _ := x.Body.Whole(x.Length)
+func (g *Gate) allowBalancing(x *call) {
 	if x.Info.MayStore && g.MayStore(x.Group) {
 		return // the next turn will look for it on the primary
 	}
 	x.Idempotent, x.balanced, x.fallback = true, &balanceState{}, cmp.Or(x.fallback, &fallbackState{})
 	if x.Info.Generates {
-		x.balanced.key = x.Info.Dialect.Conversation(header, body)
-		if len(body) >= minCachedPrompt {
+		if x.balanced.key = x.Info.Conversation; x.Length >= minCachedPrompt {
 			x.balanced.Conversation = hex.EncodeToString(x.balanced.key[:8])
 		}
 	} else {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
+	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/serverside"
@@ -22,6 +23,8 @@ type call struct {
 	out *http.Request
 	// resends is set if the route and the endpoint allow sending the request again.
 	resends bool
+	// parsed returns the request for its stream. It may be nil.
+	parsed func() *dialect.Request
 	// fallback is set if a server without the lease may serve the request, and balanced if a pool does.
 	fallback *fallbackState
 	balanced *balanceState

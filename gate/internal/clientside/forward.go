@@ -176,7 +176,7 @@ func (g *Gate) send(x *call, t target, req *http.Request) (*http.Response, *prot
 		return nil, f
 	} else if res := x.takePrefetched(req); res != nil {
 		return res, nil
-	} else if t.local != nil {
+	} else if g.parseAhead(x); t.local != nil {
 		return x.visit.Send(req)
 	} else if g.cfg.IsApp {
 		req.Header.Set(protocol.HeaderPrefilled, strconv.Itoa(x.stream.prefilled()))

@@ -42,8 +42,8 @@ type Gate struct {
 	prefills   prefillProbes
 	// forcedUsage has a bool for each group that ProbeUsage has checked.
 	forcedUsage sync.Map
-	// races has the goroutines of second attempts.
-	races sync.WaitGroup
+	// background has the goroutines of second attempts and of parseAhead.
+	background sync.WaitGroup
 	// held counts the requests that wait for a primary. holdMu serializes increments.
 	held   atomic.Int64
 	holdMu sync.Mutex
@@ -63,7 +63,7 @@ func New(cfg *exchange.Config, server *serverside.Gate, members func() []string)
 
 // Close follows the last request.
 func (g *Gate) Close() {
-	g.races.Wait()
+	g.background.Wait()
 	g.prefills.close()
 	g.external.CloseIdleConnections()
 	g.gates.Close()

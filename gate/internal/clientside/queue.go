@@ -13,7 +13,6 @@ import (
 	"github.com/hastate/hastate/gate/internal/clientlimit"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/fairqueue"
-	"github.com/hastate/hastate/gate/internal/jsonscan"
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
@@ -172,8 +171,7 @@ func (p *pool) await(x *call, out *http.Request) (balance.Server, *protocol.Fail
 	if servers := p.candidates(x, p.servers()); len(servers) > 0 {
 		t.home = servers[0].Node
 	}
-	body, _ := x.Body.Whole(x.Length)
-	if t.rank = jsonscan.View(body).Get("priority").Int(); p.cfg.Cluster.Kind(p.group).Capacity.HighPriorityFirst {
+	if t.rank = x.Info.Priority; p.cfg.Cluster.Kind(p.group).Capacity.HighPriorityFirst {
 		t.rank = -t.rank
 	}
 	refused := x.balanced.Waited // it has had its turn, and reports must first catch up

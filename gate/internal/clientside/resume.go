@@ -72,6 +72,18 @@ type resumable struct {
 	unchecked func() upstream.Channel
 }
 
+// parseAhead parses a long request while its server reads it, because only a failure needs the result.
+func (g *Gate) parseAhead(x *call) {
+	if x.parsed == nil && x.owner == nil && x.resends && x.Info.Streams && x.Length > buffer.SmallBody {
+		body, _ := x.Body.Whole(x.Length) // Streams is set only for a whole body
+		x.parsed = sync.OnceValue(func() *dialect.Request { return x.Info.Dialect.Parse(body).Scanned() })
+		g.background.Go(func() {
+			defer func() { _ = recover() }() // the request's own call of parsed panics again
+			x.parsed()
+		})
+	}
+}
+
 // streamOf returns the resumable stream that a response starts or continues, or nil.
 func (g *Gate) streamOf(x *call, t target, res *http.Response) (*resumable, *protocol.Failure) {
 	s, status := x.stream, res.StatusCode
@@ -95,7 +107,10 @@ func (g *Gate) streamOf(x *call, t target, res *http.Response) (*resumable, *pro
 			x.Result.Unprotected, x.Result.NotResumed = bodyNotKept, bodyNotKept.Detail
 			return nil, nil
 		}
-		s = &resumable{g: g, x: x, request: x.Info.Dialect.Parse(body)}
+		if x.parsed == nil {
+			x.parsed = func() *dialect.Request { return x.Info.Dialect.Parse(body) }
+		}
+		s = &resumable{g: g, x: x, request: x.parsed()}
 		s.stream = splice.New(s.request, splice.Policy{
 			ReplayOnly: x.Resume == resume.Same, Trust: x.Resume == resume.Any, Hold: x.Resume == resume.Always, VLLM: g.cfg.Cluster.Kind(x.Group).Name == "vllm",
 		})

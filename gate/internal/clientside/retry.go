@@ -90,7 +90,7 @@ func (g *Gate) classify(x *call, out *http.Request) {
 		x.allowFallback(out)
 	}
 	if x.Balance != "" && x.Info.Stateless && !x.Info.Pinned {
-		g.allowBalancing(x, out.Header)
+		g.allowBalancing(x)
 	}
 }
 

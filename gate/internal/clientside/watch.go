@@ -162,7 +162,7 @@ func (g *Gate) race(running []*exchange.Attempt, now time.Time, why attempts.Eve
 			continue
 		}
 		if r := newSecondAttempt(a, g.cfg.Node, now, exchange.Causes[why], mayWait); r != nil {
-			g.races.Go(func() { r.run(g) })
+			g.background.Go(func() { r.run(g) })
 		}
 	}
 }

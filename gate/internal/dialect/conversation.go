@@ -9,8 +9,6 @@ import (
 	"strings"
 
 	"github.com/tidwall/gjson"
-
-	"github.com/hastate/hastate/gate/internal/jsonscan"
 )
 
 // rawPromptBytes is how much of a prompt without turns identifies it.
@@ -27,10 +25,9 @@ const subagentHeader = "X-Claude-Code-Agent-Id"
 
 // Conversation returns a digest that all turns of a conversation share: that of prompt_cache_key,
 // of the client's session ID, or of the input before the model's first response.
-func (d *Dialect) Conversation(header http.Header, body []byte) [sha256.Size]byte {
+func (d *Dialect) Conversation(header http.Header, fields func(name string) gjson.Result) [sha256.Size]byte {
 	field := d.Input[len(d.Input)-1]
-	fields := pick(jsonscan.View(body).Raw, "prompt_cache_key", field)
-	key := gjson.Parse(fields[0]).Str
+	key := fields("prompt_cache_key").Str
 	for _, name := range sessionHeaders {
 		if id := header.Get(name); key == "" && id != "" {
 			key = id + header.Get(subagentHeader)
@@ -39,7 +36,7 @@ func (d *Dialect) Conversation(header http.Header, body []byte) [sha256.Size]byt
 	if key != "" {
 		return sha256.Sum256([]byte(key))
 	}
-	input, asked, hash := gjson.Parse(fields[1]), false, sha256.New()
+	input, asked, hash := fields(field), false, sha256.New()
 	switch {
 	case field == "prompt":
 		return sha256.Sum256([]byte(firstTurn(input.String())))

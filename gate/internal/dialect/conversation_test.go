@@ -6,6 +6,8 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+
+	"github.com/tidwall/gjson"
 )
 
 func TestConversation(t *testing.T) {
@@ -22,7 +24,7 @@ func TestConversation(t *testing.T) {
 		{Completions, `{"prompt":"LONG ID<|im_start|>assistant"}`, `{"prompt":"LONG ID<|im_start|>assistant a b<|im_start|>assistant"}`},
 	} {
 		key := func(body, id string) [32]byte {
-			return c.dialect.Conversation(nil, []byte(strings.NewReplacer("LONG", strings.Repeat("x", 1e4), "ID", id).Replace(body)))
+			return c.dialect.Conversation(nil, gjson.Parse(strings.NewReplacer("LONG", strings.Repeat("x", 1e4), "ID", id).Replace(body)).Get)
 		}
 		if key(c.first, "1") != key(c.later, "1") || key(c.first, "1") == key(c.first, "2") {
 			t.Errorf("wrong key for %s", c.first)
@@ -36,7 +38,7 @@ func TestConversation_SurvivesCompaction(t *testing.T) {
 		for i := 0; i < len(header); i += 2 {
 			h.Set(header[i], header[i+1])
 		}
-		return Messages.Conversation(h, []byte(`{"messages":[{"role":"user","content":"`+first+`"}]}`))
+		return Messages.Conversation(h, gjson.Parse(`{"messages":[{"role":"user","content":"`+first+`"}]}`).Get)
 	}
 	for _, name := range []string{"x-claude-code-session-id", "session-id", "session_id", "x-session-id", "x-session-affinity"} {
 		if key("task", name, "1") != key("summary", name, "1") {

@@ -60,6 +60,12 @@ type Request struct {
 // Parse inspects a request. The caller must not change body afterward.
 func (d *Dialect) Parse(body []byte) *Request { return d.parse(body, false) }
 
+// Scanned reads the messages now, instead of at the first event, and returns r.
+func (r *Request) Scanned() *Request {
+	r.content()
+	return r
+}
+
 func (d *Dialect) parse(body []byte, oneChoice bool) *Request {
 	r := &Request{Dialect: d, Body: body, oneChoice: oneChoice}
 	r.content = sync.OnceValue(r.scanContent)

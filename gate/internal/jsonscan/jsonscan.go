@@ -44,8 +44,8 @@ func View(data []byte) gjson.Result {
 // only during the callback.
 type Field struct {
 	Name, Value []byte
-	// Offset is where Value starts in the document.
-	Offset int
+	// Offset and End locate the whole value in the document. White space may precede End.
+	Offset, End int
 }
 
 // Scanner follows the structure of a document without validating it. It stops at the end of the
@@ -86,7 +86,7 @@ func (s *Scanner) Scan(p []byte) error {
 		case ':', ',', '}', ']':
 			if s.depth == 1 && (c != ':' || !s.inValue) {
 				s.capture(p, token, i)
-				if err := s.endToken(c); err != nil {
+				if err := s.endToken(c, s.offset+i); err != nil {
 					return err
 				}
 				token = i + 1
@@ -157,7 +157,7 @@ func (s *Scanner) capture(p []byte, from, to int) {
 }
 
 // endToken processes a delimiter of the top-level object.
-func (s *Scanner) endToken(delimiter byte) error {
+func (s *Scanner) endToken(delimiter byte, at int) error {
 	if delimiter == ':' {
 		s.inValue = true
 		return nil
@@ -167,5 +167,5 @@ func (s *Scanner) endToken(delimiter byte) error {
 	if !complete {
 		return nil
 	}
-	return s.OnField(Field{bytes.TrimRight(f.Name, space), bytes.TrimRight(f.Value, space), f.Offset})
+	return s.OnField(Field{bytes.TrimRight(f.Name, space), bytes.TrimRight(f.Value, space), f.Offset, at})
 }

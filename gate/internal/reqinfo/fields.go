@@ -63,6 +63,16 @@ type Fields struct {
 	scanner           jsonscan.Scanner
 	values            [fieldCount]value
 	pinned, forbidden bool
+	// spans locate the fields that raw returns.
+	spans [len(spanNames)][2]int
+}
+
+var spanNames = [...]string{"messages", "input", "prompt", "prompt_cache_key", "priority"}
+
+// raw returns one of spanNames from the whole body that f has scanned.
+func (f *Fields) raw(body []byte, name string) gjson.Result {
+	span := f.spans[slices.Index(spanNames[:], name)]
+	return jsonscan.View(body[span[0]:span[1]])
 }
 
 // Scan processes the next part of the body. Its error is an *Error or ErrLateReference.
@@ -81,6 +91,9 @@ func (f *Fields) add(field jsonscan.Field) error {
 	name := jsonscan.View(field.Name).Str
 	is := func(known string) bool { return strings.EqualFold(name, known) }
 	f.pinned = f.pinned || slices.ContainsFunc(pinningFields, is) && string(field.Value) != "null"
+	if i := slices.Index(spanNames[:], name); i >= 0 {
+		f.spans[i] = [2]int{field.Offset, field.End}
+	}
 	i := slices.IndexFunc(fieldNames[:], is)
 	if i < 0 {
 		return nil

@@ -5,6 +5,8 @@
 package reqinfo
 
 import (
+	"crypto/sha256"
+	"net/http"
 	"path"
 
 	"github.com/tidwall/gjson"
@@ -31,6 +33,9 @@ type Info struct {
 	Streams bool
 	// MayStore is set if a server may keep the response for later requests.
 	MayStore bool
+	// Conversation and Priority are set by SetPlacement.
+	Conversation [sha256.Size]byte
+	Priority     int64
 }
 
 // New describes a request whose body, if it has one, has not been read.
@@ -52,4 +57,14 @@ func (i *Info) SetBody(body []byte, f *Fields, server servers.Kind) {
 	i.Pinned = i.Pinned || !server.NoActingTools && i.HasActingTools(jsonscan.View(body)) // Stateful has validated the body
 	i.Streams = i.Generates && (stream.Bool() || stream.Type == gjson.Null && i.Dialect.Framing == dialect.NDJSON)
 	i.MayStore = i.Generates && i.Dialect.Stores && !f.StoreOff()
+}
+
+// SetPlacement follows SetBody for a request that may be balanced. It reads only the start of the conversation.
+func (i *Info) SetPlacement(header http.Header, body []byte, f *Fields) {
+	if i.Pinned { // the gate may have changed its body since the scan
+		return
+	}
+	if i.Priority = f.raw(body, "priority").Int(); i.Generates {
+		i.Conversation = i.Dialect.Conversation(header, func(name string) gjson.Result { return f.raw(body, name) })
+	}
 }

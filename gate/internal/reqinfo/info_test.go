@@ -44,3 +44,22 @@ func TestSetBody(t *testing.T) {
 		}
 	}
 }
+
+func TestSetPlacement_ReadsTheScannedFields(t *testing.T) {
+	place := func(body string) Info {
+		info, fields := New("POST", "/v1/chat/completions", true), new(Fields)
+		for i := range len(body) {
+			if err := fields.Scan([]byte(body[i : i+1])); err != nil {
+				t.Fatal(err)
+			}
+		}
+		info.SetBody([]byte(body), fields, servers.Kind{})
+		info.SetPlacement(nil, []byte(body), fields)
+		return info
+	}
+	first := place(`{"messages":[{"role":"user","content":"a"}],"stop":[{"role":"user","content":"x"}]}`)
+	later := place(`{ "priority" : -3 , "messages" : [{"role":"user","content":"a"},{"role":"assistant","content":"b"}] }`)
+	if other := place(`{"messages":[{"role":"user","content":"b"}]}`); first.Conversation != later.Conversation || first.Conversation == other.Conversation || later.Priority != -3 {
+		t.Errorf("got %+v, %+v and %+v", first, later, other)
+	}
+}

@@ -6,28 +6,39 @@ package upstream
 
 import (
 	"errors"
+	"io"
+	"net"
 	"syscall"
 )
 
-func (w *socket) read(p []byte) (int, error) {
-	_ = w.raw.Read(func(fd uintptr) bool { // the read below meets the same error
-		waiting := nothingIn(fd)
-		w.note(&w.waiting, waiting)
-		return !waiting
+func (w *socket) read(p []byte) (n int, err error) {
+	gone := w.raw.Read(func(fd uintptr) bool {
+		w.note(&w.waiting, false)
+		for err = syscall.EINTR; errors.Is(err, syscall.EINTR); {
+			n, err = syscall.Read(int(fd), p)
+		}
+		blocks := errors.Is(err, syscall.EAGAIN)
+		if blocks {
+			w.note(&w.waiting, true)
+		}
+		return !blocks
 	})
-	w.note(&w.waiting, false) // after an error
-	return w.Conn.Read(p)
+	if gone != nil {
+		w.note(&w.waiting, false)
+		return 0, gone
+	} else if err != nil {
+		return 0, &net.OpError{Op: "read", Net: "tcp", Err: err}
+	} else if n == 0 && len(p) > 0 {
+		return 0, io.EOF
+	}
+	return n, nil
 }
 
-// empty reports whether there is nothing to read. It may overlap with read.
+// empty reports whether there is neither data nor an end nor an error to read. It may overlap with read.
 func (w *socket) empty() (is bool) {
-	_ = w.raw.Control(func(fd uintptr) { is = nothingIn(fd) }) // a connection that is closed says so
+	_ = w.raw.Control(func(fd uintptr) { // a closed connection is not empty
+		_, _, err := syscall.Recvfrom(int(fd), make([]byte, 1), syscall.MSG_PEEK|syscall.MSG_DONTWAIT)
+		is = errors.Is(err, syscall.EAGAIN)
+	})
 	return is
-}
-
-// nothingIn reports whether a socket has neither data nor an end nor an error to read.
-func nothingIn(fd uintptr) bool {
-	var b [1]byte
-	_, _, err := syscall.Recvfrom(int(fd), b[:], syscall.MSG_PEEK|syscall.MSG_DONTWAIT)
-	return errors.Is(err, syscall.EAGAIN)
 }
