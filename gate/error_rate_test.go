@@ -142,17 +142,17 @@ func TestTally_Since(t *testing.T) {
 	n1 := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) }))
 	w.serve(n1, 7)
 	ask(t, n1, http.MethodPost, "/", "")
-	n1.counts(t, 7, Tally{1, 1})
+	n1.counts(t, 7, Tally{Requests: 1, Failed: 1})
 	n1.counts(t, 9, Tally{})
 	ask(t, n1, http.MethodPost, "/", "")
-	n1.counts(t, 9, Tally{1, 1})
+	n1.counts(t, 9, Tally{Requests: 1, Failed: 1})
 	if got := n1.gate.Tally("default", 8); got != (Tally{}) {
 		t.Errorf("for an earlier step: %+v", got)
 	}
-	n1.counts(t, 9, Tally{1, 1})
+	n1.counts(t, 9, Tally{Requests: 1, Failed: 1})
 	w.serve(n1, 12)
 	ask(t, n1, http.MethodPost, "/", "")
-	n1.counts(t, 12, Tally{1, 1})
+	n1.counts(t, 12, Tally{Requests: 1, Failed: 1})
 	if got := n1.gate.Tally("other", 12); got != (Tally{}) {
 		t.Errorf("of a group without an instance here: %+v", got)
 	}
