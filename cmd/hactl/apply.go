@@ -123,7 +123,7 @@ func (a *app) apply(ctx context.Context, f applyFlags) error {
 		a.notef("warning: %s", warning)
 	}
 	run, err := apply.Inspect(ctx, o)
-	defer run.Close(ctx)
+	defer run.Close(ctx) //nolint:staticcheck // Inspect always returns a run
 	if a.forPeople() {
 		_, _ = fmt.Fprint(a.out, describeSteps(run.Steps))
 	}

@@ -116,38 +116,54 @@ func TestProduction_ApplyChanges(t *testing.T) {
 	load.proceed()
 }
 
-// TestProduction_ApplyInterrupted kills apply at random points, runs two at once, and loses a host.
+// TestProduction_ApplyInterrupted runs two applies at once, and kills apply at random points.
 func TestProduction_ApplyInterrupted(t *testing.T) {
 	const op = operatorHost
 	s := newApplySite(t, *packageFile, 1, 2, witnessHost)
 	s.converge("")
 	load := s.chatLoad()
 	round := 0
-	change := func() {
-		round++
-		s.edit(fmt.Sprintf(`s/ROUND: "[0-9]*"/ROUND: "%d"/; s/^keys: {/&k%[1]d: [client-key-%[1]d], /`, round))
-	}
+	change := func() { round++; s.beginRound(round) }
 
 	change()
 	began := time.Now()
 	s.expect(op, applyNow+" >first 2>&1 & until grep -q reloading first; do sleep 0.1; done; "+applyNow+" && exit 9; wait $!", 0, "another apply is running, by op@host9")
 	whole := time.Since(began)
-	for range 10 {
+	for kills := 0; kills < 10; {
 		change()
 		after := rand.N(whole)
 		// In odd rounds its ssh lives on.
-		killed := s.try(op, fmt.Sprintf("timeout %s -s KILL %.2f %s >killed 2>&1 </dev/null; :", []string{"", "--foreground"}[round%2], after.Seconds()+0.01, applyNow))
-		t.Logf("killed after %v (%d) at: %s", after.Round(time.Millisecond), killed.code, s.on(op, "tail -n 1 killed"))
+		r := s.try(op, fmt.Sprintf("timeout %s -s KILL %.2f %s >killed 2>&1 </dev/null; :", []string{"", "--foreground"}[round%2], after.Seconds()+0.01, applyNow))
+		if r.code == 0 { // it was faster
+			whole = after
+			continue
+		} else if kills++; r.code != 128+9 {
+			t.Fatal(r, s.on(op, "cat killed"))
+		}
+		t.Logf("killed after %v at: %s", after.Round(time.Millisecond), s.on(op, "tail -n 1 killed"))
 		s.statusIsTrue(round)
 		s.converge("")
 		if differing := s.statusIsTrue(round); len(differing) > 0 {
 			t.Fatalf("%q still differ", differing)
 		}
 	}
+	load.proceed()
+}
+
+// beginRound adds a key, which every host gets, and changes a variable, which restarts the servers.
+func (s *site) beginRound(round int) {
+	s.edit(fmt.Sprintf(`s/ROUND: "[0-9]*"/ROUND: "%d"/; s/^keys: {/&k%[1]d: [client-key-%[1]d], /`, round))
+}
+
+func TestProduction_ApplyUnreachable(t *testing.T) {
+	const op, round = operatorHost, 1
+	s := newApplySite(t, *packageFile, 1, 2, witnessHost)
+	s.converge("")
+	load := s.chatLoad()
 
 	// With only its ssh down, the other hosts get the change.
 	s.on(2, "systemctl stop ssh")
-	change()
+	s.beginRound(round)
 	s.expect(op, applyNow, 1, "10.0.0.2 is unreachable")
 	if differing := s.statusIsTrue(round); !slices.Equal(differing, []string{"10.0.0.2"}) {
 		t.Errorf("status says that %q differ", differing)

@@ -185,8 +185,8 @@ func canSpare(st *pb.StatusResponse, hostID string, servers []string) error {
 		var ready, broken []string
 		for _, in := range st.GetInstances() {
 			switch {
-			case in.GetGroup() != g.GetName():
-			case member(st, in.GetNodeId()).GetReachable() && (in.GetState() == pb.InstanceState_INSTANCE_STATE_READY || instance.Suspended(in) != ""):
+			case in.GetGroup() != g.GetName(), instance.Suspended(in) != "":
+			case member(st, in.GetNodeId()).GetReachable() && in.GetState() == pb.InstanceState_INSTANCE_STATE_READY:
 				ready = append(ready, in.GetNodeId())
 			default:
 				broken = append(broken, in.GetNodeId())

@@ -150,8 +150,10 @@ func (r *Run) inspectHosts(ctx context.Context) error {
 	ca, _ := os.ReadFile(r.Plan.Path("ca.pem")) // a new directory has none
 	for _, h := range r.hosts {
 		if h.installed != nil && !h.trusts(string(ca)+h.wanted["ca.pem"]) {
-			return Error{fmt.Errorf("%s belongs to a cluster with another CA than this directory's", h.Address),
-				"nothing was done: use that cluster's directory; if it is lost, see 'If the directory is lost' in docs/production.md"}
+			return Error{
+				fmt.Errorf("%s belongs to a cluster with another CA than this directory's", h.Address),
+				"nothing was done: use that cluster's directory; if it is lost, see 'If the directory is lost' in docs/production.md",
+			}
 		}
 	}
 	for _, h := range r.leaving {
@@ -261,8 +263,10 @@ func (r *Run) checkHistory(context.Context) (err error) {
 			origin = fmt.Sprintf(", which %s applied at %s", other.By, other.At.Format(time.RFC3339))
 		}
 		r.Steps = r.differences()
-		return Error{fmt.Errorf("this directory is older than the fleet, or has diverged: it lacks revision %d of %s%s", other.Number, where[i], origin),
-			"nothing was done: get the directory that was applied last, and make your change there; to undo the other changes, add --overwrite"}
+		return Error{
+			fmt.Errorf("this directory is older than the fleet, or has diverged: it lacks revision %d of %s%s", other.Number, where[i], origin),
+			"nothing was done: get the directory that was applied last, and make your change there; to undo the other changes, add --overwrite",
+		}
 	}
 	r.Revision, err = r.Plan.Revision()
 	return err

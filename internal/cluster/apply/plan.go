@@ -224,8 +224,10 @@ func (r *Run) removals() (lost, leaving []Step, err error) {
 			leaving = append(leaving, step)
 		case alive && h.wanted != nil: // its install removes them
 		case alive && !r.Force:
-			return nil, nil, Error{fmt.Errorf("%s is to leave and is still running, but cannot be stopped: %w", h.Address, cmp.Or(h.err, errors.New("systemd does not run it"))),
-				"nothing was done: fix ssh or turn the host off, or add --force"}
+			return nil, nil, Error{
+				fmt.Errorf("%s is to leave and is still running, but cannot be stopped: %w", h.Address, cmp.Or(h.err, errors.New("systemd does not run it"))),
+				"nothing was done: fix ssh or turn the host off, or add --force",
+			}
 		default:
 			step.Summary = "its nodes are gone: remove them from the cluster"
 			lost = append(lost, step)
