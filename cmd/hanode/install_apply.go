@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -22,6 +23,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate/internal/base/fsutil"
+	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/process/reload"
 )
@@ -152,14 +154,14 @@ func (a applier) apply(ctx context.Context, next change) error {
 		return err
 	}
 	fmt.Fprintln(a.out, "writing the files")
-	newSandbox, err := writeFiles(next.Files)
+	restart, err := writeFiles(next.Files)
 	var touched []nodeUnit
 	for _, unit := range next.Order {
 		if err != nil {
 			break
 		}
 		var refused bool
-		if refused, err = a.activate(uninterrupted, unit, next.Units[unit], newSandbox[unit.dropInDir()]); !refused {
+		if refused, err = a.activate(uninterrupted, unit, next.Units[unit], restart[unit.dropInDir()]); !refused {
 			touched = append(touched, unit)
 		}
 		if err == nil && next.Units[unit].Active {
@@ -222,11 +224,11 @@ func (a applier) rollBack(ctx context.Context, previous hostState, touched []nod
 		}
 		errs = append(errs, unit.explain(err))
 	}
-	newSandbox, err := writeFiles(previous.Files)
+	restart, err := writeFiles(previous.Files)
 	_, reloadErr := systemctl(uninterrupted, "daemon-reload")
 	errs = append(errs, err, reloadErr)
 	for _, unit := range running {
-		_, err := a.activate(uninterrupted, unit, previous.Units[unit], newSandbox[unit.dropInDir()])
+		_, err := a.activate(uninterrupted, unit, previous.Units[unit], restart[unit.dropInDir()])
 		if err == nil {
 			err = a.await(ctx, unit, false)
 		}
@@ -245,7 +247,7 @@ func (a applier) rollBack(ctx context.Context, previous hostState, touched []nod
 }
 
 // activate has a unit use its files. refused is set if the node has kept its configuration.
-func (a applier) activate(ctx context.Context, unit nodeUnit, state unitState, newSandbox bool) (refused bool, err error) {
+func (a applier) activate(ctx context.Context, unit nodeUnit, state unitState, restart bool) (refused bool, err error) {
 	began, service := time.Now(), unit.service()
 	if _, err := systemctl(ctx, map[bool]string{true: "enable", false: "disable"}[state.Enabled], service); err != nil { // it includes a daemon-reload
 		return false, err
@@ -256,8 +258,8 @@ func (a applier) activate(ctx context.Context, unit nodeUnit, state unitState, n
 		verb, doing = "stop", "stopping "+service
 	case current != "active" && current != "reloading":
 		verb, doing = "restart", "starting "+service
-	case newSandbox:
-		verb, doing = "restart", "restarting "+service+", because its systemd settings have changed"
+	case restart:
+		verb, doing = "restart", "restarting "+service+", because its systemd settings or its address have changed"
 	case current == "reloading":
 		// That reload only waits for the server, and systemd would merge this one into it.
 		_, _ = systemctl(ctx, "kill", "--kill-who=control", service)
@@ -325,16 +327,32 @@ func (u nodeUnit) journalSince(ctx context.Context, since time.Time) string {
 	return strings.ReplaceAll("\n"+cmp.Or(text, "see 'systemctl status "+u.service()+"'"), "\n", "\n  | ")
 }
 
-// writeFiles returns the directories in which a drop-in has changed, which a reload would not apply.
-func writeFiles(files map[string]*hostFile) (newSandbox map[string]bool, err error) {
-	newSandbox = map[string]bool{}
+// rebinds reports whether a configuration needs the gate's port at another address, as when the host gains or loses the virtual address.
+func rebinds(before, after []byte) bool {
+	listen := func(config []byte) (host, port string) {
+		var o options
+		_ = input.DecodeYAML(config, &o) // a missing file has no port
+		host, port, _ = net.SplitHostPort(o.Gate.Listen)
+		return host, port
+	}
+	oldHost, oldPort := listen(before)
+	host, port := listen(after)
+	return port != "" && port == oldPort && host != oldHost
+}
+
+// writeFiles returns the drop-in directories of the units with a change that a reload would not apply.
+func writeFiles(files map[string]*hostFile) (restart map[string]bool, err error) {
+	restart = map[string]bool{}
 	for path, file := range files {
-		if old, _ := os.ReadFile(path); strings.HasPrefix(path, unitDir+"/") && !bytes.Equal(old, cmp.Or(file, &hostFile{}).Data) {
-			newSandbox[filepath.Dir(path)] = true
+		old, _ := os.ReadFile(path)
+		if data := cmp.Or(file, &hostFile{}).Data; strings.HasPrefix(path, unitDir+"/") && !bytes.Equal(old, data) {
+			restart[filepath.Dir(path)] = true
+		} else if path == hostUnit.configFile() && rebinds(old, data) {
+			restart[hostUnit.dropInDir()] = true
 		}
 		err = errors.Join(err, file.write(path))
 	}
-	return newSandbox, err
+	return restart, err
 }
 
 func writeJSON(path string, value any) error {

@@ -114,6 +114,13 @@ func TestProduction_ApplyChanges(t *testing.T) {
 	s.expect(op, applyDry, 1, "a password is required")
 	s.expect(op, `printf '%s\n' wrong 'it is $ecret' y | script -qec 'hactl apply --dir prod' /dev/null`, 0, "sudo password on 10.0.0.3", "10.0.0.3.pem: replaced", "The fleet matches")
 	load.proceed()
+	load.stop()
+
+	s.on(witnessHost, "echo 'op ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/op")
+	s.edit("/^vip:/d")
+	s.converge("", "keepalived.conf: removed")
+	s.on(witnessHost, "! pgrep keepalived")
+	s.expect(op, keyStatus(witnessHost, "client-key"), 0, "status 200")
 }
 
 // TestProduction_ApplyInterrupted runs two applies at once, and kills apply at random points.
@@ -255,6 +262,6 @@ func TestProduction_ApplyUpgrade(t *testing.T) {
 	s.converge(withPackage)
 	s.on(op, "hactl snapshot restore state.hasnap --yes")
 	s.converge(" --overwrite")
-	s.expect(op, "hactl session get kept", 0, "value")
+	s.expect(op, "hactl session get kept", 0, "5 bytes")
 	s.await(op, keyStatus(100, "client-key"), "status 200")
 }

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -52,12 +53,19 @@ func (r *Run) Do(ctx context.Context) (problems []string, err error) {
 	}
 	// A model that its operator has yet to pull or to start is no failure of this run.
 	_ = r.await(ctx, spareTimeout, func(st *pb.StatusResponse) error {
-		if len(st.GetProblems()) > 0 && slices.ContainsFunc(r.Steps, func(s Step) bool { return s.host != nil }) {
+		if len(st.GetProblems()) > 0 && r.changesHosts() {
 			return errors.New(st.GetProblems()[0])
 		}
 		return nil
 	})
-	return r.status.GetProblems(), r.Plan.Confirm()
+	if hosts := r.status.GetFleet().GetDifferingHosts(); len(hosts) > 0 && r.changesHosts() {
+		return nil, Error{fmt.Errorf("%s did not take the new configuration", strings.Join(hosts, ", ")), "see 'journalctl -u hanode' there, and run apply again"}
+	}
+	return r.status.GetProblems(), cmp.Or(context.Cause(ctx), r.Plan.Confirm())
+}
+
+func (r *Run) changesHosts() bool {
+	return slices.ContainsFunc(r.Steps, func(s Step) bool { return s.host != nil })
 }
 
 func (r *Run) write() (err error) {

@@ -192,7 +192,7 @@ func (p *Plan) compareServers(h *placedHost, before hostRecord) int {
 	}
 	if _, had := before.Files[KeepalivedFile]; had && p.VIP == "" {
 		p.retire(path.Join(h.ID, KeepalivedFile), "removed")
-		p.Warnings = append(p.Warnings, fmt.Sprintf("on %s, delete any old copy of its directory before the install, and run 'systemctl disable --now keepalived'", h.Address))
+		p.Warnings = append(p.Warnings, fmt.Sprintf("if you install %s by hand, first delete any old copy of its directory there, and run 'systemctl disable --now keepalived'", h.Address))
 	}
 	return rankOf(gained, lost)
 }
