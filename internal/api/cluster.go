@@ -61,6 +61,7 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 	there.candidates[s.cfg.NodeID] = s.ownCandidates(ctx)
 	s.nameLeader(res)
 	s.addTraffic(res, there)
+	refreshSpares(res.GetInstances(), there.candidates)
 	there.cuts.exclude(there.candidates, res.GetInstances(), res.GetLeaderId(), newest)
 	for _, g := range res.GetGroups() {
 		standbys := s.standbys(g, instancesOf(g.GetName(), res.GetInstances()), there.candidates, newest)

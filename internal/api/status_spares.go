@@ -7,11 +7,23 @@ import (
 	"net"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
+
+// refreshSpares replaces the reasons of resting spares with what their nodes have just said. A record is up to a second older.
+func refreshSpares(instances []*pb.Instance, asked canvasses) {
+	for i, in := range instances {
+		if s := asked[in.GetNodeId()][in.GetGroup()].GetSpare(); s != nil && spare.Rests(in) {
+			instances[i] = proto.CloneOf(in)
+			instances[i].Reason = spare.Describe(s)
+		}
+	}
+}
 
 // addSpares completes the standbys in a status with what the spares' nodes have said.
 func addSpares(st *pb.StatusResponse, asked canvasses) {

@@ -82,6 +82,9 @@ func (a *attached) startCold(ctx context.Context, before State, m *pb.ModelRef) 
 		}
 		s, _ := a.child.State()
 		last, exited = st, st.Gone && (s.Life > before.Life && s.Phase != Running || s.Next != "")
+		if a.child.gpus != nil { // a spare is suspended once the cause is known
+			exited = st.Stopped
+		}
 		if exited {
 			last.Reason = strings.TrimSuffix(s.Reason, s.Next)
 		}

@@ -134,12 +134,15 @@ func (a *attached) awaitReady(ctx context.Context, m *pb.ModelRef) error {
 		if watch.Err() != nil {
 			return
 		}
-		if last = st; st.State == pb.InstanceState_INSTANCE_STATE_FAILED || isReadyWith(st, m) {
+		if last = st; st.State == pb.InstanceState_INSTANCE_STATE_FAILED || st.Stopped || isReadyWith(st, m) {
 			enough()
 		}
 	})
 	s, _ := a.child.State()
 	why := strings.TrimSuffix(last.Reason, s.Next) // it gets the former model now, and this is read later
+	if last.Stopped { // a spare whose start has failed
+		why = s.Reason
+	}
 	switch {
 	case isReadyWith(last, m):
 		return nil

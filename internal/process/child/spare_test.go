@@ -5,9 +5,11 @@ package child
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"os"
 	"os/exec"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/hastate/hastate/internal/testutil/wait"
@@ -57,7 +59,7 @@ func TestSpare_HasItsGPUsUntilItsServerIsGone(t *testing.T) {
 	for _, file := range first.gpus.handOver() { // as if its node had died
 		_ = file.Close()
 	}
-	if tryAcquire(both) == nil || !lives(server) {
+	if err := tryAcquire(both); !errors.Is(err, syscall.EWOULDBLOCK) || !lives(server) {
 		t.Fatal("the lock has ended before the server")
 	}
 	if err := first.suspend(within(t)); err != nil {

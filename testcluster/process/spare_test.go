@@ -1,0 +1,57 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build process
+
+package process
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// A rollout passes over a spare, which then tries the new version. One that cannot start is no cover.
+func TestSpareRolloutAndFailedStart(t *testing.T) {
+	const script = `[ -n "$CUDA_VISIBLE_DEVICES" ] && [ -e "$0/broken" ] && echo "error: no such device" && exit 1; exec "$@"`
+	f := startSpareFleet(t, func(f *spareFleet, model, _ string) string {
+		return fmt.Sprintf("preset: vllm, verbatim: true, replicas: %d, version: 'm:v1', command: [sh, -c, %q, %q, env, 'MODEL={version}', %q, "+
+			"-http, '%[5]s:{port}', -control, '%[5]s:0', -models, %s]", map[bool]int{true: 2, false: 1}[model == "a"], script, f.data, enginePath, "127.0.0.1", model)
+	})
+	ok := func(args ...string) string {
+		t.Helper()
+		r := f.hactl(args...)
+		if r.code != 0 {
+			t.Fatal(r)
+		}
+		return r.stdout
+	}
+	ok("model", "register", "m:v1", "--digest", "sha256:"+strings.Repeat("1", 64))
+	ok("model", "register", "m:v2", "--digest", "sha256:"+strings.Repeat("2", 64))
+	ok("group", "set", "a", "--model", "m:v1")
+	f.awaitCalm()
+	ok("rollout", "start", "a", "m:v2", "--bake", "1s", "--watch")
+	f.awaitCalm()
+	st, _ := f.spares()
+	for _, in := range st.GetInstances() {
+		if in.GetGroup() == "a" && in.GetModel().GetVersion() != "v2" {
+			t.Errorf("after the rollout: %v", in)
+		}
+	}
+
+	broken := filepath.Join(f.data, "broken")
+	if err := os.WriteFile(broken, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if r := f.hactl("drill", "b", "--fault", "start-spares"); r.code != 1 || !strings.Contains(r.stderr, "no such device") {
+		t.Error(r)
+	}
+	if status := f.hactl("status").stdout; !strings.Contains(status, "losing "+f.at[1]+" leaves b without a server") || !strings.Contains(status, "group b: no standby could take over") {
+		t.Errorf("status counts a spare that does not start:\n%s", status)
+	}
+	if err := os.Remove(broken); err != nil {
+		t.Fatal(err)
+	}
+	f.awaitCalm()
+}
