@@ -7,11 +7,13 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/gate/internal/apikeys"
+	"github.com/hastate/hastate/gate/internal/clientlimit"
 	"github.com/hastate/hastate/gate/internal/inference"
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/internal/base/retry"
@@ -68,7 +70,7 @@ func (s *checker) authenticate() *protocol.Failure {
 	}
 	for _, header := range keyHeaders {
 		if words := strings.Fields(r.Header.Get(header)); len(words) > 0 && x.KeyName == "" {
-			x.KeyName = g.cfg.APIKeys.file.Name(words[len(words)-1])
+			x.KeyName = s.keyName(words[len(words)-1])
 		}
 		r.Header.Del(header)
 	}
@@ -78,4 +80,54 @@ func (s *checker) authenticate() *protocol.Failure {
 		return nil
 	}
 	return x.Unauthorized()
+}
+
+// keyName returns "" for a key that is unknown or was removed.
+func (s *checker) keyName(key string) string {
+	name := s.cfg.APIKeys.file.Name(key)
+	if name != "" && s.cfg.KeyRemoved != nil && s.cfg.KeyRemoved(s.r.Context(), key) {
+		return ""
+	}
+	return name
+}
+
+// policy returns nil if the keys of a name have no options. k may be nil.
+func (k *APIKeys) policy(name string) *apikeys.Policy {
+	if k == nil {
+		return nil
+	}
+	return k.file.Policy(name)
+}
+
+// checkKeyGroups limits a request, and the list of models, to the groups of its key. A request that
+// names no model goes to the first of them, unless the key may use the default.
+func (s *checker) checkKeyGroups() *protocol.Failure {
+	x, policy := s.x, s.cfg.APIKeys.policy(s.x.KeyName)
+	if policy == nil || x.Info.HealthCheck {
+		return nil
+	}
+	x.byModel = slices.DeleteFunc(slices.Clone(x.byModel), func(r Route) bool { return !policy.Allows(r.Group) })
+	switch {
+	case policy.Allows(x.Group):
+	case x.Info.ModelName == "" && (x.app == nil || x.app.alias == "") && len(x.byModel) > 0:
+		x.setRoute(x.byModel[0], s.r)
+	default:
+		return x.Reject("key", &protocol.Failure{Status: http.StatusForbidden, Reason: "this API key may not use that model: see /v1/models"})
+	}
+	return nil
+}
+
+// admitKey applies the key's own limits, besides those of the route.
+func (s *checker) admitKey() *protocol.Failure {
+	x, policy := s.x, s.cfg.APIKeys.policy(s.x.KeyName)
+	if policy == nil || policy.Limits == nil || x.Info.Unrated || x.app != nil && x.app.support {
+		return nil
+	}
+	var refusal *clientlimit.Refusal
+	if x.keyClient, refusal = policy.Limits.Admit(s.r, x.Began); refusal == nil {
+		return nil
+	} else if x.Client != nil {
+		x.Client.Refund()
+	}
+	return x.Reject(refusal.Limit, &protocol.Failure{Status: http.StatusTooManyRequests, Reason: refusal.Reason, RetryAfter: refusal.RetryAfter})
 }

@@ -4,6 +4,7 @@ package gate
 
 import (
 	"cmp"
+	"context"
 	"crypto/tls"
 	"log/slog"
 	"net/netip"
@@ -268,6 +269,8 @@ type Config struct {
 	VirtualAddress *vip.Address
 	// Revoked reports whether the certificate of an application gate is revoked. It must not block, and may be nil.
 	Revoked func(certificateID string) bool
+	// KeyRemoved reports whether a key of APIKeys must be refused all the same. Package node sets it; it may be nil.
+	KeyRemoved func(ctx context.Context, key string) bool
 	// app is set in the gates of an AppGate.
 	app *AppGate
 	// connections limits those of clients in tests. 0 is the default.

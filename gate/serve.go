@@ -16,6 +16,7 @@ import (
 
 	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/buffer"
+	"github.com/hastate/hastate/gate/internal/clientlimit"
 	"github.com/hastate/hastate/gate/internal/downstream"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
@@ -33,6 +34,8 @@ type request struct {
 	// app is nil unless an application gate has sent the request.
 	app   *appRequest
 	reply *reply
+	// keyClient counts the request against its API key's own limits. It may be nil.
+	keyClient *clientlimit.Client
 	// replaced is set if the body is not the client's, and pathChanged if the path is not.
 	replaced, pathChanged bool
 	// stored is set if the request is for the gate's response store.
@@ -241,11 +244,14 @@ func (g *Gate) done(x *request, r *http.Request, complete, waiting bool) {
 	x.Body.Release()
 	x.Copies.Release()
 	x.Cancel(nil)
-	if x.Client != nil {
-		if x.Role == exchange.App && !x.Info.Unrated && h.Get(protocol.HeaderOutcome) == protocol.OutcomeNotStarted {
-			x.Client.Refund() // the application gate will send it again
+	for _, client := range [...]*clientlimit.Client{x.Client, x.keyClient} {
+		if client == nil {
+			continue
 		}
-		x.Client.Done()
+		if x.Role == exchange.App && !x.Info.Unrated && h.Get(protocol.HeaderOutcome) == protocol.OutcomeNotStarted {
+			client.Refund() // the application gate will send it again
+		}
+		client.Done()
 	}
 	if r.ProtoMajor == 1 {
 		w.finishHTTP1(x, o.Broken())

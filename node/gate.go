@@ -73,6 +73,7 @@ func (n *Node) openGate() error {
 	cfg.Inference, cfg.Model = groupsSeen{n}.inference, groupsSeen{n}.model
 	cfg.Members, cfg.Kind = groupsSeen{n}.members, groupsSeen{n}.kind
 	cfg.Traffic, cfg.ClusterID, cfg.Revoked = &n.traffic, n.dir.Identity.ClusterID, n.machine.CertificateRevoked
+	cfg.KeyRemoved = n.newKeyCheck()
 	n.virtualAddress = n.newVirtualAddress()
 	cfg.VirtualAddress = n.virtualAddress
 	// Waiting for a restore is not a loss of quorum: the local instance may have the wrong model.

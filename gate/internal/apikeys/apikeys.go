@@ -29,6 +29,7 @@ type names map[[sha256.Size]byte]string
 type File struct {
 	path     string
 	names    atomic.Pointer[names]
+	policies atomic.Pointer[map[string]*Policy]
 	problem  atomic.Pointer[string]
 	warnings atomic.Pointer[[]string]
 	// seen is the content at the last read, and applied is the content of names.
@@ -106,11 +107,18 @@ func (f *File) apply(content []byte) error {
 		if text = strings.TrimSpace(text); text == "" || text[0] == '#' || text == "---" {
 			continue
 		}
-		m := entry.FindStringSubmatch(text)
+		m, options := entry.FindStringSubmatch(text), ""
+		if parts := withOptions.FindStringSubmatch(text); m == nil && parts != nil {
+			m, options = entry.FindStringSubmatch(parts[1]), strings.Join(strings.Fields(parts[2]), " ")
+		}
 		if m == nil {
 			return fmt.Errorf("%s, line %d: expected NAME: KEY, with one word each and a key in ASCII, or # before a comment", f.path, i+1)
 		}
-		lines = append(lines, line{number: i + 1, name: m[1], separator: m[2], key: m[3]})
+		lines = append(lines, line{number: i + 1, name: m[1], separator: m[2], key: m[3], options: options})
+	}
+	policies, err := f.policiesOf(lines)
+	if err != nil {
+		return err
 	}
 	all, clearKeys := names{}, slices.ContainsFunc(lines, line.isClear)
 	longKeys := slices.ContainsFunc(lines, func(l line) bool { return len(l.key) >= minKeyLength })
@@ -131,6 +139,7 @@ func (f *File) apply(content []byte) error {
 	warnings := slices.Concat(f.warning(notes, "this looks like a title or note, and is not used as a key: put # before it, or use a longer key"),
 		f.warning(short, fmt.Sprintf("a key of fewer than %d characters can be guessed: use one from 'openssl rand -hex 24'", minKeyLength)))
 	f.applied = content
+	f.policies.Store(&policies) // first, so that a new key is never without its policy
 	f.names.Store(&all)
 	f.warnings.Store(&warnings)
 	return nil

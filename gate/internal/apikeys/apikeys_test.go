@@ -77,3 +77,26 @@ func TestReload(t *testing.T) {
 		}
 	}
 }
+
+func TestPolicy(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "keys")
+	const limited = "ci: k1==  groups=chat,code rate=1/day # new\nci = k2\n"
+	f, err := Open(write(t, path, limited+"web k3 # groups=none"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := f.Policy("ci")
+	if f.Name("k1==") != "ci" || !p.Allows("code") || p.Allows("cod") || p.Limits == nil || f.Policy("web") != nil || !f.Policy("web").Allows("any") {
+		t.Errorf("ci has %+v, and web %+v", p, f.Policy("web"))
+	}
+	write(t, path, limited+"web k3 concurrent=1")
+	f.Reload()
+	if f.Reload(); f.Policy("ci") != p || f.Policy("web") == nil {
+		t.Error("a reload must keep the counts of ci, and limit web")
+	}
+	for _, options := range []string{"models=a", "groups=", "groups=a,", "groups=a, b", "rate=5", "concurrent=0", "rate=1/s rate=2/s", "groups=a\nci: other groups=b"} {
+		if _, err := Open(write(t, path, "ci: secret "+options)); err == nil || strings.Contains(err.Error(), "secret") {
+			t.Errorf("%q: %v", options, err)
+		}
+	}
+}

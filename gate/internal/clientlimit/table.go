@@ -91,6 +91,15 @@ func New(cfg Config) (*Table, error) {
 	return t, nil
 }
 
+// NewShared is New for a table in which all requests are one client's.
+func NewShared(cfg Config) (*Table, error) {
+	t, err := New(cfg)
+	if err == nil {
+		t.name = func(*http.Request) string { return "all" }
+	}
+	return t, err
+}
+
 // Admit counts a request against its client's limits. Unless it is refused, the caller must call
 // Client.Done when the request ends. A refused request uses none of the client's rate.
 func (t *Table) Admit(r *http.Request, now time.Time) (*Client, *Refusal) {

@@ -88,3 +88,9 @@ func TestCertID(t *testing.T) {
 		}
 	}
 }
+
+func TestPrincipal_AnAppCannotUndoTheRemovalOfAKey(t *testing.T) {
+	if (Principal{Role: App}).InGroup(FleetGroup) || !(Principal{Role: Admin}).InGroup(FleetGroup) {
+		t.Errorf("%s must be open to admins, and closed to applications", FleetGroup)
+	}
+}

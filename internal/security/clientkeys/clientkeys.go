@@ -37,8 +37,8 @@ func Hash(key string) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// RemovedID returns the ID of the session in auth.FleetGroup that exists if the key with this SHA-256 was removed.
-func RemovedID(sum [sha256.Size]byte) string { return removedPrefix + hex.EncodeToString(sum[:]) }
+// RemovedID returns the ID of the session in auth.FleetGroup that exists if a key was removed.
+func RemovedID(key string) string { return removedPrefix + Hash(key) }
 
 // Change is what the cluster has yet to record.
 type Change struct {
