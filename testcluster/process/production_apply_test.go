@@ -157,6 +157,26 @@ func TestProduction_ApplyInterrupted(t *testing.T) {
 	load.proceed()
 }
 
+// TestProduction_ApplyResumes kills apply in the steps that a plain change does not have.
+func TestProduction_ApplyResumes(t *testing.T) {
+	s := newApplySite(t, "", 1, 2, witnessHost, 4)
+	killAt := func(progress, delay string) {
+		s.on(operatorHost, fmt.Sprintf(": >log; %s >/dev/null 2>log & until grep -q '%s' log; do kill -0 $! || { cat log; exit 1; }; sleep 0.02; done; sleep %s; kill -9 $!",
+			applyNow+withPackage, progress, delay))
+	}
+	killAt("first install", "0.7") // the package is on its way
+	killAt("starting hanode", "0")
+	s.converge(withPackage)
+	load := s.chatLoad()
+	s.edit("s/10.0.0.2/10.0.0.4/")
+	killAt("10.0.0.4: starting hanode@", "0")
+	killAt("10.0.0.2: stop its nodes", "1")
+	s.converge(withPackage, "revoke")
+	s.awaitServers(2, 5)
+	s.on(2, "! pgrep hanode && ! pgrep keepalived")
+	load.proceed()
+}
+
 // beginRound adds a key, which every host gets, and changes a variable, which restarts the servers.
 func (s *site) beginRound(round int) {
 	s.edit(fmt.Sprintf(`s/ROUND: "[0-9]*"/ROUND: "%d"/; s/^keys: {/&k%[1]d: [client-key-%[1]d], /`, round))

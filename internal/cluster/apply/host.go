@@ -57,7 +57,7 @@ const (
 	removeScript = stage + `if systemctl -q is-active hanode; then hanode install --remove "$@"` + quietly + `fi; systemctl -q disable --now hanode; ` +
 		`systemctl stop "hanode@*"; ` + dropAddress + `for data in /var/lib/hanode /var/lib/hanode-servers; do if [ -n "$(ls $data 2>/dev/null)" ]; then ` +
 		`to=$data.removed-$(date +%s); mkdir -m 700 $to; mv $data/* $to; echo "its data is now in $to"; fi; done; ` +
-		`to=/var/backups/hanode/removed-$(date +%s); umask 077; mkdir -p $to; mv /etc/hanode/* $to; echo "its configuration is now in $to"`
+		`[ -n "$(ls /etc/hanode)" ] || exit 0; to=/var/backups/hanode/removed-$(date +%s); umask 077; mkdir -p $to; mv /etc/hanode/* $to; echo "its configuration is now in $to"`
 )
 
 // host is a machine, and what the inspection has found there.
