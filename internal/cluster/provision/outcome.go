@@ -63,19 +63,27 @@ func withChange(changes []Change, name string, lines []string) []Change {
 
 // unusedName returns a free path in replacedDir.
 func (p *Plan) unusedName(name string) string {
+	_, free := p.retiredNames(name)
+	return free
+}
+
+// retiredNames returns the last path in replacedDir that is taken, if any, and the next.
+func (p *Plan) retiredNames(name string) (last, free string) {
 	for n := 1; ; n++ {
-		if free := path.Join(replacedDir, fmt.Sprintf("%s.%d", strings.ReplaceAll(name, "/", "-"), n)); !exists(p.Path(free)) {
-			return free
+		if last, free = free, path.Join(replacedDir, fmt.Sprintf("%s.%d", strings.ReplaceAll(name, "/", "-"), n)); !exists(p.Path(free)) {
+			return last, free
 		}
 	}
 }
 
 // retire moves what is no longer needed out of the way, with any edits, and returns its new path.
 func (p *Plan) retire(name, why string) string {
-	to := p.unusedName(name)
+	last, to := p.retiredNames(name)
 	if exists(p.Path(name)) {
 		p.moves = append(p.moves, [2]string{name, to})
 		why += "; it moves to " + to
+	} else if last != "" { // an interrupted run has moved it
+		to = last
 	}
 	p.note(name, why)
 	return p.Path(to)

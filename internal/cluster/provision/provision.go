@@ -249,7 +249,11 @@ func (p *Plan) Write() error {
 			return err
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(p.writes)) {
+	// Generated secrets go first, so that the run after an interrupted one puts the same into the hosts' files.
+	rank := func(name string) int {
+		return slices.Index([]bool{name != FleetFile && filepath.Dir(name) == ".", true}, true)
+	}
+	for _, name := range slices.SortedFunc(maps.Keys(p.writes), func(a, b string) int { return cmp.Or(rank(a)-rank(b), cmp.Compare(a, b)) }) {
 		if err := p.write(name, []byte(p.writes[name])); err != nil {
 			return err
 		}

@@ -299,6 +299,21 @@ func TestPlan_KeepsStepsUntilTheyAreConfirmed(t *testing.T) {
 	}
 }
 
+func TestPlan_FinishesAnInterruptedWrite(t *testing.T) {
+	dir := t.TempDir()
+	apply(t, dir, twoModels)
+	put(t, dir, FleetFile, strings.Replace(twoModels, "[a, b]", "[a, z]", 1)+"keys: {new: [client-key-new]}\n")
+	p, _ := NewPlan(Request{Dir: dir})
+	if p.writes["a/hanode.yaml/fails"] = ""; p.Write() == nil {
+		t.Fatal("the write was not interrupted")
+	}
+	if p = run(t, Request{Dir: dir}); !exists(p.Leaving[0].Certificates[0]) {
+		t.Errorf("%s cannot be revoked", p.Leaving[0].Certificates[0])
+	}
+	expect(t, get(dir, "a/client-keys"), "new: "+get(dir, "client-key-new"))
+	expect(t, get(dir, "z/client-keys"), "new: "+get(dir, "client-key-new"))
+}
+
 func TestCompare_OrdersAnInterruptedExchange(t *testing.T) {
 	dir := t.TempDir()
 	filesOf := func(p *Plan) map[string]Files {
