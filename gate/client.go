@@ -91,6 +91,8 @@ type reply struct {
 	closing bool
 	// writing orders a keep-alive and the reverse proxy's flush of the headers, which have goroutines of their own.
 	writing iolock.Mutex
+	// early is nil unless the headers were sent before a server responded.
+	early *earlyStream
 }
 
 func newReply(w http.ResponseWriter, r *http.Request, g *Gate) *reply {
@@ -103,6 +105,10 @@ func newReply(w http.ResponseWriter, r *http.Request, g *Gate) *reply {
 // WriteHeader implements http.ResponseWriter.
 func (w *reply) WriteHeader(code int) {
 	h, x, old := w.Header(), requestOf(w.request.Context()), !w.request.ProtoAtLeast(1, 1)
+	if w.early != nil {
+		w.lateHeader(code)
+		return
+	}
 	if code < http.StatusOK {
 		if code != http.StatusContinue && !old { // 100 is sent when the body is read; HTTP/1.0 has no 1xx
 			protocol.DropOurs(h)
@@ -154,6 +160,10 @@ func (w *reply) finishHTTP1(x *request, broken bool) {
 func (w *reply) Write(p []byte) (int, error) {
 	if w.code == 0 {
 		w.code = http.StatusOK
+	}
+	if w.early != nil && w.early.failed {
+		w.early.body = append(w.early.body, p[:min(len(p), maxLateError-len(w.early.body))]...)
+		return len(p), nil
 	}
 	if w.bytes == 0 && len(p) > 0 {
 		w.firstByte = time.Now()

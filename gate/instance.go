@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/exchange"
@@ -80,6 +81,15 @@ func (g *Gate) Withdraw(ctx context.Context, group string) (restore func()) {
 		return b.Withdraw(ctx)
 	}
 	return func() {}
+}
+
+// Vacate keeps balanced requests from the local instance of a group until all that run have finished or moved, or ctx
+// ends. It fails none. After patience, and while hurry reports true, those that can start over elsewhere do so.
+func (g *Gate) Vacate(ctx context.Context, group string, patience time.Duration, hurry func() bool) error {
+	if b := g.server.Server(group); b != nil {
+		return b.Vacate(ctx, patience, hurry)
+	}
+	return nil
 }
 
 // Tally counts what a group's local instance has served since a log index was first passed here, or since

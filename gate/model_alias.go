@@ -73,11 +73,14 @@ func (s *checker) isAlias(model string) (bool, *protocol.Failure) {
 	} else if s.reserved(x, x.Group, model) {
 		return true, nil
 	}
-	for {
+	for since := x.Began; ; {
 		if listed, sure := s.serverLists(x.route, model); sure || x.Fallback != nil {
 			return !listed, nil
 		}
-		if time.Since(x.Began) >= s.cfg.Limits.HoldTime {
+		if s.shared.Cluster.Primary(x.Group).Starting {
+			since = time.Now()
+		}
+		if time.Since(since) >= s.cfg.Limits.HoldTime {
 			break
 		} else if err := retry.Sleep(s.r.Context(), lookupPause); err != nil {
 			return false, protocol.UnavailableIf(true, err.Error())

@@ -17,6 +17,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/clientlimit"
+	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/internal/downstream"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
@@ -202,7 +203,12 @@ func (g *Gate) relay(x *request, r *http.Request) {
 		proxy = new(*proxy)
 		proxy.Transport = x.transport
 	}
+	// A browser needs the server's CORS headers, and another gate the status.
+	if x.Role == exchange.Client && x.Info.Streams && x.Info.Dialect != nil && x.Info.Dialect.Framing == dialect.SSE && r.Header.Get("Origin") == "" {
+		x.KeepAlive = x.reply.keepAlive
+	}
 	proxy.ServeHTTP(x.reply, r)
+	x.reply.reportLateError(x.Info.Dialect)
 }
 
 // RoundTrip is the transport of the gate's reverse proxy, and is not meant for other callers.

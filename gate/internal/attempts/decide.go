@@ -74,6 +74,8 @@ const (
 	Stalled
 	// Unreachable means that the server's gate has failed a probe.
 	Unreachable
+	// Yielding means that a server which is leaving its pool is needed elsewhere. Only requests that can start over leave.
+	Yielding
 )
 
 // Planned reports whether the server is healthy and can wait. A move then does not count against
@@ -158,6 +160,8 @@ func Decide(e Event, s State) Action {
 		if leased && !s.MayDetach {
 			return s.planMove(e == DrainingSlowly)
 		}
+	case Yielding:
+		return s.cancelIf(balanced && s.survives() && s.Recovery <= Requeue)
 	case Withdrawing:
 		if balanced {
 			return s.planMove(false)

@@ -20,6 +20,7 @@ const pollClient = 100 * time.Millisecond
 // just failed, or at the same after a pause. f explains a timeout.
 func (g *Gate) hold(ctx context.Context, x *call, failed target, f *protocol.Failure) error {
 	limits, began := g.cfg.Limits, time.Now()
+	g.awaitsStart(x)
 	left := x.allowance()
 	if x.fallback != nil {
 		x.fallback.avoid(failed)
@@ -64,6 +65,8 @@ func (g *Gate) hold(ctx context.Context, x *call, failed target, f *protocol.Fai
 		defer ticker.Stop()
 		poll = ticker.C
 	}
+	starts := time.NewTicker(min(queueCheck, limits.HoldTime/2+1))
+	defer starts.Stop()
 	for rested := false; ; count() {
 		if x.ClientLeft() {
 			x.Cancel(context.Canceled)
@@ -80,6 +83,11 @@ func (g *Gate) hold(ctx context.Context, x *call, failed target, f *protocol.Fai
 		case <-changed:
 		case <-roles:
 		case <-poll:
+		case <-starts.C:
+			if g.awaitsStart(x) {
+				counted = time.Now()
+				end.Reset(limits.HoldTime)
+			}
 		case <-pause.C:
 			rested = true
 		case <-end.C:
@@ -88,6 +96,19 @@ func (g *Gate) hold(ctx context.Context, x *call, failed target, f *protocol.Fai
 			return context.Cause(ctx)
 		}
 	}
+}
+
+// awaitsStart reports whether a server of the request's group is being started. The hold time then begins anew,
+// and a client that has waited that long gets keep-alives.
+func (g *Gate) awaitsStart(x *call) bool {
+	starting := g.cfg.Cluster.Primary(x.Group).Starting
+	if starting {
+		x.budget.Served()
+	}
+	if x.KeepAlive != nil && x.owner == nil && x.stream == nil {
+		x.KeepAlive(starting && time.Since(x.Began) >= g.cfg.Limits.HoldTime)
+	}
+	return starting
 }
 
 // startHolding counts a request as held, or refuses it. A refused request is never counted, not even

@@ -194,6 +194,7 @@ func (p *pool) await(x *call, out *http.Request) (balance.Server, *protocol.Fail
 			}
 			return server, nil
 		case <-check.C:
+			x.g.awaitsStart(x)
 			if servers := p.candidates(x, p.servers()); slices.ContainsFunc(servers, func(s balance.Server) bool { return !p.isLost(s) }) {
 				continue
 			} else if len(servers) > 0 && x.Fallback == nil { // it keeps its turn through a dropout

@@ -34,8 +34,8 @@ var Causes = map[attempts.Event]error{
 	attempts.LeaseEnded: ErrLeaseOver, attempts.LeasePaused: ErrLeaseOver,
 	attempts.DrainExpired: ErrDrained, attempts.WithdrawalExpired: ErrDrained, attempts.ServerFailed: ErrServerFailed,
 	attempts.Draining: ErrMoved, attempts.DrainingSlowly: ErrMoved, attempts.Withdrawing: ErrMoved,
-	attempts.Abandoned: ErrReplaced,
-	attempts.Overdue:   ErrUnresponsive, attempts.Unreachable: ErrUnresponsive, attempts.Silent: ErrUnresponsive, attempts.Stalled: ErrStalled,
+	attempts.Abandoned: ErrReplaced, attempts.Yielding: ErrDrained,
+	attempts.Overdue: ErrUnresponsive, attempts.Unreachable: ErrUnresponsive, attempts.Silent: ErrUnresponsive, attempts.Stalled: ErrStalled,
 }
 
 // Event is an attempts.Event with the circumstances that attempts.Decide needs.

@@ -137,6 +137,9 @@ type Exchange struct {
 	Slow, Answered atomic.Bool
 	// Cancel ends the whole exchange.
 	Cancel context.CancelCauseFunc
+	// KeepAlive shows a waiting client that its request is alive, if its API allows that. Only the request's own
+	// goroutine may call it, before the response. begin allows it to send the headers for that.
+	KeepAlive func(begin bool)
 	// Owner is nil until a half takes the request.
 	Owner Owner
 	// Spans and Sample may be nil.

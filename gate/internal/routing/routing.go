@@ -38,6 +38,8 @@ type Primary struct {
 	Silent bool
 	// Holder is the node that Epoch was granted to, whether it serves or not. It may be empty.
 	Holder string
+	// Starting is set while there is no primary, but a spare or a server that it covers is being started.
+	Starting bool `json:",omitempty"`
 }
 
 // Peer is how to reach the gate of another node.

@@ -108,6 +108,22 @@ func (b *Server) Withdraw(ctx context.Context) (restore func()) {
 	return func() { b.slots.withdrawn.Add(-1) }
 }
 
+// Vacate is Withdraw for as long as it takes, and cuts nothing. From patience on, requests that can be sent again
+// do not wait for their end while hurry reports true.
+func (b *Server) Vacate(ctx context.Context, patience time.Duration, hurry func() bool) error {
+	b.slots.withdrawn.Add(1)
+	defer b.slots.withdrawn.Add(-1)
+	for ; ; patience = time.Second {
+		limited, cancel := context.WithTimeout(ctx, patience)
+		err := b.g.cfg.Attempts.Wait(limited, b.key(), func(c attempts.Count) bool { return c == attempts.Count{} })
+		if cancel(); err == nil || ctx.Err() != nil {
+			return err
+		} else if hurry() {
+			b.Raise(exchange.Event{Event: attempts.Yielding})
+		}
+	}
+}
+
 // Quiesce keeps all new requests from the servers until restore is called, and drains them. It returns how
 // many requests a reload would still cut.
 func (g *Gate) Quiesce(ctx context.Context, timeout func(group string) time.Duration) (stuck int64, restore func()) {
