@@ -55,6 +55,14 @@ test-llamacpp: ## the same with llama.cpp's llama-server; LLAMA_SERVER=/PATH/PRO
 	@program='$(LLAMA_SERVER)'; program=$${program:-$$(scripts/model-server.sh llama-server)} && \
 		go test -count=1 -tags process -timeout 10m -run 'TestLlama' -v ./testcluster/process -args -llama-server "$$program"
 
+.PHONY: test-spares chaos-spares
+test-spares: ## three llama-servers and one spare GPU, through lost hosts and overload; LLAMA_SERVER=/PATH/PROGRAM
+	@program='$(LLAMA_SERVER)'; program=$${program:-$$(scripts/model-server.sh llama-server)} && \
+		go test -count=1 -tags process -timeout 15m -run 'TestSpareWithLlamaCpp' -v ./testcluster/process -args -llama-server "$$program"
+
+chaos-spares: ## random faults of spares and their hosts: one server at a time is awake on the GPU; DURATION, SEED
+	go test -count=1 -tags process -timeout 0 -run 'TestSpareChaos' -v ./testcluster/process -args -spare-chaos $(DURATION) -spare-seed $(or $(SEED),0)
+
 .PHONY: test-triton
 TRITON_ENV ?= $(CURDIR)/bin/triton-0.7.0
 test-triton: ## NVIDIA's HTTP and gRPC clients through the gates to real Triton servers from PyPI; TRITON_ENV=/DIRECTORY
@@ -121,7 +129,7 @@ chaos: ## break real clusters for DURATION and check histories; SEED, FAULTS, NO
 .PHONY: simulate
 SEEDS ?= 2000
 simulate: ## gates against direct connections, in fake time; SEED, SEEDS, ARGS=-everything
-	go test -count=1 -timeout 2h ./testcluster/simulation -seed $(or $(SEED),$$(date +%s)000) -seeds $(SEEDS) $(ARGS)
+	go test -count=1 -timeout 2h -run '^TestSimulation$$' ./testcluster/simulation -seed $(or $(SEED),$$(date +%s)000) -seeds $(SEEDS) $(ARGS)
 
 chaos-mutants: ## show that the chaos suite catches seeded bugs; ARGS="-only NAME,... -quick"
 	@$(CHAOS) mutants -v $(if $(SEED),-seed $(SEED)) $(ARGS)

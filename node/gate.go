@@ -190,7 +190,11 @@ func (r requests) Cut() { r.gate.Cut(r.group) }
 type groupsSeen struct{ n *Node }
 
 // Primary implements gate.Cluster.
-func (s groupsSeen) Primary(group string) gate.Primary { return s.n.sighted(group, s.recorded(group)) }
+func (s groupsSeen) Primary(group string) gate.Primary {
+	p := s.n.sighted(group, s.recorded(group))
+	p.Starting = p.Node == "" && s.n.expectsServer(group)
+	return p
+}
 
 // recorded is the primary that the local state shows.
 func (s groupsSeen) recorded(group string) gate.Primary {

@@ -63,7 +63,7 @@ func (n *Node) instanceStatus(group string) gate.InstanceStatus {
 	incoming := rollout.Active(r) && s.Model.GetDigest() == rollout.Goal(r).GetDigest()
 	return gate.InstanceStatus{
 		Incoming: incoming, Reverting: !incoming && r.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK,
-		Model: modelID(s.Model), Running: int(s.InFlight), Queued: int(s.Queued), Isolated: n.drills.isolation.Active() || n.isLeaving(group),
+		Model: modelID(s.Model), Running: int(s.InFlight), Queued: int(s.Queued), Isolated: n.drills.isolation.Active(),
 		Steps: s.Steps, Still: s.Still, Coarse: s.Coarse,
 		Failed: s.State == pb.InstanceState_INSTANCE_STATE_DOWN || s.State == pb.InstanceState_INSTANCE_STATE_FAILED,
 	}

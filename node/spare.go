@@ -4,8 +4,8 @@ package node
 
 import (
 	"context"
+	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -19,6 +19,9 @@ import (
 	"github.com/hastate/hastate/rollout"
 )
 
+// leasedPatience is how long a spare that is the primary waits for a moment without requests under its lease.
+const leasedPatience = 10 * time.Minute
+
 // restarter is an instance whose model server this node starts: see child.Attach.
 type restarter interface {
 	Restart() (down, lastStart time.Duration, hopeful bool)
@@ -29,8 +32,6 @@ type localSpare struct {
 	*spare.Controller
 	n        *Node
 	observer *spare.Observer
-	// leaving makes gates move their requests away.
-	leaving atomic.Bool
 }
 
 // openSpare returns the instance that a holder gets for in, which wraps attached.
@@ -85,11 +86,17 @@ func (s *localSpare) canvass(ctx context.Context, node string, req *pb.CanvassRe
 }
 
 // drain implements spare.Config.Drain. The primary role goes first, so that the spare serves until another server has it.
-func (s *localSpare) drain(ctx context.Context, _ func() bool) error {
+func (s *localSpare) drain(ctx context.Context, hurry func() bool) error {
 	n, group := s.n, s.observer.Group
 	h := n.holders[group]
+	// A switchover cuts what outlasts the drain time. In a pool, few requests run under the lease, so they can be waited for.
+	if n.serverLoad(group).GetInPool() {
+		limited, cancel := context.WithTimeout(ctx, leasedPatience)
+		_ = retry.Poll(limited, 100*time.Millisecond, func() bool { return n.gate.Running(group) == 0 }) // the rest get the drain time
+		cancel()
+	}
 	for backoff := (retry.Backoff{First: 50 * time.Millisecond, Max: 2 * time.Second}); !h.Rest(); {
-		if _, primary := h.Primary(); primary {
+		if _, primary := h.Primary(); primary && ctx.Err() == nil {
 			// A switchover that has begun must not be abandoned halfway.
 			limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), n.leaveTimeout())
 			if _, err := n.services.LocalSwitchover(limited, &pb.SwitchoverRequest{Group: group, Reason: "the spare steps back"}); err != nil {
@@ -101,18 +108,11 @@ func (s *localSpare) drain(ctx context.Context, _ func() bool) error {
 			return err
 		}
 	}
-	s.leaving.Store(true)
-	defer s.leaving.Store(false)
-	n.gate.Cordon(ctx, group)()
-	if ctx.Err() != nil {
+	err := n.gate.Vacate(ctx, group, n.stopDrain(group), hurry)
+	if err != nil {
 		h.Join()
 	}
-	return ctx.Err()
-}
-
-// isLeaving reports whether a group's local instance is a spare that is getting rid of its requests.
-func (n *Node) isLeaving(group string) bool {
-	return n.spares[group] != nil && n.spares[group].leaving.Load()
+	return err
 }
 
 // describeForSpares adds what spares need to know to a canvass response.
@@ -123,11 +123,25 @@ func (n *Node) describeForSpares(group string, r *pb.CanvassResponse) {
 		down, lastStart, hopeful := parent.Restart()
 		r.DownMs, r.LastStartMs, r.Restarting = clock.Millis(down), clock.Millis(lastStart), hopeful
 	}
+	r.RequestsRunning = n.serverLoad(group).GetRunning()
+}
+
+// serverLoad returns that of a group's local instance, or nil without a gate.
+func (n *Node) serverLoad(group string) *pb.ServerLoad {
 	for _, load := range n.traffic.LastMinute().GetGroups() {
 		if load.GetGroup() == group {
-			r.RequestsRunning = load.GetServer().GetRunning()
+			return load.GetServer()
 		}
 	}
+	return nil
+}
+
+// expectsServer reports whether a spare knows that a group is about to get a server.
+func (n *Node) expectsServer(group string) bool {
+	_, leader := n.Leader()
+	return leader != "" && slices.ContainsFunc(n.machine.Instances(group), func(in *pb.Instance) bool {
+		return spare.Expects(spare.StateOf(in)) && n.answers(in.GetNodeId())
+	})
 }
 
 // reportQueues tells the spares of each group whose requests wait here, until ctx ends.

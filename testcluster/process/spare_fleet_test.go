@@ -34,6 +34,8 @@ type spareFleet struct {
 	t *testing.T
 	// gpu is a UUID, because the locks of spare GPUs are shared by the whole machine.
 	gpu, data string
+	// env is for all nodes.
+	env []string
 	// nodes are by the path of their directory, such as HOST/a-1.
 	nodes map[string]*proc.Process
 }
@@ -86,7 +88,7 @@ func (f *spareFleet) startHost(host int) {
 		if p := f.nodes[name]; p == nil || !p.Running() {
 			data := filepath.Join(f.data, strings.ReplaceAll(name, "/", "-"))
 			f.nodes[name] = start(f.t, proc.Spec{
-				Name: name, Path: hanodePath, Env: []string{"HOME=" + f.data},
+				Name: name, Path: hanodePath, Env: append([]string{"HOME=" + f.data}, f.env...),
 				Args: []string{"run", "--config", filepath.Join(f.dir, name, "hanode.yaml"), "--data-dir", data},
 			})
 		}

@@ -12,10 +12,13 @@ import (
 	"testing"
 )
 
-// A rollout passes over a spare, which then tries the new version. One that cannot start is no cover.
-func TestSpareRolloutAndFailedStart(t *testing.T) {
-	const script = `[ -n "$CUDA_VISIBLE_DEVICES" ] && [ -e "$0/broken" ] && echo "error: no such device" && exit 1; exec "$@"`
+// A rollout passes over a spare, which then tries the new version. One that cannot start is no cover. Requests outwait a slow start.
+func TestSpare(t *testing.T) {
+	const script = `[ -n "$CUDA_VISIBLE_DEVICES" ] && [ -e "$0/broken" ] && echo "error: no such device" && exit 1
+[ -e "$0/slow" ] && sleep 15
+exec "$@"`
 	f := startSpareFleet(t, func(f *spareFleet, model, _ string) string {
+		f.env = []string{"HANODE_GATE_HOLD_TIME=10s"}
 		return fmt.Sprintf("preset: vllm, verbatim: true, replicas: %d, version: 'm:v1', command: [sh, -c, %q, %q, env, 'MODEL={version}', %q, "+
 			"-http, '%[5]s:{port}', -control, '%[5]s:0', -models, %s]", map[bool]int{true: 2, false: 1}[model == "a"], script, f.data, enginePath, "127.0.0.1", model)
 	})
@@ -54,4 +57,16 @@ func TestSpareRolloutAndFailedStart(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.awaitCalm()
+
+	running := f.stream("c", 1, 200)
+	running.await(t, 1)
+	if err := os.WriteFile(filepath.Join(f.data, "slow"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	kill(t, f.processes(2)...)
+	arriving := f.stream("c", 1, 10)
+	arriving.await(t, 1)
+	running.await(t, 1)
+	arriving.finish(t)
+	running.finish(t)
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -139,7 +140,8 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 
 // Summary says how many servers serve, and how many requests wait for them.
 func (p Pool) Summary() string {
-	text := fmt.Sprintf("%d of %d serving", p.Serving, len(p.Servers))
+	awake := slices.DeleteFunc(slices.Clone(p.Servers), func(s Server) bool { return spare.Rests(s.Instance) })
+	text := fmt.Sprintf("%d of %d serving", p.Serving, len(awake))
 	if p.Balanced {
 		text += fmt.Sprintf(", %d waiting at gates", p.Queued)
 	}

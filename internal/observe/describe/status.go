@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -66,6 +67,9 @@ func Lag(r *pb.ReplicaLag) string {
 
 // InstanceState returns the state of an instance, or its standby mode while it is suspended.
 func InstanceState(i *pb.Instance) string {
+	if spare.Rests(i) {
+		return "spare"
+	}
 	switch instance.Suspended(i) {
 	case instance.StandbySleep:
 		return "asleep"
