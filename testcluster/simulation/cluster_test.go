@@ -33,12 +33,16 @@ type cluster struct {
 	nodes  []*node
 	byName map[string]*node
 	// entries has the address of each site's gate.
-	entries []string
+	entries      []string
+	spareServers []*spareServer
 
 	// state guards the fields below, and those of the nodes.
 	state    sync.Mutex
 	primary  gate.Primary
 	noQuorum bool
+	// mostAwake is the most servers on one GPU, and otherWaited the longest that otherGroup was neglected.
+	mostAwake   int
+	otherWaited time.Duration
 	// changed is closed at the next change.
 	changed chan struct{}
 }
@@ -56,6 +60,8 @@ type node struct {
 	reloader *gate.Reloader
 	port     *sharedPort
 	status   gate.InstanceStatus
+	// spare is nil unless its server is one.
+	spare *spareServer
 }
 
 // initSettings are those that "hactl init" writes for a fleet with one model.
@@ -78,6 +84,7 @@ func openCluster(r *run, keysFile string) access {
 		n.name, c.nodes = memberName(n.server), append(c.nodes, n)
 		c.byName[n.name] = n
 	}
+	c.addSpares()
 	for _, n := range c.nodes {
 		n.peers = c.addresses(site{}, n.server)
 		n.startGate()
@@ -91,6 +98,7 @@ func openCluster(r *run, keysFile string) access {
 		c.entries = append(c.entries, c.startAppGate(i))
 	}
 	r.tasks.Go(c.elect)
+	c.runSpares()
 	return c
 }
 
@@ -138,7 +146,7 @@ func (n *node) startGate() {
 		lease := func() (uint64, bool) { p := get(c, &c.primary); return p.Epoch, p.Node == n.name }
 		in := gate.Instance{
 			Group: group, Address: c.engines[n.server].address.String(), Kind: "vllm", SurvivesDemotion: true,
-			Status: func() gate.InstanceStatus { return get(c, &n.status) }, Ready: func() bool { return !get(c, &n.status).Failed },
+			Status: func() gate.InstanceStatus { return get(c, &n.status) }, Ready: func() bool { return !get(c, &n.status).Failed && n.inPool() },
 			Lease: lease, Holds: func(epoch uint64) bool { own, ok := lease(); return ok && own == epoch },
 			AwaitLease: func(context.Context, uint64) bool { return false },
 		}
@@ -191,16 +199,20 @@ func (c *cluster) find(name string) *node {
 
 func (c *cluster) members(string) (names []string) {
 	for i := range c.engines {
-		names = append(names, c.nodes[i].name)
+		if c.nodes[i].inPool() {
+			names = append(names, c.nodes[i].name)
+		}
 	}
 	return names
 }
+
+func (n *node) inPool() bool { return n.spare == nil || get(n.cluster, &n.spare.joined) }
 
 func (c *cluster) ready(name string) (ready bool) {
 	n := c.find(name)
 	e := c.engines[n.server]
 	e.change(func() { ready = !e.unreachable })
-	return ready && !get(c, &n.status).Failed
+	return ready && !get(c, &n.status).Failed && n.inPool()
 }
 
 // elect ends the lease of a primary that has failed or has no quorum, and grants the next one.
@@ -219,8 +231,13 @@ func (c *cluster) elect() {
 	}
 }
 
-func (n *node) Primary(string) gate.Primary { return get(n.cluster, &n.primary) }
-func (n *node) Changed() <-chan struct{}    { return get(n.cluster, &n.changed) }
+func (n *node) Primary(string) gate.Primary {
+	p := get(n.cluster, &n.primary)
+	p.Starting = p.Node == "" && n.expectsServer()
+	return p
+}
+
+func (n *node) Changed() <-chan struct{} { return get(n.cluster, &n.changed) }
 
 func (n *node) Standbys(string) []string {
 	primary := n.Primary(group).Node

@@ -53,13 +53,13 @@ func (r *run) sampleWaits() {
 	anyUp, verifying := false, false
 	for _, e := range r.engines {
 		e.change(func() {
-			anyUp, verifying = anyUp || e.http != nil, verifying || time.Since(e.asked) < s
+			anyUp, verifying = anyUp || e.http != nil && !e.unreachable, verifying || time.Since(e.asked) < s
 			for _, q := range slices.Concat(e.running, e.waiting) {
 				if e.stopped.IsZero() && !e.unreachable {
 					working[q.id] = true
 				} else {
 					stopped[q.id] = stopped[q.id] || e.hung || e.unreachable
-					working[q.id] = working[q.id] || !stopped[q.id] // a long prompt ends by itself
+					working[q.id] = working[q.id] || !e.hung && !e.unreachable // a long prompt ends by itself
 				}
 			}
 		})
@@ -92,8 +92,8 @@ type violation struct {
 	job        int
 }
 
-// judge returns the first violation of each rule. repeat runs another variant of the scenario.
-func judge(gated, twin *run, repeat func(variant uint64) (gated, twin *run)) (all []violation) {
+// judgeRequests returns the first violation of each rule for single requests.
+func judgeRequests(gated, twin *run) (all []violation) {
 	report := func(rule string, job int, format string, args ...any) {
 		if !slices.ContainsFunc(all, func(v violation) bool { return v.rule == rule }) {
 			all = append(all, violation{rule, fmt.Sprintf(format, args...), job})
@@ -129,7 +129,13 @@ func judge(gated, twin *run, repeat func(variant uint64) (gated, twin *run)) (al
 			report("stayed on a hung server", id, "for %v", got.longestStuck)
 		}
 	}
-	if !healthy {
+	return all
+}
+
+// judge also compares the speeds. repeat runs another variant of the scenario.
+func judge(gated, twin *run, repeat func(variant uint64) (gated, twin *run)) []violation {
+	all := judgeRequests(gated, twin)
+	if !gated.healthy() {
 		return all
 	}
 	allGated, allTwins := []*run{gated}, []*run{twin}

@@ -27,6 +27,7 @@ type scenario struct {
 	clients []client
 	jobs    []job
 	faults  []fault
+	spares  sparePlan
 }
 
 type engineSpec struct {

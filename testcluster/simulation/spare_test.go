@@ -1,0 +1,362 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package simulation
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"testing/cryptotest"
+	"testing/synctest"
+	"time"
+
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/primary/spare"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// otherGroup shares the spare GPUs. It has no clients and no gates.
+const otherGroup = "other"
+
+// sparePlan is the part of a scenario about spares. They are its last servers, and each has a host and a GPU.
+type sparePlan struct {
+	count int
+	start time.Duration
+	// otherNeed is what otherGroup needs from one time to another.
+	otherNeed pb.SpareNeed
+	from, to  time.Duration
+}
+
+// drawWithSpares returns a scenario, and its twin without the spares.
+func drawWithSpares(seed uint64) (sc, twin *scenario) {
+	d := dice{rand.New(rand.NewPCG(seed, 1))}
+	for sc = draw(seed); sc.jobs[len(sc.jobs)-1].fatal || slices.ContainsFunc(sc.faults, func(f fault) bool { return f.kind == rollout }); {
+		sc = draw(d.Uint64())
+	}
+	if d.chance(60) {
+		sc.hosts = sc.hosts[:1]
+	}
+	sc.sites[0].member = -1
+	for i := range sc.faults {
+		sc.faults[i].server %= len(sc.hosts)
+	}
+	at := d.between(2*s, 10*s)
+	if len(sc.faults) == 0 && d.chance(70) {
+		sc.faults = []fault{{pick(d, crash, hangHost, hangHost), 0, at, pick(d, 20*s, 60*s, 120*s)}}
+	}
+	if sc.engine.seats <= 16 && d.chance(40) {
+		c := client{name: "overload", key: "bob", concurrency: 2 * sc.engine.seats * len(sc.hosts)}
+		sc.add(d, c, 3*c.concurrency, job{tokens: int(8 * s / sc.engine.step), stream: d.chance(50)})
+	}
+	c := client{name: "steady chats", key: "alice", concurrency: 1, pause: 5 * s}
+	sc.add(d, c, 16, job{tokens: 12, stream: true})
+	twin = new(*sc)
+	need := pick(d, 0, pb.SpareNeed_SPARE_NEED_LOAD, pb.SpareNeed_SPARE_NEED_LOST_SERVER, pb.SpareNeed_SPARE_NEED_NO_SERVER)
+	sc.spares = sparePlan{count: pick(d, 1, 1, 2), start: pick(d, 2*s, 15*s, 45*s), otherNeed: need, from: d.between(0, 70*s)}
+	sc.spares.to, sc.hosts = sc.spares.from+90*s, slices.Clone(sc.hosts)
+	for i := range sc.spares.count {
+		sc.hosts = append(sc.hosts, 10+i)
+	}
+	return sc, twin
+}
+
+// gpu stands in for the locks of a host, and counts the servers that use it.
+type gpu struct {
+	holder *spareServer
+	awake  int
+}
+
+// spareServer is what a real controller runs. cluster.state guards its fields.
+type spareServer struct {
+	instance.Instance
+	*cluster
+	name, group string
+	gpu         *gpu
+	// node is nil in otherGroup.
+	node         *node
+	controller   *spare.Controller
+	observer     *spare.Observer
+	runs, joined bool
+	// up is set once it has started, and record is what its node has told the cluster.
+	up     bool
+	record *pb.Instance
+}
+
+func (p *spareServer) GPUs() (string, []string) { return "0", []string{fmt.Sprintf("%p", p.gpu)} }
+
+func (p *spareServer) Occupancy() (holds, runs bool) {
+	return get(p.cluster, &p.gpu.holder) == p, get(p.cluster, &p.runs)
+}
+
+func (p *spareServer) Acquire(ctx context.Context) error {
+	return retry.Poll(ctx, 50*ms, func() (taken bool) {
+		p.state.Lock()
+		defer p.state.Unlock()
+		if taken = p.gpu.holder == nil; taken {
+			p.gpu.holder = p
+		}
+		return taken
+	})
+}
+
+func (p *spareServer) Load(ctx context.Context, _ *pb.ModelRef) error {
+	p.update(func() {
+		p.runs, p.gpu.awake = true, p.gpu.awake+1
+		p.mostAwake = max(p.mostAwake, p.gpu.awake)
+	})
+	if err := retry.Sleep(ctx, p.spares.start); err != nil {
+		return err
+	}
+	if p.node != nil {
+		e := p.engines[p.node.server]
+		e.start(e.address.String())
+	}
+	p.update(func() { p.up = true })
+	return nil
+}
+
+func (p *spareServer) Vacate(ctx context.Context, _ bool) error {
+	if p.node != nil {
+		p.engines[p.node.server].stop()
+	}
+	p.update(func() { p.up = false })
+	_ = retry.Sleep(ctx, s) // until its processes are gone
+	p.update(func() {
+		if p.runs {
+			p.runs, p.gpu.awake = false, p.gpu.awake-1
+		}
+		if p.gpu.holder == p {
+			p.gpu.holder = nil
+		}
+	})
+	return nil
+}
+
+func (p *spareServer) Watch(ctx context.Context, report func(instance.Status)) error {
+	for retry.Sleep(ctx, healthInterval) == nil {
+		status := instance.Status{State: pb.InstanceState_INSTANCE_STATE_DOWN}
+		if get(p.cluster, &p.up) && (p.node == nil || !get(p.cluster, &p.node.status).Failed) {
+			status.State = pb.InstanceState_INSTANCE_STATE_READY
+		}
+		report(status)
+	}
+	return ctx.Err()
+}
+
+func (p *spareServer) setJoined(joined bool) {
+	if p.update(func() { p.joined = joined }); p.node != nil {
+		e := p.engines[p.node.server]
+		e.change(func() { e.draining, e.since = !joined, time.Now() })
+	}
+}
+
+func (p *spareServer) drain(ctx context.Context, hurry func() bool) error {
+	if p.node != nil {
+		e := p.engines[p.node.server]
+		e.change(func() { e.draining = true })
+		err := retry.Poll(ctx, 100*ms, func() bool { // a switchover
+			primary, standbys := get(p.cluster, &p.primary), p.node.Standbys(group)
+			if primary.Node == p.name && len(standbys) > 0 && !p.runsLeased() {
+				p.update(func() {
+					p.primary = gate.Primary{Node: standbys[0], Holder: standbys[0], Epoch: primary.Epoch + 1, Exists: true}
+				})
+			}
+			return primary.Node != p.name
+		})
+		if err == nil {
+			err = get(p.cluster, &p.node.gate).Vacate(ctx, group, drainTimeout, hurry)
+		}
+		if err != nil {
+			p.setJoined(true)
+			return err
+		}
+	}
+	p.setJoined(false)
+	return nil
+}
+
+// runsLeased reports whether a switchover could cut one of its requests.
+func (p *spareServer) runsLeased() bool {
+	return p.node != nil && get(p.cluster, &p.node.gate).Running(group) > 0
+}
+
+// addSpares stops the engines of the spares, and gives each GPU a controller for each group.
+func (c *cluster) addSpares() {
+	for i := len(c.hosts) - c.spares.count; i < len(c.hosts); i++ {
+		c.engines[i].stop()
+		n, shared := c.nodes[i], &gpu{}
+		n.spare = &spareServer{cluster: c, name: n.name, group: group, gpu: shared, node: n}
+		n.spare.setJoined(false)
+		c.spareServers = append(c.spareServers, n.spare, &spareServer{cluster: c, name: n.name + "-other", group: otherGroup, gpu: shared})
+	}
+	for _, p := range c.spareServers {
+		p.observer = &spare.Observer{NodeID: p.name, Group: p.group, Cluster: p.look, Answers: c.answers, Canvass: c.canvass}
+		p.controller = spare.New(spare.Config{
+			NodeID: p.name, Group: p.group, Instance: p, Process: p, View: p.observer.View,
+			Join: func() { p.setJoined(true) }, Drain: p.drain, Logger: c.logger(p.name),
+		})
+	}
+}
+
+func (c *cluster) runSpares() {
+	for _, p := range c.spareServers {
+		c.tasks.Go(func() { p.observer.Run(c.ctx, p.controller.Status) })
+		c.tasks.Go(func() { p.controller.Run(c.ctx, c.spares.start) })
+		c.tasks.Go(func() {
+			_ = p.controller.Watch(c.ctx, func(s instance.Status) {
+				if old := get(c, &p.record); !get(c, &c.noQuorum) && (old.GetState() != s.State || old.GetReason() != s.Reason) {
+					c.note(-1, "%s: %s", p.name, s.Reason)
+					c.update(func() { p.record = &pb.Instance{Group: p.group, NodeId: p.name, State: s.State, Reason: s.Reason} })
+				}
+			})
+		})
+		c.tasks.Go(func() {
+			for retry.Sleep(c.ctx, spare.ReportInterval) == nil {
+				if p.group == group && c.queued() || p.group == otherGroup && c.otherNeeds(pb.SpareNeed_SPARE_NEED_LOAD) {
+					p.observer.NoteQueue()
+				}
+			}
+		})
+	}
+	if c.spares.count > 0 {
+		c.tasks.Go(c.sampleOther)
+	}
+}
+
+func (c *cluster) otherNeeds(need pb.SpareNeed) bool {
+	return c.spares.otherNeed == need && c.now() >= c.spares.from && c.now() < c.spares.to
+}
+
+// queued reports whether more requests are pending than run, while a server works.
+func (c *cluster) queued() bool {
+	running, pending := 0, 0
+	for _, e := range c.engines {
+		e.change(func() { running += len(e.running) })
+	}
+	c.change(func() {
+		for _, r := range c.results {
+			pending += map[bool]int{true: 1}[r.pending]
+		}
+	})
+	return running > 0 && pending > running
+}
+
+// expectsServer is what a node makes of the spares' records.
+func (c *cluster) expectsServer() bool {
+	return !get(c, &c.noQuorum) && slices.ContainsFunc(c.spareServers, func(p *spareServer) bool {
+		return p.group == group && spare.Expects(spare.StateOf(get(c, &p.record)))
+	})
+}
+
+func (p *spareServer) look() spare.Cluster {
+	const ready = pb.InstanceState_INSTANCE_STATE_READY
+	c := p.cluster
+	known := spare.Cluster{View: spare.View{Current: !get(c, &c.noQuorum)}, Primary: get(c, &c.primary).Node}
+	if p.group == otherGroup {
+		known.Primary = map[bool]string{true: "o2"}[c.answers("o2")]
+	}
+	known.Instances = []*pb.Instance{{Group: otherGroup, NodeId: "o1", State: ready}, {Group: otherGroup, NodeId: "o2", State: ready}}
+	for _, n := range c.nodes[:len(c.hosts)-c.spares.count] {
+		known.Instances = append(known.Instances, &pb.Instance{Group: group, NodeId: n.name, State: ready})
+		if get(c, &n.status).Failed {
+			known.Instances[len(known.Instances)-1].State = pb.InstanceState_INSTANCE_STATE_DOWN
+		}
+	}
+	for _, other := range c.spareServers {
+		if record := get(c, &other.record); record != nil {
+			known.Instances = append(known.Instances, record)
+		}
+	}
+	return known
+}
+
+func (c *cluster) answers(name string) (answers bool) {
+	if n := c.find(name); n != nil {
+		e := c.engines[n.server]
+		e.change(func() { answers = !e.unreachable })
+		return answers
+	}
+	none := c.otherNeeds(pb.SpareNeed_SPARE_NEED_NO_SERVER)
+	return !(name == "o2" && none || name == "o1" && (none || c.otherNeeds(pb.SpareNeed_SPARE_NEED_LOST_SERVER)))
+}
+
+func (c *cluster) canvass(ctx context.Context, name string, _ *pb.CanvassRequest) (*pb.CanvassResponse, error) {
+	if !c.answers(name) {
+		<-ctx.Done()
+		return nil, errors.New("no response")
+	}
+	r := &pb.CanvassResponse{State: pb.InstanceState_INSTANCE_STATE_READY}
+	if i := slices.IndexFunc(c.spareServers, func(p *spareServer) bool { return p.name == name }); i >= 0 {
+		r.Spare = c.spareServers[i].controller.Status()
+	}
+	if n := c.find(name); n != nil {
+		status := get(c, &n.status)
+		if r.RequestsRunning = uint32(status.Running); status.Failed {
+			r.State, r.Restarting, r.LastStartMs = pb.InstanceState_INSTANCE_STATE_DOWN, true, uint64(c.engine.restart.Milliseconds())
+		}
+	}
+	return r, nil
+}
+
+// sampleOther measures for how long otherGroup has no server, although the clients' group could do without the spares.
+func (c *cluster) sampleOther() {
+	for waited := time.Duration(0); retry.Sleep(c.ctx, sampleInterval) == nil; waited += sampleInterval {
+		served := slices.ContainsFunc(c.spareServers, func(p *spareServer) bool { return p.group == otherGroup && get(c, &p.joined) })
+		well := slices.ContainsFunc(c.nodes[:len(c.hosts)-c.spares.count], func(n *node) bool { return c.ready(n.name) })
+		if served || !well || slices.ContainsFunc(c.spareServers, (*spareServer).runsLeased) || get(c, &c.noQuorum) || !c.otherNeeds(pb.SpareNeed_SPARE_NEED_NO_SERVER) {
+			waited = 0
+		}
+		c.otherWaited = max(c.otherWaited, waited) // it is read after the run
+	}
+}
+
+// judgeSpares adds the rules for spares to those for each request.
+func judgeSpares(c *cluster, twin *run) []violation {
+	all := judgeRequests(c.run, twin)
+	if c.mostAwake > 1 {
+		all = append(all, violation{"two servers were awake on a GPU", "", -1})
+	}
+	if limit := c.spares.start + drainTimeout + 10*s; c.otherWaited > limit {
+		all = append(all, violation{"a lesser need kept the GPU", fmt.Sprintf("the other group had no server for %v", c.otherWaited), -1})
+	}
+	if c.spares.otherNeed == pb.SpareNeed_SPARE_NEED_NO_SERVER || slices.ContainsFunc(c.faults, func(f fault) bool { return f.kind == lostQuorum }) {
+		return all
+	}
+	for id, result := range c.results {
+		if err := result.calls[0].err; err != nil && len(c.sites[c.clients[c.jobs[id].client].site].outages) == 0 {
+			return append(all, violation{"failed although a spare could come", err.Error(), id})
+		}
+	}
+	return all
+}
+
+func TestSimulation_Spares(t *testing.T) {
+	keysFile, served := writeKeys(t), 0
+	for seed := *firstSeed; seed < *firstSeed+*seedCount; seed++ {
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			cryptotest.SetGlobalRandom(t, seed)
+			sc, without := drawWithSpares(seed)
+			var c *cluster
+			var twin *run
+			synctest.Test(t, func(*testing.T) {
+				execute(sc, 0, func(r *run) access { c = openCluster(r, keysFile).(*cluster); return c })
+			})
+			synctest.Test(t, func(*testing.T) { twin = execute(without, 0, openDirect) })
+			if slices.ContainsFunc(c.story, func(l line) bool { return l.text == "starts on "+serverName(len(without.hosts)) }) {
+				served++
+			}
+			for _, v := range judgeSpares(c, twin) {
+				t.Errorf("%s: job %d: %s\n%v\nspares: %+v\n%s", v.rule, v.job, v.text, sc, sc.spares, c.tell(v.job, *everything))
+			}
+		})
+	}
+	t.Logf("the first spare served requests in %d of %d seeds", served, *seedCount)
+	if *seedCount >= 20 && served == 0 {
+		t.Error("the seeds do not use the spares")
+	}
+}
