@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 const (
@@ -242,9 +244,10 @@ func (sc *scenario) drawOutages(d dice) {
 	sc.sites[max(1, sc.clients[0].site)].outages = outages
 }
 
-// healthy reports whether no server or link is disturbed. A lost quorum disturbs neither.
+// healthy reports whether no server or link is disturbed. A lost quorum disturbs neither. Another group's loss moves streams off a spare.
 func (sc *scenario) healthy() bool {
-	return !slices.ContainsFunc(sc.faults, func(f fault) bool { return f.kind != lostQuorum }) &&
+	return sc.spares.otherNeed <= pb.SpareNeed_SPARE_NEED_LOAD &&
+		!slices.ContainsFunc(sc.faults, func(f fault) bool { return f.kind != lostQuorum }) &&
 		!slices.ContainsFunc(sc.clients, func(c client) bool { return len(sc.sites[c.site].outages) > 0 }) &&
 		!slices.ContainsFunc(sc.jobs, func(j job) bool { return j.fatal || j.blocks > 0 })
 }
