@@ -21,7 +21,7 @@ func (a *app) dashboardCmd() *cobra.Command {
 		Long: `Serve the web dashboard on loopback until interrupted, and print its URL. The page acts
 with your certificate. The URL contains an access token that changes at each start: do not
 share it. One endpoint is enough, because the dashboard learns the other nodes from it.`,
-		Example: "  hactl dashboard\n  hactl dashboard --listen 127.0.0.1:7080",
+		Example: "  hactl dashboard\n  hactl dashboard --listen 127.0.0.1:7090",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return a.dashboard(cmd, listen) },
 	}

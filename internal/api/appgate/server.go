@@ -144,9 +144,15 @@ func (s *Server) ReportAppGate(ctx context.Context, req *pb.ReportAppGateRequest
 	said := req.GetGate()
 	status := &pb.AppGateStatus{
 		Id: input.Clean(said.GetId(), maxText), Name: input.Clean(said.GetName(), maxText), Version: input.Clean(said.GetVersion(), maxText),
-		Traffic: &pb.GateTraffic{FirstTokenMs: said.GetTraffic().GetFirstTokenMs(), Requests: &pb.RequestCounts{}},
+		Traffic: &pb.GateTraffic{FirstTokenMs: said.GetTraffic().GetFirstTokenMs(), Requests: &pb.RequestCounts{}, ByGroup: map[string]*pb.GroupTraffic{}},
 	}
 	traffic.Add(status.GetTraffic().GetRequests(), said.GetTraffic().GetRequests()) // without unknown fields, which could be large
+	for group, recent := range said.GetTraffic().GetByGroup() {
+		if s.Exists(group) && len(status.GetTraffic().GetByGroup()) < maxQueues {
+			status.Traffic.ByGroup[group] = &pb.GroupTraffic{Requests: &pb.RequestCounts{}, FirstTokenMs: recent.GetFirstTokenMs()}
+			traffic.Add(status.GetTraffic().GetByGroup()[group].GetRequests(), recent.GetRequests())
+		}
+	}
 	for _, load := range said.GetTraffic().GetGroups() {
 		if load.GetQueued() > 0 && s.Exists(load.GetGroup()) && len(status.Traffic.Groups) < maxQueues {
 			status.Traffic.Groups = append(status.Traffic.Groups, &pb.GroupLoad{Group: load.GetGroup(), Queued: load.GetQueued()})

@@ -29,6 +29,7 @@ type panel struct {
 
 var panels = map[string]panel{
 	"status":       {(*Server).status, 3 * time.Second},
+	"plots":        {(*Server).plots, 3 * time.Second},
 	"timeline":     {(*Server).timeline, 3 * time.Second},
 	"rollout":      {(*Server).rollout, 3 * time.Second},
 	"availability": {(*Server).availability, 3 * time.Second},

@@ -18,6 +18,7 @@ import (
 	"net/url"
 	"path"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/hastate/hastate/client"
@@ -43,12 +44,14 @@ type Server struct {
 	caller auth.Principal
 	// token keeps out other users of this host, who can also connect to loopback.
 	token string
+
+	history history
 }
 
 // CheckAddress returns an error unless address is a loopback host with a port.
 func CheckAddress(address string) error {
 	if host, _, err := net.SplitHostPort(address); err != nil || !isLoopback(host) {
-		return fmt.Errorf("%q is not a loopback address with a port, such as 127.0.0.1:7080", address)
+		return fmt.Errorf("%q is not a loopback address with a port, such as 127.0.0.1:7090", address)
 	}
 	return nil
 }
@@ -99,7 +102,12 @@ func (s *Server) Serve(ctx context.Context) error {
 		BaseContext: func(net.Listener) context.Context { return ctx },
 	}
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
+	var sampler sync.WaitGroup
+	sampling, stop := context.WithCancel(ctx)
+	sampler.Go(func() { s.keepSampling(sampling) })
 	err := server.Serve(s.listener)
+	stop()
+	sampler.Wait()
 	if errors.Is(err, http.ErrServerClosed) {
 		err = nil
 	}

@@ -5,6 +5,7 @@ package dashboard
 import (
 	"context"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -90,6 +91,7 @@ func (s *Server) status(ctx context.Context, _ string) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	s.history.add(st, time.Now())
 	v := newStatusView(st)
 	if v.Caller = s.caller; !s.may(auth.Operator) {
 		v.Locked = "This needs the operator role"

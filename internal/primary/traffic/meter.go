@@ -9,6 +9,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+	"unicode/utf8"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
@@ -20,7 +23,7 @@ type Meter struct {
 	mu         sync.Mutex
 	unreported map[string]*pb.RequestCounts
 	inFlight   map[string]uint64
-	recent     [60]second
+	recent     map[string]*[60]second
 	servers    map[string]*Server
 	load       atomic.Pointer[func() []*pb.GroupLoad]
 }
@@ -41,7 +44,16 @@ func (m *Meter) Count(group string, outcome *pb.RequestCounts, firstToken time.D
 	now := max(time.Now().Unix(), 0)
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	s := &m.recent[now%int64(len(m.recent))]
+	name := group
+	if m.recent == nil {
+		m.recent = map[string]*[60]second{}
+	} else if m.recent[name] == nil && len(m.recent) >= hastate.MaxGroups || len(name) > hastate.MaxNameBytes { // clients can make up names
+		name = ""
+	}
+	if m.recent[name] == nil {
+		m.recent[name] = new([60]second)
+	}
+	s := &m.recent[name][now%60]
 	if s.unix != now {
 		*s = second{unix: now}
 	}
@@ -109,26 +121,43 @@ func (m *Meter) Take() map[string]*pb.RequestCounts {
 	return counts
 }
 
-// LastMinute sums the recent requests of all groups, and adds the current load.
+// LastMinute sums the recent requests, and adds the current load.
 func (m *Meter) LastMinute() *pb.GateTraffic {
-	now, sum := time.Now().Unix(), &second{}
-	t := &pb.GateTraffic{Requests: &sum.counts}
+	now, all := time.Now().Unix(), &second{}
+	t := &pb.GateTraffic{Requests: &all.counts, ByGroup: map[string]*pb.GroupTraffic{}}
 	if load := m.load.Load(); load != nil {
 		t.Groups = (*load)()
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for i := range m.recent {
-		if s := &m.recent[i]; s.unix <= now && now-s.unix < int64(len(m.recent)) {
-			Add(&sum.counts, &s.counts)
-			sum.firstTokens += s.firstTokens
-			sum.timed += s.timed
+	for group, seconds := range m.recent {
+		sum := &second{}
+		for i := range seconds {
+			if s := &seconds[i]; s.unix <= now && now-s.unix < int64(len(seconds)) {
+				sum.add(s)
+			}
+		}
+		if all.add(sum); proto.Size(&sum.counts) == 0 {
+			delete(m.recent, group)
+		} else if utf8.ValidString(group) {
+			t.ByGroup[group] = &pb.GroupTraffic{Requests: &sum.counts, FirstTokenMs: sum.meanFirstToken()}
 		}
 	}
-	if sum.timed > 0 {
-		t.FirstTokenMs = max(1, clock.Millis(sum.firstTokens/time.Duration(sum.timed)))
-	}
+	t.FirstTokenMs = all.meanFirstToken()
 	return t
+}
+
+func (s *second) add(more *second) {
+	Add(&s.counts, &more.counts)
+	s.firstTokens, s.timed = s.firstTokens+more.firstTokens, s.timed+more.timed
+}
+
+// meanFirstToken is in milliseconds, and 0 without timed requests.
+func (s *second) meanFirstToken() uint64 {
+	if s.timed == 0 {
+		return 0
+	}
+	return max(1, clock.Millis(s.firstTokens/time.Duration(s.timed)))
 }
 
 // Server returns the record of a group's local model server.

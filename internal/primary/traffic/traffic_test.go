@@ -67,3 +67,18 @@ func TestMeter(t *testing.T) {
 		}
 	})
 }
+
+func TestMeter_CountsTheLastMinuteByGroup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var m Meter
+		m.Count("old", &pb.RequestCounts{Served: 1}, 0)
+		wait.Elapse(time.Minute)
+		m.Count("chat", &pb.RequestCounts{Served: 1}, 30*time.Millisecond)
+		m.Count("embed", &pb.RequestCounts{Served: 1}, 10*time.Millisecond)
+		m.Count("\xff", &pb.RequestCounts{Failed: 1}, 0)
+		got := m.LastMinute()
+		if len(got.GetByGroup()) != 2 || got.GetByGroup()["chat"].GetFirstTokenMs() != 30 || got.GetFirstTokenMs() != 20 || got.GetRequests().GetFailed() != 1 {
+			t.Errorf("got %v", got)
+		}
+	})
+}

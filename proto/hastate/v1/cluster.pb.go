@@ -2160,7 +2160,9 @@ type GateTraffic struct {
 	// Mean time to the first body byte of the served inference requests; 0 if there were none.
 	FirstTokenMs uint64 `protobuf:"varint,2,opt,name=first_token_ms,json=firstTokenMs,proto3" json:"first_token_ms,omitempty"`
 	// The current load, sorted by group. Releases up to 0.3.0 report none.
-	Groups        []*GroupLoad `protobuf:"bytes,3,rep,name=groups,proto3" json:"groups,omitempty"`
+	Groups []*GroupLoad `protobuf:"bytes,3,rep,name=groups,proto3" json:"groups,omitempty"`
+	// The requests by group. Releases up to 0.4.0 report none.
+	ByGroup       map[string]*GroupTraffic `protobuf:"bytes,4,rep,name=by_group,json=byGroup,proto3" json:"by_group,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2216,6 +2218,66 @@ func (x *GateTraffic) GetGroups() []*GroupLoad {
 	return nil
 }
 
+func (x *GateTraffic) GetByGroup() map[string]*GroupTraffic {
+	if x != nil {
+		return x.ByGroup
+	}
+	return nil
+}
+
+// GroupTraffic is one group's part of a GateTraffic.
+type GroupTraffic struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Requests      *RequestCounts         `protobuf:"bytes,1,opt,name=requests,proto3" json:"requests,omitempty"`
+	FirstTokenMs  uint64                 `protobuf:"varint,2,opt,name=first_token_ms,json=firstTokenMs,proto3" json:"first_token_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupTraffic) Reset() {
+	*x = GroupTraffic{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupTraffic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupTraffic) ProtoMessage() {}
+
+func (x *GroupTraffic) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupTraffic.ProtoReflect.Descriptor instead.
+func (*GroupTraffic) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *GroupTraffic) GetRequests() *RequestCounts {
+	if x != nil {
+		return x.Requests
+	}
+	return nil
+}
+
+func (x *GroupTraffic) GetFirstTokenMs() uint64 {
+	if x != nil {
+		return x.FirstTokenMs
+	}
+	return 0
+}
+
 // GroupLoad is the load of a group at one gate.
 type GroupLoad struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2232,7 +2294,7 @@ type GroupLoad struct {
 
 func (x *GroupLoad) Reset() {
 	*x = GroupLoad{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2244,7 +2306,7 @@ func (x *GroupLoad) String() string {
 func (*GroupLoad) ProtoMessage() {}
 
 func (x *GroupLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2257,7 +2319,7 @@ func (x *GroupLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLoad.ProtoReflect.Descriptor instead.
 func (*GroupLoad) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GroupLoad) GetGroup() string {
@@ -2304,7 +2366,7 @@ type ServerLoad struct {
 
 func (x *ServerLoad) Reset() {
 	*x = ServerLoad{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2316,7 +2378,7 @@ func (x *ServerLoad) String() string {
 func (*ServerLoad) ProtoMessage() {}
 
 func (x *ServerLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2329,7 +2391,7 @@ func (x *ServerLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerLoad.ProtoReflect.Descriptor instead.
 func (*ServerLoad) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ServerLoad) GetRunning() uint32 {
@@ -2534,11 +2596,18 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\aaddress\x18\x05 \x01(\tR\aaddress\x12%\n" +
 	"\x0ecertificate_id\x18\x06 \x01(\tR\rcertificateId\x12=\n" +
 	"\x1bcertificate_expires_unix_ms\x18\a \x01(\x03R\x18certificateExpiresUnixMs\x12&\n" +
-	"\x0freported_ago_ms\x18\b \x01(\x04R\rreportedAgoMs\"\x99\x01\n" +
+	"\x0freported_ago_ms\x18\b \x01(\x04R\rreportedAgoMs\"\xb0\x02\n" +
 	"\vGateTraffic\x125\n" +
 	"\brequests\x18\x01 \x01(\v2\x19.hastate.v1.RequestCountsR\brequests\x12$\n" +
 	"\x0efirst_token_ms\x18\x02 \x01(\x04R\ffirstTokenMs\x12-\n" +
-	"\x06groups\x18\x03 \x03(\v2\x15.hastate.v1.GroupLoadR\x06groups\"\x85\x01\n" +
+	"\x06groups\x18\x03 \x03(\v2\x15.hastate.v1.GroupLoadR\x06groups\x12?\n" +
+	"\bby_group\x18\x04 \x03(\v2$.hastate.v1.GateTraffic.ByGroupEntryR\abyGroup\x1aT\n" +
+	"\fByGroupEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12.\n" +
+	"\x05value\x18\x02 \x01(\v2\x18.hastate.v1.GroupTrafficR\x05value:\x028\x01\"k\n" +
+	"\fGroupTraffic\x125\n" +
+	"\brequests\x18\x01 \x01(\v2\x19.hastate.v1.RequestCountsR\brequests\x12$\n" +
+	"\x0efirst_token_ms\x18\x02 \x01(\x04R\ffirstTokenMs\"\x85\x01\n" +
 	"\tGroupLoad\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1a\n" +
 	"\bbalanced\x18\x02 \x01(\bR\bbalanced\x12\x16\n" +
@@ -2581,7 +2650,7 @@ func file_hastate_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_hastate_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                    // 0: hastate.v1.MemberRole
 	(*UpgradeClusterRequest)(nil),      // 1: hastate.v1.UpgradeClusterRequest
@@ -2615,85 +2684,90 @@ var file_hastate_v1_cluster_proto_goTypes = []any{
 	(*GateStatus)(nil),                 // 29: hastate.v1.GateStatus
 	(*AppGateStatus)(nil),              // 30: hastate.v1.AppGateStatus
 	(*GateTraffic)(nil),                // 31: hastate.v1.GateTraffic
-	(*GroupLoad)(nil),                  // 32: hastate.v1.GroupLoad
-	(*ServerLoad)(nil),                 // 33: hastate.v1.ServerLoad
-	nil,                                // 34: hastate.v1.FeatureLevels.MembersEntry
-	nil,                                // 35: hastate.v1.StatusResponse.FailingPrimariesEntry
-	nil,                                // 36: hastate.v1.FleetRevision.HostDigestsEntry
-	nil,                                // 37: hastate.v1.Standbys.ModesEntry
-	(*ReplyHeader)(nil),                // 38: hastate.v1.ReplyHeader
-	(*Group)(nil),                      // 39: hastate.v1.Group
-	(*Instance)(nil),                   // 40: hastate.v1.Instance
-	(*Primary)(nil),                    // 41: hastate.v1.Primary
-	(*Drain)(nil),                      // 42: hastate.v1.Drain
-	(*Spare)(nil),                      // 43: hastate.v1.Spare
-	(ReadLevel)(0),                     // 44: hastate.v1.ReadLevel
-	(*RequestCounts)(nil),              // 45: hastate.v1.RequestCounts
+	(*GroupTraffic)(nil),               // 32: hastate.v1.GroupTraffic
+	(*GroupLoad)(nil),                  // 33: hastate.v1.GroupLoad
+	(*ServerLoad)(nil),                 // 34: hastate.v1.ServerLoad
+	nil,                                // 35: hastate.v1.FeatureLevels.MembersEntry
+	nil,                                // 36: hastate.v1.StatusResponse.FailingPrimariesEntry
+	nil,                                // 37: hastate.v1.FleetRevision.HostDigestsEntry
+	nil,                                // 38: hastate.v1.Standbys.ModesEntry
+	nil,                                // 39: hastate.v1.GateTraffic.ByGroupEntry
+	(*ReplyHeader)(nil),                // 40: hastate.v1.ReplyHeader
+	(*Group)(nil),                      // 41: hastate.v1.Group
+	(*Instance)(nil),                   // 42: hastate.v1.Instance
+	(*Primary)(nil),                    // 43: hastate.v1.Primary
+	(*Drain)(nil),                      // 44: hastate.v1.Drain
+	(*Spare)(nil),                      // 45: hastate.v1.Spare
+	(ReadLevel)(0),                     // 46: hastate.v1.ReadLevel
+	(*RequestCounts)(nil),              // 47: hastate.v1.RequestCounts
 }
 var file_hastate_v1_cluster_proto_depIdxs = []int32{
-	38, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
-	34, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
+	40, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
+	35, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
 	0,  // 2: hastate.v1.Member.role:type_name -> hastate.v1.MemberRole
-	38, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
+	40, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 4: hastate.v1.StatusResponse.members:type_name -> hastate.v1.Member
-	39, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
-	40, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
-	41, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
-	42, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
+	41, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
+	42, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
+	43, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
+	44, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
 	10, // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
 	11, // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
 	3,  // 11: hastate.v1.StatusResponse.feature_levels:type_name -> hastate.v1.FeatureLevels
 	9,  // 12: hastate.v1.StatusResponse.replicas:type_name -> hastate.v1.ReplicaLag
 	29, // 13: hastate.v1.StatusResponse.gates:type_name -> hastate.v1.GateStatus
-	35, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
+	36, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
 	8,  // 15: hastate.v1.StatusResponse.resume_support:type_name -> hastate.v1.ResumeSupport
 	30, // 16: hastate.v1.StatusResponse.app_gates:type_name -> hastate.v1.AppGateStatus
 	7,  // 17: hastate.v1.StatusResponse.fleet:type_name -> hastate.v1.FleetRevision
-	36, // 18: hastate.v1.FleetRevision.host_digests:type_name -> hastate.v1.FleetRevision.HostDigestsEntry
+	37, // 18: hastate.v1.FleetRevision.host_digests:type_name -> hastate.v1.FleetRevision.HostDigestsEntry
 	12, // 19: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
-	37, // 20: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
-	43, // 21: hastate.v1.Standbys.spares:type_name -> hastate.v1.Spare
-	44, // 22: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
-	38, // 23: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
+	38, // 20: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
+	45, // 21: hastate.v1.Standbys.spares:type_name -> hastate.v1.Spare
+	46, // 22: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
+	40, // 23: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 24: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
-	38, // 25: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	40, // 25: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 26: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
-	38, // 27: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	38, // 28: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	38, // 29: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	38, // 30: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
-	44, // 31: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
-	38, // 32: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
+	40, // 27: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	40, // 28: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	40, // 29: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	40, // 30: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
+	46, // 31: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
+	40, // 32: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
 	31, // 33: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
 	31, // 34: hastate.v1.AppGateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	45, // 35: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
-	32, // 36: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
-	33, // 37: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
-	5,  // 38: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
-	13, // 39: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
-	15, // 40: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
-	17, // 41: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
-	19, // 42: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
-	21, // 43: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
-	23, // 44: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
-	25, // 45: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
-	27, // 46: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
-	1,  // 47: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
-	6,  // 48: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
-	14, // 49: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
-	16, // 50: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
-	18, // 51: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
-	20, // 52: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
-	22, // 53: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
-	24, // 54: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
-	26, // 55: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
-	28, // 56: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
-	2,  // 57: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
-	48, // [48:58] is the sub-list for method output_type
-	38, // [38:48] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	47, // 35: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
+	33, // 36: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
+	39, // 37: hastate.v1.GateTraffic.by_group:type_name -> hastate.v1.GateTraffic.ByGroupEntry
+	47, // 38: hastate.v1.GroupTraffic.requests:type_name -> hastate.v1.RequestCounts
+	34, // 39: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
+	32, // 40: hastate.v1.GateTraffic.ByGroupEntry.value:type_name -> hastate.v1.GroupTraffic
+	5,  // 41: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
+	13, // 42: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
+	15, // 43: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
+	17, // 44: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
+	19, // 45: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
+	21, // 46: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
+	23, // 47: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
+	25, // 48: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
+	27, // 49: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
+	1,  // 50: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
+	6,  // 51: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
+	14, // 52: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
+	16, // 53: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
+	18, // 54: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
+	20, // 55: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
+	22, // 56: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
+	24, // 57: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
+	26, // 58: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
+	28, // 59: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
+	2,  // 60: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
+	51, // [51:61] is the sub-list for method output_type
+	41, // [41:51] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_cluster_proto_init() }
@@ -2710,7 +2784,7 @@ func file_hastate_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_cluster_proto_rawDesc), len(file_hastate_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   37,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

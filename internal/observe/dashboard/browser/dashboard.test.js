@@ -127,8 +127,18 @@ test("dashboard", async (t) => {
     await see("#timeline li", new RegExp(`failover\\s+${victim} → n[\\s\\S]*detect \\d[\\s\\S]*promote \\d`));
     await see(".verdict li", `member ${victim} at`);
     await see("#status li", new RegExp(`${victim}\\s+unreachable`));
+    await see("#status li", /No contact for [\d.]+ m?s\. Check its power/);
     await primary.filter({ hasText: (await group()).holder }).waitFor();
     await see("#live", "live");
+  });
+
+  await step("plots the last hour, and marks the changes of primary", async () => {
+    await see("#plots .legend", /changes of primary: [1-9]/);
+    assert.equal(await page.locator("#plots figure").count(), 4);
+    const requests = page.locator("#plots figure", { hasText: "Requests per minute" });
+    assert.match(await requests.locator("path").getAttribute("d"), /^M\d+ 100h0.*3[56]\d\d 100/);
+    const [mark, plot] = [await requests.locator("line").first().boundingBox(), await requests.locator("svg").boundingBox()];
+    assert.ok(mark.x > plot.x + 0.8 * plot.width && mark.x <= plot.x + plot.width, "the mark is in the last minutes");
   });
 
   await step("fits a phone and has a dark theme", async () => {

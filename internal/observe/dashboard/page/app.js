@@ -115,7 +115,7 @@ class Panel {
 }
 
 const overview = new Panel("status");
-const groupPanels = ["availability", "timeline", "rollout"].map((name) => new Panel(name));
+const groupPanels = ["plots", "availability", "timeline", "rollout"].map((name) => new Panel(name));
 const details = [...groupPanels, new Panel("backups"), new Panel("certificates")];
 
 /** Drops the previous group's data. */

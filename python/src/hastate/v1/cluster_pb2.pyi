@@ -397,14 +397,31 @@ class AppGateStatus(_message.Message):
     def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., traffic: _Optional[_Union[GateTraffic, _Mapping]] = ..., address: _Optional[str] = ..., certificate_id: _Optional[str] = ..., certificate_expires_unix_ms: _Optional[int] = ..., reported_ago_ms: _Optional[int] = ...) -> None: ...
 
 class GateTraffic(_message.Message):
-    __slots__ = ("requests", "first_token_ms", "groups")
+    __slots__ = ("requests", "first_token_ms", "groups", "by_group")
+    class ByGroupEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: GroupTraffic
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[_Union[GroupTraffic, _Mapping]] = ...) -> None: ...
     REQUESTS_FIELD_NUMBER: _ClassVar[int]
     FIRST_TOKEN_MS_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
+    BY_GROUP_FIELD_NUMBER: _ClassVar[int]
     requests: _availability_pb2.RequestCounts
     first_token_ms: int
     groups: _containers.RepeatedCompositeFieldContainer[GroupLoad]
-    def __init__(self, requests: _Optional[_Union[_availability_pb2.RequestCounts, _Mapping]] = ..., first_token_ms: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[GroupLoad, _Mapping]]] = ...) -> None: ...
+    by_group: _containers.MessageMap[str, GroupTraffic]
+    def __init__(self, requests: _Optional[_Union[_availability_pb2.RequestCounts, _Mapping]] = ..., first_token_ms: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[GroupLoad, _Mapping]]] = ..., by_group: _Optional[_Mapping[str, GroupTraffic]] = ...) -> None: ...
+
+class GroupTraffic(_message.Message):
+    __slots__ = ("requests", "first_token_ms")
+    REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    FIRST_TOKEN_MS_FIELD_NUMBER: _ClassVar[int]
+    requests: _availability_pb2.RequestCounts
+    first_token_ms: int
+    def __init__(self, requests: _Optional[_Union[_availability_pb2.RequestCounts, _Mapping]] = ..., first_token_ms: _Optional[int] = ...) -> None: ...
 
 class GroupLoad(_message.Message):
     __slots__ = ("group", "balanced", "queued", "server")
