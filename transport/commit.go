@@ -127,7 +127,7 @@ func (l *pipeline) announce() {
 // tellCommit sends that entries up to index are committed, as far as the peer was sent
 // them and unless it was told so. Called with send held.
 func (l *pipeline) tellCommit(index uint64) error {
-	if l.commitOf(index) <= l.told.commit || !l.p.t.opts.Serving() {
+	if l.commitOf(index) <= l.told.commit || !l.p.t.opts.Serving() || l.gathers() {
 		return nil
 	}
 	return l.append(nil, index, nil)

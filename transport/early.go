@@ -26,6 +26,7 @@ type early struct {
 // to be called when they are on disk, before Raft goes on: Raft then has something to send, and its calls are not kept
 // any longer. Without it they never are.
 func (t *Transport) Storing(entries []*raft.Log) (stored func()) {
+	t.noteConfigurations(entries)
 	e := early{entries, make(chan struct{})}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -47,7 +48,7 @@ func (t *Transport) Storing(entries []*raft.Log) (stored func()) {
 // Called with send held.
 func (l *pipeline) sendEarly(e early) error {
 	first := e.entries[0]
-	if first.Term != l.told.term || first.Index != l.told.last+1 || !follow(e.entries) ||
+	if first.Term != l.told.term || first.Index != l.told.last+1 || !follow(e.entries) || l.gathers() ||
 		!l.p.t.opts.Serving() || !l.p.t.watch.surelyLeads(first.Term) {
 		return nil
 	}

@@ -24,11 +24,14 @@ type writer struct {
 	answers sync.Mutex
 }
 
-func newWriter(t *testing.T) *writer {
+func newWriter(t *testing.T, options ...func(*Options)) *writer {
 	t.Helper()
 	m, w := newMesh(), &writer{raft: &fakeRaft{state: raft.Leader, term: 5}, got: make(chan *raft.AppendEntriesRequest, 16)}
 	w.Transport = m.add(t, "n1", func(o *Options) {
 		o.Heartbeat, o.Serving = time.Hour, func() bool { return !w.withheld.Load() }
+		for _, set := range options {
+			set(o)
+		}
 	})
 	w.raft.bind(w.Transport)
 	answer(t, m.add(t, "n2", nil), func(rpc raft.RPC) {

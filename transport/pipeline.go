@@ -120,7 +120,11 @@ func (l *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 			return nil, err
 		}
 	}
-	l.keep(args)
+	if l.gathers() {
+		l.gather()
+	} else {
+		l.keep(args)
+	}
 	return f, nil
 }
 

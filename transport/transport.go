@@ -46,6 +46,7 @@ type Transport struct {
 	asked    asked
 	commits  commits
 	heard    atomic.Pointer[heard] // nil: nobody
+	burst    atomic.Pointer[burst] // see currentBurst
 	// installing is the snapshot that the Raft node is given, nil: none.
 	installing atomic.Pointer[installing]
 
