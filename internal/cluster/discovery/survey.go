@@ -84,11 +84,21 @@ func (d *Discovery) askAround(ctx context.Context, skip ...string) (*survey, err
 				return nil, err
 			}
 			if usable {
-				next = append(next, slices.Sorted(maps.Values(r.hello.GetKnown()))...)
+				next = append(next, d.leadsIn(r.hello)...)
 			}
 		}
 	}
 	return s, nil
+}
+
+// leadsIn returns the addresses in a response that a survey asks next. A new node that only joins needs no other node once it has
+// found the leader's address or a founder, except one that has its ID. A whole fleet would otherwise call the first few that joined.
+func (d *Discovery) leadsIn(hello *pb.HelloResponse) []string {
+	founding := hello.GetBootstrapExpect() > 0 && !hello.GetHasState()
+	if d.cfg.BootstrapExpect == 0 && !d.hasState() && (founding || hello.GetLeaderAddress() != "") {
+		return slices.DeleteFunc([]string{hello.GetKnown()[d.cfg.NodeID], hello.GetLeaderAddress()}, func(address string) bool { return address == "" })
+	}
+	return slices.Sorted(maps.Values(hello.GetKnown()))
 }
 
 // memberAddresses returns where a survey looks for members. In a star, the voters come first, since a survey is bounded, and a
