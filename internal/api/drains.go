@@ -20,6 +20,16 @@ import (
 // peerPatience is how long an answer about the cluster waits for what another node knows that seems to be there.
 const peerPatience = 250 * time.Millisecond
 
+// fewMembers is the most members of a small cluster. It is more than nine voters and the five replicas that greet each other.
+const fewMembers = 16
+
+// patienceFor is peerPatience for a question to many members. A replica of a large cluster has no connections to the other
+// replicas, so it needs time for a TLS handshake with each.
+func patienceFor(members []*pb.Member) time.Duration {
+	const perMember = 5 * time.Millisecond
+	return min(peerPatience+time.Duration(max(0, len(members)-fewMembers))*perMember, 3*peerPatience) // metrics wait for a second
+}
+
 // drains asks all nodes that can be reached what only they know: which of their primaries drain, which drains were taken back, and what is
 // wrong with them. silent are those that have not answered before ctx ends.
 func (s *Services) drains(ctx context.Context, members []*pb.Member, req *pb.DrainsRequest) (all *pb.DrainsResponse, byNode map[string]*pb.DrainsResponse, silent []string) {

@@ -232,7 +232,7 @@ func (x *groupServer) History(ctx context.Context, req *pb.HistoryRequest) (*pb.
 	}
 	history := x.s.cfg.State.History(g.GetName(), limit)
 	ended, rest := x.s.cfg.Outages(g, history, req.GetLevel())
-	ctx, cancel := context.WithTimeout(ctx, peerPatience)
+	ctx, cancel := context.WithTimeout(ctx, patienceFor(others))
 	defer cancel()
 	known, _, _ := x.s.drains(ctx, others, &pb.DrainsRequest{})
 	return &pb.HistoryResponse{

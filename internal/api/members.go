@@ -85,16 +85,17 @@ func (s *Services) known() surroundings {
 	return k
 }
 
-// around asks the other nodes: who answers, which primaries drain, and what is wrong there. It takes peerPatience at most.
+// around asks the other nodes: who answers, which primaries drain, and what is wrong there. See patienceFor for how long it may take.
 func (s *Services) around(ctx context.Context, checkRoutes bool) surroundings {
-	ctx, cancel := context.WithTimeout(ctx, peerPatience)
+	others := s.worthAsking(s.cfg.Membership.Members())
+	ctx, cancel := context.WithTimeout(ctx, patienceFor(others))
 	defer cancel()
 	var (
 		asking sync.WaitGroup
 		there  surroundings
 	)
 	asking.Go(func() {
-		all, byNode, silent := s.drains(ctx, s.worthAsking(s.cfg.Membership.Members()), &pb.DrainsRequest{CheckRoutes: checkRoutes})
+		all, byNode, silent := s.drains(ctx, others, &pb.DrainsRequest{CheckRoutes: checkRoutes})
 		there.responses, there.candidates = byNode, canvasses{}
 		for id, resp := range byNode {
 			there.candidates[id] = resp.GetCandidates()

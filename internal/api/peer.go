@@ -107,7 +107,7 @@ func (x *peerServer) Drains(ctx context.Context, req *pb.DrainsRequest) (*pb.Dra
 	}
 	all := x.s.cfg.Holders.Drains()
 	all.Problems, all.Candidates = x.s.ownProblems(), x.s.ownCandidates(ctx)
-	all.Traffic, all.Members, all.AppGates = x.s.cfg.Traffic(), x.s.cfg.Membership.Members(), x.s.cfg.AppGates()
+	all.Traffic, all.Members, all.AppGates = x.s.cfg.Traffic(), linkView(x.s.cfg.NodeID, x.s.cfg.Membership.Members()), x.s.cfg.AppGates()
 	return all, nil
 }
 

@@ -20,6 +20,17 @@ type cutLinks [][2]string
 
 func link(a, b string) [2]string { return [2]string{min(a, b), max(a, b)} }
 
+// linkView is what a node tells findCutLinks of the members. A replica of a large cluster leaves out the replicas that it does not
+// miss: it has its news of them from the voters, and a status would otherwise read every member from every member.
+func linkView(node string, members []*pb.Member) []*pb.Member {
+	if len(members) <= fewMembers || isVoter(members, node) {
+		return members
+	}
+	return slices.DeleteFunc(slices.Clone(members), func(m *pb.Member) bool {
+		return m.GetReachable() && m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER
+	})
+}
+
 // findCutLinks compares this node's view of the members with the views in responses.
 func (s *Services) findCutLinks(responses map[string]*pb.DrainsResponse) (cuts cutLinks) {
 	views := map[string][]*pb.Member{s.cfg.NodeID: s.cfg.Membership.Members()}
