@@ -71,7 +71,7 @@ func (n *Node) openGate() error {
 	}
 	cfg := gate.Config{Settings: n.cfg.Gate.Settings, Node: n.cfg.NodeID, Cluster: groupsSeen{n}, Logger: n.log, Candidates: groupsSeen{n}.candidates}
 	cfg.Inference, cfg.Model = groupsSeen{n}.inference, groupsSeen{n}.model
-	cfg.Members, cfg.Kind = groupsSeen{n}.members, groupsSeen{n}.kind
+	cfg.Members, cfg.Kind = (&poolCache{groups: groupsSeen{n}}).members, groupsSeen{n}.kind
 	cfg.Traffic, cfg.ClusterID, cfg.Revoked = &n.traffic, n.dir.Identity.ClusterID, n.machine.CertificateRevoked
 	cfg.KeyRemoved = n.newKeyCheck()
 	n.virtualAddress = n.newVirtualAddress()
