@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate/internal/base/fsutil"
+	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/state"
 	"github.com/hastate/hastate/internal/storage/boltfile"
 	"github.com/hastate/hastate/internal/storage/diskerr"
@@ -215,7 +216,11 @@ func reservable(path string) int {
 		return 0 // bbolt will say so
 	}
 	defer func() { _ = file.Close() }() // only read
-	for size := mmapBytes; size > 0; size /= 2 {
+	most := mmapBytes
+	if sockets.Substituted() {
+		most /= 64 // a simulation runs all nodes in one process, which has 128 TiB
+	}
+	for size := most; size > 0; size /= 2 {
 		if room, err := unix.Mmap(int(file.Fd()), 0, 2*size, unix.PROT_READ, unix.MAP_SHARED); err == nil {
 			_ = unix.Munmap(room) // an error would leave it reserved, no more
 			return size
