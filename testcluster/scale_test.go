@@ -3,11 +3,15 @@
 package testcluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -27,6 +31,7 @@ import (
 	"github.com/hastate/hastate/internal/testutil/exhaustive"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // wire counts the gRPC messages that one process sends, and its gRPC connections in both directions. It takes the place of TLS.
@@ -78,16 +83,17 @@ type fleet struct {
 	*engines
 	t                *testing.T
 	wires            map[string]*wire
+	polled           map[string]float64 // each node's polls at the last takePolls
 	voters, replicas []*Member
 }
 
 // startFleet starts all nodes at once.
 func startFleet(t *testing.T, nodes int, balance gate.Balance) *fleet {
 	t.Helper()
-	f := &fleet{t: t, engines: &engines{tb: t, mode: resume.Auto, all: map[string]*fake.Engine{}}, wires: map[string]*wire{}}
+	f := &fleet{t: t, engines: &engines{tb: t, mode: resume.Auto, all: map[string]*fake.Engine{}}, wires: map[string]*wire{}, polled: map[string]float64{}}
 	f.Cluster = New(t, Options{Configure: func(c *node.Config) {
 		f.configure(c)
-		f.wires[c.NodeID] = newWire()
+		f.wires[c.NodeID], c.HTTPListen = newWire(), newAddress(t)
 		c.ClientTLS, c.ServerTLS, c.Gate.Routes[0].Balance = f.wires[c.NodeID], f.wires[c.NodeID], balance
 		c.Instances[0] = node.InstanceConfig{Address: c.Instances[0].Address, Attach: instance.Config{Kind: "vllm", Target: f.all[c.NodeID].URL()}}
 	}})
@@ -103,15 +109,54 @@ func startFleet(t *testing.T, nodes int, balance gate.Balance) *fleet {
 }
 
 // wireLoad is the mean traffic of some processes in one state of the cluster.
-type wireLoad struct{ messages, connections float64 }
+type wireLoad struct {
+	messages, connections float64
+	// polls are a gate's HTTP requests to other gates. They are counted only for replicas.
+	polls float64
+	// serves is the number of running replicas for a voter, whose work may grow with it, and else 1.
+	serves float64
+}
 
 // takeLoad returns the mean since the last call.
 func takeLoad(wires []*wire) (l wireLoad) {
+	l.serves = 1
 	for _, w := range wires {
 		l.messages += float64(w.messages.Swap(0)) / float64(len(wires))
 		l.connections += float64(w.connections.Swap(0)) / float64(len(wires))
 	}
 	return l
+}
+
+var pollsMetric = regexp.MustCompile(`(?m)^hastate_gate_polls_total\S* (\S+)$`)
+
+// takePolls returns how many polls a node's gate has sent since the last call.
+func (f *fleet) takePolls(m *Member) float64 {
+	_, _, body := fetch(f.t, "GET", "http://"+m.Node().HTTPAddress()+"/metrics", "")
+	series := pollsMetric.FindStringSubmatch(body)
+	if series == nil {
+		f.t.Fatalf("%s has no metric of its polls", m.ID)
+	}
+	total, err := strconv.ParseFloat(series[1], 64)
+	succeeds(f.t)(nil, err)
+	before := f.polled[m.ID]
+	f.polled[m.ID] = total
+	return total - before
+}
+
+// checkJoined fails with the cause if a node has no state.
+func (f *fleet) checkJoined() {
+	for _, m := range f.Running() {
+		select {
+		case err := <-m.done:
+			m.done <- err
+			f.t.Fatalf("%s has ended: %v", m.ID, err)
+		default:
+		}
+		if len(m.Node().Machine().Members()) == 0 {
+			st, err := pb.NewClusterServiceClient(dial(f.t, m)).Status(within(f.t), &pb.StatusRequest{})
+			f.t.Fatalf("%s has no state: %q, %v", m.ID, st.GetProblems(), err)
+		}
+	}
 }
 
 // followers starts application gates, and returns their wires.
@@ -145,15 +190,19 @@ func measureFleet(t *testing.T, nodes, appGates int) map[string]wireLoad {
 		var apps []*wire
 		take := func(state string) {
 			wait.Elapse(period)
+			f.checkJoined()
 			var replicas, voters []*wire
+			var polls float64
 			for _, m := range f.Running() {
 				if slices.Contains(f.voters, m) {
 					voters = append(voters, f.wires[m.ID])
 				} else {
-					replicas = append(replicas, f.wires[m.ID])
+					replicas, polls = append(replicas, f.wires[m.ID]), polls+f.takePolls(m)
 				}
 			}
-			loads["replica, "+state], loads["application gate, "+state], loads["voter, "+state] = takeLoad(replicas), takeLoad(apps), takeLoad(voters)
+			replica, voter := takeLoad(replicas), takeLoad(voters)
+			replica.polls, voter.serves = polls/float64(len(replicas)), float64(len(replicas))
+			loads["replica, "+state], loads["application gate, "+state], loads["voter, "+state] = replica, takeLoad(apps), voter
 		}
 		take("start")
 		f.WaitReady()
@@ -172,43 +221,49 @@ func measureFleet(t *testing.T, nodes, appGates int) map[string]wireLoad {
 	return loads
 }
 
+// measureMedian returns the median of an odd number of runs. Elections and backoff are random, so one run may be an outlier.
+func measureMedian(t *testing.T, nodes, runs int) map[string]wireLoad {
+	t.Helper()
+	all := map[string][]wireLoad{}
+	for range runs {
+		for name, l := range measureFleet(t, nodes, (nodes*200+72)/144) {
+			all[name] = append(all[name], l)
+		}
+	}
+	medians := map[string]wireLoad{}
+	for name, loads := range all {
+		median := func(of func(wireLoad) float64) float64 {
+			slices.SortFunc(loads, func(a, b wireLoad) int { return cmp.Compare(of(a), of(b)) })
+			return of(loads[runs/2])
+		}
+		medians[name] = wireLoad{
+			messages:    median(func(l wireLoad) float64 { return l.messages }),
+			connections: median(func(l wireLoad) float64 { return l.connections }),
+			polls:       median(func(l wireLoad) float64 { return l.polls }),
+			serves:      loads[0].serves,
+		}
+	}
+	return medians
+}
+
 func TestScale_WorkDoesNotGrowWithTheCluster(t *testing.T) {
 	t.Parallel()
 	const small = 12
 	large := exhaustive.Pick(18, 144)
-	appGates := func(nodes int) int { return (nodes*200 + 72) / 144 }
-	// Elections and backoff are random, so one run may be an outlier. The verdict is on the mean of all runs.
-	const maxRuns = 4
-	few, many := map[string]wireLoad{}, map[string]wireLoad{}
+	few, many := measureMedian(t, small, 3), measureMedian(t, large, exhaustive.Pick(3, 1)) // 144 nodes take minutes
 	var lines, growth []string
-	for runs := 1; runs <= maxRuns && (runs == 1 || len(growth) > 0); runs++ {
-		addToMean(few, measureFleet(t, small, appGates(small)), runs)
-		addToMean(many, measureFleet(t, large, appGates(large)), runs)
-		lines, growth = nil, nil
-		for name, a := range few {
-			b := many[name]
-			lines = append(lines, fmt.Sprintf("%-50s messages %7.1f %7.1f   connections %6.1f %6.1f", name, a.messages, b.messages, a.connections, b.connections))
-			limit := 1.2
-			if strings.HasPrefix(name, "voter") {
-				limit *= float64(large-3) / (small - 3)
-			}
-			// One more connection in a state is chance: which members an application gate follows, or which one was lost.
-			if b.messages > limit*a.messages || b.connections > max(limit*a.connections, a.connections+1) {
-				growth = append(growth, name)
-			}
+	for _, name := range slices.Sorted(maps.Keys(few)) {
+		a, b := few[name], many[name]
+		lines = append(lines, fmt.Sprintf("%-50s messages %7.1f %7.1f   connections %6.1f %6.1f   polls %5.1f %5.1f",
+			name, a.messages, b.messages, a.connections, b.connections, a.polls, b.polls))
+		limit := 1.2 * b.serves / a.serves
+		// One more connection in a state is chance: which members an application gate follows, or which one was lost.
+		if b.messages > limit*a.messages || b.messages+b.polls > limit*(a.messages+a.polls) || b.connections > max(limit*a.connections, a.connections+1) {
+			growth = append(growth, name)
 		}
-		slices.Sort(lines)
-		t.Logf("in 10 s, with %d and %d nodes, mean of %d:\n%s", small, large, runs, strings.Join(lines, "\n"))
 	}
+	t.Logf("in 10 s, with %d and %d nodes:\n%s", small, large, strings.Join(lines, "\n"))
 	if len(growth) > 0 {
 		t.Errorf("these grow with the cluster: %q", growth)
-	}
-}
-
-// addToMean adds the nth measurement.
-func addToMean(mean, measured map[string]wireLoad, n int) {
-	for name, m := range measured {
-		old := mean[name]
-		mean[name] = wireLoad{old.messages + (m.messages-old.messages)/float64(n), old.connections + (m.connections-old.connections)/float64(n)}
 	}
 }
