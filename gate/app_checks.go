@@ -138,7 +138,7 @@ func (s *checker) routeSupport() bool {
 	return false
 }
 
-// routesDiffer is not final: another member may agree with the application gate, and this one may in a moment.
+// routesDiffer returns a failure that the application gate retries: another member may agree with its routes, and this one may in a moment.
 func (s *checker) routesDiffer(what string) *protocol.Failure {
 	return protocol.UnavailableIf(true, "node "+s.cfg.Node+" "+what+", unlike the member whose routes the application gate has: give all nodes the same gate settings")
 }

@@ -37,7 +37,8 @@ const (
 )
 
 // checks run in this order before a request is forwarded, each for the roles that it lists. A check may
-// change the request, and the first failure refuses it.
+// change the request, and the first failure refuses it. A check for clients needs the roles untrusted,
+// because a member cannot rely on an application gate.
 var checks = []struct {
 	roles exchange.Role
 	run   func(*checker) *protocol.Failure

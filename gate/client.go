@@ -111,7 +111,7 @@ func (w *reply) WriteHeader(code int) {
 	}
 	if code < http.StatusOK {
 		if code != http.StatusContinue && !old { // 100 is sent when the body is read; HTTP/1.0 has no 1xx
-			protocol.DropOurs(h)
+			protocol.DropGateHeaders(h)
 			w.ResponseWriter.WriteHeader(code)
 		}
 		return

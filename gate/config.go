@@ -232,7 +232,7 @@ func (s *Settings) StoresResponses() bool {
 	return slices.ContainsFunc(s.allRoutes(), func(r Route) bool { return r.StoreResponses })
 }
 
-// Config is what a Gate needs. All fields are required but Settings, Instances and Logger.
+// Config is what a Gate needs. Only Node and Cluster are required.
 type Config struct {
 	Settings
 	// Client is where routes store responses. It may be nil if none does.
@@ -275,9 +275,9 @@ type Config struct {
 	app *AppGate
 	// connections limits those of clients in tests. 0 is the default.
 	connections int
-	// LastCall and cooldown are the constants if they are 0. Only tests have others.
+	// lastCall and cooldown replace their defaults unless they are 0. Only tests and Retire set them.
 	lastCall, cooldown time.Duration
-	// ProbeTimeout replaces the timeouts of fallback probes in tests.
+	// probeTimeout replaces the timeouts of fallback probes in tests.
 	probeTimeout time.Duration
 }
 

@@ -69,7 +69,7 @@ func (p *crashingPool) send(t *testing.T, entry *node, body string, status int, 
 func (p *crashingPool) restart() {
 	for _, n := range p.nodes {
 		private[sync.WaitGroup](n.gate.server, "crashChecks").Wait()
-		private[atomic.Int64](n.gate.server.Server("default"), "doubtedUntil").Store(0)
+		private[atomic.Int64](n.gate.server.Server("default"), "crashGraceUntil").Store(0)
 	}
 	p.down.Clear()
 }
@@ -240,7 +240,7 @@ func TestCrashGuard_WithoutBalancing(t *testing.T) {
 		for _, n := range nodes {
 			until(t, equals("requests", n.gate.requests.Load, 0))
 			private[sync.WaitGroup](n.gate.server, "crashChecks").Wait()
-			private[atomic.Int64](n.gate.server.Server("default"), "doubtedUntil").Store(0)
+			private[atomic.Int64](n.gate.server.Server("default"), "crashGraceUntil").Store(0)
 		}
 	}
 }

@@ -68,7 +68,7 @@ func New(cfg Config) (*Gate, error) {
 	return g, nil
 }
 
-// assemble builds a gate without its front.
+// assemble builds a gate without its HTTP server, front.
 func assemble(cfg Config, view *routing.View) (g *Gate, err error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, err)

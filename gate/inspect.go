@@ -142,6 +142,18 @@ func (x *request) replaceBody(b *buffer.Body) {
 	x.Body, x.Length, x.replaced = b, b.BytesRead, true
 }
 
+// replaceAndScan is replaceBody for the checks, which go on to use the offsets of its fields.
+func (s *checker) replaceAndScan(data []byte) *protocol.Failure {
+	b := buffer.Whole(data, &s.shared.Kept)
+	b.Once = s.x.Body.Once
+	s.x.replaceBody(b)
+	s.fields = new(reqinfo.Fields)
+	if err := s.fields.Scan(data); err != nil {
+		return protocol.BadRequest(err)
+	}
+	return nil
+}
+
 // describeBody makes the headers of an outgoing request match a body that the gate has buffered or replaced.
 func (x *request) describeBody(out *http.Request) {
 	if x.replaced {

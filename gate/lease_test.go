@@ -96,7 +96,7 @@ func TestStrangers(t *testing.T) {
 		}
 		h := <-shown
 		for name, values := range h {
-			if protocol.IsOurs(name) && name != protocol.HeaderEpoch && name != protocol.HeaderGroup && name != protocol.HeaderRequestID || len(values) != 1 {
+			if protocol.IsGateHeader(name) && name != protocol.HeaderEpoch && name != protocol.HeaderGroup && name != protocol.HeaderRequestID || len(values) != 1 {
 				t.Errorf("the instance is shown %s: %q", name, values)
 			}
 		}
@@ -383,7 +383,7 @@ func TestStandbys_TurnsOfReads(t *testing.T) {
 	v, by := visit(t, entry), map[string]int{}
 	for range 4 {
 		for _, path := range []string{"/read", "/write"} {
-			entry.gate.shared.Peers.Transports.Close()
+			entry.gate.shared.Peers.Close()
 			v.send(rawRequest("POST", path, ""))
 			res, err := http.ReadResponse(v.in, nil)
 			if err != nil {

@@ -11,7 +11,6 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/jsonscan"
 	"github.com/hastate/hastate/gate/internal/protocol"
@@ -54,14 +53,7 @@ func (s *checker) renameModel() *protocol.Failure {
 	if x.Info.ServerPath == ollamaShow {
 		data = reqinfo.WithString(data, "name", x.route.ServedModel)
 	}
-	renamed := buffer.Whole(data, &s.shared.Kept)
-	renamed.Once = x.Body.Once
-	x.replaceBody(renamed)
-	s.fields = new(reqinfo.Fields) // their offsets have changed
-	if err := s.fields.Scan(data); err != nil {
-		return protocol.BadRequest(err)
-	}
-	return nil
+	return s.replaceAndScan(data)
 }
 
 // isAlias reports whether the route's servers do not list a name. If they have never said, the request

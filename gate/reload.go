@@ -18,14 +18,14 @@ const (
 	// successorSuffix turns this node's name into that of the process that replaces it, which a
 	// retiring gate treats as any other peer.
 	successorSuffix = "."
-	// reloadLastCall is LastCall in a reload, where nothing waits for it.
+	// reloadLastCall replaces downstream.LastCall in a reload, where a long wait delays nothing.
 	reloadLastCall = 10 * time.Second
 )
 
 // Reloader lets a gate outlive its node, to finish its requests while another process takes over.
 type Reloader struct{ g *Gate }
 
-// NewReloader returns that of a gate.
+// NewReloader returns the Reloader of a gate.
 func NewReloader(g *Gate) *Reloader { return &Reloader{g} }
 
 // Table returns the routes for a retiring gate of this node. peers must include this gate, unless

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
 	"github.com/hastate/hastate/gate/internal/responses"
@@ -67,7 +66,7 @@ func (s *checker) unsign(id string) *protocol.Failure {
 	}
 	serverID, invalid := signs.verify(s.fields.Previous())
 	if data, whole := x.Body.Whole(x.Length); whole && invalid == nil {
-		x.replaceBody(buffer.Whole(s.fields.WithPrevious(data, serverID), &s.shared.Kept))
+		return s.replaceAndScan(s.fields.WithPrevious(data, serverID))
 	}
 	return nil
 }
@@ -95,8 +94,7 @@ func (s *checker) checkPrevious(signs *signingTransport) (bool, *protocol.Failur
 	if !whole {
 		return false, s.notBuffered(x.Body, "a request that names a stored response")
 	}
-	x.replaceBody(buffer.Whole(s.fields.WithPrevious(data, serverID), &s.shared.Kept))
-	return true, nil
+	return true, s.replaceAndScan(s.fields.WithPrevious(data, serverID))
 }
 
 // setServerPath sends a request to another path than its client wrote.

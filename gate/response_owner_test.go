@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -115,5 +116,28 @@ func TestOwner_NothingChangesWithNothingToProtect(t *testing.T) {
 				t.Errorf("%s: POST %s: %s", name, id, text)
 			}
 		}
+	}
+}
+
+// Removing an ID's signature moves the fields behind it.
+func TestOwner_LaterChecksReadTheChangedBody(t *testing.T) {
+	g := newWorld(t).add("n1", nil, withKeys(t), func(c *Config) { c.Balance, c.ClusterID = BalanceSpread, func() string { return "c1" } }).gate
+	signer := responses.Signer{Secret: "c1", Key: g.cfg.APIKeys.file.Name("k1")}
+	signed := gjson.GetBytes(signer.Response([]byte(`{"id":"resp_1"}`), true), "id").Str
+	r := httptest.NewRequestWithContext(t.Context(), "POST", "/v1/responses", strings.NewReader(`{"Previous_Response_Id":"`+signed+`","priority":7}`))
+	r.Header.Set("X-Api-Key", "k1")
+	x, r := g.open(httptest.NewRecorder(), r, nil)
+	defer g.done(x, r, true, true)
+	if f := (&checker{Gate: g, x: x, r: r}).run(); f != nil || x.Info.Priority != 7 {
+		t.Errorf("priority %d: %v", x.Info.Priority, f)
+	}
+}
+
+func TestOwner_AnAliasThatLooksLikeTheResponsesAPI(t *testing.T) {
+	w := newWorld(t)
+	n := w.add("n1", storingServer, withKeys(t), func(c *Config) { c.Routes = []Route{{Model: "*", ServedModel: "m"}} })
+	w.serve(n, 7)
+	if res, text := ask(t, n, "GET", "/v1/models/a/v1/responses", "", "X-Api-Key", "k1"); res.StatusCode != http.StatusOK {
+		t.Errorf("%s: %s", res.Status, text)
 	}
 }

@@ -24,7 +24,7 @@ import (
 // rewrite makes the request from which each attempt starts.
 func (g *Gate) rewrite(p *httputil.ProxyRequest) {
 	x, h := requestOf(p.In.Context()), p.Out.Header
-	if protocol.DropOurs(h); x.KeyName != "" {
+	if protocol.DropGateHeaders(h); x.KeyName != "" {
 		h.Set(protocol.HeaderClient, x.KeyName)
 	}
 	if g.shared.IsApp { // the member needs these to find the same route
@@ -50,6 +50,7 @@ func (g *Gate) rewrite(p *httputil.ProxyRequest) {
 }
 
 // rewriteResponse lists what happens to a response on its way to the client. A stream's events pass the steps in this order.
+// It runs at each gate on the path, so a step that must run once needs !x.FromGate().
 func (g *Gate) rewriteResponse(x *request, res *http.Response) {
 	e := stream.New(x.Exchange, res, x.reply.writeNow)
 	if !clientside.Resume(x.Exchange, e) {
@@ -67,11 +68,11 @@ func (g *Gate) rewriteResponse(x *request, res *http.Response) {
 		if x.rewriteIDs != nil {
 			e.Steps, e.RewriteLimit = append(e.Steps, x.rewriteIDs), g.cfg.Limits.KeptBody
 		}
-		if x.countsTokens() { // it must be the last, because it may join two events
+		if x.countsTokens() { // it joins and drops events, so add new steps above
 			e.Steps = append(e.Steps, g.usageStep(x, res))
 		}
 	}
-	if res.Body, e.WholeEvents = e, x.hideUsage; e.RewriteLimit > 0 || e.WholeEvents {
+	if res.Body, e.WholeEvents = e, e.WholeEvents || x.hideUsage; e.RewriteLimit > 0 || e.WholeEvents {
 		res.Header.Del("Content-Length")
 		res.ContentLength = -1
 	}
@@ -88,7 +89,7 @@ func keepUnframed(res *http.Response) error {
 
 // dropReserved removes the request trailers that a server could mistake for headers set by a gate.
 func dropReserved(trailer http.Header) {
-	maps.DeleteFunc(trailer, func(name string, _ []string) bool { return protocol.IsOurs(name) || isForwarded(name) })
+	maps.DeleteFunc(trailer, func(name string, _ []string) bool { return protocol.IsGateHeader(name) || isForwarded(name) })
 }
 
 func isForwarded(name string) bool {

@@ -57,8 +57,8 @@ func requestOf(ctx context.Context) *request { return ctx.Value(requestKey{}).(*
 // ServeHTTP implements http.Handler. Unless it calls an endpoint, a request passes these stages:
 //
 //  1. open gives it a role and a route.
-//  2. The checks of that role decide what it is, and may refuse it.
-//  3. relay runs the reverse proxy, whose RoundTrip passes it to one of the halves.
+//  2. The checks of that role classify the request, and may refuse it.
+//  3. proxyRequest runs the reverse proxy, whose RoundTrip passes it to one of the halves.
 //  4. done records the result and releases its resources.
 func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	app := appRequestOf(&g.cfg, g.pass, r)
@@ -73,7 +73,7 @@ func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if f := s.run(); f != nil {
 		g.fail(x.reply, r, f)
 	} else {
-		g.relay(x, r)
+		g.proxyRequest(x, r)
 	}
 	complete = true
 }
@@ -179,9 +179,9 @@ func isGRPC(r *http.Request) bool {
 	return ok && r.ProtoMajor == 2 && (rest == "" || rest[0] == '+' || rest[0] == ';')
 }
 
-// relay forwards a request and copies its response. It panics with http.ErrAbortHandler if the
+// proxyRequest forwards a request and copies its response. It panics with http.ErrAbortHandler if the
 // response is cut.
-func (g *Gate) relay(x *request, r *http.Request) {
+func (g *Gate) proxyRequest(x *request, r *http.Request) {
 	if g.countsTraffic(x) {
 		g.cfg.Traffic.Begin(x.Group)
 		defer g.cfg.Traffic.End(x.Group)
@@ -242,7 +242,6 @@ func (g *Gate) done(x *request, r *http.Request, complete, waiting bool) {
 	w, h := x.reply, x.reply.Header()
 	o := exchange.Outcome{Code: x.Code(cmp.Or(w.code, x.Result.Status, codeGone), h), Header: h, Complete: complete, Waiting: waiting}
 	if x.Owner != nil {
-		x.Owner.End()
 		x.Owner.Record(o)
 	} else if !x.FromGate() {
 		g.client.Record(x.Exchange, o)
@@ -263,7 +262,7 @@ func (g *Gate) done(x *request, r *http.Request, complete, waiting bool) {
 		w.finishHTTP1(x, o.Broken())
 	}
 	for name := range h {
-		if trailer, ok := strings.CutPrefix(name, http.TrailerPrefix); ok && protocol.IsOurs(trailer) {
+		if trailer, ok := strings.CutPrefix(name, http.TrailerPrefix); ok && protocol.IsGateHeader(trailer) {
 			delete(h, name)
 		}
 	}

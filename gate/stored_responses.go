@@ -49,7 +49,7 @@ func (s *checker) storedCall() *storedCall {
 	rest, found := strings.CutPrefix(strings.TrimPrefix(x.Info.CleanPath, "/v1"), "/responses")
 	id, hasID := strings.CutPrefix(rest, "/")
 	creates := rest == "" && method == http.MethodPost && x.route.StoreResponses
-	if x.app != nil { // it asks for the steps one by one
+	if x.app != nil { // an application gate sends Begin and Commit as separate requests
 		creates = x.app.support && x.app.relay != protocol.RelayRequest && rest == ""
 	}
 	// A request for an ID names no model, so it may not get the route that stored it.
@@ -173,7 +173,9 @@ func (s *storedCall) expand(out *http.Request) (*responses.Turn, error) {
 func (x *request) readResponse(res *http.Response, limit int64) ([]byte, error) {
 	data, err := io.ReadAll(io.LimitReader(res.Body, limit+1))
 	_ = res.Body.Close() // it was read
-	x.Owner.End()
+	if x.Owner != nil {  // the gate describes an alias itself
+		x.Owner.End()
+	}
 	x.Copies.Add(2 * len(data)) // with the rewritten one
 	if int64(len(data)) > limit {
 		return nil, &protocol.Failure{Status: http.StatusBadGateway, Started: true, Reason: fmt.Sprintf("the response exceeds %d bytes (gate.limits.kept_body)", limit)}

@@ -70,9 +70,9 @@ func (g *Gate) usageStep(x *request, res *http.Response) stream.Step {
 		}
 		finish = nil
 		if isUsage && !forced() {
-			held, e.Raw = usage.CopyFingerprint(held, e.Data()), nil
+			held, *e = usage.CopyFingerprint(held, e.Data()), stream.Event{}
 		} else if usage.AwaitsFingerprint(e.Data()) {
-			finish, e.Raw = bytes.Clone(e.Raw), nil
+			finish, *e = bytes.Clone(e.Raw), stream.Event{}
 		}
 		if held != nil {
 			e.Raw = append(held, e.Raw...)

@@ -123,7 +123,7 @@ func TestWarming_ReachesStandbyDuringStream(t *testing.T) {
 		t.Errorf("the standby got %s for %s with %v", got.RequestURI, got.Host, got.Header)
 	}
 	for name := range got.Header {
-		if protocol.IsOurs(name) && name != protocol.HeaderGroup {
+		if protocol.IsGateHeader(name) && name != protocol.HeaderGroup {
 			t.Errorf("the model server got %s", name)
 		}
 	}

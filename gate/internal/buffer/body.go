@@ -141,7 +141,7 @@ func (a *reader) Close() error {
 	return nil
 }
 
-// note records the result of a read from src.
+// note records the result of a read from Source.
 func (b *Body) note(n int, err error) {
 	b.BytesRead, b.err = b.BytesRead+int64(n), err
 	b.buffered.Store(int64(len(b.Kept)))
@@ -158,7 +158,7 @@ func (b *Body) note(n int, err error) {
 
 // Whole returns the body if all of it has arrived and was kept. length is the declared one, or -1.
 func (b *Body) Whole(length int64) ([]byte, bool) {
-	// It does not wait for src, which has nothing more to return.
+	// It does not wait for Source, which has nothing more to return.
 	if b == nil || b.lost.Load() || !b.Ended.Load() && b.buffered.Load() != length {
 		return nil, false
 	}
@@ -231,8 +231,8 @@ func (b *Body) fill() bool {
 	return err == nil
 }
 
-// Interrupt interrupts an attempt that still reads, and lets no other start. net/http would interrupt
-// it too, but would clear the read deadline in doing so.
+// Interrupt ends an attempt's read of the client's body, and refuses further reads. net/http would also
+// end that read, but would clear the read deadline.
 func (b *Body) Interrupt(control *http.ResponseController) {
 	_ = control.SetReadDeadline(sockets.Past) // a connection that is gone needs none
 	if b != nil {

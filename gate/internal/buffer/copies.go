@@ -49,7 +49,7 @@ func Full() *protocol.Failure {
 // CopyPool has the buffers with which responses are copied.
 type CopyPool struct{ pool sync.Pool }
 
-// CopyBytes is their size.
+// CopyBytes is the size of each buffer of a CopyPool.
 const CopyBytes = 32 << 10
 
 // Get implements httputil.BufferPool.

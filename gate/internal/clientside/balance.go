@@ -30,12 +30,10 @@ const choiceFirst, choiceOverflow, choiceQueued = "first", "overflow", "queued"
 type balanceState struct {
 	protocol.Placement
 	key balance.Key
-	// full are the nodes that have refused it.
+	// full are the nodes that have refused the request for lack of room.
 	full []string
 	// choice is the metric label of the current target.
 	choice string
-	// began is when the local server got the attempt, or zero if it was full then.
-	began time.Time
 }
 
 // allowBalancing lets a client's request go to any server.
@@ -114,7 +112,7 @@ func (g *Gate) assign(x *call, node string, servers []balance.Server) target {
 	return g.pools[x.Group].target(node)
 }
 
-// place picks one of the ordered servers, and sets limit and choice. If that is choiceQueued, all are full.
+// place picks one of the ordered servers, and sets Limit and choice. If that is choiceQueued, all are full.
 func (s *balanceState) place(servers []balance.Server, mode string) string {
 	s.choice = choiceFirst
 	for i, server := range servers {
@@ -148,7 +146,7 @@ func (x *call) overflows(node string, f *protocol.Failure) bool {
 	return true
 }
 
-// fitting returns those of the servers that can serve a request, in the same order. It may change all.
+// fitting returns those of the servers that can serve a request, in the same order. It may modify the slice.
 func (p *pool) fitting(x *call, all []balance.Server) []balance.Server {
 	only := func(fits func(balance.Server) bool) {
 		all = slices.DeleteFunc(all, func(s balance.Server) bool { return !fits(s) })
@@ -212,7 +210,7 @@ func (p *pool) primaryVersion(all []balance.Server) string {
 	return ""
 }
 
-// CanContinue reports whether one of others could take a stream from the server with that report.
+// canContinue returns a function that reports whether one of others could take a stream from the server with that report.
 func (p *pool) canContinue(from balance.Report, others []balance.Server) func(x *exchange.Exchange, version string) bool {
 	return func(x *exchange.Exchange, version string) bool {
 		return slices.ContainsFunc(others, func(s balance.Server) bool {

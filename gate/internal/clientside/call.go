@@ -29,27 +29,27 @@ type call struct {
 	fallback *fallbackState
 	balanced *balanceState
 
-	// A second attempt uses the budget and the story of its original.
+	// A second attempt uses the budget and the history of its original.
 	budget   attempts.Budget
-	story    story
+	history  history
 	pause    time.Duration
 	refusals refusals
 	// faultyNode had the last lost attempt. It must pass a health check before a retry.
 	faultyNode string
 
-	// at is the target of the latest attempt, and by the one that has responded. The visits are nil unless that is local.
+	// at is the target of the latest attempt, and by that of the latest response. visit and served are their local visits, or nil.
 	at, by        target
 	visit, served *serverside.Visit
 	attemptBegan  time.Time
-	// noted is set once the story has the attempt's failure.
+	// noted is set once the history has the attempt's failure.
 	noted bool
-	// place is the attempt's in its pool. firstAttempt saves an allocation.
+	// place is the attempt's slot in its pool. firstAttempt saves an allocation.
 	place        place
 	firstAttempt exchange.Attempt
 	// prefetched is the response that a second attempt has for the current one, or nil.
 	prefetched *prefetched
-	// In a second attempt, owner is the client's call, and races is the first attempt, at racesNode.
-	owner     *call
+	// In a second attempt, parent is the client's call, and races is the first attempt, at racesNode.
+	parent    *call
 	races     *exchange.Attempt
 	racesNode string
 
@@ -64,7 +64,7 @@ type call struct {
 	nextRace time.Time
 }
 
-// callOf returns nil for a request of another gate.
+// callOf returns nil unless this half serves the request.
 func callOf(x *exchange.Exchange) *call {
 	c, _ := x.Owner.(*call)
 	return c
@@ -197,7 +197,9 @@ func (x *call) Attempted() bool { return x.attempt != nil }
 
 // Record implements exchange.Owner.
 func (x *call) Record(o exchange.Outcome) {
-	serverside.Record(x.visit, x.served, o)
+	x.visit.Ending(o)
+	x.End()
+	x.served.Record(o)
 	m, r, group := &x.g.metrics, &x.Result, x.Label()
 	if r.Held > 0 {
 		m.hold.WithLabelValues(group).Observe(r.Held.Seconds())
@@ -208,7 +210,7 @@ func (x *call) Record(o exchange.Outcome) {
 	if o.Broken() && r.NotResumed != "" {
 		m.resumes.WithLabelValues(group, resumeRefused).Inc()
 	}
-	x.logStory(o)
+	x.logAttempts(o)
 }
 
 // Exhausted reports whether a request has failed with so many servers that it may be the cause.
@@ -217,5 +219,5 @@ func Exhausted(x *exchange.Exchange) bool { return callOf(x) != nil && callOf(x)
 // PrimaryLost reports whether the primary that got a request is no longer known to serve.
 func PrimaryLost(request *exchange.Exchange) bool {
 	x, p := callOf(request), request.Config.Cluster.Primary(request.Group)
-	return x != nil && x.at.epoch != 0 && (x.visit.Late() || p.Node == "" || p.Epoch != x.at.epoch)
+	return x != nil && x.at.epoch != 0 && (x.visit.LeaseEnded() || p.Node == "" || p.Epoch != x.at.epoch)
 }

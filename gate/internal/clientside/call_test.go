@@ -56,7 +56,7 @@ func TestCheck_AbandonsAReplacedPrimary(t *testing.T) {
 	for _, silent := range []bool{true, false} {
 		c := &cluster{primary: routing.Primary{Node: "n1", Epoch: 7, Exists: true, Silent: silent}}
 		x, now := newCall(t, c), time.Now()
-		x.begin(t.Context(), target{node: "n1", epoch: 7}, http.MethodGet)
+		_, _ = x.begin(t.Context(), target{node: "n1", epoch: 7}, http.MethodGet)
 		x.attempt.BeginWait(sockets.Past)
 		x.g.Check(now)
 		c.primary = routing.Primary{Epoch: 7, Exists: true} // it has released its lease, or that has expired

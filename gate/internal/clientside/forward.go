@@ -46,7 +46,7 @@ func (g *Gate) reach(x *call, out *http.Request) (*http.Response, error) {
 			x.budget.Hold(min(time.Since(began), upstream.DialTimeout))
 		}
 		lost := f.Started && !moved && t.fallback != exchange.FallbackURL && out.Context().Err() == nil
-		last := f.Final || lost && !g.again(x, f.Cause, false)
+		last := f.Final || lost && !g.recordLoss(x, f.Cause, false)
 		started = started || f.Started
 		f.Started = started // the client must also hear of an earlier attempt
 		switch {
@@ -114,7 +114,7 @@ func (g *Gate) forward(ctx context.Context, x *call, t target, out *http.Request
 	res, f := g.send(x, t, req)
 	if f != nil {
 		return nil, f
-	} else if x.owner != nil {
+	} else if x.parent != nil {
 		return res, x.prefetch(req, res)
 	}
 	var stream *resumable
@@ -232,7 +232,7 @@ func (g *Gate) noteLoad(node, group, load string) {
 	}
 }
 
-// sideChannel returns the way to the server of an attempt at t, for the gate's own requests.
+// sideChannel returns a channel to the server of an attempt at t, for the gate's own requests.
 func (g *Gate) sideChannel(t target, attempt *http.Request) upstream.Channel {
 	c := g.server.Channel(attempt)
 	if t.local == nil {

@@ -53,7 +53,7 @@ func (g *Gate) hold(ctx context.Context, x *call, failed target, f *protocol.Fai
 	defer func() {
 		count()
 		x.Result.Held += time.Since(began)
-		x.story.noteWait(time.Since(began))
+		x.history.noteWait(time.Since(began))
 	}()
 	x.pause = min(max(2*x.pause, firstPause), lastPause)
 	pause, end := time.NewTimer(x.pause), time.NewTimer(limits.HoldTime-left.Held)
@@ -105,7 +105,7 @@ func (g *Gate) awaitsStart(x *call) bool {
 	if starting {
 		x.budget.Served()
 	}
-	if x.KeepAlive != nil && x.owner == nil && x.stream == nil {
+	if x.KeepAlive != nil && x.parent == nil && x.stream == nil {
 		x.KeepAlive(starting && time.Since(x.Began) >= g.cfg.Limits.HoldTime)
 	}
 	return starting

@@ -73,7 +73,7 @@ func (p *pool) members() []string { return p.cfg.Cluster.Members(p.group) }
 
 func (p *pool) version(node string) string { return p.cfg.Cluster.Model(p.group, node) }
 
-// target is that of a member.
+// target returns the target for a member of the pool.
 func (p *pool) target(node string) target {
 	if node == p.cfg.Node {
 		return target{local: p.local, balanced: true}

@@ -151,7 +151,7 @@ func (c *prefillProbes) close() {
 	}
 }
 
-// Warnings names the servers that could not continue a chat response when this gate last checked.
+// Warnings names the requests that crash servers, the differences within pools, and the servers that cannot continue a response.
 func (g *Gate) Warnings() []string {
 	latest := map[prefillKey]*prefillProbe{}
 	g.prefills.mu.Lock()
@@ -176,7 +176,7 @@ func (g *Gate) Warnings() []string {
 	return lines
 }
 
-// usageProbeWait is until when after its start a group's first probe may delay the end of a stream.
+// usageProbeWait bounds how long a group's first probe may delay the end of a stream, counted from the probe's start.
 const usageProbeWait = time.Second
 
 // ProbeUsage returns a function that reports whether the group's servers send the usage chunk unasked.

@@ -36,7 +36,7 @@ func newQueue() queue {
 	return queue{sent: map[string]int{}, pace: map[string]balance.Rate{}, waiting: fairqueue.Queue[*ticket]{Rank: func(t *ticket) int64 { return t.rank }}}
 }
 
-// ticket is a request in the queue. Its exchange does not change while it is there.
+// ticket is a request in the queue. Its call does not change while it waits.
 type ticket struct {
 	x *call
 	// home is its first choice, which may have its prompt cached.
@@ -78,7 +78,7 @@ func (p *pool) places(x *call) []balance.Server {
 	servers := p.servers()
 	p.queue.mu.Lock()
 	defer p.queue.mu.Unlock()
-	if x != nil && x.owner == nil && x.NeedsSlot() && x.Info.RunsModel {
+	if x != nil && x.parent == nil && x.NeedsSlot() && x.Info.RunsModel {
 		p.queue.clients.Note(x.queueKey(x.out, p.cfg), time.Now())
 	}
 	p.adjust(servers)
@@ -175,13 +175,13 @@ func (p *pool) await(x *call, out *http.Request) (balance.Server, *protocol.Fail
 		t.rank = -t.rank
 	}
 	refused := x.balanced.Waited // it has had its turn, and reports must first catch up
-	p.enqueue(t, x.queueKey(out, p.cfg), refused || x.Result.Retries > 0 || x.stream != nil || x.owner != nil)
+	p.enqueue(t, x.queueKey(out, p.cfg), refused || x.Result.Retries > 0 || x.stream != nil || x.parent != nil)
 	if !refused {
 		p.dispatch()
 	}
 	defer func() {
 		x.Result.Queued += time.Since(began)
-		x.story.noteWait(time.Since(began))
+		x.history.noteWait(time.Since(began))
 	}()
 	check := time.NewTicker(queueCheck)
 	defer check.Stop()

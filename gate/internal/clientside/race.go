@@ -46,7 +46,7 @@ type movedError struct{ error }
 // Is implements errors.Is.
 func (movedError) Is(target error) bool { return target == exchange.ErrMoved }
 
-// prefetched is a second attempt's attempt and its response.
+// prefetched is the response that a second attempt got, with its table entry and context.
 type prefetched struct {
 	attempt *exchange.Attempt
 	ctx     context.Context
@@ -67,7 +67,7 @@ func (x *call) racing() bool {
 	}
 }
 
-// lockWithStream locks the exchange and its stream, which it returns. That may be nil.
+// lockWithStream locks the call and its stream, and returns the stream, which may be nil.
 func (x *call) lockWithStream() (_ *resumable, unlock func()) {
 	for {
 		x.mu.Lock()
@@ -109,7 +109,7 @@ func newSecondAttempt(a *exchange.Attempt, self string, now time.Time, cause err
 	placed := *x.balanced
 	placed.full, placed.Waited = nil, false
 	y := &call{Exchange: x.Copy(), g: x.g}
-	y.owner, y.Body, y.resends, y.out = x, x.Body, x.resends, x.out
+	y.parent, y.Body, y.resends, y.out = x, x.Body, x.resends, x.out
 	y.balanced, y.fallback, y.refusals, y.racesNode = &placed, &fallbackState{failed: maps.Clone(x.fallback.failed)}, x.refusals, x.at.name(self)
 	y.races = a
 	y.fallback.avoid(x.at)
@@ -124,7 +124,7 @@ func newSecondAttempt(a *exchange.Attempt, self string, now time.Time, cause err
 
 // run returns when the request has adopted the second attempt, or the first has won.
 func (r *secondAttempt) run(g *Gate) {
-	y, x := r.x, r.x.owner
+	y, x := r.x, r.x.parent
 	defer y.Copies.Release()
 	f := r.send(g)
 	sent, failed := f == nil || f.Started || f.Final, f != nil && f.Started && r.ctx.Err() == nil
@@ -141,7 +141,7 @@ func (r *secondAttempt) run(g *Gate) {
 		}
 	} else if failed {
 		g.noteFailure(y, y.at, f.Reason, true)
-		g.again(y, f.Cause, false)
+		g.recordLoss(y, f.Cause, false)
 	}
 	y.End()
 	r.cancel()
@@ -189,7 +189,7 @@ func (r *secondAttempt) send(g *Gate) (f *protocol.Failure) {
 
 // finishRace cancels the first attempt, unless it has produced output; then it cancels the second.
 func (r *secondAttempt) finishRace() {
-	x := r.x.owner
+	x := r.x.parent
 	s, unlock := x.lockWithStream()
 	defer unlock()
 	if x.second != r || s != r.stream || !x.stalled(r.first, r.waitingSince) {

@@ -40,7 +40,7 @@ var (
 	tooLong     = &dialect.Obstacle{Cause: dialect.CauseLimit, Detail: "the response is too long to buffer"}
 )
 
-// resumable is the part of an Stream that makes it outlive its server.
+// resumable implements stream.Resumer: it continues a response at another server.
 type resumable struct {
 	g       *Gate
 	x       *call
@@ -52,7 +52,7 @@ type resumable struct {
 	end error
 	// full is set if the latest server has refused to continue because the context is full.
 	full bool
-	// kept is this stream's part of Gate.kept.
+	// kept is this stream's part of exchange.Config.Kept.
 	kept int64
 	// continuation is the size of the last request that resumed the stream.
 	continuation int
@@ -72,9 +72,9 @@ type resumable struct {
 	unchecked func() upstream.Channel
 }
 
-// parseAhead parses a long request while its server reads it, because only a failure needs the result.
+// parseAhead parses a long request in the background while its server reads the prompt, so that streamOf need not.
 func (g *Gate) parseAhead(x *call) {
-	if x.parsed == nil && x.owner == nil && x.resends && x.Info.Streams && x.Length > buffer.SmallBody {
+	if x.parsed == nil && x.parent == nil && x.resends && x.Info.Streams && x.Length > buffer.SmallBody {
 		body, _ := x.Body.Whole(x.Length) // Streams is set only for a whole body
 		x.parsed = sync.OnceValue(func() *dialect.Request { return x.Info.Dialect.Parse(body).Scanned() })
 		g.background.Go(func() {
@@ -331,7 +331,7 @@ func (s *resumable) ownError() string {
 	return x.Result.Fault.Event
 }
 
-// reconnect replaces body with the next server's response to the request that prepare builds.
+// reconnect makes the next server's response the stream's source.
 func (s *resumable) reconnect(lost error) error {
 	g, x := s.g, s.x
 	nextStep := errors.Is(lost, splice.ErrNextStep) // no server has failed
@@ -383,7 +383,7 @@ func (s *resumable) countLoss(lost error) bool {
 		cause, lost = errStreamFault, nil
 	}
 	s.g.noteFailure(x, x.at, cause.Error(), true)
-	return errors.Is(lost, exchange.ErrMoved) || errors.Is(cause, exchange.ErrMoved) || s.g.again(x, lost, s.stream.Fresh())
+	return errors.Is(lost, exchange.ErrMoved) || errors.Is(cause, exchange.ErrMoved) || s.g.recordLoss(x, lost, s.stream.Fresh())
 }
 
 // prepare gives req the body with which the server at t resumes the stream.

@@ -23,17 +23,17 @@ import (
 // connections for that long, and then reset them.
 const Cooldown = 500 * time.Millisecond
 
-// original returns the client's call, which has the budget and the story also for a second attempt.
-func (x *call) original() *call { return cmp.Or(x.owner, x) }
+// original returns the client's call, which has the budget and the history also for a second attempt.
+func (x *call) original() *call { return cmp.Or(x.parent, x) }
 
 func (x *call) allowance() attempts.Allowance { return x.original().budget.State() }
 
 // exhausted reports whether the request has failed with so many servers that it may be the cause.
 func (x *call) exhausted() bool { return !x.allowance().MayRun(false) }
 
-// again records the loss of an attempt that a server may have begun, and reports whether another may
+// recordLoss records the loss of an attempt that a server may have begun, and reports whether another may
 // follow. broken is the error of its connection, or nil if the server or its gate has reported the failure.
-func (g *Gate) again(x *call, broken error, output bool) bool {
+func (g *Gate) recordLoss(x *call, broken error, output bool) bool {
 	budget, balanced := &x.original().budget, x.balanced != nil
 	if cut := x.Cause(); cut != nil && !errors.Is(cut, exchange.ErrUnresponsive) {
 		broken = nil
@@ -57,7 +57,7 @@ func (g *Gate) again(x *call, broken error, output bool) bool {
 func (g *Gate) serverDown(x *call) bool {
 	ctx, cancel := context.WithTimeout(x.out.Context(), min(upstream.DialTimeout, g.cfg.Limits.HoldTime))
 	defer cancel()
-	channel := g.cfg.Peers.Standby(x.at.node, x.Group)
+	channel := g.cfg.Peers.ToServer(x.at.node, x.Group)
 	for backoff := (retry.Backoff{First: firstPause, Max: 100 * time.Millisecond, Jitter: true}); ; {
 		status, _, err := channel.Get(ctx, "/health")
 		if _, network := errors.AsType[*protocol.Failure](err); !network || neterr.Refused(err) {

@@ -24,7 +24,7 @@ import (
 type target struct {
 	local *serverside.Server
 	node  string
-	// epoch is the lease under which it is the primary, or 0 if it needs none.
+	// epoch is the lease under which the server is the primary, or 0 if it needs none.
 	epoch uint64
 	// silent is Primary.Silent, unless its gate has responded since.
 	silent bool

@@ -26,7 +26,8 @@ const (
 )
 
 // Check turns the state of other gates and the cluster into events, and returns when it is due again. A host that
-// is lost or hung does not close its connections, so nothing else would end the attempts there. It never waits for another gate.
+// is lost or hung does not close its connections, so nothing else would end the attempts there.
+// The loop that calls it is the watcher, which never waits for another gate.
 func (g *Gate) Check(now time.Time) time.Duration {
 	urgent := false
 	for _, p := range g.pools {

@@ -36,7 +36,7 @@ type listener struct {
 type Conn struct {
 	net.Conn
 	leave func()
-	// listening is that of the listener. lingerTime is how long Close may linger, in nanoseconds.
+	// listening ends when the listener closes. lingerTime is how long Close may linger, in nanoseconds.
 	listening  context.Context
 	lingerTime atomic.Int64
 	state      atomic.Int32

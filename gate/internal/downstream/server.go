@@ -33,7 +33,7 @@ const (
 type Server struct {
 	HTTP *http.Server
 	Log  *slog.Logger
-	// Requests counts those in progress. net/http does not wait for hijacked connections, such as WebSockets.
+	// Requests returns the number of requests in progress. net/http does not wait for hijacked connections, such as WebSockets.
 	Requests func() int64
 	// Address may be nil. Connections is their limit, or 0 for a part of the open files limit.
 	Address     *vip.Address
@@ -50,13 +50,13 @@ func NewHTTP(handler http.Handler, idle time.Duration, log *slog.Logger) *http.S
 	protocols.SetHTTP1(true)
 	protocols.SetHTTP2(true)
 	protocols.SetUnencryptedHTTP2(true)
-	two := &http.HTTP2Config{
+	h2 := &http.HTTP2Config{
 		MaxConcurrentStreams: 1000, SendPingTimeout: idle / 2, PingTimeout: 15 * time.Second,
 		// Another gate has all its gRPC calls on one connection. Those that are not read must leave room for others.
 		MaxReceiveBufferPerStream: window, MaxReceiveBufferPerConnection: 16 * window,
 	}
 	return &http.Server{
-		Handler: handler, Protocols: protocols, IdleTimeout: idle, HTTP2: two, ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
+		Handler: handler, Protocols: protocols, IdleTimeout: idle, HTTP2: h2, ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		ConnState: stateChanged, ConnContext: func(ctx context.Context, c net.Conn) context.Context {
 			return context.WithValue(ctx, connKey{}, accepted(c))
 		},

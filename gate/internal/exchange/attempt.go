@@ -100,7 +100,7 @@ func CheckStatus(req *http.Request, res *http.Response) *protocol.Failure {
 	return nil
 }
 
-// Explain gives a failed attempt its real cause, and reports whether the server is at fault. ctx is the attempt's.
+// Explain gives a failed attempt its real cause, also in its span, and reports whether the server is at fault. ctx is the attempt's.
 func (x *Exchange) Explain(ctx context.Context, f *protocol.Failure) (_ *protocol.Failure, byServer bool) {
 	if x.Body.Exceeded() {
 		f = x.TooLarge()
@@ -125,8 +125,8 @@ func (x *Exchange) Accept(ctx context.Context, a *Attempt, node string, res *htt
 	}
 	x.Result.Node, x.Result.Status, x.Result.Fallback = node, res.StatusCode, ""
 	x.Spans.answered(res, a.Epoch)
-	protocol.DropOurs(res.Header)
-	protocol.DropOurs(res.Trailer)
+	protocol.DropGateHeaders(res.Header)
+	protocol.DropGateHeaders(res.Trailer)
 	if a.Epoch != 0 {
 		res.Header.Set(protocol.HeaderEpoch, strconv.FormatUint(a.Epoch, 10))
 	} else if a.Kind() == attempts.Balanced {

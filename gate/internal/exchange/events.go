@@ -45,9 +45,9 @@ type Event struct {
 	Alternative func(*Exchange) bool
 	// Successors are the distinct model versions of the servers that a planned move may lead to.
 	Successors []string
-	// CanContinue takes their place if the request chooses its next server. It gets the stream's version.
+	// CanContinue replaces Successors for a balanced request. It reports whether some server can continue a stream of that version.
 	CanContinue func(x *Exchange, version string) bool
-	// DryRun only decides.
+	// SurvivesDemotion is the local server's. DryRun returns the action without applying it.
 	SurvivesDemotion, DryRun bool
 }
 

@@ -55,7 +55,7 @@ type Config struct {
 	Stopping atomic.Bool
 }
 
-// Limits are part of gate.Limits.
+// Limits are those of gate.Limits that the halves need.
 type Limits struct {
 	Held                int
 	HoldTime            time.Duration
@@ -189,7 +189,7 @@ type Owner interface {
 	Cause() error
 	// Attempted reports whether any server was tried.
 	Attempted() bool
-	// Record counts and logs how the request ended.
+	// Record calls End, and counts and logs how the request ended.
 	Record(Outcome)
 	// End ends the current attempt. It may be called again.
 	End()
@@ -207,7 +207,7 @@ type Outcome struct {
 // Broken reports whether the client waits for the rest of a response that was cut.
 func (o Outcome) Broken() bool { return !o.Complete && o.Waiting }
 
-// Copy returns an exchange with the same facts, but without a body or any progress.
+// Copy returns an exchange with the same facts, but without Alias, Client, the body or any progress.
 func (x *Exchange) Copy() *Exchange {
 	return &Exchange{
 		Policy: x.Policy, Config: x.Config, Info: x.Info, Role: x.Role, From: x.From, Began: x.Began, ID: x.ID, Digest: x.Digest,
@@ -228,8 +228,8 @@ func (x *Exchange) NeedsSlot() bool { return x.Length != 0 && !x.Info.Unrated }
 // LocalGate stands for this gate among those that send requests. No node has that ID.
 const LocalGate = "/"
 
-// Sender returns the gate of a balanced request's client.
-func (x *Exchange) Sender() string {
+// SenderName returns the gate of a balanced request's client.
+func (x *Exchange) SenderName() string {
 	if x.FromGate() {
 		return x.From.Placement.Gate
 	}

@@ -19,7 +19,7 @@ type Failure struct {
 	Code string
 	// Refusal tells the other gate to do more than retry. It may be empty.
 	Refusal string
-	// RetryAfter is when a request that got 429 may succeed.
+	// RetryAfter is how long a client that got 429 should wait.
 	RetryAfter time.Duration
 }
 

@@ -29,25 +29,25 @@ const (
 	HeaderWarming        = "X-Ha-Warming"         // 0.2.0 endpoint: the sender's epoch
 	HeaderClient         = "X-Ha-Client"          // 0.3.0 request: the name of the client's key. Servers see it
 	HeaderOrigin         = "X-Ha-Origin"          // 0.3.0 request: the sender, which a drain may ask to move the stream
-	HeaderDetach         = "X-Ha-Detach"          // 0.3.0 request: it may finish on a former primary
+	HeaderDetach         = "X-Ha-Detach"          // 0.3.0 request: may finish on a former primary
 	HeaderBalance        = "X-Ha-Balance"         // 0.3.0 request: a Placement
 	HeaderServer         = "X-Ha-Server"          // 0.3.0 response: the node that began a balanced response
 	HeaderReport         = "X-Ha-Report"          // 0.3.0 endpoint
 	HeaderDrain          = "X-Ha-Drain"           // 0.3.0 endpoint: a drain action, or the number of movable streams
 	HeaderRefusal        = "X-Ha-Refusal"         // 0.4.0 response: Failure.Refusal
-	HeaderLastTry        = "X-Ha-Last-Try"        // 0.4.0 request: the sender cannot send it again
-	HeaderDigest         = "X-Ha-Request"         // 0.4.0 request: its digest, and the suspects.Level that the sender knows
+	HeaderLastTry        = "X-Ha-Last-Try"        // 0.4.0 request: the sender cannot repeat the request
+	HeaderDigest         = "X-Ha-Request"         // 0.4.0 request: the body's digest, and the suspects.Level that the sender knows
 	HeaderSuspect        = "X-Ha-Suspect"         // 0.4.0 endpoint: a suspects.Record
 	HeaderAddressClients = "X-Ha-Address-Clients" // 0.4.0 endpoint
 	HeaderPrefix         = "X-Ha-Prefix"          // 0.4.0 request: the path prefix that an application gate has stripped
 	HeaderAlias          = "X-Ha-Alias"           // 0.4.0 request: the model that an application gate has renamed
 	HeaderRelay          = "X-Ha-Relay"           // 0.4.0 request: RelayRequest, or a step of the response store
 	HeaderPrefilled      = "X-Ha-Prefilled"       // 0.4.0 request: the input tokens that an earlier server has generated
-	HeaderRequestID      = "X-Ha-Request-Id"      // 0.5.0 request: its ID. vLLM would derive the response's ID from X-Request-Id
+	HeaderRequestID      = "X-Ha-Request-Id"      // 0.5.0 request: the ID of all attempts. vLLM would derive the response's ID from X-Request-Id
 	HeaderLoad           = "X-Ha-Load"            // 0.5.0 response: the server's requests, and how many are the receiver's
 )
 
-// Headers for clients. Some agents retry a failed stream only if it has an ID, and the other overrides the retry
+// Some agents retry a failed stream only if it has HeaderPublicID. HeaderShouldRetry overrides the retry
 // rules of the OpenAI and Anthropic SDKs.
 const HeaderPublicID, HeaderShouldRetry = "X-Request-Id", "X-Should-Retry"
 
@@ -108,36 +108,37 @@ func AppPass(pass, certificate string, expires int64) string {
 	return claim + hex.EncodeToString(mac.Sum(nil))
 }
 
-// IsOurs reports whether a header belongs to the gates.
-func IsOurs(name string) bool { return HasNamePrefix(name, "x-ha-") }
+// IsGateHeader reports whether a header belongs to the gates.
+func IsGateHeader(name string) bool { return HasNamePrefix(name, "x-ha-") }
 
 // HasNamePrefix ignores case and treats '_' as '-', as servers do that pass headers on as variables.
 func HasNamePrefix(name, prefix string) bool {
 	return len(name) >= len(prefix) && strings.EqualFold(strings.ReplaceAll(name[:len(prefix)], "_", "-"), prefix)
 }
 
-// DropOurs removes the headers of gates.
-func DropOurs(h http.Header) {
-	maps.DeleteFunc(h, func(name string, _ []string) bool { return IsOurs(name) })
+// DropGateHeaders removes the headers of gates.
+func DropGateHeaders(h http.Header) {
+	maps.DeleteFunc(h, func(name string, _ []string) bool { return IsGateHeader(name) })
 }
 
 // Placement is what the client's gate asks of the gate at a server.
 type Placement struct {
-	// limit is the number of running requests at which to refuse this one, or 0 for none.
+	// Limit is the number of running requests at which to refuse this one, or 0 for none.
 	Limit int
-	// model is the version that the server must have.
+	// Model is the version that the server must have.
 	Model string
-	// second is the node whose cache to warm, or empty.
+	// Second is the node whose cache to warm, or empty.
 	Second string
-	// conversation identifies a request with a prompt that is worth caching, and is otherwise empty.
+	// Conversation identifies a request with a prompt that is worth caching, and is otherwise empty.
 	Conversation string
-	// waited is set if the request has waited in its gate's queue. gate is that node, at the server's gate.
+	// Waited is set if the request has waited in its gate's queue. Gate is the sender's node, as ReadPlacement finds it.
 	Waited bool
 	Gate   string
 	// WantsLoad asks for HeaderLoad.
 	WantsLoad bool
 }
 
+// Encode returns the value of HeaderBalance. gate is the sender's node.
 func (p Placement) Encode(gate string) string {
 	query := url.Values{"limit": {strconv.Itoa(p.Limit)}, "model": {p.Model}, "second": {p.Second}, "gate": {gate}}
 	if p.Waited { // it takes any free place, so the server must not turn its conversation away

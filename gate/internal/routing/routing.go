@@ -96,7 +96,7 @@ func (v *View) Follow(t *Table, quorum bool) {
 	v.Notify()
 }
 
-// Following reports whether Follow was called.
+// Following reports whether Follow was called: in an application gate, and in a gate that a reload has retired.
 func (v *View) Following() bool { return v.table.Load() != nil }
 
 // RolesChanged is closed at the next Notify.

@@ -103,7 +103,7 @@ func (b *Server) detectStore(ctx context.Context, c upstream.Channel) bool {
 	return err == nil
 }
 
-// channel returns the way to the server for the gate's own requests.
+// channel returns a channel to the server for the gate's own requests.
 func (b *Server) channel() upstream.Channel {
 	c := upstream.Channel{Through: b.g.Transports.HTTP1, Address: b.Address, Header: http.Header{}, Limit: 32 << 20}
 	b.authorize(c.Header)

@@ -14,8 +14,8 @@ import (
 	"github.com/hastate/hastate/gate/internal/suspects"
 )
 
-// doubtTime is how long after a lost attempt a server may be dead without health checks knowing it.
-const doubtTime = 2 * time.Second
+// crashGrace is how long after a lost attempt a server may be dead without health checks knowing it.
+const crashGrace = 2 * time.Second
 
 // Lost records a crash against a request whose attempt has failed, if that ran alone on the server: nothing
 // else shows that a request is the cause. The gates at the group's other servers are told, and any other
@@ -26,7 +26,7 @@ func (v *Visit) Lost() {
 	}
 	b, cfg, alone, cut := v.b, v.b.g.cfg, v.aloneSince, v.attempt.Cause()
 	v.aloneSince = 0
-	b.doubtedUntil.Store(time.Now().Add(doubtTime).UnixNano())
+	b.crashGraceUntil.Store(time.Now().Add(crashGrace).UnixNano())
 	if alone == 0 || b.entered.Load() != alone || cut != nil && !errors.Is(cut, exchange.ErrServerFailed) {
 		return
 	}

@@ -81,7 +81,9 @@ func (b *Server) AskToMove(ctx context.Context, gate, action string) (movable in
 	} else if strings.HasPrefix(gate, protocol.AppPrefix) {
 		return b.g.appDrains.ask(attempts.Server{Group: b.Group, Node: gate}, action)
 	}
-	res, _, err := cfg.Peers.Endpoint(gate, b.Group, protocol.HeaderDrain, action).Send(ctx, upstream.DialTimeout, http.MethodGet, "/", nil)
+	channel := cfg.Peers.ToServer(gate, b.Group) // only gates that have this endpoint name themselves as an origin
+	channel.Header.Set(protocol.HeaderDrain, action)
+	res, _, err := channel.Send(ctx, upstream.DialTimeout, http.MethodGet, "/", nil)
 	if err == nil {
 		movable, _ = strconv.Atoi(res.Header.Get(protocol.HeaderDrain))
 	}

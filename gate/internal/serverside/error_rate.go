@@ -5,7 +5,6 @@ package serverside
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"net/http"
 	"regexp"
 	"slices"
@@ -82,30 +81,35 @@ func (v *Visit) Discarded(res *http.Response) {
 	}
 }
 
-// Record counts a request that has ended. latest is its last visit, and served the one that gave it its response. Both may be nil.
-func Record(latest, served *Visit, o exchange.Outcome) {
-	v := cmp.Or(latest, served)
+// Ending tells the crash guard how a request ends whose last visit is v. It precedes End, which lets the next request in. v may be nil.
+func (v *Visit) Ending(o exchange.Outcome) {
+	if v == nil {
+		return
+	} else if status := v.x.Result.Status; o.Waiting && !v.x.Slow.Load() && (!o.Complete || status == 0 || status >= http.StatusInternalServerError) {
+		v.Lost()
+	} else if o.Complete && status/100 == 2 {
+		v.clearCrashes()
+	}
+}
+
+// Record counts the response that v has given a request. It follows End. v may be nil.
+func (v *Visit) Record(o exchange.Outcome) {
 	if v == nil {
 		return
 	}
 	x, status := v.x, v.x.Result.Status
-	if o.Waiting && !x.Slow.Load() && (!o.Complete || status == 0 || status >= http.StatusInternalServerError) {
-		latest.Lost()
-	} else if o.Complete && status/100 == 2 && served != nil {
-		served.clearCrashes()
-	}
 	switch path := x.Info.ServerPath; {
-	case served == nil || status == 0 || x.Slow.Load() || x.Owner.Cause() != nil || x.Body.Broken():
+	case status == 0 || x.Slow.Load() || x.Owner.Cause() != nil || x.Body.Broken():
 	case path == "/health_generate" || path == "/health": // gates send these after each 5xx, which would halve the error rate
-	case served.badInput && status >= http.StatusInternalServerError:
-		served.count(false, false) // like a 4xx
+	case v.badInput && status >= http.StatusInternalServerError:
+		v.count(false, false) // like a 4xx
 	default:
 		// In gRPC: UNKNOWN, which most servers use for an exception, INTERNAL, UNAVAILABLE and DATA_LOSS.
 		failed := o.Broken() || status >= http.StatusInternalServerError || slices.Contains([]string{"2", "13", "14", "15"}, exchange.GRPCStatus(o.Header))
-		code, others := x.Code(status, o.Header), served.b.Count()
+		code, others := x.Code(status, o.Header), v.b.Count()
 		shedding := code == http.StatusServiceUnavailable && others.Leased+others.Balanced > 0
 		if failed || !x.Info.SkipsEngine { // a server that fails all inference still counts tokens
-			served.count(failed, code/100 != 4 && !shedding)
+			v.count(failed, code/100 != 4 && !shedding)
 		}
 	}
 }

@@ -128,7 +128,11 @@ func (c *call) Cause() error { return c.attempt.Cause() }
 func (c *call) Attempted() bool { return c.visit != nil }
 
 // Record implements exchange.Owner.
-func (c *call) Record(o exchange.Outcome) { Record(c.visit, c.visit, o) }
+func (c *call) Record(o exchange.Outcome) {
+	c.visit.Ending(o)
+	c.End()
+	c.visit.Record(o)
+}
 
 // End implements exchange.Owner.
 func (c *call) End() {

@@ -88,7 +88,7 @@ type Gate struct {
 	appDrains  appDrains
 	// quiesced is set while a reload keeps new requests from all leases.
 	quiesced atomic.Bool
-	// background has the warming requests from other gates, and the checks that follow a crash.
+	// warmings counts the running warming requests from other gates. crashChecks has the checks and notifications after a crash.
 	warmings    atomic.Int64
 	crashChecks sync.WaitGroup
 }
@@ -108,10 +108,10 @@ type Server struct {
 	offer atomic.Pointer[balance.Offer]
 	// storesNothing is set if the server is known to keep no responses.
 	storesNothing atomic.Bool
-	// parts counts the parts of responses that show that it works, and entered the attempts that may use its engine.
+	// parts counts the reads of responses that show that the engine works, and entered the attempts that may use it.
 	parts, entered atomic.Uint64
-	// doubtedUntil is until when, in Unix nanoseconds, no new attempt is blamed for a crash.
-	doubtedUntil atomic.Int64
+	// crashGraceUntil is in Unix nanoseconds. An attempt that begins earlier is not recorded as the cause of a crash.
+	crashGraceUntil atomic.Int64
 	// recent counts its responses, for its share in status.
 	recent traffic.Recent
 }
@@ -131,7 +131,7 @@ func New(cfg *exchange.Config, instances []Instance, warming warm.Limits, overlo
 	return g
 }
 
-// untilRetired takes an instance out of use once the gate follows a table: another process has it then.
+// untilRetired wraps an instance so that it has no lease during Quiesce, and is unusable once a reload has passed it to the next process.
 func (g *Gate) untilRetired(live Instance) Instance {
 	in, retired := live, g.cfg.Cluster.Following
 	in.Ready = func() bool { return !retired() && live.Ready() }
@@ -178,7 +178,7 @@ func (g *Gate) Check(now time.Time) {
 			b.Raise(exchange.Event{Event: attempts.ServerFailed})
 		}
 		for _, a := range running {
-			// The server no longer has it. Only a stalled client keeps it, which must not delay a drain.
+			// The server has dropped this canceled attempt. Only a stalled client keeps it in the table, which must not delay a drain.
 			if a.CanceledBefore(now.Add(-stuck)) {
 				g.cfg.Attempts.Remove(a)
 			}

@@ -112,7 +112,7 @@ func (b *Server) stalled(now time.Time, s InstanceStatus, waited time.Duration) 
 	return b.slots.stall.Observe(now, balance.Work{Steps: s.Steps, Parts: b.parts.Load(), Busy: s.Running+s.Queued > 0, Still: s.Still, Waited: waited})
 }
 
-// ReportTo is report with the part of the load that a gate has sent. b may be nil.
+// ReportTo is Report with the part of the load that a gate has sent. b may be nil.
 func (b *Server) ReportTo(gate string) balance.Report {
 	r := b.Report()
 	if b != nil {
@@ -140,7 +140,7 @@ func (b *Server) loadFrom(gate string) (all, own, others int) {
 		case kind == attempts.Unleased, !a.Slot:
 			continue
 		default:
-			byGate[a.Request.Sender()]++
+			byGate[a.Request.SenderName()]++
 		}
 		all++
 	}
@@ -149,7 +149,7 @@ func (b *Server) loadFrom(gate string) (all, own, others int) {
 	return all, own, len(byGate)
 }
 
-// observeWork is the watcher's look at the server's attempts.
+// observeWork updates the stall detector and the window from the running attempts.
 func (b *Server) observeWork(running []*exchange.Attempt, now time.Time) {
 	status, model, mixed, waited := b.status(), "", false, time.Duration(0)
 	for _, a := range running {
@@ -195,7 +195,7 @@ func (b *Server) admits(gate string, p *protocol.Placement, running int) bool {
 }
 
 // LimitApp keeps an application gate's request from passing those that wait at other gates. mixed
-// reports whether the pool has adapters, and so no windows. It is nil without a pool, and b without a server.
+// reports whether the pool has adapters, and so no windows. mixed is nil without a pool. b may be nil.
 func (b *Server) LimitApp(x *exchange.Exchange, mixed func() bool) *protocol.Failure {
 	report, p := b.Report(), x.From.Placement
 	if report.Window > 0 && mixed != nil && p != nil && (report.Learned && !b.sharedWith(x.From.Origin) || report.Running >= report.Window && mixed()) {

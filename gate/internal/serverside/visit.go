@@ -26,7 +26,7 @@ type Visit struct {
 	attempt *exchange.Attempt
 	// placement is nil unless the attempt is balanced.
 	placement *protocol.Placement
-	// began is zero if the server was full then.
+	// began is when the attempt was admitted, or zero if the server was full.
 	began time.Time
 	// aloneSince is Server.entered at the start, or 0 unless this was the server's only attempt.
 	aloneSince uint64
@@ -58,7 +58,7 @@ func (b *Server) Enter(a *exchange.Attempt, placement *protocol.Placement, metho
 		v.resumeWarming = b.warming.Yield()
 	}
 	if f == nil && !v.x.Info.SkipsEngine && v.x.Length != 0 {
-		if entered, n := b.entered.Add(1), b.Count(); n.Leased+n.Balanced+n.Unleased == 1 && time.Now().UnixNano() > b.doubtedUntil.Load() {
+		if entered, n := b.entered.Add(1), b.Count(); n.Leased+n.Balanced+n.Unleased == 1 && time.Now().UnixNano() > b.crashGraceUntil.Load() {
 			v.aloneSince = entered
 		}
 	}
@@ -72,9 +72,9 @@ func (v *Visit) takeSlot() *protocol.Failure {
 	s.mu.Lock()
 	running := b.Count().Load()
 	if x.NeedsSlot() && x.Info.RunsModel {
-		s.senders.Note(x.Sender(), time.Now())
+		s.senders.Note(x.SenderName(), time.Now())
 	}
-	if x.NeedsSlot() && !b.admits(x.Sender(), v.placement, running) {
+	if x.NeedsSlot() && !b.admits(x.SenderName(), v.placement, running) {
 		s.mu.Unlock()
 		return protocol.Refuse(protocol.RefusedFull, protocol.ReasonFull)
 	}
@@ -104,9 +104,9 @@ func (v *Visit) Address(req *http.Request) {
 	}
 }
 
-// Channel returns the way to a local server for the gate's own requests beside an attempt.
+// Channel returns a channel to a local server for the gate's own requests beside an attempt.
 func (g *Gate) Channel(attempt *http.Request) upstream.Channel {
-	return upstream.Channel{Through: g.Transports.HTTP1, Limit: g.cfg.Limits.KeptBody, Checks: &g.cfg.HealthChecks}.Beside(attempt)
+	return upstream.Channel{Through: g.Transports.HTTP1, Limit: g.cfg.Limits.KeptBody, Checks: &g.cfg.HealthChecks}.ForAttempt(attempt)
 }
 
 // Send returns the server's response, in which a hidden abort becomes explicit.
@@ -149,7 +149,7 @@ func (v *Visit) Accept(ctx context.Context, res *http.Response) {
 		v.measure(res)
 	}
 	if x.Accept(ctx, v.attempt, x.Config.Node, res); x.FromGate() && v.placement != nil && v.placement.WantsLoad {
-		running, own, _ := b.loadFrom(x.Sender())
+		running, own, _ := b.loadFrom(x.SenderName())
 		res.Header.Set(protocol.HeaderLoad, fmt.Sprint(running, own))
 	}
 	body := &leasedBody{ReadCloser: res.Body, v: v, ctx: ctx, showsWork: x.Info.RunsModel && res.StatusCode < http.StatusMultipleChoices}
@@ -168,13 +168,15 @@ func (v *Visit) End() {
 	}
 }
 
-// Late reports whether the attempt's lease has ended. v may be nil.
-func (v *Visit) Late() bool { return v != nil && v.attempt.Epoch != 0 && !v.b.Holds(v.attempt.Epoch) }
+// LeaseEnded reports whether the attempt's lease has ended. v may be nil.
+func (v *Visit) LeaseEnded() bool {
+	return v != nil && v.attempt.Epoch != 0 && !v.b.Holds(v.attempt.Epoch)
+}
 
 // fenced reports whether the attempt has lost its lease for good. It blocks while the attempt is
 // paused. Nothing is buffered meanwhile: TCP flow control holds the sender.
 func (v *Visit) fenced(ctx context.Context) bool {
-	if !v.Late() || v.attempt.Kind() != attempts.Leased {
+	if !v.LeaseEnded() || v.attempt.Kind() != attempts.Leased {
 		return false
 	}
 	return !v.b.AwaitLease(ctx, v.attempt.Epoch)

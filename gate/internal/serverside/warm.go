@@ -64,7 +64,7 @@ func (g *Gate) sendWarming(ctx context.Context, node string, r warm.Request) err
 		return warm.ErrRefused
 	}
 	client := r.Header.Get(protocol.HeaderClient)
-	protocol.DropOurs(r.Header)
+	protocol.DropGateHeaders(r.Header)
 	if client != "" {
 		r.Header.Set(protocol.HeaderClient, client)
 		r.Header.Del("Authorization") // the standby's gate adds its own server's key
@@ -78,7 +78,7 @@ func (g *Gate) sendWarming(ctx context.Context, node string, r warm.Request) err
 	if r.Host == "" {
 		r.Header.Set(protocol.HeaderRewriteHost, "1")
 	}
-	res, err := postWarming(ctx, g.cfg.Peers.Transports.HTTP1, node, r)
+	res, err := postWarming(ctx, g.cfg.Peers.HTTP1, node, r)
 	switch {
 	case err != nil:
 		return err
@@ -120,7 +120,7 @@ func (g *Gate) warmInstance(r *http.Request) error {
 	if r.Header.Get(protocol.HeaderRewriteHost) != "" {
 		out.Host = ""
 	}
-	protocol.DropOurs(out.Header)
+	protocol.DropGateHeaders(out.Header)
 	out.Header.Set(protocol.HeaderGroup, group)
 	if r.Header.Get(protocol.HeaderClient) != "" {
 		b.authorize(out.Header)

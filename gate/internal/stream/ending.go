@@ -103,7 +103,7 @@ type ending struct {
 
 func (s *ending) needsWholeEvents() bool { return !s.generic || s.jsonRPC }
 
-// observe is a step. It drops an event that admits to an abort, and then returns ErrAborted.
+// observe is a step. It drops an event that reports an abort, and then returns ErrAborted.
 func (s *ending) observe(e *Event) error {
 	data := e.Data()
 	if len(e.Raw) == 0 {
@@ -123,7 +123,7 @@ func (s *ending) observe(e *Event) error {
 	return nil
 }
 
-// isAbort reports whether an event admits to an abort in a way that SDKs take for a normal ending.
+// isAbort reports whether an event reports an abort in a way that SDKs take for a normal ending.
 // A resumable stream has no such event, and another gate needs to see it.
 func (s *ending) isAbort(data []byte) bool {
 	switch {

@@ -25,25 +25,26 @@ const maxHeldEvent = 8 << 20
 
 // Event is an event on its way to the client. Its bytes are valid only during a step.
 type Event struct {
-	// raw is empty if a step has dropped the event, and at the end of the stream.
+	// Raw is empty at the end of the stream, and if a step has dropped the event with *e = Event{}.
 	Raw []byte
-	// start and end locate the data in raw.
+	// start and end locate the data in Raw.
 	start, end int
-	// sent is how many bytes the client got while the event was incomplete.
+	// Sent is how many bytes the client got while the event was incomplete.
 	Sent int
 }
 
-// Data returns the event's data.
+// Data returns the event's first data line or its NDJSON line, without surrounding space.
 func (e *Event) Data() []byte { return e.Raw[e.start:e.end] }
 
-// SetData replaces it.
+// SetData replaces what Data returns.
 func (e *Event) SetData(data []byte) {
 	if string(data) != string(e.Data()) {
 		e.Raw, e.end = slices.Concat(e.Raw[:e.start], data, e.Raw[e.end:]), e.start+len(data)
 	}
 }
 
-// Step inspects or changes an event. After an error the client gets the event as it is, and the stream ends.
+// Step inspects or changes an event. It also gets empty events, to flush what it holds. A step that changes data
+// needs Stream.RewriteLimit. After an error the client gets the event as it is, and the stream ends.
 type Step func(e *Event) error
 
 // Rewriting returns a step that replaces the data of each event.
@@ -62,7 +63,7 @@ type Resumer interface {
 	PassThrough() ([]byte, error)
 	// Moved reports whether the stream is leaving its server.
 	Moved() bool
-	// ServerEnded returns nil once it has called ReadFrom with the next server's response, and otherwise
+	// ServerEnded returns nil once it has called SetSource with the next server's response, and otherwise
 	// the error that ends the stream. rest is the last server's incomplete event.
 	ServerEnded(lost error, rest []byte) error
 	Close()
@@ -76,8 +77,8 @@ type Resumer interface {
 type Stream struct {
 	Resumer Resumer
 	Steps   []Step
-	// RewriteLimit is the size of the longest event if no event may skip the steps, and otherwise 0.
-	// WholeEvents is set if the steps need all other events whole.
+	// RewriteLimit, unless it is 0, makes every event pass the steps whole: a longer one ends the stream.
+	// With WholeEvents alone, an event over maxHeldEvent skips the steps.
 	RewriteLimit int64
 	WholeEvents  bool
 

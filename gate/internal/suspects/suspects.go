@@ -30,7 +30,7 @@ const (
 	Clear Level = iota
 	// Suspect requests have crashed two. Only gates of release 0.4.0 restrict them.
 	Suspect
-// Refused requests have crashed three.
+	// Refused requests have crashed three.
 	Refused
 )
 
@@ -38,9 +38,9 @@ const (
 type Record struct {
 	ID string
 	// Nodes are those whose servers crashed with it, once for each crash.
-	Nodes     []string
+	Nodes   []string
 	Refused bool
-	Expires   time.Time
+	Expires time.Time
 	// Group and Key are for status. They are set only at the gate that saw the last crash.
 	Group, Key string
 }

@@ -36,9 +36,9 @@ type Channel struct {
 	Checks *singleflight.Group
 }
 
-// Beside returns the channel to the server of an attempt, with the client's credentials. Another gate
+// ForAttempt returns the channel to the server of an attempt, with the client's credentials. Another gate
 // forwards its requests like any others.
-func (c Channel) Beside(attempt *http.Request) Channel {
+func (c Channel) ForAttempt(attempt *http.Request) Channel {
 	c.Address, c.Host, c.Header = attempt.URL.Host, attempt.Host, warm.CleanHeader(attempt.Header)
 	for _, name := range append([]string{protocol.HeaderWarm, protocol.HeaderBalance, protocol.HeaderDigest, protocol.HeaderPrefilled}, reqinfo.EncodingHeaders...) {
 		c.Header.Del(name)

@@ -97,7 +97,7 @@ func refuseReplay(r *http.Request) (*url.URL, error) {
 // awaitIdle waits until the transport has either found the connection empty, or closed it because of surplus data.
 func awaitIdle(conn net.Conn) {
 	if secure, ok := conn.(*tls.Conn); ok {
-		conn = secure.NetConn() // which is not asked while a record is left
+		conn = secure.NetConn() // TLS reads the socket only when it has no record buffered
 	}
 	if w, ok := conn.(*socket); ok {
 		w.mu.Lock()

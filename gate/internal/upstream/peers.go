@@ -34,11 +34,11 @@ type Peers struct {
 	sockets sync.Map
 }
 
-// NewPeers returns those of the node self. The caller must call Run.
+// NewPeers returns the connections from the node self to other gates. The caller must call Run.
 func NewPeers(self string, cluster routing.Cluster) *Peers {
 	p := &Peers{self: self, cluster: cluster}
-	two := &http.HTTP2Config{MaxReceiveBufferPerStream: farWindow, SendPingTimeout: pingAfter, PingTimeout: pingTimeout}
-	p.HTTP1, p.HTTP2 = Transport{newTransport(nil, peerIdle, p.dialer("http/1.1", 0))}, Transport{newTransport(two, peerIdle, p.dialer("h2", ackTimeout))}
+	h2 := &http.HTTP2Config{MaxReceiveBufferPerStream: farWindow, SendPingTimeout: pingAfter, PingTimeout: pingTimeout}
+	p.HTTP1, p.HTTP2 = Transport{newTransport(nil, peerIdle, p.dialer("http/1.1", 0))}, Transport{newTransport(h2, peerIdle, p.dialer("h2", ackTimeout))}
 	return p
 }
 
@@ -127,15 +127,15 @@ func (p *Peers) Probe(ctx context.Context, node string) error {
 	return err
 }
 
-// Endpoint returns the way to one of the protocol.Endpoints at a node's gate.
+// Endpoint returns a channel to one of the protocol.Endpoints at a node's gate.
 func (p *Peers) Endpoint(node, group, header, value string) Channel {
-	c := p.Standby(node, group)
+	c := p.ToServer(node, group)
 	c.Header[header], c.Header[protocol.HeaderEpoch] = []string{value}, []string{protocol.NoEpoch}
 	return c
 }
 
-// Standby returns the way to a node's server, for requests that need no lease.
-func (p *Peers) Standby(node, group string) Channel {
+// ToServer returns a channel to a node's server, for requests that need no lease.
+func (p *Peers) ToServer(node, group string) Channel {
 	peer, _ := p.cluster.Peer(node) // the dial fails if it is unknown
 	return Channel{Through: p.HTTP1, Address: PoolName(peer, node), Limit: maxGateResponse, Header: http.Header{
 		protocol.HeaderPass: {peer.Pass}, protocol.HeaderGroup: {group}, protocol.HeaderOrigin: {p.self},

@@ -2,7 +2,7 @@
 
 package upstream
 
-// read cannot peek at the socket, so it counts as waiting for as long as it blocks.
+// read cannot tell whether it will block, so the socket counts as waiting for the whole call.
 func (w *socket) read(p []byte) (int, error) {
 	w.note(&w.waiting, true)
 	defer w.note(&w.waiting, false)

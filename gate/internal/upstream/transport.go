@@ -95,16 +95,16 @@ func Failure(err error) *protocol.Failure {
 
 type dialFunc func(ctx context.Context, network, address string) (net.Conn, error)
 
-// newTransport returns a transport for HTTP/2 if two is set, and otherwise for HTTP/1.1.
-func newTransport(two *http.HTTP2Config, idle time.Duration, dial dialFunc) *http.Transport {
+// newTransport returns a transport for HTTP/2 if h2 is set, and otherwise for HTTP/1.1.
+func newTransport(h2 *http.HTTP2Config, idle time.Duration, dial dialFunc) *http.Transport {
 	protocols := new(http.Protocols)
-	protocols.SetHTTP1(two == nil)
-	protocols.SetUnencryptedHTTP2(two != nil)
+	protocols.SetHTTP1(h2 == nil)
+	protocols.SetUnencryptedHTTP2(h2 != nil)
 	t := &http.Transport{
-		DialContext: dial, Protocols: protocols, HTTP2: two, DisableCompression: true, IdleConnTimeout: idle,
+		DialContext: dial, Protocols: protocols, HTTP2: h2, DisableCompression: true, IdleConnTimeout: idle,
 		MaxIdleConnsPerHost: IdleConnections, ExpectContinueTimeout: DialTimeout,
 	}
-	if two == nil {
+	if h2 == nil {
 		t.Proxy = refuseReplay
 		t.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
 			conn, err := dial(ctx, network, address)
@@ -125,10 +125,10 @@ type Server struct {
 
 // ForServers returns the transports to the local model servers.
 func ForServers(servers ...Server) Transports {
-	two := &http.HTTP2Config{MaxReceiveBufferPerStream: nearWindow} // no pings: gRPC servers take them for an attack
+	h2 := &http.HTTP2Config{MaxReceiveBufferPerStream: nearWindow} // no pings: gRPC servers take them for an attack
 	return Transports{
 		Transport{newTransport(nil, ServerIdle, dialServer(servers, "http/1.1"))},
-		Transport{newTransport(two, ServerIdle, dialGRPC(servers, dialServer(servers, "h2")))},
+		Transport{newTransport(h2, ServerIdle, dialGRPC(servers, dialServer(servers, "h2")))},
 	}
 }
 

@@ -9,7 +9,7 @@ var gateMutants = []Mutant{
 	{
 		Name:      "gate-ignores-lease",
 		What:      "The gate relays running responses after its lease has lapsed.",
-		Changes:   []Change{{File: "gate/internal/serverside/visit.go", Old: `if !v.Late() ||`, New: `if true ||`}},
+		Changes:   []Change{{File: "gate/internal/serverside/visit.go", Old: `if !v.LeaseEnded() ||`, New: `if true ||`}},
 		Guarantee: "G1", Check: Fence, Gates: true, Faults: "quorum-blip", Limit: time.Minute,
 		How:      "A client of the primary's gate receives tokens while no node has a lease.",
 		UnitTest: "./gate TestLeaseOver_WhileSuspended",

@@ -21,26 +21,26 @@ var (
 	errStreamFault = errors.New("the model server ended the stream with an error")
 )
 
-// maxStorySteps bounds the failed attempts that are logged for one request.
-const maxStorySteps = 16
+// maxLoggedAttempts bounds the failed attempts that are logged for one request.
+const maxLoggedAttempts = 16
 
-// story is what went wrong with a request at its client's gate. Both of its attempts may add to it.
-type story struct {
+// history is what went wrong with a request at its client's gate. Both of its attempts may add to it.
+type history struct {
 	mu    sync.Mutex
-	steps []storyStep
+	steps []failedAttempt
 	// moved is set once an attempt has ended that a server may have begun.
 	moved bool
 }
 
-type storyStep struct {
+type failedAttempt struct {
 	server, cause string
 	// ran is how long the attempt took, and waited how long the request was held or queued afterward.
 	ran, waited time.Duration
 }
 
-// noteFailure adds the current attempt at t to the story. Repeated refusals are one step.
+// noteFailure adds the current attempt at t to the history. Repeated refusals are one step.
 func (g *Gate) noteFailure(x *call, t target, cause string, started bool) {
-	step, s := storyStep{server: "no server"}, &x.original().story
+	step, s := failedAttempt{server: "no server"}, &x.original().history
 	if x.noted = true; t.balanced {
 		cause = strings.Replace(cause, "primary", "server", 1)
 	}
@@ -49,13 +49,13 @@ func (g *Gate) noteFailure(x *call, t target, cause string, started bool) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	repeated := slices.ContainsFunc(s.steps, func(old storyStep) bool { return old.server == step.server && old.cause == step.cause })
-	if s.moved = s.moved || started; len(s.steps) < maxStorySteps && (started || !repeated) {
+	repeated := slices.ContainsFunc(s.steps, func(old failedAttempt) bool { return old.server == step.server && old.cause == step.cause })
+	if s.moved = s.moved || started; len(s.steps) < maxLoggedAttempts && (started || !repeated) {
 		s.steps = append(s.steps, step)
 	}
 }
 
-func (s *story) noteWait(d time.Duration) {
+func (s *history) noteWait(d time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.steps) > 0 {
@@ -63,9 +63,9 @@ func (s *story) noteWait(d time.Duration) {
 	}
 }
 
-// logStory logs a request that has failed, moved or been resumed.
-func (x *call) logStory(o exchange.Outcome) {
-	s, r := &x.story, &x.Result
+// logAttempts logs a request that has failed, moved or been resumed.
+func (x *call) logAttempts(o exchange.Outcome) {
+	s, r := &x.history, &x.Result
 	failed := o.Broken() || o.Code >= http.StatusInternalServerError || r.Fault != nil
 	if o.Broken() && !x.noted && !x.Slow.Load() && r.Fault == nil { // a response that could not be resumed
 		x.g.noteFailure(x, x.at, cmp.Or(x.Cause(), errStreamLost).Error(), true)
@@ -91,7 +91,7 @@ func (x *call) logStory(o exchange.Outcome) {
 	}
 }
 
-// Record is exchange.Owner's for a request that no half has taken.
+// Record logs a client's request that ended before either half got it.
 func (g *Gate) Record(x *exchange.Exchange, o exchange.Outcome) {
-	(&call{Exchange: x, g: g}).logStory(o)
+	(&call{Exchange: x, g: g}).logAttempts(o)
 }
