@@ -72,7 +72,7 @@ func (a *AppGate) Follow(t *AppTable) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	old := a.table.Swap(t)
-	if a.view.Follow(&t.RoutingTable, t.Quorum); a.ctx.Err() != nil || old != nil && reflect.DeepEqual(old.Settings, t.Settings) {
+	if a.view.Follow(t.internal(), t.Quorum); a.ctx.Err() != nil || old != nil && reflect.DeepEqual(old.Settings, t.Settings) {
 		return nil
 	}
 	cfg := Config{Settings: t.Settings, Node: a.cfg.ID, Logger: a.cfg.Logger, Traffic: a.cfg.Traffic, app: a}

@@ -27,7 +27,7 @@ type AppTable struct {
 // AppTable returns this gate's routes. peers must include this gate. The result has their secrets: see WithPasses.
 func (r *Reloader) AppTable(groups []string, peers map[string]Peer) *AppTable {
 	c, view := &r.g.cfg, r.g.shared.Cluster
-	t := &AppTable{RoutingTable: *view.Table(groups, peers, c.Node, c.Node), Node: c.Node, HasServer: len(c.Instances) > 0, Quorum: view.Quorum()}
+	t := &AppTable{RoutingTable: *r.g.table(groups, peers, c.Node), Node: c.Node, HasServer: len(c.Instances) > 0, Quorum: view.Quorum()}
 	t.Settings = Settings{
 		Group: c.Group, Routes: slices.Clone(c.Routes), Resume: c.Resume, Warm: c.Warm, Balance: c.Balance, StoreResponses: c.StoreResponses,
 		Fallback: c.Fallback.forApp(), Protect: c.Protect, AllowPaths: c.AllowPaths, DenyPaths: c.DenyPaths,

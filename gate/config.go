@@ -16,8 +16,6 @@ import (
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/gate/internal/exchange"
-	"github.com/hastate/hastate/gate/internal/routing"
-	"github.com/hastate/hastate/gate/internal/serverside"
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/cluster/vip"
 	"github.com/hastate/hastate/internal/primary/traffic"
@@ -280,22 +278,3 @@ type Config struct {
 	// probeTimeout replaces the timeouts of fallback probes in tests.
 	probeTimeout time.Duration
 }
-
-type (
-	// Cluster is what a node knows about the others.
-	Cluster = routing.Cluster
-	// Primary is the node that serves a group.
-	Primary = routing.Primary
-	// Peer is how to reach the gate of another node.
-	Peer = routing.Peer
-	// RoutingTable is a copy of what a gate knows about the cluster.
-	RoutingTable = routing.Table
-	// GroupRouting is the part of a RoutingTable for one group.
-	GroupRouting = routing.Group
-	// Instance is a model server beside this node.
-	Instance = serverside.Instance
-	// InstanceStatus is what a node's health checks know about its model server.
-	InstanceStatus = serverside.InstanceStatus
-	// Tally counts an instance's requests and failures.
-	Tally = serverside.Tally
-)

@@ -59,7 +59,7 @@ func New(cfg Config) (*Gate, error) {
 		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, cmp.Or(cfg.Validate(), errors.New("a gate needs a node ID and a view of the cluster")))
 	}
 	g, err := assemble(cfg, &routing.View{Live: routing.Live{
-		Cluster: cfg.Cluster, Candidates: cfg.Candidates, Members: cfg.Members, Quorum: cfg.Quorum, Inference: cfg.Inference, Kind: cfg.Kind, Model: cfg.Model,
+		Cluster: liveCluster{cfg.Cluster}, Candidates: cfg.Candidates, Members: cfg.Members, Quorum: cfg.Quorum, Inference: cfg.Inference, Kind: cfg.Kind, Model: cfg.Model,
 	}})
 	if err != nil {
 		return nil, err
@@ -87,7 +87,7 @@ func assemble(cfg Config, view *routing.View) (g *Gate, err error) {
 		return nil, err
 	}
 	queueBytes := cmp.Or(w.QueueBytes, min(warm.DefaultLimits.QueueBytes, l.KeptBytes/4))
-	g.server = serverside.New(g.shared, cfg.Instances, warm.Limits{MinBytes: w.MinBytes, Queue: w.Queue, QueueBytes: queueBytes, Concurrency: w.Concurrency}, g.overloaded)
+	g.server = serverside.New(g.shared, internalInstances(cfg.Instances), warm.Limits{MinBytes: w.MinBytes, Queue: w.Queue, QueueBytes: queueBytes, Concurrency: w.Concurrency}, g.overloaded)
 	g.client, g.admission = clientside.New(g.shared, g.server, cfg.app.members), newAdmission(&g.cfg.Settings)
 	if g.metrics = newMetrics(g); cfg.Traffic != nil {
 		cfg.Traffic.SetLoad(g.loads)

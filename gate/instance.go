@@ -4,14 +4,75 @@ package gate
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/gate/internal/serverside"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
+
+// Instance is a model server beside this node.
+type Instance struct {
+	Group string
+	// Address is the host:port for requests. GRPCAddress is that for gRPC calls, if it differs.
+	Address, GRPCAddress string
+	// TLS is nil if the server speaks plaintext.
+	TLS *tls.Config
+	// RewriteHost is Settings.RewriteHost for this instance alone, except for same-origin browser requests.
+	RewriteHost bool
+	// Authorization returns the header that replaces a key of Settings.APIKeys. It may be nil, or return "".
+	Authorization func() string
+	// Capacity is how many requests it runs at once. If it is 0, the gate asks a server whose Kind, the
+	// name of its preset, can tell.
+	Capacity int
+	Kind     string
+	// Weight is its relative share of conversations with BalanceSpread. The default is 1.
+	Weight float64
+	// Status must not block, and may be nil.
+	Status func() InstanceStatus
+	// SurvivesDemotion is set if a demotion leaves its running requests alone.
+	SurvivesDemotion bool
+	// Lease returns the epoch under which it may get new requests now, or false.
+	Lease func() (epoch uint64, ok bool)
+	// Holds reports whether the lease of an epoch is valid now, even if a drain allows no new requests.
+	Holds func(epoch uint64) bool
+	// AwaitLease is called when Holds is false. It waits while requests of the epoch are paused, and
+	// reports whether they may continue under a valid lease. If it is nil, they never do.
+	AwaitLease func(ctx context.Context, epoch uint64) bool
+	// Ready reports whether it can serve requests that need no lease.
+	Ready func() bool
+	// Available reports whether a ready instance may be given fallback requests: it is not being drained, fenced or
+	// put to sleep. If it is nil, Ready decides.
+	Available func() bool
+	// Warmed is called after each warming request that it completed as a standby. It may be nil.
+	Warmed func()
+}
+
+type (
+	// InstanceStatus is what a node's health checks know about its model server.
+	InstanceStatus serverside.InstanceStatus
+	// Tally counts the requests that an instance got as the primary or in a pool, and those that it failed.
+	Tally serverside.Tally
+)
+
+func internalInstances(instances []Instance) (all []serverside.Instance) {
+	for _, in := range instances {
+		b := serverside.Instance{
+			Group: in.Group, Address: in.Address, GRPCAddress: in.GRPCAddress, Kind: in.Kind, TLS: in.TLS, RewriteHost: in.RewriteHost, SurvivesDemotion: in.SurvivesDemotion,
+			Authorization: in.Authorization, Capacity: in.Capacity, Weight: in.Weight, Lease: in.Lease, Holds: in.Holds, AwaitLease: in.AwaitLease,
+			Ready: in.Ready, Available: in.Available, Warmed: in.Warmed,
+		}
+		if in.Status != nil {
+			b.Status = func() serverside.InstanceStatus { return serverside.InstanceStatus(in.Status()) }
+		}
+		all = append(all, b)
+	}
+	return all
+}
 
 // RoleChanged is to be called when the role of a group's local instance has changed, and Lease
 // already says so. If over is set, nothing may run under its lease anymore. It does not block.
@@ -96,7 +157,7 @@ func (g *Gate) Vacate(ctx context.Context, group string, patience time.Duration,
 // its latest grant if that is newer. A newer index restarts the count, and an older one gets zero.
 func (g *Gate) Tally(group string, since uint64) Tally {
 	if b := g.server.Server(group); b != nil {
-		return b.Tally(since)
+		return Tally(b.Tally(since))
 	}
 	return Tally{}
 }

@@ -6,6 +6,7 @@ import (
 	"context"
 	"io"
 	"net/http"
+	"reflect"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -16,6 +17,8 @@ import (
 	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/gate/internal/routing"
+	"github.com/hastate/hastate/gate/internal/serverside"
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/base/sockets"
 )
@@ -117,3 +120,14 @@ func (unresponsive) Handle(a *exchange.Attempt, e exchange.Event) attempts.Actio
 }
 
 var localServer = attempts.Server{Group: "default"}
+
+// The halves have copies of these types. A field that is added to only one of a pair would be dropped.
+func TestInternalTypes_HaveTheSameFields(t *testing.T) {
+	for public, internal := range map[reflect.Type]reflect.Type{
+		reflect.TypeFor[Instance](): reflect.TypeFor[serverside.Instance](), reflect.TypeFor[GroupRouting](): reflect.TypeFor[routing.Group](),
+	} {
+		if public.NumField() != internal.NumField() {
+			t.Errorf("%v has %d fields, and %v has %d", public, public.NumField(), internal, internal.NumField())
+		}
+	}
+}

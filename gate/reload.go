@@ -31,13 +31,13 @@ func NewReloader(g *Gate) *Reloader { return &Reloader{g} }
 // Table returns the routes for a retiring gate of this node. peers must include this gate, unless
 // it is the one that retires.
 func (r *Reloader) Table(groups []string, peers map[string]Peer) *RoutingTable {
-	return r.g.shared.Cluster.Table(groups, peers, r.g.cfg.Node, r.g.cfg.Node+successorSuffix)
+	return r.g.table(groups, peers, r.g.cfg.Node+successorSuffix)
 }
 
 // Follow makes the gate route by t. It never again uses its node, or sends requests to the local instances.
 func (r *Reloader) Follow(t *RoutingTable) {
 	r.g.shared.Stopping.Store(true)
-	r.g.shared.Cluster.Follow(t, true)
+	r.g.shared.Cluster.Follow(t.internal(), true)
 }
 
 // Retiring reports whether Follow was called.

@@ -193,7 +193,7 @@ func TestRoutingTable_SurvivesJSON(t *testing.T) {
 	w.setStandbys()
 	cfg := n.gate.shared.Cluster
 	known, _ := cfg.Peer("n2")
-	got := []any{known, cfg.Primary("default").Node, cfg.Standbys("default"), cfg.Members("default"), cfg.Model("default", "n2"), cfg.Inference("default")}
+	got := []any{Peer(known), cfg.Primary("default").Node, cfg.Standbys("default"), cfg.Members("default"), cfg.Model("default", "n2"), cfg.Inference("default")}
 	if want := []any{peer, "n1" + successorSuffix, []string{"n2"}, []string{"n2"}, "v1", true}; !reflect.DeepEqual(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}

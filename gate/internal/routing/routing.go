@@ -14,16 +14,11 @@ import (
 	"github.com/hastate/hastate/internal/servers"
 )
 
-// Cluster is what a node knows about the others. Each request calls it, so it must not block.
+// Cluster is gate.Cluster, which describes the methods.
 type Cluster interface {
-	// Primary returns a group's primary. Its Node is empty while none is known.
 	Primary(group string) Primary
-	// Standbys are the nodes whose instances are ready and are not the primary.
 	Standbys(group string) []string
-	// Peer says how to reach a node's gate, or returns false if none is known.
-	// Of this node, only the address is used, to tell which servers share its host.
 	Peer(node string) (Peer, bool)
-	// Changed is closed at the next change of any result above. Call it before the others.
 	Changed() <-chan struct{}
 }
 
@@ -52,8 +47,7 @@ type Peer struct {
 	Certificate string
 }
 
-// Table is a copy of what a gate knows about the cluster. Processes of different releases
-// exchange it as JSON.
+// Table is gate.RoutingTable.
 type Table struct {
 	Groups map[string]Group
 	// Peers have their Certificate in hex, because JSON strings cannot hold raw bytes.

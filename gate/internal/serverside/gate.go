@@ -22,41 +22,20 @@ import (
 	"github.com/hastate/hastate/internal/primary/traffic"
 )
 
-// Instance is a model server beside this node.
+// Instance is gate.Instance, which describes the fields.
 type Instance struct {
-	Group string
-	// Address is the host:port for requests. GRPCAddress is that for gRPC calls, if it differs.
-	Address, GRPCAddress string
-	// TLS is nil if the server speaks plaintext.
-	TLS *tls.Config
-	// RewriteHost is Settings.RewriteHost for this instance alone, except for same-origin browser requests.
-	RewriteHost bool
-	// Authorization returns the header that replaces a key of Settings.APIKeys. It may be nil, or return "".
-	Authorization func() string
-	// Capacity is how many requests it runs at once. If it is 0, the gate asks a server whose Kind, the
-	// name of its preset, can tell.
-	Capacity int
-	Kind     string
-	// Weight is its relative share of conversations with BalanceSpread. The default is 1.
-	Weight float64
-	// Status must not block, and may be nil.
-	Status func() InstanceStatus
-	// SurvivesDemotion is set if a demotion leaves its running requests alone.
-	SurvivesDemotion bool
-	// Lease returns the epoch under which it may get new requests now, or false.
-	Lease func() (epoch uint64, ok bool)
-	// Holds reports whether the lease of an epoch is valid now, even if a drain allows no new requests.
-	Holds func(epoch uint64) bool
-	// AwaitLease is called when Holds is false. It waits while requests of the epoch are paused, and
-	// reports whether they may continue under a valid lease. If it is nil, they never do.
-	AwaitLease func(ctx context.Context, epoch uint64) bool
-	// Ready reports whether it can serve requests that need no lease.
-	Ready func() bool
-	// Available reports whether a ready instance may be given fallback requests: it is not being drained, fenced or
-	// put to sleep. If it is nil, Ready decides.
-	Available func() bool
-	// Warmed is called after each warming request that it completed as a standby. It may be nil.
-	Warmed func()
+	Group, Address, GRPCAddress, Kind string
+	TLS                               *tls.Config
+	RewriteHost, SurvivesDemotion     bool
+	Authorization                     func() string
+	Capacity                          int
+	Weight                            float64
+	Status                            func() InstanceStatus
+	Lease                             func() (epoch uint64, ok bool)
+	Holds                             func(epoch uint64) bool
+	AwaitLease                        func(ctx context.Context, epoch uint64) bool
+	Ready, Available                  func() bool
+	Warmed                            func()
 }
 
 // InstanceStatus is what a node's health checks know about its model server.
