@@ -37,7 +37,7 @@ type AppConfig struct {
 // AppGate is a gate beside an application. It is no member, and routes by the tables that Follow gets.
 //
 // A Gate's settings never change, so each new version of them gets a Gate of its own. All share the
-// port and the view, and an old one ends with its last request.
+// port and the view, and an old one ends with its last request. Requests that still wait there go to the new one.
 type AppGate struct {
 	cfg   AppConfig
 	front *downstream.Server
@@ -82,7 +82,10 @@ func (a *AppGate) Follow(t *AppTable) error {
 		return err
 	}
 	g.front = a.front
-	if g.client.PollAll(); a.current.Swap(g) == nil {
+	g.client.PollAll()
+	if previous := a.current.Swap(g); previous != nil {
+		previous.shared.Replaced.Store(true)
+	} else {
 		a.running.Go(func() { g.client.AwaitReports(a.ctx); close(a.ready) })
 	}
 	ctx, cancel := context.WithCancel(a.ctx)
@@ -125,7 +128,9 @@ func (a *AppGate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	a.current.Load().ServeHTTP(w, r)
+	for h := a.current.Load().serve(w, r, handover{}); h != nil; {
+		h = a.current.Load().serve(w, h.request, *h)
+	}
 }
 
 // Run serves until ctx ends; then it cuts what still runs and waits for it.

@@ -64,7 +64,7 @@ func (w *reply) lateHeader(code int) {
 
 // reportLateError ends an early stream whose real response was an error.
 func (w *reply) reportLateError(d *dialect.Dialect) {
-	if w.early == nil || !w.early.failed {
+	if w.early == nil || !w.early.failed || d == nil {
 		return
 	}
 	body := gjson.ParseBytes(w.early.body)

@@ -31,6 +31,9 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 	case x.Body != nil && x.Body.Refusal.Load() != nil: // the server got an incomplete request
 		f = x.Body.Refusal.Load()
 	case errors.As(err, &f):
+		if x.rerouted = x.MayReroute && f.Code == exchange.CodeRerouted; x.rerouted {
+			return
+		}
 	case x.Slow.Load():
 		f = &protocol.Failure{Status: http.StatusRequestTimeout, Reason: exchange.ErrSlow.Error()}
 	case errors.Is(err, context.Canceled):

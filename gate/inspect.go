@@ -138,6 +138,9 @@ func (s *checker) decompress() *protocol.Failure {
 
 // replaceBody makes the gate send b, which is whole and not compressed, in place of the client's body.
 func (x *request) replaceBody(b *buffer.Body) {
+	if x.MayReroute && !x.replaced {
+		x.sentBody, _ = x.Body.Whole(x.Length) // only a whole body is replaced
+	}
 	x.Body.Release()
 	x.Body, x.Length, x.replaced = b, b.BytesRead, true
 }

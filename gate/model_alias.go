@@ -68,6 +68,8 @@ func (s *checker) isAlias(model string) (bool, *protocol.Failure) {
 	for since := x.Began; ; {
 		if listed, sure := s.serverLists(x.route, model); sure || x.Fallback != nil {
 			return !listed, nil
+		} else if f := x.Rerouted(); f != nil {
+			return false, f
 		}
 		if s.shared.Cluster.Primary(x.Group).Starting {
 			since = time.Now()

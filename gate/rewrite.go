@@ -52,6 +52,7 @@ func (g *Gate) rewrite(p *httputil.ProxyRequest) {
 // rewriteResponse lists what happens to a response on its way to the client. A stream's events pass the steps in this order.
 // It runs at each gate on the path, so a step that must run once needs !x.FromGate().
 func (g *Gate) rewriteResponse(x *request, res *http.Response) {
+	x.sentBody = nil
 	e := stream.New(x.Exchange, res, x.reply.writeNow)
 	if !clientside.Resume(x.Exchange, e) {
 		x.Body.Release()

@@ -47,6 +47,9 @@ type request struct {
 	// tokens is the response's usage. hideUsage is set if only the gate has asked for it.
 	tokens    usage.Counts
 	hideUsage bool
+	// sentBody is the client's body, if that was replaced and MayReroute is set. rerouted is set if another gate will respond.
+	sentBody []byte
+	rerouted bool
 }
 
 type requestKey struct{}
@@ -60,13 +63,17 @@ func requestOf(ctx context.Context) *request { return ctx.Value(requestKey{}).(*
 //  2. The checks of that role classify the request, and may refuse it.
 //  3. proxyRequest runs the reverse proxy, whose RoundTrip passes it to one of the halves.
 //  4. done records the result and releases its resources.
-func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	app := appRequestOf(&g.cfg, g.pass, r)
-	if g.serveEndpoint(w, r, app) {
-		return
+func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) { g.serve(w, r, handover{}) }
+
+// serve returns nil unless an application gate's newer routes are to get the request.
+func (g *Gate) serve(w http.ResponseWriter, original *http.Request, from handover) *handover {
+	app := appRequestOf(&g.cfg, g.pass, original)
+	if g.serveEndpoint(w, original, app) {
+		return nil
 	}
-	client, complete := r.Context(), false
-	x, r := g.open(w, r, app)
+	client, query, complete := original.Context(), original.URL.RawQuery, false
+	x, r := g.open(w, original, app)
+	x.takeOver(from)
 	defer func() { g.done(x, r, complete, client.Err() == nil) }()
 	s := &checker{Gate: g, x: x, r: r, leaveAddress: func() {}}
 	defer func() { s.leaveAddress() }()
@@ -75,7 +82,11 @@ func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	} else {
 		g.proxyRequest(x, r)
 	}
-	complete = true
+	x.reply.reportLateError(x.Info.Dialect)
+	if complete = true; x.rerouted {
+		return x.handOver(original, query, from)
+	}
+	return nil
 }
 
 // hasPass reports whether a request carries this gate's own pass, which only members know.
@@ -208,7 +219,6 @@ func (g *Gate) proxyRequest(x *request, r *http.Request) {
 		x.KeepAlive = x.reply.keepAlive
 	}
 	proxy.ServeHTTP(x.reply, r)
-	x.reply.reportLateError(x.Info.Dialect)
 }
 
 // RoundTrip is the transport of the gate's reverse proxy, and is not meant for other callers.
@@ -241,9 +251,11 @@ func (g *Gate) done(x *request, r *http.Request, complete, waiting bool) {
 	defer g.requests.Add(-1)
 	w, h := x.reply, x.reply.Header()
 	o := exchange.Outcome{Code: x.Code(cmp.Or(w.code, x.Result.Status, codeGone), h), Header: h, Complete: complete, Waiting: waiting}
-	if x.Owner != nil {
+	switch {
+	case x.rerouted: // it has no attempt left, and the next gate records it
+	case x.Owner != nil:
 		x.Owner.Record(o)
-	} else if !x.FromGate() {
+	case !x.FromGate():
 		g.client.Record(x.Exchange, o)
 	}
 	x.Body.Release()
@@ -258,7 +270,9 @@ func (g *Gate) done(x *request, r *http.Request, complete, waiting bool) {
 		}
 		client.Done()
 	}
-	if r.ProtoMajor == 1 {
+	if x.rerouted {
+		return
+	} else if r.ProtoMajor == 1 {
 		w.finishHTTP1(x, o.Broken())
 	}
 	for name := range h {

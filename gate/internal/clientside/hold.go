@@ -71,6 +71,8 @@ func (g *Gate) hold(ctx context.Context, x *call, failed target, f *protocol.Fai
 		if x.ClientLeft() {
 			x.Cancel(context.Canceled)
 			return context.Canceled
+		} else if rerouted := x.Rerouted(); rerouted != nil && !f.Started && x.stream == nil && x.parent == nil {
+			return rerouted
 		}
 		changed, roles := g.cfg.Cluster.Changed(), g.cfg.Cluster.RolesChanged()
 		t, none := g.choose(x)

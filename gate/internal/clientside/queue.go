@@ -197,6 +197,8 @@ func (p *pool) await(x *call, out *http.Request) (balance.Server, *protocol.Fail
 			x.g.awaitsStart(x)
 			if servers := p.candidates(x, p.servers()); slices.ContainsFunc(servers, func(s balance.Server) bool { return !p.isLost(s) }) {
 				continue
+			} else if rerouted := x.Rerouted(); rerouted != nil && x.attempt == nil && x.parent == nil {
+				timeout = rerouted
 			} else if len(servers) > 0 && x.Fallback == nil { // it keeps its turn through a dropout
 				if x.budget.Hold(queueCheck); x.budget.State().Held < p.cfg.Limits.HoldTime {
 					continue

@@ -47,6 +47,19 @@ func (u *Upload) Resolve(ask bool) {
 // Unread reports whether an HTTP/1 request has a body that was not read to its end.
 func (x *Exchange) Unread() bool { return x.Upload.HasBody && (x.Body == nil || !x.Body.Ended.Load()) }
 
+// CodeRerouted marks the failure that Rerouted returns. No client sees it.
+const CodeRerouted = "rerouted"
+
+// Rerouted returns nil unless a waiting request is to start over with newer routes. No server may have started it.
+func (x *Exchange) Rerouted() *protocol.Failure {
+	if !x.MayReroute || !x.Config.Replaced.Load() {
+		return nil
+	} else if _, whole := x.Body.Whole(x.Length); x.Length != 0 && (!whole || x.Body.Once) {
+		return nil
+	}
+	return &protocol.Failure{Status: http.StatusServiceUnavailable, Code: CodeRerouted, Reason: "the routes have changed"}
+}
+
 // ClientLeft reports whether the client of an unread request has disconnected. net/http notices
 // that only after the body. A FIN queues behind the upload, so what has arrived is read and kept.
 func (x *Exchange) ClientLeft() bool {

@@ -51,8 +51,8 @@ type Config struct {
 	Kept         atomic.Int64
 	Suspects     suspects.Table
 	HealthChecks singleflight.Group
-	// Stopping is set once other gates may no longer reach this one.
-	Stopping atomic.Bool
+	// Stopping is set once other gates may no longer reach this one, and Replaced once an application gate has newer settings.
+	Stopping, Replaced atomic.Bool
 }
 
 // Limits are those of gate.Limits that the halves need.
@@ -140,6 +140,8 @@ type Exchange struct {
 	// KeepAlive shows a waiting client that its request is alive, if its API allows that. Only the request's own
 	// goroutine may call it, before the response. begin allows it to send the headers for that.
 	KeepAlive func(begin bool)
+	// MayReroute is set while an application gate could start the request over with other routes.
+	MayReroute bool
 	// Owner is nil until a half takes the request.
 	Owner Owner
 	// Spans and Sample may be nil.
