@@ -121,6 +121,16 @@ func TestProduction_ApplyChanges(t *testing.T) {
 	s.converge("", "keepalived.conf: removed")
 	s.on(witnessHost, "! pgrep keepalived")
 	s.expect(op, keyStatus(witnessHost, "client-key"), 0, "status 200")
+
+	// Two models share a spare GPU, whose lock must work across the units' sandboxes.
+	s.on(op, "sudo ip rule del ipproto 6 dport 7001-7099 prohibit")
+	s.edit(`s/^  chat: {/&hosts: [10.0.0.2], spares: {10.0.0.4: [0]}, /; $a\  code: {preset: vllm, command: /opt/vllm serve /srv, hosts: [10.0.0.2], spares: {10.0.0.4: [0]}}`)
+	s.converge("", "chat-spare0", "code-spare0")
+	s.await(op, "hactl status", "spare GPU 0 of 10.0.0.4 covers chat")
+	s.expect(op, "hactl drill chat --fault start-spares --yes", 0, "standing by")
+	s.on(2, "systemctl stop hanode@code-1")
+	s.await(op, "hactl status", "spare GPU 0: serving")
+	s.converge("", "start hanode@code-1")
 }
 
 // TestProduction_ApplyInterrupted runs two applies at once, and kills apply at random points.

@@ -5,10 +5,14 @@ package apply
 import (
 	"fmt"
 	"maps"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/hastate/hastate/internal/cluster/provision"
+	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -56,8 +60,93 @@ func TestCanSpare(t *testing.T) {
 				st.Instances = append(st.Instances, &pb.Instance{NodeId: id, Group: "m", State: pb.InstanceState_INSTANCE_STATE_READY})
 			}
 		}
-		if err := canSpare(st, "a", strings.Split(c.restarts, "")); strings.TrimSuffix(fmt.Sprint(err), "<nil>") != c.want {
+		if err := canSpare(st, "a", strings.Split(c.restarts, ""), false); strings.TrimSuffix(fmt.Sprint(err), "<nil>") != c.want {
 			t.Errorf("%+v: %v", c, err)
 		}
+	}
+}
+
+func TestCanSpare_SparesAndLeavingHosts(t *testing.T) {
+	const ready, warm, down = pb.InstanceState_INSTANCE_STATE_READY, pb.InstanceState_INSTANCE_STATE_WARM, pb.InstanceState_INSTANCE_STATE_UNSPECIFIED
+	for name, c := range map[string]struct {
+		// a and b are servers, and s is a spare.
+		a, b, s         pb.InstanceState
+		stops, refusal  string
+		leaves, onlyOne bool
+	}{
+		"a resting spare is not broken":     {a: ready, s: warm, onlyOne: true, stops: "a"},
+		"a resting spare is not a server":   {a: ready, b: down, s: warm, stops: "a", refusal: "a is the last ready server"},
+		"a resting spare can restart":       {a: ready, b: down, s: warm, stops: "s"},
+		"a serving spare is a server":       {a: ready, b: down, s: ready, stops: "a"},
+		"a serving spare can be the last":   {a: down, s: ready, onlyOne: true, stops: "s", refusal: "s is the last ready server"},
+		"two servers restart in turn":       {a: ready, b: down, s: ready, stops: "as"},
+		"a host leaves with the last two":   {a: ready, b: down, s: ready, stops: "as", leaves: true, refusal: "s is the last ready server"},
+		"a host leaves, and a server stays": {a: ready, b: ready, s: ready, stops: "as", leaves: true},
+	} {
+		state := map[bool]string{true: spare.Serving, false: spare.Untested}[c.s == ready]
+		st := &pb.StatusResponse{Groups: []*pb.Group{{Name: "m"}}, Instances: []*pb.Instance{
+			{NodeId: "a", Group: "m", State: c.a}, {NodeId: "s", Group: "m", State: c.s, Reason: spare.Describe(&pb.Spare{Gpus: "0", State: state})},
+		}}
+		if !c.onlyOne {
+			st.Instances = append(st.Instances, &pb.Instance{NodeId: "b", Group: "m", State: c.b})
+		}
+		for _, in := range st.GetInstances() {
+			st.Members = append(st.Members, &pb.Member{NodeId: in.GetNodeId(), Reachable: true})
+		}
+		if err := canSpare(st, "host", strings.Split(c.stops, ""), c.leaves); (err == nil) != (c.refusal == "") || !strings.Contains(fmt.Sprint(err), c.refusal) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+func TestDifferences_Spares(t *testing.T) {
+	dir, installed := t.TempDir(), map[string]provision.Files{}
+	for _, c := range []struct {
+		keys string
+		want []string
+	}{
+		{"", nil},
+		{", spares: {10.0.0.2: [0]}", []string{"10.0.0.2: install, and reload"}},
+		{", spares: {10.0.0.2: [0]}", nil},
+		{", spares: {10.0.0.2: [0]}, env: {A: b}", []string{
+			"10.0.0.1: install, which stops or restarts the servers of 10.0.0.1-m-1", "10.0.0.2: install, which stops or restarts the servers of 10.0.0.2-m-spare0",
+		}},
+		{", spares: {10.0.0.3: [0]}, env: {A: b}", []string{"10.0.0.3: install, and reload", "10.0.0.2: install, which stops or restarts the servers of 10.0.0.2-m-spare0"}},
+	} {
+		text := "hosts: [10.0.0.1, 10.0.0.2, 10.0.0.3]\nmodels:\n  m: {preset: vllm, command: /opt/vllm serve m, hosts: [10.0.0.1]" + c.keys + "}\n"
+		must(t, os.WriteFile(filepath.Join(dir, provision.FleetFile), []byte(text), 0o600))
+		plan, err := provision.NewPlan(provision.Request{Dir: dir})
+		must(t, err)
+		must(t, plan.Write())
+		r := &Run{Options: Options{Plan: plan}}
+		r.Revision, err = plan.Revision()
+		must(t, err)
+		for _, h := range plan.Hosts {
+			wanted, err := plan.HostFiles(h)
+			must(t, err)
+			if installed[h.ID] == nil {
+				installed[h.ID] = wanted
+			}
+			active := "hanode.service"
+			for _, name := range installed[h.ID].Servers() {
+				active += " hanode@" + name + ".service"
+			}
+			r.hosts = append(r.hosts, &host{Host: h, facts: map[string]string{"active": active}, installed: installed[h.ID], wanted: wanted})
+			installed[h.ID] = wanted
+		}
+		var got []string
+		for _, step := range r.differences() {
+			got = append(got, step.Target+": "+step.Summary)
+		}
+		if !slices.Equal(got, c.want) {
+			t.Errorf("%q: %q, want %q", c.keys, got, c.want)
+		}
+	}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }

@@ -168,8 +168,9 @@ func joined(st *pb.StatusResponse, nodes []string) error {
 }
 
 // canSpare returns an error if a failure elsewhere has left a host's vote, or one of these model
-// servers, indispensable. What has no redundancy by design can always be spared.
-func canSpare(st *pb.StatusResponse, hostID string, servers []string) error {
+// servers, indispensable. What has no redundancy by design can always be spared. An install restarts
+// the servers one at a time, and a host that leaves stops them together.
+func canSpare(st *pb.StatusResponse, hostID string, servers []string, together bool) error {
 	voters, down := 0, []string{}
 	for _, m := range st.GetMembers() {
 		if m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
@@ -192,8 +193,9 @@ func canSpare(st *pb.StatusResponse, hostID string, servers []string) error {
 				broken = append(broken, in.GetNodeId())
 			}
 		}
-		if len(ready) == 1 && len(broken) > 0 && slices.Contains(servers, ready[0]) {
-			return fmt.Errorf("%s is the last ready server of %s while %s is not ready", ready[0], g.GetName(), broken[0])
+		stays := slices.ContainsFunc(ready, func(id string) bool { return !slices.Contains(servers, id) })
+		if !stays && len(broken) > 0 && (len(ready) == 1 || together && len(ready) > 1) {
+			return fmt.Errorf("%s is the last ready server of %s while %s is not ready", ready[len(ready)-1], g.GetName(), broken[0])
 		}
 	}
 	return nil

@@ -212,7 +212,7 @@ func (r *Run) spare(ctx context.Context, h *host, servers []string) error {
 	if r.Force {
 		return nil
 	}
-	if err := r.await(ctx, spareTimeout, func(st *pb.StatusResponse) error { return canSpare(st, h.ID, servers) }); err != nil {
+	if err := r.await(ctx, spareTimeout, func(st *pb.StatusResponse) error { return canSpare(st, h.ID, servers, h.wanted == nil) }); err != nil {
 		return Error{err, "run apply again when that is repaired or replaced in the file, or add --force to accept an interruption"}
 	}
 	return nil
