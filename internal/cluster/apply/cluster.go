@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials"
 
 	"github.com/hastate/hastate"
@@ -44,13 +45,20 @@ func (r *Run) dial(ctx context.Context) (cluster, error) {
 		o.Endpoints = append(o.Endpoints, h.Endpoint())
 	}
 	if !anyAccepts(ctx, o.Endpoints) {
-		o.DialOptions = append(o.DialOptions, grpc.WithContextDialer(tunnel))
-		for i, endpoint := range o.Endpoints {
-			o.Endpoints[i] = "passthrough:///" + endpoint // the name may resolve only there
-		}
+		throughSSH(&o)
 	}
 	c, err := client.Dial(o)
 	return cluster{c}, err
+}
+
+// throughSSH gives each connection time for a login, which takes seconds through a jump host. Calls still try other endpoints meanwhile.
+func throughSSH(o *client.Options) {
+	o.DialOptions = append(o.DialOptions, grpc.WithContextDialer(tunnel), grpc.WithConnectParams(grpc.ConnectParams{
+		Backoff: backoff.Config{BaseDelay: pollEvery, Multiplier: 2, Jitter: 0.2, MaxDelay: 3 * time.Second}, MinConnectTimeout: callTimeout,
+	}))
+	for i, endpoint := range o.Endpoints {
+		o.Endpoints[i] = "passthrough:///" + endpoint // the name may resolve only there
+	}
 }
 
 func anyAccepts(ctx context.Context, endpoints []string) bool {
