@@ -43,7 +43,7 @@ func (w *reply) keepAlive(begin bool) {
 	}
 	if w.early != nil && time.Since(w.early.lastSent) >= earlyKeepAlive {
 		w.early.lastSent = time.Now()
-		w.sendEvent(": waiting for a model server to start\n\n")
+		w.sendEvent((&dialect.Request{Dialect: requestOf(w.request.Context()).Info.Dialect}).KeepAlive())
 	}
 }
 

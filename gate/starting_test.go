@@ -60,8 +60,8 @@ func TestHold_WhileAServerStarts(t *testing.T) {
 			}
 			defer res.Body.Close()
 			body := bufio.NewReader(res.Body)
-			for range 2 * 2 { // two keep-alives take longer than the hold time
-				if line, err := body.ReadString('\n'); err != nil || line != "\n" && line[0] != ':' {
+			for range 2 { // two keep-alives take longer than the hold time; a blank line would fail OpenAI's Go SDK
+				if line, err := body.ReadString('\n'); err != nil || line[0] != ':' {
 					t.Fatalf("%s: %q, %v", res.Status, line, err)
 				}
 			}
