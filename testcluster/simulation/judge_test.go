@@ -50,10 +50,11 @@ func (r *run) servable(c client, model *string) bool {
 // sampleWaits measures for how long requests are on no working server while one could start them.
 func (r *run) sampleWaits() {
 	working, stopped := map[int]bool{}, map[int]bool{}
-	anyUp, verifying := false, false
+	anyUp, anyReachable, verifying := false, false, false
 	for _, e := range r.engines {
 		e.change(func() {
-			anyUp, verifying = anyUp || e.http != nil && !e.unreachable, verifying || time.Since(e.asked) < s
+			anyReachable = anyReachable || e.http != nil && !e.unreachable
+			anyUp, verifying = anyUp || e.http != nil, verifying || time.Since(e.asked) < s
 			for _, q := range slices.Concat(e.running, e.waiting) {
 				if e.stopped.IsZero() && !e.unreachable {
 					working[q.id] = true
@@ -69,7 +70,7 @@ func (r *run) sampleWaits() {
 		free[i] = r.servable(c, &r.jobs[c.jobs[0]].model)
 	}
 	r.change(func() {
-		r.blackout = r.blackout || !anyUp
+		r.blackout, r.cutOff = r.blackout || !anyUp, r.cutOff || !anyReachable
 		for id := range r.results {
 			switch w := &r.results[id]; {
 			case !w.pending || working[id] || !free[r.jobs[id].client]:
@@ -112,6 +113,7 @@ func judgeRequests(gated, twin *run) (all []violation) {
 			case c.err == nil:
 			case c.servable:
 				report("failed beside a healthy server", id, "%v", c.err)
+			case twin.cutOff && gated.spares.count > 0: // judgeSpares knows whether one could come
 			case direct.calls[min(i, len(direct.calls)-1)].err == nil && !twin.blackout: // which requests meet a blackout is chance
 				report("failed, but succeeds directly", id, "%v", c.err)
 			}

@@ -50,8 +50,8 @@ type run struct {
 	// tokens has the time of each token that a server has produced.
 	tokens []time.Duration
 	story  []line
-	// blackout is set if all servers were down at once.
-	blackout bool
+	// blackout is set if all servers were down at once, and cutOff if all were down or unreachable.
+	blackout, cutOff bool
 }
 
 // result is what became of a job. A job that failed is sent once more, later.
