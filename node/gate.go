@@ -192,7 +192,7 @@ type groupsSeen struct{ n *Node }
 // Primary implements gate.Cluster.
 func (s groupsSeen) Primary(group string) gate.Primary {
 	p := s.n.sighted(group, s.recorded(group))
-	p.Starting = p.Node == "" && s.n.expectsServer(group)
+	p.Starting = s.n.expectsServer(group, p.Node)
 	return p
 }
 

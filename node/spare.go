@@ -19,8 +19,8 @@ import (
 	"github.com/hastate/hastate/rollout"
 )
 
-// leasedPatience is how long a spare that is the primary waits for a moment without requests under its lease.
-const leasedPatience = 10 * time.Minute
+// leasedPoll is how often a spare that is leaving looks at the requests under its lease.
+const leasedPoll = 100 * time.Millisecond
 
 // restarter is an instance whose model server this node starts: see child.Attach.
 type restarter interface {
@@ -89,20 +89,15 @@ func (s *localSpare) canvass(ctx context.Context, node string, req *pb.CanvassRe
 func (s *localSpare) drain(ctx context.Context, hurry func() bool) error {
 	n, group := s.n, s.observer.Group
 	h := n.holders[group]
-	// A switchover cuts what outlasts the drain time. In a pool, few requests run under the lease, so they can be waited for.
-	if n.serverLoad(group).GetInPool() {
-		limited, cancel := context.WithTimeout(ctx, leasedPatience)
-		_ = retry.Poll(limited, 100*time.Millisecond, func() bool { return n.gate.Running(group) == 0 }) // the rest get the drain time
-		cancel()
+	due := func() bool { return n.gate.Running(group) == 0 || hurry() }
+	if n.serverLoad(group).GetInPool() { // few requests run under the lease, so they can be waited for
+		retry.PollFor(ctx, spare.DrainTime, leasedPoll, due)
 	}
+	// New requests wait during each switchover, so a canceled one is not repeated at once.
+	pauses := retry.Backoff{First: n.stopDrain(group), Max: spare.DrainTime}
 	for backoff := (retry.Backoff{First: 50 * time.Millisecond, Max: 2 * time.Second}); !h.Rest(); {
-		if _, primary := h.Primary(); primary && ctx.Err() == nil {
-			// A switchover that has begun must not be abandoned halfway.
-			limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), n.leaveTimeout())
-			if _, err := n.services.LocalSwitchover(limited, &pb.SwitchoverRequest{Group: group, Reason: "the spare steps back"}); err != nil {
-				n.log.Warn("the spare cannot hand over the primary role yet", "group", group, "error", err)
-			}
-			cancel()
+		if epoch, primary := h.Primary(); primary && ctx.Err() == nil && s.stepBack(ctx, epoch, hurry) {
+			retry.PollFor(ctx, pauses.Next(), leasedPoll, due)
 		}
 		if err := backoff.Wait(ctx); err != nil {
 			return err
@@ -113,6 +108,44 @@ func (s *localSpare) drain(ctx context.Context, hurry func() bool) error {
 		h.Join()
 	}
 	return err
+}
+
+// stepBack hands over the primary role in a switchover that waits for running requests, while new ones wait for it. Only a
+// greater need justifies that beyond the group's drain time. Otherwise it cancels the switchover then, and reports that.
+func (s *localSpare) stepBack(ctx context.Context, epoch uint64, hurry func() bool) (canceled bool) {
+	n, group := s.n, s.observer.Group
+	h := n.holders[group]
+	// A switchover that has begun must not be abandoned halfway.
+	switching, end := context.WithTimeout(context.WithoutCancel(ctx), spare.DrainTime+n.leaveTimeout())
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		defer end()
+		for retry.Sleep(switching, leasedPoll) == nil && !canceled && ctx.Err() == nil {
+			if h.Draining().GetForMs() >= clock.Millis(n.stopDrain(group)) && !hurry() {
+				canceled = s.cancelStepBack(ctx, epoch)
+			}
+		}
+		if !canceled && switching.Err() == nil { // it is needed again, or its node stops
+			retry.PollFor(switching, n.leaveTimeout(), leasedPoll, func() bool { canceled = s.cancelStepBack(ctx, epoch); return canceled })
+		}
+		_ = retry.Sleep(switching, handoffTime) // for the leader's response
+	})
+	_, err := n.services.LocalSwitchover(switching, &pb.SwitchoverRequest{Group: group, Reason: spare.ReasonStepsBack})
+	end()
+	if watching.Wait(); canceled {
+		n.log.Info("the spare stays the primary for its running requests", "group", group)
+	} else if err != nil {
+		n.log.Warn("the spare cannot hand over the primary role yet", "group", group, "error", err)
+	}
+	return canceled
+}
+
+// cancelStepBack reports whether the spare serves again. It leaves an operator's switchover alone.
+func (s *localSpare) cancelStepBack(ctx context.Context, epoch uint64) bool {
+	h := s.n.holders[s.observer.Group]
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), handoffTime)
+	defer cancel()
+	return spare.StepsBack(h.Draining().GetReason()) && h.CancelDrain(ctx, &pb.CancelDrainRequest{Group: s.observer.Group, Epoch: epoch}).GetServes()
 }
 
 // describeForSpares adds what spares need to know to a canvass response.
@@ -136,12 +169,16 @@ func (n *Node) serverLoad(group string) *pb.ServerLoad {
 	return nil
 }
 
-// expectsServer reports whether a spare knows that a group is about to get a server.
-func (n *Node) expectsServer(group string) bool {
+// expectsServer reports whether a spare knows that a group is about to get a server, or another primary than itself.
+func (n *Node) expectsServer(group, primary string) bool {
+	if !slices.ContainsFunc(n.machine.Instances(group), func(in *pb.Instance) bool {
+		state := spare.StateOf(in)
+		return primary == "" && spare.Expects(state) && n.answers(in.GetNodeId()) || state == spare.Leaving && in.GetNodeId() == primary
+	}) {
+		return false
+	}
 	_, leader := n.Leader()
-	return leader != "" && slices.ContainsFunc(n.machine.Instances(group), func(in *pb.Instance) bool {
-		return spare.Expects(spare.StateOf(in)) && n.answers(in.GetNodeId())
-	})
+	return leader != ""
 }
 
 // reportQueues tells the spares of each group whose requests wait here, until ctx ends.

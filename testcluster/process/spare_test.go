@@ -70,3 +70,24 @@ exec "$@"`
 	arriving.finish(t)
 	running.finish(t)
 }
+
+// A spare that is the primary yields only after streams that cannot move, although they outlast the drain time and the hold time.
+func TestSpare_YieldsWithoutCutting(t *testing.T) {
+	f := startSpareFleet(t, func(f *spareFleet, model, _ string) string {
+		f.env = []string{"HANODE_GATE_HOLD_TIME=10s", "HANODE_GATE_RESUME=off"}
+		return fmt.Sprintf("preset: vllm, verbatim: true, single_primary: true, command: [%q, -http, '127.0.0.1:{port}', -control, '127.0.0.1:0', "+
+			"-tokens-per-second, '5', -models, %s]", enginePath, model)
+	})
+	if r := f.hactl("group", "set", "a", "--drain", "2s"); r.code != 0 {
+		t.Fatal(r)
+	}
+	kill(t, f.processes(0)...)
+	f.awaitSpare("a", "serving")
+	f.startHost(0)
+	long, short := f.stream("a", 1, 5*40), f.stream("a", 1, 5)
+	short.await(t, 3)
+	kill(t, f.processes(1)...)
+	f.awaitSpare("b", "serving")
+	long.finish(t)
+	short.finish(t)
+}

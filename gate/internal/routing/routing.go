@@ -33,7 +33,8 @@ type Primary struct {
 	Silent bool
 	// Holder is the node that Epoch was granted to, whether it serves or not. It may be empty.
 	Holder string
-	// Starting is set while there is no primary, but a spare or a server that it covers is being started.
+	// Starting is set while there is no primary, but a spare or a server that it covers is being started,
+	// and while the primary is a spare that is handing over.
 	Starting bool `json:",omitempty"`
 }
 

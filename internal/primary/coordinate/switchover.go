@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -187,6 +188,9 @@ func (c *Coordinator) fence(ctx context.Context, o *order, g *pb.Group, reason, 
 	drain := time.Duration(min(g.GetPolicy().GetDrainMs(), hastate.MaxDrainMillis)) * time.Millisecond // older versions took more
 	if drain == 0 {
 		drain = DefaultDrain
+	}
+	if spare.StepsBack(reason) {
+		drain = max(drain, spare.DrainTime)
 	}
 	if !o.commit() {
 		return "", context.Canceled

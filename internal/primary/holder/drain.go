@@ -112,6 +112,9 @@ func (h *Holder) noteCancelled(d *pb.Drain, epoch uint64, now time.Time) {
 		From: h.cfg.NodeID, To: d.GetTo(), EpochBefore: epoch, Epoch: epoch, Reason: d.GetReason(), EndedUnixMs: now.UnixMilli(),
 		GrantMs: d.GetForMs(), Detail: reasonCancelled,
 	}
+	if h.cfg.Spare { // it may have done so itself
+		t.Detail = "the switchover was canceled"
+	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.cancelled = append([]*pb.Transition{t}, h.cancelled[:min(len(h.cancelled), maxCancelled-1)]...)

@@ -9,6 +9,7 @@ package spare
 import (
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/hastate/hastate/instance"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -30,6 +31,16 @@ const (
 )
 
 var states = []string{Untested, Testing, StandingBy, Unavailable, Waiting, Starting, Serving, Leaving, Failed}
+
+const (
+	// ReasonStepsBack is the reason of a switchover from a spare that is leaving.
+	ReasonStepsBack = "the spare steps back"
+	// DrainTime is how long such a switchover waits for running requests.
+	DrainTime = 10 * time.Minute
+)
+
+// StepsBack reports whether the recorded reason of a switchover is ReasonStepsBack.
+func StepsBack(reason string) bool { return strings.HasSuffix(reason, ReasonStepsBack) }
 
 // Is reports whether an instance is a spare.
 func Is(in *pb.Instance) bool { return StateOf(in) != "" }
