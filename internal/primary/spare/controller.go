@@ -330,6 +330,8 @@ func (c *Controller) describe() *pb.Spare {
 	switch {
 	case c.phase == serving:
 		s.State, s.Reason = Serving, d.Why
+	case c.phase == draining && !runs:
+		s.State, s.Reason = Leaving, "its model server has exited"
 	case c.phase == draining && d.Rival != nil:
 		s.State, s.Reason = Leaving, "group "+d.Rival.GetGroup()+" needs the GPU"
 	case c.phase == draining:
