@@ -282,7 +282,8 @@ func (c *cluster) answers(name string) (answers bool) {
 		return answers
 	}
 	none := c.otherNeeds(pb.SpareNeed_SPARE_NEED_NO_SERVER)
-	return !(name == "o2" && none || name == "o1" && (none || c.otherNeeds(pb.SpareNeed_SPARE_NEED_LOST_SERVER)))
+	lost := name == "o2" && none || name == "o1" && (none || c.otherNeeds(pb.SpareNeed_SPARE_NEED_LOST_SERVER))
+	return !lost
 }
 
 func (c *cluster) canvass(ctx context.Context, name string, _ *pb.CanvassRequest) (*pb.CanvassResponse, error) {

@@ -140,7 +140,7 @@ func (a *attached) awaitReady(ctx context.Context, m *pb.ModelRef) error {
 	})
 	s, _ := a.child.State()
 	why := strings.TrimSuffix(last.Reason, s.Next) // it gets the former model now, and this is read later
-	if last.Stopped { // a spare whose start has failed
+	if last.Stopped {                              // a spare whose start has failed
 		why = s.Reason
 	}
 	switch {
