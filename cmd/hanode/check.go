@@ -70,6 +70,7 @@ func checkOptions(ctx context.Context, o options, stderr io.Writer) error {
 	}
 	var errs []error
 	if server != nil {
+		server.OnlyCheck()
 		errs = append(errs, server.close(), checkWritable(childLog))
 	}
 	for _, c := range cfg.Certificates {

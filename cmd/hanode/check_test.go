@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -93,5 +94,15 @@ func TestConfigCheck(t *testing.T) {
 	}
 	if made, err := os.ReadDir(dir); err != nil || len(made) > 0 {
 		t.Errorf("the check created %v (%v)", made, err)
+	}
+}
+
+// Root checks a configuration before it installs it. A lock that it created would keep the service's user out.
+func TestConfigCheck_CreatesNoLockOfASpareGPU(t *testing.T) {
+	gpu := "check-" + strconv.Itoa(os.Getpid())
+	code, _, stderr := hanode("config", "check", "--node-id=n1", "--data-dir", t.TempDir(), "--bootstrap-expect=1", "--gate-listen=127.0.0.1:1",
+		"--instance-kind=vllm", "--instance-target=http://127.0.0.1:2", "--child-spare-gpus", gpu, "--", "true")
+	if err := os.Remove("/dev/shm/hastate-spare-gpu-" + gpu); code != exitOK || err == nil {
+		t.Errorf("exit %d, and a lock was created: %v: %s", code, err == nil, stderr)
 	}
 }

@@ -18,6 +18,9 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
+// OnlyCheck keeps Attach from creating the locks of spare GPUs, which belong to the user who runs the server. Run must not follow.
+func (c *Child) OnlyCheck() { c.gpus = nil }
+
 // Attach opens the adapter of the server, and adds what only its parent knows: a server that has
 // ended is certainly gone, one that was started after the last promotion serves under no epoch, and
 // one that cannot be demoted can be ended. It fits node.InstanceConfig.Open.
