@@ -13,13 +13,16 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/gate/internal/peers"
 	"github.com/hastate/hastate/gate/internal/routing"
 	"github.com/hastate/hastate/gate/internal/serverside"
 	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/gate/internal/warm"
 	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/servers/prefill"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // cluster has one primary, a standby, and the gates that are listed.
@@ -138,4 +141,27 @@ func TestPrefillProbes_KeepTheExpiredResult(t *testing.T) {
 	if second := start(); second == first || first.expired.Text || second.expired != want {
 		t.Errorf("the probes have %+v and %+v", first.expired, second.expired)
 	}
+}
+
+// A request avoids a server that has just lost it. That pause must not send it to a primary whose engine hangs.
+func TestChoose_WaitsForAWorkingServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := newCall(t, &cluster{primary: routing.Primary{Node: "hung", Epoch: 7, Exists: true}})
+		gates := peers.New(peers.Transport{Report: func(_ context.Context, node, _ string) (balance.Report, error) {
+			return balance.Report{Accepting: true, Weight: 1, Stalled: node == "hung"}, nil
+		}})
+		defer gates.Close()
+		p := &pool{cfg: x.Config, gates: gates, queue: newQueue()}
+		x.g.pools[""], x.balanced, x.fallback = p, &balanceState{}, &fallbackState{}
+		p.poll(0, 0)
+		synctest.Wait()
+		x.fallback.avoid(p.target("standby"))
+		if got, f := x.g.choose(x); f == nil {
+			t.Errorf("during the pause: %+v", got)
+		}
+		wait.Elapse(Cooldown)
+		if got, f := x.g.choose(x); f != nil || got != p.target("standby") {
+			t.Errorf("after the pause: %+v, %v", got, f)
+		}
+	})
 }

@@ -101,6 +101,11 @@ func (p *pool) lost(node string) bool {
 
 func (p *pool) isLost(s balance.Server) bool { return p.lost(s.Node) }
 
+// shunsStalled reports whether a node's engine has stalled while another server works.
+func (p *pool) shunsStalled(node string) bool {
+	return p.report(node).Stalled && slices.ContainsFunc(p.servers(), func(s balance.Server) bool { return !s.Stalled && !p.silent(s.Node) })
+}
+
 // confirmSilence reports whether a silent gate is at fault, and not this host's link. One of others must show that.
 func (p *pool) confirmSilence(node string, others []balance.Server) bool {
 	other := others[max(0, slices.IndexFunc(others, func(s balance.Server) bool { return p.host(s.Node) != p.host(node) }))].Node

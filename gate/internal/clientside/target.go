@@ -66,6 +66,9 @@ func (g *Gate) choose(x *call) (target, *protocol.Failure) {
 		}
 	}
 	t, f := g.chooseRegular(x)
+	if f == nil && x.balanced != nil && g.pools[x.Group].shunsStalled(t.name(g.cfg.Node)) { // under its lease, the request could not be raced
+		t, f = target{}, protocol.UnavailableIf(true, exchange.ErrStalled.Error())
+	}
 	if x.fallback == nil || x.Fallback == nil || f != nil && f.Final {
 		return t, f
 	}
