@@ -33,7 +33,8 @@ func callCluster(ctx context.Context, endpoints []string, call func(context.Cont
 	if err != nil {
 		return err
 	}
-	settings := client.Options{Endpoints: endpoints, AllowPlaintext: o.AllowPlaintext}
+	// A new leader waits for stopped members before its first change, longer than the default attempt.
+	settings := client.Options{Endpoints: endpoints, AllowPlaintext: o.AllowPlaintext, AttemptTimeout: membershipTimeout / 3}
 	if len(endpoints) == 0 {
 		settings.Endpoints = append([]string{cmp.Or(o.Advertise, o.Listen)}, o.Join...)
 	}
