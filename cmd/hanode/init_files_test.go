@@ -111,7 +111,7 @@ func TestInit_FilesInTheManual(t *testing.T) {
 	stubPrograms(t)
 	for _, page := range []string{"production.md", "reference/fleet-file.md"} {
 		data, _ := os.ReadFile("../../docs/" + page)
-		m := regexp.MustCompile("(?s)```yaml\n(.*?)```").FindStringSubmatch(string(data))
+		m := regexp.MustCompile("```yaml\n([^`]*\nmodels:\n[^`]*)```").FindStringSubmatch(string(data))
 		if m == nil || strings.Count(m[1], "\n") > 20 || !initAndCheck(t, t.TempDir(), regexp.MustCompile(`/opt/\S+/bin/`).ReplaceAllString(m[1], "")) {
 			t.Errorf("%s needs a valid file of at most 20 lines: %q", page, m)
 		}
