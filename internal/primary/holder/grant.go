@@ -28,7 +28,8 @@ func (e evNominate) apply(m *machine, now clock.Instant) {
 
 func (m *machine) refusal(now clock.Instant, req *pb.NominateRequest) string {
 	state, forced := m.status.State, req.GetForce()
-	switch newest := max(m.rec.GetEpoch(), m.lease.Epoch(), m.over); {
+	// The record decides: a newer epoch of this node's own lease is that of a deleted group of the same name.
+	switch newest := m.rec.GetEpoch(); {
 	case req.GetNomination() == 0:
 		return "the nomination has no number"
 	case m.stopping:
@@ -79,7 +80,7 @@ func (e evRecord) apply(m *machine, now clock.Instant) {
 	m.rec = e.group
 	m.clean.epoch = max(m.clean.epoch, e.group.GetEpoch())
 	epoch := m.lease.Epoch()
-	if m.phase == phaseIdle || e.group.GetEpoch() < epoch {
+	if m.phase == phaseIdle {
 		return
 	}
 	vacant := e.group.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT
@@ -97,7 +98,8 @@ func (e evRecord) apply(m *machine, now clock.Instant) {
 
 // older reports whether a was written before b.
 func older(a, b *pb.Group) bool {
-	if a.GetEpoch() != b.GetEpoch() {
+	// A group that was deleted and created again is back at epoch 0: then only the revision counts.
+	if a.GetEpoch() != b.GetEpoch() && min(a.GetEpoch(), b.GetEpoch()) > 0 {
 		return a.GetEpoch() < b.GetEpoch()
 	}
 	if a.GetRevision() != b.GetRevision() {
