@@ -212,7 +212,9 @@ func TestMachineGrants(t *testing.T) {
 		s := newScript(t, false)
 		s.expect(10*ms, s.grant(5, 7), "STANDBY 5, demote 5 ABORT") // a new node replays the log
 		old := evRecord{group: s.rec}
-		s.do(20*ms, s.record(func(g *pb.Group) { g.Phase, g.Holder, g.Epoch, g.LastRenew = pb.GroupPhase_GROUP_PHASE_VACANT, "", 0, 0 }))
+		s.do(20*ms, s.record(func(g *pb.Group) {
+			g.Phase, g.Holder, g.Epoch, g.LastRenew = pb.GroupPhase_GROUP_PHASE_VACANT, "", 0, 0
+		}))
 		s.do(30*ms, evDemoted{epoch: 5, call: s.m.fence.call})
 		s.expect(40*ms, old, "")
 		s.expect(50*ms, evNominate{id: 1, req: &pb.NominateRequest{Group: "g", Nomination: 8}}, "consent=true")
