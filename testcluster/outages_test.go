@@ -5,6 +5,7 @@ package testcluster
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -14,6 +15,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -182,8 +184,14 @@ func TestOutages_AuditCatchesUpAfterAnIsolation(t *testing.T) {
 		c.isolate(c.leader)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if _, err := pb.NewGroupServiceClient(dial(t, c.leader)).Pause(ctx, &pb.PauseRequest{}); err == nil {
-			t.Fatal("an isolated leader accepted a change")
+		_, err := pb.NewGroupServiceClient(dial(t, c.leader)).Pause(ctx, &pb.PauseRequest{})
+		want := 1
+		switch cause := hastate.FromStatus(err); {
+		case errors.Is(cause, hastate.ErrOutcomeUnknown):
+		case errors.Is(cause, hastate.ErrNoLeader):
+			want = 0 // the leader stepped down before it proposed the change, so there is nothing to record
+		default:
+			t.Fatalf("an isolated leader answered a change with %v", err)
 		}
 		wait.Elapse(90 * time.Second)
 		c.heal()
@@ -191,8 +199,8 @@ func TestOutages_AuditCatchesUpAfterAnIsolation(t *testing.T) {
 		if got := strings.Join(c.leader.Node().Problems(), "; "); got != "" {
 			t.Errorf("problems: %s", got)
 		}
-		if entries, _ := c.leader.Node().Machine().Audit(fsm.AuditQuery{}); strings.Count(fmt.Sprint(entries), "/Pause") != 1 {
-			t.Errorf("audit trail: %v", entries)
+		if entries, _ := c.leader.Node().Machine().Audit(fsm.AuditQuery{}); strings.Count(fmt.Sprint(entries), "/Pause") != want {
+			t.Errorf("audit trail after %v: %v", err, entries)
 		}
 	})
 }
