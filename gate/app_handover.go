@@ -8,7 +8,7 @@ import (
 	"net/http"
 )
 
-// maxHandovers bounds how often a request's hold time begins anew, should the settings keep changing.
+// maxHandovers bounds how often a request's hold time restarts, should the settings keep changing.
 const maxHandovers = 3
 
 // handover is a request that was waiting at an application gate when new settings arrived. Its group may

@@ -31,7 +31,7 @@ type Body struct {
 	// InUse is what all requests keep. This body may raise it to MaxInUse, and gets Floor in any case.
 	InUse           *atomic.Int64
 	MaxInUse, Floor int64
-	// Ended is set at the end of Source, released when no other attempt will come, and lost when Kept is incomplete for good.
+	// Ended is set at the end of Source, released when no other attempt will come, and lost when Kept is permanently incomplete.
 	Ended, released, lost atomic.Bool
 	// failed is set if Source returned an error, and tooLarge if that is about the client's limit.
 	failed, tooLarge atomic.Bool
@@ -276,7 +276,7 @@ func (b *Body) makeRoom(more int) bool {
 	return true
 }
 
-// drop frees the buffer for good.
+// drop frees the buffer permanently.
 func (b *Body) drop() {
 	b.lost.Store(true)
 	b.recycle()

@@ -100,7 +100,7 @@ func (g *Gate) hold(ctx context.Context, x *call, failed target, f *protocol.Fai
 	}
 }
 
-// awaitsStart reports whether a server of the request's group is being started. The hold time then begins anew,
+// awaitsStart reports whether a server of the request's group is being started. The hold time then restarts,
 // and a client that has waited that long gets keep-alives.
 func (g *Gate) awaitsStart(x *call) bool {
 	starting := g.cfg.Cluster.Primary(x.Group).Starting

@@ -173,7 +173,7 @@ func (v *Visit) LeaseEnded() bool {
 	return v != nil && v.attempt.Epoch != 0 && !v.b.Holds(v.attempt.Epoch)
 }
 
-// fenced reports whether the attempt has lost its lease for good. It blocks while the attempt is
+// fenced reports whether the attempt has permanently lost its lease. It blocks while the attempt is
 // paused. Nothing is buffered meanwhile: TCP flow control holds the sender.
 func (v *Visit) fenced(ctx context.Context) bool {
 	if !v.LeaseEnded() || v.attempt.Kind() != attempts.Leased {

@@ -63,7 +63,7 @@ func (c *Child) noteHealth(life uint64, up bool, detail string) {
 }
 
 // Restart says for how long the server has not been up, and how long its last start took. hopeful is set
-// while a start is under way or due, and none has failed.
+// while a start is in progress or due, and none has failed.
 func (a *attached) Restart() (down, lastStart time.Duration, hopeful bool) {
 	c := a.child
 	c.mu.Lock()
