@@ -348,6 +348,10 @@ func (s *server) warnings() (list []string) {
 
 // pasteWarnings lists what a shell would have split or expanded. They quote no value, which may be secret.
 func (s *server) pasteWarnings() (list []string) {
+	if step := setupStep.FindString(strings.Join(s.Command, " ")); step != "" {
+		list = append(list, fmt.Sprintf("the command begins with %q, but no shell runs it, so the server will not start: "+
+			"write only the server's command, with the program's full path, and put variables into env", strings.TrimSpace(step)))
+	}
 	for _, word := range s.Command {
 		if m := flagWithValue.FindStringSubmatch(word); m != nil && !s.Verbatim {
 			list = append(list, fmt.Sprintf("%s and its value are one argument of the command: make them two items, or join them with =", m[1]))

@@ -29,7 +29,7 @@ var (
 func splitWords(line string, hasLines bool) (words []string, err error) {
 	for {
 		if line = line[len(wordGap.FindString(line)):]; line == "" {
-			return words, checkOneProgram(words)
+			return words, nil
 		}
 		if comment := shellComment.FindString(line); comment != "" && hasLines {
 			line = line[len(comment):]
@@ -55,13 +55,6 @@ func splitWords(line string, hasLines bool) (words []string, err error) {
 		}
 		words, line = append(words, wordPart.ReplaceAllStringFunc(word, unquote)), line[len(word):]
 	}
-}
-
-func checkOneProgram(words []string) error {
-	if step := setupStep.FindString(strings.Join(words, " ")); step != "" {
-		return fmt.Errorf("it begins with %q, but no shell runs it: write only the server's command, with the program's full path, and put variables into env", strings.TrimSpace(step))
-	}
-	return nil
 }
 
 const blockAdvice = `write "command: |", and the command on indented lines below it`

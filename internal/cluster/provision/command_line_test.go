@@ -24,15 +24,19 @@ func TestCommand_AsPasted(t *testing.T) {
 		}
 	}
 	for command, want := range map[string]string{
-		">\nvllm serve /m\n# --enforce-eager\n--seed 1":   "it has a comment",
-		"vllm serve /m\n# --enforce-eager\n--seed 1":      `write "command: |"`,
-		`vllm serve /m --limit '{"image": 2}'`:            `write "command: |"`,
-		"\nvllm serve /m\n--limit '{\"image\": 2}'":       `write "command: |"`,
+		">\nvllm serve /m\n# --enforce-eager\n--seed 1": "it has a comment",
+		"vllm serve /m\n# --enforce-eager\n--seed 1":    `write "command: |"`,
+		`vllm serve /m --limit '{"image": 2}'`:          `write "command: |"`,
+		"\nvllm serve /m\n--limit '{\"image\": 2}'":     `write "command: |"`,
+	} {
+		expect(t, planError(t, t.TempDir(), file(command)), "line 6: ", want)
+	}
+	for command, want := range map[string]string{
 		"|\nsource /opt/bin/activate\nvllm serve /m":      `begins with "source"`,
 		"|\nconda activate vllm\nvllm serve /m":           `begins with "conda activate"`,
 		"|\n# first\nexport HF_TOKEN=hush\nvllm serve /m": "put variables into env",
 	} {
-		expect(t, planError(t, t.TempDir(), file(command)), "line 6: ", want, "!hush")
+		expect(t, printed(apply(t, t.TempDir(), file(command))), want, "!hush")
 	}
 	expect(t, printed(apply(t, t.TempDir(), file("[vllm, serve, /m, --api-key hush]"))), "--api-key and its value are one argument", "!hush")
 	expect(t, planError(t, t.TempDir(), file("vllm serve /m")+"    gpus: 0,1\n"), "[0+1] one server on two GPUs")
