@@ -5,8 +5,10 @@ package compat
 import (
 	"encoding/json"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -15,6 +17,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/hastate/hastate/internal/cluster/provision"
+	"github.com/hastate/hastate/internal/cluster/revision"
 	"github.com/hastate/hastate/internal/security/pki"
 )
 
@@ -81,5 +84,31 @@ func TestFixture_FleetDirectory(t *testing.T) {
 				t.Errorf("the added host has the node %q and the keys %q", after[want.added], after["10.0.0.4/client-keys"])
 			}
 		})
+	}
+}
+
+func TestFixture_Revisions(t *testing.T) {
+	dir := filepath.Join(unpack(t, "revisions", "fleet"), "prod")
+	stored := revision.Parse([]byte(readFile(t, dir, "10.0.0.3/revision.json")))
+	if stored.ID() != "2-c842f7d6f142" || stored.Own() != "9ca3f4c0e675" {
+		t.Fatalf("the revision is %s: %+v", stored.ID(), stored)
+	}
+	before := essentials(t, dir)
+	_, err := pki.Init(dir, 2*365*24*time.Hour)
+	must(t, err)
+	plan, err := provision.NewPlan(provision.Request{Dir: dir})
+	must(t, err)
+	must(t, plan.Write())
+	if next, err := plan.Revision(); err != nil || next.Number != 3 || !plan.Knows(stored) { // the new certificates are a change
+		t.Errorf("the next revision is %+v, descends from the stored one: %v, error: %v", next, plan.Knows(stored), err)
+	}
+	if removed := plan.AllSteps().DeadGroups; !slices.Equal(removed, []string{"embed"}) {
+		t.Errorf("the models that are still to be removed are %q", removed)
+	}
+	if after := essentials(t, dir); !maps.Equal(after, before) {
+		t.Errorf("got %q\nwant %q", after, before)
+	}
+	if !strings.Contains(readFile(t, dir, "10.0.0.3/chat-spare0/hanode.yaml"), `spare_gpus: ["0"]`) {
+		t.Error("the spare has become an ordinary server")
 	}
 }
