@@ -13,6 +13,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 const (
@@ -69,5 +70,9 @@ func (w *reply) reportLateError(d *dialect.Dialect) {
 	}
 	body := gjson.ParseBytes(w.early.body)
 	text := cmp.Or(body.Get("error.message").Str, body.Get("message").Str, body.Get("error").Str, string(w.early.body))
-	w.sendEvent(string(d.ErrorEvent(fmt.Sprintf("status %d: %s", w.code, text), nil)))
+	event := d.ErrorEvent(fmt.Sprintf("status %d: %s", w.code, text), nil)
+	if w.code == http.StatusBadGateway && w.Header().Get(protocol.HeaderShouldRetry) == "false" {
+		event = dialect.WithoutRetry(event)
+	}
+	w.sendEvent(string(event))
 }

@@ -73,7 +73,7 @@ func (g *Gate) reach(x *call, out *http.Request) (*http.Response, error) {
 // giveUp returns the failure with which a request ends.
 func (x *call) giveUp(f *protocol.Failure) *protocol.Failure {
 	if x.stream != nil && x.exhausted() {
-		f.Reason = reasonTooManyLosses + f.Reason
+		x.Result.GaveUp, f.Reason = true, reasonTooManyLosses+f.Reason
 	}
 	return f
 }

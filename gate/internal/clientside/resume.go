@@ -339,6 +339,7 @@ func (s *resumable) reconnect(lost error) error {
 		if x.Result.Fault != nil {
 			return errors.New("the request has failed too often")
 		}
+		x.Result.GaveUp = true
 		return errors.New(reasonTooManyLosses + lost.Error())
 	}
 	s.events.StartKeepAlives(s.keepAlive)

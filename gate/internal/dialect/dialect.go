@@ -139,6 +139,13 @@ func WithErrorCode(body []byte, code string) []byte {
 	return []byte(replace(string(body), "error.code", encode(code)))
 }
 
+// WithoutRetry marks the error object of an ErrorEvent, if its API has one: the request may be what crashes servers.
+// It stands in for the header X-Should-Retry, which a stream can no longer get.
+func WithoutRetry(event []byte) []byte {
+	const start = `"error":{` // a string would have the quotes escaped
+	return bytes.Replace(event, []byte(start), []byte(start+`"should_retry":false,`), 1)
+}
+
 // ErrorBody returns the JSON body of an error response in the format of the API at path.
 func ErrorBody(path string, status int, text string) []byte {
 	body := object{"error": text, "code": status}

@@ -181,6 +181,8 @@ type Result struct {
 	Unprotected, Buffered *dialect.Obstacle
 	// NotResumed is why a cut stream is not resumed.
 	NotResumed string
+	// GaveUp is set if a stream ends because it has lost too many servers.
+	GaveUp bool
 }
 
 // Owner is the half's state for a request.

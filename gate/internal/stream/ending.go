@@ -156,7 +156,11 @@ func (s *ending) finish(err error, rest []byte, midEvent bool) ([]byte, error) {
 	switch ollama := s.framing() == dialect.NDJSON; {
 	case ollama && gjson.GetBytes(s.last, "error").Exists(), s.x.Result.Fault != nil && len(s.last) > 0 && strings.Contains(s.x.Result.Fault.Event, string(s.last)):
 	case !s.x.FromGate(), ollama && drained: // NDJSON has no comments, so the primary's gate reports a drain itself
-		return s.errorEvent(s.reason(err, drained), s.last), err
+		event := s.errorEvent(s.reason(err, drained), s.last)
+		if s.x.Result.GaveUp {
+			event = dialect.WithoutRetry(event)
+		}
+		return event, err
 	case drained && !midEvent:
 		return []byte(protocol.DrainedEvent), err
 	}

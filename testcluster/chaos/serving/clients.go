@@ -186,7 +186,7 @@ func readEvents(body io.Reader, s *record.Stream) (failure error) {
 		}
 		if err := json.Unmarshal([]byte(data), &event); err != nil || event.Error != nil {
 			failure = fmt.Errorf("event %s", data)
-			s.LostTwice = strings.Contains(data, "too many model servers failed")
+			s.LostTwice = gjson.Get(data, "error.code").Str == "primary_unavailable" && gjson.Get(data, "error.should_retry").Type == gjson.False
 		}
 		for _, choice := range event.Choices {
 			s.Text += choice.Text + choice.Delta.Content
