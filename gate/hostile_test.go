@@ -114,15 +114,15 @@ func TestSurplus(t *testing.T) {
 func TestResume_Poison(t *testing.T) {
 	t.Parallel()
 	var asked atomic.Int64
-	var sent atomic.Pointer[time.Time]
+	var second atomic.Pointer[time.Time]
 	w := newWorld(t)
 	n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		if r.URL.Path != chatPath {
 			return
 		}
-		if asked.Load() == 1 { // as long as the first attempt: if that were much longer, it would earn the request a fourth
-			<-time.After(time.Since(*sent.Load()))
+		if asked.Load() == 1 {
+			second.Store(new(time.Now()))
 		}
 		w.Header().Set("Content-Type", "text/event-stream")
 		_, _ = fmt.Fprintf(w, "data: {\"id\":\"a\",\"created\":1,\"choices\":[{\"index\":0,\"delta\":{\"content\":\" t%d\"},\"finish_reason\":null}]}\n\n", asked.Add(1))
@@ -130,9 +130,11 @@ func TestResume_Poison(t *testing.T) {
 		panic(http.ErrAbortHandler)
 	}), routed(resume.Any))
 	w.serve(n, 7)
-	sent.Store(new(time.Now()))
+	sent := time.Now()
 	_, text, _ := tryAsk(t, n, http.MethodPost, chatPath, `{"messages":[{"role":"user","content":"hi"}],"stream":true}`) // it breaks off
-	if asked.Load() != 3 || !strings.Contains(text, "too many model servers failed while serving this request") ||
+	// On a busy machine, the first attempt can take so much longer than the others that the request earns a fourth.
+	earned := asked.Load() == 4 && second.Load().Sub(sent) > 100*time.Millisecond
+	if asked.Load() != 3 && !earned || !strings.Contains(text, "too many model servers failed while serving this request") ||
 		!strings.Contains(text, `data: {"error":{"should_retry":false,"code":"primary_unavailable",`) {
 		t.Errorf("%d servers were lost with one request: %s", asked.Load(), text)
 	}
