@@ -144,6 +144,40 @@ func TestDifferences_Spares(t *testing.T) {
 	}
 }
 
+func TestRemovals_EmptyHostLosesTheServersThatLeftTheFile(t *testing.T) {
+	dir := t.TempDir()
+	text := "hosts: [gpu, gpu-2, gpu-3]\nmodels:\n  m: {preset: vllm, command: /opt/vllm serve m}\n"
+	must(t, os.WriteFile(filepath.Join(dir, provision.FleetFile), []byte(text), 0o600))
+	plan, err := provision.NewPlan(provision.Request{Dir: dir})
+	must(t, err)
+	for name, c := range map[string]struct {
+		member  *pb.Member
+		removed bool
+	}{
+		"a removed model's server": {&pb.Member{NodeId: "gpu-old-1", Address: "gpu:7202"}, true},
+		"another host's node":      {&pb.Member{NodeId: "gpu-2", Address: "gpu-2:7001"}, false},
+		"a node set up by hand":    {&pb.Member{NodeId: "extra", Address: "gpu:9001"}, false},
+	} {
+		r := &Run{Options: Options{Plan: plan}, status: &pb.StatusResponse{Members: []*pb.Member{c.member}}}
+		r.hosts = []*host{{Host: plan.Hosts[0], wanted: provision.Files{}}}
+		if lost, _, err := r.removals(); err != nil || (len(lost) == 1) != c.removed {
+			t.Errorf("%s: %d steps, %v", name, len(lost), err)
+		}
+	}
+}
+
+func TestCommandError_WithoutProgress(t *testing.T) {
+	for output, want := range map[string]string{
+		"writing the files\nhanode: no quorum\nsee the journal": "hanode: no quorum\nsee the journal",
+		"dpkg: error\ndisk full":                                "dpkg: error\ndisk full",
+	} {
+		failed := &commandError{1, strings.Split(output, "\n")}
+		if failed.dropProgress(); failed.Error() != want {
+			t.Errorf("got %q, want %q", failed, want)
+		}
+	}
+}
+
 func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {

@@ -147,7 +147,11 @@ func (h *host) trusts(bundle string) bool {
 // change runs one of the scripts above. No argument comes from a file.
 func (h *host) change(ctx context.Context, report func(string), script string, stdin []byte, args ...string) error {
 	program := append([]string{"flock", "-o", hostLock, "sh", "-c", script, "sh"}, args...)
-	return h.run(ctx, program, stdin, nil, func(line string) { report(h.Address + ": " + line) })
+	err := h.run(ctx, program, stdin, nil, func(line string) { report(h.Address + ": " + line) })
+	if failed, ok := errors.AsType[*commandError](err); ok {
+		failed.dropProgress()
+	}
+	return err
 }
 
 func archive(files provision.Files) []byte {

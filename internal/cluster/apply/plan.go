@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -210,8 +211,12 @@ func (r *Run) removals() (lost, leaving []Step, err error) {
 		if h.err != nil || h.running() || h.facts["member"] != "" {
 			continue
 		}
-		for _, id := range r.Plan.Nodes(h.Host) { // a member that has lost its data can only join as a new one
-			if m := member(r.status, id); m != nil && !m.GetReachable() {
+		// A member that has lost its data can only join as a new one. The file may no longer have its server.
+		for _, m := range r.status.GetMembers() {
+			id := m.GetNodeId()
+			address, _, _ := net.SplitHostPort(m.GetAddress())
+			own := slices.Contains(r.Plan.Nodes(h.Host), id) || address == h.Address && strings.HasPrefix(id, h.ID+"-")
+			if own && !m.GetReachable() && !slices.Contains(members[h.ID], id) {
 				members[h.ID] = append(members[h.ID], id)
 			}
 		}

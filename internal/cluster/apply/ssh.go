@@ -48,6 +48,11 @@ func (e *commandError) Error() string {
 	return cmp.Or(strings.Join(e.output, "\n"), fmt.Sprintf("exit code %d", e.code))
 }
 
+// dropProgress leaves out what hanode printed before its error.
+func (e *commandError) dropProgress() {
+	e.output = e.output[max(0, slices.IndexFunc(e.output, func(line string) bool { return strings.HasPrefix(line, "hanode: ") })):]
+}
+
 func exitCode(err error) int {
 	var failed *commandError
 	if errors.As(err, &failed) {
