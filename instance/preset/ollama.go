@@ -188,7 +188,8 @@ func (s *ollama) Look(ctx context.Context) Look {
 	}
 	pulled := s.recentlyStored(ctx)
 	if pulled != nil && len(pulled) == 0 {
-		return l.noting("the server has no models yet: run 'ollama pull " + s.cfg.Model + "' on its host")
+		target, _ := parseURL(s.cfg.Target) // newClient has checked it
+		return l.noting("the server has no models yet: run 'OLLAMA_HOST=" + target.Host + " ollama pull " + s.cfg.Model + "' on its host")
 	}
 	return l.noting(wrongModel(s.model(), pulled, func(m stored) string { return m.Name }))
 }

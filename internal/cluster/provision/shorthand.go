@@ -39,7 +39,7 @@ func (r Request) file() File {
 }
 
 func (f File) text() []byte {
-	return append([]byte("# The deployment. After a change, run `hactl init --dir DIR` again.\n"), encodeYAML(f)...)
+	return append([]byte("# The deployment. After a change, run `hactl apply --dir DIR`.\n"), encodeYAML(f)...)
 }
 
 func encodeYAML(value any) []byte {
