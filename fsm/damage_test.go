@@ -44,11 +44,13 @@ func dump(t testing.TB, path string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var b strings.Builder
+	b := make([]byte, 0, 32<<10)
 	err = db.View(func(tx *bolt.Tx) error {
 		return tx.ForEach(func(name []byte, bucket *bolt.Bucket) error {
 			return bucket.ForEach(func(k, v []byte) error {
-				fmt.Fprintf(&b, "%s %x %x\n", name, k, v)
+				for _, field := range [][]byte{name, k, v} {
+					b = append(binary.AppendUvarint(b, uint64(len(field))), field...)
+				}
 				return nil
 			})
 		})
@@ -56,7 +58,7 @@ func dump(t testing.TB, path string) string {
 	if err = errors.Join(err, db.Close()); err != nil {
 		t.Fatal(err)
 	}
-	return b.String()
+	return string(b)
 }
 
 // aged is a state file that was flushed often, so that it holds older versions of
@@ -164,24 +166,32 @@ func TestAnOlderPageIsNeverServed(t *testing.T) {
 	good, states := aged(t)
 	path := filepath.Join(memoryDir(t), "state.db")
 	pages := uint64(len(good) / os.Getpagesize())
+	file, err := os.Create(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	write := func(data []byte, at int) { // inspectFile and dump only read
+		if _, err := file.WriteAt(data, int64(at)); err != nil {
+			t.Fatal(err)
+		}
+	}
 	tried, missing := 0, 0
 	for at := 2 * os.Getpagesize(); at+8 <= len(good); at++ {
-		if was := binary.NativeEndian.Uint64(good[at:]); was < 2 || was >= pages {
+		was := binary.NativeEndian.Uint64(good[at:])
+		if was < 2 || was >= pages {
 			continue
 		}
+		write(good, 0)
 		for id := uint64(2); id < pages; id++ {
-			data := bytes.Clone(good)
-			binary.NativeEndian.PutUint64(data[at:], id)
-			if err := os.WriteFile(path, data, 0o600); err != nil {
-				t.Fatal(err)
-			}
+			write(binary.NativeEndian.AppendUint64(nil, id), at)
 			tried++
 			_, err := inspectFile(path, math.MaxInt64)
 			if err != nil && strings.Contains(err.Error(), "were last written") {
 				missing++
 			}
 			if err == nil && !states[dump(t, path)] {
-				t.Errorf("page %d for %d at byte %d changes the state and is not noticed", id, binary.NativeEndian.Uint64(good[at:]), at)
+				t.Errorf("page %d for %d at byte %d changes the state and is not noticed", id, was, at)
 			}
 		}
 	}

@@ -3,7 +3,6 @@
 package node
 
 import (
-	"bytes"
 	"fmt"
 	"os"
 	"os/exec"
@@ -32,15 +31,15 @@ func TestEmbedding_FromAnotherModule(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// With this module's requirements and checksums, the build needs no network.
-	dir, ours := t.TempDir(), bytes.Replace(readFile(t, "../go.mod"), []byte("module "+module), []byte("module example.com/embedder"), 1)
-	writes(t, filepath.Join(dir, "go.mod"), ours, fmt.Appendf(nil, "\nrequire %s v0.0.0\nreplace %[1]s => %q\n", module, root))
-	writes(t, filepath.Join(dir, "go.sum"), readFile(t, "../go.sum"))
+	// In a workspace, the build needs no network, and reuses the packages that were compiled for this test.
+	dir, version := t.TempDir(), regexp.MustCompile(`(?m)^go .*\n`).Find(readFile(t, "../go.mod"))
+	writes(t, filepath.Join(dir, "go.mod"), []byte("module example.com/embedder\n"), version)
+	writes(t, filepath.Join(dir, "go.work"), version, fmt.Appendf(nil, "use .\nuse %q\n", root))
 	writes(t, filepath.Join(dir, "main.go"), readFile(t, "testdata/embedder/main.go"))
 	cert := issue(t, nil, 1, year)
 	writes(t, filepath.Join(dir, "node.pem"), cert.certPEM(), cert.keyPEM(t))
 	cmd := exec.CommandContext(t.Context(), "go", "run", ".", dir)
-	cmd.Dir, cmd.Env = dir, append(os.Environ(), "GOPROXY=off", "GOWORK=off")
+	cmd.Dir, cmd.Env = dir, append(os.Environ(), "GOPROXY=off", "GOWORK="+filepath.Join(dir, "go.work"))
 	if out, err := cmd.CombinedOutput(); err != nil || string(out) != "held the lease; migrated from bolt to segments\n" {
 		t.Errorf("%v: %s", err, out)
 	}
