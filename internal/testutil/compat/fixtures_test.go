@@ -5,6 +5,7 @@ package compat
 import (
 	"context"
 	"errors"
+	"flag"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -23,10 +24,21 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
+func TestMain(m *testing.M) {
+	if err := flag.Set("test.parallel", "6"); err != nil { // the nodes mostly wait for their elections
+		panic(err)
+	}
+	m.Run()
+}
+
 func eachRelease(t *testing.T, test func(t *testing.T, release string)) {
 	t.Helper()
+	t.Parallel()
 	for _, release := range []string{"v0.1.0", "v0.2.0", "v0.3.0", "v0.4.0"} {
-		t.Run(release, func(t *testing.T) { test(t, release) })
+		t.Run(release, func(t *testing.T) {
+			t.Parallel()
+			test(t, release)
+		})
 	}
 }
 

@@ -39,6 +39,7 @@ func compareSecurity(t *testing.T, conn *grpc.ClientConn, dir string) {
 
 // This test runs no node and sets the clock, because a running cluster drops outages after 400 days.
 func TestFixture_RecoveryAndAvailability(t *testing.T) {
+	t.Parallel()
 	t.Run("v0.2.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.2.0", feature.Level2) })
 	t.Run("v0.3.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.3.0", feature.Level3) })
 	t.Run("v0.4.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.4.0", feature.Level3) })
@@ -66,6 +67,7 @@ func testRecoveryAndAvailability(t *testing.T, release string, level uint32) {
 }
 
 func TestFixture_BackupStore(t *testing.T) {
+	t.Parallel()
 	for _, release := range []string{"v0.2.0", "v0.3.0", "v0.4.0"} {
 		t.Run(release, func(t *testing.T) { testBackupStore(t, release) })
 	}

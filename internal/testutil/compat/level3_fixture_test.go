@@ -17,6 +17,7 @@ import (
 )
 
 func TestFixture_Level3(t *testing.T) {
+	t.Parallel()
 	const resolutions = 3 // each request is counted by minute, by hour and by day
 	dir := unpack(t, "level3", "cluster")
 	for name, c := range map[string]struct {
