@@ -131,5 +131,6 @@ func (s *rayserve) Progress(ctx context.Context) (Progress, error) {
 	if refusal != nil {
 		return Progress{}, s.noMetrics(refusal, "check the metrics URL")
 	}
-	return Progress{Steps: max(found[0].count(), found[1].count()), Running: found[2].count32(), Queued: found[3].count32(), Aside: true}, nil
+	completed := max(found[0].count(), found[1].count()) // Ray counts a request when it has been processed
+	return Progress{Steps: completed, Completed: completed, Running: found[2].count32(), Queued: found[3].count32(), Aside: true}, nil
 }

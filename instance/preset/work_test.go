@@ -125,7 +125,7 @@ ray_serve_deployment_request_counter_total{deployment="a"} 9.0
 ray_serve_replica_processing_queries{deployment="a"} 2.0
 `)}})
 	for name, want := range map[string]Progress{
-		"triton": {Steps: 40, Queued: 3, Completed: 38, Hidden: true}, "mlserver": {Steps: 5, Running: 1, Completed: 5, Hidden: true}, "rayserve": {Steps: 9, Running: 2, Aside: true},
+		"triton": {Steps: 40, Queued: 3, Completed: 38, Hidden: true}, "mlserver": {Steps: 5, Running: 1, Completed: 5, Hidden: true}, "rayserve": {Steps: 9, Completed: 9, Running: 2, Aside: true},
 	} {
 		got, err := open(t, name, Config{Target: "http://127.0.0.1:1", Metrics: page + "/m"}).Progress(soon(t))
 		if err != nil || got != want {
