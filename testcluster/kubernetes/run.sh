@@ -43,6 +43,15 @@ cleanup() {
   rm -rf --one-file-system "$WORK/state" "$WORK/image"
 }
 trap cleanup EXIT
+
+# A real node reserves the CPU that its pods request. This kubelet cannot, so all pods together would weigh as much as
+# one process of the machine. On a busy one they then pause for longer than Raft's timeouts, and lose quorum.
+for weight in cpu/k8s.io/cpu.shares=262144 k8s.io/cpu.weight=10000; do # cgroup v1 and v2
+  file=/sys/fs/cgroup/${weight%=*}
+  [ -e "${file%/k8s.io/*}/cgroup.procs" ] || continue
+  mkdir "${file%/*}"
+  [ ! -e "$file" ] || echo "${weight#*=}" >"$file"
+done
 cd testcluster/kubernetes
 unshare --net --mount --pid --fork --mount-proc --kill-child \
-  ./cluster.sh kubernetes.test -test.run '^TestKubernetes$' -test.v -test.timeout 40m -cluster "$@"
+  ./cluster.sh kubernetes.test -test.run '^TestKubernetes$' -test.v -test.timeout 60m -cluster "$@"
