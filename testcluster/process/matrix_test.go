@@ -10,6 +10,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"text/tabwriter"
@@ -53,11 +54,12 @@ func testMatrix(t *testing.T, server scriptedServer) {
 				t.Run(fault.name, func(t *testing.T) {
 					primary := c.settle(t)
 					pid := primary.pid(t)
+					rest := keepStepping(t, c.servers)
 					tags := holdAll(t, client, primary, c.servers)
 					awaitLive := func(mc matrixCase) bool {
 						return mc.mustBeLive() && !exceptions.list(settings, mc.Name, fault.name, "buffered")
 					}
-					cells := interruptAll(t, client, tags, awaitLive, func() { primary.inject(t, fault) }, primary, fault)
+					cells := interruptAll(t, client, tags, awaitLive, func() { rest(); primary.inject(t, fault) }, primary, fault)
 					for i, mc := range client.cases {
 						for _, problem := range mc.problems(settings, fault.name, cells[i]) {
 							if !exceptions.list(settings, mc.Name, fault.name, problem) {
@@ -84,6 +86,30 @@ func awaitExit(t *testing.T, h scriptedHost, pid int) {
 		}
 		return nil
 	})
+}
+
+// keepStepping has each engine generate a token every second, until the returned function is called. An engine
+// that holds all its requests for some seconds looks hung, and the gates would move them before the fault.
+func keepStepping(t *testing.T, servers []scriptedHost) (stop func()) {
+	done := make(chan struct{})
+	var senders sync.WaitGroup
+	for _, h := range servers {
+		senders.Go(func() {
+			for tick := time.Tick(time.Second); ; {
+				select {
+				case <-done:
+					return
+				case <-tick:
+					if err := h.post(t, `/v1/completions {"model": "`+realModel+`", "prompt": "Hello", "max_tokens": 2}`); err != nil {
+						t.Logf("%s generates nothing: %v", h.address, err)
+					}
+				}
+			}
+		})
+	}
+	stop = sync.OnceFunc(func() { close(done); senders.Wait() })
+	t.Cleanup(stop)
+	return stop
 }
 
 // holdAll returns the tag of a request of each case that the victim holds at its cut. A balancing
