@@ -134,6 +134,7 @@ func (s applicationScene) play(t *testing.T, c *initCluster, relays map[scripted
 		})
 	}
 	if s.cut != "" {
+		defer keepStepping(t, c.servers)() // the first application may wait for seconds at its cut
 		stalled := func() int64 { return plans[c.servers[0]].stalled.Load() + plans[c.servers[1]].stalled.Load() }
 		if pollFor(applicationTimeout, func() bool { return stalled()+ended.Load() >= int64(len(runs)) }); stalled() != int64(len(runs)) {
 			t.Errorf("%d of %d applications reached the cut", stalled(), len(runs))
