@@ -27,13 +27,11 @@ func TestGRPCAddress(t *testing.T) {
 	healthpb.RegisterHealthServer(server, health.NewServer())
 	go func() { _ = server.Serve(listener) }()
 	defer server.Stop()
-	closed := httptest.NewServer(nil)
-	closed.Close()
 
 	for address, wantError := range map[string]string{
-		listener.Addr().String():        "",
-		"":                              "did not respond to gRPC on this port: check --instance-grpc-address",
-		closed.Listener.Addr().String(): "accepts no connections on its gRPC port",
+		listener.Addr().String(): "",
+		"":                       "did not respond to gRPC on this port: check --instance-grpc-address",
+		"127.0.0.1:1":            "accepts no connections on its gRPC port",
 	} {
 		w := newWorld(t)
 		w.serve(w.add("n1", http.NotFoundHandler(), func(c *Config) {

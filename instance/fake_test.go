@@ -231,16 +231,8 @@ func deaf(t *testing.T) string {
 	return lis.Addr().String()
 }
 
-// freePort is an address that refuses connections.
-func freePort(t *testing.T) string {
-	t.Helper()
-	lis, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = lis.Close() }()
-	return lis.Addr().String()
-}
+// closedPort refuses connections. The kernel never gives it to another test's listener.
+const closedPort = "127.0.0.1:1"
 
 func open(t *testing.T, cfg instance.Config) instance.Instance {
 	t.Helper()

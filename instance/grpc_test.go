@@ -276,7 +276,7 @@ func TestGRPC_Demote(t *testing.T) {
 }
 
 func TestGRPC_BadOrders(t *testing.T) {
-	in := open(t, instance.Config{Kind: "grpc", Target: freePort(t)})
+	in := open(t, instance.Config{Kind: "grpc", Target: closedPort})
 	ctx := within(t, patience)
 	_, err := in.Promote(ctx, instance.Promotion{})
 	wantIs(t, err, hastate.ErrInvalid)

@@ -13,6 +13,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/process/proc"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -37,7 +38,7 @@ func TestGRPC_Watch(t *testing.T) {
 		w.until(t, "live", func(st instance.Status) bool { return st.State == live && strings.Contains(st.Reason, "99") })
 	})
 	t.Run("refused from the start", func(t *testing.T) {
-		w := startWatch(t, open(t, instance.Config{Kind: "grpc", Target: freePort(t)}))
+		w := startWatch(t, open(t, instance.Config{Kind: "grpc", Target: closedPort}))
 		w.until(t, "down", func(st instance.Status) bool { return st.State == down && strings.Contains(st.Reason, "refused") })
 		for _, st := range w.statuses() {
 			if st.Gone {
@@ -46,7 +47,7 @@ func TestGRPC_Watch(t *testing.T) {
 		}
 	})
 	t.Run("reports each interval", func(t *testing.T) {
-		w := startWatch(t, open(t, instance.Config{Kind: "grpc", Target: freePort(t)}))
+		w := startWatch(t, open(t, instance.Config{Kind: "grpc", Target: closedPort}))
 		w.until(t, "many reports", func(instance.Status) bool { _, n := w.last(); return n > 10 })
 	})
 	t.Run("killed and started again", func(t *testing.T) {
@@ -79,7 +80,11 @@ func TestGRPC_Watch(t *testing.T) {
 }
 
 func TestGRPC_WatchKilledProcess(t *testing.T) {
-	addr := freePort(t)
+	free, err := proc.Addresses(1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	addr := free[0]
 	child := startChild(t, addr)
 	w := startWatch(t, open(t, instance.Config{Kind: "grpc", Target: addr, Interval: time.Minute}))
 	w.until(t, "ready", isState(ready))

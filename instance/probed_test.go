@@ -363,7 +363,7 @@ func TestHooks_Hang(t *testing.T) {
 		}
 	})
 	t.Run("unhealthy after the hook", func(t *testing.T) {
-		in := open(t, instance.Config{Kind: "tcp", Target: freePort(t), Hooks: instance.Hooks{Promote: []string{"true"}, Demote: []string{"true"}}})
+		in := open(t, instance.Config{Kind: "tcp", Target: closedPort, Hooks: instance.Hooks{Promote: []string{"true"}, Demote: []string{"true"}}})
 		_, err := in.Promote(within(t, patience), instance.Promotion{Epoch: 5})
 		wantIs(t, err, hastate.ErrPrecondition)
 	})

@@ -66,10 +66,6 @@ func TestScripts(t *testing.T) {
 			addr := newFakeNode().serve(deferrer{env})
 			leaderless := newFakeNode()
 			leaderless.leaderless = true
-			gone, err := net.Listen("tcp", "127.0.0.1:0")
-			if err != nil {
-				return err
-			}
 			silent, err := net.Listen("tcp", "127.0.0.1:0") // nobody accepts
 			if err != nil {
 				return err
@@ -78,12 +74,12 @@ func TestScripts(t *testing.T) {
 			env.Setenv("SILENT", silent.Addr().String())
 			env.Setenv("NODE", addr)
 			env.Setenv("LEADERLESS", leaderless.serve(deferrer{env}))
-			env.Setenv("NOBODY", gone.Addr().String())
+			env.Setenv("NOBODY", "127.0.0.1:1") // a port that was just closed could go to another script's node
 			env.Setenv("HACTL_ENDPOINTS", addr)
 			env.Setenv("HOME", filepath.Join(env.WorkDir, "home"))
 			// A process with the race detector otherwise waits a second at its end.
 			env.Setenv("GORACE", "atexit_sleep_ms=0")
-			return gone.Close()
+			return nil
 		},
 		Cmds: map[string]func(ts *testscript.TestScript, neg bool, args []string){"code": func(ts *testscript.TestScript, _ bool, args []string) { checkCode(ts, machine, args) }},
 	})

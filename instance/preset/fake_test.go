@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -153,16 +152,8 @@ func briefly(t *testing.T) context.Context {
 	return ctx
 }
 
-// closedPort is an address where nothing listens.
-func closedPort(t *testing.T) string {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
-}
+// closedPort refuses connections. The kernel never gives it to another test's listener.
+const closedPort = "127.0.0.1:1"
 
 // modelText is a model as name:version@digest, for comparisons.
 func modelText(models []*pb.ModelRef) string {

@@ -179,7 +179,7 @@ func TestLookAtNothing(t *testing.T) {
 			continue
 		}
 		t.Run(name, func(t *testing.T) {
-			target := closedPort(t)
+			target := closedPort
 			if name != "tcp" && name != "grpc-health" {
 				target = "http://" + target
 			}
@@ -205,7 +205,7 @@ func TestRecognise(t *testing.T) {
 			}
 		})
 	}
-	if name, _, err := Recognise(soon(t), Config{Target: "http://" + closedPort(t)}); err == nil {
+	if name, _, err := Recognise(soon(t), Config{Target: "http://" + closedPort}); err == nil {
 		t.Errorf("got %s where nothing listens", name)
 	}
 }

@@ -28,7 +28,7 @@ func TestRayServe_HeadWithoutReplicas(t *testing.T) {
 		}))
 		t.Setenv(rayDashboardVariable, dashboard.URL)
 		if deployment == "no dashboard" {
-			dashboard.Close()
+			t.Setenv(rayDashboardVariable, "http://"+closedPort)
 		}
 		s, err := Open("rayserve", Config{Target: proxy.URL})
 		if err != nil {

@@ -331,7 +331,7 @@ func TestAskOnce(t *testing.T) {
 		t.Errorf("a refusal: %v", err)
 	}
 	server.Close()
-	if err := askOnce(t.Context(), web, server.URL); err == nil {
+	if err := askOnce(t.Context(), web, "http://127.0.0.1:1"); err == nil {
 		t.Error("nobody answered, and that is an answer")
 	}
 }

@@ -126,14 +126,7 @@ func (f *fakeSessions) requests() []string {
 func TestHastateStore(t *testing.T) {
 	t.Parallel()
 	f, addr := serveSessions(t)
-	lis, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	dead := lis.Addr().String() // refuses
-	if err := lis.Close(); err != nil {
-		t.Fatal(err)
-	}
+	const dead = "127.0.0.1:1" // refuses connections
 	s := openStore(t, dead, addr)
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
@@ -188,7 +181,7 @@ func TestHastateStore(t *testing.T) {
 	wantIDs("1/3<3", "2/1<1")
 
 	two.Offset = 1
-	_, err = s.Append(ctx, two)
+	_, err := s.Append(ctx, two)
 	wantErr(t, err, hastate.ErrConflict)
 	f.store.Grant("g", 9)
 	_, err = s.Append(ctx, two)
