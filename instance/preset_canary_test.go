@@ -59,7 +59,7 @@ func TestPreset_EveryRequestFails(t *testing.T) {
 				Stall:  instance.Stall{Prefill: time.Hour, Idle: 200 * time.Millisecond},
 				Canary: instance.Canary{Interval: 50 * time.Millisecond},
 			}))
-			w.until(t, "failed", isFailed("consecutive canaries failed and no request succeeded"))
+			w.until(t, "failed", isFailed("consecutive canaries failed"))
 		})
 	}
 }

@@ -198,7 +198,7 @@ func (j *Judge) canaryFailed(until time.Duration, err error) {
 		return
 	}
 	while := "and no request succeeded"
-	if timedOut {
+	if timedOut && !j.erred {
 		while = "with no other requests visible"
 	}
 	j.fail(CauseCanary, fmt.Sprintf("%d consecutive canaries failed %s, over at least %v%s: %s", j.limits.Canaries, while, least, what, j.canaryError))

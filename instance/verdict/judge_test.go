@@ -303,13 +303,22 @@ func TestJudge_Canaries(t *testing.T) {
 			t.Fatalf("nothing has shown for %v that it works, want %v", got, want)
 		}
 	})
+	t.Run("errors, and the last one times out", func(t *testing.T) {
+		s := newScene()
+		s.reads(idle, quick.Interval)
+		for range quick.Canaries - 1 {
+			s.trial(t, broken, idle, with(1), idle)
+		}
+		s.trial(t, late, idle, with(1), idle)
+		s.want(t, stFailed, "3 consecutive canaries failed and no request succeeded")
+	})
 	t.Run("stuck in the engine", func(t *testing.T) {
 		s := newScene()
 		s.reads(idle, quick.Interval)
 		for i := range uint32(quick.Canaries) {
 			s.trial(t, late, with(i), with(i+1), with(i+1))
 		}
-		s.want(t, stFailed, "3 consecutive canaries failed")
+		s.want(t, stFailed, "3 consecutive canaries failed with no other requests visible")
 		s.trial(t, nil, with(3), with(4), idle)
 		s.want(t, stReady, "")
 	})
