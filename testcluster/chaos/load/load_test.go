@@ -28,7 +28,7 @@ const patience = 30 * time.Second
 // and stops.
 func run(t *testing.T, f *fake, acks int) (*Load, error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 10*patience) // thousands of writes are slow under the race detector
 	t.Cleanup(cancel)
 	f.grant("g")
 	l, err := Start(ctx, Options{
@@ -46,9 +46,11 @@ func run(t *testing.T, f *fake, acks int) (*Load, error) {
 		f.grant("g")
 		l.NextChapter()
 	}
-	short, stop := context.WithTimeout(ctx, 5*time.Second)
-	defer stop()
-	return l, l.Stop(short)
+	if f.wrong != nothing { // its watches may never catch up
+		ctx, cancel = context.WithTimeout(ctx, 5*time.Second)
+		defer cancel()
+	}
+	return l, l.Stop(ctx)
 }
 
 // judge runs all checks on what a load has recorded.
