@@ -1,6 +1,6 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
-# cross-compile.sh [OS/ARCH...]: builds hactl, and the hanode that only says it needs Linux, for other
+# cross-compile.sh [OS/ARCH...]: builds hactl, and the hanode that only has the gate, for other
 # systems into bin/cross/. Optimization is off to save time; releases come from make dist.
 set -eu
 cd "$(dirname "$0")/.."

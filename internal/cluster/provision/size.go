@@ -2,16 +2,12 @@
 
 package provision
 
-import (
-	"fmt"
-
-	"github.com/hastate/hastate/internal/storage/datadir"
-)
+import "fmt"
 
 // The largest supported cluster, and the largest that can form: each node must know all others.
 const (
 	supportedServers, supportedNodes = 128, 144
-	maxNodes                         = datadir.MaxAddresses + 1
+	maxNodes                         = 257 // datadir.MaxAddresses + 1; that package builds only on Linux
 )
 
 // checkSize refuses a cluster that cannot form, and warns of one that is larger than supported.

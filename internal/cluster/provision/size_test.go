@@ -6,7 +6,15 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/hastate/hastate/internal/storage/datadir"
 )
+
+func TestMaxNodes_IsWhatANodeCanKnow(t *testing.T) {
+	if want := datadir.MaxAddresses + 1; maxNodes != want {
+		t.Errorf("maxNodes is %d, want %d", maxNodes, want)
+	}
+}
 
 func TestPlan_Size(t *testing.T) {
 	for hosts, want := range map[int]string{
