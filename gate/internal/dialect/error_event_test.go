@@ -31,3 +31,19 @@ func TestWithoutRetry(t *testing.T) {
 		}
 	}
 }
+
+// A stream is resumed after the server's fault, but an error of the request goes to the client.
+func TestDecode_WhoseError(t *testing.T) {
+	for fields, fault := range map[string]bool{
+		`"type":"server_error","code":null`:                                       true,
+		`"type":"server_error","code":"not_primary"`:                              true, // the example server, when its lease ends
+		`"code":"server_error"`:                                                   true,
+		`"type":"server_error","code":"primary_unavailable","should_retry":false`: false,
+		`"type":"server_error","code":400`:                                        false,
+		`"type":"invalid_request_error","code":"context_length_exceeded"`:         false,
+	} {
+		if e := Chat.Decode(`{"error":{"message":"why",` + fields + `}}`); e.Error != "why" || e.Fault != fault {
+			t.Errorf("%s: error %q, fault %v", fields, e.Error, e.Fault)
+		}
+	}
+}

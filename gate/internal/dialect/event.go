@@ -145,7 +145,9 @@ func (e *Event) fail(detail gjson.Result) bool {
 	case code.Type == gjson.Number:
 		e.Fault = code.Int() >= http.StatusInternalServerError
 	default:
-		e.Fault = slices.Contains([]string{"server_error", "api_error", "internal_error", "overloaded_error"}, cmp.Or(code.Str, detail.Get("type").Str))
+		// Beside a type, the code may be the server's own. Another gate that has given up says should_retry: false.
+		faults := []string{"server_error", "api_error", "internal_error", "overloaded_error"}
+		e.Fault = slices.Contains(faults, code.Str) || slices.Contains(faults, detail.Get("type").Str) && detail.Get("should_retry").Type != gjson.False
 	}
 	return true
 }
