@@ -87,7 +87,11 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 		w.Size *= 2
 	case w.probed && (r.running > w.Size/2 || w.admitted < 2*w.Size):
 		// It is nearly full, or its requests have not reached the scheduler yet. Probes will show if it has room.
-		w.Size, w.settled = max(w.Size, r.running)+max(1, w.Size/16), false
+		step := max(1, w.Size/16)
+		if !w.wasFull { // its counts may be from before the burst
+			step = max(1, w.Size/8)
+		}
+		w.Size, w.settled = max(w.Size, r.running)+step, false
 	default: // short requests spend most of their time outside the scheduler
 		w.Size, w.settled = 2*max(w.Size, r.running), false
 	}

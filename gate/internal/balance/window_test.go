@@ -83,7 +83,7 @@ func TestWindow_GrowsWhileTheServerHasNoQueue(t *testing.T) {
 }
 
 func TestWindow_DoublesForShortRequestsButNotForABusyFrontEnd(t *testing.T) {
-	for admitted, want := range map[int]int{initialWindow: initialWindow + 1, 100: 2 * initialWindow} {
+	for admitted, want := range map[int]int{initialWindow: initialWindow + 2, 100: 2 * initialWindow} {
 		w := SlowStart()
 		for range admitted {
 			w.Admit()
