@@ -16,6 +16,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 
 // localFleet is a directory from `hactl init` whose hosts are loopback addresses.
@@ -53,7 +54,7 @@ func initFleetFile(t *testing.T, hactl string, at []string, text string) localFl
 func (f localFleet) startNodes(t *testing.T, hanode string, env ...string) {
 	err := filepath.WalkDir(f.dir, func(path string, _ fs.DirEntry, err error) error {
 		if filepath.Base(path) == "hanode.yaml" {
-			start(t, proc.Spec{Name: strings.TrimPrefix(path, f.dir), Path: hanode, Args: []string{"run", "--config", path, "--data-dir", t.TempDir()}, Env: env})
+			start(t, proc.Spec{Name: strings.TrimPrefix(path, f.dir), Path: hanode, Args: []string{"run", "--config", path, "--data-dir", memdir.New(t)}, Env: env})
 		}
 		return err
 	})

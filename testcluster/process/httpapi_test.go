@@ -13,6 +13,8 @@ import (
 	"testing"
 
 	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 
 // httpAPICluster starts what docs/http-api.md assumes: three nodes with TLS, gates and model servers.
@@ -46,7 +48,7 @@ func TestHTTPAPIWithCurl(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	script := "cd '" + t.TempDir() + "'" + httpAPICluster
+	script := "cd '" + memdir.New(t) + "'" + httpAPICluster
 	for _, block := range shellBlock.FindAllStringSubmatch(string(page), -1) {
 		script += block[1]
 	}

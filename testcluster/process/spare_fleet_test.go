@@ -23,6 +23,7 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/primary/spare"
 	"github.com/hastate/hastate/internal/process/proc"
+	"github.com/hastate/hastate/internal/testutil/memdir"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -43,7 +44,7 @@ type spareFleet struct {
 // startSpareFleet takes the keys of each model but hosts and spares, and returns when the spare has been tried.
 func startSpareFleet(t *testing.T, keys func(f *spareFleet, model, host string) string) *spareFleet {
 	at := newAddresses()
-	f := &spareFleet{t: t, gpu: fmt.Sprintf("GPU-%x", rand.Text()[:8]), data: t.TempDir(), nodes: map[string]*proc.Process{}}
+	f := &spareFleet{t: t, gpu: fmt.Sprintf("GPU-%x", rand.Text()[:8]), data: memdir.New(t), nodes: map[string]*proc.Process{}}
 	f.at = append(at, strings.TrimSuffix(at[0], "1")+"4")
 	t.Cleanup(func() { _ = os.Remove("/dev/shm/hastate-spare-gpu-" + f.gpu) })
 	text := fmt.Sprintf("hosts: [%s]\nmodels:\n", strings.Join(f.at, ", "))
