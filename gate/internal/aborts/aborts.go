@@ -133,12 +133,14 @@ func (c *check) abortedAll(after *reading) bool {
 	if base == nil {
 		return false
 	}
-	// SGLang's shortest streams look cut too, so count only until the second reading that has the call.
-	end := base.next.Load()
-	if end != after {
-		end = end.next.Load()
+	// SGLang counts the call at once, but acts only after its current step, which can take seconds. Its
+	// shortest streams look cut too, so count only until the second reading in which a request has ended.
+	called := base.nextCounted(after)
+	end := called
+	for end != after && end.cutStreams == base.cutStreams && end.finished == called.finished {
+		end = end.nextCounted(after)
 	}
-	return end.abortedAllSince(base)
+	return end.nextCounted(after).abortedAllSince(base)
 }
 
 // aborted judges an ending that looks like a success.

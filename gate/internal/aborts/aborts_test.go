@@ -254,6 +254,41 @@ func TestAbortCalls(t *testing.T) {
 	}
 }
 
+// SGLang counts a call at once, but aborts only after its current step. One-token streams look like
+// aborted ones, and must not count once the engine has acted on the call.
+func TestAbortCallDuringSlowStep(t *testing.T) {
+	type change = func(*server)
+	all, shortStreams := func(s *server) { s.cut, s.finished = s.cut+5, s.finished+3 }, func(s *server) { s.cut += 2 }
+	for name, c := range map[string]struct {
+		changes []change
+		want    bool
+	}{
+		"all":                    {[]change{all}, true},
+		"all, after a timeout":   {[]change{func(s *server) { s.err = context.DeadlineExceeded }, func(s *server) { s.err = nil }, all}, true},
+		"another stream":         {[]change{func(s *server) { s.cut++ }, func(*server) {}, shortStreams, func(s *server) { s.finished++ }}, false},
+		"another, not streaming": {[]change{func(s *server) { s.finished++ }, func(*server) {}, shortStreams}, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := new(server)
+			apply := func(after time.Duration, f change) {
+				wait.Elapse(after)
+				s.mu.Lock()
+				defer s.mu.Unlock()
+				f(s)
+			}
+			if got := wasAborted(t, New("sglang"), s, endTurn, func() {
+				apply(maxBaselineAge/3, func(s *server) { s.calls, s.aborted = 1, 1 })
+				wait.Elapse(4 * maxBaselineAge)
+				for _, f := range c.changes {
+					apply(maxBaselineAge, f)
+				}
+			}); got != c.want {
+				t.Errorf("%s: aborted is %v", name, got)
+			}
+		})
+	}
+}
+
 func TestEarlierAbortsDoNotCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d, s := New("vllm"), new(server)

@@ -42,6 +42,16 @@ type reading struct {
 	next atomic.Pointer[reading]
 }
 
+// nextCounted returns the next reading that has counters, but none after last.
+func (r *reading) nextCounted(last *reading) *reading {
+	for r != last {
+		if r = r.next.Load(); r.counts {
+			break
+		}
+	}
+	return r
+}
+
 // abortedAllSince reports whether a call has aborted all requests, rather than named ones, since an earlier reading.
 func (r *reading) abortedAllSince(base *reading) bool {
 	const shortestWithID = float64(len(`{"request_ids":["x"]}`))
