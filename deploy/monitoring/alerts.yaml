@@ -68,10 +68,11 @@ groups:
           summary: "Member {{ $labels.peer }} of {{ $labels.hastate_cluster }} is more than 30 s behind."
           runbook_url: https://github.com/hastate/hastate/blob/main/docs/monitoring.md#nodes
       # hastate_group_vacant alone stays 0 when quorum is lost, and hastate_primary alone misses a primary that cannot be scraped.
+      # Here and in the next rule, "and" drops a dead node, whose last rate would count for 3 minutes.
       - alert: HastateNoPrimary
         expr: |
           (
-            min by (hastate_cluster, group) (irate(hastate_group_no_primary_seconds_total[3m])) > 0.5
+            min by (hastate_cluster, group) (irate(hastate_group_no_primary_seconds_total[3m]) and hastate_group_no_primary_seconds_total) > 0.5
             or min by (hastate_cluster, group) (hastate_group_vacant) == 1 and max by (hastate_cluster, group) (hastate_primary) == 0
           )
           unless max by (hastate_cluster, group) (hastate_primary) == 1
@@ -84,6 +85,7 @@ groups:
         expr: |
           max by (hastate_cluster, group) (
             irate(hastate_group_downtime_seconds_total[3m]) - irate(hastate_group_no_primary_seconds_total[3m])
+            and hastate_group_downtime_seconds_total
           ) > 0.5
         for: 1m
         labels: {severity: critical}

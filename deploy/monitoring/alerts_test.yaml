@@ -58,6 +58,18 @@ tests:
         exp_samples:
           - {labels: '{alertname="HastateNoLeader", hastate_cluster="a"}', value: 1}
           - {labels: '{alertname="HastateNoPrimary", hastate_cluster="a", group="g"}', value: 1}
+  - name: the last samples of a dead node neither hide an outage nor prolong one
+    interval: 30s
+    input_series:
+      - {series: 'hastate_group_no_primary_seconds_total{hastate_cluster="a", instance="a1", group="g"}', values: 0 0 stale}
+      - {series: 'hastate_group_no_primary_seconds_total{hastate_cluster="a", instance="a2", group="g"}', values: 0 0+30x10}
+      - {series: 'hastate_group_downtime_seconds_total{hastate_cluster="b", instance="b1", group="g"}', values: 0 30 stale}
+      - {series: 'hastate_group_no_primary_seconds_total{hastate_cluster="b", instance="b1", group="g"}', values: 0 0 stale}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="HastateNoPrimary", hastate_cluster="a", group="g"}', value: 1}
   - name: a group never gets its first primary; one without instances needs none
     interval: 30s
     input_series:

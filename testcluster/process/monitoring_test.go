@@ -45,6 +45,7 @@ func TestMonitoring_Prometheus(t *testing.T) {
 	prom.await(`count(hastate_group_failover_seconds_count{cause="lease_expired"}) == 3`)
 	prom.await(`hastate_group_eligible_standbys == 2`)
 	prom.await(`hastate_failure_tolerance == 1`)
+	prom.await(`count(irate(hastate_group_no_primary_seconds_total[3m])) == 3`) // the victim's last rate must not hide the outage
 	h := hactl{t, []string{"--endpoints", strings.Join(c.endpoints(), ",")}}
 
 	// The pause keeps the outage open until Prometheus has seen it.
