@@ -65,7 +65,16 @@ func New(cfg Config) (*Gate, error) {
 		return nil, err
 	}
 	g.front = newFront(g, &g.cfg, g.requests.Load)
+	if rig, ok := cfg.Cluster.(testRig); ok {
+		rig.Assembled(g.shared, g.client, g.server)
+	}
 	return g, nil
+}
+
+// testRig is the Cluster of package gatetest. It receives the parts of a new gate, because the
+// tests of the halves are outside this package.
+type testRig interface {
+	Assembled(shared *exchange.Config, client *clientside.Gate, server *serverside.Gate)
 }
 
 // assemble builds a gate without its HTTP server, front.

@@ -22,6 +22,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
 	"github.com/hastate/hastate/gate/internal/upstream"
+	"github.com/hastate/hastate/internal/base/sockets"
 )
 
 // viaFallback marks a request to a fallback URL. If the URL is another gate, that one does not send it to its
@@ -78,8 +79,11 @@ func joinURL(base, path string) string {
 }
 
 func newURLTransport() *http.Transport {
+	dial := func(ctx context.Context, _, address string) (net.Conn, error) {
+		return sockets.Dial(ctx, &net.Dialer{Timeout: upstream.DialTimeout}, address)
+	}
 	return &http.Transport{
-		Proxy: http.ProxyFromEnvironment, DialContext: (&net.Dialer{Timeout: upstream.DialTimeout}).DialContext, TLSHandshakeTimeout: upstream.DialTimeout,
+		Proxy: http.ProxyFromEnvironment, DialContext: dial, TLSHandshakeTimeout: upstream.DialTimeout,
 		DisableCompression: true, IdleConnTimeout: upstream.ServerIdle, MaxIdleConnsPerHost: upstream.IdleConnections, ResponseHeaderTimeout: urlTimeout,
 	}
 }
