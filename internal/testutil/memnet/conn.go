@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -17,6 +18,9 @@ const (
 	latency = 500 * time.Microsecond
 	// bufferSize is how many unread bytes block a writer.
 	bufferSize = 4 << 20
+	// burstSize is how much arrives at one instant. If a whole buffer did, httputil.ReverseProxy could
+	// block in a write while its first flush still waits for their mutex, which stops fake time.
+	burstSize = 1 << 20
 )
 
 type segment struct {
@@ -64,6 +68,16 @@ func (s *stream) wait(times ...time.Time) {
 }
 
 func passed(t time.Time) bool { return !t.IsZero() && !time.Now().Before(t) }
+
+// put queues data. Each full burst ahead of it delays it by a microsecond.
+func (s *stream) put(data []byte, arrival time.Time) {
+	for part := range slices.Chunk(data, burstSize) {
+		delay := time.Duration(s.unread/burstSize) * time.Microsecond
+		s.segments = append(s.segments, segment{part, arrival.Add(delay)})
+		s.unread += len(part)
+	}
+	s.changed.Broadcast()
+}
 
 // take moves the bytes that have arrived into p.
 func (s *stream) take(p []byte) (n int) {
@@ -132,9 +146,7 @@ func (c *conn) Write(p []byte) (int, error) {
 		case s.unread >= bufferSize:
 			s.wait(s.writeDeadline)
 		default:
-			s.segments = append(s.segments, segment{bytes.Clone(p), c.link.arrival(c.opened)})
-			s.unread += len(p)
-			s.changed.Broadcast()
+			s.put(bytes.Clone(p), c.link.arrival(c.opened))
 			return len(p), nil
 		}
 	}
