@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
@@ -56,14 +57,16 @@ func TestAPIKeys(t *testing.T) {
 }
 
 func TestAPIKeys_PrecedeHoldingAndFallback(t *testing.T) {
-	w := newWorld(t)
-	url := w.add("n2", echo).instance.URL
-	entry := w.add("n1", nil, withKeys(t), func(c *Config) { c.Fallback = &Fallback{Targets: []string{url}} })
-	for key, want := range map[string]int{"k1": 200, "wrong": 401} {
-		if res, text := ask(t, entry, "POST", chatPath, "{}", "X-Api-Key", key); res.StatusCode != want {
-			t.Errorf("%s: %d %s", key, res.StatusCode, text)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		url := w.add("n2", echo).instance.URL
+		entry := w.add("n1", nil, withKeys(t), func(c *Config) { c.Fallback = &Fallback{Targets: []string{url}} })
+		for key, want := range map[string]int{"k1": 200, "wrong": 401} {
+			if res, text := ask(t, entry, "POST", chatPath, "{}", "X-Api-Key", key); res.StatusCode != want {
+				t.Errorf("%s: %d %s", key, res.StatusCode, text)
+			}
 		}
-	}
+	})
 }
 
 func TestProtect_UnguardedAndDeniedPaths(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/tidwall/gjson"
 
@@ -34,71 +35,75 @@ func untilReports(t *testing.T, entry *node, n int64, test func(balance.Server) 
 }
 
 func TestFit_ServersDiffer(t *testing.T) {
-	w := newWorld(t)
-	w.standbys = []string{"n2", "n3"}
-	var refusals atomic.Int64
-	var nodes []*node
-	for _, s := range []struct {
-		id, listed, has string
-		context         int
-	}{{"n1", "", "", 100}, {"n2", "listed", "listed", 100}, {"n3", "", "unlisted", 1000}} {
-		nodes = append(nodes, w.add(s.id, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			body, _ := io.ReadAll(r.Body)
-			switch model := gjson.GetBytes(body, "model").Str; {
-			case r.URL.Path == "/v1/models":
-				fmt.Fprintf(w, `{"data":[{"id":"base","max_model_len":%d},{"id":%q}]}`, s.context, s.listed)
-			case r.URL.Path != chatPath:
-			case model != "base" && model != s.has:
-				refusals.Add(1)
-				http.Error(w, "no such model", http.StatusNotFound)
-			case len(body) > s.context:
-				http.Error(w, fmt.Sprint("the limit is ", s.context), http.StatusBadRequest)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.standbys = []string{"n2", "n3"}
+		var refusals atomic.Int64
+		var nodes []*node
+		for _, s := range []struct {
+			id, listed, has string
+			context         int
+		}{{"n1", "", "", 100}, {"n2", "listed", "listed", 100}, {"n3", "", "unlisted", 1000}} {
+			nodes = append(nodes, w.add(s.id, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				body, _ := io.ReadAll(r.Body)
+				switch model := gjson.GetBytes(body, "model").Str; {
+				case r.URL.Path == "/v1/models":
+					fmt.Fprintf(w, `{"data":[{"id":"base","max_model_len":%d},{"id":%q}]}`, s.context, s.listed)
+				case r.URL.Path != chatPath:
+				case model != "base" && model != s.has:
+					refusals.Add(1)
+					http.Error(w, "no such model", http.StatusNotFound)
+				case len(body) > s.context:
+					http.Error(w, fmt.Sprint("the limit is ", s.context), http.StatusBadRequest)
+				}
+			}), func(c *Config) {
+				c.Balance, c.Instances[0].Kind, c.probeTimeout = BalanceSpread, "llamacpp", patienceOfTests
+			}))
+		}
+		w.serve(nodes[0], 7)
+		untilReports(t, nodes[0], 3, func(s balance.Server) bool { return s.Lists("base") })
+		for _, c := range []struct {
+			model, server, text string
+			padding, status     int
+		}{
+			{"listed", "n2", "", 0, 200},
+			{"unlisted", "n3", "", 0, 200},
+			{"base", "n3", "", 500, 200},
+			{"base", "n3", "the limit is 1000", 2000, 400},
+			{"typo", "", "no such model", 0, 404},
+		} {
+			for i := range 8 {
+				res, text := ask(t, nodes[0], "POST", chatPath, chatWith(c.model, i)+strings.Repeat(" ", c.padding))
+				if server := res.Header.Get(protocol.HeaderServer); res.StatusCode != c.status || c.server != "" && server != c.server || !strings.Contains(text, c.text) {
+					t.Fatalf("%+v: %d %q from %s", c, res.StatusCode, text, server)
+				}
 			}
-		}), func(c *Config) {
-			c.Balance, c.Instances[0].Kind, c.probeTimeout = BalanceSpread, "llamacpp", patienceOfTests
-		}))
-	}
-	w.serve(nodes[0], 7)
-	untilReports(t, nodes[0], 3, func(s balance.Server) bool { return s.Lists("base") })
-	for _, c := range []struct {
-		model, server, text string
-		padding, status     int
-	}{
-		{"listed", "n2", "", 0, 200},
-		{"unlisted", "n3", "", 0, 200},
-		{"base", "n3", "", 500, 200},
-		{"base", "n3", "the limit is 1000", 2000, 400},
-		{"typo", "", "no such model", 0, 404},
-	} {
-		for i := range 8 {
-			res, text := ask(t, nodes[0], "POST", chatPath, chatWith(c.model, i)+strings.Repeat(" ", c.padding))
-			if server := res.Header.Get(protocol.HeaderServer); res.StatusCode != c.status || c.server != "" && server != c.server || !strings.Contains(text, c.text) {
-				t.Fatalf("%+v: %d %q from %s", c, res.StatusCode, text, server)
+			if c.model == "listed" && refusals.Load() > 0 {
+				t.Error("a server got a request for a model that only another one lists")
 			}
 		}
-		if c.model == "listed" && refusals.Load() > 0 {
-			t.Error("a server got a request for a model that only another one lists")
+		got := strings.Join(nodes[0].gate.Warnings(), "\n")
+		for _, want := range []string{`model "listed" on only 1 of its 3 servers (n2)`, "a context length of 1000 on only 1 of its 3 servers (n3)"} {
+			if !strings.Contains(got, want) {
+				t.Errorf("the warnings lack %q: %s", want, got)
+			}
 		}
-	}
-	got := strings.Join(nodes[0].gate.Warnings(), "\n")
-	for _, want := range []string{`model "listed" on only 1 of its 3 servers (n2)`, "a context length of 1000 on only 1 of its 3 servers (n3)"} {
-		if !strings.Contains(got, want) {
-			t.Errorf("the warnings lack %q: %s", want, got)
-		}
-	}
+	})
 }
 
 func TestFit_StatusNamesAServerOutsideThePool(t *testing.T) {
-	w := newWorld(t)
-	w.standbys = []string{"n2"}
-	n := w.add("n1", echo, func(c *Config) {
-		c.Balance, c.Members = BalanceSpread, func(string) []string { return []string{"n1"} }
-		c.Model = func(_, node string) string { return map[string]string{"n1": "chat:", "n2": "embed:"}[node] }
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.standbys = []string{"n2"}
+		n := w.add("n1", echo, func(c *Config) {
+			c.Balance, c.Members = BalanceSpread, func(string) []string { return []string{"n1"} }
+			c.Model = func(_, node string) string { return map[string]string{"n1": "chat:", "n2": "embed:"}[node] }
+		})
+		w.serve(n, 7)
+		if got := strings.Join(n.gate.Warnings(), "\n"); !strings.Contains(got, `on n2 gets no requests, because it has model "embed" and the pool has "chat"`) {
+			t.Error(got)
+		}
 	})
-	w.serve(n, 7)
-	if got := strings.Join(n.gate.Warnings(), "\n"); !strings.Contains(got, `on n2 gets no requests, because it has model "embed" and the pool has "chat"`) {
-		t.Error(got)
-	}
 }
 
 // upgraded gives some nodes the version that a rollout brings.
@@ -117,67 +122,72 @@ func upgraded(ids string) func(*Config) {
 }
 
 func TestFit_BothVersionsServe(t *testing.T) {
-	t.Parallel()
-	nodes := newPool(t, BalanceSpread, nil, upgraded("n3"))
-	entry, homes, used := nodes[0], map[int]string{}, map[string]bool{}
-	for i := range 18 {
-		homes[i] = serverOf(t, entry, i)
-		used[homes[i]] = true
-		if res, _ := ask(t, entry, "POST", "/v1/embeddings", chatWith("m", i)); res.Header.Get(protocol.HeaderServer) == "n3" {
-			t.Fatal("embeddings came from two versions")
+	synctest.Test(t, func(t *testing.T) {
+		nodes := newPool(t, BalanceSpread, nil, upgraded("n3"))
+		entry, homes, used := nodes[0], map[int]string{}, map[string]bool{}
+		for i := range 18 {
+			homes[i] = serverOf(t, entry, i)
+			used[homes[i]] = true
+			if res, _ := ask(t, entry, "POST", "/v1/embeddings", chatWith("m", i)); res.Header.Get(protocol.HeaderServer) == "n3" {
+				t.Fatal("embeddings came from two versions")
+			}
 		}
-	}
-	if len(used) != 3 {
-		t.Fatalf("servers: %v", homes)
-	}
-	until(t, func() error {
-		if tally := nodes[2].gate.Tally("default", 0); tally.Requests == 0 {
-			return fmt.Errorf("the upgraded standby has counted %+v", tally)
+		if len(used) != 3 {
+			t.Fatalf("servers: %v", homes)
 		}
-		return nil
+		until(t, func() error {
+			if tally := nodes[2].gate.Tally("default", 0); tally.Requests == 0 {
+				return fmt.Errorf("the upgraded standby has counted %+v", tally)
+			}
+			return nil
+		})
+		restore, moved := nodes[1].gate.Withdraw(t.Context(), "default"), map[int]string{}
+		untilReports(t, entry, 2, func(balance.Server) bool { return true })
+		for i := range homes {
+			moved[i] = serverOf(t, entry, i)
+		}
+		restore()
+		untilReports(t, entry, 3, func(balance.Server) bool { return true })
+		stayed := 0
+		for i, home := range homes {
+			if now := serverOf(t, entry, i); moved[i] == "n3" && now != "n3" {
+				t.Errorf("conversation %d went from the new version back to %s", i, now)
+			} else if now == "n3" && home == "n2" {
+				stayed++
+			}
+		}
+		if stayed == 0 {
+			t.Error("no conversation has moved to the new version")
+		}
 	})
-	restore, moved := nodes[1].gate.Withdraw(t.Context(), "default"), map[int]string{}
-	untilReports(t, entry, 2, func(balance.Server) bool { return true })
-	for i := range homes {
-		moved[i] = serverOf(t, entry, i)
-	}
-	restore()
-	untilReports(t, entry, 3, func(balance.Server) bool { return true })
-	stayed := 0
-	for i, home := range homes {
-		if now := serverOf(t, entry, i); moved[i] == "n3" && now != "n3" {
-			t.Errorf("conversation %d went from the new version back to %s", i, now)
-		} else if now == "n3" && home == "n2" {
-			stayed++
-		}
-	}
-	if stayed == 0 {
-		t.Error("no conversation has moved to the new version")
-	}
 }
 
 func TestFit_AStreamContinuesOnItsOwnVersion(t *testing.T) {
-	w := newWorld(t)
-	w.standbys = []string{"n2", "n3"}
-	spill := func(c *Config) { c.Balance, c.probeTimeout = BalanceSpill, patienceOfTests }
-	first := newHalfway(t, 12)
-	old := w.add("n1", first, spill, upgraded("n2"))
-	w.add("n2", newHalfway(t, 0), spill, upgraded("n2"))
-	w.add("n3", newHalfway(t, 0), spill, upgraded("n2"))
-	w.serve(old, 7)
-	untilReports(t, old, 3, func(balance.Server) bool { return true })
-	if got, err := interrupted(t, old, textPath, completion(textPath, `,"temperature":0`), func() { close(first.die) }); err != nil || !strings.Contains(got, "[DONE]") {
-		t.Errorf("%v after %q", err, got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.standbys = []string{"n2", "n3"}
+		spill := func(c *Config) { c.Balance, c.probeTimeout = BalanceSpill, patienceOfTests }
+		first := newHalfway(t, 12)
+		old := w.add("n1", first, spill, upgraded("n2"))
+		w.add("n2", newHalfway(t, 0), spill, upgraded("n2"))
+		w.add("n3", newHalfway(t, 0), spill, upgraded("n2"))
+		w.serve(old, 7)
+		untilReports(t, old, 3, func(balance.Server) bool { return true })
+		if got, err := interrupted(t, old, textPath, completion(textPath, `,"temperature":0`), func() { close(first.die) }); err != nil || !strings.Contains(got, "[DONE]") {
+			t.Errorf("%v after %q", err, got)
+		}
+	})
 }
 
 func TestResume_ErrorHasTheServersReason(t *testing.T) {
-	w := newWorld(t)
-	next := w.add("n2", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		http.Error(w, `{"error":{"message":"the prompt is too long"}}`, http.StatusBadRequest)
-	}), inferenceGroup)
-	w.serve(w.add("n1", newHalfway(t, 12)), 7)
-	if got, _ := interrupted(t, next, textPath, completion(textPath, `,"temperature":0`), func() { w.serve(next, 9) }); !strings.Contains(got, "status 400: the prompt is too long") {
-		t.Error(got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		next := w.add("n2", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			http.Error(w, `{"error":{"message":"the prompt is too long"}}`, http.StatusBadRequest)
+		}), inferenceGroup)
+		w.serve(w.add("n1", newHalfway(t, 12)), 7)
+		if got, _ := interrupted(t, next, textPath, completion(textPath, `,"temperature":0`), func() { w.serve(next, 9) }); !strings.Contains(got, "status 400: the prompt is too long") {
+			t.Error(got)
+		}
+	})
 }

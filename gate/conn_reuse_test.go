@@ -5,12 +5,12 @@ package gate
 import (
 	"bufio"
 	"io"
-	"net"
 	"net/http"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hastate/hastate/gate/internal/buffer"
 )
@@ -18,10 +18,7 @@ import (
 // After a long answer, what is too much is still in the socket, not in the buffer of the transport.
 func TestSurplus_AfterLongAnswer(t *testing.T) {
 	t.Parallel()
-	l, err := net.Listen("tcp", quietAddress)
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := listen(t)
 	defer l.Close()
 	long := strings.Repeat("x", 60000)
 	go func() {
@@ -73,13 +70,15 @@ func TestSurplus_AfterLongAnswer(t *testing.T) {
 
 // llama-server closes its connection after a stream without saying so. Here its FIN comes only after the next request.
 func TestReuse_NotAfterStreamWithKeepAlive(t *testing.T) {
-	const stream = "HTTP/1.1 200 OK\r\nKeep-Alive: timeout=5, max=100\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n" +
-		"e\r\ndata: [DONE]\n\n\r\n0\r\n\r\n"
-	v := visit(t, newCanned(t, stream, hangUp).before(t))
-	for _, size := range []int{1, buffer.SmallBody + 1} {
-		for range 3 {
-			v.send(rawRequest("POST", "/", strings.Repeat("x", size)))
-			v.receives("POST", "data: [DONE]\n\n")
+	synctest.Test(t, func(t *testing.T) {
+		const stream = "HTTP/1.1 200 OK\r\nKeep-Alive: timeout=5, max=100\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n" +
+			"e\r\ndata: [DONE]\n\n\r\n0\r\n\r\n"
+		v := visit(t, newCanned(t, stream, hangUp).before(t))
+		for _, size := range []int{1, buffer.SmallBody + 1} {
+			for range 3 {
+				v.send(rawRequest("POST", "/", strings.Repeat("x", size)))
+				v.receives("POST", "data: [DONE]\n\n")
+			}
 		}
-	}
+	})
 }

@@ -34,17 +34,15 @@ func vanish(t *testing.T, conn net.Conn) {
 // atStandby sends a long request to a standby of which there is only the connection. It returns that, and what the client is told first.
 func atStandby(t *testing.T, before func(net.Conn)) (entry *node, standby net.Conn, told <-chan string) {
 	t.Helper()
-	l, err := net.Listen("tcp", quietAddress)
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := listen(t)
 	defer l.Close()
 	w := newWorld(t)
 	w.peers, w.standbys = map[string]Peer{"n1": {Address: l.Addr().String()}}, []string{"n1"}
 	entry = w.add("n2", nil, func(c *Config) { c.Routes = []Route{{Standbys: true}} })
 	v := visit(t, entry)
 	v.send(fmt.Sprintf("POST / HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n", longBody))
-	if standby, err = l.Accept(); err != nil {
+	standby, err := l.Accept()
+	if err != nil {
 		t.Fatal(err)
 	}
 	before(standby)

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/tidwall/gjson"
 
@@ -55,78 +56,84 @@ func reasoningServer(w http.ResponseWriter, r *http.Request) {
 
 // A Messages stream that is cut in its reasoning goes on in two requests to other paths, which count as one resumption.
 func TestResume_Detour(t *testing.T) {
-	w := newWorld(t)
-	primary := w.add("n1", http.HandlerFunc(reasoningServer), inferenceGroup)
-	w.serve(primary, 7)
-	for _, entry := range []*node{primary, w.add("n2", nil, inferenceGroup)} {
-		_, got, err := tryAsk(t, entry, "POST", "/v1/messages", `{"stream":true,"messages":[{"role":"user","content":"Q"}]}`)
-		output := ""
-		for line := range strings.Lines(got) {
-			delta := gjson.Get(strings.TrimPrefix(line, "data: "), "delta")
-			output += delta.Get("thinking").Str + strings.ToUpper(delta.Get("text").Str) + delta.Get("stop_reason").Str
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		primary := w.add("n1", http.HandlerFunc(reasoningServer), inferenceGroup)
+		w.serve(primary, 7)
+		for _, entry := range []*node{primary, w.add("n2", nil, inferenceGroup)} {
+			_, got, err := tryAsk(t, entry, "POST", "/v1/messages", `{"stream":true,"messages":[{"role":"user","content":"Q"}]}`)
+			output := ""
+			for line := range strings.Lines(got) {
+				delta := gjson.Get(strings.TrimPrefix(line, "data: "), "delta")
+				output += delta.Get("thinking").Str + strings.ToUpper(delta.Get("text").Str) + delta.Get("stop_reason").Str
+			}
+			if metrics := resumes(t, entry); err != nil || output != "One two WORDend_turn" || metrics != "resumed 1" {
+				t.Errorf("%v and the metrics %q after %s", err, metrics, got)
+			}
 		}
-		if metrics := resumes(t, entry); err != nil || output != "One two WORDend_turn" || metrics != "resumed 1" {
-			t.Errorf("%v and the metrics %q after %s", err, metrics, got)
-		}
-	}
+	})
 }
 
 // If a conversion would change the prompt, always finds out before it delivers text, and logs why it buffers.
 func TestResume_OtherPromptIsBuffered(t *testing.T) {
-	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = log.Close() })
-	var calls atomic.Int64
-	mux, w := http.NewServeMux(), newWorld(t)
-	mux.HandleFunc("/", reasoningServer)
-	mux.HandleFunc("/v1/messages/count_tokens", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"input_tokens":50}`) })
-	mux.HandleFunc("/v1/messages", func(w http.ResponseWriter, r *http.Request) {
-		events := `data: {"type":"content_block_start","index":0,"content_block":{"type":"text"}}` + "\n\n" +
-			`data: {"type":"content_block_delta","index":0,"delta":{"type":"text_delta","text":"One"}}` + "\n\n"
-		if calls.Add(1)%2 == 0 {
-			events += `data: {"type":"message_delta","delta":{"stop_reason":"end_turn"}}` + "\n\n"
+	synctest.Test(t, func(t *testing.T) {
+		log, err := os.Create(filepath.Join(t.TempDir(), "log"))
+		if err != nil {
+			t.Fatal(err)
 		}
-		respond(w, r, "text/event-stream", events)
-	})
-	primary := w.add("n1", mux, inferenceGroup, func(c *Config) {
-		c.Resume, c.AccessLog, c.Logger = resume.Always, true, slog.New(slog.NewTextHandler(log, nil))
-	})
-	w.serve(primary, 7)
-	until(t, func() error { // the first streams end before the checks do
-		_, got, err := tryAsk(t, primary, "POST", "/v1/messages", `{"stream":true,"messages":[{"role":"user","content":"Q"}]}`)
-		if err != nil || strings.Count(got, "One") != 1 || !strings.Contains(got, "message_stop") {
-			t.Fatalf("%v after %s", err, got)
-		}
-		if text, _ := os.ReadFile(log.Name()); !strings.Contains(string(text), `text_buffered="the server renders a different prompt`) {
-			return fmt.Errorf("the log has no reason: %s", text)
-		}
-		return nil
+		t.Cleanup(func() { _ = log.Close() })
+		var calls atomic.Int64
+		mux, w := http.NewServeMux(), newWorld(t)
+		mux.HandleFunc("/", reasoningServer)
+		mux.HandleFunc("/v1/messages/count_tokens", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"input_tokens":50}`) })
+		mux.HandleFunc("/v1/messages", func(w http.ResponseWriter, r *http.Request) {
+			events := `data: {"type":"content_block_start","index":0,"content_block":{"type":"text"}}` + "\n\n" +
+				`data: {"type":"content_block_delta","index":0,"delta":{"type":"text_delta","text":"One"}}` + "\n\n"
+			if calls.Add(1)%2 == 0 {
+				events += `data: {"type":"message_delta","delta":{"stop_reason":"end_turn"}}` + "\n\n"
+			}
+			respond(w, r, "text/event-stream", events)
+		})
+		primary := w.add("n1", mux, inferenceGroup, func(c *Config) {
+			c.Resume, c.AccessLog, c.Logger = resume.Always, true, slog.New(slog.NewTextHandler(log, nil))
+		})
+		w.serve(primary, 7)
+		until(t, func() error { // the first streams end before the checks do
+			_, got, err := tryAsk(t, primary, "POST", "/v1/messages", `{"stream":true,"messages":[{"role":"user","content":"Q"}]}`)
+			if err != nil || strings.Count(got, "One") != 1 || !strings.Contains(got, "message_stop") {
+				t.Fatalf("%v after %s", err, got)
+			}
+			if text, _ := os.ReadFile(log.Name()); !strings.Contains(string(text), `text_buffered="the server renders a different prompt`) {
+				return fmt.Errorf("the log has no reason: %s", text)
+			}
+			return nil
+		})
 	})
 }
 
 // The choices of a cut stream finish in turn, which counts as one resumption.
 func TestResume_Choices(t *testing.T) {
-	chunk := func(index int, text, reason string) string {
-		return fmt.Sprintf(`data: {"choices":[{"index":%d,"text":%q,"finish_reason":%q}]}`+"\n\n", index, text, reason)
-	}
-	const done = "data: [DONE]\n\n"
-	first, rest := "", ""
-	for i, text := range []string{"a", "b", "c", "d"} {
-		first, rest = first+chunk(i, text, ""), rest+chunk(i, " after Q"+text, "stop")
-	}
-	w := newWorld(t)
-	w.serve(w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if body, _ := io.ReadAll(r.Body); gjson.GetBytes(body, "n").Int() > 1 {
-			respond(w, r, "text/event-stream", first)
-		} else {
-			respond(w, r, "text/event-stream", chunk(0, " after "+gjson.GetBytes(body, "prompt").Str, "stop")+done)
+	synctest.Test(t, func(t *testing.T) {
+		chunk := func(index int, text, reason string) string {
+			return fmt.Sprintf(`data: {"choices":[{"index":%d,"text":%q,"finish_reason":%q}]}`+"\n\n", index, text, reason)
 		}
-	}), inferenceGroup), 7)
-	entry := w.add("n2", nil, inferenceGroup)
-	_, got, err := tryAsk(t, entry, "POST", textPath, `{"stream":true,"prompt":"Q","max_tokens":9,"n":4}`)
-	if metrics := resumes(t, entry); err != nil || strings.ReplaceAll(got, `data: {"choices":[{"index":0,"text":"","finish_reason":null}]}`+"\n\n", "") != first+rest+done || metrics != "resumed 1" {
-		t.Errorf("%v and the metrics %q after %s", err, metrics, got)
-	}
+		const done = "data: [DONE]\n\n"
+		first, rest := "", ""
+		for i, text := range []string{"a", "b", "c", "d"} {
+			first, rest = first+chunk(i, text, ""), rest+chunk(i, " after Q"+text, "stop")
+		}
+		w := newWorld(t)
+		w.serve(w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if body, _ := io.ReadAll(r.Body); gjson.GetBytes(body, "n").Int() > 1 {
+				respond(w, r, "text/event-stream", first)
+			} else {
+				respond(w, r, "text/event-stream", chunk(0, " after "+gjson.GetBytes(body, "prompt").Str, "stop")+done)
+			}
+		}), inferenceGroup), 7)
+		entry := w.add("n2", nil, inferenceGroup)
+		_, got, err := tryAsk(t, entry, "POST", textPath, `{"stream":true,"prompt":"Q","max_tokens":9,"n":4}`)
+		if metrics := resumes(t, entry); err != nil || strings.ReplaceAll(got, `data: {"choices":[{"index":0,"text":"","finish_reason":null}]}`+"\n\n", "") != first+rest+done || metrics != "resumed 1" {
+			t.Errorf("%v and the metrics %q after %s", err, metrics, got)
+		}
+	})
 }

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -42,54 +43,58 @@ func (c *stalled) Close() error {
 // An instance may answer before it has read the request. What its client then sends of that, and the next request right behind it, must
 // not meet in net/http: that would end the node.
 func TestEarlyAnswer_NextRequest(t *testing.T) {
-	full := make(chan struct{})
-	w := newWorld(t)
-	n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/early" {
-			<-full
-			w.Header().Set("Connection", "close") // else net/http reads the rest first
+	synctest.Test(t, func(t *testing.T) {
+		full := make(chan struct{})
+		w := newWorld(t)
+		n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/early" {
+				<-full
+				w.Header().Set("Connection", "close") // else net/http reads the rest first
+			}
+			_, _ = io.WriteString(w, "ok")
+		}))
+		transport, first := n.gate.server.Transports.HTTP1.Transport, true
+		dial := transport.DialContext
+		transport.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+			conn, err := dial(ctx, network, address)
+			if err != nil || !first {
+				return conn, err
+			}
+			first = false
+			closed := make(chan struct{})
+			return &stalled{Conn: conn, full: full, closed: closed, close: sync.OnceFunc(func() { close(closed) })}, nil
 		}
-		_, _ = io.WriteString(w, "ok")
-	}))
-	transport, first := n.gate.server.Transports.HTTP1.Transport, true
-	dial := transport.DialContext
-	transport.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-		conn, err := dial(ctx, network, address)
-		if err != nil || !first {
-			return conn, err
+		w.serve(n, 7)
+		v := visit(t, n)
+		const size, rest = 20000, 100
+		v.send("POST /early HTTP/1.1\r\nHost: h\r\nTE: trailers\r\nContent-Length: 20000\r\n\r\n" + strings.Repeat("x", size-rest))
+		res := v.receives("POST", "ok")
+		// It comes when the handler is over, or is refused.
+		_, _ = io.WriteString(v.conn, strings.Repeat("x", rest)+"POST /next HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n")
+		if more, _ := io.ReadAll(v.in); !res.Close || len(more) > 0 {
+			t.Errorf("the client may send more: %v, and gets %q", res.Header, more)
 		}
-		first = false
-		closed := make(chan struct{})
-		return &stalled{Conn: conn, full: full, closed: closed, close: sync.OnceFunc(func() { close(closed) })}, nil
-	}
-	w.serve(n, 7)
-	v := visit(t, n)
-	const size, rest = 20000, 100
-	v.send("POST /early HTTP/1.1\r\nHost: h\r\nTE: trailers\r\nContent-Length: 20000\r\n\r\n" + strings.Repeat("x", size-rest))
-	res := v.receives("POST", "ok")
-	// It comes when the handler is over, or is refused.
-	_, _ = io.WriteString(v.conn, strings.Repeat("x", rest)+"POST /next HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n")
-	if more, _ := io.ReadAll(v.in); !res.Close || len(more) > 0 {
-		t.Errorf("the client may send more: %v, and gets %q", res.Header, more)
-	}
+	})
 }
 
 // A client that has its answer, and never sends the rest of its request, does not keep the connection.
 func TestEarlyAnswer_RestNeverComes(t *testing.T) {
-	w := newWorld(t)
-	n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Connection", "close")
-		_, _ = io.WriteString(w, "ok")
-	}), func(cfg *Config) { cfg.Limits.Slow = 100 * time.Millisecond })
-	w.serve(n, 7)
-	for _, odd := range []string{"", "TE: trailers\r\n"} { // by one way to net/http, and the other
-		v := visit(t, n)
-		v.send("POST / HTTP/1.1\r\nHost: h\r\n" + odd + "Content-Length: 20000\r\n\r\nx")
-		v.receives("POST", "ok")
-		if _, err := v.in.ReadByte(); os.IsTimeout(err) {
-			t.Errorf("after %q the gate waits on", odd)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Connection", "close")
+			_, _ = io.WriteString(w, "ok")
+		}), func(cfg *Config) { cfg.Limits.Slow = 100 * time.Millisecond })
+		w.serve(n, 7)
+		for _, odd := range []string{"", "TE: trailers\r\n"} { // by one way to net/http, and the other
+			v := visit(t, n)
+			v.send("POST / HTTP/1.1\r\nHost: h\r\n" + odd + "Content-Length: 20000\r\n\r\nx")
+			v.receives("POST", "ok")
+			if _, err := v.in.ReadByte(); os.IsTimeout(err) {
+				t.Errorf("after %q the gate waits on", odd)
+			}
 		}
-	}
+	})
 }
 
 // A client that sends its whole upload before it reads still gets a response that came early.

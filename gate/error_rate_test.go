@@ -12,10 +12,10 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
@@ -38,38 +38,39 @@ func (n *node) counts(t *testing.T, since uint64, want Tally) {
 // TestTally: what the server fails counts, what its client or the gate ends does not, whichever gate it
 // came through.
 func TestTally(t *testing.T) {
-	begun := make(chan struct{}, 1)
-	begin := func(w http.ResponseWriter) {
-		w.Header().Set("Content-Type", "text/event-stream")
-		_, _ = io.WriteString(w, "data: half\n\n")
-		_ = http.NewResponseController(w).Flush()
-	}
-	server := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.Copy(io.Discard, r.Body)
-		switch r.URL.Path {
-		case "/500":
-			w.WriteHeader(http.StatusInternalServerError)
-		case "/429":
-			w.WriteHeader(http.StatusTooManyRequests)
-		case "/breaks-off":
-			begin(w)
-			panic(http.ErrAbortHandler)
-		case "/says-nothing":
-			panic(http.ErrAbortHandler)
-		case "/endless":
-			begin(w)
-			begun <- struct{}{}
-			<-r.Context().Done()
-		case "/flood":
-			begin(w)
-			begun <- struct{}{}
-			for more := make([]byte, 1<<20); r.Context().Err() == nil; {
-				_, _ = w.Write(more)
-			}
-		}
-	})
-	twoSteps(t, server, func(t *testing.T, primary, entry *node) {
+	eachStep(t, func(t *testing.T, step step) {
 		t.Helper()
+		begun := make(chan struct{}, 1)
+		begin := func(w http.ResponseWriter) {
+			w.Header().Set("Content-Type", "text/event-stream")
+			_, _ = io.WriteString(w, "data: half\n\n")
+			_ = http.NewResponseController(w).Flush()
+		}
+		server := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			_, _ = io.Copy(io.Discard, r.Body)
+			switch r.URL.Path {
+			case "/500":
+				w.WriteHeader(http.StatusInternalServerError)
+			case "/429":
+				w.WriteHeader(http.StatusTooManyRequests)
+			case "/breaks-off":
+				begin(w)
+				panic(http.ErrAbortHandler)
+			case "/says-nothing":
+				panic(http.ErrAbortHandler)
+			case "/endless":
+				begin(w)
+				begun <- struct{}{}
+				<-r.Context().Done()
+			case "/flood":
+				begin(w)
+				begun <- struct{}{}
+				for more := make([]byte, 1<<20); r.Context().Err() == nil; {
+					_, _ = w.Write(more)
+				}
+			}
+		})
+		primary, entry := step.start(t, server)
 		var want Tally
 		primary.counts(t, 7, want)
 		for _, c := range []struct {
@@ -113,12 +114,14 @@ func TestTally(t *testing.T) {
 
 // A server whose lease ends while it works has not failed, either, and its client is told why it gets nothing.
 func TestTally_CutBeforeItsAnswer(t *testing.T) {
-	begun := make(chan struct{})
-	twoSteps(t, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		begun <- struct{}{}
-		<-r.Context().Done()
-	}), func(t *testing.T, primary, entry *node) {
+	eachStep(t, func(t *testing.T, step step) {
 		t.Helper()
+		begun := make(chan struct{})
+		handler := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			begun <- struct{}{}
+			<-r.Context().Done()
+		})
+		primary, entry := step.start(t, handler)
 		v := visit(t, entry)
 		v.send(rawRequest("POST", "/", ""))
 		<-begun
@@ -138,44 +141,43 @@ func TestTally_CutBeforeItsAnswer(t *testing.T) {
 // TestTally_Since: a later step counts anew, once; who asks for an earlier one learns nothing and changes nothing. So
 // does a new grant.
 func TestTally_Since(t *testing.T) {
-	w := newWorld(t)
-	n1 := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) }))
-	w.serve(n1, 7)
-	ask(t, n1, http.MethodPost, "/", "")
-	n1.counts(t, 7, Tally{Requests: 1, Failed: 1})
-	n1.counts(t, 9, Tally{})
-	ask(t, n1, http.MethodPost, "/", "")
-	n1.counts(t, 9, Tally{Requests: 1, Failed: 1})
-	if got := n1.gate.Tally("default", 8); got != (Tally{}) {
-		t.Errorf("for an earlier step: %+v", got)
-	}
-	n1.counts(t, 9, Tally{Requests: 1, Failed: 1})
-	w.serve(n1, 12)
-	ask(t, n1, http.MethodPost, "/", "")
-	n1.counts(t, 12, Tally{Requests: 1, Failed: 1})
-	if got := n1.gate.Tally("other", 12); got != (Tally{}) {
-		t.Errorf("of a group without an instance here: %+v", got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		n1 := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) }))
+		w.serve(n1, 7)
+		ask(t, n1, http.MethodPost, "/", "")
+		n1.counts(t, 7, Tally{Requests: 1, Failed: 1})
+		n1.counts(t, 9, Tally{})
+		ask(t, n1, http.MethodPost, "/", "")
+		n1.counts(t, 9, Tally{Requests: 1, Failed: 1})
+		if got := n1.gate.Tally("default", 8); got != (Tally{}) {
+			t.Errorf("for an earlier step: %+v", got)
+		}
+		n1.counts(t, 9, Tally{Requests: 1, Failed: 1})
+		w.serve(n1, 12)
+		ask(t, n1, http.MethodPost, "/", "")
+		n1.counts(t, 12, Tally{Requests: 1, Failed: 1})
+		if got := n1.gate.Tally("other", 12); got != (Tally{}) {
+			t.Errorf("of a group without an instance here: %+v", got)
+		}
+	})
 }
 
 func TestTally_GRPC(t *testing.T) {
-	var code atomic.Uint32
-	server := grpc.NewServer(grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-		if c := codes.Code(code.Load()); c != codes.OK {
-			return nil, status.Error(c, "as told")
-		}
-		return next(ctx, req)
-	}))
-	service := healthpb.Health_ServiceDesc
-	service.ServiceName = "test.Model" // successful health checks do not count
-	server.RegisterService(&service, health.NewServer())
-	twoSteps(t, server, func(t *testing.T, primary, entry *node) {
+	eachStep(t, func(t *testing.T, step step) {
 		t.Helper()
-		conn, err := grpc.NewClient("passthrough:///"+entry.address, grpc.WithTransportCredentials(insecure.NewCredentials()))
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer conn.Close()
+		var code atomic.Uint32
+		server := grpc.NewServer(grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+			if c := codes.Code(code.Load()); c != codes.OK {
+				return nil, status.Error(c, "as told")
+			}
+			return next(ctx, req)
+		}))
+		service := healthpb.Health_ServiceDesc
+		service.ServiceName = "test.Model" // successful health checks do not count
+		server.RegisterService(&service, health.NewServer())
+		primary, entry := step.start(t, server)
+		conn := dialGRPC(t, entry)
 		var want Tally
 		for _, c := range []codes.Code{codes.OK, codes.NotFound, codes.Internal, codes.Unknown, codes.InvalidArgument} {
 			code.Store(uint32(c))
@@ -193,60 +195,64 @@ func TestTally_GRPC(t *testing.T) {
 
 // The gate that a client uses checks the server's health after each 5xx, through the primary's gate.
 func TestHealthChecks_DoNotHideFailures(t *testing.T) {
-	const requests = 6
-	w, meter := newWorld(t), new(traffic.Meter)
-	primary := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if strings.HasSuffix(r.URL.Path, "completions") {
-			w.WriteHeader(http.StatusInternalServerError)
-		}
-	}), inferenceGroup, func(c *Config) { c.Traffic = meter })
-	w.serve(primary, 7)
-	entry := w.add("n2", nil, inferenceGroup)
-	for range requests {
-		for _, path := range []string{"/v1/messages/count_tokens", "/v1/completions"} {
-			if _, _, err := tryAsk(t, entry, http.MethodPost, path, `{"prompt":"a"}`, "Content-Type", "application/json"); err != nil {
-				t.Fatal(err)
+	synctest.Test(t, func(t *testing.T) {
+		const requests = 6
+		w, meter := newWorld(t), new(traffic.Meter)
+		primary := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if strings.HasSuffix(r.URL.Path, "completions") {
+				w.WriteHeader(http.StatusInternalServerError)
+			}
+		}), inferenceGroup, func(c *Config) { c.Traffic = meter })
+		w.serve(primary, 7)
+		entry := w.add("n2", nil, inferenceGroup)
+		for range requests {
+			for _, path := range []string{"/v1/messages/count_tokens", "/v1/completions"} {
+				if _, _, err := tryAsk(t, entry, http.MethodPost, path, `{"prompt":"a"}`, "Content-Type", "application/json"); err != nil {
+					t.Fatal(err)
+				}
 			}
 		}
-	}
-	primary.counts(t, 7, Tally{Requests: requests, Failed: requests})
-	if health := meter.Server("default").Judge(7); health.Failed != requests {
-		t.Errorf("the failures are not reported: %+v", health)
-	}
+		primary.counts(t, 7, Tally{Requests: requests, Failed: requests})
+		if health := meter.Server("default").Judge(7); health.Failed != requests {
+			t.Errorf("the failures are not reported: %+v", health)
+		}
+	})
 }
 
 // The errors are those of llama-server b9222 and Ollama 0.24.
 func TestBadInput_DoesNotBlameTheServer(t *testing.T) {
-	w, meter := newWorld(t), new(traffic.Meter)
-	primary := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		body, _ := io.ReadAll(r.Body)
-		status, _ := strconv.Atoi(r.URL.RawQuery)
-		w.WriteHeader(cmp.Or(status, http.StatusOK))
-		_, _ = w.Write(body)
-	}), func(c *Config) { c.Traffic = meter })
-	w.serve(primary, 7)
-	entry := w.add("n2", nil)
-	var want Tally
-	send := func(status int, message string) {
-		body := fmt.Sprintf(`{"error":{"message":%q}}`, message)
-		if res, got := ask(t, entry, http.MethodPost, fmt.Sprint("/v1/embeddings?", status), body); res.StatusCode != status || got != body {
-			t.Errorf("got %s %s, want %d %s", res.Status, got, status, body)
+	synctest.Test(t, func(t *testing.T) {
+		w, meter := newWorld(t), new(traffic.Meter)
+		primary := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			body, _ := io.ReadAll(r.Body)
+			status, _ := strconv.Atoi(r.URL.RawQuery)
+			w.WriteHeader(cmp.Or(status, http.StatusOK))
+			_, _ = w.Write(body)
+		}), func(c *Config) { c.Traffic = meter })
+		w.serve(primary, 7)
+		entry := w.add("n2", nil)
+		var want Tally
+		send := func(status int, message string) {
+			body := fmt.Sprintf(`{"error":{"message":%q}}`, message)
+			if res, got := ask(t, entry, http.MethodPost, fmt.Sprint("/v1/embeddings?", status), body); res.StatusCode != status || got != body {
+				t.Errorf("got %s %s, want %d %s", res.Status, got, status, body)
+			}
+			want.Requests++
+			primary.counts(t, 7, want)
 		}
-		want.Requests++
-		primary.counts(t, 7, want)
-	}
-	for _, message := range []string{
-		"input (201 tokens) is too large to process. increase the physical batch size (current batch size: 64)",
-		`"prompt" must not be empty`, "'messages' is required", "Failed to parse tools: Unsupported tool type",
-		"[json.exception.parse_error.101] parse error at line 1, column 2", "image input is not supported - hint",
-		"invalid JSON schema in format", `option "num_predict" must be of type integer`,
-	} {
-		send(http.StatusInternalServerError, message)
-	}
-	send(http.StatusNotImplemented, "This server does not support reranking. Start it with `--reranking`")
-	if health := meter.Server("default").Judge(7); health.Failed > 0 {
-		t.Errorf("bad input is reported as failures: %+v", health)
-	}
-	want.Failed++
-	send(http.StatusInternalServerError, "Compute error.")
+		for _, message := range []string{
+			"input (201 tokens) is too large to process. increase the physical batch size (current batch size: 64)",
+			`"prompt" must not be empty`, "'messages' is required", "Failed to parse tools: Unsupported tool type",
+			"[json.exception.parse_error.101] parse error at line 1, column 2", "image input is not supported - hint",
+			"invalid JSON schema in format", `option "num_predict" must be of type integer`,
+		} {
+			send(http.StatusInternalServerError, message)
+		}
+		send(http.StatusNotImplemented, "This server does not support reranking. Start it with `--reranking`")
+		if health := meter.Server("default").Judge(7); health.Failed > 0 {
+			t.Errorf("bad input is reported as failures: %+v", health)
+		}
+		want.Failed++
+		send(http.StatusInternalServerError, "Compute error.")
+	})
 }

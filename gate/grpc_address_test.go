@@ -4,11 +4,10 @@ package gate
 
 import (
 	"io"
-	"net"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -17,37 +16,36 @@ import (
 )
 
 func TestGRPCAddress(t *testing.T) {
-	http1 := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "over HTTP") }))
-	defer http1.Close()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	server := grpc.NewServer()
-	healthpb.RegisterHealthServer(server, health.NewServer())
-	go func() { _ = server.Serve(listener) }()
-	defer server.Stop()
+	synctest.Test(t, func(t *testing.T) {
+		http1 := newServer(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "over HTTP") }))
+		defer http1.Close()
+		listener := listen(t)
+		server := grpc.NewServer()
+		healthpb.RegisterHealthServer(server, health.NewServer())
+		go func() { _ = server.Serve(listener) }()
+		defer server.Stop()
 
-	for address, wantError := range map[string]string{
-		listener.Addr().String(): "",
-		"":                       "did not respond to gRPC on this port: check --instance-grpc-address",
-		"127.0.0.1:1":            "accepts no connections on its gRPC port",
-	} {
-		w := newWorld(t)
-		w.serve(w.add("n1", http.NotFoundHandler(), func(c *Config) {
-			c.Instances[0].Address, c.Instances[0].GRPCAddress = http1.Listener.Addr().String(), address
-		}), 7)
-		entry := w.add("n2", nil, func(c *Config) {
-			if wantError != "" {
-				c.Limits.HoldTime = time.Second
+		for address, wantError := range map[string]string{
+			listener.Addr().String(): "",
+			"":                       "did not respond to gRPC on this port: check --instance-grpc-address",
+			"127.0.0.1:1":            "accepts no connections on its gRPC port",
+		} {
+			w := newWorld(t)
+			w.serve(w.add("n1", http.NotFoundHandler(), func(c *Config) {
+				c.Instances[0].Address, c.Instances[0].GRPCAddress = http1.Listener.Addr().String(), address
+			}), 7)
+			entry := w.add("n2", nil, func(c *Config) {
+				if wantError != "" {
+					c.Limits.HoldTime = time.Second
+				}
+			})
+			if _, got, err := tryAsk(t, entry, "GET", "/", ""); got != "over HTTP" {
+				t.Errorf("gRPC address %q: HTTP got %q, %v", address, got, err)
 			}
-		})
-		if _, got, err := tryAsk(t, entry, "GET", "/", ""); got != "over HTTP" {
-			t.Errorf("gRPC address %q: HTTP got %q, %v", address, got, err)
+			_, err := grpcClient(t, entry).Check(t.Context(), &healthpb.HealthCheckRequest{})
+			if (err == nil) != (wantError == "") || err != nil && !strings.Contains(err.Error(), wantError) {
+				t.Errorf("gRPC address %q: got %v, want %q", address, err, wantError)
+			}
 		}
-		_, err := grpcClient(t, entry).Check(t.Context(), &healthpb.HealthCheckRequest{})
-		if (err == nil) != (wantError == "") || err != nil && !strings.Contains(err.Error(), wantError) {
-			t.Errorf("gRPC address %q: got %v, want %q", address, err, wantError)
-		}
-	}
+	})
 }

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/resume"
@@ -37,20 +38,22 @@ func TestTrustedProxies(t *testing.T) {
 		{"no list", "", sent, "192.0.2.1, 127.0.0.1|http|GATE|443|"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			trust := func(cfg *Config) {
-				if c.trusted != "" {
-					cfg.TrustedProxies = []netip.Prefix{netip.MustParsePrefix(c.trusted)}
+			synctest.Test(t, func(t *testing.T) {
+				trust := func(cfg *Config) {
+					if c.trusted != "" {
+						cfg.TrustedProxies = []netip.Prefix{netip.MustParsePrefix(c.trusted)}
+					}
 				}
-			}
-			w := newWorld(t)
-			primary := w.add("n1", echoHeaders("X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Port", "Forwarded"), trust)
-			w.serve(primary, 7)
-			for _, n := range []*node{primary, w.add("n2", nil, trust)} {
-				want := strings.ReplaceAll("GATE|"+c.want, "GATE", n.address)
-				if _, got := ask(t, n, "GET", "/", "", c.headers...); got != want {
-					t.Errorf("through %s: got %q, want %q", n.id, got, want)
+				w := newWorld(t)
+				primary := w.add("n1", echoHeaders("X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Port", "Forwarded"), trust)
+				w.serve(primary, 7)
+				for _, n := range []*node{primary, w.add("n2", nil, trust)} {
+					want := strings.ReplaceAll("GATE|"+c.want, "GATE", n.address)
+					if _, got := ask(t, n, "GET", "/", "", c.headers...); got != want {
+						t.Errorf("through %s: got %q, want %q", n.id, got, want)
+					}
 				}
-			}
+			})
 		})
 	}
 }
@@ -68,34 +71,38 @@ func TestRewriteHost(t *testing.T) {
 		{"for the instance", func(cfg *Config) { cfg.Instances[0].RewriteHost = true }, none, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			w := newWorld(t)
-			primary, entry := w.add("n1", echoHeaders("X-Forwarded-Host", protocol.HeaderRewriteHost), c.primary), w.add("n2", nil, c.entry)
-			w.serve(primary, 7)
-			host := entry.address
-			if c.rewritten {
-				host = primary.instance.Listener.Addr().String()
-			}
-			if _, got := ask(t, entry, "GET", "/", "", protocol.HeaderRewriteHost, "1"); got != host+"|"+entry.address+"|" {
-				t.Errorf("got %q, want Host %s and X-Forwarded-Host %s", got, host, entry.address)
-			}
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld(t)
+				primary, entry := w.add("n1", echoHeaders("X-Forwarded-Host", protocol.HeaderRewriteHost), c.primary), w.add("n2", nil, c.entry)
+				w.serve(primary, 7)
+				host := entry.address
+				if c.rewritten {
+					host = primary.instance.Listener.Addr().String()
+				}
+				if _, got := ask(t, entry, "GET", "/", "", protocol.HeaderRewriteHost, "1"); got != host+"|"+entry.address+"|" {
+					t.Errorf("got %q, want Host %s and X-Forwarded-Host %s", got, host, entry.address)
+				}
+			})
 		})
 	}
 }
 
 // TestRewriteHost_SameOrigin: with another Host the server would refuse the request as cross-origin.
 func TestRewriteHost_SameOrigin(t *testing.T) {
-	w := newWorld(t)
-	primary := w.add("n1", echoHeaders("Origin"), func(cfg *Config) { cfg.Instances[0].RewriteHost = true })
-	entry := w.add("n2", nil)
-	w.serve(primary, 7)
-	for origin, host := range map[string]string{
-		"http://" + entry.address: entry.address,
-		"http://app.example.org":  primary.instance.Listener.Addr().String(),
-	} {
-		if _, got := ask(t, entry, "GET", "/", "", "Origin", origin); got != host+"|"+origin {
-			t.Errorf("got %q, want Host %s and Origin %s", got, host, origin)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		primary := w.add("n1", echoHeaders("Origin"), func(cfg *Config) { cfg.Instances[0].RewriteHost = true })
+		entry := w.add("n2", nil)
+		w.serve(primary, 7)
+		for origin, host := range map[string]string{
+			"http://" + entry.address: entry.address,
+			"http://app.example.org":  primary.instance.Listener.Addr().String(),
+		} {
+			if _, got := ask(t, entry, "GET", "/", "", "Origin", origin); got != host+"|"+origin {
+				t.Errorf("got %q, want Host %s and Origin %s", got, host, origin)
+			}
 		}
-	}
+	})
 }
 
 func TestSettings_DefaultResume(t *testing.T) {

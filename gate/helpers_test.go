@@ -31,7 +31,7 @@ type visitor struct {
 
 func visit(t *testing.T, n *node) *visitor {
 	t.Helper()
-	conn, err := net.Dial("tcp", n.address)
+	conn, err := dial(n.address)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,10 +101,7 @@ type canned struct {
 
 func newCanned(t *testing.T, answers ...string) *canned {
 	t.Helper()
-	l, err := net.Listen("tcp", quietAddress)
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := listen(t)
 	c := &canned{address: l.Addr().String()}
 	var all sync.WaitGroup
 	t.Cleanup(func() {

@@ -12,11 +12,10 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
@@ -26,121 +25,121 @@ import (
 )
 
 func TestHold_UntilSomebodyServes(t *testing.T) {
-	w := newWorld(t)
-	n1, entry := w.add("n1", tell("n1", nil)), w.add("n2", nil)
-	answers := make(chan string, 20)
-	for i := range 20 {
-		go func() {
-			_, text, err := tryAsk(t, []*node{n1, entry}[i%2], "POST", "/", "held")
-			answers <- fmt.Sprint(text, err)
-		}()
-	}
-	until(t, func() error {
-		if n := n1.gate.client.Held() + entry.gate.client.Held(); n != 20 {
-			return fmt.Errorf("%d are held", n)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		n1, entry := w.add("n1", tell("n1", nil)), w.add("n2", nil)
+		answers := make(chan string, 20)
+		for i := range 20 {
+			go func() {
+				_, text, err := tryAsk(t, []*node{n1, entry}[i%2], "POST", "/", "held")
+				answers <- fmt.Sprint(text, err)
+			}()
 		}
-		return nil
+		until(t, func() error {
+			if n := n1.gate.client.Held() + entry.gate.client.Held(); n != 20 {
+				return fmt.Errorf("%d are held", n)
+			}
+			return nil
+		})
+		w.serve(n1, 7)
+		for range 20 {
+			if got := <-answers; got != "n1 epoch=7 group=default held<nil>" {
+				t.Error(got)
+			}
+		}
+		if n := n1.gate.client.Held() + n1.gate.shared.Kept.Load() + entry.gate.client.Held() + entry.gate.shared.Kept.Load(); n != 0 {
+			t.Errorf("%d requests or bytes are still held", n)
+		}
 	})
-	w.serve(n1, 7)
-	for range 20 {
-		if got := <-answers; got != "n1 epoch=7 group=default held<nil>" {
-			t.Error(got)
-		}
-	}
-	if n := n1.gate.client.Held() + n1.gate.shared.Kept.Load() + entry.gate.client.Held() + entry.gate.shared.Kept.Load(); n != 0 {
-		t.Errorf("%d requests or bytes are still held", n)
-	}
 }
 
 // Who reads the answer learns which group it was, and that its name may be wrong.
 func TestHold_NoSuchGroup(t *testing.T) {
-	w := newWorld(t)
-	n := w.add("n1", nil, func(c *Config) { c.Group, c.Limits = "chatt", Limits{HoldTime: time.Millisecond} })
-	w.see("n1", Primary{})
-	if res, text := ask(t, n, "GET", "/", ""); res.StatusCode != 503 || !strings.Contains(text, `group \"chatt\": no node has a model server of this group`) {
-		t.Errorf("%d %s", res.StatusCode, text)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		n := w.add("n1", nil, func(c *Config) { c.Group, c.Limits = "chatt", Limits{HoldTime: time.Millisecond} })
+		w.see("n1", Primary{})
+		if res, text := ask(t, n, "GET", "/", ""); res.StatusCode != 503 || !strings.Contains(text, `group \"chatt\": no node has a model server of this group`) {
+			t.Errorf("%d %s", res.StatusCode, text)
+		}
+	})
 }
 
 // Orders to a model server, such as Demote, are not for clients; who means the API of the node learns where that is.
 func TestGate_IsNotTheAPI(t *testing.T) {
-	w := newWorld(t)
-	n := w.add("n1", tell("n1", nil))
-	w.serve(n, 7)
-	conn, err := grpc.NewClient("passthrough:///"+n.address, grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	for _, method := range []string{"/hastate.v1.InstanceService/Demote", "/hastate.v1.ClusterService/Status", "/chat/hastate.v1.InstanceService/Demote"} {
-		err := conn.Invoke(t.Context(), method, &healthpb.HealthCheckRequest{}, &healthpb.HealthCheckResponse{})
-		if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "this port is the gate") {
-			t.Errorf("%s: %v", method, err)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		n := w.add("n1", tell("n1", nil))
+		w.serve(n, 7)
+		conn := dialGRPC(t, n)
+		for _, method := range []string{"/hastate.v1.InstanceService/Demote", "/hastate.v1.ClusterService/Status", "/chat/hastate.v1.InstanceService/Demote"} {
+			err := conn.Invoke(t.Context(), method, &healthpb.HealthCheckRequest{}, &healthpb.HealthCheckResponse{})
+			if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "this port is the gate") {
+				t.Errorf("%s: %v", method, err)
+			}
+			if res, text := ask(t, n, http.MethodPost, method, ""); res.StatusCode != http.StatusBadRequest || !strings.Contains(text, "this port is the gate") {
+				t.Errorf("%s over HTTP/1.1: %d %s", method, res.StatusCode, text)
+			}
 		}
-		if res, text := ask(t, n, http.MethodPost, method, ""); res.StatusCode != http.StatusBadRequest || !strings.Contains(text, "this port is the gate") {
-			t.Errorf("%s over HTTP/1.1: %d %s", method, res.StatusCode, text)
-		}
-	}
+	})
 }
 
 // After the limits each client is answered in its dialect.
 func TestHold_CountLimit(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t)
-	n := w.add("n1", tell("n1", nil), func(c *Config) { c.Limits = Limits{Held: 1, HoldTime: patienceOfTests} })
-	first := make(chan error, 1)
-	go func() {
-		_, _, err := tryAsk(t, n, "POST", "/v1/chat/completions", "")
-		first <- err
-	}()
-	until(t, func() error {
-		if n.gate.client.Held() != 1 {
-			return fmt.Errorf("%d are held", n.gate.client.Held())
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		n := w.add("n1", tell("n1", nil), func(c *Config) { c.Limits = Limits{Held: 1, HoldTime: patienceOfTests} })
+		first := make(chan error, 1)
+		go func() {
+			_, _, err := tryAsk(t, n, "POST", "/v1/chat/completions", "")
+			first <- err
+		}()
+		until(t, func() error {
+			if n.gate.client.Held() != 1 {
+				return fmt.Errorf("%d are held", n.gate.client.Held())
+			}
+			return nil
+		})
+		res, text := ask(t, n, "POST", "/v2/models/m/infer", "")
+		var plain struct{ Error string }
+		if err := json.Unmarshal([]byte(text), &plain); err != nil || res.StatusCode != 503 || res.Header.Get("Retry-After") == "" || !strings.Contains(plain.Error, "too many requests are already waiting") {
+			t.Errorf("beyond the count: %d %v %q, %v", res.StatusCode, res.Header, text, err)
 		}
-		return nil
+		w.serve(n, 7)
+		if err := <-first; err != nil {
+			t.Errorf("the held request: %v", err)
+		}
 	})
-	res, text := ask(t, n, "POST", "/v2/models/m/infer", "")
-	var plain struct{ Error string }
-	if err := json.Unmarshal([]byte(text), &plain); err != nil || res.StatusCode != 503 || res.Header.Get("Retry-After") == "" || !strings.Contains(plain.Error, "too many requests are already waiting") {
-		t.Errorf("beyond the count: %d %v %q, %v", res.StatusCode, res.Header, text, err)
-	}
-	w.serve(n, 7)
-	if err := <-first; err != nil {
-		t.Errorf("the held request: %v", err)
-	}
 }
 
 func TestHold_Limits(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t)
-	n := w.add("n1", tell("n1", nil), func(c *Config) { c.Limits = Limits{HoldTime: 300 * time.Millisecond} })
-	res, text := ask(t, n, "POST", "/v1/chat/completions", "")
-	got := fmt.Sprint(res.StatusCode, res.Header.Get("Retry-After"), text)
-	var openAI struct {
-		Error struct{ Message, Type, Code string }
-	}
-	if body, ok := strings.CutPrefix(got, "5031"); !ok || json.Unmarshal([]byte(body), &openAI) != nil || !strings.Contains(openAI.Error.Message, "the request was not processed, try again") || openAI.Error.Type != "server_error" {
-		t.Errorf("beyond the time: %q", got)
-	}
-	conn, err := grpc.NewClient("passthrough:///"+n.address, grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	_, err = healthpb.NewHealthClient(conn).Check(t.Context(), &healthpb.HealthCheckRequest{})
-	if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), `no response from the primary of group "default"`) {
-		t.Errorf("gRPC: %v", err)
-	}
-	if res, text := ask(t, n, "GET", "/", "", "X-HA-Group", "nobody"); res.StatusCode != 503 {
-		t.Errorf("a group without a primary: %d %q", res.StatusCode, text)
-	}
-	w.see("n1", Primary{})
-	if res, text := ask(t, n, "GET", "/", "", "X-HA-Group", "nobody"); res.StatusCode != 404 || strings.Contains(text, "primary") {
-		t.Errorf("a group that does not exist: %d %q", res.StatusCode, text)
-	}
-	if res, text := ask(t, n, "GET", "/v1/models", "", "X-HA-Group", "nobody"); res.StatusCode != 404 || strings.Contains(text, "primary") {
-		t.Errorf("a group that does not exist, in the OpenAI API: %d %q", res.StatusCode, text)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		n := w.add("n1", tell("n1", nil), func(c *Config) { c.Limits = Limits{HoldTime: 300 * time.Millisecond} })
+		res, text := ask(t, n, "POST", "/v1/chat/completions", "")
+		got := fmt.Sprint(res.StatusCode, res.Header.Get("Retry-After"), text)
+		var openAI struct {
+			Error struct{ Message, Type, Code string }
+		}
+		if body, ok := strings.CutPrefix(got, "5031"); !ok || json.Unmarshal([]byte(body), &openAI) != nil || !strings.Contains(openAI.Error.Message, "the request was not processed, try again") || openAI.Error.Type != "server_error" {
+			t.Errorf("beyond the time: %q", got)
+		}
+		conn := dialGRPC(t, n)
+		_, err := healthpb.NewHealthClient(conn).Check(t.Context(), &healthpb.HealthCheckRequest{})
+		if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), `no response from the primary of group "default"`) {
+			t.Errorf("gRPC: %v", err)
+		}
+		if res, text := ask(t, n, "GET", "/", "", "X-HA-Group", "nobody"); res.StatusCode != 503 {
+			t.Errorf("a group without a primary: %d %q", res.StatusCode, text)
+		}
+		w.see("n1", Primary{})
+		if res, text := ask(t, n, "GET", "/", "", "X-HA-Group", "nobody"); res.StatusCode != 404 || strings.Contains(text, "primary") {
+			t.Errorf("a group that does not exist: %d %q", res.StatusCode, text)
+		}
+		if res, text := ask(t, n, "GET", "/v1/models", "", "X-HA-Group", "nobody"); res.StatusCode != 404 || strings.Contains(text, "primary") {
+			t.Errorf("a group that does not exist, in the OpenAI API: %d %q", res.StatusCode, text)
+		}
+	})
 }
 
 // While a cluster begins there is no group yet. Requests wait for it, unless they name one that nobody here has.
@@ -150,26 +149,28 @@ func TestHold_GroupThatBegins(t *testing.T) {
 		headers []string
 	}{{"n1", nil}, {"n1", []string{"X-HA-Group", "default"}}, {"n2", nil}} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
-			w := newWorld(t)
-			w.add("n1", tell("n1", nil))
-			w.add("n2", nil)
-			w.primary = Primary{}
-			n := w.nodes[c.node]
-			answer := make(chan string, 1)
-			go func() {
-				_, text, err := tryAsk(t, n, "POST", "/", "", c.headers...)
-				answer <- fmt.Sprint(text, err)
-			}()
-			until(t, func() error {
-				if n.gate.client.Held() == 0 && len(answer) == 0 {
-					return fmt.Errorf("it does not wait")
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld(t)
+				w.add("n1", tell("n1", nil))
+				w.add("n2", nil)
+				w.primary = Primary{}
+				n := w.nodes[c.node]
+				answer := make(chan string, 1)
+				go func() {
+					_, text, err := tryAsk(t, n, "POST", "/", "", c.headers...)
+					answer <- fmt.Sprint(text, err)
+				}()
+				until(t, func() error {
+					if n.gate.client.Held() == 0 && len(answer) == 0 {
+						return fmt.Errorf("it does not wait")
+					}
+					return nil
+				})
+				w.serve(w.nodes["n1"], 7)
+				if got := <-answer; got != "n1 epoch=7 group=default <nil>" {
+					t.Error(got)
 				}
-				return nil
 			})
-			w.serve(w.nodes["n1"], 7)
-			if got := <-answer; got != "n1 epoch=7 group=default <nil>" {
-				t.Error(got)
-			}
 		})
 	}
 }
@@ -238,32 +239,34 @@ func TestRetry_RefusedConnection(t *testing.T) {
 
 // A body that is too large to be kept waits until a gate has taken the request.
 func TestRetry_LargeBody(t *testing.T) {
-	w := newWorld(t)
-	n1 := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		n, err := io.Copy(io.Discard, r.Body)
-		fmt.Fprint(w, n, err, r.Header.Get("Expect"))
-	}))
-	entry := w.add("n2", nil, func(c *Config) { c.Limits.KeptBody = 1000 })
-	w.serve(n1, 7)
-	w.see("n2", Primary{Node: "n1", Epoch: 6, Exists: true})
-	answer := make(chan string, 1)
-	go func() {
-		_, text, err := tryAsk(t, entry, "POST", "/", strings.Repeat("x", 5<<20))
-		answer <- fmt.Sprint(text, err)
-	}()
-	until(t, func() error {
-		if entry.gate.client.Held() != 1 {
-			return fmt.Errorf("%d are held", entry.gate.client.Held())
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		n1 := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			n, err := io.Copy(io.Discard, r.Body)
+			fmt.Fprint(w, n, err, r.Header.Get("Expect"))
+		}))
+		entry := w.add("n2", nil, func(c *Config) { c.Limits.KeptBody = 1000 })
+		w.serve(n1, 7)
+		w.see("n2", Primary{Node: "n1", Epoch: 6, Exists: true})
+		answer := make(chan string, 1)
+		go func() {
+			_, text, err := tryAsk(t, entry, "POST", "/", strings.Repeat("x", 5<<20))
+			answer <- fmt.Sprint(text, err)
+		}()
+		until(t, func() error {
+			if entry.gate.client.Held() != 1 {
+				return fmt.Errorf("%d are held", entry.gate.client.Held())
+			}
+			return nil
+		})
+		w.see("n2", Primary{Node: "n1", Epoch: 7, Exists: true})
+		if got := <-answer; got != "5242880 <nil><nil>" && got != "5242880<nil><nil>" {
+			t.Error(got)
 		}
-		return nil
+		if kept := entry.gate.shared.Kept.Load(); kept != 0 {
+			t.Errorf("%d bytes are kept", kept)
+		}
 	})
-	w.see("n2", Primary{Node: "n1", Epoch: 7, Exists: true})
-	if got := <-answer; got != "5242880 <nil><nil>" && got != "5242880<nil><nil>" {
-		t.Error(got)
-	}
-	if kept := entry.gate.shared.Kept.Load(); kept != 0 {
-		t.Errorf("%d bytes are kept", kept)
-	}
 }
 
 func TestBody_SentAgain(t *testing.T) {
@@ -316,13 +319,15 @@ func TestBody_SentAgain(t *testing.T) {
 }
 
 func TestRequests_Limit(t *testing.T) {
-	w := newWorld(t)
-	n := w.add("n1", streaming(nil), func(c *Config) { c.Limits.Requests = 1 })
-	w.serve(n, 7)
-	open(t, n)
-	if res, text := ask(t, n, "POST", "/", ""); res.StatusCode != 503 || !strings.Contains(text, "too many requests in progress") {
-		t.Errorf("%d %q", res.StatusCode, text)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		n := w.add("n1", streaming(nil), func(c *Config) { c.Limits.Requests = 1 })
+		w.serve(n, 7)
+		open(t, n)
+		if res, text := ask(t, n, "POST", "/", ""); res.StatusCode != 503 || !strings.Contains(text, "too many requests in progress") {
+			t.Errorf("%d %q", res.StatusCode, text)
+		}
+	})
 }
 
 func TestFailed_DialIsNotStarted(t *testing.T) {
@@ -374,29 +379,30 @@ func TestAbandon_HoldsNobodyUp(t *testing.T) {
 
 // A stream that was held at its start may need the whole hold time again in a planned move.
 func TestHold_AResponseRenewsTheHoldTime(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t)
-	n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/events" {
-			_ = http.NewResponseController(w).Flush()
-			<-r.Context().Done()
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/events" {
+				_ = http.NewResponseController(w).Flush()
+				<-r.Context().Done()
+			}
+		}))
+		w.serve(nil, 1)
+		responses := make(chan *http.Response, 1)
+		go func() {
+			req, _ := http.NewRequestWithContext(t.Context(), "GET", "http://"+n.address+"/events", nil)
+			res, _ := browser(t).Do(req) //nolint:bodyclose // it is closed below
+			responses <- res
+		}()
+		until(t, equals("held", n.gate.client.Held, 1))
+		w.serve(n, 2)
+		res := <-responses
+		if res == nil || res.StatusCode != http.StatusOK {
+			t.Fatalf("response: %v", res)
 		}
-	}))
-	w.serve(nil, 1)
-	responses := make(chan *http.Response, 1)
-	go func() {
-		req, _ := http.NewRequestWithContext(t.Context(), "GET", "http://"+n.address+"/events", nil)
-		res, _ := browser(t).Do(req) //nolint:bodyclose // it is closed below
-		responses <- res
-	}()
-	until(t, equals("held", n.gate.client.Held, 1))
-	w.serve(n, 2)
-	res := <-responses
-	if res == nil || res.StatusCode != http.StatusOK {
-		t.Fatalf("response: %v", res)
-	}
-	defer res.Body.Close()
-	if held := private[attempts.Budget](n.gate.shared.Attempts.At(localServer)[0].Request.Owner, "budget").State().Held; held != 0 {
-		t.Errorf("%v of the hold time are spent", held)
-	}
+		defer res.Body.Close()
+		if held := private[attempts.Budget](n.gate.shared.Attempts.At(localServer)[0].Request.Owner, "budget").State().Held; held != 0 {
+			t.Errorf("%v of the hold time are spent", held)
+		}
+	})
 }

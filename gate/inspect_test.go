@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	"github.com/klauspost/compress/zstd"
 
@@ -123,51 +124,59 @@ func TestInspect_GateAndServerAgreeOnTheModel(t *testing.T) {
 }
 
 func TestInspect_UnreadableBodyGoesToThePrimaryUnchanged(t *testing.T) {
-	nodes := newPool(t, BalanceSpread, func(_ string, w http.ResponseWriter, r *http.Request) { describeRequest(w, r) })
-	res, text := ask(t, nodes[1], "POST", chatPath, "????", "Content-Encoding", "br")
-	if want := "group=default encoding=br bytes=4"; text != want || res.Header.Get(protocol.HeaderEpoch) != "7" {
-		t.Errorf("%q with headers %v, want %q from the primary", text, res.Header, want)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		nodes := newPool(t, BalanceSpread, func(_ string, w http.ResponseWriter, r *http.Request) { describeRequest(w, r) })
+		res, text := ask(t, nodes[1], "POST", chatPath, "????", "Content-Encoding", "br")
+		if want := "group=default encoding=br bytes=4"; text != want || res.Header.Get(protocol.HeaderEpoch) != "7" {
+			t.Errorf("%q with headers %v, want %q from the primary", text, res.Header, want)
+		}
+	})
 }
 
 func TestInspect_BodyLimitAppliesToTheContent(t *testing.T) {
-	w := newWorld(t)
-	n := w.add("n1", describeRequest, inferenceGroup, func(c *Config) { c.Clients = &ClientLimits{BodyBytes: 1000} })
-	w.serve(n, 7)
-	if res, text := ask(t, n, "POST", chatPath, compress("gzip", strings.Repeat(" ", 1001)), "Content-Encoding", "gzip"); res.StatusCode != http.StatusRequestEntityTooLarge {
-		t.Errorf("%d %s", res.StatusCode, text)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		n := w.add("n1", describeRequest, inferenceGroup, func(c *Config) { c.Clients = &ClientLimits{BodyBytes: 1000} })
+		w.serve(n, 7)
+		if res, text := ask(t, n, "POST", chatPath, compress("gzip", strings.Repeat(" ", 1001)), "Content-Encoding", "gzip"); res.StatusCode != http.StatusRequestEntityTooLarge {
+			t.Errorf("%d %s", res.StatusCode, text)
+		}
+	})
 }
 
 func TestInspect_SessionRequestsAreNotBalanced(t *testing.T) {
-	nodes := newPool(t, BalanceSpread, nil)
-	for _, path := range []string{"/generate", chatPath} {
-		for i := range 10 {
-			res, _ := ask(t, nodes[1], "POST", path, fmt.Sprintf(`{"text":"t%d","messages":[{"role":"user","content":"t%[1]d"}],"session_params":{"id":"s1"}}`, i))
-			if res.Header.Get(protocol.HeaderEpoch) != "7" {
-				t.Fatalf("%s went to %s, not to the primary", path, res.Header.Get(protocol.HeaderServer))
+	synctest.Test(t, func(t *testing.T) {
+		nodes := newPool(t, BalanceSpread, nil)
+		for _, path := range []string{"/generate", chatPath} {
+			for i := range 10 {
+				res, _ := ask(t, nodes[1], "POST", path, fmt.Sprintf(`{"text":"t%d","messages":[{"role":"user","content":"t%[1]d"}],"session_params":{"id":"s1"}}`, i))
+				if res.Header.Get(protocol.HeaderEpoch) != "7" {
+					t.Fatalf("%s went to %s, not to the primary", path, res.Header.Get(protocol.HeaderServer))
+				}
 			}
 		}
-	}
+	})
 }
 
 // A server's event or an old gate's request can be as deep as a client's request.
 func TestInspect_DeepJSONFromServersAndPeers(t *testing.T) {
-	deep := `{"choices":` + nested(400_000) + `}`
-	w := newWorld(t)
-	n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		respond(w, r, "text/event-stream", "data: "+deep+"\n\n"+lastChunks)
-	}), inferenceGroup)
-	w.serve(n, 7)
-	for name, header := range map[string][]string{
-		"client": nil,
-		"peer":   {protocol.HeaderPass, n.gate.Pass(), protocol.HeaderGroup, "default", protocol.HeaderEpoch, "7", protocol.HeaderWarm, "1"},
-	} {
-		body := map[string]string{"client": "{}", "peer": `{"messages":` + nested(8e6) + `}`}[name]
-		if res, text := ask(t, n, "POST", chatPath, body, header...); res.StatusCode != http.StatusOK || !strings.Contains(text, deep) {
-			t.Errorf("%s: %d %.200s", name, res.StatusCode, text)
+	synctest.Test(t, func(t *testing.T) {
+		deep := `{"choices":` + nested(400_000) + `}`
+		w := newWorld(t)
+		n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			respond(w, r, "text/event-stream", "data: "+deep+"\n\n"+lastChunks)
+		}), inferenceGroup)
+		w.serve(n, 7)
+		for name, header := range map[string][]string{
+			"client": nil,
+			"peer":   {protocol.HeaderPass, n.gate.Pass(), protocol.HeaderGroup, "default", protocol.HeaderEpoch, "7", protocol.HeaderWarm, "1"},
+		} {
+			body := map[string]string{"client": "{}", "peer": `{"messages":` + nested(8e6) + `}`}[name]
+			if res, text := ask(t, n, "POST", chatPath, body, header...); res.StatusCode != http.StatusOK || !strings.Contains(text, deep) {
+				t.Errorf("%s: %d %.200s", name, res.StatusCode, text)
+			}
 		}
-	}
+	})
 }
 
 func TestKeptBytes_BoundHeldRequests(t *testing.T) {
@@ -225,34 +234,38 @@ func TestLimits_FollowTheMemoryLimit(t *testing.T) {
 }
 
 func TestProtect_StoredResponsesAreNoException(t *testing.T) {
-	w := newWorld(t)
-	n := w.add("n1", tell("n1", nil), withStore(t), func(c *Config) { c.Protect, c.DenyPaths = true, []string{"DELETE:/v1/responses/*"} })
-	w.serve(n, 7)
-	for request, want := range map[string]int{
-		"DELETE /v1/responses/x": 403, "DELETE /v1/responses/x/": 403, "DELETE /v1//responses/x": 403, "DELETE /responses/x": 403,
-		"DELETE /v1/responses/x%3B": 403, "POST /sleep/../v1/responses": 403, "GET /v1/responses/x": 404, "GET /responses/x": 404,
-	} {
-		method, path, _ := strings.Cut(request, " ")
-		if res, text := ask(t, n, method, path, map[string]string{"POST": `{"store":false}`}[method]); res.StatusCode != want {
-			t.Errorf("%s: %d %.160s, want %d", request, res.StatusCode, text, want)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		n := w.add("n1", tell("n1", nil), withStore(t), func(c *Config) { c.Protect, c.DenyPaths = true, []string{"DELETE:/v1/responses/*"} })
+		w.serve(n, 7)
+		for request, want := range map[string]int{
+			"DELETE /v1/responses/x": 403, "DELETE /v1/responses/x/": 403, "DELETE /v1//responses/x": 403, "DELETE /responses/x": 403,
+			"DELETE /v1/responses/x%3B": 403, "POST /sleep/../v1/responses": 403, "GET /v1/responses/x": 404, "GET /responses/x": 404,
+		} {
+			method, path, _ := strings.Cut(request, " ")
+			if res, text := ask(t, n, method, path, map[string]string{"POST": `{"store":false}`}[method]); res.StatusCode != want {
+				t.Errorf("%s: %d %.160s, want %d", request, res.StatusCode, text, want)
+			}
 		}
-	}
+	})
 }
 
 func TestStoredResponses_CopiesCountAgainstTheBuffer(t *testing.T) {
-	const budget = 1 << 20
-	w := newWorld(t)
-	n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { respond(w, r, "application/json", `{"output":[]}`) }),
-		withStore(t), func(c *Config) { c.Limits.KeptBytes = budget })
-	w.serve(n, 7)
-	for _, c := range []struct{ others, size, want int64 }{
-		{0, budget / 6, 200}, {0, budget / 4, 413}, {0, budget * 2 / 9, 413}, {budget / 2, budget / 6, 503}, {budget, budget / 6, 503}, {budget, 1000, 200},
-	} {
-		n.gate.shared.Kept.Add(c.others)
-		res, text := ask(t, n, "POST", "/v1/responses", `{"store":false,"input":"`+strings.Repeat("x", int(c.size))+`"}`)
-		if n.gate.shared.Kept.Add(-c.others); int64(res.StatusCode) != c.want {
-			t.Errorf("%+v: %d %s", c, res.StatusCode, text)
+	synctest.Test(t, func(t *testing.T) {
+		const budget = 1 << 20
+		w := newWorld(t)
+		n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { respond(w, r, "application/json", `{"output":[]}`) }),
+			withStore(t), func(c *Config) { c.Limits.KeptBytes = budget })
+		w.serve(n, 7)
+		for _, c := range []struct{ others, size, want int64 }{
+			{0, budget / 6, 200}, {0, budget / 4, 413}, {0, budget * 2 / 9, 413}, {budget / 2, budget / 6, 503}, {budget, budget / 6, 503}, {budget, 1000, 200},
+		} {
+			n.gate.shared.Kept.Add(c.others)
+			res, text := ask(t, n, "POST", "/v1/responses", `{"store":false,"input":"`+strings.Repeat("x", int(c.size))+`"}`)
+			if n.gate.shared.Kept.Add(-c.others); int64(res.StatusCode) != c.want {
+				t.Errorf("%+v: %d %s", c, res.StatusCode, text)
+			}
+			until(t, equals("kept bytes", n.gate.shared.Kept.Load, 0))
 		}
-		until(t, equals("kept bytes", n.gate.shared.Kept.Load, 0))
-	}
+	})
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
@@ -56,49 +57,53 @@ func TestCut_CancelsEveryUpstreamRequest(t *testing.T) {
 		"drain timeout": func(n *node) { n.hold(0, false); n.gate.Cut("default") },
 	} {
 		t.Run(name, func(t *testing.T) {
-			var working atomic.Int64
-			w := newWorld(t)
-			n := w.add("n1", endless(&working), routed(resume.Same), func(c *Config) { c.Limits.HoldTime = 10 * patienceOfTests })
-			w.serve(n, 7)
-			requests := []string{
-				rawRequest("POST", "/small", "x"),
-				rawRequest("POST", "/large", strings.Repeat("x", buffer.SmallBody+1)),
-				"POST /upload HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n",
-				"GET / HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
-				rawRequest("POST", chatPath, "{}"),
-				rawRequest("POST", chatPath, completion(chatPath, `,"temperature":0`)),
-			}
-			for _, text := range requests {
-				visit(t, n).send(text)
-			}
-			if _, err := grpcClient(t, n).Watch(t.Context(), &healthpb.HealthCheckRequest{}); err != nil {
-				t.Fatal(err)
-			}
-			until(t, equals("requests at the server", working.Load, int64(len(requests)+1)))
-			cut(n)
-			until(t, equals("requests at the server", working.Load, 0))
-			ctx, cancel := context.WithTimeout(t.Context(), patienceOfTests)
-			defer cancel()
-			if err := n.gate.Drained(ctx, "default"); err != nil {
-				t.Error(err)
-			}
+			synctest.Test(t, func(t *testing.T) {
+				var working atomic.Int64
+				w := newWorld(t)
+				n := w.add("n1", endless(&working), routed(resume.Same), func(c *Config) { c.Limits.HoldTime = 10 * patienceOfTests })
+				w.serve(n, 7)
+				requests := []string{
+					rawRequest("POST", "/small", "x"),
+					rawRequest("POST", "/large", strings.Repeat("x", buffer.SmallBody+1)),
+					"POST /upload HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n",
+					"GET / HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
+					rawRequest("POST", chatPath, "{}"),
+					rawRequest("POST", chatPath, completion(chatPath, `,"temperature":0`)),
+				}
+				for _, text := range requests {
+					visit(t, n).send(text)
+				}
+				if _, err := grpcClient(t, n).Watch(t.Context(), &healthpb.HealthCheckRequest{}); err != nil {
+					t.Fatal(err)
+				}
+				until(t, equals("requests at the server", working.Load, int64(len(requests)+1)))
+				cut(n)
+				until(t, equals("requests at the server", working.Load, 0))
+				ctx, cancel := context.WithTimeout(t.Context(), patienceOfTests)
+				defer cancel()
+				if err := n.gate.Drained(ctx, "default"); err != nil {
+					t.Error(err)
+				}
+			})
 		})
 	}
 }
 
 // A handler that is blocked writing to its client does not keep Drained waiting after a cut.
 func TestCut_StalledClientDoesNotDelayDrain(t *testing.T) {
-	w := newWorld(t)
-	n := w.add("n1", echo)
-	b := n.gate.server.Server("default")
-	w.serve(n, 7)
-	startAttempt(t, n.gate, localServer)
-	n.gate.Cut("default")
-	startAttempt(t, n.gate, localServer)
-	until(t, equals("running", func() int64 { return int64(n.gate.Running("default")) }, 1))
-	if n.gate.server.Check(time.Now().Add(time.Hour)); b.Count().Leased != 1 {
-		t.Error("a request that was not cut is forgotten")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		n := w.add("n1", echo)
+		b := n.gate.server.Server("default")
+		w.serve(n, 7)
+		startAttempt(t, n.gate, localServer)
+		n.gate.Cut("default")
+		startAttempt(t, n.gate, localServer)
+		until(t, equals("running", func() int64 { return int64(n.gate.Running("default")) }, 1))
+		if n.gate.server.Check(time.Now().Add(time.Hour)); b.Count().Leased != 1 {
+			t.Error("a request that was not cut is forgotten")
+		}
+	})
 }
 
 // startAttempt registers an attempt that never makes progress.

@@ -8,44 +8,45 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hastate/hastate/gate/resume"
 )
 
 // A client gets events with data while a tool call is buffered, and while its stream waits for a server.
 func TestKeepAlive_EventsWithData(t *testing.T) {
-	t.Parallel()
 	for mode, sent := range map[resume.Mode]string{resume.Always: roleChunk + toolChunk, resume.Auto: textChunk} {
 		t.Run(string(mode), func(t *testing.T) {
-			t.Parallel()
-			w := newWorld(t)
-			next := w.add("n2", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { respond(w, r, "text/event-stream", sent+lastChunks) }), routed(mode))
-			old := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				if r.URL.Path == chatPath {
-					respond(w, r, "text/event-stream", sent)
-					<-r.Context().Done()
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld(t)
+				next := w.add("n2", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { respond(w, r, "text/event-stream", sent+lastChunks) }), routed(mode))
+				old := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					if r.URL.Path == chatPath {
+						respond(w, r, "text/event-stream", sent)
+						<-r.Context().Done()
+					}
+				}))
+				w.serve(old, 7)
+				res, err := browser(t).Post("http://"+next.address+chatPath, "application/json", strings.NewReader(`{"messages":[],"temperature":0}`))
+				if err != nil {
+					t.Fatal(err)
 				}
-			}))
-			w.serve(old, 7)
-			res, err := browser(t).Post("http://"+next.address+chatPath, "application/json", strings.NewReader(`{"messages":[],"temperature":0}`))
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer res.Body.Close()
-			events := bufio.NewReader(res.Body)
-			delta := `"delta":{}`
-			if mode == resume.Auto {
-				delta = `"delta":{"content":""}` // or SDKs take the text for finished
-				_, _ = events.Discard(len(sent))
-				old.hold(0, true)
-			}
-			if got, err := events.ReadString('\n'); !strings.HasPrefix(got, "data: ") || !strings.Contains(got, delta+`,"finish_reason":null`) {
-				t.Errorf("%v after %q", err, got)
-			}
-			w.serve(next, 9)
-			if rest, err := io.ReadAll(events); err != nil || !strings.HasSuffix(string(rest), "data: [DONE]\n\n") {
-				t.Errorf("%v after %s", err, rest)
-			}
+				defer res.Body.Close()
+				events := bufio.NewReader(res.Body)
+				delta := `"delta":{}`
+				if mode == resume.Auto {
+					delta = `"delta":{"content":""}` // or SDKs take the text for finished
+					_, _ = events.Discard(len(sent))
+					old.hold(0, true)
+				}
+				if got, err := events.ReadString('\n'); !strings.HasPrefix(got, "data: ") || !strings.Contains(got, delta+`,"finish_reason":null`) {
+					t.Errorf("%v after %q", err, got)
+				}
+				w.serve(next, 9)
+				if rest, err := io.ReadAll(events); err != nil || !strings.HasSuffix(string(rest), "data: [DONE]\n\n") {
+					t.Errorf("%v after %s", err, rest)
+				}
+			})
 		})
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
@@ -46,69 +47,73 @@ func TestEpoch_IsStampedAndAnswered(t *testing.T) {
 // A gate that is behind asks the old primary, or the new one under the old epoch: both refuse, and it
 // looks again.
 func TestEpoch_StaleIsRefused(t *testing.T) {
-	w := newWorld(t)
-	var old, next atomic.Int64
-	n1, n2, entry := w.add("n1", tell("n1", &old)), w.add("n2", tell("n2", &next)), w.add("n3", nil)
-	w.serve(n2, 9)
-	for name, stale := range map[string]Primary{
-		"the old primary":               {Node: "n1", Epoch: 7, Exists: true},
-		"the new one, by the old epoch": {Node: "n2", Epoch: 7, Exists: true},
-		"by an epoch that is not yet":   {Node: "n2", Epoch: 11, Exists: true},
-	} {
-		before := next.Load()
-		w.see("n3", stale)
-		answer := make(chan string, 1)
-		go func() {
-			_, text, err := tryAsk(t, entry, "POST", "/", name)
-			answer <- fmt.Sprint(text, err)
-		}()
-		until(t, func() error {
-			if entry.gate.client.Held() == 0 {
-				return fmt.Errorf("%s: nothing is held, %d answers", name, len(answer))
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		var old, next atomic.Int64
+		n1, n2, entry := w.add("n1", tell("n1", &old)), w.add("n2", tell("n2", &next)), w.add("n3", nil)
+		w.serve(n2, 9)
+		for name, stale := range map[string]Primary{
+			"the old primary":               {Node: "n1", Epoch: 7, Exists: true},
+			"the new one, by the old epoch": {Node: "n2", Epoch: 7, Exists: true},
+			"by an epoch that is not yet":   {Node: "n2", Epoch: 11, Exists: true},
+		} {
+			before := next.Load()
+			w.see("n3", stale)
+			answer := make(chan string, 1)
+			go func() {
+				_, text, err := tryAsk(t, entry, "POST", "/", name)
+				answer <- fmt.Sprint(text, err)
+			}()
+			until(t, func() error {
+				if entry.gate.client.Held() == 0 {
+					return fmt.Errorf("%s: nothing is held, %d answers", name, len(answer))
+				}
+				return nil
+			})
+			if old.Load() != 0 || next.Load() != before {
+				t.Errorf("%s: an instance has got a request with a stale epoch", name)
 			}
-			return nil
-		})
-		if old.Load() != 0 || next.Load() != before {
-			t.Errorf("%s: an instance has got a request with a stale epoch", name)
+			w.see("n3", Primary{Node: "n2", Epoch: 9, Exists: true})
+			if got, want := <-answer, "n2 epoch=9 group=default "+name+"<nil>"; got != want {
+				t.Errorf("%s: %q, want %q", name, got, want)
+			}
 		}
-		w.see("n3", Primary{Node: "n2", Epoch: 9, Exists: true})
-		if got, want := <-answer, "n2 epoch=9 group=default "+name+"<nil>"; got != want {
-			t.Errorf("%s: %q, want %q", name, got, want)
+		// The clock of the old one says that its lease is valid, the state that another has a newer epoch.
+		n1.hold(7, false)
+		if _, text := ask(t, n1, "GET", "/", ""); !strings.HasPrefix(text, "n2 epoch=9") {
+			t.Errorf("the old primary's gate: %q", text)
 		}
-	}
-	// The clock of the old one says that its lease is valid, the state that another has a newer epoch.
-	n1.hold(7, false)
-	if _, text := ask(t, n1, "GET", "/", ""); !strings.HasPrefix(text, "n2 epoch=9") {
-		t.Errorf("the old primary's gate: %q", text)
-	}
+	})
 }
 
 // Nobody but a gate can say what X-HA- headers say.
 func TestStrangers(t *testing.T) {
-	w := newWorld(t)
-	shown := make(chan http.Header, 1)
-	n := w.add("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { shown <- r.Header }))
-	entry := w.add("n2", nil)
-	w.serve(n, 7)
-	for _, at := range []*node{n, entry} {
-		if res, text := ask(t, at, "GET", "/", "", "X-HA-Epoch", "8", "X_HA_Epoch", "8", "x-ha-other", "1", "X-Forwarded-Proto", "gopher", "X-Forwarded-For", "1.2.3.4"); res.StatusCode != http.StatusOK {
-			t.Fatalf("%d %q", res.StatusCode, text)
-		}
-		h := <-shown
-		for name, values := range h {
-			if protocol.IsGateHeader(name) && name != protocol.HeaderEpoch && name != protocol.HeaderGroup && name != protocol.HeaderRequestID || len(values) != 1 {
-				t.Errorf("the instance is shown %s: %q", name, values)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		shown := make(chan http.Header, 1)
+		n := w.add("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { shown <- r.Header }))
+		entry := w.add("n2", nil)
+		w.serve(n, 7)
+		for _, at := range []*node{n, entry} {
+			if res, text := ask(t, at, "GET", "/", "", "X-HA-Epoch", "8", "X_HA_Epoch", "8", "x-ha-other", "1", "X-Forwarded-Proto", "gopher", "X-Forwarded-For", "1.2.3.4"); res.StatusCode != http.StatusOK {
+				t.Fatalf("%d %q", res.StatusCode, text)
+			}
+			h := <-shown
+			for name, values := range h {
+				if protocol.IsGateHeader(name) && name != protocol.HeaderEpoch && name != protocol.HeaderGroup && name != protocol.HeaderRequestID || len(values) != 1 {
+					t.Errorf("the instance is shown %s: %q", name, values)
+				}
+			}
+			if h.Get(protocol.HeaderEpoch) != "7" || h.Get("X-Forwarded-Proto") != "http" || h.Get("X-Forwarded-For") != "1.2.3.4, 127.0.0.1" || h.Get("X-Forwarded-Host") != at.address {
+				t.Errorf("the instance is shown %v", h)
 			}
 		}
-		if h.Get(protocol.HeaderEpoch) != "7" || h.Get("X-Forwarded-Proto") != "http" || h.Get("X-Forwarded-For") != "1.2.3.4, 127.0.0.1" || h.Get("X-Forwarded-Host") != at.address {
-			t.Errorf("the instance is shown %v", h)
+		// With a wrong pass nothing is believed, and nothing done.
+		res, _ := ask(t, n, "GET", "/", "", "X-HA-Pass", "guess", "X-HA-Epoch", "7", "X-HA-Group", "default")
+		if res.Header.Get(protocol.HeaderOutcome) != protocol.OutcomeNotStarted || len(shown) != 0 {
+			t.Errorf("a wrong pass: %d %v", res.StatusCode, res.Header)
 		}
-	}
-	// With a wrong pass nothing is believed, and nothing done.
-	res, _ := ask(t, n, "GET", "/", "", "X-HA-Pass", "guess", "X-HA-Epoch", "7", "X-HA-Group", "default")
-	if res.Header.Get(protocol.HeaderOutcome) != protocol.OutcomeNotStarted || len(shown) != 0 {
-		t.Errorf("a wrong pass: %d %v", res.StatusCode, res.Header)
-	}
+	})
 }
 
 // streaming sends an event, and more until the client is gone or stop is closed.
@@ -187,22 +192,24 @@ func TestDrainIsOver_SaysWhatItWas(t *testing.T) {
 // A host that was suspended sends what it was about to send, and gets answers, when its lease is long over. Its
 // clients get none of them, even if its gate has not been told yet.
 func TestLeaseOver_WhileSuspended(t *testing.T) {
-	begun, goOn := make(chan struct{}), make(chan struct{})
-	twoSteps(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		switch r.URL.Path {
-		case "/short":
-			return
-		case "/stream":
-			w.Header().Set("Content-Length", "10")
-			_, _ = io.WriteString(w, "early")
-			_ = http.NewResponseController(w).Flush()
-		default:
-			begun <- struct{}{}
-		}
-		<-goOn
-		_, _ = io.WriteString(w, "stale")
-	}), func(t *testing.T, primary, entry *node) {
+	eachStep(t, func(t *testing.T, step step) {
 		t.Helper()
+		begun, goOn := make(chan struct{}), make(chan struct{})
+		handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			switch r.URL.Path {
+			case "/short":
+				return
+			case "/stream":
+				w.Header().Set("Content-Length", "10")
+				_, _ = io.WriteString(w, "early")
+				_ = http.NewResponseController(w).Flush()
+			default:
+				begun <- struct{}{}
+			}
+			<-goOn
+			_, _ = io.WriteString(w, "stale")
+		})
+		primary, entry := step.start(t, handler)
 		lapse := func() {
 			primary.mu.Lock()
 			primary.epoch, primary.held = 0, 0
@@ -240,9 +247,10 @@ func TestLeaseOver_WhileSuspended(t *testing.T) {
 }
 
 func TestSwitchover_FinishesAndHolds(t *testing.T) {
-	stop := make(chan struct{})
-	twoSteps(t, streaming(stop), func(t *testing.T, primary, entry *node) {
+	eachStep(t, func(t *testing.T, step step) {
 		t.Helper()
+		stop := make(chan struct{})
+		primary, entry := step.start(t, streaming(stop))
 		other := primary.w.add("n9", tell("n9", nil))
 		res, _ := open(t, entry)
 		primary.hold(0, false) // it drains
@@ -278,9 +286,10 @@ func TestSwitchover_FinishesAndHolds(t *testing.T) {
 
 // A host that hangs never says that a request is lost.
 func TestReplaced_CutsWhatHangs(t *testing.T) {
-	t.Parallel()
 	for _, free := range []int{0, 3} {
-		t.Run(fmt.Sprintf("%d free connections", free), func(t *testing.T) { replaced(t, free) })
+		t.Run(fmt.Sprintf("%d free connections", free), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { replaced(t, free) })
+		})
 	}
 }
 
@@ -339,106 +348,114 @@ func replaced(t *testing.T, free int) {
 }
 
 func TestStandbys_InTurn(t *testing.T) {
-	w := newWorld(t)
-	n1, n2, n3 := w.add("n1", tell("n1", nil)), w.add("n2", tell("n2", nil)), w.add("n3", tell("n3", nil))
-	entry := w.add("n4", nil, func(c *Config) { c.Routes = []Route{{Path: "/read", Standbys: true}} })
-	w.serve(n1, 7)
-	w.mu.Lock()
-	w.standbys = []string{"n2", "n3"}
-	w.mu.Unlock()
-	count := func(path string) map[string]int {
-		by := map[string]int{}
-		for range 6 {
-			_, text := ask(t, entry, "POST", path, "")
-			by[text]++
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		n1, n2, n3 := w.add("n1", tell("n1", nil)), w.add("n2", tell("n2", nil)), w.add("n3", tell("n3", nil))
+		entry := w.add("n4", nil, func(c *Config) { c.Routes = []Route{{Path: "/read", Standbys: true}} })
+		w.serve(n1, 7)
+		w.mu.Lock()
+		w.standbys = []string{"n2", "n3"}
+		w.mu.Unlock()
+		count := func(path string) map[string]int {
+			by := map[string]int{}
+			for range 6 {
+				_, text := ask(t, entry, "POST", path, "")
+				by[text]++
+			}
+			return by
 		}
-		return by
-	}
-	if got := count("/read/x"); got["n2 epoch= group=default "] != 3 || got["n3 epoch= group=default "] != 3 {
-		t.Errorf("reads went to %v", got)
-	}
-	if got := count("/write"); got["n1 epoch=7 group=default "] != 6 {
-		t.Errorf("others went to %v", got)
-	}
-	// Standbys that are not ready refuse, and the primary answers.
-	for _, n := range []*node{n2, n3} {
-		n.mu.Lock()
-		n.ready = false
-		n.mu.Unlock()
-	}
-	if got := count("/read"); got["n1 epoch=7 group=default "] != 6 {
-		t.Errorf("reads without a standby went to %v", got)
-	}
+		if got := count("/read/x"); got["n2 epoch= group=default "] != 3 || got["n3 epoch= group=default "] != 3 {
+			t.Errorf("reads went to %v", got)
+		}
+		if got := count("/write"); got["n1 epoch=7 group=default "] != 6 {
+			t.Errorf("others went to %v", got)
+		}
+		// Standbys that are not ready refuse, and the primary answers.
+		for _, n := range []*node{n2, n3} {
+			n.mu.Lock()
+			n.ready = false
+			n.mu.Unlock()
+		}
+		if got := count("/read"); got["n1 epoch=7 group=default "] != 6 {
+			t.Errorf("reads without a standby went to %v", got)
+		}
+	})
 }
 
 // A write takes no turn of a standby, and a read takes one, whether they find a free connection or not.
 func TestStandbys_TurnsOfReads(t *testing.T) {
-	w := newWorld(t)
-	n1 := w.add("n1", tell("n1", nil))
-	w.add("n2", tell("n2", nil))
-	w.add("n3", tell("n3", nil))
-	entry := w.add("n4", nil, func(c *Config) { c.Routes = []Route{{Path: "/read", Standbys: true}} })
-	w.standbys = []string{"n2", "n3"}
-	w.serve(n1, 7)
-	v, by := visit(t, entry), map[string]int{}
-	for range 4 {
-		for _, path := range []string{"/read", "/write"} {
-			entry.gate.shared.Peers.Close()
-			v.send(rawRequest("POST", path, ""))
-			res, err := http.ReadResponse(v.in, nil)
-			if err != nil {
-				t.Fatal(err)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		n1 := w.add("n1", tell("n1", nil))
+		w.add("n2", tell("n2", nil))
+		w.add("n3", tell("n3", nil))
+		entry := w.add("n4", nil, func(c *Config) { c.Routes = []Route{{Path: "/read", Standbys: true}} })
+		w.standbys = []string{"n2", "n3"}
+		w.serve(n1, 7)
+		v, by := visit(t, entry), map[string]int{}
+		for range 4 {
+			for _, path := range []string{"/read", "/write"} {
+				entry.gate.shared.Peers.Close()
+				v.send(rawRequest("POST", path, ""))
+				res, err := http.ReadResponse(v.in, nil)
+				if err != nil {
+					t.Fatal(err)
+				}
+				text, _ := io.ReadAll(res.Body)
+				by[string(text[:2])]++
 			}
-			text, _ := io.ReadAll(res.Body)
-			by[string(text[:2])]++
 		}
-	}
-	if by["n1"] != 4 || by["n2"] != 2 || by["n3"] != 2 {
-		t.Errorf("the requests went to %v", by)
-	}
+		if by["n1"] != 4 || by["n2"] != 2 || by["n3"] != 2 {
+			t.Errorf("the requests went to %v", by)
+		}
+	})
 }
 
 // A standby beside the gate that is not ready gets nothing, whatever the cluster has heard of it last.
 func TestStandbys_NotReadyHere(t *testing.T) {
-	for _, free := range []int{0, 1} {
-		w := newWorld(t)
-		n1 := w.add("n1", tell("n1", nil))
-		n2 := w.add("n2", tell("n2", nil), func(c *Config) { c.Routes = []Route{{Standbys: true}} })
-		if free > 0 {
-			connect(t, n2.gate.server.Transports, n2.instance.Listener.Addr().String())
+	synctest.Test(t, func(t *testing.T) {
+		for _, free := range []int{0, 1} {
+			w := newWorld(t)
+			n1 := w.add("n1", tell("n1", nil))
+			n2 := w.add("n2", tell("n2", nil), func(c *Config) { c.Routes = []Route{{Standbys: true}} })
+			if free > 0 {
+				connect(t, n2.gate.server.Transports, n2.instance.Listener.Addr().String())
+			}
+			w.standbys = []string{"n2"}
+			w.serve(n1, 7)
+			if _, text := ask(t, n2, "POST", "/", ""); text != "n2 epoch= group=default " {
+				t.Errorf("a read was answered by %s", text)
+			}
+			n2.mu.Lock()
+			n2.ready = false
+			n2.mu.Unlock()
+			if _, text := ask(t, n2, "POST", "/", ""); text != "n1 epoch=7 group=default " {
+				t.Errorf("a read without a standby was answered by %s", text)
+			}
 		}
-		w.standbys = []string{"n2"}
-		w.serve(n1, 7)
-		if _, text := ask(t, n2, "POST", "/", ""); text != "n2 epoch= group=default " {
-			t.Errorf("a read was answered by %s", text)
-		}
-		n2.mu.Lock()
-		n2.ready = false
-		n2.mu.Unlock()
-		if _, text := ask(t, n2, "POST", "/", ""); text != "n1 epoch=7 group=default " {
-			t.Errorf("a read without a standby was answered by %s", text)
-		}
-	}
+	})
 }
 
 // What one attempt was told is not in the next: the pass of another gate is nothing for an instance.
 func TestRetry_HeadersOfGates(t *testing.T) {
-	w := newWorld(t)
-	w.add("n1", nil)
-	n2 := w.add("n2", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		fmt.Fprint(w, r.Header[protocol.HeaderPass], r.Header[protocol.HeaderEpoch])
-	}))
-	w.see("n2", Primary{Node: "n1", Epoch: 7, Exists: true}) // which refuses
-	v := visit(t, n2)
-	v.send("POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 0\r\nKeep-Alive: 5\r\n\r\n")
-	until(t, func() error {
-		if n2.gate.client.Held() == 0 {
-			return fmt.Errorf("it does not wait")
-		}
-		return nil
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.add("n1", nil)
+		n2 := w.add("n2", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			fmt.Fprint(w, r.Header[protocol.HeaderPass], r.Header[protocol.HeaderEpoch])
+		}))
+		w.see("n2", Primary{Node: "n1", Epoch: 7, Exists: true}) // which refuses
+		v := visit(t, n2)
+		v.send("POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 0\r\nKeep-Alive: 5\r\n\r\n")
+		until(t, func() error {
+			if n2.gate.client.Held() == 0 {
+				return fmt.Errorf("it does not wait")
+			}
+			return nil
+		})
+		n2.hold(8, false)
+		v.receives("POST", "[] [8]")
 	})
-	n2.hold(8, false)
-	v.receives("POST", "[] [8]")
 }
 
 // Between gates that serve TLS each is known by its certificate.

@@ -10,8 +10,12 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/tidwall/gjson"
+
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // listingServer responds with the model that it was asked for.
@@ -76,6 +80,7 @@ func TestAlias_AdapterThatIsLoadedLater(t *testing.T) {
 			}
 		}
 		server.adapter.Store("b-seen")
+		wait.Elapse(time.Second) // the gate remembers an alias for that long
 		until(t, func() error {
 			if got := modelAtServer(t, entry, "b-seen"); got != "b-seen" {
 				return fmt.Errorf("the server got %s", got)
@@ -96,23 +101,25 @@ func TestAlias_WrongKeyDoesNotMakeAnAlias(t *testing.T) {
 }
 
 func TestAlias_AdapterWhileThereIsNoPrimary(t *testing.T) {
-	w := newWorld(t)
-	primary, entry := w.add("n1", &listingServer{}, fleetRoutes), w.add("n2", nil, fleetRoutes)
-	got := make(chan string, 1)
-	go func() {
-		_, text, err := tryAsk(t, entry, http.MethodPost, "/v1/embeddings", `{"model":"a"}`)
-		got <- fmt.Sprint(text, err)
-	}()
-	until(t, func() error {
-		if entry.gate.requests.Load() == 0 {
-			return io.ErrNoProgress
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		primary, entry := w.add("n1", &listingServer{}, fleetRoutes), w.add("n2", nil, fleetRoutes)
+		got := make(chan string, 1)
+		go func() {
+			_, text, err := tryAsk(t, entry, http.MethodPost, "/v1/embeddings", `{"model":"a"}`)
+			got <- fmt.Sprint(text, err)
+		}()
+		until(t, func() error {
+			if entry.gate.requests.Load() == 0 {
+				return io.ErrNoProgress
+			}
+			return nil
+		})
+		w.serve(primary, 7)
+		if model := <-got; model != "a<nil>" {
+			t.Errorf("the server got %s", model)
 		}
-		return nil
 	})
-	w.serve(primary, 7)
-	if model := <-got; model != "a<nil>" {
-		t.Errorf("the server got %s", model)
-	}
 }
 
 func TestAlias_OwnNameKeepsTheLimitsOfItsAlias(t *testing.T) {

@@ -7,118 +7,124 @@ import (
 	"context"
 	"errors"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
 func TestPause_HoldsBackTheRequestBody(t *testing.T) {
-	w := newWorld(t)
-	paused, began, received := make(chan struct{}, 8), make(chan struct{}), make(chan string, 1)
-	n := w.add("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		_, _ = io.ReadFull(r.Body, make([]byte, len("before")))
-		close(began)
-		rest, _ := io.ReadAll(r.Body)
-		received <- string(rest)
-	}), func(c *Config) {
-		c.Instances[0].AwaitLease = func(ctx context.Context, _ uint64) bool {
-			paused <- struct{}{}
-			<-ctx.Done()
-			return false
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		paused, began, received := make(chan struct{}, 8), make(chan struct{}), make(chan string, 1)
+		n := w.add("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			_, _ = io.ReadFull(r.Body, make([]byte, len("before")))
+			close(began)
+			rest, _ := io.ReadAll(r.Body)
+			received <- string(rest)
+		}), func(c *Config) {
+			c.Instances[0].AwaitLease = func(ctx context.Context, _ uint64) bool {
+				paused <- struct{}{}
+				<-ctx.Done()
+				return false
+			}
+		})
+		w.serve(n, 7)
+		body, upload := io.Pipe()
+		done := make(chan struct{})
+		go func() {
+			defer close(done)
+			n.gate.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/", body))
+		}()
+		_, _ = io.WriteString(upload, "before")
+		<-began
+		n.mu.Lock()
+		n.epoch, n.held = 0, 0
+		n.mu.Unlock()
+		_, _ = io.WriteString(upload, "after")
+		_ = upload.Close()
+		<-paused
+		n.hold(0, true)
+		if got := <-received; got != "" {
+			t.Errorf("the paused instance received %q", got)
 		}
+		<-done
 	})
-	w.serve(n, 7)
-	body, upload := io.Pipe()
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		n.gate.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/", body))
-	}()
-	_, _ = io.WriteString(upload, "before")
-	<-began
-	n.mu.Lock()
-	n.epoch, n.held = 0, 0
-	n.mu.Unlock()
-	_, _ = io.WriteString(upload, "after")
-	_ = upload.Close()
-	<-paused
-	n.hold(0, true)
-	if got := <-received; got != "" {
-		t.Errorf("the paused instance received %q", got)
-	}
-	<-done
 }
 
 func TestHold_ANodeThatStopsAnswers503(t *testing.T) {
-	n := newWorld(t).add("n1", nil)
-	ctx, stop := context.WithCancelCause(t.Context())
-	res, done := httptest.NewRecorder(), make(chan struct{})
-	go func() {
-		defer close(done)
-		n.gate.ServeHTTP(res, httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil))
-	}()
-	until(t, func() error {
-		if n.gate.client.Held() == 0 {
-			return errors.New("nothing is held")
+	synctest.Test(t, func(t *testing.T) {
+		n := newWorld(t).add("n1", nil)
+		ctx, stop := context.WithCancelCause(t.Context())
+		res, done := httptest.NewRecorder(), make(chan struct{})
+		go func() {
+			defer close(done)
+			n.gate.ServeHTTP(res, httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil))
+		}()
+		until(t, func() error {
+			if n.gate.client.Held() == 0 {
+				return errors.New("nothing is held")
+			}
+			return nil
+		})
+		stop(errors.New("the log is corrupt"))
+		if <-done; res.Code != http.StatusServiceUnavailable || !strings.Contains(res.Body.String(), "try again") {
+			t.Errorf("%d %s", res.Code, res.Body)
 		}
-		return nil
 	})
-	stop(errors.New("the log is corrupt"))
-	if <-done; res.Code != http.StatusServiceUnavailable || !strings.Contains(res.Body.String(), "try again") {
-		t.Errorf("%d %s", res.Code, res.Body)
-	}
 }
 
 func TestPause_WebSocket(t *testing.T) {
 	const frame = "\x81\x05hello"
 	for name, returns := range map[string]bool{"the lease returns": true, "the lease is lost": false} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t)
-			paused, decided := make(chan struct{}, 16), make(chan struct{})
-			n := w.add("n1", takeOver, func(c *Config) {
-				c.Instances[0].AwaitLease = func(ctx context.Context, _ uint64) bool {
-					paused <- struct{}{}
-					select {
-					case <-decided:
-						return returns
-					case <-ctx.Done():
-						return false
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld(t)
+				paused, decided := make(chan struct{}, 16), make(chan struct{})
+				n := w.add("n1", takeOver, func(c *Config) {
+					c.Instances[0].AwaitLease = func(ctx context.Context, _ uint64) bool {
+						paused <- struct{}{}
+						select {
+						case <-decided:
+							return returns
+						case <-ctx.Done():
+							return false
+						}
 					}
+				})
+				w.serve(n, 7)
+				c, err := dial(n.address)
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer c.Close()
+				_ = c.SetDeadline(time.Now().Add(time.Minute))
+				_, _ = io.WriteString(c, "GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+				r := bufio.NewReader(c)
+				if res, err := http.ReadResponse(r, nil); err != nil || res.StatusCode != http.StatusSwitchingProtocols {
+					t.Fatal(res, err)
+				}
+				n.mu.Lock()
+				n.epoch, n.held = 0, 0
+				n.mu.Unlock()
+				_, _ = io.WriteString(c, frame)
+				echoed := make(chan string, 1)
+				go func() {
+					got, _ := io.ReadAll(io.LimitReader(r, int64(len(frame))))
+					echoed <- string(got)
+				}()
+				select {
+				case <-paused:
+				case got := <-echoed:
+					t.Fatalf("no pause: the client got %q", got)
+				}
+				close(decided)
+				if got := <-echoed; (got == frame) != returns {
+					t.Errorf("the client got %q", got)
 				}
 			})
-			w.serve(n, 7)
-			c, err := net.Dial("tcp", n.address)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer c.Close()
-			_ = c.SetDeadline(time.Now().Add(time.Minute))
-			_, _ = io.WriteString(c, "GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
-			r := bufio.NewReader(c)
-			if res, err := http.ReadResponse(r, nil); err != nil || res.StatusCode != http.StatusSwitchingProtocols {
-				t.Fatal(res, err)
-			}
-			n.mu.Lock()
-			n.epoch, n.held = 0, 0
-			n.mu.Unlock()
-			_, _ = io.WriteString(c, frame)
-			echoed := make(chan string, 1)
-			go func() {
-				got, _ := io.ReadAll(io.LimitReader(r, int64(len(frame))))
-				echoed <- string(got)
-			}()
-			select {
-			case <-paused:
-			case got := <-echoed:
-				t.Fatalf("no pause: the client got %q", got)
-			}
-			close(decided)
-			if got := <-echoed; (got == frame) != returns {
-				t.Errorf("the client got %q", got)
-			}
 		})
 	}
 }

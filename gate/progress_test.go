@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 )
 
 // Only what a model has worked for shows that it works, whichever way the answer takes.
@@ -54,30 +55,32 @@ func TestPulse(t *testing.T) {
 
 // A request that a model has to work for is seen as long as it is there; others are not.
 func TestPulse_Busy(t *testing.T) {
-	begun, end := make(chan struct{}), make(chan struct{})
-	w := newWorld(t)
-	n1 := w.add("n1", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
-		begun <- struct{}{}
-		<-end
-	}))
-	w.serve(n1, 7)
-	for path, want := range map[string]bool{"/api/chat": true, "/api/pull": false} {
-		done := make(chan struct{})
-		go func() {
-			defer close(done)
-			_, _, _ = tryAsk(t, n1, http.MethodPost, path, "x") // it is empty
-		}()
-		<-begun
-		if _, busy := n1.gate.Pulse("default"); busy != want {
-			t.Errorf("%s: busy is %v", path, busy)
+	synctest.Test(t, func(t *testing.T) {
+		begun, end := make(chan struct{}), make(chan struct{})
+		w := newWorld(t)
+		n1 := w.add("n1", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+			begun <- struct{}{}
+			<-end
+		}))
+		w.serve(n1, 7)
+		for path, want := range map[string]bool{"/api/chat": true, "/api/pull": false} {
+			done := make(chan struct{})
+			go func() {
+				defer close(done)
+				_, _, _ = tryAsk(t, n1, http.MethodPost, path, "x") // it is empty
+			}()
+			<-begun
+			if _, busy := n1.gate.Pulse("default"); busy != want {
+				t.Errorf("%s: busy is %v", path, busy)
+			}
+			end <- struct{}{}
+			<-done
+			if err := n1.gate.Drained(t.Context(), "default"); err != nil {
+				t.Fatal(err)
+			}
+			if _, busy := n1.gate.Pulse("default"); busy {
+				t.Errorf("%s has ended, and is seen", path)
+			}
 		}
-		end <- struct{}{}
-		<-done
-		if err := n1.gate.Drained(t.Context(), "default"); err != nil {
-			t.Fatal(err)
-		}
-		if _, busy := n1.gate.Pulse("default"); busy {
-			t.Errorf("%s has ended, and is seen", path)
-		}
-	}
+	})
 }

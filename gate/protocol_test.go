@@ -12,10 +12,9 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
@@ -33,11 +32,7 @@ func h2cClient(t *testing.T) *http.Client {
 
 func grpcClient(t *testing.T, n *node) healthpb.HealthClient {
 	t.Helper()
-	conn, err := grpc.NewClient("passthrough:///"+n.address, grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { conn.Close() })
+	conn := dialGRPC(t, n)
 	return healthpb.NewHealthClient(conn)
 }
 
@@ -67,30 +62,34 @@ func TestTarget_Unchanged(t *testing.T) {
 }
 
 func TestTarget_StrippedKeepsEncoding(t *testing.T) {
-	w := newWorld(t)
-	n := w.add("n1", echoTarget, func(c *Config) { c.Routes = []Route{{Path: "/chat", StripPath: true}} })
-	w.serve(n, 7)
-	v := visit(t, n)
-	for target, want := range map[string]string{"/chat/a%2F|?b;c": "/a%2F|?b;c", "/%63hat/a%2Fb": "/a%2Fb", "/chat%2Fa": "/a", "/%63hat": "/"} {
-		v.send(rawRequest("GET", target, ""))
-		v.receives("GET", want)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		n := w.add("n1", echoTarget, func(c *Config) { c.Routes = []Route{{Path: "/chat", StripPath: true}} })
+		w.serve(n, 7)
+		v := visit(t, n)
+		for target, want := range map[string]string{"/chat/a%2F|?b;c": "/a%2F|?b;c", "/%63hat/a%2Fb": "/a%2Fb", "/chat%2Fa": "/a", "/%63hat": "/"} {
+			v.send(rawRequest("GET", target, ""))
+			v.receives("GET", want)
+		}
+	})
 }
 
 // A space in an HTTP/2 path would split the HTTP/1.1 request line.
 func TestTarget_SpaceIsRefused(t *testing.T) {
-	in := newCanned(t, okay)
-	n := in.before(t)
-	for _, target := range []string{"/a b", "/a?b c"} {
-		res, err := h2cClient(t).Do(&http.Request{URL: &url.URL{Scheme: "http", Host: n.address, Opaque: target}})
-		if err != nil {
-			t.Fatal(err)
+	synctest.Test(t, func(t *testing.T) {
+		in := newCanned(t, okay)
+		n := in.before(t)
+		for _, target := range []string{"/a b", "/a?b c"} {
+			res, err := h2cClient(t).Do(&http.Request{URL: &url.URL{Scheme: "http", Host: n.address, Opaque: target}})
+			if err != nil {
+				t.Fatal(err)
+			}
+			res.Body.Close()
+			if res.StatusCode != http.StatusBadRequest {
+				t.Errorf("%q: status %d", target, res.StatusCode)
+			}
 		}
-		res.Body.Close()
-		if res.StatusCode != http.StatusBadRequest {
-			t.Errorf("%q: status %d", target, res.StatusCode)
-		}
-	}
+	})
 }
 
 func TestFraming_DoubtClosesConnection(t *testing.T) {
@@ -109,17 +108,19 @@ func TestFraming_DoubtClosesConnection(t *testing.T) {
 }
 
 func TestResponse_NothingInvented(t *testing.T) {
-	n := newCanned(t, "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\n<html>").before(t)
-	for _, client := range []*http.Client{browser(t), h2cClient(t)} {
-		res, err := client.Get("http://" + n.address)
-		if err != nil {
-			t.Fatal(err)
+	synctest.Test(t, func(t *testing.T) {
+		n := newCanned(t, "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\n<html>").before(t)
+		for _, client := range []*http.Client{browser(t), h2cClient(t)} {
+			res, err := client.Get("http://" + n.address)
+			if err != nil {
+				t.Fatal(err)
+			}
+			res.Body.Close()
+			if res.StatusCode != http.StatusOK || res.Header["Content-Type"] != nil {
+				t.Errorf("%s: %d %v", res.Proto, res.StatusCode, res.Header)
+			}
 		}
-		res.Body.Close()
-		if res.StatusCode != http.StatusOK || res.Header["Content-Type"] != nil {
-			t.Errorf("%s: %d %v", res.Proto, res.StatusCode, res.Header)
-		}
-	}
+	})
 }
 
 func TestHTTP10(t *testing.T) {
@@ -212,18 +213,20 @@ func TestMetrics_GRPCFailures(t *testing.T) {
 		"no primary":     {nil, codes.Unavailable, "503"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t)
-			n := w.add("n1", c.server, func(c *Config) { c.Limits.HoldTime = 1 })
-			if c.server != nil {
-				w.serve(n, 7)
-			}
-			if _, err := grpcClient(t, n).Check(t.Context(), &healthpb.HealthCheckRequest{}); status.Code(err) != c.code {
-				t.Errorf("got %v, want %v", err, c.code)
-			}
-			n.stop() // all is counted then
-			if got, want := n.totals(t, "hastate_gate_requests_total"), "default "+c.counted+": 1"; got != want {
-				t.Errorf("counted as %q, want %q", got, want)
-			}
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld(t)
+				n := w.add("n1", c.server, func(c *Config) { c.Limits.HoldTime = 1 })
+				if c.server != nil {
+					w.serve(n, 7)
+				}
+				if _, err := grpcClient(t, n).Check(t.Context(), &healthpb.HealthCheckRequest{}); status.Code(err) != c.code {
+					t.Errorf("got %v, want %v", err, c.code)
+				}
+				n.stop() // all is counted then
+				if got, want := n.totals(t, "hastate_gate_requests_total"), "default "+c.counted+": 1"; got != want {
+					t.Errorf("counted as %q, want %q", got, want)
+				}
+			})
 		})
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/protocol"
@@ -81,121 +82,129 @@ func (p *fullPool) enqueue(count int, key, body string) {
 }
 
 func TestQueue_KeysTakeTurns(t *testing.T) {
-	t.Parallel()
-	p := newFullPool(t, shortHold)
-	p.enqueue(4, "k1", "batch")
-	p.enqueue(2, "k3", "other")
-	wait.Holds(t, 2*50*time.Millisecond, func() error { // twice the hold time
-		if len(p.arrived)+len(p.responses) > 0 {
-			return fmt.Errorf("%d requests reached a full server, and %d were refused", len(p.arrived), len(p.responses))
+	synctest.Test(t, func(t *testing.T) {
+		p := newFullPool(t, shortHold)
+		p.enqueue(4, "k1", "batch")
+		p.enqueue(2, "k3", "other")
+		wait.Holds(t, 2*50*time.Millisecond, func() error { // twice the hold time
+			if len(p.arrived)+len(p.responses) > 0 {
+				return fmt.Errorf("%d requests reached a full server, and %d were refused", len(p.arrived), len(p.responses))
+			}
+			return nil
+		})
+		var order []string
+		for range 6 {
+			p.finish <- struct{}{}
+			order = append(order, <-p.arrived)
+			if res := <-p.responses; res.StatusCode != http.StatusOK {
+				t.Error(res.Status)
+			}
 		}
-		return nil
+		if got, want := strings.Join(order, " "), "batch other batch other batch batch"; got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
 	})
-	var order []string
-	for range 6 {
-		p.finish <- struct{}{}
-		order = append(order, <-p.arrived)
-		if res := <-p.responses; res.StatusCode != http.StatusOK {
-			t.Error(res.Status)
-		}
-	}
-	if got, want := strings.Join(order, " "), "batch other batch other batch batch"; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
 }
 
 func TestQueue_AnUrgentRequestPassesItsKeysBatch(t *testing.T) {
-	t.Parallel()
-	p := newFullPool(t)
-	p.enqueue(3, "k1", `{"priority":10}`)
-	p.send(t.Context(), p.nodes[1], "k1", `{"priority":1}`)
-	if got := <-p.arrived; got != `{"priority":1}` {
-		t.Errorf("%s reached a full server", got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		p := newFullPool(t)
+		p.enqueue(3, "k1", `{"priority":10}`)
+		p.send(t.Context(), p.nodes[1], "k1", `{"priority":1}`)
+		if got := <-p.arrived; got != `{"priority":1}` {
+			t.Errorf("%s reached a full server", got)
+		}
+	})
 }
 
 func TestQueue_ABatchAtOneGateLeavesRoomForAnother(t *testing.T) {
-	t.Parallel()
-	p := newFullPool(t)
-	p.enqueue(4, "k1", "batch")
-	p.send(t.Context(), p.nodes[2], "k3", "other")
-	if got := <-p.arrived; got != "other" {
-		t.Errorf("%q reached a full server", got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		p := newFullPool(t)
+		p.enqueue(4, "k1", "batch")
+		p.send(t.Context(), p.nodes[2], "k3", "other")
+		if got := <-p.arrived; got != "other" {
+			t.Errorf("%q reached a full server", got)
+		}
+	})
 }
 
 func TestQueue_OverflowHitsTheKeyWithTheMostRequests(t *testing.T) {
-	t.Parallel()
-	p := newFullPool(t, func(c *Config) { c.Limits.Held = 2 })
-	p.enqueue(2, "k1", "batch")
-	for _, key := range []string{"k1", "k3"} {
-		p.send(t.Context(), p.nodes[1], key, key)
-		res := <-p.responses
-		if res.StatusCode != http.StatusTooManyRequests || res.Header.Get("Retry-After") == "" {
-			t.Errorf("after a request of %s: %s with %v", key, res.Status, res.Header)
+	synctest.Test(t, func(t *testing.T) {
+		p := newFullPool(t, func(c *Config) { c.Limits.Held = 2 })
+		p.enqueue(2, "k1", "batch")
+		for _, key := range []string{"k1", "k3"} {
+			p.send(t.Context(), p.nodes[1], key, key)
+			res := <-p.responses
+			if res.StatusCode != http.StatusTooManyRequests || res.Header.Get("Retry-After") == "" {
+				t.Errorf("after a request of %s: %s with %v", key, res.Status, res.Header)
+			}
+			if refused := res.Request.Header.Get("X-Api-Key"); refused != "k1" {
+				t.Errorf("after a request of %s, one of %s was refused", key, refused)
+			}
 		}
-		if refused := res.Request.Header.Get("X-Api-Key"); refused != "k1" {
-			t.Errorf("after a request of %s, one of %s was refused", key, refused)
-		}
-	}
+	})
 }
 
 func TestQueue_ForgetsAClientThatLeaves(t *testing.T) {
-	t.Parallel()
-	p := newFullPool(t)
-	ctx, leave := context.WithCancel(t.Context())
-	p.send(ctx, p.nodes[1], "k3", "gone")
-	p.awaitQueue(p.nodes[1], 1)
-	leave()
-	p.awaitQueue(p.nodes[1], 0)
+	synctest.Test(t, func(t *testing.T) {
+		p := newFullPool(t)
+		ctx, leave := context.WithCancel(t.Context())
+		p.send(ctx, p.nodes[1], "k3", "gone")
+		p.awaitQueue(p.nodes[1], 1)
+		leave()
+		p.awaitQueue(p.nodes[1], 0)
+	})
 }
 
 func TestCordon_RequestsFinishInPlace(t *testing.T) {
-	t.Parallel()
-	p := newFullPool(t)
-	expired, cancel := context.WithCancel(t.Context())
-	cancel()
-	g := p.nodes[0].gate
-	restore := g.Cordon(expired, "default")
-	if r := g.server.Server("default").Report(); r.Accepting || r.Draining || r.Running != 2 {
-		t.Errorf("a cordoned server reports %+v", r)
-	}
-	served := map[string]int{}
-	for range 6 {
-		p.finish <- struct{}{}
-		served[(<-p.responses).Header.Get(protocol.HeaderServer)]++
-	}
-	if served["n1"] != 2 {
-		t.Errorf("responses by server: %v", served)
-	}
-	if restore(); !g.server.Server("default").Report().Accepting {
-		t.Error("the server stays cordoned")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		p := newFullPool(t)
+		expired, cancel := context.WithCancel(t.Context())
+		cancel()
+		g := p.nodes[0].gate
+		restore := g.Cordon(expired, "default")
+		if r := g.server.Server("default").Report(); r.Accepting || r.Draining || r.Running != 2 {
+			t.Errorf("a cordoned server reports %+v", r)
+		}
+		served := map[string]int{}
+		for range 6 {
+			p.finish <- struct{}{}
+			served[(<-p.responses).Header.Get(protocol.HeaderServer)]++
+		}
+		if served["n1"] != 2 {
+			t.Errorf("responses by server: %v", served)
+		}
+		if restore(); !g.server.Server("default").Report().Accepting {
+			t.Error("the server stays cordoned")
+		}
+	})
 }
 
 func TestQueue_RetriesGoFirst(t *testing.T) {
-	t.Parallel()
-	p := newFullPool(t)
-	p.enqueue(2, "k3", "other")
-	expired, cancel := context.WithCancel(t.Context())
-	cancel()
-	p.nodes[0].gate.Withdraw(expired, "default")
-	p.awaitQueue(p.nodes[1], 4)
-	until(t, equals("running", p.running.Load, 4))
-	p.finish <- struct{}{}
-	if got := <-p.arrived; got != "batch" {
-		t.Errorf("%q went first", got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		p := newFullPool(t)
+		p.enqueue(2, "k3", "other")
+		expired, cancel := context.WithCancel(t.Context())
+		cancel()
+		p.nodes[0].gate.Withdraw(expired, "default")
+		p.awaitQueue(p.nodes[1], 4)
+		until(t, equals("running", p.running.Load, 4))
+		p.finish <- struct{}{}
+		if got := <-p.arrived; got != "batch" {
+			t.Errorf("%q went first", got)
+		}
+	})
 }
 
 func TestQueue_RequestsLeaveAPoolWithoutServers(t *testing.T) {
-	t.Parallel()
-	p := newFullPool(t, shortHold)
-	p.enqueue(1, "k3", "other")
-	for _, n := range p.nodes {
-		private[atomic.Int64](n.gate.server.Server("default"), "slots", "withdrawn").Add(1)
-	}
-	if got := <-p.arrived; got != "other" { // at the primary, under its lease
-		t.Errorf("got %q", got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		p := newFullPool(t, shortHold)
+		p.enqueue(1, "k3", "other")
+		for _, n := range p.nodes {
+			private[atomic.Int64](n.gate.server.Server("default"), "slots", "withdrawn").Add(1)
+		}
+		if got := <-p.arrived; got != "other" { // at the primary, under its lease
+			t.Errorf("got %q", got)
+		}
+	})
 }

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/tidwall/gjson"
@@ -29,21 +30,23 @@ func TestRecordings(t *testing.T) {
 		scenes := recording.Load(t, kind).Scenes
 		for fault, scene := range scenes {
 			for _, mode := range []resume.Mode{"", resume.Always} {
-				t.Run(fmt.Sprint(kind, "/", fault, "/", mode), func(t *testing.T) { // not in parallel: a scene keeps all cores busy
-					undisturbed := scenes[recording.Undisturbed]
-					responses, retries := replayScene(t, kind, mode, scene, undisturbed)
-					if fault == recording.Undisturbed && retries > 0 {
-						t.Errorf("%d complete responses were generated again", retries)
-					}
-					for name, response := range responses {
-						got, want := readOutcome(response), readOutcome(undisturbed.Requests[name])
-						mayFail := mode != resume.Always && fault != recording.Undisturbed && response.ContentType == "text/event-stream"
-						if want.failed || want.answer == "" {
-							t.Errorf("%s: the undisturbed recording is %+v", name, want)
-						} else if !got.matches(want) && (!mayFail || !got.failed || !strings.HasPrefix(want.answer, got.answer)) {
-							t.Errorf("%s: got %+v, want %+v; the response ends in:\n%s", name, got, want, response.Body[max(0, len(response.Body)-500):])
+				t.Run(fmt.Sprint(kind, "/", fault, "/", mode), func(t *testing.T) {
+					synctest.Test(t, func(t *testing.T) {
+						undisturbed := scenes[recording.Undisturbed]
+						responses, retries := replayScene(t, kind, mode, scene, undisturbed)
+						if fault == recording.Undisturbed && retries > 0 {
+							t.Errorf("%d complete responses were generated again", retries)
 						}
-					}
+						for name, response := range responses {
+							got, want := readOutcome(response), readOutcome(undisturbed.Requests[name])
+							mayFail := mode != resume.Always && fault != recording.Undisturbed && response.ContentType == "text/event-stream"
+							if want.failed || want.answer == "" {
+								t.Errorf("%s: the undisturbed recording is %+v", name, want)
+							} else if !got.matches(want) && (!mayFail || !got.failed || !strings.HasPrefix(want.answer, got.answer)) {
+								t.Errorf("%s: got %+v, want %+v; the response ends in:\n%s", name, got, want, response.Body[max(0, len(response.Body)-500):])
+							}
+						}
+					})
 				})
 			}
 		}

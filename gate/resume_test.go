@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -49,7 +50,7 @@ func (h *halfway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		h.t.Error(err)
 		return
 	}
-	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	client := &http.Client{Transport: &http.Transport{DialContext: dialContext, DisableKeepAlives: true}}
 	res, err := client.Do(req)
 	if err != nil {
 		return // the gate has left
@@ -181,35 +182,36 @@ func TestResume(t *testing.T) {
 		for _, mode := range []resume.Mode{resume.Same, resume.Any} {
 			for _, path := range []string{chatPath, textPath} {
 				t.Run(fmt.Sprint(c.name, " ", mode, " ", path), func(t *testing.T) {
-					t.Parallel() // A host that hangs is waited for.
-					w := newWorld(t)
-					server, other := newHalfway(t, 12), newHalfway(t, 0)
-					old, next := w.add("n1", server, routed(mode)), w.add("n2", other, routed(mode))
-					entry := old
-					if c.through {
-						entry = w.add("n3", nil, routed(mode))
-					}
-					w.serve(old, 7)
-					more := `,"temperature":0`
-					if mode == resume.Same {
-						more += `,"stream_options":{"include_usage":true}`
-					}
-					got, err := interrupted(t, entry, path, completion(path, more), func() { c.lose(old, next, server) })
-					if err != nil {
-						t.Fatalf("%v after %q", err, got)
-					}
-					_, want := ask(t, next, "POST", path, completion(path, more))
-					if got, want := plain(t, got), plain(t, want); got != want {
-						t.Errorf("the client has got\n%s\nnot\n%s", got, want)
-					}
-					if text := resumes(t, entry); text != "resumed 1" {
-						t.Errorf("metrics: %q", text)
-					}
-					until(t, func() error {
-						if n := entry.gate.shared.Kept.Load(); n != 0 {
-							return fmt.Errorf("%d bytes are still kept", n)
+					synctest.Test(t, func(t *testing.T) {
+						w := newWorld(t)
+						server, other := newHalfway(t, 12), newHalfway(t, 0)
+						old, next := w.add("n1", server, routed(mode)), w.add("n2", other, routed(mode))
+						entry := old
+						if c.through {
+							entry = w.add("n3", nil, routed(mode))
 						}
-						return nil
+						w.serve(old, 7)
+						more := `,"temperature":0`
+						if mode == resume.Same {
+							more += `,"stream_options":{"include_usage":true}`
+						}
+						got, err := interrupted(t, entry, path, completion(path, more), func() { c.lose(old, next, server) })
+						if err != nil {
+							t.Fatalf("%v after %q", err, got)
+						}
+						_, want := ask(t, next, "POST", path, completion(path, more))
+						if got, want := plain(t, got), plain(t, want); got != want {
+							t.Errorf("the client has got\n%s\nnot\n%s", got, want)
+						}
+						if text := resumes(t, entry); text != "resumed 1" {
+							t.Errorf("metrics: %q", text)
+						}
+						until(t, func() error {
+							if n := entry.gate.shared.Kept.Load(); n != 0 {
+								return fmt.Errorf("%d bytes are still kept", n)
+							}
+							return nil
+						})
 					})
 				})
 			}
@@ -219,21 +221,23 @@ func TestResume(t *testing.T) {
 
 // TestResume_AnyTail: what was sampled at random is gone on with, not made again.
 func TestResume_AnyTail(t *testing.T) {
-	w := newWorld(t)
-	server, other := newHalfway(t, 12), newHalfway(t, 0)
-	old, next := w.add("n1", server, routed(resume.Any)), w.add("n2", other)
-	w.serve(old, 7)
-	got, err := interrupted(t, old, chatPath, completion(chatPath, ""), func() { w.serve(next, 9) })
-	if err != nil {
-		t.Fatal(err)
-	}
-	// Half a character has no text yet: if that was the last piece, it is made again.
-	if pieces := strings.Count(plain(t, got), `"content":`); pieces != 41 && pieces != 42 || !strings.HasSuffix(got, "data: [DONE]\n\n") {
-		t.Errorf("%d pieces, not 1 and 40 tokens: %s", pieces, got)
-	}
-	if all := other.engine.Requests().Requests; len(all) != 1 || strings.HasSuffix(all[0].Prompt, "<|assistant|>") {
-		t.Errorf("the next server has made the whole answer: %+v", all)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		server, other := newHalfway(t, 12), newHalfway(t, 0)
+		old, next := w.add("n1", server, routed(resume.Any)), w.add("n2", other)
+		w.serve(old, 7)
+		got, err := interrupted(t, old, chatPath, completion(chatPath, ""), func() { w.serve(next, 9) })
+		if err != nil {
+			t.Fatal(err)
+		}
+		// Half a character has no text yet: if that was the last piece, it is made again.
+		if pieces := strings.Count(plain(t, got), `"content":`); pieces != 41 && pieces != 42 || !strings.HasSuffix(got, "data: [DONE]\n\n") {
+			t.Errorf("%d pieces, not 1 and 40 tokens: %s", pieces, got)
+		}
+		if all := other.engine.Requests().Requests; len(all) != 1 || strings.HasSuffix(all[0].Prompt, "<|assistant|>") {
+			t.Errorf("the next server has made the whole answer: %+v", all)
+		}
+	})
 }
 
 // TestResume_Refused: the client is told why a stream ends.
@@ -244,24 +248,26 @@ func TestResume_Refused(t *testing.T) {
 		{"another model", `,"temperature":0`, "the next primary generated a different response", "failed 1, resumed 1"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			w := newWorld(t)
-			server := newHalfway(t, 12)
-			other := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-				w.Header().Set("Content-Type", "text/event-stream")
-				_, _ = io.WriteString(w, `data: {"id":"x","choices":[{"index":0,"delta":{"content":"`+strings.Repeat("other words ", 50)+`"}}]}`+"\n\n")
-				_ = http.NewResponseController(w).Flush()
-			})
-			old, next := w.add("n1", server, routed(resume.Same), func(c *Config) { c.Limits.KeptBody = 5000 }), w.add("n2", other)
-			w.serve(old, 7)
-			got, err := interrupted(t, old, chatPath, completion(chatPath, c.more), func() { w.serve(next, 9) })
-			if last := got[strings.LastIndex(got, "data: "):]; err == nil || strings.Contains(got, "other words") || !strings.Contains(last, c.why) {
-				t.Errorf("%v after %q", err, last)
-			}
-			until(t, func() error {
-				if text := resumes(t, old); text != c.metric {
-					return fmt.Errorf("metrics: %q", text)
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld(t)
+				server := newHalfway(t, 12)
+				other := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+					w.Header().Set("Content-Type", "text/event-stream")
+					_, _ = io.WriteString(w, `data: {"id":"x","choices":[{"index":0,"delta":{"content":"`+strings.Repeat("other words ", 50)+`"}}]}`+"\n\n")
+					_ = http.NewResponseController(w).Flush()
+				})
+				old, next := w.add("n1", server, routed(resume.Same), func(c *Config) { c.Limits.KeptBody = 5000 }), w.add("n2", other)
+				w.serve(old, 7)
+				got, err := interrupted(t, old, chatPath, completion(chatPath, c.more), func() { w.serve(next, 9) })
+				if last := got[strings.LastIndex(got, "data: "):]; err == nil || strings.Contains(got, "other words") || !strings.Contains(last, c.why) {
+					t.Errorf("%v after %q", err, last)
 				}
-				return nil
+				until(t, func() error {
+					if text := resumes(t, old); text != c.metric {
+						return fmt.Errorf("metrics: %q", text)
+					}
+					return nil
+				})
 			})
 		})
 	}
@@ -270,57 +276,60 @@ func TestResume_Refused(t *testing.T) {
 // TestResume_Unanswered: a completion of which the client has nothing yet may be made twice, but not by each server: it may be what
 // ends them.
 func TestResume_Unanswered(t *testing.T) {
-	t.Parallel()
-	for crashes, want := range map[int64]int{1: http.StatusOK, 9: http.StatusBadGateway} {
-		var calls, last atomic.Int64
-		handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if strings.HasPrefix(r.URL.Path, "/health") {
-				return
+	synctest.Test(t, func(t *testing.T) {
+		for crashes, want := range map[int64]int{1: http.StatusOK, 9: http.StatusBadGateway} {
+			var calls, last atomic.Int64
+			handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if strings.HasPrefix(r.URL.Path, "/health") {
+					return
+				}
+				now := time.Now().UnixNano()
+				if before := last.Swap(now); before != 0 && r.URL.Path == chatPath && now-before < int64(clientside.Cooldown/2) {
+					t.Error("it is sent at once to the primary that was lost with it: a host that goes down would break it again")
+				}
+				_, _ = io.Copy(io.Discard, r.Body)
+				if calls.Add(1) <= crashes {
+					panic(http.ErrAbortHandler)
+				}
+			})
+			w := newWorld(t)
+			n1 := w.add("n1", handler, routed(resume.Same))
+			w.serve(n1, 7)
+			if res, text := ask(t, n1, "POST", chatPath, completion(chatPath, "")); res.StatusCode != want || calls.Load() != 2 {
+				t.Errorf("after %d crashes: %d %q, %d calls", crashes, res.StatusCode, text, calls.Load())
 			}
-			now := time.Now().UnixNano()
-			if before := last.Swap(now); before != 0 && r.URL.Path == chatPath && now-before < int64(clientside.Cooldown/2) {
-				t.Error("it is sent at once to the primary that was lost with it: a host that goes down would break it again")
+			calls.Store(0)
+			if res, _ := ask(t, n1, "POST", "/v1/other", ""); res.StatusCode != http.StatusBadGateway || calls.Load() != 1 {
+				t.Errorf("what is no completion: %d, %d calls", res.StatusCode, calls.Load())
 			}
-			_, _ = io.Copy(io.Discard, r.Body)
-			if calls.Add(1) <= crashes {
-				panic(http.ErrAbortHandler)
-			}
-		})
-		w := newWorld(t)
-		n1 := w.add("n1", handler, routed(resume.Same))
-		w.serve(n1, 7)
-		if res, text := ask(t, n1, "POST", chatPath, completion(chatPath, "")); res.StatusCode != want || calls.Load() != 2 {
-			t.Errorf("after %d crashes: %d %q, %d calls", crashes, res.StatusCode, text, calls.Load())
 		}
-		calls.Store(0)
-		if res, _ := ask(t, n1, "POST", "/v1/other", ""); res.StatusCode != http.StatusBadGateway || calls.Load() != 1 {
-			t.Errorf("what is no completion: %d, %d calls", res.StatusCode, calls.Load())
-		}
-	}
+	})
 }
 
 // A text that is too long to be kept is not counted among what is.
 func TestResume_LongText(t *testing.T) {
-	w := newWorld(t)
-	n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.Copy(io.Discard, r.Body)
-		w.Header().Set("Content-Type", "text/event-stream")
-		w.WriteHeader(http.StatusOK)
-		for range 20 {
-			_, _ = fmt.Fprintf(w, "data: {\"id\":\"a\",\"created\":1,\"choices\":[{\"index\":0,\"delta\":{\"content\":%q},\"finish_reason\":null}]}\n\n", strings.Repeat("x", 1<<19))
-			_ = http.NewResponseController(w).Flush()
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			_, _ = io.Copy(io.Discard, r.Body)
+			w.Header().Set("Content-Type", "text/event-stream")
+			w.WriteHeader(http.StatusOK)
+			for range 20 {
+				_, _ = fmt.Fprintf(w, "data: {\"id\":\"a\",\"created\":1,\"choices\":[{\"index\":0,\"delta\":{\"content\":%q},\"finish_reason\":null}]}\n\n", strings.Repeat("x", 1<<19))
+				_ = http.NewResponseController(w).Flush()
+			}
+			_, _ = io.WriteString(w, "data: [DONE]\n\n")
+		}), routed(resume.Any))
+		w.serve(n, 7)
+		_, text := ask(t, n, http.MethodPost, chatPath, completion(chatPath, ""))
+		if len(text) < 20<<19 {
+			t.Errorf("%d bytes have come", len(text))
 		}
-		_, _ = io.WriteString(w, "data: [DONE]\n\n")
-	}), routed(resume.Any))
-	w.serve(n, 7)
-	_, text := ask(t, n, http.MethodPost, chatPath, completion(chatPath, ""))
-	if len(text) < 20<<19 {
-		t.Errorf("%d bytes have come", len(text))
-	}
-	until(t, func() error {
-		if kept := n.gate.shared.Kept.Load(); kept != 0 {
-			return fmt.Errorf("%d bytes are still kept", kept)
-		}
-		return nil
+		until(t, func() error {
+			if kept := n.gate.shared.Kept.Load(); kept != 0 {
+				return fmt.Errorf("%d bytes are still kept", kept)
+			}
+			return nil
+		})
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/buffer"
@@ -27,22 +28,23 @@ func equals(what string, load func() int64, want int64) func() error {
 
 // Neither the gate nor http.Transport, which would try every pooled connection, sends a third time.
 func TestRetry_AtMostOnce(t *testing.T) {
-	const pooled = 4
-	var calls atomic.Int64
-	var warm sync.WaitGroup
-	handler := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		_, _ = io.Copy(io.Discard, r.Body)
-		if r.URL.Path == "/warm" {
-			warm.Done()
-			warm.Wait()
-			return
-		}
-		calls.Add(1)
-		panic(http.ErrAbortHandler)
-	})
-	large := strings.Repeat("x", buffer.SmallBody+1)
-	twoSteps(t, handler, func(t *testing.T, _, entry *node) {
+	eachStep(t, func(t *testing.T, step step) {
 		t.Helper()
+		const pooled = 4
+		var calls atomic.Int64
+		var warm sync.WaitGroup
+		handler := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			_, _ = io.Copy(io.Discard, r.Body)
+			if r.URL.Path == "/warm" {
+				warm.Done()
+				warm.Wait()
+				return
+			}
+			calls.Add(1)
+			panic(http.ErrAbortHandler)
+		})
+		large := strings.Repeat("x", buffer.SmallBody+1)
+		_, entry := step.start(t, handler, retryAtOnce)
 		for _, c := range []struct {
 			method, body string
 			headers      []string
@@ -67,21 +69,23 @@ func TestRetry_AtMostOnce(t *testing.T) {
 				t.Errorf("%s of %d bytes with %v: sent %d times, want %d: %d %s", c.method, len(c.body), c.headers, calls.Load(), c.want, res.StatusCode, text)
 			}
 		}
-	}, retryAtOnce)
+	})
 }
 
 // A request that reached a server is not reported as "nothing was done" because its retry did not start.
 func TestRetry_RemembersFirstAttempt(t *testing.T) {
-	var n *node
-	w := newWorld(t)
-	n = w.add("n1", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
-		n.instance.Listener.Close()
-		panic(http.ErrAbortHandler)
-	}), retryAtOnce, func(c *Config) { c.Limits.HoldTime = 100 * time.Millisecond })
-	w.serve(n, 7)
-	if _, text := ask(t, n, "PUT", "/", "x"); !strings.Contains(text, "may have had an effect") {
-		t.Error(text)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		var n *node
+		w := newWorld(t)
+		n = w.add("n1", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+			n.instance.Listener.Close()
+			panic(http.ErrAbortHandler)
+		}), retryAtOnce, func(c *Config) { c.Limits.HoldTime = 100 * time.Millisecond })
+		w.serve(n, 7)
+		if _, text := ask(t, n, "PUT", "/", "x"); !strings.Contains(text, "may have had an effect") {
+			t.Error(text)
+		}
+	})
 }
 
 func TestHold_ClientLeftDuringUpload(t *testing.T) {

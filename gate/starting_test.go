@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/gate/resume"
@@ -32,53 +33,54 @@ func TestHold_WhileAServerStarts(t *testing.T) {
 		"its start fails": {0, `status 503: no response from the primary`},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			w := newWorld(t)
-			n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-				if c.status != http.StatusOK {
-					http.Error(w, `{"error":{"message":"the prompt is too long"}}`, c.status)
-					return
-				}
-				w.Header().Set("Content-Type", "text/event-stream")
-				_ = http.NewResponseController(w).Flush()
-				_, _ = io.WriteString(w, event)
-			}), func(c *Config) { c.Limits, c.Resume = Limits{HoldTime: time.Second}, resume.Always })
-			w.starting(true)
-			plain := make(chan int, 1)
-			go func() {
-				res, _, err := tryAsk(t, n, "POST", "/v1/completions", `{"model":"m","prompt":"p"}`)
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld(t)
+				n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+					if c.status != http.StatusOK {
+						http.Error(w, `{"error":{"message":"the prompt is too long"}}`, c.status)
+						return
+					}
+					w.Header().Set("Content-Type", "text/event-stream")
+					_ = http.NewResponseController(w).Flush()
+					_, _ = io.WriteString(w, event)
+				}), func(c *Config) { c.Limits, c.Resume = Limits{HoldTime: time.Second}, resume.Always })
+				w.starting(true)
+				plain := make(chan int, 1)
+				go func() {
+					res, _, err := tryAsk(t, n, "POST", "/v1/completions", `{"model":"m","prompt":"p"}`)
+					if err != nil {
+						t.Error(err)
+						res = &http.Response{}
+					}
+					plain <- res.StatusCode
+				}()
+				req, _ := http.NewRequestWithContext(t.Context(), "POST", "http://"+n.address+"/v1/completions", strings.NewReader(stream))
+				res, err := browser(t).Do(req)
 				if err != nil {
-					t.Error(err)
-					res = &http.Response{}
+					t.Fatal(err)
 				}
-				plain <- res.StatusCode
-			}()
-			req, _ := http.NewRequestWithContext(t.Context(), "POST", "http://"+n.address+"/v1/completions", strings.NewReader(stream))
-			res, err := browser(t).Do(req)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer res.Body.Close()
-			body := bufio.NewReader(res.Body)
-			for range 2 { // two keep-alives take longer than the hold time; a blank line would fail OpenAI's Go SDK
-				if line, err := body.ReadString('\n'); err != nil || line[0] != ':' {
-					t.Fatalf("%s: %q, %v", res.Status, line, err)
+				defer res.Body.Close()
+				body := bufio.NewReader(res.Body)
+				for range 2 { // two keep-alives take longer than the hold time; a blank line would fail OpenAI's Go SDK
+					if line, err := body.ReadString('\n'); err != nil || line[0] != ':' {
+						t.Fatalf("%s: %q, %v", res.Status, line, err)
+					}
 				}
-			}
-			want := c.status
-			if c.status == 0 {
-				want = http.StatusServiceUnavailable
-				w.starting(false)
-			} else {
-				w.serve(n, 1)
-			}
-			rest, err := io.ReadAll(body)
-			if text := string(rest); err != nil || !strings.Contains(text, c.want) || c.status != http.StatusOK && !strings.Contains(text, `data: {"error"`) {
-				t.Errorf("%q, %v, want %q", text, err, c.want)
-			}
-			if got := <-plain; got != want {
-				t.Errorf("a request that is not streamed got %d, want %d", got, want)
-			}
+				want := c.status
+				if c.status == 0 {
+					want = http.StatusServiceUnavailable
+					w.starting(false)
+				} else {
+					w.serve(n, 1)
+				}
+				rest, err := io.ReadAll(body)
+				if text := string(rest); err != nil || !strings.Contains(text, c.want) || c.status != http.StatusOK && !strings.Contains(text, `data: {"error"`) {
+					t.Errorf("%q, %v, want %q", text, err, c.want)
+				}
+				if got := <-plain; got != want {
+					t.Errorf("a request that is not streamed got %d, want %d", got, want)
+				}
+			})
 		})
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/resume"
@@ -44,90 +45,98 @@ func TestStory_OneIDIsInEachAttemptAndInTheLog(t *testing.T) {
 		"failed":      {3, []string{`msg="request failed"`, `attempts="n1: `, "; n2: ", "; n3: "}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			log, ids := &storyLog{}, make(chan string, 8)
-			nodes := newPool(t, BalanceSpill, func(_ string, w http.ResponseWriter, r *http.Request) {
-				if body, _ := io.ReadAll(r.Body); !strings.Contains(string(body), "secret") {
-					return
+			synctest.Test(t, func(t *testing.T) {
+				log, ids := &storyLog{}, make(chan string, 8)
+				nodes := newPool(t, BalanceSpill, func(_ string, w http.ResponseWriter, r *http.Request) {
+					if body, _ := io.ReadAll(r.Body); !strings.Contains(string(body), "secret") {
+						return
+					}
+					w.Header().Set("Content-Type", "text/event-stream")
+					_ = http.NewResponseController(w).Flush()
+					if ids <- r.Header.Get(protocol.HeaderRequestID); len(ids) <= c.failures {
+						fmt.Fprint(w, `data: {"error":{"message":"EngineCore encountered an issue: secret","type":"InternalServerError","code":500}}`+"\n\n")
+					} else {
+						fmt.Fprint(w, lastChunks)
+					}
+				}, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) })
+				res, text, _ := tryAsk(t, nodes[2], "POST", chatPath, `{"stream":true,"messages":[{"role":"user","content":"secret"}]}`)
+				until(t, equals("requests", nodes[2].gate.requests.Load, 0))
+				id, got := res.Header.Get(protocol.HeaderPublicID), log.String()
+				for len(ids) > 0 {
+					if seen := <-ids; seen != id {
+						t.Errorf("a server saw the ID %q, and the client %q", seen, id)
+					}
 				}
-				w.Header().Set("Content-Type", "text/event-stream")
-				_ = http.NewResponseController(w).Flush()
-				if ids <- r.Header.Get(protocol.HeaderRequestID); len(ids) <= c.failures {
-					fmt.Fprint(w, `data: {"error":{"message":"EngineCore encountered an issue: secret","type":"InternalServerError","code":500}}`+"\n\n")
-				} else {
-					fmt.Fprint(w, lastChunks)
+				if strings.Contains(got, "secret") || strings.Count(got, "request_id="+id) != min(1, len(c.want)) {
+					t.Errorf("the client got %s\nlog: %s", text, got)
 				}
-			}, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) })
-			res, text, _ := tryAsk(t, nodes[2], "POST", chatPath, `{"stream":true,"messages":[{"role":"user","content":"secret"}]}`)
-			until(t, equals("requests", nodes[2].gate.requests.Load, 0))
-			id, got := res.Header.Get(protocol.HeaderPublicID), log.String()
-			for len(ids) > 0 {
-				if seen := <-ids; seen != id {
-					t.Errorf("a server saw the ID %q, and the client %q", seen, id)
+				for _, want := range c.want {
+					if !strings.Contains(got, want) {
+						t.Errorf("the log lacks %s: %s", want, got)
+					}
 				}
-			}
-			if strings.Contains(got, "secret") || strings.Count(got, "request_id="+id) != min(1, len(c.want)) {
-				t.Errorf("the client got %s\nlog: %s", text, got)
-			}
-			for _, want := range c.want {
-				if !strings.Contains(got, want) {
-					t.Errorf("the log lacks %s: %s", want, got)
-				}
-			}
+			})
 		})
 	}
 }
 
 func TestStory_NamesTheServerThatCutAResponse(t *testing.T) {
-	log := &storyLog{}
-	nodes := newPool(t, BalanceSpill, func(_ string, w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "audio/mpeg")
-		fmt.Fprint(w, "sound")
-		_ = http.NewResponseController(w).Flush()
-		panic(http.ErrAbortHandler)
-	}, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) })
-	_, _, _ = tryAsk(t, nodes[2], "POST", "/speak", "{}")
-	until(t, equals("requests", nodes[2].gate.requests.Load, 0))
-	if got := log.String(); !strings.Contains(got, `attempts="n1: `+"the connection was lost during the stream") {
-		t.Errorf("log: %s", got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		log := &storyLog{}
+		nodes := newPool(t, BalanceSpill, func(_ string, w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", "audio/mpeg")
+			fmt.Fprint(w, "sound")
+			_ = http.NewResponseController(w).Flush()
+			panic(http.ErrAbortHandler)
+		}, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) })
+		_, _, _ = tryAsk(t, nodes[2], "POST", "/speak", "{}")
+		until(t, equals("requests", nodes[2].gate.requests.Load, 0))
+		if got := log.String(); !strings.Contains(got, `attempts="n1: `+"the connection was lost during the stream") {
+			t.Errorf("log: %s", got)
+		}
+	})
 }
 
 func TestStory_AClientThatLeavesHasNotMoved(t *testing.T) {
-	log := &storyLog{}
-	ctx, leave := context.WithCancel(t.Context())
-	defer leave()
-	nodes := newPool(t, BalanceSpill, func(_ string, _ http.ResponseWriter, r *http.Request) {
-		if _, _ = io.Copy(io.Discard, r.Body); r.URL.Path == "/v1/embeddings" {
-			leave()
-			<-r.Context().Done()
+	synctest.Test(t, func(t *testing.T) {
+		log := &storyLog{}
+		ctx, leave := context.WithCancel(t.Context())
+		defer leave()
+		nodes := newPool(t, BalanceSpill, func(_ string, _ http.ResponseWriter, r *http.Request) {
+			if _, _ = io.Copy(io.Discard, r.Body); r.URL.Path == "/v1/embeddings" {
+				leave()
+				<-r.Context().Done()
+			}
+		}, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) })
+		client := &fullPool{t: t, responses: make(chan *http.Response, 1)}
+		client.send(ctx, nodes[2], "k1", "{}")
+		client.clients.Wait()
+		until(t, equals("requests", nodes[2].gate.requests.Load, 0))
+		if got := log.String(); strings.Contains(got, "request_id=") {
+			t.Errorf("log: %s", got)
 		}
-	}, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) })
-	client := &fullPool{t: t, responses: make(chan *http.Response, 1)}
-	client.send(ctx, nodes[2], "k1", "{}")
-	client.clients.Wait()
-	until(t, equals("requests", nodes[2].gate.requests.Load, 0))
-	if got := log.String(); strings.Contains(got, "request_id=") {
-		t.Errorf("log: %s", got)
-	}
+	})
 }
 
 func TestStory_LeavesOutAServersMessage(t *testing.T) {
-	log := &storyLog{}
-	nodes := newPool(t, BalanceSpill, func(id string, w http.ResponseWriter, r *http.Request) {
-		if body, _ := io.ReadAll(r.Body); !strings.Contains(string(body), "secret") {
-			return
-		} else if id != "n1" {
-			http.Error(w, `{"error":{"message":"cannot parse 'secret'"}}`, http.StatusUnprocessableEntity)
-			return
+	synctest.Test(t, func(t *testing.T) {
+		log := &storyLog{}
+		nodes := newPool(t, BalanceSpill, func(id string, w http.ResponseWriter, r *http.Request) {
+			if body, _ := io.ReadAll(r.Body); !strings.Contains(string(body), "secret") {
+				return
+			} else if id != "n1" {
+				http.Error(w, `{"error":{"message":"cannot parse 'secret'"}}`, http.StatusUnprocessableEntity)
+				return
+			}
+			w.Header().Set("Content-Type", "text/event-stream")
+			fmt.Fprint(w, `data: {"id":"a","created":1,"choices":[{"index":0,"delta":{"content":"Hello"},"finish_reason":null}]}`+"\n\n")
+			_ = http.NewResponseController(w).Flush()
+			panic(http.ErrAbortHandler)
+		}, func(c *Config) { c.Logger, c.Resume = slog.New(slog.NewTextHandler(log, nil)), resume.Same })
+		_, _, _ = tryAsk(t, nodes[2], "POST", chatPath, `{"stream":true,"temperature":0,"messages":[{"role":"user","content":"secret"}]}`)
+		until(t, equals("requests", nodes[2].gate.requests.Load, 0))
+		if got := log.String(); strings.Contains(got, "secret") || !strings.Contains(got, ": the next server responded with status 422 (") {
+			t.Errorf("log: %s", got)
 		}
-		w.Header().Set("Content-Type", "text/event-stream")
-		fmt.Fprint(w, `data: {"id":"a","created":1,"choices":[{"index":0,"delta":{"content":"Hello"},"finish_reason":null}]}`+"\n\n")
-		_ = http.NewResponseController(w).Flush()
-		panic(http.ErrAbortHandler)
-	}, func(c *Config) { c.Logger, c.Resume = slog.New(slog.NewTextHandler(log, nil)), resume.Same })
-	_, _, _ = tryAsk(t, nodes[2], "POST", chatPath, `{"stream":true,"temperature":0,"messages":[{"role":"user","content":"secret"}]}`)
-	until(t, equals("requests", nodes[2].gate.requests.Load, 0))
-	if got := log.String(); strings.Contains(got, "secret") || !strings.Contains(got, ": the next server responded with status 422 (") {
-		t.Errorf("log: %s", got)
-	}
+	})
 }

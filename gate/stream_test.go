@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"strings"
 	"sync"
@@ -17,7 +16,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
@@ -47,7 +45,7 @@ func TestStream_BothWays(t *testing.T) {
 			protocols := new(http.Protocols)
 			protocols.SetHTTP1(!two)
 			protocols.SetUnencryptedHTTP2(two)
-			transport := &http.Transport{Protocols: protocols}
+			transport := &http.Transport{DialContext: dialContext, Protocols: protocols}
 			defer transport.CloseIdleConnections()
 			body, send := io.Pipe()
 			req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+entry.address+"/", body)
@@ -98,7 +96,7 @@ func TestWebSocket(t *testing.T) {
 	})
 	twoSteps(t, handler, func(t *testing.T, primary, entry *node) {
 		t.Helper()
-		conn, err := net.Dial("tcp", entry.address)
+		conn, err := dial(entry.address)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -146,20 +144,17 @@ func TestGRPC_WithLength(t *testing.T) {
 }
 
 func TestGRPC(t *testing.T) {
-	server := grpc.NewServer(grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-		seen, _ := metadata.FromIncomingContext(ctx)
-		_ = grpc.SetTrailer(ctx, metadata.Pairs("epoch-seen", strings.Join(seen.Get("x-ha-epoch"), ",")))
-		return next(ctx, req)
-	}))
-	healthpb.RegisterHealthServer(server, health.NewServer())
-	reflection.Register(server)
-	twoSteps(t, server, func(t *testing.T, primary, entry *node) {
+	eachStep(t, func(t *testing.T, step step) {
 		t.Helper()
-		conn, err := grpc.NewClient("passthrough:///"+entry.address, grpc.WithTransportCredentials(insecure.NewCredentials()))
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer conn.Close()
+		server := grpc.NewServer(grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+			seen, _ := metadata.FromIncomingContext(ctx)
+			_ = grpc.SetTrailer(ctx, metadata.Pairs("epoch-seen", strings.Join(seen.Get("x-ha-epoch"), ",")))
+			return next(ctx, req)
+		}))
+		healthpb.RegisterHealthServer(server, health.NewServer())
+		reflection.Register(server)
+		primary, entry := step.start(t, server)
+		conn := dialGRPC(t, entry)
 		var trailer metadata.MD
 		checks := healthpb.NewHealthClient(conn)
 		if r, err := checks.Check(t.Context(), &healthpb.HealthCheckRequest{}, grpc.Trailer(&trailer)); err != nil || r.GetStatus() != healthpb.HealthCheckResponse_SERVING {
@@ -198,6 +193,9 @@ func TestGRPC_ClientTakesNothing(t *testing.T) {
 	var sent atomic.Int64
 	handler := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/grpc")
+		// The proxy must flush the headers before its write blocks, or their mutex stops fake time.
+		_ = http.NewResponseController(w).Flush()
+		wait.Elapse(time.Millisecond)
 		for sent.Store(0); sent.Load() < answer; {
 			n, err := w.Write(make([]byte, 16<<10))
 			if err != nil {

@@ -6,10 +6,10 @@ import (
 	"errors"
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
@@ -56,30 +56,32 @@ func TestResend(t *testing.T) {
 		"sequence":         {"", "/v2/models/m/infer", `{"parameters":{"sequence_id":1}}`, document, "", "{}", false, dialect.CauseStateful},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if withAllFeatures(t) && c.path == "/v1/responses" {
-				return // it would need a cluster for the store, see testcluster
-			}
-			var calls atomic.Int64
-			mux, w := http.NewServeMux(), newWorld(t)
-			mux.HandleFunc(c.path, func(w http.ResponseWriter, r *http.Request) {
-				if respond(w, r, c.contentType, c.part); calls.Add(1) == 1 {
-					panic(http.ErrAbortHandler)
+			synctest.Test(t, func(t *testing.T) {
+				if withAllFeatures(t) && c.path == "/v1/responses" {
+					return // it would need a cluster for the store, see testcluster
 				}
-				_, _ = io.WriteString(w, c.rest)
+				var calls atomic.Int64
+				mux, w := http.NewServeMux(), newWorld(t)
+				mux.HandleFunc(c.path, func(w http.ResponseWriter, r *http.Request) {
+					if respond(w, r, c.contentType, c.part); calls.Add(1) == 1 {
+						panic(http.ErrAbortHandler)
+					}
+					_, _ = io.WriteString(w, c.rest)
+				})
+				w.serve(w.add("n1", mux), 7)
+				entry := w.add("n2", nil, inferenceGroup, routed(c.mode))
+				_, got, err := tryAsk(t, entry, "POST", c.path, c.request)
+				if (err == nil && got == c.part+c.rest) != c.saved || (calls.Load() == 2) != c.saved {
+					t.Errorf("%d calls, %v after %q", calls.Load(), err, got)
+				}
+				until(t, equals("requests", entry.gate.requests.Load, 0))
+				if c.unprotected == dialect.CauseServer && len(entry.gate.Warnings()) != 1 {
+					t.Errorf("warnings: %q", entry.gate.Warnings())
+				}
+				if got := counts(t, entry.gate.metrics.unprotected); strings.TrimSuffix(got, " 1") != c.unprotected {
+					t.Errorf("unprotected: %q, want %q", got, c.unprotected)
+				}
 			})
-			w.serve(w.add("n1", mux), 7)
-			entry := w.add("n2", nil, inferenceGroup, routed(c.mode))
-			_, got, err := tryAsk(t, entry, "POST", c.path, c.request)
-			if (err == nil && got == c.part+c.rest) != c.saved || (calls.Load() == 2) != c.saved {
-				t.Errorf("%d calls, %v after %q", calls.Load(), err, got)
-			}
-			until(t, equals("requests", entry.gate.requests.Load, 0))
-			if c.unprotected == dialect.CauseServer && len(entry.gate.Warnings()) != 1 {
-				t.Errorf("warnings: %q", entry.gate.Warnings())
-			}
-			if got := counts(t, entry.gate.metrics.unprotected); strings.TrimSuffix(got, " 1") != c.unprotected {
-				t.Errorf("unprotected: %q, want %q", got, c.unprotected)
-			}
 		})
 	}
 }
@@ -95,116 +97,127 @@ func TestResend_ServerError(t *testing.T) {
 		"no health route": {http.StatusNotFound, http.StatusInternalServerError, 2, "false"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var calls, checks atomic.Int64
-			w := newWorld(t)
-			next := w.add("n2", echo, inferenceGroup)
-			w.serve(w.add("n1", http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
-				if r.URL.Path == "/health_generate" {
-					http.NotFound(rw, r)
-				} else if r.URL.Path != "/health" {
-					calls.Add(1)
-					rw.WriteHeader(http.StatusInternalServerError)
-				} else if rw.WriteHeader(c.health); checks.Add(1) == 3 && c.health == http.StatusServiceUnavailable {
-					w.serve(next, 9)
+			synctest.Test(t, func(t *testing.T) {
+				var calls, checks atomic.Int64
+				w := newWorld(t)
+				next := w.add("n2", echo, inferenceGroup)
+				w.serve(w.add("n1", http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
+					if r.URL.Path == "/health_generate" {
+						http.NotFound(rw, r)
+					} else if r.URL.Path != "/health" {
+						calls.Add(1)
+						rw.WriteHeader(http.StatusInternalServerError)
+					} else if rw.WriteHeader(c.health); checks.Add(1) == 3 && c.health == http.StatusServiceUnavailable {
+						w.serve(next, 9)
+					}
+				})), 7)
+				if res, text := ask(t, next, "POST", chatPath, "{}"); res.StatusCode != c.want || calls.Load() != c.calls || res.Header.Get(protocol.HeaderShouldRetry) != c.shouldRetry {
+					t.Errorf("%d calls: %d %v %s", calls.Load(), res.StatusCode, res.Header, text)
 				}
-			})), 7)
-			if res, text := ask(t, next, "POST", chatPath, "{}"); res.StatusCode != c.want || calls.Load() != c.calls || res.Header.Get(protocol.HeaderShouldRetry) != c.shouldRetry {
-				t.Errorf("%d calls: %d %v %s", calls.Load(), res.StatusCode, res.Header, text)
-			}
+			})
 		})
 	}
 }
 
 func TestResume_OtherModelVersion(t *testing.T) {
-	w := newWorld(t)
-	next := w.add("n2", newHalfway(t, 0), inferenceGroup, func(c *Config) { c.Model = func(_, node string) string { return node } })
-	old := w.add("n1", newHalfway(t, 12))
-	w.standbys = []string{"n2"}
-	w.serve(old, 7)
-	got, err := interrupted(t, next, textPath, completion(textPath, ""), func() {
-		if old.drain().AskToMove(t.Context(), "n2", protocol.DrainCount) != 0 {
-			t.Error("a drain would move the stream")
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		next := w.add("n2", newHalfway(t, 0), inferenceGroup, func(c *Config) { c.Model = func(_, node string) string { return node } })
+		old := w.add("n1", newHalfway(t, 12))
+		w.standbys = []string{"n2"}
+		w.serve(old, 7)
+		got, err := interrupted(t, next, textPath, completion(textPath, ""), func() {
+			if old.drain().AskToMove(t.Context(), "n2", protocol.DrainCount) != 0 {
+				t.Error("a drain would move the stream")
+			}
+			w.serve(next, 9)
+		})
+		if err == nil || !strings.Contains(got, "another model version") {
+			t.Errorf("%v after %s", err, got)
 		}
-		w.serve(next, 9)
 	})
-	if err == nil || !strings.Contains(got, "another model version") {
-		t.Errorf("%v after %s", err, got)
-	}
 }
 
 // The first server never finishes, so the drain ends only if the stream moves.
 func TestDrain_MovesStreams(t *testing.T) {
-	t.Parallel()
-	for _, entry := range []string{"n1", "n2"} {
-		w := newWorld(t)
-		old, next := w.add("n1", newHalfway(t, 12), inferenceGroup), w.add("n2", newHalfway(t, 0), inferenceGroup)
-		w.standbys = []string{"n2"}
-		w.serve(old, 7)
-		got, err := interrupted(t, w.nodes[entry], chatPath, completion(chatPath, ""), func() {
-			until(t, equals("movable streams", func() int64 {
-				return int64(old.drain().AskToMove(t.Context(), entry, protocol.DrainCount))
-			}, 1))
-			old.hold(0, false)
-			if err := old.gate.Drained(t.Context(), "default"); err != nil {
-				t.Error(err)
+	synctest.Test(t, func(t *testing.T) {
+		for _, entry := range []string{"n1", "n2"} {
+			w := newWorld(t)
+			old, next := w.add("n1", newHalfway(t, 12), inferenceGroup), w.add("n2", newHalfway(t, 0), inferenceGroup)
+			w.standbys = []string{"n2"}
+			w.serve(old, 7)
+			got, err := interrupted(t, w.nodes[entry], chatPath, completion(chatPath, ""), func() {
+				until(t, equals("movable streams", func() int64 {
+					return int64(old.drain().AskToMove(t.Context(), entry, protocol.DrainCount))
+				}, 1))
+				old.hold(0, false)
+				if err := old.gate.Drained(t.Context(), "default"); err != nil {
+					t.Error(err)
+				}
+				w.serve(next, 9)
+			})
+			if err != nil || !strings.HasSuffix(plain(t, got), "data: [DONE]\n\n") {
+				t.Errorf("through %s: %v after %s", entry, err, got)
 			}
-			w.serve(next, 9)
-		})
-		if err != nil || !strings.HasSuffix(plain(t, got), "data: [DONE]\n\n") {
-			t.Errorf("through %s: %v after %s", entry, err, got)
+			if lines := w.nodes[entry].gate.Warnings(); len(lines) > 0 {
+				t.Errorf("status: %q", lines)
+			}
 		}
-		if lines := w.nodes[entry].gate.Warnings(); len(lines) > 0 {
-			t.Errorf("status: %q", lines)
-		}
-	}
+	})
 }
 
 func TestDrain_FinishesInPlaceWithFallback(t *testing.T) {
-	for _, survives := range []bool{true, false} {
-		w, more := newWorld(t), make(chan struct{})
-		old := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			respond(w, r, "text/event-stream", strings.Repeat(toolChunk, 20))
-			<-more
-			_, _ = io.WriteString(w, lastChunks)
-		}), func(c *Config) { c.Instances[0].SurvivesDemotion = survives })
-		next := w.add("n2", echo, func(c *Config) { c.Fallback = &Fallback{Targets: []string{FallbackStandby}} })
-		w.serve(old, 7)
-		got, err := interrupted(t, next, chatPath, "{}", func() {
-			old.gate.Cut("default")
-			w.serve(next, 9)
-			close(more)
-		})
-		if (err == nil && strings.HasSuffix(got, lastChunks)) != survives {
-			t.Errorf("server survives demotion %v: %v after %s", survives, err, got)
+	synctest.Test(t, func(t *testing.T) {
+		for _, survives := range []bool{true, false} {
+			w, more := newWorld(t), make(chan struct{})
+			old := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				respond(w, r, "text/event-stream", strings.Repeat(toolChunk, 20))
+				<-more
+				_, _ = io.WriteString(w, lastChunks)
+			}), func(c *Config) { c.Instances[0].SurvivesDemotion = survives })
+			next := w.add("n2", echo, func(c *Config) { c.Fallback = &Fallback{Targets: []string{FallbackStandby}} })
+			w.serve(old, 7)
+			got, err := interrupted(t, next, chatPath, "{}", func() {
+				old.gate.Cut("default")
+				w.serve(next, 9)
+				close(more)
+			})
+			if (err == nil && strings.HasSuffix(got, lastChunks)) != survives {
+				t.Errorf("server survives demotion %v: %v after %s", survives, err, got)
+			}
 		}
-	}
+	})
 }
 
 func TestClientLimits_DailyQuota(t *testing.T) {
-	w := newWorld(t)
-	n := w.add("n1", echo, func(c *Config) { c.Clients = &ClientLimits{Rate: "1/day"} })
-	w.serve(n, 7)
-	ask(t, n, "POST", chatPath, "{}")
-	res, _ := ask(t, n, "POST", chatPath, "{}", "Origin", "https://app.example.org")
-	if h := res.Header; res.StatusCode != http.StatusTooManyRequests || h.Get(protocol.HeaderShouldRetry) != "false" || h.Get("Access-Control-Allow-Origin") != "*" {
-		t.Errorf("%d %v", res.StatusCode, h)
-	}
-	if res, _ := ask(t, n, "GET", "/v1/models", ""); res.StatusCode != http.StatusOK {
-		t.Errorf("listing models: %d", res.StatusCode)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		n := w.add("n1", echo, func(c *Config) { c.Clients = &ClientLimits{Rate: "1/day"} })
+		w.serve(n, 7)
+		ask(t, n, "POST", chatPath, "{}")
+		res, _ := ask(t, n, "POST", chatPath, "{}", "Origin", "https://app.example.org")
+		if h := res.Header; res.StatusCode != http.StatusTooManyRequests || h.Get(protocol.HeaderShouldRetry) != "false" || h.Get("Access-Control-Allow-Origin") != "*" {
+			t.Errorf("%d %v", res.StatusCode, h)
+		}
+		if res, _ := ask(t, n, "GET", "/v1/models", ""); res.StatusCode != http.StatusOK {
+			t.Errorf("listing models: %d", res.StatusCode)
+		}
+	})
 }
 
 func TestFallback_NoVectorsFromAnotherModel(t *testing.T) {
-	provider := httptest.NewServer(echo)
-	defer provider.Close()
-	n := newWorld(t).add("n1", nil, func(c *Config) {
-		c.Fallback, c.Limits.HoldTime = &Fallback{Targets: []string{provider.URL}, Model: "other"}, 50*time.Millisecond
-	})
-	for path, want := range map[string]int{chatPath: 200, "/v1/embeddings": 503, "/api/embed": 503, "/v1/rerank": 503, "/score": 503} {
-		if res, _ := ask(t, n, "POST", path, "{}"); res.StatusCode != want {
-			t.Errorf("%s: %d, want %d", path, res.StatusCode, want)
+	synctest.Test(t, func(t *testing.T) {
+		provider := newServer(t, echo)
+		defer provider.Close()
+		n := newWorld(t).add("n1", nil, func(c *Config) {
+			c.Fallback, c.Limits.HoldTime = &Fallback{Targets: []string{provider.URL}, Model: "other"}, 50*time.Millisecond
+		})
+		for path, want := range map[string]int{chatPath: 200, "/v1/embeddings": 503, "/api/embed": 503, "/v1/rerank": 503, "/score": 503} {
+			if res, _ := ask(t, n, "POST", path, "{}"); res.StatusCode != want {
+				t.Errorf("%s: %d, want %d", path, res.StatusCode, want)
+			}
 		}
-	}
+	})
 }
 
 // BenchmarkResume compares undisturbed streams through two gates. The server flushes each event as

@@ -34,7 +34,7 @@ func askGRPC(t *testing.T, n *node) string {
 	t.Helper()
 	two := new(http.Protocols)
 	two.SetUnencryptedHTTP2(true)
-	transport := &http.Transport{Protocols: two}
+	transport := &http.Transport{DialContext: dialContext, Protocols: two}
 	defer transport.CloseIdleConnections()
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+n.address+"/", strings.NewReader("x"))
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"go.opentelemetry.io/otel/codes"
 	sdk "go.opentelemetry.io/otel/sdk/trace"
@@ -57,106 +58,114 @@ func ended(t *testing.T, spans *tracetest.SpanRecorder, n int) []sdk.ReadOnlySpa
 }
 
 func TestTrace_TwoGates(t *testing.T) {
-	w, got, spans := newWorld(t), make(parents, 1), tracetest.NewSpanRecorder()
-	primary := w.add("n1", got, traced(spans, sdk.ParentBased(sdk.AlwaysSample())))
-	entry := w.add("n2", nil, traced(spans, sdk.ParentBased(sdk.AlwaysSample())))
-	connect(t, primary.gate.server.Transports, primary.instance.Listener.Addr().String())
-	connect(t, entry.gate.shared.Peers.Transports, "n1")
-	w.serve(primary, 7)
-	ask(t, entry, "POST", "/v1/completions?key=secret", "{}", "Traceparent", clientParent, "Tracestate", "vendor=1")
-	all := ended(t, spans, 4)
-	// From the client to the instance each span has the one before as its parent.
-	parent, byParent := strings.Split(clientParent, "-")[2], map[string]sdk.ReadOnlySpan{}
-	for _, s := range all {
-		byParent[s.Parent().SpanID().String()] = s
-		if s.SpanContext().TraceID().String() != clientTrace {
-			t.Errorf("span %s is of another trace than the client's", s.Name())
-		}
-	}
-	for i, want := range []map[string]string{
-		{"hastate.group": "default", "hastate.node": "n1", "hastate.epoch": "7", "http.response.status_code": "200", "url.path": "/v1/completions"},
-		{"hastate.node": "n1", "hastate.epoch": "7", "hastate.outcome": "answered"},
-		{"hastate.group": "default", "hastate.node": "n1", "hastate.epoch": "7"},
-		{"hastate.node": "n1", "hastate.epoch": "7", "hastate.outcome": "answered"},
-	} {
-		s := byParent[parent]
-		if s == nil {
-			t.Fatalf("span %d is missing in the chain", i)
-		}
-		have := attributes(s)
-		for name, value := range want {
-			if have[name] != value {
-				t.Errorf("span %d: %s is %q, not %q", i, name, have[name], value)
+	synctest.Test(t, func(t *testing.T) {
+		w, got, spans := newWorld(t), make(parents, 1), tracetest.NewSpanRecorder()
+		primary := w.add("n1", got, traced(spans, sdk.ParentBased(sdk.AlwaysSample())))
+		entry := w.add("n2", nil, traced(spans, sdk.ParentBased(sdk.AlwaysSample())))
+		connect(t, primary.gate.server.Transports, primary.instance.Listener.Addr().String())
+		connect(t, entry.gate.shared.Peers.Transports, "n1")
+		w.serve(primary, 7)
+		ask(t, entry, "POST", "/v1/completions?key=secret", "{}", "Traceparent", clientParent, "Tracestate", "vendor=1")
+		all := ended(t, spans, 4)
+		// From the client to the instance each span has the one before as its parent.
+		parent, byParent := strings.Split(clientParent, "-")[2], map[string]sdk.ReadOnlySpan{}
+		for _, s := range all {
+			byParent[s.Parent().SpanID().String()] = s
+			if s.SpanContext().TraceID().String() != clientTrace {
+				t.Errorf("span %s is of another trace than the client's", s.Name())
 			}
 		}
-		if strings.Contains(fmt.Sprint(have), "secret") {
-			t.Errorf("span %d tells the query: %v", i, have)
+		for i, want := range []map[string]string{
+			{"hastate.group": "default", "hastate.node": "n1", "hastate.epoch": "7", "http.response.status_code": "200", "url.path": "/v1/completions"},
+			{"hastate.node": "n1", "hastate.epoch": "7", "hastate.outcome": "answered"},
+			{"hastate.group": "default", "hastate.node": "n1", "hastate.epoch": "7"},
+			{"hastate.node": "n1", "hastate.epoch": "7", "hastate.outcome": "answered"},
+		} {
+			s := byParent[parent]
+			if s == nil {
+				t.Fatalf("span %d is missing in the chain", i)
+			}
+			have := attributes(s)
+			for name, value := range want {
+				if have[name] != value {
+					t.Errorf("span %d: %s is %q, not %q", i, name, have[name], value)
+				}
+			}
+			if strings.Contains(fmt.Sprint(have), "secret") {
+				t.Errorf("span %d tells the query: %v", i, have)
+			}
+			parent = s.SpanContext().SpanID().String()
 		}
-		parent = s.SpanContext().SpanID().String()
-	}
-	if seen := <-got; seen[0] != "00-"+clientTrace+"-"+parent+"-01" || seen[1] != "vendor=1" {
-		t.Errorf("the instance got %q, not the span of its attempt, %s", seen, parent)
-	}
+		if seen := <-got; seen[0] != "00-"+clientTrace+"-"+parent+"-01" || seen[1] != "vendor=1" {
+			t.Errorf("the instance got %q, not the span of its attempt, %s", seen, parent)
+		}
+	})
 }
 
 func TestTrace_Held(t *testing.T) {
-	w, spans := newWorld(t), tracetest.NewSpanRecorder()
-	n := w.add("n1", make(parents, 1), traced(spans, sdk.AlwaysSample()))
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		if _, _, err := tryAsk(t, n, "GET", "/", ""); err != nil {
-			t.Errorf("ask: %v", err)
+	synctest.Test(t, func(t *testing.T) {
+		w, spans := newWorld(t), tracetest.NewSpanRecorder()
+		n := w.add("n1", make(parents, 1), traced(spans, sdk.AlwaysSample()))
+		done := make(chan struct{})
+		go func() {
+			defer close(done)
+			if _, _, err := tryAsk(t, n, "GET", "/", ""); err != nil {
+				t.Errorf("ask: %v", err)
+			}
+		}()
+		until(t, func() error {
+			if n.gate.client.Held() == 0 {
+				return fmt.Errorf("nothing is held")
+			}
+			return nil
+		})
+		w.serve(n, 3)
+		<-done
+		all := ended(t, spans, 3)
+		wait, request := all[0], all[2]
+		if wait.Name() != "wait for a primary" || attributes(wait)["hastate.reason"] != "the group has no serving primary" {
+			t.Errorf("the first span is %s %v", wait.Name(), attributes(wait))
 		}
-	}()
-	until(t, func() error {
-		if n.gate.client.Held() == 0 {
-			return fmt.Errorf("nothing is held")
+		if held := attributes(request)["hastate.held"]; held == "" || held == "0" {
+			t.Errorf("the request was held for %q seconds", held)
 		}
-		return nil
 	})
-	w.serve(n, 3)
-	<-done
-	all := ended(t, spans, 3)
-	wait, request := all[0], all[2]
-	if wait.Name() != "wait for a primary" || attributes(wait)["hastate.reason"] != "the group has no serving primary" {
-		t.Errorf("the first span is %s %v", wait.Name(), attributes(wait))
-	}
-	if held := attributes(request)["hastate.held"]; held == "" || held == "0" {
-		t.Errorf("the request was held for %q seconds", held)
-	}
 }
 
 func TestTrace_Failure(t *testing.T) {
-	w, spans := newWorld(t), tracetest.NewSpanRecorder()
-	n := w.add("n1", http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }), traced(spans, sdk.AlwaysSample()))
-	w.serve(n, 3)
-	ask(t, n, "POST", "/", "{}")
-	all := ended(t, spans, 2)
-	if s := all[0]; s.Status().Code != codes.Error || attributes(s)["hastate.outcome"] != protocol.OutcomeUnknown {
-		t.Errorf("the attempt ended with %v %v", s.Status(), attributes(s))
-	}
-	if s := all[1]; s.Status().Code != codes.Error || attributes(s)["http.response.status_code"] != "502" {
-		t.Errorf("the request ended with %v %v", s.Status(), attributes(s))
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w, spans := newWorld(t), tracetest.NewSpanRecorder()
+		n := w.add("n1", http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }), traced(spans, sdk.AlwaysSample()))
+		w.serve(n, 3)
+		ask(t, n, "POST", "/", "{}")
+		all := ended(t, spans, 2)
+		if s := all[0]; s.Status().Code != codes.Error || attributes(s)["hastate.outcome"] != protocol.OutcomeUnknown {
+			t.Errorf("the attempt ended with %v %v", s.Status(), attributes(s))
+		}
+		if s := all[1]; s.Status().Code != codes.Error || attributes(s)["http.response.status_code"] != "502" {
+			t.Errorf("the request ended with %v %v", s.Status(), attributes(s))
+		}
+	})
 }
 
 // TestTrace_NotOurs: what a client has sent for its trace reaches the instance if nobody collects traces here, and its
 // wish not to be recorded if somebody does.
 func TestTrace_NotOurs(t *testing.T) {
-	w, got, spans := newWorld(t), make(parents, 1), tracetest.NewSpanRecorder()
-	off := w.add("n1", got)
-	w.serve(off, 3)
-	ask(t, off, "GET", "/", "", "Traceparent", clientParent, "Tracestate", "vendor=1")
-	if seen := <-got; seen != [2]string{clientParent, "vendor=1"} {
-		t.Errorf("without a tracer the instance got %q", seen)
-	}
-	on := w.add("n2", nil, traced(spans, sdk.ParentBased(sdk.AlwaysSample())))
-	ask(t, on, "GET", "/", "", "Traceparent", strings.TrimSuffix(clientParent, "01")+"00")
-	if seen := <-got; !strings.HasPrefix(seen[0], "00-"+clientTrace) || !strings.HasSuffix(seen[0], "-00") {
-		t.Errorf("the instance got %q for a trace that is not recorded", seen)
-	}
-	if n := len(spans.Ended()); n != 0 {
-		t.Errorf("%d spans were recorded against the client's wish", n)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w, got, spans := newWorld(t), make(parents, 1), tracetest.NewSpanRecorder()
+		off := w.add("n1", got)
+		w.serve(off, 3)
+		ask(t, off, "GET", "/", "", "Traceparent", clientParent, "Tracestate", "vendor=1")
+		if seen := <-got; seen != [2]string{clientParent, "vendor=1"} {
+			t.Errorf("without a tracer the instance got %q", seen)
+		}
+		on := w.add("n2", nil, traced(spans, sdk.ParentBased(sdk.AlwaysSample())))
+		ask(t, on, "GET", "/", "", "Traceparent", strings.TrimSuffix(clientParent, "01")+"00")
+		if seen := <-got; !strings.HasPrefix(seen[0], "00-"+clientTrace) || !strings.HasSuffix(seen[0], "-00") {
+			t.Errorf("the instance got %q for a trace that is not recorded", seen)
+		}
+		if n := len(spans.Ended()); n != 0 {
+			t.Errorf("%d spans were recorded against the client's wish", n)
+		}
+	})
 }

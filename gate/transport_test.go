@@ -7,12 +7,12 @@ import (
 	"io"
 	"maps"
 	"net/http"
-	"net/http/httptest"
 	"regexp"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/protocol"
@@ -60,12 +60,14 @@ func TestTransports_Agree(t *testing.T) {
 		"a header without a colon": head + "Content-Length: 2\r\nodd\r\n\r\nok",
 	} {
 		t.Run(name, func(t *testing.T) {
-			for _, beside := range []bool{true, false} {
-				usual, plain := oneWay(t, answer, beside, false), oneWay(t, answer, beside, true)
-				if usual != plain {
-					t.Errorf("beside the instance: %v\n%.2000s\n\nbut with a small body\n%.2000s", beside, usual, plain)
+			synctest.Test(t, func(t *testing.T) {
+				for _, beside := range []bool{true, false} {
+					usual, plain := oneWay(t, answer, beside, false), oneWay(t, answer, beside, true)
+					if usual != plain {
+						t.Errorf("beside the instance: %v\n%.2000s\n\nbut with a small body\n%.2000s", beside, usual, plain)
+					}
 				}
-			}
+			})
 		})
 	}
 }
@@ -120,11 +122,12 @@ func oneWay(t *testing.T, answer string, beside, small bool) string {
 }
 
 func TestTransports_IgnoreProxyEnvironment(t *testing.T) {
-	proxy := newCanned(t, other)
-	t.Setenv("HTTP_PROXY", "http://"+proxy.address)
-	t.Setenv("NO_PROXY", "")
-	twoSteps(t, echo, func(t *testing.T, _, entry *node) {
+	eachStep(t, func(t *testing.T, step step) {
 		t.Helper()
+		proxy := newCanned(t, other)
+		t.Setenv("HTTP_PROXY", "http://"+proxy.address)
+		t.Setenv("NO_PROXY", "")
+		_, entry := step.start(t, echo)
 		for _, size := range []int{1, buffer.SmallBody + 1} {
 			if _, text := ask(t, entry, "POST", "/", strings.Repeat("x", size)); text != fmt.Sprint("POST / ", size) {
 				t.Errorf("got %q; the proxy saw %q", text, proxy.requests())
@@ -135,47 +138,49 @@ func TestTransports_IgnoreProxyEnvironment(t *testing.T) {
 
 // After nodes exchange addresses, a pooled connection may lead to the gate of another node.
 func TestPeer_WrongGateIsRedialed(t *testing.T) {
-	// Release 0.1.0 refuses the pass and keeps the connection.
-	old := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.Copy(io.Discard, r.Body)
-		w.Header().Set(protocol.HeaderOutcome, protocol.OutcomeNotStarted)
-		w.Header().Set(protocol.HeaderReason, "node n3 does not know this gate: it was restarted, or the request is not from a cluster member")
-		w.WriteHeader(http.StatusServiceUnavailable)
-	}))
-	old.Config.Protocols = new(http.Protocols)
-	old.Config.Protocols.SetHTTP1(true)
-	old.Config.Protocols.SetUnencryptedHTTP2(true)
-	old.Start()
-	defer old.Close()
 	for _, c := range []struct {
 		kind string
 		size int
 	}{{"text/plain", 1}, {"text/plain", buffer.SmallBody + 1}, {"application/grpc", 5}} {
 		for _, release := range []string{"this", "0.1.0"} {
 			t.Run(fmt.Sprint(c, release), func(t *testing.T) {
-				w := newWorld(t)
-				entry, primary, wrong := w.add("n1", nil), w.add("n2", echo), w.add("n3", nil).address
-				if release != "this" {
-					wrong = old.Listener.Addr().String()
-				}
-				w.peers = map[string]Peer{"n2": {Address: wrong, Pass: primary.gate.Pass()}}
-				w.serve(primary, 7)
-				var corrected sync.WaitGroup
-				defer corrected.Wait()
-				corrected.Go(func() {
-					until(t, equals("held", entry.gate.client.Held, 1))
-					w.mu.Lock()
-					defer w.mu.Unlock()
-					w.peers = nil
+				synctest.Test(t, func(t *testing.T) {
+					// Release 0.1.0 refuses the pass and keeps the connection.
+					old := newUnstartedServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+						_, _ = io.Copy(io.Discard, r.Body)
+						w.Header().Set(protocol.HeaderOutcome, protocol.OutcomeNotStarted)
+						w.Header().Set(protocol.HeaderReason, "node n3 does not know this gate: it was restarted, or the request is not from a cluster member")
+						w.WriteHeader(http.StatusServiceUnavailable)
+					}))
+					old.Config.Protocols = new(http.Protocols)
+					old.Config.Protocols.SetHTTP1(true)
+					old.Config.Protocols.SetUnencryptedHTTP2(true)
+					old.Start()
+					defer old.Close()
+					w := newWorld(t)
+					entry, primary, wrong := w.add("n1", nil), w.add("n2", echo), w.add("n3", nil).address
+					if release != "this" {
+						wrong = old.Listener.Addr().String()
+					}
+					w.peers = map[string]Peer{"n2": {Address: wrong, Pass: primary.gate.Pass()}}
+					w.serve(primary, 7)
+					var corrected sync.WaitGroup
+					defer corrected.Wait()
+					corrected.Go(func() {
+						until(t, equals("held", entry.gate.client.Held, 1))
+						w.mu.Lock()
+						defer w.mu.Unlock()
+						w.peers = nil
+					})
+					res, err := h2cClient(t).Post("http://"+entry.address, c.kind, strings.NewReader(strings.Repeat("x", c.size)))
+					if err != nil {
+						t.Fatal(err)
+					}
+					defer res.Body.Close()
+					if text, err := io.ReadAll(res.Body); string(text) != fmt.Sprint("POST / ", c.size) {
+						t.Errorf("%d %q, %v", res.StatusCode, text, err)
+					}
 				})
-				res, err := h2cClient(t).Post("http://"+entry.address, c.kind, strings.NewReader(strings.Repeat("x", c.size)))
-				if err != nil {
-					t.Fatal(err)
-				}
-				defer res.Body.Close()
-				if text, err := io.ReadAll(res.Body); string(text) != fmt.Sprint("POST / ", c.size) {
-					t.Errorf("%d %q, %v", res.StatusCode, text, err)
-				}
 			})
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 )
 
 // answerHeaders is http.Transport's limit for response headers.
@@ -67,73 +68,80 @@ func TestUpstream_Answers(t *testing.T) {
 		"until it is closed": {"HTTP/1.1 200 OK\r\n\r\nsome", "POST", 200, "some"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			n := newCanned(t, c.answer).before(t)
-			if res, text := ask(t, n, c.method, "/", ""); res.StatusCode != c.code || !strings.Contains(text, c.text) {
-				t.Errorf("%d %q", res.StatusCode, text)
-			}
+			synctest.Test(t, func(t *testing.T) {
+				n := newCanned(t, c.answer).before(t)
+				if res, text := ask(t, n, c.method, "/", ""); res.StatusCode != c.code || !strings.Contains(text, c.text) {
+					t.Errorf("%d %q", res.StatusCode, text)
+				}
+			})
 		})
 	}
 }
 
 // A connection that is cut in the middle of an answer is not used again.
 func TestUpstream_Cut(t *testing.T) {
-	in := newCanned(t, "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nso", other)
-	n := in.before(t)
-	for i, path := range []string{"/first", "/second"} {
-		n.w.serve(n, uint64(7+2*i))
-		res, err := browser(t).Get("http://" + n.address + path)
-		if err != nil {
-			t.Fatal(err)
+	synctest.Test(t, func(t *testing.T) {
+		in := newCanned(t, "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nso", other)
+		n := in.before(t)
+		for i, path := range []string{"/first", "/second"} {
+			n.w.serve(n, uint64(7+2*i))
+			res, err := browser(t).Get("http://" + n.address + path)
+			if err != nil {
+				t.Fatal(err)
+			}
+			n.w.serve(nil, uint64(8+2*i))
+			if text, err := io.ReadAll(res.Body); err == nil {
+				t.Errorf("%q is whole", text)
+			}
+			res.Body.Close()
 		}
-		n.w.serve(nil, uint64(8+2*i))
-		if text, err := io.ReadAll(res.Body); err == nil {
-			t.Errorf("%q is whole", text)
+		if got := in.requests(); got != "1:/first 2:/second" {
+			t.Errorf("the instance has seen %s", got)
 		}
-		res.Body.Close()
-	}
-	if got := in.requests(); got != "1:/first 2:/second" {
-		t.Errorf("the instance has seen %s", got)
-	}
+	})
 }
 
 // A request that is cut just when its answer comes has none: the lease of whoever gave it may be over.
 func TestUpstream_CutBeforeTheAnswer(t *testing.T) {
-	for _, answer := range []string{okay, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"} {
-		for _, again := range []bool{false, true} {
-			answers, visits := []string{answer}, visit
-			if again {
-				answers, visits = []string{okay, answer}, visitAgain
-			}
-			n := newCanned(t, answers...).before(t)
-			b := n.gate.server.Server("default")
-			v := visits(t, n)
-			b.Holds = func(uint64) bool {
-				n.gate.RoleChanged("default", true)
-				return true
-			}
-			v.send(rawRequest("POST", "/", ""))
-			if res, err := http.ReadResponse(v.in, nil); err != nil || res.StatusCode != http.StatusBadGateway {
-				t.Errorf("again %v: %v, %v", again, res, err)
+	synctest.Test(t, func(t *testing.T) {
+		for _, answer := range []string{okay, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"} {
+			for _, again := range []bool{false, true} {
+				answers, visits := []string{answer}, visit
+				if again {
+					answers, visits = []string{okay, answer}, visitAgain
+				}
+				n := newCanned(t, answers...).before(t)
+				b := n.gate.server.Server("default")
+				v := visits(t, n)
+				b.Holds = func(uint64) bool {
+					n.gate.RoleChanged("default", true)
+					return true
+				}
+				v.send(rawRequest("POST", "/", ""))
+				if res, err := http.ReadResponse(v.in, nil); err != nil || res.StatusCode != http.StatusBadGateway {
+					t.Errorf("again %v: %v, %v", again, res, err)
+				}
 			}
 		}
-	}
+	})
 }
 
 // What an instance has sent of an answer is not kept back until the rest comes, also if it has said how long it is.
 func TestAnswerInParts(t *testing.T) {
-	more := make(chan struct{}, 2)
-	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Content-Length", "8")
-		_, _ = io.WriteString(w, "half")
-		_ = http.NewResponseController(w).Flush()
-		select {
-		case <-more:
-		case <-r.Context().Done():
-		}
-		_, _ = io.WriteString(w, "rest")
-	})
-	twoSteps(t, handler, func(t *testing.T, _, entry *node) {
+	eachStep(t, func(t *testing.T, step step) {
 		t.Helper()
+		more := make(chan struct{}, 2)
+		handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Content-Length", "8")
+			_, _ = io.WriteString(w, "half")
+			_ = http.NewResponseController(w).Flush()
+			select {
+			case <-more:
+			case <-r.Context().Done():
+			}
+			_, _ = io.WriteString(w, "rest")
+		})
+		_, entry := step.start(t, handler)
 		res, err := browser(t).Get("http://" + entry.address)
 		if err != nil {
 			t.Fatal(err)
@@ -161,26 +169,28 @@ func TestUpstream_LargeAnswer(t *testing.T) {
 
 // Buffers of bodies are used again, but not while another attempt may still read them.
 func TestBody_BuffersAreNotMixed(t *testing.T) {
-	var seen sync.Map
-	w := newWorld(t)
-	n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		body, _ := io.ReadAll(r.Body)
-		if _, second := seen.LoadOrStore(string(body), true); !second {
-			panic(http.ErrAbortHandler)
-		}
-		_, _ = w.Write(body)
-	}), retryAtOnce)
-	w.serve(n, 7)
-	var all sync.WaitGroup
-	for i := range 8 {
-		all.Go(func() {
-			for size := 10_000; size < 400_000; size *= 3 {
-				want := strings.Repeat(string(rune('a'+i)), size)
-				if _, text, err := tryAsk(t, n, "PUT", "/", want); err != nil || text != want {
-					t.Errorf("%d bytes of %q: another answer, of %d bytes, %v", size, want[:1], len(text), err)
-				}
+	synctest.Test(t, func(t *testing.T) {
+		var seen sync.Map
+		w := newWorld(t)
+		n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			body, _ := io.ReadAll(r.Body)
+			if _, second := seen.LoadOrStore(string(body), true); !second {
+				panic(http.ErrAbortHandler)
 			}
-		})
-	}
-	all.Wait()
+			_, _ = w.Write(body)
+		}), retryAtOnce)
+		w.serve(n, 7)
+		var all sync.WaitGroup
+		for i := range 8 {
+			all.Go(func() {
+				for size := 10_000; size < 400_000; size *= 3 {
+					want := strings.Repeat(string(rune('a'+i)), size)
+					if _, text, err := tryAsk(t, n, "PUT", "/", want); err != nil || text != want {
+						t.Errorf("%d bytes of %q: another answer, of %d bytes, %v", size, want[:1], len(text), err)
+					}
+				}
+			})
+		}
+		all.Wait()
+	})
 }

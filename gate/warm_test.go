@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
@@ -112,30 +113,32 @@ func (r warmingRequest) awaitCanceled(t *testing.T) {
 }
 
 func TestWarming_ReachesStandbyDuringStream(t *testing.T) {
-	w := newWarmedWorld(t)
-	key := http.Header{"Authorization": {"Bearer tenant"}}
-	w.stream(t, "/v1/completions", "another route "+longPrompt, http.Header{"Authorization": key["Authorization"], protocol.HeaderWarm: {"1"}, protocol.HeaderWarming: {"1"}})
-	w.stream(t, "/warm/v1/completions", "refused "+longPrompt, http.Header{})
-	w.stream(t, "/warm/v1/completions", "short", key)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWarmedWorld(t)
+		key := http.Header{"Authorization": {"Bearer tenant"}}
+		w.stream(t, "/v1/completions", "another route "+longPrompt, http.Header{"Authorization": key["Authorization"], protocol.HeaderWarm: {"1"}, protocol.HeaderWarming: {"1"}})
+		w.stream(t, "/warm/v1/completions", "refused "+longPrompt, http.Header{})
+		w.stream(t, "/warm/v1/completions", "short", key)
 
-	got := w.warm(t, longPrompt)
-	if got.RequestURI != "/v1/completions?v=1" || got.Header.Get("Authorization") != "Bearer tenant" || got.Host != w.standby.instance.Listener.Addr().String() {
-		t.Errorf("the standby got %s for %s with %v", got.RequestURI, got.Host, got.Header)
-	}
-	for name := range got.Header {
-		if protocol.IsGateHeader(name) && name != protocol.HeaderGroup {
-			t.Errorf("the model server got %s", name)
+		got := w.warm(t, longPrompt)
+		if got.RequestURI != "/v1/completions?v=1" || got.Header.Get("Authorization") != "Bearer tenant" || got.Host != w.standby.instance.Listener.Addr().String() {
+			t.Errorf("the standby got %s for %s with %v", got.RequestURI, got.Host, got.Header)
 		}
-	}
-	if _, busy := w.standby.gate.Pulse("default"); !busy || w.standby.gate.Running("default") != 0 {
-		t.Error("warming must excuse a slow canary, and must not count as a client's request")
-	}
-	got.respond <- http.StatusInternalServerError
-	w.warm(t, "second "+longPrompt).respond <- http.StatusOK
-	w.warm(t, "third "+longPrompt) // one at a time: the first two have ended
-	if n := w.warmed.Load(); n != 1 {
-		t.Errorf("the standby was reported warmed %d times, want 1", n)
-	}
+		for name := range got.Header {
+			if protocol.IsGateHeader(name) && name != protocol.HeaderGroup {
+				t.Errorf("the model server got %s", name)
+			}
+		}
+		if _, busy := w.standby.gate.Pulse("default"); !busy || w.standby.gate.Running("default") != 0 {
+			t.Error("warming must excuse a slow canary, and must not count as a client's request")
+		}
+		got.respond <- http.StatusInternalServerError
+		w.warm(t, "second "+longPrompt).respond <- http.StatusOK
+		w.warm(t, "third "+longPrompt) // one at a time: the first two have ended
+		if n := w.warmed.Load(); n != 1 {
+			t.Errorf("the standby was reported warmed %d times, want 1", n)
+		}
+	})
 }
 
 func TestWarming_Yields(t *testing.T) {
@@ -149,32 +152,38 @@ func TestWarming_Yields(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWarmedWorld(t)
-			got := w.warm(t, longPrompt)
-			event(t, w)
-			got.awaitCanceled(t)
-			if w.warmed.Load() != 0 {
-				t.Error("a canceled request was reported as warmed")
-			}
+			synctest.Test(t, func(t *testing.T) {
+				w := newWarmedWorld(t)
+				got := w.warm(t, longPrompt)
+				event(t, w)
+				got.awaitCanceled(t)
+				if w.warmed.Load() != 0 {
+					t.Error("a canceled request was reported as warmed")
+				}
+			})
 		})
 	}
 }
 
 func TestWarming_RefusedByStandbyThatIsNotReady(t *testing.T) {
-	w := newWarmedWorld(t)
-	w.standby.mu.Lock()
-	w.standby.ready = false
-	w.standby.mu.Unlock()
-	res, _ := ask(t, w.standby, http.MethodPost, "/v1/completions", "{}", protocol.HeaderPass, w.standby.gate.Pass(), protocol.HeaderWarming, "1", protocol.HeaderGroup, "default")
-	if res.Header.Get(protocol.HeaderOutcome) != protocol.OutcomeNotStarted || len(w.received) != 0 {
-		t.Errorf("got %s with %v, and the model server got %d requests", res.Status, res.Header, len(w.received))
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w := newWarmedWorld(t)
+		w.standby.mu.Lock()
+		w.standby.ready = false
+		w.standby.mu.Unlock()
+		res, _ := ask(t, w.standby, http.MethodPost, "/v1/completions", "{}", protocol.HeaderPass, w.standby.gate.Pass(), protocol.HeaderWarming, "1", protocol.HeaderGroup, "default")
+		if res.Header.Get(protocol.HeaderOutcome) != protocol.OutcomeNotStarted || len(w.received) != 0 {
+			t.Errorf("got %s with %v, and the model server got %d requests", res.Status, res.Header, len(w.received))
+		}
+	})
 }
 
 func TestWarming_ClientCannotReachStandby(t *testing.T) {
-	w := newWarmedWorld(t)
-	res, _ := ask(t, w.standby, http.MethodPost, "/v1/embeddings", "{}", protocol.HeaderWarming, "1", protocol.HeaderGroup, "default")
-	if res.StatusCode != http.StatusUnauthorized || w.warmed.Load() != 0 {
-		t.Errorf("got %s, want the primary's 401", res.Status)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w := newWarmedWorld(t)
+		res, _ := ask(t, w.standby, http.MethodPost, "/v1/embeddings", "{}", protocol.HeaderWarming, "1", protocol.HeaderGroup, "default")
+		if res.StatusCode != http.StatusUnauthorized || w.warmed.Load() != 0 {
+			t.Errorf("got %s, want the primary's 401", res.Status)
+		}
+	})
 }

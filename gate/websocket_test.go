@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -50,30 +51,34 @@ func (n *node) rests() error {
 func TestWebSocket_EndedByInstance(t *testing.T) {
 	for _, beside := range []bool{true, false} {
 		t.Run(fmt.Sprintf("beside %v", beside), func(t *testing.T) {
-			primary, v := talk(t, beside, func(c net.Conn) { _, _ = io.WriteString(c, "bye") })
-			if text, err := io.ReadAll(v.in); err != nil || string(text) != "bye" {
-				t.Errorf("the client has got %q, %v", text, err)
-			}
-			until(t, primary.rests)
+			synctest.Test(t, func(t *testing.T) {
+				primary, v := talk(t, beside, func(c net.Conn) { _, _ = io.WriteString(c, "bye") })
+				if text, err := io.ReadAll(v.in); err != nil || string(text) != "bye" {
+					t.Errorf("the client has got %q, %v", text, err)
+				}
+				until(t, primary.rests)
+			})
 		})
 	}
 }
 
 // With the lease a WebSocket ends also if its client takes nothing.
 func TestWebSocket_StalledClient(t *testing.T) {
-	stalled := make(chan struct{})
-	primary, _ := talk(t, true, func(c net.Conn) {
-		var err error
-		for part := make([]byte, 1<<16); err == nil; _, err = c.Write(part) {
-			_ = c.SetWriteDeadline(time.Now().Add(500 * time.Millisecond))
-		}
-		if !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("it has ended by itself: %v", err)
-		}
-		close(stalled)
-		_, _ = io.Copy(io.Discard, c)
+	synctest.Test(t, func(t *testing.T) {
+		stalled := make(chan struct{})
+		primary, _ := talk(t, true, func(c net.Conn) {
+			var err error
+			for part := make([]byte, 1<<16); err == nil; _, err = c.Write(part) {
+				_ = c.SetWriteDeadline(time.Now().Add(500 * time.Millisecond))
+			}
+			if !errors.Is(err, os.ErrDeadlineExceeded) {
+				t.Errorf("it has ended by itself: %v", err)
+			}
+			close(stalled)
+			_, _ = io.Copy(io.Discard, c)
+		})
+		<-stalled
+		primary.hold(0, true)
+		until(t, primary.rests)
 	})
-	<-stalled
-	primary.hold(0, true)
-	until(t, primary.rests)
 }

@@ -19,11 +19,13 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
 
 	"github.com/hastate/hastate/gate/internal/upstream"
+	"github.com/hastate/hastate/internal/testutil/memnet"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -33,6 +35,7 @@ func TestMain(m *testing.M) {
 	}
 	// net/http logs each of the 2,000 surplus responses of one test, which would bury a failure.
 	log.SetOutput(io.Discard)
+	memnet.Install()
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("net/http.(*conn).closeWriteAndWait")) // it sleeps for half a second after a bad request
 }
 
@@ -82,6 +85,10 @@ type node struct {
 
 func newWorld(t testing.TB) *world {
 	t.Helper()
+	if wait.InBubble() {
+		// Fake time stops when a test ends, and net/http sleeps for half a second after a bad request.
+		t.Cleanup(func() { wait.Elapse(time.Second) })
+	}
 	return &world{t: t, primary: Primary{Exists: true}, changed: make(chan struct{}), nodes: map[string]*node{}, views: map[string]Primary{}}
 }
 
@@ -91,7 +98,7 @@ func (w *world) add(id string, handler http.Handler, change ...func(*Config)) *n
 	n := &node{w: w, id: id, ready: true}
 	cfg := Config{Node: id, Cluster: view{w, id}}
 	if handler != nil {
-		n.instance = httptest.NewUnstartedServer(handler)
+		n.instance = newUnstartedServer(w.t, handler)
 		n.instance.Config.Protocols = new(http.Protocols)
 		n.instance.Config.Protocols.SetHTTP1(true)
 		n.instance.Config.Protocols.SetUnencryptedHTTP2(true)
@@ -113,10 +120,7 @@ func (w *world) add(id string, handler http.Handler, change ...func(*Config)) *n
 	if w.beforeRun != nil {
 		w.beforeRun(n.gate)
 	}
-	l, err := net.Listen("tcp", quietAddress)
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	l := listen(w.t)
 	n.address = l.Addr().String()
 	if w.listens != nil {
 		l = w.listens(l)
@@ -280,7 +284,7 @@ func (v view) Changed() <-chan struct{} {
 // browser is a client without connections that outlive the test.
 func browser(t *testing.T) *http.Client {
 	t.Helper()
-	transport := &http.Transport{}
+	transport := &http.Transport{DialContext: dialContext}
 	t.Cleanup(transport.CloseIdleConnections)
 	return &http.Client{Transport: transport, Timeout: patienceOfTests}
 }
@@ -317,7 +321,7 @@ func tryAsk(t *testing.T, n *node, method, path, content string, headers ...stri
 // came after a final answer and a pause.
 func raw(t *testing.T, n *node, text string) string {
 	t.Helper()
-	conn, err := net.Dial("tcp", n.address)
+	conn, err := dial(n.address)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -352,31 +356,57 @@ func until(t *testing.T, check func() error) {
 	wait.Until(t, patienceOfTests, check)
 }
 
-// twoSteps runs a test at the gate beside the primary and at that of another node, each with new and with
-// pooled connections.
-func twoSteps(t *testing.T, handler http.Handler, test func(t *testing.T, primary, entry *node), change ...func(*Config)) {
+// step is one of the ways from a client to the primary's instance.
+type step struct {
+	name string
+	// beside is set if the client uses the gate beside the primary.
+	beside bool
+	// pooled is set if the gates already have connections.
+	pooled bool
+}
+
+// eachStep runs a test in fake time, once for each step. What the test waits on must be made inside it.
+func eachStep(t *testing.T, test func(t *testing.T, step step)) {
 	t.Helper()
-	for _, step := range []struct {
-		name         string
-		beside, free bool
-	}{{"beside", true, false}, {"beside, at once", true, true}, {"through another gate", false, false}, {"through another gate, at once", false, true}} {
+	for _, step := range []step{
+		{name: "beside", beside: true},
+		{name: "beside, at once", beside: true, pooled: true},
+		{name: "through another gate"},
+		{name: "through another gate, at once", pooled: true},
+	} {
 		t.Run(step.name, func(t *testing.T) {
-			w := newWorld(t)
-			primary := w.add("n1", handler, change...)
-			entry := primary
-			if step.free {
-				connect(t, primary.gate.server.Transports, primary.instance.Listener.Addr().String())
-			}
-			if !step.beside {
-				entry = w.add("n2", nil, change...)
-				if step.free {
-					connect(t, entry.gate.shared.Peers.Transports, primary.id)
-				}
-			}
-			w.serve(primary, 7)
-			test(t, primary, entry)
+			synctest.Test(t, func(t *testing.T) { test(t, step) })
 		})
 	}
+}
+
+// start returns a serving primary, and the node whose gate the client uses.
+func (s step) start(t *testing.T, handler http.Handler, change ...func(*Config)) (primary, entry *node) {
+	t.Helper()
+	w := newWorld(t)
+	primary = w.add("n1", handler, change...)
+	entry = primary
+	if s.pooled {
+		connect(t, primary.gate.server.Transports, primary.instance.Listener.Addr().String())
+	}
+	if !s.beside {
+		entry = w.add("n2", nil, change...)
+		if s.pooled {
+			connect(t, entry.gate.shared.Peers.Transports, primary.id)
+		}
+	}
+	w.serve(primary, 7)
+	return primary, entry
+}
+
+// twoSteps is eachStep for a handler that shares no channel with its test.
+func twoSteps(t *testing.T, handler http.Handler, test func(t *testing.T, primary, entry *node), change ...func(*Config)) {
+	t.Helper()
+	eachStep(t, func(t *testing.T, step step) {
+		t.Helper()
+		primary, entry := step.start(t, handler, change...)
+		test(t, primary, entry)
+	})
 }
 
 // connect leaves an idle connection to a host in the pool.
