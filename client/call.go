@@ -88,7 +88,8 @@ func (c *Client) callWithin(ctx context.Context, kind Kind, patience *time.Durat
 		}
 		last, slow = err, slow && ended(err)
 		if c.pool.blame(ep, err) {
-			if redirects++; redirects <= 2 {
+			redirects++
+			if redirects <= 2 {
 				continue
 			}
 		}

@@ -76,7 +76,10 @@ func (s *Sessions) Conversations(ctx context.Context, prefix string) iter.Seq2[C
 
 // Len returns the number of items.
 func (c *Conversation) Len(ctx context.Context) (n int, err error) {
-	err = c.attempt(ctx, func(_ context.Context, h head) error { n = h.Items; return nil })
+	err = c.attempt(ctx, func(_ context.Context, h head) error {
+		n = h.Items
+		return nil
+	})
 	return n, err
 }
 
@@ -160,7 +163,8 @@ func (c *Conversation) head(ctx context.Context) (head, error) {
 	session, err := c.s.Get(ctx, headPrefix+c.id, 0)
 	if errors.Is(err, hastate.ErrNotFound) {
 		return head{Version: layoutVersion, Generation: rand.Text(), Renewed: time.Now().UnixMilli(), ttl: c.opts.TTL, labels: c.opts.Labels}, nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return head{}, err
 	}
 	return parseHead(session)
@@ -184,7 +188,8 @@ func (c *Conversation) attempt(ctx context.Context, try func(context.Context, he
 			err = try(ctx, h)
 		}
 		if errors.Is(err, hastate.ErrNotFound) || errors.Is(err, errIncomplete) {
-			if err = errIncomplete; h.revision == 0 || h.revision != failedAt { // a concurrent write looks the same
+			err = errIncomplete
+			if h.revision == 0 || h.revision != failedAt { // a concurrent write looks the same
 				failedAt, err = h.revision, errChanged
 			}
 		}
@@ -202,7 +207,8 @@ func (c *Conversation) commit(ctx context.Context, ops ...*pb.SessionOp) (uint64
 	results, err := c.s.Batch(ctx, ops...)
 	if errors.Is(err, hastate.ErrConflict) {
 		return 0, errIncomplete // attempt retries if the head has changed
-	} else if err != nil {
+	}
+	if err != nil {
 		return 0, err
 	}
 	return results[0].GetRevision(), nil

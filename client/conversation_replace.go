@@ -33,8 +33,9 @@ func (c *Conversation) ReplaceTail(ctx context.Context, edit func(items [][]byte
 			return c.remove(ctx, h)
 		}
 		removed, added := storedSize(items[keep:]), storedSize(tail)
-		if err := cmp.Or(checkSize("conversation.removed_bytes", removed, MaxAppendBytes), checkSize("conversation.tail_bytes", added, MaxTailBytes),
-			checkSize("conversation.bytes", h.Bytes-removed+added, MaxConversationBytes)); err != nil {
+		err = cmp.Or(checkSize("conversation.removed_bytes", removed, MaxAppendBytes), checkSize("conversation.tail_bytes", added, MaxTailBytes),
+			checkSize("conversation.bytes", h.Bytes-removed+added, MaxConversationBytes))
+		if err != nil {
 			return err
 		}
 		if err := c.renew(ctx, &h); err != nil {

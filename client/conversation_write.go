@@ -158,7 +158,8 @@ func (c *Conversation) remove(ctx context.Context, h head) (err error) {
 	}
 	// One batch cannot delete it. The marker has the leader delete whatever this client does not.
 	marker := clearPrefix + h.Generation
-	if _, err = c.commit(ctx, c.delete(headPrefix+c.id, h.revision), c.put(head{}, marker, []byte(clearValue), 0)); err != nil {
+	_, err = c.commit(ctx, c.delete(headPrefix+c.id, h.revision), c.put(head{}, marker, []byte(clearValue), 0))
+	if err != nil {
 		return err
 	}
 	for ops := range slices.Chunk(append(c.deleteChunks(h, 0), c.delete(marker, 0)), hastate.MaxBatchOps) {

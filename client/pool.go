@@ -115,7 +115,8 @@ func (p *pool) within(some map[*endpoint]struct{}) bool {
 // blame tells the pool how an endpoint failed, so that best returns another one,
 // if there is another one. It reports whether the error named a leader to ask.
 func (p *pool) blame(failed *endpoint, err error) bool {
-	if notLeader, ok := errors.AsType[*hastate.NotLeaderError](err); ok && notLeader.LeaderAddress != "" && notLeader.LeaderAddress != failed.addr {
+	notLeader, ok := errors.AsType[*hastate.NotLeaderError](err)
+	if ok && notLeader.LeaderAddress != "" && notLeader.LeaderAddress != failed.addr {
 		if p.prefer(notLeader.LeaderAddress) {
 			return true
 		}
@@ -189,7 +190,8 @@ func (p *pool) forget() {
 		if !e.learned {
 			continue
 		}
-		if learned++; oldest < 0 && i > 0 {
+		learned++
+		if oldest < 0 && i > 0 {
 			oldest = i
 		}
 	}

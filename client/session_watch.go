@@ -279,7 +279,8 @@ func (w *sessionWatch) tell(n *pb.SharedWatchNotice) error {
 	case complete > w.after:
 		w.add(waitingChange{SessionChange: SessionChange{Revision: complete}})
 	}
-	if w.after = complete; complete > 0 {
+	w.after = complete
+	if complete > 0 {
 		w.back.Reset()
 	}
 	return nil

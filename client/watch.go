@@ -73,7 +73,8 @@ func (c *Client) WatchPrimary(ctx context.Context, group string) (<-chan Primary
 	out := make(chan Primary, 1)
 	err = c.spawn(func() {
 		defer close(out)
-		if err := c.followPrimary(ctx, group, func(p Primary) { replace(out, p) }); err != nil && ctx.Err() == nil && c.ctx.Err() == nil {
+		err := c.followPrimary(ctx, group, func(p Primary) { replace(out, p) })
+		if err != nil && ctx.Err() == nil && c.ctx.Err() == nil {
 			c.log.Error("watch of the primary stopped", "group", group, "error", err)
 		}
 	})

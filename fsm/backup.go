@@ -64,7 +64,8 @@ func (r *rebase) finish() error {
 	if err != nil {
 		return err
 	}
-	if r.meta.tally, err = tallyOf(r.tx); err != nil {
+	r.meta.tally, err = tallyOf(r.tx)
+	if err != nil {
 		return fmt.Errorf("count the records: %w", err)
 	}
 	return r.tx.Bucket(bucketMeta).Put(keyMeta, r.meta.encode())
@@ -152,7 +153,8 @@ func (r *rebase) groups() error {
 		if err := r.endPending(a); err != nil {
 			return err
 		}
-		if err := r.put(state.TableGroups, a.GetName(), rebased(a, live[a.GetName()], r.meta, ttl, r.wall)); err != nil {
+		err := r.put(state.TableGroups, a.GetName(), rebased(a, live[a.GetName()], r.meta, ttl, r.wall))
+		if err != nil {
 			return err
 		}
 	}
@@ -246,7 +248,8 @@ func rebased(archived, live *pb.Group, at meta, ttl uint32, wall int64) *pb.Grou
 	}
 	n.TtlMs = max(archived.GetTtlMs(), live.GetTtlMs(), ttl)
 	n.LastRenew = at.applied
-	if n.Revoked = n.GetPhase() != pb.GroupPhase_GROUP_PHASE_VACANT; n.GetRevoked() {
+	n.Revoked = n.GetPhase() != pb.GroupPhase_GROUP_PHASE_VACANT
+	if n.GetRevoked() {
 		n.ReleaseReason, n.ReleasedUnixMs = restoredReason, wall
 	}
 	n.Revision = at.revision

@@ -67,7 +67,8 @@ func (m *Machine) restoreCount() uint64 {
 // repeatStep calls step with flushing held until it is done or the file is replaced. It pauses as long
 // as each call took, which leaves the disk and the lock to others.
 func (m *Machine) repeatStep(ctx context.Context, restores uint64, e *erasure, step func(*erasure) (done bool, err error)) error {
-	for pause := time.Duration(0); ; {
+	pause := time.Duration(0)
+	for {
 		if err := retry.Sleep(ctx, pause); err != nil {
 			return err
 		}
@@ -143,7 +144,8 @@ func (m *Machine) zeroFreePages(e *erasure) (bool, error) {
 			return m.endView()
 		})
 	})
-	switch err = errors.Join(err, file.Close()); {
+	err = errors.Join(err, file.Close())
+	switch {
 	case err == nil:
 		e.offset = end
 	case !errors.Is(err, boltfile.ErrOldReaders):

@@ -131,7 +131,8 @@ const mortalStep = 32 << 10
 
 // trackMortals reads the sessions with a time to live, until over is closed.
 func (x *Expiry) trackMortals(over <-chan struct{}, now clock.Instant, age uint64) error {
-	for next := uint32(1); next != 0; {
+	next := uint32(1)
+	for next != 0 {
 		var keys []string
 		x.m.mu.RLock()
 		keys, next = x.m.index.mortalAfter(next, mortalStep)

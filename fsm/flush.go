@@ -240,7 +240,8 @@ func (m *Machine) write(db *bolt.DB, b *batch) ([]placement, error) {
 			if next, err = putSessions(w, b.layer, next, m.opts.flushStep); err != nil {
 				return err
 			}
-			if last = next == len(b.layer.sessions); last {
+			last = next == len(b.layer.sessions)
+			if last {
 				err = b.putRest(tx, w, m.opts.slack)
 			} else {
 				err = w.sweep(m.opts.slack, 0, 0)
@@ -266,7 +267,10 @@ func (m *Machine) write(db *bolt.DB, b *batch) ([]placement, error) {
 // builds on that page although it may not be durable, and reuses the pages of the last one that is.
 func finalIfVisible(db *bolt.DB, id int, err error) error {
 	visible := true
-	_ = db.View(func(tx *bolt.Tx) error { visible = tx.ID() >= id; return nil }) // if it fails, assume the worst
+	_ = db.View(func(tx *bolt.Tx) error {
+		visible = tx.ID() >= id
+		return nil
+	}) // if it fails, assume the worst
 	if visible || errors.Is(err, ErrDamaged) {
 		return diskerr.Final(err)
 	}

@@ -25,7 +25,8 @@ func inspect(tx *bolt.Tx, read *readBlocks) (contents, error) {
 		return c, fmt.Errorf("%w: not a hastate state file", ErrDamaged)
 	}
 	var err error
-	if c.meta, err = decodeMeta(b.Get(keyMeta)); err != nil {
+	c.meta, err = decodeMeta(b.Get(keyMeta))
+	if err != nil {
 		return c, err
 	}
 	var found tally

@@ -189,7 +189,8 @@ func eachHead(number, tail []byte, size int64, fn func(f *foundHead)) error {
 		f.bytes = uint32(c.uvarint()) //nolint:gosec // what was written
 		f.key = c.take(c.uvarint())
 		f.created, f.mortal = 0, false
-		if f.revision = c.uvarint(); f.revision != 0 {
+		f.revision = c.uvarint()
+		if f.revision != 0 {
 			f.created = c.uvarint()
 			mortal := c.take(1)
 			f.mortal = len(mortal) == 1 && mortal[0] == 1

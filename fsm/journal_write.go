@@ -129,7 +129,8 @@ func (w *journalWriter) put(n uint32, key, rec []byte) error {
 	f := foundHead{key: key}
 	if len(rec) > 0 {
 		var err error
-		if f.head, f.mortal, err = readHead(rec); err != nil {
+		f.head, f.mortal, err = readHead(rec)
+		if err != nil {
 			return err
 		}
 	}

@@ -91,10 +91,12 @@ type chosenSession struct {
 // be called. It leaves the reading to that: leases must not wait for pages of the file that are not in memory.
 func (m *Machine) choose(from, prefix string, most int) (c chosen, err error) {
 	m.inOrder(func() {
-		if err = m.failed; err != nil {
+		err = m.failed
+		if err != nil {
 			return
 		}
-		if c.tx, err = m.db.Begin(false); err != nil {
+		c.tx, err = m.db.Begin(false)
+		if err != nil {
 			err = fmt.Errorf("read the state file: %w", err)
 			return
 		}

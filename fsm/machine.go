@@ -236,7 +236,8 @@ func Open(opts Options) (*Machine, error) {
 		return nil, err
 	}
 	// Only the holder of the file's lock may remove what a restore left behind.
-	if err := errors.Join(removeStale(restorePath(opts.Path)), removeStale(newPath(restorePath(opts.Path))), removeStale(suspectPath(opts.Path)), removeStale(rehearsalPath(opts.Path)), removeStale(newPath(rehearsalPath(opts.Path)))); err != nil {
+	err = errors.Join(removeStale(restorePath(opts.Path)), removeStale(newPath(restorePath(opts.Path))), removeStale(suspectPath(opts.Path)), removeStale(rehearsalPath(opts.Path)), removeStale(newPath(rehearsalPath(opts.Path))))
+	if err != nil {
 		return nil, errors.Join(err, file.db.Close(), file.file.Close())
 	}
 	streamed, err := os.Open(opts.Path)

@@ -110,14 +110,16 @@ func (m *Machine) inOrder(fn func()) {
 		return
 	}
 	m.mu.RUnlock()
-	for step, left := arrangeStep, math.MaxInt; ; {
+	step, left := arrangeStep, math.MaxInt
+	for {
 		m.mu.Lock()
 		fresh := len(m.index.fresh)
 		if fresh >= left {
 			step *= 2 // Others create them faster.
 		}
 		left = fresh
-		if m.index.arrange(step); m.index.arranged() {
+		m.index.arrange(step)
+		if m.index.arranged() {
 			defer m.mu.Unlock() // Not again without: there may be more by then.
 			fn()
 			return
@@ -323,7 +325,8 @@ func (m *Machine) Instances(group string) []*pb.Instance {
 		list = instanceList{}
 		m.haltOn(m.read(func(v *view) (err error) {
 			list.applied = m.applied
-			if list.all, err = records[*pb.Instance](v, state.TableInstances, prefixOf(group)); err == nil && list.all != nil {
+			list.all, err = records[*pb.Instance](v, state.TableInstances, prefixOf(group))
+			if err == nil && list.all != nil {
 				m.decoded.Store(group, list)
 			}
 			return err

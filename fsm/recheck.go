@@ -20,7 +20,10 @@ func (m *Machine) Recheck() error {
 		if _, err := verify(m.opts.Path, false); err != nil {
 			return err
 		}
-		return db.View(func(tx *bolt.Tx) error { _, err := inspect(tx, nil); return err })
+		return db.View(func(tx *bolt.Tx) error {
+			_, err := inspect(tx, nil)
+			return err
+		})
 	})
 	if err != nil {
 		return openError(m.opts.Path, err)

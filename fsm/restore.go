@@ -36,7 +36,8 @@ type ownState interface{ Live() bool }
 // snapshot.
 func behind[T any](rc io.ReadCloser) (found T, has bool) {
 	for {
-		if found, has = rc.(T); has {
+		found, has = rc.(T)
+		if has {
 			return found, true
 		}
 		w, wraps := rc.(raft.ReadCloserWrapper)

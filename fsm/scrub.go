@@ -117,7 +117,8 @@ func suspectPath(path string) string { return path + ".suspect" }
 // damaged is why a node ends that has read something wrong from its state file.
 func (m *Machine) damaged(err error) error {
 	path := suspectPath(m.opts.Path)
-	if e := errors.Join(os.WriteFile(path, []byte(err.Error()+"\n"), fileMode), fsutil.SyncDir(filepath.Dir(path))); e != nil {
+	e := errors.Join(os.WriteFile(path, []byte(err.Error()+"\n"), fileMode), fsutil.SyncDir(filepath.Dir(path)))
+	if e != nil {
 		m.opts.Logger.Warn("cannot mark the state file as corrupt for the next start", "error", e)
 	}
 	return fmt.Errorf("state file %s: %w: %s", m.opts.Path, asDamage(err), adviceDamaged)

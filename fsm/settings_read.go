@@ -82,7 +82,8 @@ func (m *Machine) Audit(q AuditQuery) (entries []*pb.AuditEntry, next uint64) {
 	}
 	q.Limit = min(q.Limit, maxAuditPage)
 	// A filter can scan the whole trail, so the lock is released between steps.
-	for from := q.Before - 1; from != 0 && len(entries) <= q.Limit; { // 0 wraps to the highest number.
+	from := q.Before - 1
+	for from != 0 && len(entries) <= q.Limit { // 0 wraps to the highest number.
 		step := m.auditFrom(from)
 		if len(step) == 0 {
 			break

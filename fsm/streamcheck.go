@@ -29,9 +29,11 @@ func (s *StateStream) copyChecked(w io.Writer) (written int64, err error) {
 		return 0, asDamage(err)
 	}
 	defer from.Close()
-	for ask := int64(0); ; {
+	ask := int64(0)
+	for {
 		if s.Room != nil && written >= ask && written < s.Size {
-			if ask, err = written+roomEvery, s.Room(); err != nil {
+			ask, err = written+roomEvery, s.Room()
+			if err != nil {
 				return written, err
 			}
 		}
@@ -44,7 +46,8 @@ func (s *StateStream) copyChecked(w io.Writer) (written int64, err error) {
 		}
 		for some := range slices.Chunk(part, writeBytes) {
 			n, err := w.Write(some)
-			if written += int64(n); err != nil {
+			written += int64(n)
+			if err != nil {
 				return written, err
 			}
 		}

@@ -38,7 +38,8 @@ func (u *unconfirmed) due(m *Machine, now clock.Instant) *pb.Expire {
 	cmd := &pb.Expire{}
 	for _, w := range writers {
 		u.before[w.Number] = w.AckedBelow
-		if acked, known := before[w.Number]; known && acked == w.AckedBelow && over > 0 && len(cmd.GetClients()) < state.MaxExpire {
+		acked, known := before[w.Number]
+		if known && acked == w.AckedBelow && over > 0 && len(cmd.GetClients()) < state.MaxExpire {
 			cmd.Clients = append(cmd.Clients, &pb.Expire_ClientItem{Client: w.Number, IfSeq: w.HighestSeq})
 			over -= w.AnsweredBytes
 		}
@@ -52,7 +53,8 @@ func (u *unconfirmed) due(m *Machine, now clock.Instant) *pb.Expire {
 // crowd is by how many bytes more than crowdedBytes are kept, and of which writers, those with the most first.
 func (m *Machine) crowd() (over int, writers []state.Writer) {
 	m.mu.RLock()
-	if over = m.state.AnsweredBytes - crowdedBytes; over > 0 {
+	over = m.state.AnsweredBytes - crowdedBytes
+	if over > 0 {
 		for _, w := range m.state.Clients {
 			if w.AnsweredBytes > 0 {
 				writers = append(writers, *w)

@@ -54,7 +54,8 @@ func (k *APIKeys) reload(ctx context.Context, log *slog.Logger) {
 	if k != nil {
 		retry.Every(ctx, time.Second, func() {
 			before := k.problem()
-			if k.file.Reload(); k.problem() != before && k.problem() != "" {
+			k.file.Reload()
+			if k.problem() != before && k.problem() != "" {
 				log.Warn("check the API keys file", "problem", k.problem())
 			}
 		})
@@ -124,9 +125,11 @@ func (s *checker) admitKey() *protocol.Failure {
 		return nil
 	}
 	var refusal *clientlimit.Refusal
-	if x.keyClient, refusal = policy.Limits.Admit(s.r, x.Began); refusal == nil {
+	x.keyClient, refusal = policy.Limits.Admit(s.r, x.Began)
+	if refusal == nil {
 		return nil
-	} else if x.Client != nil {
+	}
+	if x.Client != nil {
 		x.Client.Refund()
 	}
 	return x.Reject(refusal.Limit, &protocol.Failure{Status: http.StatusTooManyRequests, Reason: refusal.Reason, RetryAfter: refusal.RetryAfter})

@@ -61,7 +61,8 @@ func appRequestOf(c *Config, ownPass string, r *http.Request) *appRequest {
 		v.refusal = &protocol.Failure{Status: http.StatusForbidden, Final: true, Reason: "the application gate's certificate " + certificate + " is revoked"}
 	}
 	if prefix := strings.TrimSuffix(h.Get(protocol.HeaderPrefix), "/"); strings.HasPrefix(prefix, "/") {
-		if r.URL.Path = prefix + r.URL.Path; r.URL.RawPath != "" {
+		r.URL.Path = prefix + r.URL.Path
+		if r.URL.RawPath != "" {
 			r.URL.RawPath = (&url.URL{Path: prefix}).EscapedPath() + r.URL.RawPath
 		}
 	}
@@ -87,7 +88,8 @@ func (s *checker) isSupport() (bool, *protocol.Failure) {
 			return false, s.routesDiffer("stores no responses at this path")
 		}
 		return true, nil
-	} else if method != http.MethodPost || x.Info.ServerPath != "/api/chat" || x.Length <= 0 || x.Length > buffer.SmallBody {
+	}
+	if method != http.MethodPost || x.Info.ServerPath != "/api/chat" || x.Length <= 0 || x.Length > buffer.SmallBody {
 		return supportRequests.Denies(method, x.Info.ServerPath), nil
 	}
 	if f := s.readBody(nil); f != nil {
@@ -110,7 +112,8 @@ func (s *checker) routeLikeApp() (f *protocol.Failure) {
 	} else if f = s.routeByModel(); f != nil {
 		return f
 	}
-	if app.support, f = s.isSupport(); f != nil {
+	app.support, f = s.isSupport()
+	if f != nil {
 		return f
 	}
 	if app.group != "" && x.Group != app.group && !s.routeSupport() {

@@ -72,7 +72,8 @@ func (a *AppGate) Follow(t *AppTable) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	old := a.table.Swap(t)
-	if a.view.Follow(t.internal(), t.Quorum); a.ctx.Err() != nil || old != nil && reflect.DeepEqual(old.Settings, t.Settings) {
+	a.view.Follow(t.internal(), t.Quorum)
+	if a.ctx.Err() != nil || old != nil && reflect.DeepEqual(old.Settings, t.Settings) {
 		return nil
 	}
 	cfg := Config{Settings: t.Settings, Node: a.cfg.ID, Logger: a.cfg.Logger, Traffic: a.cfg.Traffic, app: a}
@@ -86,7 +87,10 @@ func (a *AppGate) Follow(t *AppTable) error {
 	if previous := a.current.Swap(g); previous != nil {
 		previous.shared.Replaced.Store(true)
 	} else {
-		a.running.Go(func() { g.client.AwaitReports(a.ctx); close(a.ready) })
+		a.running.Go(func() {
+			g.client.AwaitReports(a.ctx)
+			close(a.ready)
+		})
 	}
 	ctx, cancel := context.WithCancel(a.ctx)
 	a.running.Go(func() { g.work(ctx) })
@@ -128,7 +132,8 @@ func (a *AppGate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	for h := a.current.Load().serve(w, r, handover{}); h != nil; {
+	h := a.current.Load().serve(w, r, handover{})
+	for h != nil {
 		h = a.current.Load().serve(w, h.request, *h)
 	}
 }

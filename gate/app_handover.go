@@ -24,7 +24,8 @@ type handover struct {
 
 // takeOver continues what earlier gates have begun. from is zero at the first one.
 func (x *request) takeOver(from handover) {
-	if x.MayReroute = x.Config.IsApp && from.count < maxHandovers; from.count > 0 {
+	x.MayReroute = x.Config.IsApp && from.count < maxHandovers
+	if from.count > 0 {
 		x.ID, x.reply.early, x.Upload.HasBody = from.id, from.early, false
 	}
 }

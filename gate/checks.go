@@ -89,7 +89,8 @@ func (s *checker) run() *protocol.Failure {
 func (s *checker) checkPass() *protocol.Failure {
 	if s.x.app != nil {
 		return s.x.app.refusal
-	} else if !s.hasPass(s.r) {
+	}
+	if !s.hasPass(s.r) {
 		return protocol.Refuse(protocol.RefusedPass, "node "+s.cfg.Node+" "+protocol.ReasonUnknownGate+": it was restarted, or the request is not from a cluster member")
 	}
 	s.x.KeyName = s.r.Header.Get(protocol.HeaderClient)

@@ -171,7 +171,8 @@ func (w *reply) Write(p []byte) (int, error) {
 	w.stall.begin()
 	defer w.stall.end()
 	n, err := w.ResponseWriter.Write(p)
-	if w.bytes += int64(n); err == nil && w.bytes < w.length {
+	w.bytes += int64(n)
+	if err == nil && w.bytes < w.length {
 		err = w.control.Flush() // the rest may take its time; the end goes out by itself, together with the headers if that is all
 	}
 	return n, err

@@ -31,7 +31,8 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 	case x.Body != nil && x.Body.Refusal.Load() != nil: // the server got an incomplete request
 		f = x.Body.Refusal.Load()
 	case errors.As(err, &f):
-		if x.rerouted = x.MayReroute && f.Code == exchange.CodeRerouted; x.rerouted {
+		x.rerouted = x.MayReroute && f.Code == exchange.CodeRerouted
+		if x.rerouted {
 			return
 		}
 	case x.Slow.Load():

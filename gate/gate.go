@@ -92,13 +92,15 @@ func assemble(cfg Config, view *routing.View) (g *Gate, err error) {
 	for _, r := range cfg.allRoutes() {
 		g.shared.Routes = append(g.shared.Routes, r.policy())
 	}
-	if g.responses, err = openResponses(&g.cfg); err != nil {
+	g.responses, err = openResponses(&g.cfg)
+	if err != nil {
 		return nil, err
 	}
 	queueBytes := cmp.Or(w.QueueBytes, min(warm.DefaultLimits.QueueBytes, l.KeptBytes/4))
 	g.server = serverside.New(g.shared, internalInstances(cfg.Instances), warm.Limits{MinBytes: w.MinBytes, Queue: w.Queue, QueueBytes: queueBytes, Concurrency: w.Concurrency}, g.overloaded)
 	g.client, g.admission = clientside.New(g.shared, g.server, cfg.app.members), newAdmission(&g.cfg.Settings)
-	if g.metrics = newMetrics(g); cfg.Traffic != nil {
+	g.metrics = newMetrics(g)
+	if cfg.Traffic != nil {
 		cfg.Traffic.SetLoad(g.loads)
 	}
 	g.proxy = &httputil.ReverseProxy{
@@ -172,7 +174,8 @@ func (g *Gate) Shutdown(ctx context.Context) error {
 func (g *Gate) Check(ctx context.Context, group string) error {
 	if g.front.Stopping.Load() {
 		return errors.New("the gate is shutting down")
-	} else if r, byModel := g.cfg.route("", "", "/"); group == "" && byModel != nil {
+	}
+	if r, byModel := g.cfg.route("", "", "/"); group == "" && byModel != nil {
 		group = r.Group
 	}
 	return g.client.Ready(ctx, cmp.Or(group, g.cfg.Group))

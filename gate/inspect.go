@@ -30,7 +30,8 @@ func (s *checker) inspect() *protocol.Failure {
 	}
 	if f := s.readBody(nil); f != nil && !x.Trusted() { // a member's request fails at its attempt
 		return f
-	} else if x.MaxBody > 0 && x.Length > x.MaxBody {
+	}
+	if x.MaxBody > 0 && x.Length > x.MaxBody {
 		return x.TooLarge()
 	}
 	data, whole := x.Body.Whole(x.Length)
@@ -52,7 +53,8 @@ func (s *checker) inspect() *protocol.Failure {
 
 // describe records what a whole, uncompressed body says. fields has scanned it.
 func (x *request) describe(header http.Header, body []byte, fields *reqinfo.Fields) {
-	if x.Info.SetBody(body, fields, x.Config.Cluster.Kind(x.Group)); x.Balance != "" && !x.FromGate() {
+	x.Info.SetBody(body, fields, x.Config.Cluster.Kind(x.Group))
+	if x.Balance != "" && !x.FromGate() {
 		x.Info.SetPlacement(header, body, fields)
 	}
 }
@@ -91,7 +93,8 @@ func (s *checker) readBody(wanted func() bool) *protocol.Failure {
 			return f
 		}
 	}
-	if isJSON := x.Info.Dialect != nil || strings.Contains(s.r.Header.Get("Content-Type"), "json"); isJSON && s.fields.Wide() {
+	isJSON := x.Info.Dialect != nil || strings.Contains(s.r.Header.Get("Content-Type"), "json")
+	if isJSON && s.fields.Wide() {
 		s.unreadable = &protocol.Failure{Status: http.StatusBadRequest, Reason: "the request body must be JSON in UTF-8"}
 	}
 	return nil
@@ -121,7 +124,8 @@ func (s *checker) decompress() *protocol.Failure {
 		return nil
 	}
 	content.Release()
-	switch s.fields = new(reqinfo.Fields); {
+	s.fields = new(reqinfo.Fields)
+	switch {
 	case content.Refusal.Load() != nil:
 		return content.Refusal.Load()
 	case content.Ended.Load():

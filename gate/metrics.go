@@ -54,7 +54,8 @@ func newMetrics(g *Gate) *metrics {
 }
 
 func (m *metrics) count(x *request, o exchange.Outcome) {
-	if m.tokens.count(x); x.FromGate() {
+	m.tokens.count(x)
+	if x.FromGate() {
 		return
 	}
 	group, r := x.Label(), &x.Result

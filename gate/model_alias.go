@@ -30,7 +30,8 @@ func (s *checker) renameModel() *protocol.Failure {
 	model, f := s.findModel()
 	if model == "" || model == x.route.ServedModel {
 		return f
-	} else if alias, f := s.isAlias(model); !alias {
+	}
+	if alias, f := s.isAlias(model); !alias {
 		return f
 	}
 	x.Alias, x.Info.ModelName = model, x.route.ServedModel
@@ -62,13 +63,16 @@ func (s *checker) isAlias(model string) (bool, *protocol.Failure) {
 	x := s.x
 	if x.app != nil && x.app.alias != "" {
 		return true, nil // the alias has selected the route, so the body must not name another route's model
-	} else if s.reserved(x, x.Group, model) {
+	}
+	if s.reserved(x, x.Group, model) {
 		return true, nil
 	}
-	for since := x.Began; ; {
+	since := x.Began
+	for {
 		if listed, sure := s.serverLists(x.route, model); sure || x.Fallback != nil {
 			return !listed, nil
-		} else if f := x.Rerouted(); f != nil {
+		}
+		if f := x.Rerouted(); f != nil {
 			return false, f
 		}
 		if s.shared.Cluster.Primary(x.Group).Starting {
@@ -76,7 +80,8 @@ func (s *checker) isAlias(model string) (bool, *protocol.Failure) {
 		}
 		if time.Since(since) >= s.cfg.Limits.HoldTime {
 			break
-		} else if err := retry.Sleep(s.r.Context(), lookupPause); err != nil {
+		}
+		if err := retry.Sleep(s.r.Context(), lookupPause); err != nil {
 			return false, protocol.UnavailableIf(true, err.Error())
 		}
 	}

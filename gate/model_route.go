@@ -141,7 +141,8 @@ func (s *checker) findModel() (model string, _ *protocol.Failure) {
 			return "", protocol.BadRequest(err)
 		}
 		return model, nil
-	} else if !x.mayNameModel(r) {
+	}
+	if !x.mayNameModel(r) {
 		return "", nil
 	}
 	missing := func() bool {

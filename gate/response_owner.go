@@ -36,7 +36,8 @@ func (s *checker) checkOwner() *protocol.Failure {
 		x.setServerPath(s.r.Method, x.Info.WithResponseID(id, serverID))
 	} else if x.Length != 0 {
 		previous, f := s.checkPrevious(signs)
-		if signs.stored = !s.fields.StoreOff(); f != nil || !signs.stored && !previous {
+		signs.stored = !s.fields.StoreOff()
+		if f != nil || !signs.stored && !previous {
 			return f
 		}
 	}
@@ -61,7 +62,8 @@ func (s *checker) unsign(id string) *protocol.Failure {
 	}
 	if id != "" || x.Length == 0 {
 		return nil
-	} else if f := s.readBody(nil); f != nil {
+	}
+	if f := s.readBody(nil); f != nil {
 		return f
 	}
 	serverID, invalid := signs.verify(s.fields.Previous())
@@ -76,13 +78,15 @@ func (s *checker) checkPrevious(signs *signingTransport) (bool, *protocol.Failur
 	x := s.x
 	if f := s.readBody(func() bool { return x.Body.BytesRead == 0 }); f != nil {
 		return false, f
-	} else if s.unreadable != nil {
+	}
+	if s.unreadable != nil {
 		return false, s.unreadable
 	}
 	id := s.fields.Previous()
 	if err := s.fields.CheckReferences(); err != nil {
 		return false, protocol.BadRequest(err)
-	} else if id == "" {
+	}
+	if id == "" {
 		s.fields.ForbidReferences()
 		return false, nil
 	}

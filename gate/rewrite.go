@@ -24,11 +24,13 @@ import (
 // rewrite makes the request from which each attempt starts.
 func (g *Gate) rewrite(p *httputil.ProxyRequest) {
 	x, h := requestOf(p.In.Context()), p.Out.Header
-	if protocol.DropGateHeaders(h); x.KeyName != "" {
+	protocol.DropGateHeaders(h)
+	if x.KeyName != "" {
 		h.Set(protocol.HeaderClient, x.KeyName)
 	}
 	if g.shared.IsApp { // the member needs these to find the same route
-		if h.Set(protocol.HeaderOrigin, g.cfg.Node); x.route.StripPath {
+		h.Set(protocol.HeaderOrigin, g.cfg.Node)
+		if x.route.StripPath {
 			h.Set(protocol.HeaderPrefix, x.route.Path)
 		}
 		if x.Alias != "" {
@@ -73,7 +75,8 @@ func (g *Gate) rewriteResponse(x *request, res *http.Response) {
 			e.Steps = append(e.Steps, g.usageStep(x, res))
 		}
 	}
-	if res.Body, e.WholeEvents = e, e.WholeEvents || x.hideUsage; e.RewriteLimit > 0 || e.WholeEvents {
+	res.Body, e.WholeEvents = e, e.WholeEvents || x.hideUsage
+	if e.RewriteLimit > 0 || e.WholeEvents {
 		res.Header.Del("Content-Length")
 		res.ContentLength = -1
 	}

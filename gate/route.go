@@ -30,7 +30,8 @@ func (g *Gate) Groups() []string {
 	for _, t := range g.cfg.Routes {
 		groups = append(groups, cmp.Or(t.Group, g.cfg.Group))
 		anywhere := t.Host == "" && strings.Trim(t.Path, "/") == ""
-		if all = all || anywhere; anywhere && t.Model == "" {
+		all = all || anywhere
+		if anywhere && t.Model == "" {
 			break // no request reaches the others, or the default route
 		}
 	}

@@ -83,7 +83,8 @@ func (g *Gate) serve(w http.ResponseWriter, original *http.Request, from handove
 		g.proxyRequest(x, r)
 	}
 	x.reply.reportLateError(x.Info.Dialect)
-	if complete = true; x.rerouted {
+	complete = true
+	if x.rerouted {
 		return x.handOver(original, query, from)
 	}
 	return nil
@@ -135,7 +136,8 @@ func (g *Gate) open(w http.ResponseWriter, r *http.Request, app *appRequest) (*r
 	x.Spans = exchange.BeginSpans(g.cfg.Tracer, r, x.Group)
 	ctx, cancel := context.WithCancelCause(context.WithValue(r.Context(), requestKey{}, x))
 	r = r.WithContext(ctx)
-	if x.Cancel, x.reply = cancel, newReply(w, r, g); r.ProtoMajor == 1 {
+	x.Cancel, x.reply = cancel, newReply(w, r, g)
+	if r.ProtoMajor == 1 {
 		_ = x.reply.control.SetWriteDeadline(time.Time{}) // set for the previous request, see finishHTTP1
 	}
 	g.requests.Add(1)
@@ -163,12 +165,14 @@ func (g *Gate) newRequest(r *http.Request, app *appRequest) *request {
 		x.From = senderOf(h)
 		x.MayDetach, x.RewriteHost = h.Get(protocol.HeaderDetach) != "", x.RewriteHost || h.Get(protocol.HeaderRewriteHost) != ""
 		return x
-	} else if g.cfg.IgnoreGroupHeader {
+	}
+	if g.cfg.IgnoreGroupHeader {
 		h.Del(protocol.HeaderGroup)
 	}
 	route, byModel := g.cfg.route(h.Get(protocol.HeaderGroup), r.Host, r.URL.Path)
 	x.setRoute(route, r)
-	if x.byModel, x.Named = byModel, h.Get(protocol.HeaderGroup) != ""; app != nil {
+	x.byModel, x.Named = byModel, h.Get(protocol.HeaderGroup) != ""
+	if app != nil {
 		x.From.Prefilled = h.Get(protocol.HeaderPrefilled)
 	}
 	return x
@@ -226,7 +230,8 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 	x := requestOf(out.Context())
 	if format, ok := listFormats[out.URL.Path]; ok && x.byModel != nil && out.Method == http.MethodGet {
 		return g.listModels(x, out, format), nil
-	} else if x.Alias != "" && out.Method == http.MethodGet && strings.HasPrefix(x.Info.ServerPath, modelPath) {
+	}
+	if x.Alias != "" && out.Method == http.MethodGet && strings.HasPrefix(x.Info.ServerPath, modelPath) {
 		return g.describeAlias(x, out), nil
 	}
 	if out.Body != nil && x.Body == nil {
@@ -272,7 +277,8 @@ func (g *Gate) done(x *request, r *http.Request, complete, waiting bool) {
 	}
 	if x.rerouted {
 		return
-	} else if r.ProtoMajor == 1 {
+	}
+	if r.ProtoMajor == 1 {
 		w.finishHTTP1(x, o.Broken())
 	}
 	for name := range h {
@@ -283,7 +289,8 @@ func (g *Gate) done(x *request, r *http.Request, complete, waiting bool) {
 	x.correctAppTokens(o.Broken())
 	g.metrics.count(x, o)
 	g.countTraffic(x, o)
-	if x.Spans.End(&x.Result, o); g.cfg.AccessLog {
+	x.Spans.End(&x.Result, o)
+	if g.cfg.AccessLog {
 		logAccess(x, r, o)
 	}
 }

@@ -27,7 +27,8 @@ import (
 func openResponses(c *Config) (*responses.Store, error) {
 	if !c.StoresResponses() || c.app != nil {
 		return nil, nil
-	} else if c.Client == nil {
+	}
+	if c.Client == nil {
 		return nil, fmt.Errorf("%w: gate: storing responses needs a Client", hastate.ErrInvalid)
 	}
 	return responses.New(c.Client, cmp.Or(c.Responses.TTL, 30*24*time.Hour), cmp.Or(c.Responses.Quota, 1<<30)), nil
@@ -54,7 +55,8 @@ func (s *checker) storedCall() *storedCall {
 	}
 	// A request for an ID names no model, so it may not get the route that stored it.
 	names := hasID && (method == http.MethodGet || method == http.MethodDelete) && (x.route.StoreResponses || strings.HasPrefix(id, responses.IDPrefix))
-	if stores := s.responses != nil || s.cfg.app != nil && found && s.cfg.StoresResponses(); !stores || x.FromGate() || !found || !creates && !names {
+	stores := s.responses != nil || s.cfg.app != nil && found && s.cfg.StoresResponses()
+	if !stores || x.FromGate() || !found || !creates && !names {
 		return nil
 	}
 	call := &storedCall{Gate: s.Gate, x: x, id: id, owner: responses.Owner{Key: x.KeyName}}
@@ -193,9 +195,11 @@ func withBody(res *http.Response, data []byte) *http.Response {
 func storeFailure(err error, started bool) error {
 	if refusal, ok := errors.AsType[*responses.Error](err); ok {
 		return &protocol.Failure{Status: refusal.Status, Reason: refusal.Message}
-	} else if _, ok := errors.AsType[*protocol.Failure](err); ok || errors.Is(err, context.Canceled) {
+	}
+	if _, ok := errors.AsType[*protocol.Failure](err); ok || errors.Is(err, context.Canceled) {
 		return err
-	} else if errors.Is(err, hastate.ErrLimit) || errors.Is(err, hastate.ErrPrecondition) {
+	}
+	if errors.Is(err, hastate.ErrLimit) || errors.Is(err, hastate.ErrPrecondition) {
 		return &protocol.Failure{Status: http.StatusInternalServerError, Reason: "the response store failed: " + err.Error()}
 	}
 	return &protocol.Failure{

@@ -124,9 +124,11 @@ func (s *Settings) validateOptions() error {
 
 func (s *Settings) validateResponses() error {
 	const maxTTL = 10 * 365 * 24 * time.Hour
-	if l := s.Responses; l.TTL < 0 || l.TTL > maxTTL || l.Quota < 0 {
+	l := s.Responses
+	if l.TTL < 0 || l.TTL > maxTTL || l.Quota < 0 {
 		return errors.New("gate: the responses TTL must be between 0 and 10 years, and the quota must not be negative")
-	} else if l != (ResponseLimits{}) && !s.StoresResponses() {
+	}
+	if l != (ResponseLimits{}) && !s.StoresResponses() {
 		return errors.New("gate: the responses TTL and quota have no effect without store_responses: turn it on, or remove them")
 	}
 	return nil
@@ -147,7 +149,8 @@ func (f *Fallback) validate() error {
 	}
 	if f.Authorization != nil || f.Model != "" {
 		return errors.New("an API key or model name needs a URL among the targets")
-	} else if len(f.Targets) == 0 {
+	}
+	if len(f.Targets) == 0 {
 		return errors.New("there is no target")
 	}
 	return nil

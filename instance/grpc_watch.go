@@ -188,7 +188,8 @@ func (g *grpcInstance) stream(ctx context.Context, client pb.InstanceServiceClie
 	if err != nil {
 		return err
 	}
-	for last := (time.Time{}); ; {
+	last := (time.Time{})
+	for {
 		msg, err := stream.Recv()
 		if err != nil {
 			if cause := context.Cause(ctx); cause != nil {
@@ -275,7 +276,8 @@ func statusOf(msg *pb.WatchStatusResponse) Status {
 	if len(st.Models) > 0 {
 		st.Model = st.Models[0]
 	}
-	if _, known := pb.InstanceState_name[int32(st.State)]; !known || st.State == pb.InstanceState_INSTANCE_STATE_UNSPECIFIED {
+	_, known := pb.InstanceState_name[int32(st.State)]
+	if !known || st.State == pb.InstanceState_INSTANCE_STATE_UNSPECIFIED {
 		// It answers; more cannot be said of a state that we do not know.
 		st.Reason = text(fmt.Sprintf("reported the unknown state %d: %s", msg.GetState(), st.Reason))
 		st.State = pb.InstanceState_INSTANCE_STATE_LIVE

@@ -15,7 +15,10 @@ import (
 func (n *Node) newAppGates() *appgate.Server {
 	return &appgate.Server{
 		Table: n.appTable, Members: n.memberAddresses, Urgent: n.urgentRoutes, Traffic: &n.traffic,
-		Exists: func(group string) bool { _, ok := n.machine.Group(group); return ok },
+		Exists: func(group string) bool {
+			_, ok := n.machine.Group(group)
+			return ok
+		},
 	}
 }
 

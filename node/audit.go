@@ -31,6 +31,9 @@ func (n *Node) storeAudit(ctx context.Context) error {
 			defer cancel()
 			return n.proposer.Propose(ctx, cmd)
 		},
-		HasLeader: func() bool { _, id := n.Leader(); return id != "" },
+		HasLeader: func() bool {
+			_, id := n.Leader()
+			return id != ""
+		},
 	})
 }

@@ -56,7 +56,8 @@ func (c S3Config) store() backupstore.Config {
 }
 
 func (c Config) backupPlan() (*autobackup.Plan, error) {
-	if to := c.Backup.To; c.S3 != (S3Config{}) && filepath.IsLocal(to) && !strings.HasPrefix(to, "./") && !strings.Contains(to, ":") {
+	to := c.Backup.To
+	if c.S3 != (S3Config{}) && filepath.IsLocal(to) && !strings.HasPrefix(to, "./") && !strings.Contains(to, ":") {
 		return nil, fmt.Errorf("S3 options are set, but --backup-to %q is a local directory: use s3://BUCKET/PREFIX, or an absolute path", to)
 	}
 	return autobackup.NewPlan(autobackup.Settings(c.Backup), c.S3.store(), c.DataDir)
@@ -82,7 +83,10 @@ func (n *Node) openBackups(archives *backup.Archives, erased func(index uint64) 
 		n.tasks.Add(tasks.LeaderOptional, "take backups", n.backups.Run)
 		n.tasks.Add(tasks.NodeOptional, "check the backup location", n.backups.CheckAccess)
 		n.tasks.Add(tasks.NodeOptional, "answer restore probes", func(ctx context.Context) error {
-			return n.backups.AnswerProbes(ctx, func() bool { _, id := n.raft.LeaderWithID(); return id != "" })
+			return n.backups.AnswerProbes(ctx, func() bool {
+				_, id := n.raft.LeaderWithID()
+				return id != ""
+			})
 		})
 	}
 	return nil

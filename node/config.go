@@ -306,7 +306,8 @@ func (in InstanceConfig) validateAddresses(i int, hasGate bool) []error {
 	if in.GRPCAddress != "" {
 		errs = append(errs, checkAddress(fmt.Sprintf("instance %d: gRPC", i), in.GRPCAddress, false))
 	}
-	if err := input.RefuseURL(in.Attach.Target); err != nil && slices.Contains([]string{instance.KindGRPC, instance.KindTCP, "grpc-health"}, in.Attach.Kind) {
+	err := input.RefuseURL(in.Attach.Target)
+	if err != nil && slices.Contains([]string{instance.KindGRPC, instance.KindTCP, "grpc-health"}, in.Attach.Kind) {
 		errs = append(errs, fmt.Errorf("instance %d: kind %s: target %w", i, in.Attach.Kind, err))
 	}
 	return errs
@@ -332,7 +333,8 @@ func (c Config) validateAddresses() []error {
 	}
 	if c.APIListen != "" {
 		check("api listen", c.APIListen, true)
-		if host, _, err := net.SplitHostPort(c.APIListen); err == nil && c.ServerTLS == nil && !c.AllowPlaintext && !input.Loopback(host) {
+		host, _, err := net.SplitHostPort(c.APIListen)
+		if err == nil && c.ServerTLS == nil && !c.AllowPlaintext && !input.Loopback(host) {
 			errs = append(errs, fmt.Errorf("api listen address %q is not loopback and there is no TLS: configure certificates, or allow plaintext explicitly", c.APIListen))
 		}
 		if c.ServerTLS != nil && c.mutualCertificate() == nil {
@@ -342,7 +344,8 @@ func (c Config) validateAddresses() []error {
 	for _, j := range c.Join {
 		check("join", j, false)
 	}
-	if host, _, err := net.SplitHostPort(c.Listen); err == nil && c.ServerTLS == nil && !c.AllowPlaintext && !input.Loopback(host) {
+	host, _, err := net.SplitHostPort(c.Listen)
+	if err == nil && c.ServerTLS == nil && !c.AllowPlaintext && !input.Loopback(host) {
 		errs = append(errs, fmt.Errorf("listen address %q is not loopback and there is no TLS: configure certificates, or allow plaintext explicitly", c.Listen))
 	}
 	if host, _, err := net.SplitHostPort(c.Listen); err == nil && c.Advertise == "" && unspecified(host) {

@@ -72,7 +72,8 @@ func (c Config) findExposed() (lines []string) {
 	for _, in := range c.Instances {
 		for _, address := range slices.Compact([]string{in.Address, in.GRPCAddress}) {
 			host, text, _ := net.SplitHostPort(address) // an empty host is not loopback
-			if port, err := strconv.Atoi(text); err == nil && input.Loopback(host) && (listensOnAll("tcp", port) || listensOnAll("tcp6", port)) {
+			port, err := strconv.Atoi(text)
+			if err == nil && input.Loopback(host) && (listensOnAll("tcp", port) || listensOnAll("tcp6", port)) {
 				lines = append(lines, fmt.Sprintf("the model server of %s listens on all interfaces at port %d, so clients can bypass the gate and its keys: "+
 					"make it listen on 127.0.0.1, unless a firewall closes the port", c.NodeID, port))
 			}
@@ -90,7 +91,8 @@ func listensOnAll(table string, port int) bool {
 	defer func() { _ = file.Close() }()
 	const listening = "0A"
 	rows := bufio.NewScanner(file)
-	for rows.Scan(); rows.Scan(); { // the first row is the header
+	rows.Scan()
+	for rows.Scan() { // the first row is the header
 		// Listeners come first, and a busy host has very many other rows.
 		fields := strings.Fields(rows.Text())
 		if len(fields) < 4 || fields[3] != listening {

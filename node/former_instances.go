@@ -14,14 +14,17 @@ import (
 // removeFormerInstances removes the records of instances that this node no longer has, so that
 // status does not list them. It returns when there are none.
 func (n *Node) removeFormerInstances(ctx context.Context) error {
-	for done := false; !done && retry.Sleep(ctx, 2*time.Second) == nil; {
+	done := false
+	for !done && retry.Sleep(ctx, 2*time.Second) == nil {
 		done = n.shownNew()
 		for _, g := range n.machine.Groups() {
-			if _, recorded := n.machine.Instance(g.GetName(), n.cfg.NodeID); !recorded || n.holders[g.GetName()] != nil {
+			_, recorded := n.machine.Instance(g.GetName(), n.cfg.NodeID)
+			if !recorded || n.holders[g.GetName()] != nil {
 				continue
 			}
 			// A primary's record stays until its lease is over. A failed proposal is repeated in the next round.
-			if done = false; n.shownNew() && (g.GetHolder() != n.cfg.NodeID || g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT) {
+			done = false
+			if n.shownNew() && (g.GetHolder() != n.cfg.NodeID || g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT) {
 				ctx, cancel := context.WithTimeout(ctx, rpc.DefaultDeadline)
 				_, _ = n.proposer.Propose(ctx, &pb.Command{Op: &pb.Command_RemoveInstance{RemoveInstance: &pb.RemoveInstance{Group: g.GetName(), NodeId: n.cfg.NodeID}}})
 				cancel()

@@ -53,11 +53,13 @@ func (c GateConfig) validate(allowPlaintext bool) []error {
 	if c.Advertise != "" {
 		errs = append(errs, checkAddress("gate advertise", c.Advertise, false))
 	}
-	if host, _, err := net.SplitHostPort(c.Listen); err == nil && c.TLS == nil && !allowPlaintext && !input.Loopback(host) {
+	host, _, err := net.SplitHostPort(c.Listen)
+	if err == nil && c.TLS == nil && !allowPlaintext && !input.Loopback(host) {
 		errs = append(errs, fmt.Errorf("gate listen address %q is not loopback and there is no TLS: give the gate a certificate, or allow plaintext explicitly", c.Listen))
 	}
 	for _, r := range append([]gate.Route{{Fallback: c.Fallback}}, c.Routes...) {
-		if u, err := url.Parse(r.Fallback.URL()); err == nil && u.Scheme == "http" && !allowPlaintext && !input.Loopback(u.Hostname()) {
+		u, err := url.Parse(r.Fallback.URL())
+		if err == nil && u.Scheme == "http" && !allowPlaintext && !input.Loopback(u.Hostname()) {
 			errs = append(errs, fmt.Errorf("gate fallback host %q is not loopback and its URL has no TLS: use https, or allow plaintext explicitly", u.Host))
 		}
 	}
@@ -77,7 +79,10 @@ func (n *Node) openGate() error {
 	n.virtualAddress = n.newVirtualAddress()
 	cfg.VirtualAddress = n.virtualAddress
 	// Waiting for a restore is not a loss of quorum: the local instance may have the wrong model.
-	cfg.Quorum = func() bool { _, leader := n.Leader(); return leader != "" || n.discovery.CheckRestored() != nil }
+	cfg.Quorum = func() bool {
+		_, leader := n.Leader()
+		return leader != "" || n.discovery.CheckRestored() != nil
+	}
 	for _, in := range n.cfg.Instances {
 		n.log.Info("fencing mode", "group", in.Group, "fence", in.Attach.Fence)
 		secure, err := in.Attach.TLS()
@@ -118,7 +123,8 @@ const missEvery = 10 * time.Second
 // missGroups says once to which groups the gate leads requests although no node has an instance there: clients would only see that
 // they wait. It ends then, and with ctx.
 func (n *Node) missGroups(ctx context.Context, every time.Duration) error {
-	for caughtUp := false; retry.Sleep(ctx, every) == nil; {
+	caughtUp := false
+	for retry.Sleep(ctx, every) == nil {
 		if !caughtUp {
 			caughtUp, _ = n.Ready()
 			continue
@@ -205,9 +211,11 @@ func (s groupsSeen) recorded(group string) gate.Primary {
 		p.Exists = !ready
 	}
 	// Of its own lease a gate asks Instance.Lease. To ask the clock is a system call.
-	if holder := g.GetHolder(); g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING {
+	holder := g.GetHolder()
+	if g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING {
 		return p
-	} else if holder == s.n.cfg.NodeID {
+	}
+	if holder == s.n.cfg.NodeID {
 		p.Node = holder
 	} else if late, over := s.n.services.Overdue(g); !over {
 		p.Node, p.Silent = holder, late
@@ -290,7 +298,8 @@ func (g *gates) learn(node string, p gate.Peer) bool {
 	if before == p || !ok && len(g.known) >= datadir.MaxAddresses {
 		return false
 	}
-	if g.known[node] = p; ok {
+	g.known[node] = p
+	if ok {
 		g.replaced.Add(1)
 	}
 	return true

@@ -31,7 +31,8 @@ func (s groupsSeen) members(group string) []string {
 		model := s.poolModel(group, append([]string{primary}, nodes...))
 		nodes = slices.DeleteFunc(nodes, func(id string) bool { return s.model(group, id) != model })
 	}
-	if in, _ := s.n.machine.Instance(group, primary); in.GetModel() != nil || in.GetState() == pb.InstanceState_INSTANCE_STATE_READY {
+	in, _ := s.n.machine.Instance(group, primary)
+	if in.GetModel() != nil || in.GetState() == pb.InstanceState_INSTANCE_STATE_READY {
 		nodes = slices.Insert(nodes, 0, primary)
 	}
 	priority := func(id string) int32 {
@@ -46,7 +47,8 @@ func (s groupsSeen) members(group string) []string {
 // returns that of the first node whose model has the same name, or else of the second node.
 func (s groupsSeen) poolModel(group string, nodes []string) string {
 	in, _ := s.n.machine.Instance(group, nodes[0])
-	if model := s.model(group, nodes[0]); model != modelID(nil) || len(nodes) == 1 || in.GetState() == pb.InstanceState_INSTANCE_STATE_READY {
+	model := s.model(group, nodes[0])
+	if model != modelID(nil) || len(nodes) == 1 || in.GetState() == pb.InstanceState_INSTANCE_STATE_READY {
 		return model
 	}
 	same := slices.IndexFunc(nodes[1:], func(id string) bool {

@@ -25,7 +25,8 @@ func (n *Node) watchLastModels(ctx context.Context) error {
 	for {
 		changed := n.machine.ChangedIn("")
 		for _, g := range n.machine.Groups() {
-			if in, _ := n.machine.Instance(g.GetName(), g.GetHolder()); g.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING && in.GetModel().GetName() != "" {
+			in, _ := n.machine.Instance(g.GetName(), g.GetHolder())
+			if g.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING && in.GetModel().GetName() != "" {
 				n.lastModels.names.Store(g.GetName(), in.GetModel().GetName())
 			}
 		}

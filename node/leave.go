@@ -131,7 +131,8 @@ func (n *Node) handOff(ctx context.Context, drain func(group string) time.Durati
 	var g sync.WaitGroup
 	for group, h := range n.holders {
 		g.Go(func() {
-			if err := h.Handoff(ctx, drain(group), reason); err != nil && !errors.Is(context.Cause(ctx), errNobodyLeft) {
+			err := h.Handoff(ctx, drain(group), reason)
+			if err != nil && !errors.Is(context.Cause(ctx), errNobodyLeft) {
 				n.log.Warn("primary handover failed: another node will take over when the lease expires", "group", group, "error", err)
 			}
 		})

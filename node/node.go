@@ -172,7 +172,8 @@ func (n *Node) fail(err error) {
 // bind takes the ports, so that a port in use is an error of Open.
 func (n *Node) bind() error {
 	var err error
-	if n.listener, err = n.cfg.Bind("grpc", n.cfg.Listen); err != nil {
+	n.listener, err = n.cfg.Bind("grpc", n.cfg.Listen)
+	if err != nil {
 		return fmt.Errorf("bind the gRPC port: %w: choose another listen address, or stop the process that uses the port", err)
 	}
 	n.advertise = n.cfg.Advertise
@@ -180,17 +181,20 @@ func (n *Node) bind() error {
 		n.advertise = n.listener.Addr().String()
 	}
 	if n.cfg.HTTPListen != "" {
-		if n.httpListener, err = n.cfg.Bind("http", n.cfg.HTTPListen); err != nil {
+		n.httpListener, err = n.cfg.Bind("http", n.cfg.HTTPListen)
+		if err != nil {
 			return fmt.Errorf("bind the HTTP port: %w: choose another http listen address, or stop the process that uses the port", err)
 		}
 	}
 	if n.cfg.APIListen != "" {
-		if n.apiListener, err = n.cfg.Bind("api", n.cfg.APIListen); err != nil {
+		n.apiListener, err = n.cfg.Bind("api", n.cfg.APIListen)
+		if err != nil {
 			return fmt.Errorf("bind the API port: %w: choose another api listen address, or stop the process that uses the port", err)
 		}
 	}
 	if n.cfg.Gate.Listen != "" {
-		if n.gateListener, err = n.cfg.Bind("gate", n.cfg.Gate.Listen); err != nil {
+		n.gateListener, err = n.cfg.Bind("gate", n.cfg.Gate.Listen)
+		if err != nil {
 			return fmt.Errorf("bind the port of the gate: %w: choose another gate listen address, or stop the process that uses the port", err)
 		}
 	}
@@ -290,7 +294,8 @@ func (n *Node) serveGRPC(context.Context) error {
 func (n *Node) serveHTTP(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() { _ = n.httpServer.Close() })
 	defer stop()
-	if err := n.httpServer.Serve(rpc.LimitConnections(n.httpListener, probe.MaxConnections, "HTTP", n.log)); err != nil && !errors.Is(err, http.ErrServerClosed) {
+	err := n.httpServer.Serve(rpc.LimitConnections(n.httpListener, probe.MaxConnections, "HTTP", n.log))
+	if err != nil && !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil

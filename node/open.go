@@ -38,10 +38,11 @@ import (
 
 // openData takes the data directory: lock, identity, log, state, snapshots.
 func (n *Node) openData() (err error) {
-	if n.dir, err = datadir.Open(datadir.Config{
+	n.dir, err = datadir.Open(datadir.Config{
 		Path: n.cfg.DataDir, NodeID: n.cfg.NodeID, Version: n.cfg.Version, LogStore: n.cfg.LogStore, LogFault: n.cfg.Faults.Log,
 		Clock: n.cfg.Clock, Logger: n.log, Halt: n.failStorage,
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	n.machine, n.expiry = n.dir.State, fsm.NewExpiry(n.dir.State, n.cfg.Clock)
@@ -59,12 +60,13 @@ func (n *Node) openRaft() (err error) {
 		RoleCertificate: auth.HasNodeRole(c.nodeCertificate()),
 		MemberHello:     n.helloToMember, OnHello: n.learnGate, OnForget: n.gates.forget, Clock: c.Clock, Logger: n.log,
 	})
-	if n.consensus, err = raftnode.Open(raftnode.Config{
+	n.consensus, err = raftnode.Open(raftnode.Config{
 		NodeID: c.NodeID, Dir: n.dir, Profile: c.Profile, Snapshot: raftnode.SnapshotPolicy(c.Snapshot),
 		Transport:     transport.Options{Dial: slices.Concat(c.dialOptions(), n.generation.DialOptions(), n.drills.isolation.DialOptions()), AllowPlaintext: c.AllowPlaintext, Fault: c.Faults.Network},
 		Stalled:       func(what string, d time.Duration) error { return &StalledError{What: what, For: d} },
 		BeforeLeading: n.ensureCluster, Suspended: n.mustNotLead, StorageFailure: n.storageFailure, IgnoreStalls: c.Faults.WatchdogOff, Halted: n.halt, Clock: c.Clock, Logger: n.log,
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	n.raft, n.transport = n.consensus.Raft, n.consensus.Transport
@@ -103,7 +105,7 @@ func (n *Node) openServices() error {
 		n.tasks.Add(tasks.NodeOptional, "report queues to spares", func(ctx context.Context) error { return n.reportQueues(ctx, appGates.List) })
 	}
 	var err error
-	if n.services, err = api.New(api.Config{
+	n.services, err = api.New(api.Config{
 		NodeID: n.cfg.NodeID, Version: n.cfg.Version, Profile: n.cfg.Profile, State: api.Machine{Machine: n.machine}, Proposer: n.proposer,
 		Reader: n.reads, Raft: n.consensus.View(), Promises: n.promises, Log: n.dir.Log, Peers: n.transport, Groups: groups{n}, Membership: n.discovery.Membership(n.members),
 		Snapshots: archives, Policy: n.machine, Greeter: n.discovery, Holders: holders{n}, Clock: n.cfg.Clock, Address: n.discovery.AddressOf,
@@ -111,7 +113,8 @@ func (n *Node) openServices() error {
 		CheckRoutes: n.routes.CheckAll, Ineligible: n.unusableStandby, SilenceCause: n.discovery.SilenceCause, Suspended: n.discovery.Suspended,
 		Traffic: n.traffic.LastMinute, Outages: n.outages, AppGates: appGates.List,
 		HasGate: n.hasGate, Gates: n.knownGates, ClientIdle: fsm.ClientIdle, Logger: n.log,
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	n.audit = audit.NewRecorder(n.cfg.NodeID, n.machine, n.log)
@@ -172,9 +175,10 @@ func (n *Node) openProposals() error {
 	if err != nil {
 		return err
 	}
-	if n.proposer, err = propose.New(propose.NodeConfig{
+	n.proposer, err = propose.New(propose.NodeConfig{
 		ID: raft.ServerID(n.cfg.NodeID), Raft: n.consensus.View(), Peers: n.transport, Local: n.batcher, Address: n.discovery.AddressOf, Logger: n.log,
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	leader, err := readindex.NewLeader(readindex.LeaderConfig{
@@ -183,7 +187,8 @@ func (n *Node) openProposals() error {
 	if err != nil {
 		return err
 	}
-	if n.reads, err = readindex.New(readindex.NodeConfig{Raft: n.raft, Peers: n.transport, Leader: leader, State: n.machine, Address: n.discovery.AddressOf}); err != nil {
+	n.reads, err = readindex.New(readindex.NodeConfig{Raft: n.raft, Peers: n.transport, Leader: leader, State: n.machine, Address: n.discovery.AddressOf})
+	if err != nil {
 		return err
 	}
 	n.members, err = member.New(member.Config{
@@ -208,7 +213,8 @@ func (n *Node) fingerprint() string {
 
 // openHolders attaches the model servers.
 func (n *Node) openHolders() (err error) {
-	if n.moved, err = n.dir.Moved(n.fingerprint()); err != nil {
+	n.moved, err = n.dir.Moved(n.fingerprint())
+	if err != nil {
 		return err
 	}
 	n.spares, n.restarters = map[string]*localSpare{}, map[string]restarter{}
@@ -231,8 +237,11 @@ func (n *Node) openHolders() (err error) {
 		h, err := holder.New(holder.Config{
 			NodeID: n.cfg.NodeID, Group: in.Group, Instance: attached, Requests: n.requestsOf(in.Group), Address: in.Address, Tags: in.Tags,
 			Profile: n.cfg.Profile, Clock: n.cfg.Clock, State: n.machine, Proposer: n.proposer, Logger: n.log, Moved: n.moved,
-			Current: func() bool { ready, _ := n.Ready(); return ready },
-			OnRole:  n.tellGate(in.Group), OnLease: in.tellOf(n.cfg.Faults.OnLease), Kill: in.Kill,
+			Current: func() bool {
+				ready, _ := n.Ready()
+				return ready
+			},
+			OnRole: n.tellGate(in.Group), OnLease: in.tellOf(n.cfg.Faults.OnLease), Kill: in.Kill,
 			Standby: in.Attach.Standby, Suspender: suspender, Spare: n.spares[in.Group] != nil, Failsafe: n.promises.Collect, MaxPause: n.maxPause(in),
 			DemoteAborts: in.Attach.Kind == instance.KindGRPC || len(in.Attach.Hooks.Demote) > 0, DiskTrouble: n.diskTrouble,
 			Preload: in.Attach.Model != "" && servers.Of(in.Attach.Kind).Init.NeedsModel,

@@ -68,7 +68,8 @@ func (n *Node) peerIsHealthy(ctx context.Context, id string, responded *atomic.B
 		for _, in := range n.machine.Instances(g.GetName()) {
 			loaded[in.GetNodeId()] = in.GetState() == pb.InstanceState_INSTANCE_STATE_READY || in.GetState() == pb.InstanceState_INSTANCE_STATE_WARM
 		}
-		if theirs, has := loaded[id]; has && (!theirs || loaded[n.cfg.NodeID]) && !serving(api.HealthPrimary+"/"+g.GetName()) {
+		theirs, has := loaded[id]
+		if has && (!theirs || loaded[n.cfg.NodeID]) && !serving(api.HealthPrimary+"/"+g.GetName()) {
 			return false
 		}
 	}

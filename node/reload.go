@@ -53,8 +53,14 @@ func (n *Node) reloadDrain(group string) time.Duration {
 func (n *Node) serveGate(ctx context.Context) error {
 	running, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	done, listener := make(chan error, 1), n.gateListener
-	go func() { done <- n.gate.Run(running, listener); close(done) }()
-	n.stopGate = func() error { cancel(); return <-done }
+	go func() {
+		done <- n.gate.Run(running, listener)
+		close(done)
+	}()
+	n.stopGate = func() error {
+		cancel()
+		return <-done
+	}
 	select {
 	case err := <-done:
 		return err
@@ -114,7 +120,8 @@ func (n *Node) Pending() string {
 	usable := []pb.InstanceState{pb.InstanceState_INSTANCE_STATE_READY, pb.InstanceState_INSTANCE_STATE_WARM, pb.InstanceState_INSTANCE_STATE_LIVE}
 	for group, h := range n.holders {
 		s := h.Status()
-		if recorded, _ := n.machine.Instance(group, n.cfg.NodeID); s.Unclean || !slices.Contains(usable, s.Status.State) || recorded.GetState() != s.Status.State {
+		recorded, _ := n.machine.Instance(group, n.cfg.NodeID)
+		if s.Unclean || !slices.Contains(usable, s.Status.State) || recorded.GetState() != s.Status.State {
 			return fmt.Sprintf("the model server of group %s is not ready: see 'hactl status'", group)
 		}
 	}

@@ -22,7 +22,10 @@ func (n *Node) newKeyCheck() func(ctx context.Context, key string) bool {
 	var refused sync.Map // outlives a storage failure; the gate asks only about the keys in its file
 	return func(ctx context.Context, key string) bool {
 		if left := time.Until(patience); left > 0 {
-			retry.PollFor(ctx, left, 5*time.Millisecond, func() bool { _, caughtUp := n.reads.FreshAsOf(); return caughtUp })
+			retry.PollFor(ctx, left, 5*time.Millisecond, func() bool {
+				_, caughtUp := n.reads.FreshAsOf()
+				return caughtUp
+			})
 		}
 		id := clientkeys.RemovedID(key)
 		_, removed, err := n.machine.Session(auth.FleetGroup, id)

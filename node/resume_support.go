@@ -32,7 +32,8 @@ func (n *Node) watchResumeSupport(ctx context.Context, in InstanceConfig) error 
 		checked bool
 		retryAt time.Time
 	)
-	for h := n.holders[in.Group]; retry.Sleep(ctx, time.Second) == nil; {
+	h := n.holders[in.Group]
+	for retry.Sleep(ctx, time.Second) == nil {
 		if !h.Awake() { // it may come back with other flags; until then the last result stands
 			checked, retryAt = false, time.Time{}
 			continue

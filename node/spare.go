@@ -44,7 +44,8 @@ func (n *Node) openSpare(group string, in, attached instance.Instance) instance.
 	process, ok := attached.(spare.Process)
 	if !ok {
 		return in
-	} else if gpus, _ := process.GPUs(); gpus == "" {
+	}
+	if gpus, _ := process.GPUs(); gpus == "" {
 		return in
 	}
 	s := &localSpare{n: n}
@@ -126,13 +127,17 @@ func (s *localSpare) stepBack(ctx context.Context, epoch uint64, hurry func() bo
 			}
 		}
 		if !canceled && switching.Err() == nil { // it is needed again, or its node stops
-			retry.PollFor(switching, n.leaveTimeout(), leasedPoll, func() bool { canceled = s.cancelStepBack(ctx, epoch); return canceled })
+			retry.PollFor(switching, n.leaveTimeout(), leasedPoll, func() bool {
+				canceled = s.cancelStepBack(ctx, epoch)
+				return canceled
+			})
 		}
 		_ = retry.Sleep(switching, handoffTime) // for the leader's response
 	})
 	_, err := n.services.LocalSwitchover(switching, &pb.SwitchoverRequest{Group: group, Reason: spare.ReasonStepsBack})
 	end()
-	if watching.Wait(); canceled {
+	watching.Wait()
+	if canceled {
 		n.log.Info("the spare stays the primary for its running requests", "group", group)
 	} else if err != nil {
 		n.log.Warn("the spare cannot hand over the primary role yet", "group", group, "error", err)

@@ -172,7 +172,8 @@ func Inspect(r io.Reader) (Info, error) {
 		return Info{}, err
 	}
 	// Not io.Copy to io.Discard, which reads 8 KiB at a time.
-	for part := make([]byte, inspectBytes); ; {
+	part := make([]byte, inspectBytes)
+	for {
 		switch _, err := a.Read(part); {
 		case errors.Is(err, io.EOF):
 			return Info{Header: a.Header(), Size: a.size}, nil

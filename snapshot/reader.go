@@ -82,9 +82,11 @@ func (a *Reader) full(p []byte, what string) error {
 }
 
 func (a *Reader) exactly(p []byte, what string) error {
-	if _, err := io.ReadFull(a.r, p); errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+	_, err := io.ReadFull(a.r, p)
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return damaged("truncated in its %s", what)
-	} else if err != nil {
+	}
+	if err != nil {
 		return fmt.Errorf("read archive %s: %w", what, err)
 	}
 	return nil

@@ -86,7 +86,8 @@ func (s *Sink) write(p []byte) (n int, err error) {
 		if err := s.store.expect(p); err != nil {
 			return 0, err
 		}
-		if s.file, err = s.store.dir.create(name); err != nil {
+		s.file, err = s.store.dir.create(name)
+		if err != nil {
 			return 0, err
 		}
 	} else if err := s.store.dir.before(OpWrite, name); err != nil {

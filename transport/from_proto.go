@@ -97,7 +97,8 @@ func appendRequestFromProto(r *pb.AppendEntriesRequest) (*raft.AppendEntriesRequ
 		out.Entries = make([]*raft.Log, len(r.GetEntries()))
 	}
 	for i, entry := range r.GetEntries() {
-		if out.Entries[i], err = logFromProto(entry); err != nil {
+		out.Entries[i], err = logFromProto(entry)
+		if err != nil {
 			return nil, fmt.Errorf("decode append request: %w", err)
 		}
 	}

@@ -165,7 +165,8 @@ func (l *pipeline) put(f *future, part *raft.AppendEntriesRequest, last bool) er
 	// The slot is a place in inflight too, so this does not block. It goes
 	// first: the answer must not come before it.
 	l.inflight <- &message{future: f, term: part.Term, end: part.PrevLogEntry + uint64(len(part.Entries)), sentAt: l.p.t.opts.Clock.Now(), last: last}
-	if err := l.stream.Send(&pb.AppendPipelineRequest{Append: in}); errors.Is(err, io.EOF) {
+	err = l.stream.Send(&pb.AppendPipelineRequest{Append: in})
+	if errors.Is(err, io.EOF) {
 		// receive learns the reason, at once unless it waits for Raft.
 		late := time.NewTimer(time.Second)
 		defer late.Stop()
@@ -174,7 +175,8 @@ func (l *pipeline) put(f *future, part *raft.AppendEntriesRequest, last bool) er
 		case <-late.C:
 		}
 		return errEnded
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	return nil

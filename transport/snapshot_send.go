@@ -103,7 +103,8 @@ func (s *snapshotSender) open(ctx context.Context, args *raft.InstallSnapshotReq
 		return stream, sentAt, nil
 	}
 	away := status.Code(err) == codes.Unavailable && ctx.Err() == nil
-	if err = s.p.settle(ctx, "install a snapshot", sentAt, err); away {
+	err = s.p.settle(ctx, "install a snapshot", sentAt, err)
+	if away {
 		err = fmt.Errorf("%w: %w", errNoPeer, err)
 	}
 	return nil, 0, err

@@ -76,7 +76,10 @@ func askTwice[R raft.WithRPCHeader](t *Transport, id raft.ServerID, what string,
 		}
 		err := p.settle(ctx, what, sentAt, got.err)
 		if err == nil && got.kind != controlConn && waiting > 0 &&
-			t.start(func() { defer cancel(); closeUnanswered(ctx, p, replies, asked) }) {
+			t.start(func() {
+				defer cancel()
+				closeUnanswered(ctx, p, replies, asked)
+			}) {
 			return got.r, sentAt, nil
 		}
 		cancel()

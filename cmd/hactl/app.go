@@ -110,7 +110,8 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown, 5 permissio
 		Args: cobra.ArbitraryArgs,
 		RunE: chooseCommand,
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
-			if a.format = input.Keyword(a.format); !slices.Contains(formats, a.format) {
+			a.format = input.Keyword(a.format)
+			if !slices.Contains(formats, a.format) {
 				return fmt.Errorf("output format %q is not known: use %s", a.format, strings.Join(formats, ", "))
 			}
 			if a.timeout < 0 {
@@ -220,7 +221,8 @@ func (a *app) locate() error {
 	}
 	o := client.Options{Endpoints: t.Endpoints, AllowPlaintext: t.Plaintext, Name: "hactl", Logger: a.logger()}
 	if t.usesTLS() {
-		if a.secure, err = t.tlsConfig(); err != nil {
+		a.secure, err = t.tlsConfig()
+		if err != nil {
 			return err
 		}
 		o.DialOptions = append(o.DialOptions, grpc.WithTransportCredentials(credentials.NewTLS(a.secure)))
@@ -261,7 +263,8 @@ func checkEndpoint(text string) error {
 	if strings.Contains(text, "://") || strings.HasPrefix(text, "unix:") {
 		return nil
 	}
-	if host, port, err := net.SplitHostPort(text); err != nil || host == "" || port == "" || strings.Contains(port, "/") {
+	host, port, err := net.SplitHostPort(text)
+	if err != nil || host == "" || port == "" || strings.Contains(port, "/") {
 		return usageError{adviceError{fmt.Errorf("endpoint %q is not host:port", text), "write it as 10.0.0.1:7001, with the port of hanode's --listen"}}
 	}
 	return nil

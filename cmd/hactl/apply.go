@@ -67,12 +67,16 @@ With --dry-run, the exit code is 0 if nothing differs, and 6 if something does.`
 
 // applyOptions reads the directory and the package.
 func (a *app) applyOptions(f applyFlags) (o apply.Options, err error) {
-	if o = f.Options; f.dir == "" {
+	o = f.Options
+	if f.dir == "" {
 		return o, usagef("--dir is required")
-	} else if len(a.target.Endpoints) > 0 {
+	}
+	if len(a.target.Endpoints) > 0 {
 		return o, usagef("apply takes the endpoints from %s: remove --endpoints", provision.FleetFile)
-	} else if f.packageFile != "" {
-		if o.Package, err = apply.ReadPackage(f.packageFile); err != nil {
+	}
+	if f.packageFile != "" {
+		o.Package, err = apply.ReadPackage(f.packageFile)
+		if err != nil {
 			return o, usagef("--package: %w", err)
 		}
 	}
@@ -83,13 +87,15 @@ func (a *app) applyOptions(f applyFlags) (o apply.Options, err error) {
 	if err != nil {
 		return o, err
 	}
-	if o.Plan, err = provision.NewPlan(provision.Request{Dir: f.dir, CheckStore: checkBackupStore}); err != nil {
+	o.Plan, err = provision.NewPlan(provision.Request{Dir: f.dir, CheckStore: checkBackupStore})
+	if err != nil {
 		return o, usageError{err}
 	}
 	if !slices.ContainsFunc(o.Plan.Hosts, func(h provision.Host) bool { return !input.Loopback(h.Address) }) && len(o.Plan.Hosts) > 1 {
 		return o, usageError{adviceError{errors.New("all hosts are on this machine, and apply needs one machine for each"), "run 'hactl up --dir " + shellWord(f.dir) + "'"}}
 	}
-	if a.contextName, err = cfg.addAdminContext(a.contextName, o.Plan); err != nil {
+	a.contextName, err = cfg.addAdminContext(a.contextName, o.Plan)
+	if err != nil {
 		return o, err
 	}
 	o.Write = func() error {
@@ -147,7 +153,8 @@ func (a *app) apply(ctx context.Context, f applyFlags) error {
 			"context": a.contextName, "url": o.Plan.URL(), "revision": run.Revision.Number,
 			"steps": append([]apply.Step{}, run.Steps...), "problems": append([]string{}, problems...),
 		}, nil))
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	text := fmt.Sprintf("The fleet matches revision %d of %s.\n", run.Revision.Number, o.Plan.Path(provision.FleetFile))

@@ -69,7 +69,8 @@ func (a *app) backupProgress() backupstore.Progress {
 		if !a.forPeople() || step == "" || time.Since(last) < time.Second {
 			return
 		}
-		if last = time.Now(); total > 0 {
+		last = time.Now()
+		if total > 0 {
 			step = fmt.Sprintf("%s: %s of %s (%d%%)", step, mebibytes(done), mebibytes(total), 100*done/total)
 		}
 		a.notef("%s", step)
@@ -146,14 +147,15 @@ func (b *backupNoun) withStore(cmd *cobra.Command, timeout time.Duration, use st
 
 func (b *backupNoun) list(cmd *cobra.Command) error {
 	resp := &pb.ListBackupsResponse{}
-	if err := b.withStore(cmd, time.Minute, func(ctx context.Context, store *backupstore.Store, own string) error {
+	err := b.withStore(cmd, time.Minute, func(ctx context.Context, store *backupstore.Store, own string) error {
 		list, err := store.List(ctx, b.cluster)
 		resp.Location, resp.ClusterId = store.String(), own
 		for _, backup := range list {
 			resp.Backups = append(resp.Backups, backup.Proto())
 		}
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return fmt.Errorf("list backups: %w", err)
 	}
 	return b.print(resp, func(t table) {

@@ -37,11 +37,12 @@ Use it for backups that hold purged sessions, and for those of a rehearsal or a 
 func (b *backupNoun) delete(cmd *cobra.Command, names []string, yes bool) error {
 	var store *backupstore.Store
 	var list []backupstore.Backup
-	if err := b.withStore(cmd, time.Minute, func(ctx context.Context, s *backupstore.Store, _ string) (err error) {
+	err := b.withStore(cmd, time.Minute, func(ctx context.Context, s *backupstore.Store, _ string) (err error) {
 		store = s
 		list, err = s.List(ctx, b.cluster)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return fmt.Errorf("list backups: %w", err)
 	}
 	notFound := func(what string) error {
@@ -65,7 +66,8 @@ func (b *backupNoun) delete(cmd *cobra.Command, names []string, yes bool) error 
 		if err != nil {
 			return adviceError{fmt.Errorf("deleted %d of %d backups: %w", len(deleted), len(list), err), "fix the cause; hactl backup list shows what is left"}
 		}
-		if deleted = append(deleted, backup.Name); warning != "" {
+		deleted = append(deleted, backup.Name)
+		if warning != "" {
 			b.notef("warning: %s", warning)
 		}
 	}

@@ -73,21 +73,24 @@ func (b *backupNoun) verify(cmd *cobra.Command, args []string, all bool) error {
 	var results []verified
 	var failed error
 	progress := b.backupProgress()
-	if err := b.withStore(cmd, backupTimeout, func(ctx context.Context, store *backupstore.Store, own string) error {
+	err := b.withStore(cmd, backupTimeout, func(ctx context.Context, store *backupstore.Store, own string) error {
 		list, err := b.candidates(ctx, store, own, args)
 		for _, backup := range list {
 			_, err := store.Read(ctx, backup, io.Discard, progress)
 			// Read reports a wrong checksum before a missing key.
 			result := verified{Name: backup.Name, ChecksumOnly: errors.Is(err, backupstore.ErrKey) && b.from.IdentityFile == "" && backup.SHA256 != ""}
-			if result.OK = err == nil || result.ChecksumOnly; !result.OK {
+			result.OK = err == nil || result.ChecksumOnly
+			if !result.OK {
 				result.Error, failed = strings.TrimPrefix(err.Error(), backup.Name+": "), cmp.Or(failed, err)
 			}
-			if results = append(results, result); !all {
+			results = append(results, result)
+			if !all {
 				break
 			}
 		}
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return fmt.Errorf("verify backups: %w", err)
 	}
 	return cmp.Or(b.printValue(map[string]any{"backups": results}, func(t table) {
@@ -122,10 +125,11 @@ func (b *backupNoun) restore(cmd *cobra.Command, args []string, yes bool) error 
 	}
 	defer func() { _ = f.Close() }()
 	var name string
-	if err := b.withStore(cmd, backupTimeout, func(ctx context.Context, store *backupstore.Store, _ string) (err error) {
+	err = b.withStore(cmd, backupTimeout, func(ctx context.Context, store *backupstore.Store, _ string) (err error) {
 		name, err = b.download(ctx, store, args, f)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return fmt.Errorf("restore a backup: nothing was changed: %w", err)
 	}
 	b.notef("downloaded and verified %s", name)

@@ -99,7 +99,8 @@ func (a *app) issueCert(dir string, r pki.Request) error {
 	info, err := pki.Issue(dir, r)
 	if errors.Is(err, fs.ErrNotExist) {
 		return adviceError{err, "give the --dir that has ca.pem and ca.key, or create a CA with hactl cert init"}
-	} else if err != nil {
+	}
+	if err != nil {
 		return certError(err, "choose another name, or replace the certificate with --force")
 	}
 	if oldErr == nil && time.Now().Before(old.Expires) {

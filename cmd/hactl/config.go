@@ -121,10 +121,11 @@ func (c config) save() error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return fmt.Errorf("write the configuration file: %w", err)
 	}
-	if err := fsutil.Replace(path, func(w io.Writer) error {
+	err = fsutil.Replace(path, func(w io.Writer) error {
 		_, err := w.Write(raw)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return fmt.Errorf("write the configuration file: %w", err)
 	}
 	return nil

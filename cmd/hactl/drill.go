@@ -136,9 +136,11 @@ func (a *app) awaitDrill(ctx context.Context, id uint64) (*pb.GetDrillResponse, 
 		attempt, cancel := context.WithTimeout(ctx, client.DefaultTimeout)
 		resp, _ := callOn(attempt, a.client, client.Repeatable, unary(pb.NewDrillServiceClient, pb.DrillServiceClient.GetDrill, &pb.GetDrillRequest{}))
 		cancel()
-		if d := resp.GetDrill(); d.GetId() == id && d.GetDone() {
+		d := resp.GetDrill()
+		if d.GetId() == id && d.GetDone() {
 			return resp, nil
-		} else if d.GetId() > id {
+		}
+		if d.GetId() > id {
 			return nil, &hastate.OutcomeUnknownError{Reason: "the drill has ended, and a newer drill has replaced its result"}
 		}
 	}
@@ -155,7 +157,8 @@ func judgeDrill(result *pb.GetDrillResponse, probe *probeResult, maxGap time.Dur
 	if probe != nil {
 		gap = probe.gap.Round(time.Millisecond)
 	}
-	switch failure = result.GetDrill().GetFailure(); {
+	failure = result.GetDrill().GetFailure()
+	switch {
 	case failure != "":
 	case probe != nil && probe.Stream != nil && !probe.Stream.Survived:
 		failure = "a stream did not survive: " + probe.Stream.Error

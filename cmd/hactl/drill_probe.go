@@ -125,7 +125,8 @@ func startProbe(ctx context.Context, request func(context.Context) error) (stop 
 	stopping, done := make(chan struct{}), make(chan probeResult, 1)
 	go func() {
 		var r probeResult
-		for lastOK, last := time.Now(), false; ; {
+		lastOK, last := time.Now(), false
+		for {
 			select {
 			case <-stopping:
 				last = true

@@ -33,7 +33,8 @@ func (a *app) drillSpares(cmd *cobra.Command, group string) error {
 			return s.GetGroup() != group || s.GetTrialDue() || s.GetHolds() && s.GetState() != spare.Serving
 		})
 	}
-	if waited(); ctx.Err() != nil {
+	waited()
+	if ctx.Err() != nil {
 		return adviceError{fmt.Errorf("stopped waiting for the spares: %w", ctx.Err()), "they start when their GPUs are free: see hactl status"}
 	}
 	var failures []error

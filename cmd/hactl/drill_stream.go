@@ -52,7 +52,8 @@ type streamResult struct {
 // first has output, so that the fault hits a running stream. stop waits for the last one to end.
 func (p *prober) startStreams(ctx context.Context, primary string) (stop func() probeResult, err error) {
 	if p.model == "" {
-		if p.model, err = p.firstModel(ctx); err != nil {
+		p.model, err = p.firstModel(ctx)
+		if err != nil {
 			return nil, fmt.Errorf("list the models, since --probe-model is not set: %w", err)
 		}
 	}
@@ -65,7 +66,10 @@ func (p *prober) startStreams(ctx context.Context, primary string) (stop func() 
 	go func() {
 		r := probeResult{Stream: &streamResult{Survived: true}}
 		var lastOutput time.Time
-		begin := sync.OnceFunc(func() { lastOutput = time.Now(); close(running) })
+		begin := sync.OnceFunc(func() {
+			lastOutput = time.Now()
+			close(running)
+		})
 		for last := false; !last; last = stopping.Load() || ctx.Err() != nil {
 			r.Requests++
 			_, r.err = p.stream(ctx, prompt, streamTokens, func() {
@@ -85,7 +89,10 @@ func (p *prober) startStreams(ctx context.Context, primary string) (stop func() 
 	}()
 	select {
 	case <-running:
-		return func() probeResult { stopping.Store(true); return <-done }, nil
+		return func() probeResult {
+			stopping.Store(true)
+			return <-done
+		}, nil
 	case r := <-done:
 		return nil, cmp.Or(r.err, ctx.Err())
 	}

@@ -52,9 +52,11 @@ within the last minute.`,
 			}
 			question := failoverQuestion(g)
 			if from == "" && req.GetTo() == "" {
-				if t := a.justMoved(cmd.Context(), g); t != nil && (yes || a.terminal() == nil) {
+				t := a.justMoved(cmd.Context(), g)
+				if t != nil && (yes || a.terminal() == nil) {
 					return movedAlready(t, g)
-				} else if t != nil {
+				}
+				if t != nil {
 					question = fmt.Sprintf("group %q has failed over %s ago: %s", group, sinceGrant(t), question)
 				}
 			}

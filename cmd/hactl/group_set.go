@@ -108,7 +108,8 @@ func (a *app) setGroup(cmd *cobra.Command, args []string, s groupSettings) error
 			return err
 		}
 		err := c.Call(ctx, client.Repeatable, configure)
-		if made := resp.GetGroup().GetPolicy(); err == nil && changesPolicy && made.GetMaxFailovers() != req.GetPolicy().GetMaxFailovers() {
+		made := resp.GetGroup().GetPolicy()
+		if err == nil && changesPolicy && made.GetMaxFailovers() != req.GetPolicy().GetMaxFailovers() {
 			err = c.Call(ctx, client.Repeatable, configure) // to a group that it makes a cluster gives the default for 0
 		}
 		return err

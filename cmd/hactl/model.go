@@ -120,7 +120,8 @@ func (a *app) modelRegisterCmd() *cobra.Command {
 				digest, size, err := modelfile.Digest(cmd.Context(), file)
 				if err != nil {
 					return fmt.Errorf("compute the digest: %w", err)
-				} else if m.Ref.Digest != "" && input.Digest(m.Ref.Digest) != digest {
+				}
+				if m.Ref.Digest != "" && input.Digest(m.Ref.Digest) != digest {
 					return fmt.Errorf("%s has the digest %s, not that of --digest", file, digest)
 				}
 				m.Ref.Digest, m.SizeBytes = digest, cmp.Or(m.SizeBytes, size)
@@ -128,7 +129,8 @@ func (a *app) modelRegisterCmd() *cobra.Command {
 			if m.Ref.Digest == "" {
 				return usagef("model register needs --digest, or --file to compute it")
 			}
-			if m.Ref.Digest = input.Digest(m.Ref.Digest); !isDigest.MatchString(m.Ref.Digest) {
+			m.Ref.Digest = input.Digest(m.Ref.Digest)
+			if !isDigest.MatchString(m.Ref.Digest) {
 				return usagef(`--digest %q is not "sha256:" and 64 hex digits`, m.Ref.Digest)
 			}
 			m.Ref.Name, m.Ref.Version = name, version

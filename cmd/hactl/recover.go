@@ -75,7 +75,8 @@ func (a *app) recoverQuorum(cmd *cobra.Command, yes, dryRun bool) error {
 	for _, m := range plan.GetLost() {
 		lost = append(lost, m.GetNodeId())
 	}
-	if err := a.confirm(yes, fmt.Sprintf("are all other members (%s) off? They will be removed, and writes that only they have will be lost", cmp.Or(listed(lost), "none"))); err != nil {
+	err = a.confirm(yes, fmt.Sprintf("are all other members (%s) off? They will be removed, and writes that only they have will be lost", cmp.Or(listed(lost), "none")))
+	if err != nil {
 		return err
 	}
 	ctx, cancel := a.within(cmd, archiveTimeout)
@@ -85,9 +86,11 @@ func (a *app) recoverQuorum(cmd *cobra.Command, yes, dryRun bool) error {
 	const again = "run it again; if it had finished, it reports that a quorum is reachable"
 	if cause := hastate.FromStatus(err); errors.Is(cause, hastate.ErrOutcomeUnknown) {
 		return adviceError{cause, again}
-	} else if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Canceled {
+	}
+	if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Canceled {
 		return adviceError{&hastate.OutcomeUnknownError{Reason: "the recovery was interrupted, so the survivors may serve nothing and refuse the old members until it is finished: " + status.Convert(err).Message()}, again}
-	} else if err != nil {
+	}
+	if err != nil {
 		return hastate.FromStatus(err)
 	}
 	resp.GetPlan().Warnings = plan.GetWarnings()

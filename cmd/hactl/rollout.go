@@ -60,7 +60,8 @@ timeout, for you to restart the server and declare its version (--instance-versi
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var known bool
-			if plan.Strategy, known = strategies[input.Keyword(strategy, "blue-green")]; !known {
+			plan.Strategy, known = strategies[input.Keyword(strategy, "blue-green")]
+			if !known {
 				return usagef("--strategy %q is not known: use rolling or blue-green", strategy)
 			}
 			for name, d := range map[string]time.Duration{"bake": bake, "step-timeout": step, "deadline": whole} {
@@ -69,7 +70,8 @@ timeout, for you to restart the server and declare its version (--instance-versi
 				}
 			}
 			var err error
-			if plan.MaxErrorPermille, err = permille(maxErrors); err != nil {
+			plan.MaxErrorPermille, err = permille(maxErrors)
+			if err != nil {
 				return err
 			}
 			plan.BakeMs, plan.StepMs, plan.WholeMs = uint64(bake.Milliseconds()), uint64(step.Milliseconds()), uint64(whole.Milliseconds())

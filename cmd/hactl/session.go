@@ -120,7 +120,8 @@ func (s *sessionNoun) listCmd() *cobra.Command {
 					if err != nil {
 						return err
 					}
-					if more = len(reply.Sessions) == limit; more {
+					more = len(reply.Sessions) == limit
+					if more {
 						break
 					}
 					reply.Sessions = append(reply.Sessions, session)

@@ -36,7 +36,8 @@ func (s *sessionNoun) deleteCmd() *cobra.Command {
 				if err := s.choose(cmd, changes); err != nil {
 					return err
 				}
-				if err := s.confirm(yes, fmt.Sprintf("delete %d sessions of group %q?", len(args), s.group)); err != nil {
+				err := s.confirm(yes, fmt.Sprintf("delete %d sessions of group %q?", len(args), s.group))
+				if err != nil {
 					return err
 				}
 			}
@@ -66,7 +67,8 @@ func (s *sessionNoun) deletePrefix(cmd *cobra.Command, prefix string, epoch uint
 	if err != nil {
 		return err
 	}
-	if err := s.confirm(yes, fmt.Sprintf("delete %d sessions of group %q that begin with %q?", len(ids), s.group, prefix)); err != nil {
+	err = s.confirm(yes, fmt.Sprintf("delete %d sessions of group %q that begin with %q?", len(ids), s.group, prefix))
+	if err != nil {
 		return err
 	}
 	return s.deleteAll(cmd, ids, 0, epoch)

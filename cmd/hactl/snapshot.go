@@ -296,9 +296,11 @@ func sendArchive(ctx context.Context, cc grpc.ClientConnInterface, archive io.Re
 		n, err := io.ReadFull(archive, buf)
 		if n > 0 {
 			// io.EOF: the node has answered early; the reply says why.
-			if sendErr := stream.Send(&pb.RestoreSnapshotRequest{Chunk: buf[:n]}); errors.Is(sendErr, io.EOF) {
+			sendErr := stream.Send(&pb.RestoreSnapshotRequest{Chunk: buf[:n]})
+			if errors.Is(sendErr, io.EOF) {
 				break
-			} else if sendErr != nil {
+			}
+			if sendErr != nil {
 				return nil, sendErr
 			}
 		}

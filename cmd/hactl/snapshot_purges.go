@@ -22,7 +22,8 @@ func (a *app) warnOfUndonePurges(cmd *cobra.Command, archive *pb.ArchiveHeader) 
 		resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout, unary(pb.NewAuditServiceClient, pb.AuditServiceClient.ListAudit, req))
 		if status.Code(err) == codes.Unimplemented || errors.Is(err, hastate.ErrPrecondition) {
 			return nil // feature level 1 has no purges
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 		for _, e := range resp.GetEntries() {
@@ -31,7 +32,8 @@ func (a *app) warnOfUndonePurges(cmd *cobra.Command, archive *pb.ArchiveHeader) 
 				a.notef("warning: this restore undoes the session purge of %s (%s): repeat it afterward", seconds(e.GetUnixMs()), e.GetTarget())
 			}
 		}
-		if req.Before = resp.GetNext(); req.GetBefore() == 0 {
+		req.Before = resp.GetNext()
+		if req.GetBefore() == 0 {
 			return nil
 		}
 	}

@@ -61,7 +61,8 @@ func (a *app) askStatus(cmd *cobra.Command, req *pb.StatusRequest) (*pb.StatusRe
 	if err != nil || resp.GetLeaderId() != "" || len(a.endpoints) < 2 {
 		return resp, err
 	}
-	if now := a.statusNow(cmd.Context()); now.GetLeaderId() == "" && (len(resp.GetMembers()) > 0 || len(now.GetMembers()) == 0) {
+	now := a.statusNow(cmd.Context())
+	if now.GetLeaderId() == "" && (len(resp.GetMembers()) > 0 || len(now.GetMembers()) == 0) {
 		return resp, nil
 	}
 	if err := a.close(); err != nil {

@@ -94,7 +94,8 @@ func healthyRows(t table, group string, servers []describe.Server) {
 		if len(hosts) > 1 {
 			host = describe.Count(len(hosts), "host")
 		}
-		if n -= len(servers); n > 1 {
+		n -= len(servers)
+		if n > 1 {
 			name = describe.Count(n, "server")
 		}
 		t.row(group, host, name, first.Status, running, waiting, "-", modelText(first.GetModel()), prose(""))

@@ -124,7 +124,8 @@ func (a *app) switchover(cmd *cobra.Command, req *pb.SwitchoverRequest, at strin
 			defer cancel()
 		}
 		defer a.tellThen(ctx, func(ctx context.Context) string {
-			if now, err := groupNow(ctx, c, req.GetGroup(), pb.ReadLevel_READ_LEVEL_LOCAL); err == nil && promotes(now.GetGroup(), group.GetGroup()) {
+			now, err := groupNow(ctx, c, req.GetGroup(), pb.ReadLevel_READ_LEVEL_LOCAL)
+			if err == nil && promotes(now.GetGroup(), group.GetGroup()) {
 				return fmt.Sprintf("until %s is promoted", now.GetGroup().GetHolder())
 			}
 			return switchoverWaits(group, req)
@@ -244,7 +245,8 @@ func (a *app) noteHeld(cmd *cobra.Command, group string) {
 // nodeFlag adds a flag that must name a node: with a variable that is empty anything could be meant.
 func (a *app) nodeFlag(cmd *cobra.Command, flag string, node *string, usage string) {
 	cmd.Flags().Func(flag, usage, func(id string) error {
-		if *node = id; id == "" {
+		*node = id
+		if id == "" {
 			return fmt.Errorf("it names no node: give its id, or leave --%s out", flag)
 		}
 		return nil

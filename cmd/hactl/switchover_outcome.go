@@ -17,14 +17,16 @@ import (
 // depose the leader. It returns lost if ctx ends first, or if a working cluster shows no sign of it.
 func awaitSwitchover(ctx context.Context, c *client.Client, req *pb.SwitchoverRequest, before *pb.Group, lost error) (*pb.SwitchoverResponse, error) {
 	const interval, maxUnchanged = 250 * time.Millisecond, 12
-	for unchanged := 0; retry.Sleep(ctx, interval) == nil; {
+	unchanged := 0
+	for retry.Sleep(ctx, interval) == nil {
 		now, err := groupNow(ctx, c, req.GetGroup(), pb.ReadLevel_READ_LEVEL_LINEARIZABLE)
 		g := now.GetGroup()
 		switch {
 		case err != nil || now.GetDrain() != nil || g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING:
 			unchanged = 0
 		case g.GetEpoch() == before.GetEpoch():
-			if unchanged++; unchanged == maxUnchanged {
+			unchanged++
+			if unchanged == maxUnchanged {
 				return nil, fmt.Errorf("%w; %s is still the primary", lost, g.GetHolder())
 			}
 		case g.GetHolder() == before.GetHolder() || req.GetTo() != "" && g.GetHolder() != req.GetTo():

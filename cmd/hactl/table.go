@@ -141,7 +141,8 @@ func (t table) flushHeaded(rows []row) {
 	for i, r := range rows {
 		text := aligned(r.cells, widths)
 		if beside {
-			if text += strings.Repeat(" ", sum(widths)-utf8.RuneCountInString(text)); r.why == "" {
+			text += strings.Repeat(" ", sum(widths)-utf8.RuneCountInString(text))
+			if r.why == "" {
 				r.why = "-"
 			}
 			text += r.why
@@ -233,7 +234,8 @@ func (t table) write(text string, at int) {
 			end--
 		}
 		if end == at { // a word that is longer than the line
-			if end = t.width + slices.Index(runes[t.width:], ' '); end < t.width {
+			end = t.width + slices.Index(runes[t.width:], ' ')
+			if end < t.width {
 				break // the last one
 			}
 		}

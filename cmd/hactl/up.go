@@ -43,7 +43,8 @@ starts again after five seconds. Each run begins with an empty store, and logs t
 func (a *app) prepareUp(dir string, o *localfleet.Options) (*provision.Plan, error) {
 	if dir == "" {
 		return nil, usagef("--dir is required")
-	} else if _, err := os.Stat(filepath.Join(dir, provision.FleetFile)); err != nil {
+	}
+	if _, err := os.Stat(filepath.Join(dir, provision.FleetFile)); err != nil {
 		return nil, usagef("%v: describe the hosts and the models there", err)
 	}
 	plan, err := provision.NewPlan(provision.Request{Dir: dir})
@@ -53,14 +54,16 @@ func (a *app) prepareUp(dir string, o *localfleet.Options) (*provision.Plan, err
 	if err != nil {
 		return nil, usageError{err}
 	}
-	if o.Hanode, err = findHanode(); err != nil {
+	o.Hanode, err = findHanode()
+	if err != nil {
 		return nil, err
 	}
 	cfg, err := loadConfig()
 	if err != nil {
 		return nil, err
 	}
-	if o.Context, err = cfg.addAdminContext(a.contextName, plan); err != nil {
+	o.Context, err = cfg.addAdminContext(a.contextName, plan)
+	if err != nil {
 		return nil, err
 	}
 	for _, warning := range plan.Warnings {

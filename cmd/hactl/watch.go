@@ -107,7 +107,8 @@ func atMost[M any](count int, show func(M) (shown bool, err error)) func(M) erro
 		if err != nil || !shown {
 			return err
 		}
-		if seen++; seen == count {
+		seen++
+		if seen == count {
 			return errEnough
 		}
 		return nil

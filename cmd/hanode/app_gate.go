@@ -101,7 +101,8 @@ func (o *appGateOptions) read(path string, flagged func(name string) bool) error
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf(`%w: give the directory app-gate that "hactl init" writes`, err)
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	file := appGateOptions{Listen: o.Listen, StopTimeout: o.StopTimeout}
@@ -143,9 +144,11 @@ func (o *appGateOptions) check() error {
 	}
 	for i, member := range o.Members {
 		o.Members[i] = input.Address(member)
-		if host, _, err := net.SplitHostPort(o.Members[i]); err != nil || input.RefuseURL(o.Members[i]) != nil {
+		host, _, err := net.SplitHostPort(o.Members[i])
+		if err != nil || input.RefuseURL(o.Members[i]) != nil {
 			return fmt.Errorf("member %q is not host:port: use a node's --listen address, such as gpu1:7001", member)
-		} else if !secure && !input.Loopback(host) && !o.AllowPlaintext {
+		}
+		if !secure && !input.Loopback(host) && !o.AllowPlaintext {
 			return fmt.Errorf("member %s is on another machine and there is no TLS: give a certificate, or pass --allow-plaintext", member)
 		}
 	}

@@ -90,7 +90,8 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 	c := o.Child
 	if len(c.Command) == 0 && len(c.SpareGPUs) > 0 {
 		return nil, errors.New("a spare needs the model server's command: hanode run ... -- COMMAND")
-	} else if len(c.Command) == 0 {
+	}
+	if len(c.Command) == 0 {
 		return nil, nil //nolint:nilnil // there is none
 	}
 	switch {
@@ -134,16 +135,18 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 		prefix = filepath.Base(prefix) + ": "
 	}
 	s.output = asyncwriter.New(to, outputMemory)
-	if s.Child, err = child.New(child.Config{
+	s.Child, err = child.New(child.Config{
 		Command: c.Command, Model: version, Mark: o.NodeID + " " + mark, Once: c.Restart == restartNever, Crashes: c.Crashes, Window: c.Window,
 		StartTimeout: c.StartTimeout, StopTimeout: c.StopTimeout, Output: child.Lines(s.output, prefix), Logger: cfg.Logger,
 		Cold: in.Attach.Standby == instance.StandbyCold, SpareGPUs: c.SpareGPUs, HidesSleep: servers.Of(in.Attach.Kind).HidesSleep,
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, errors.Join(err, s.close())
 	}
 	in.Open, in.Kill, in.Metrics = s.Attach, s.Kill, s.Metrics(s.group)
 	// The gate of a node that hangs forwards nothing, so the keeper need not kill a server that it fences.
-	if s.gateFenced = cfg.FenceOf(*in) == instance.FenceGate; !s.gateFenced {
+	s.gateFenced = cfg.FenceOf(*in) == instance.FenceGate
+	if !s.gateFenced {
 		in.OnLease = s.tellKeeper
 	}
 	if err := s.checkContainer(c.Command, in.Attach.Kind); err != nil {

@@ -43,7 +43,8 @@ func newDemoCommand() *cobra.Command {
 			}
 			o.Faults, o.Out, o.Log = faults, cmd.OutOrStdout(), cmd.ErrOrStderr()
 			if o.Hanode == "" {
-				if o.Hanode, err = os.Executable(); err != nil {
+				o.Hanode, err = os.Executable()
+				if err != nil {
 					return fmt.Errorf("find the hanode binary: %w: give its path with --hanode", err)
 				}
 			}

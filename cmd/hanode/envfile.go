@@ -35,7 +35,8 @@ var (
 // a shell would do. The warnings quote no value, because values may be secret.
 func parseEnvFile(text string) (variables map[string]string, warnings []string) {
 	variables = map[string]string{}
-	for rest := text; ; {
+	rest := text
+	for {
 		if rest = strings.TrimLeft(rest, " \t\r\n"); rest == "" {
 			return variables, warnings
 		}

@@ -173,7 +173,8 @@ func (o gateOptions) config() (node.GateConfig, error) {
 	c.Protect, c.AllowPaths, c.IgnoreGroupHeader = o.Protect, o.AllowPaths, o.IgnoreGroupHeader
 	c.DenyPaths, c.Balance = o.DenyPaths, gate.Balance(input.Keyword(o.Balance))
 	if o.APIKeysFile != "" && o.Listen != "" {
-		if c.APIKeys, err = gate.OpenAPIKeys(o.APIKeysFile); err != nil {
+		c.APIKeys, err = gate.OpenAPIKeys(o.APIKeysFile)
+		if err != nil {
 			return c, fmt.Errorf("gate: %w", err)
 		}
 	}
@@ -190,9 +191,10 @@ func (o gateOptions) config() (node.GateConfig, error) {
 	if o.TLS.Cert == "" || o.TLS.Key == "" {
 		return c, errors.New("gate TLS needs both cert and key")
 	}
-	if c.Certificate, err = node.OpenCertificate(node.CertificateFiles{
+	c.Certificate, err = node.OpenCertificate(node.CertificateFiles{
 		Cert: o.TLS.Cert, Key: o.TLS.Key, EvenExpired: true, // gates know each other all the same, and the node has a vote
-	}, nil); err != nil {
+	}, nil)
+	if err != nil {
 		return c, fmt.Errorf("gate: %w", err)
 	}
 	c.TLS = c.Certificate.Serving()

@@ -71,7 +71,8 @@ node.env names. If DIR has a keepalived.conf, keepalived is configured and start
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if os.Geteuid() != 0 {
 				return errors.New("install needs root: run it with sudo")
-			} else if remove {
+			}
+			if remove {
 				return applier{out: cmd.OutOrStdout()}.removeHost(cmd.Context(), force)
 			}
 			defer syscall.Umask(syscall.Umask(0o022)) // the service must be able to enter new directories
@@ -183,10 +184,14 @@ func (in *installation) readOptions(ctx context.Context, dir string, stderr io.W
 		fmt.Fprintf(stderr, "hanode: warning: %s has no %s, so %s stays in effect\n", dir, envFile, installed)
 		path = installed
 	}
-	if in.variables, err = readEnvFile(path, stderr); err != nil {
+	in.variables, err = readEnvFile(path, stderr)
+	if err != nil {
 		return err
 	}
-	lookup := func(name string) (string, bool) { value, ok := in.variables[name]; return value, ok }
+	lookup := func(name string) (string, bool) {
+		value, ok := in.variables[name]
+		return value, ok
+	}
 	o, err := loadOptions(filepath.Join(dir, provision.ConfigFile), lookup, &pflag.FlagSet{})
 	if err != nil {
 		return err
@@ -351,7 +356,8 @@ func (h *hostInstallation) replaced() (paths []string) {
 		if path == manifestPath || strings.HasPrefix(path, unitDir+"/") {
 			continue
 		}
-		if o := (options{}); filepath.Base(path) == provision.ConfigFile && readFile(path, &o) == nil && o.NodeID == "" && len(o.Join)+len(o.Instances) == 0 {
+		o := (options{})
+		if filepath.Base(path) == provision.ConfigFile && readFile(path, &o) == nil && o.NodeID == "" && len(o.Join)+len(o.Instances) == 0 {
 			continue
 		}
 		if old, err := os.ReadFile(path); err == nil && !bytes.Equal(old, h.files[path]) {

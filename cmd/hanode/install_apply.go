@@ -76,7 +76,8 @@ func applyDetached(ctx context.Context, next change, work string, stdout io.Writ
 			"-p", "Type=oneshot", "-p", "KillMode=mixed", "-p", "TimeoutStopSec=15min", "-p", "RuntimeDirectory="+filepath.Base(applyingDir), self, "install-apply", work)
 		done <- err
 	}()
-	for printed := int64(0); ; {
+	printed := int64(0)
+	for {
 		finished := false
 		select {
 		case err = <-done:
@@ -84,7 +85,8 @@ func applyDetached(ctx context.Context, next change, work string, stdout io.Writ
 		case <-time.After(100 * time.Millisecond):
 		}
 		n, _ := io.Copy(stdout, log)
-		switch printed += n; {
+		printed += n
+		switch {
 		case finished && err != nil && printed > 0:
 			return exitError(exitFailed)
 		case finished:
@@ -135,7 +137,8 @@ func snapshot(ctx context.Context, next change) (previous hostState, ready map[n
 	unconfirmed = !works && readJSON(rollbackFile, &previous) == nil
 	for path := range next.Files {
 		if _, saved := previous.Files[path]; !saved {
-			if previous.Files[path], err = readHostFile(path); err != nil {
+			previous.Files[path], err = readHostFile(path)
+			if err != nil {
 				return previous, nil, false, err
 			}
 		}
@@ -219,7 +222,8 @@ func (a applier) rollBack(ctx context.Context, previous hostState, touched []nod
 			continue
 		}
 		_, err := a.activate(uninterrupted, unit, previous.Units[unit], false)
-		if old, saved := previous.Files[unit.configFile()]; err == nil && inCluster && unit != hostUnit && saved && old == nil {
+		old, saved := previous.Files[unit.configFile()]
+		if err == nil && inCluster && unit != hostUnit && saved && old == nil {
 			err = a.removeServers(uninterrupted, []nodeUnit{unit})
 		}
 		errs = append(errs, unit.explain(err))

@@ -235,7 +235,8 @@ func socketOwner(fs procfs.FS, inode uint64) string {
 		}
 		groups, _ := p.Cgroups()
 		for _, group := range groups {
-			if name := filepath.Base(group.Path); strings.HasSuffix(name, ".service") && !strings.HasPrefix(name, "ssh") && !strings.HasPrefix(name, "user@") {
+			name := filepath.Base(group.Path)
+			if strings.HasSuffix(name, ".service") && !strings.HasPrefix(name, "ssh") && !strings.HasPrefix(name, "user@") {
 				return name
 			}
 		}

@@ -30,7 +30,8 @@ type hostFile struct {
 func installedFile(path string, data []byte) *hostFile {
 	if data == nil {
 		return nil
-	} else if _, gid, err := serviceAccount(); err == nil && strings.HasPrefix(path, configDir+"/") {
+	}
+	if _, gid, err := serviceAccount(); err == nil && strings.HasPrefix(path, configDir+"/") {
 		return &hostFile{Data: data, Mode: 0o640, GID: gid}
 	}
 	return &hostFile{Data: data, Mode: 0o644}

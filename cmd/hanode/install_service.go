@@ -41,7 +41,8 @@ func (in *installation) addDropIns(stderr io.Writer) error {
 	if len(o.Child.Command) > 0 {
 		to := filepath.Join(dropInDir, "gpu.conf")
 		if old, err := os.ReadFile(to); err != nil || fmt.Sprintf("%x", sha256.Sum256(old)) == gpuDropIn030 {
-			if in.files[to], err = os.ReadFile(filepath.Join(shareDir, "gpu.conf")); err != nil {
+			in.files[to], err = os.ReadFile(filepath.Join(shareDir, "gpu.conf"))
+			if err != nil {
 				return fmt.Errorf("install the hastate package first: %w", err)
 			}
 		}
@@ -90,7 +91,8 @@ func (in *installation) addRuntimeDropIn(stderr io.Writer) (err error) {
 		if _, err := user.LookupGroup("docker"); err != nil && runtime == "docker" {
 			return errors.New("the group docker does not exist, so the service could not use Docker: install Docker's package first")
 		}
-		if in.files[to], err = os.ReadFile(filepath.Join(shareDir, runtime+".conf")); err != nil {
+		in.files[to], err = os.ReadFile(filepath.Join(shareDir, runtime+".conf"))
+		if err != nil {
 			return fmt.Errorf("install the hastate package first: %w", err)
 		}
 		if !isFile(to) {
@@ -129,7 +131,8 @@ func (in *installation) createDirectories(ctx context.Context, stderr io.Writer)
 		if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
 			return false
 		}
-		if create(filepath.Dir(dir)); os.Mkdir(dir, 0o755) != nil {
+		create(filepath.Dir(dir))
+		if os.Mkdir(dir, 0o755) != nil {
 			return false
 		}
 		created = append(created, dir)

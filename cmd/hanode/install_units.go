@@ -71,9 +71,11 @@ func readServerList(dir string) (units []nodeUnit, err error) {
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) && len(installedServers()) > 0 {
 		return nil, fmt.Errorf("this host runs model servers in hanode@ units, but %s has no %s: copy the host's current directory", dir, provision.ServersFile)
-	} else if errors.Is(err, fs.ErrNotExist) {
+	}
+	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
-	} else if err == nil {
+	}
+	if err == nil {
 		err = input.DecodeYAML(data, &list)
 	}
 	if list.Version != provision.ServerListVersion && (err == nil || list.Version != 0) {

@@ -89,9 +89,11 @@ func (e exitError) Error() string { return fmt.Sprintf("exit code %d", int(e)) }
 
 // superviseReloaded is wait for a process whose own gate, and whose other children, may still drain.
 func (p *supervisor) superviseReloaded(current func() int, drained func() bool, stopTimeout time.Duration) error {
-	if code, err := p.wait(current); err != nil {
+	code, err := p.wait(current)
+	if err != nil {
 		return err
-	} else if code != exitOK {
+	}
+	if code != exitOK {
 		return exitError(code)
 	}
 	retry.PollFor(context.Background(), max(stopDrain, time.Until(p.stopped.Add(stopTimeout))), 10*time.Millisecond, func() bool {

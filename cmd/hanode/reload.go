@@ -90,7 +90,8 @@ func newReloader(args []string) (r *reloader, rest []string, err error) {
 		return &reloader{Process: reload.First()}, args, nil
 	}
 	r = &reloader{}
-	if r.Process, err = reload.Inherit(&r.previous); err == nil {
+	r.Process, err = reload.Inherit(&r.previous)
+	if err == nil {
 		priority.Inherit(r.previous.Nice)
 	}
 	return r, args[1:], err
@@ -130,7 +131,8 @@ func (r *reloader) check(ctx context.Context, o options) error {
 
 // takeOver adopts the previous process's model server, and lets that process retire.
 func (r *reloader) takeOver(s *server) (err error) {
-	if r.server = s; s != nil && r.previous.Server != nil {
+	r.server = s
+	if s != nil && r.previous.Server != nil {
 		var pipes []*os.File
 		for _, name := range serverFiles(r.previous.Server) {
 			pipes = append(pipes, r.Take(name))
@@ -139,7 +141,8 @@ func (r *reloader) takeOver(s *server) (err error) {
 			return err
 		}
 	}
-	if r.control, err = r.ListenControl(); err != nil {
+	r.control, err = r.ListenControl()
+	if err != nil {
 		r.log.Warn("cannot open the control socket; 'hanode reload' will not work", "error", err)
 	}
 	r.TakeOver()
@@ -176,7 +179,11 @@ func (r *reloader) watch(ctx context.Context, n *node.Node) (_ context.Context, 
 			r.Close() // a stopping node must refuse connections, not queue them
 		}
 	})
-	return ctx, func() { cancel(nil); _ = r.control.Close(); preparing.Wait() }
+	return ctx, func() {
+		cancel(nil)
+		_ = r.control.Close()
+		preparing.Wait()
+	}
 }
 
 // acceptReload prepares one reload at a time until one succeeds, which becomes r.accepted, or ctx
@@ -277,7 +284,8 @@ func (r *reloader) replace(ctx context.Context, n *node.Node) error {
 		}
 	}
 	if err != nil {
-		if drain(stopDrain); ctx.Err() != nil {
+		drain(stopDrain)
+		if ctx.Err() != nil {
 			return nil
 		}
 		return errors.Join(errors.New("the reload failed, and so did the previous configuration"), failure, err)
@@ -300,7 +308,11 @@ func (r *reloader) replace(ctx context.Context, n *node.Node) error {
 		return nil
 	}
 	var drained atomic.Bool
-	go func() { drain(retireTimeout); drained.Store(true); debug.FreeOSMemory() }()
+	go func() {
+		drain(retireTimeout)
+		drained.Store(true)
+		debug.FreeOSMemory()
+	}()
 	return parent.superviseReloaded(r.Current, drained.Load, r.options.Gate.StopTimeout)
 }
 

@@ -92,7 +92,8 @@ func requestReload(ctx context.Context, pid int, req controlRequest) (res contro
 	wasReady := res.Pending == "" // otherwise it may be waiting for hosts that are not set up yet
 	if err := reload.Call(ctx, pid, req, &res); err != nil {
 		return res, err
-	} else if res.Error != "" {
+	}
+	if res.Error != "" {
 		return res, errors.New(res.Error)
 	}
 	if _, err := os.Stat(applyingDir); err == nil && os.Getenv("MAINPID") != "" {

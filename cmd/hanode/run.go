@@ -332,7 +332,8 @@ func checkNames(leaf *x509.Certificate, o options) error {
 	}
 	names := []string{o.NodeID}
 	// Config.Validate has the better error for a URL or a wildcard address.
-	if host, _, err := net.SplitHostPort(address); err == nil && host != "" && input.RefuseURL(address) == nil && !net.ParseIP(host).IsUnspecified() {
+	host, _, err := net.SplitHostPort(address)
+	if err == nil && host != "" && input.RefuseURL(address) == nil && !net.ParseIP(host).IsUnspecified() {
 		names = append(names, host)
 	}
 	for _, name := range names {

@@ -71,7 +71,10 @@ func feedWatchdog(mainPID int, alive func()) (stop func()) {
 			setTimeout(timeout)
 		}
 	})
-	return func() { cancel(); pinging.Wait() }
+	return func() {
+		cancel()
+		pinging.Wait()
+	}
 }
 
 // watchdogOf returns the socket and the WatchdogSec that systemd has given to a process.

@@ -201,7 +201,8 @@ func (s *Stream) take(name, text string) string {
 		for same < min(len(text), len(s.overlap)) && text[same] == s.overlap[same] {
 			same++
 		}
-		if s.overlap = s.overlap[same:]; same < len(text) {
+		s.overlap = s.overlap[same:]
+		if same < len(text) {
 			s.overlap = ""
 		}
 		text = text[same:]
@@ -226,7 +227,8 @@ func (s *Stream) keep(name, text string) {
 		s.blank = 0
 	}
 	if s.asked.bound == "" {
-		if s.text = append(s.text, text...); len(s.text) > maxText {
+		s.text = append(s.text, text...)
+		if len(s.text) > maxText {
 			s.Forget()
 		}
 	}

@@ -61,7 +61,8 @@ func read(mode Mode, path string, body []byte) (request, error) {
 		r.once = "without temperature 0 or a seed, another server would generate a different response"
 	}
 	r.usage = q.Get("stream_options.include_usage").Bool()
-	if r.bound = cmp.Or(replayOnly, bound(q, r.chat)); mode == Same {
+	r.bound = cmp.Or(replayOnly, bound(q, r.chat))
+	if mode == Same {
 		r.bound = "the route allows only an identical replay"
 	}
 	return r, r.refusal()

@@ -105,7 +105,8 @@ func (s *Stream) Feed(p []byte) ([]byte, error) {
 		}
 		rest = rest[n:]
 	}
-	if s.partial = append(s.partial[:0], rest...); len(s.partial) <= maxEvent {
+	s.partial = append(s.partial[:0], rest...)
+	if len(s.partial) <= maxEvent {
 		return s.out, nil
 	}
 	if s.silent {
@@ -208,7 +209,8 @@ func (s *Stream) Next() ([]byte, error) {
 	if s.asked.chat {
 		// Templates of chats cut space at the end of a message.
 		text = strings.TrimRightFunc(text, unicode.IsSpace)
-		if s.overlap = string(s.text[len(text):]); s.overlap != "" {
+		s.overlap = string(s.text[len(text):])
+		if s.overlap != "" {
 			pieces -= max(s.blank, 1)
 		}
 	}

@@ -37,7 +37,8 @@ func OpenKey(file string) (*Key, error) {
 		return k, nil
 	}
 	var err error
-	if k.last, err = readKey(file); err != nil {
+	k.last, err = readKey(file)
+	if err != nil {
 		return nil, fmt.Errorf("%w: API key: %w", hastate.ErrInvalid, err)
 	}
 	return k, nil

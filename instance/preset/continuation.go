@@ -86,7 +86,8 @@ func (c *client) probePrefill(ctx context.Context, fields map[string]any) (prefi
 		a, err := c.post(ctx, path, json.RawMessage(body))
 		if err != nil {
 			return 0, nil, err
-		} else if a.status == http.StatusUnauthorized {
+		}
+		if a.status == http.StatusUnauthorized {
 			return 0, nil, ErrKey
 		}
 		return a.status, a.body, nil

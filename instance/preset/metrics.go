@@ -229,7 +229,8 @@ func (c *client) progress(ctx context.Context, l lacks, page string, m counters)
 	if turnover > 0 {
 		p.Turnover = turnover + get(m.turnover[1]).count()
 	}
-	switch output, input := get(m.tokens[0]), get(m.tokens[1]); {
+	output, input := get(m.tokens[0]), get(m.tokens[1])
+	switch {
 	case steps.found:
 	case output.found:
 		p.Steps = output.count() + input.count()

@@ -32,7 +32,8 @@ func (t tensor) smallest() (tensor, int, bool) {
 		if shape[i] > maxElements {
 			return t, 0, false
 		}
-		if n *= shape[i]; n > maxElements {
+		n *= shape[i]
+		if n > maxElements {
 			return t, 0, false
 		}
 	}

@@ -248,7 +248,8 @@ func (s *ollama) again(name string) loaded {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := s.last
-	if s.last = (loaded{}); m.Name != name {
+	s.last = (loaded{})
+	if m.Name != name {
 		return loaded{Name: name}
 	}
 	return m
@@ -311,7 +312,8 @@ func (s *ollama) Idle(ctx context.Context) (bool, error) {
 		return false, a.err()
 	}
 	for _, m := range models {
-		if err := s.generate(ctx, map[string]any{"model": m.Name, "stream": false, "options": s.asRequested(ctx, m).options(map[string]any{})}); err != nil {
+		err := s.generate(ctx, map[string]any{"model": m.Name, "stream": false, "options": s.asRequested(ctx, m).options(map[string]any{})})
+		if err != nil {
 			return false, err
 		}
 		if idle, err := s.moved(ctx, m); !idle {
@@ -395,7 +397,8 @@ func (s *ollama) Load(ctx context.Context, model *pb.ModelRef) error {
 		if m.Name != name {
 			continue
 		}
-		if want, have := model.GetDigest(), m.ref().GetDigest(); want != "" && want != have {
+		want, have := model.GetDigest(), m.ref().GetDigest()
+		if want != "" && want != have {
 			return fmt.Errorf("%w: Ollama's %s has digest %s, not %s: pull that version, or register this one", hastate.ErrPrecondition, name, have, want)
 		}
 		s.told.Store(&name)
@@ -435,7 +438,8 @@ func (s *ollama) pin(ctx context.Context, as loaded, patience time.Duration) (an
 	if end, _ := ctx.Deadline(); time.Until(end) < 2*patience {
 		return true, <-answer
 	}
-	if a, models, err := s.memory(ctx); err == nil && a.ok() && !slices.ContainsFunc(models, func(m loaded) bool { return m.Name == as.Name }) {
+	a, models, err := s.memory(ctx)
+	if err == nil && a.ok() && !slices.ContainsFunc(models, func(m loaded) bool { return m.Name == as.Name }) {
 		giveUp()
 		err := <-answer
 		return err == nil, ctx.Err()

@@ -37,7 +37,8 @@ func (s *ollama) contextCap(ctx context.Context, m loaded) int {
 		Info         map[string]any `json:"model_info"`
 		Capabilities []string
 	}
-	if a, err := s.post(ctx, "/api/show", map[string]any{"model": m.Name}); err != nil || !a.ok() || a.read(&show) != nil {
+	a, err := s.post(ctx, "/api/show", map[string]any{"model": m.Name})
+	if err != nil || !a.ok() || a.read(&show) != nil {
 		return 0
 	}
 	architecture, _ := show.Info["general.architecture"].(string)

@@ -49,7 +49,8 @@ var _ = register(&Preset{
 		c, err := newClient(cfg)
 		s := &rayserve{lacks: "Ray Serve", client: c}
 		if address := rayDashboard(cfg.Target); err == nil && address != "" {
-			if s.dashboard, err = newClient(Config{Target: address, Timeout: cfg.Timeout}); err != nil {
+			s.dashboard, err = newClient(Config{Target: address, Timeout: cfg.Timeout})
+			if err != nil {
 				err = fmt.Errorf("%s: %w", rayDashboardVariable, err)
 			}
 		}

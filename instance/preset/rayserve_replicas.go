@@ -54,7 +54,8 @@ func (s *rayserve) awaitedReplicas(ctx context.Context) string {
 	}
 	for _, app := range slices.Sorted(maps.Keys(serve.Applications)) {
 		for _, d := range serve.Applications[app].Deployments {
-			if scaledToZero := d.Target != nil && *d.Target == 0; !scaledToZero && !slices.Contains(d.Replicas, replica{"RUNNING"}) {
+			scaledToZero := d.Target != nil && *d.Target == 0
+			if !scaledToZero && !slices.Contains(d.Replicas, replica{"RUNNING"}) {
 				return fmt.Sprintf("application %q has a deployment without a running replica", app)
 			}
 		}

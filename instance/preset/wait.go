@@ -46,7 +46,8 @@ func silence(ctx context.Context, end func(context.Context) error, work func(con
 		if err != nil {
 			return false, err
 		}
-		if quiet++; p.Running+p.Queued > 0 {
+		quiet++
+		if p.Running+p.Queued > 0 {
 			quiet = 0
 		}
 		return quiet == quietLooks, nil

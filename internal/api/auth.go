@@ -74,7 +74,8 @@ func (x *authServer) Revoke(ctx context.Context, req *pb.RevokeRequest) (*pb.Rev
 	}
 	by := strings.ToValidUTF8(who.Name[:min(len(who.Name), hastate.MaxTextBytes)], "")
 	revoked := &pb.RevokedCertificate{Id: id, Name: req.GetName(), RevokedBy: by}
-	if err := x.change(ctx, what, &pb.Command{Op: &pb.Command_RevokeCertificate{RevokeCertificate: &pb.RevokeCertificate{Certificate: revoked}}}); err != nil {
+	err = x.change(ctx, what, &pb.Command{Op: &pb.Command_RevokeCertificate{RevokeCertificate: &pb.RevokeCertificate{Certificate: revoked}}})
+	if err != nil {
 		return nil, err
 	}
 	all := x.s.cfg.Policy.RevokedCertificates()

@@ -32,7 +32,8 @@ func (l *backlog) add(e *pb.SessionEvent) {
 	}
 	c := laterChange{id: e.GetSession().GetId(), revision: e.GetRevision(), deleted: e.GetDeleted(), expired: e.GetExpired()}
 	l.last[c.id] = c.revision
-	if l.queue = append(l.queue, c); len(l.queue) > 2*len(l.last)+minBacklog {
+	l.queue = append(l.queue, c)
+	if len(l.queue) > 2*len(l.last)+minBacklog {
 		l.queue = slices.DeleteFunc(l.queue, func(c laterChange) bool { return l.last[c.id] != c.revision })
 	}
 }
@@ -45,7 +46,8 @@ func (l *backlog) take() (laterChange, bool) {
 	for i, c := range l.queue {
 		if l.last[c.id] == c.revision {
 			l.queue = l.queue[i+1:]
-			if delete(l.last, c.id); l.empty() {
+			delete(l.last, c.id)
+			if l.empty() {
 				*l = backlog{} // it may have been large, and a watch lasts
 			}
 			return c, true

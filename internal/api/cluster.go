@@ -114,7 +114,8 @@ func (s *Services) problems(st *pb.StatusResponse, there surroundings) []string 
 		if there.cuts.involve(m.GetNodeId()) || lost[m.GetNodeId()] {
 			continue
 		}
-		if by, cause := there.missedBy[m.GetNodeId()], s.cfg.SilenceCause(m.GetNodeId()); by != "" && cause != "" {
+		by, cause := there.missedBy[m.GetNodeId()], s.cfg.SilenceCause(m.GetNodeId())
+		if by != "" && cause != "" {
 			add("member %s at %s does not respond to %s: %s", m.GetNodeId(), m.GetAddress(), by, cause)
 		} else if by != "" && len(there.responses[m.GetNodeId()].GetProblems()) > 0 {
 			add("member %s at %s is running, but does not respond to %s in Raft: fix its problems above", m.GetNodeId(), m.GetAddress(), by)
@@ -228,7 +229,8 @@ func instanceProblems(g *pb.Group, instances []*pb.Instance, r *pb.Rollout) []st
 				name += ", " + why
 			}
 			next := "check its model server and node"
-			if step := rollout.Instance(r, inst.GetNodeId()); rollout.Active(r) && step.GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING {
+			step := rollout.Instance(r, inst.GetNodeId())
+			if rollout.Active(r) && step.GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING {
 				next = fmt.Sprintf("a rollout is updating it to %s, see hactl rollout status %s", nameOf(step.GetDesired()), g.GetName())
 			}
 			add(": the instance of %s is not ready (%s): %s", inst.GetNodeId(), name, next)

@@ -150,7 +150,8 @@ func wireFields(message []byte) iter.Seq[wireField] {
 				return
 			}
 			f := wireField{number: number, kind: kind, whole: message[:tagLen+valueLen]}
-			if f.value = f.whole[tagLen:]; kind == protowire.BytesType {
+			f.value = f.whole[tagLen:]
+			if kind == protowire.BytesType {
 				f.value, _ = protowire.ConsumeBytes(f.value)
 			}
 			if !yield(f) {

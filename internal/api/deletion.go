@@ -131,7 +131,8 @@ func (s *Services) withoutSessions(group string, deleteThem bool) error {
 
 // deleteSessions goes through the sessions of a group once. Those that are written meanwhile may stay.
 func (s *Services) deleteSessions(ctx context.Context, group string) error {
-	for q := (SessionQuery{Group: group, Limit: hastate.MaxBatchOps, KeysOnly: true}); ; {
+	q := (SessionQuery{Group: group, Limit: hastate.MaxBatchOps, KeysOnly: true})
+	for {
 		page, err := s.cfg.State.Sessions(q)
 		if err != nil || len(page.Sessions) == 0 {
 			return err
@@ -140,7 +141,8 @@ func (s *Services) deleteSessions(ctx context.Context, group string) error {
 		for i, found := range page.Sessions {
 			ops[i] = &pb.SessionOp{Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Group: group, Id: found.GetId()}}}
 		}
-		if _, err := s.propose(ctx, &pb.Command{Op: &pb.Command_Sessions{Sessions: &pb.SessionOps{Ops: ops}}}, group, 0); err != nil {
+		_, err = s.propose(ctx, &pb.Command{Op: &pb.Command_Sessions{Sessions: &pb.SessionOps{Ops: ops}}}, group, 0)
+		if err != nil {
 			return fmt.Errorf("delete the sessions of group %q: %w", group, err)
 		}
 		if page.Next == "" {

@@ -52,7 +52,8 @@ func (s *Services) drains(ctx context.Context, members []*pb.Member, req *pb.Dra
 		maps.Copy(configured, resp.GetBackupsConfigured())
 		if resp == nil && !others[i].GetReachable() {
 			continue
-		} else if resp == nil {
+		}
+		if resp == nil {
 			silent = append(silent, others[i].GetNodeId())
 		}
 		byNode[others[i].GetNodeId()] = resp

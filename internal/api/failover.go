@@ -54,7 +54,8 @@ func (s *Services) standbys(g *pb.Group, instances []*pb.Instance, asked canvass
 	ranked, refusals := election.Rank(s.cfg.Membership.OffSite().In(g, instances).Mark(candidates), eligibility.Preference(g, r, newest))
 	out := &pb.Standbys{Group: g.GetName(), Eligible: uint32(len(ranked))} //nolint:gosec // at most one per member
 	for _, in := range instances {
-		if mode := cmp.Or(asked[in.GetNodeId()][g.GetName()].GetStandbyMode(), string(instance.Suspended(in))); mode != "" {
+		mode := cmp.Or(asked[in.GetNodeId()][g.GetName()].GetStandbyMode(), string(instance.Suspended(in)))
+		if mode != "" {
 			if out.Modes == nil {
 				out.Modes = map[string]string{}
 			}

@@ -56,7 +56,8 @@ func (x *groupServer) GetGroup(ctx context.Context, req *pb.GetGroupRequest) (*p
 	res := &pb.GetGroupResponse{Group: g, Primary: x.s.primaryOf(g)}
 	members, drains := x.s.aroundAt(ctx, req.GetLevel())
 	res.Instances = x.s.instances(g.GetName(), members)
-	if i := slices.IndexFunc(drains, func(d *pb.Drain) bool { return d.GetGroup() == g.GetName() && d.GetNodeId() == g.GetHolder() }); i >= 0 {
+	i := slices.IndexFunc(drains, func(d *pb.Drain) bool { return d.GetGroup() == g.GetName() && d.GetNodeId() == g.GetHolder() })
+	if i >= 0 {
 		res.Drain = drains[i]
 	}
 	return res, nil
@@ -75,7 +76,8 @@ func (x *groupServer) ListGroups(ctx context.Context, req *pb.ListGroupsRequest)
 
 func (x *groupServer) Configure(ctx context.Context, req *pb.ConfigureRequest) (*pb.ConfigureResponse, error) {
 	name, err := groupName(req.GetGroup())
-	if err = first(err, checkRequestID(req.GetRequest()), x.checkLease(name, req.GetPolicy()), checkPolicy(req.GetPolicy())); err != nil {
+	err = first(err, checkRequestID(req.GetRequest()), x.checkLease(name, req.GetPolicy()), checkPolicy(req.GetPolicy()))
+	if err != nil {
 		return nil, err
 	}
 	if ref := req.GetDesiredModel(); ref != nil {

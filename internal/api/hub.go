@@ -309,16 +309,19 @@ func (h *hub) open(name topicName, by *ear) *topic {
 func (h *hub) drop(t *topic, by *ear) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if t.ears[by]--; t.ears[by] <= 0 {
+	t.ears[by]--
+	if t.ears[by] <= 0 {
 		delete(t.ears, by)
 	}
-	if t.readers--; t.readers > 0 {
+	t.readers--
+	if t.readers > 0 {
 		return
 	}
 	t.notices = nil // handed may know the topic for long
 	delete(h.topics, t.name)
 	lengths, length := h.lengths[t.name.group], len(t.name.prefix)
-	if lengths[length]--; lengths[length] == 0 {
+	lengths[length]--
+	if lengths[length] == 0 {
 		delete(lengths, length)
 	}
 	if len(lengths) == 0 {

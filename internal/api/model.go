@@ -39,10 +39,11 @@ func (x *modelServer) stored(ref *pb.ModelRef) (*pb.ModelVersion, error) {
 }
 
 func (x *modelServer) GetModel(ctx context.Context, req *pb.GetModelRequest) (*pb.GetModelResponse, error) {
-	if err := first(
+	err := first(
 		checkName("name", req.GetName(), hastate.MaxNameBytes),
 		checkText("version", req.GetVersion(), hastate.MaxNameBytes),
-		checkText("alias", req.GetAlias(), hastate.MaxNameBytes)); err != nil {
+		checkText("alias", req.GetAlias(), hastate.MaxNameBytes))
+	if err != nil {
 		return nil, err
 	}
 	if (req.GetVersion() == "") == (req.GetAlias() == "") {
@@ -85,12 +86,13 @@ func (x *modelServer) ListModels(ctx context.Context, req *pb.ListModelsRequest)
 }
 
 func (x *modelServer) SetAlias(ctx context.Context, req *pb.SetAliasRequest) (*pb.SetAliasResponse, error) {
-	if err := first(
+	err := first(
 		checkRequestID(req.GetRequest()),
 		checkName("name", req.GetName(), hastate.MaxNameBytes),
 		checkName("alias", req.GetAlias(), hastate.MaxNameBytes),
 		checkName("version", req.GetVersion(), hastate.MaxNameBytes),
-		checkText("if_version", req.GetIfVersion(), hastate.MaxNameBytes)); err != nil {
+		checkText("if_version", req.GetIfVersion(), hastate.MaxNameBytes))
+	if err != nil {
 		return nil, err
 	}
 	res, err := x.s.proposeAndWait(ctx, &pb.Command{Request: req.GetRequest(), Op: &pb.Command_SetModelAlias{SetModelAlias: &pb.SetModelAlias{

@@ -21,9 +21,10 @@ type peerServer struct {
 }
 
 func (x *peerServer) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloResponse, error) {
-	if err := first(
+	err := first(
 		checkText("node_id", req.GetNodeId(), hastate.MaxNameBytes),
-		checkText("address", req.GetAddress(), hastate.MaxURIBytes)); err != nil {
+		checkText("address", req.GetAddress(), hastate.MaxURIBytes))
+	if err != nil {
 		return nil, err
 	}
 	return x.s.cfg.Greeter.Hello(ctx, req)

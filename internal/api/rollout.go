@@ -69,7 +69,8 @@ func (x *modelServer) users(ref *pb.ModelRef) []string {
 
 func (x *modelServer) StartRollout(ctx context.Context, req *pb.StartRolloutRequest) (*pb.StartRolloutResponse, error) {
 	name, err := groupName(req.GetGroup())
-	if err := first(err, checkRequestID(req.GetRequest()), checkModelRef(req.GetTarget()), checkTimes(req.GetPlan())); err != nil {
+	err = first(err, checkRequestID(req.GetRequest()), checkModelRef(req.GetTarget()), checkTimes(req.GetPlan()))
+	if err != nil {
 		return nil, err
 	}
 	if _, _, err := x.s.group(ctx, name, pb.ReadLevel_READ_LEVEL_UNSPECIFIED); err != nil {
@@ -105,7 +106,8 @@ func (x *modelServer) StartRollout(ctx context.Context, req *pb.StartRolloutRequ
 
 // checkTimes refuses a step that may take longer than all of them. The log takes such a plan: nodes of older versions do.
 func checkTimes(plan *pb.RolloutPlan) error {
-	if step, whole := plan.GetStepMs(), cmp.Or(plan.GetWholeMs(), hastate.DefaultRolloutMillis); step > whole {
+	step, whole := plan.GetStepMs(), cmp.Or(plan.GetWholeMs(), hastate.DefaultRolloutMillis)
+	if step > whole {
 		return invalid("the step timeout (%v) exceeds the rollout deadline (%v): raise --deadline or lower --step-timeout",
 			time.Duration(step)*time.Millisecond, time.Duration(whole)*time.Millisecond)
 	}
@@ -147,7 +149,8 @@ func (x *modelServer) nonePinned(ctx context.Context, group string, to *pb.Model
 // them, a page at a time; those that are written meanwhile may be missed.
 func (x *modelServer) pinned(ctx context.Context, group, digest string) (int, error) {
 	n := 0
-	for q := (SessionQuery{Group: group, Limit: maxPage, KeysOnly: true}); ; {
+	q := (SessionQuery{Group: group, Limit: maxPage, KeysOnly: true})
+	for {
 		if err := ctx.Err(); err != nil {
 			return 0, fmt.Errorf("check which sessions are pinned to a model: %w", err)
 		}
@@ -181,7 +184,8 @@ func (x *modelServer) changeRollout(ctx context.Context, group string, cmd *pb.C
 
 func (x *modelServer) SteerRollout(ctx context.Context, req *pb.SteerRolloutRequest) (*pb.SteerRolloutResponse, error) {
 	name, err := groupName(req.GetGroup())
-	if err := first(err, checkRequestID(req.GetRequest()), checkText("reason", req.GetReason(), hastate.MaxTextBytes)); err != nil {
+	err = first(err, checkRequestID(req.GetRequest()), checkText("reason", req.GetReason(), hastate.MaxTextBytes))
+	if err != nil {
 		return nil, err
 	}
 	steer := &pb.SteerRollout{Group: name, Order: req.GetOrder(), Reason: req.GetReason()}

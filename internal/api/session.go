@@ -186,7 +186,8 @@ func (s *Services) page(q SessionQuery) (sessions []*pb.Session, next string, er
 	}
 	size := 0
 	for i, one := range page.Sessions {
-		if size += proto.Size(one); size > pageBytes && i > 0 {
+		size += proto.Size(one)
+		if size > pageBytes && i > 0 {
 			return page.Sessions[:i], page.Sessions[i-1].GetId(), nil
 		}
 	}

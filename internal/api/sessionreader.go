@@ -118,7 +118,8 @@ func (r *sessionReader) page(room int64) ([]*pb.SessionEvent, error) {
 		events = append(events, e)
 		room -= eventCost(e)
 	}
-	if r.query.After, r.listing = next, next != ""; !r.listing {
+	r.query.After, r.listing = next, next != ""
+	if !r.listing {
 		r.began = r.later.before(r.changes.seen)
 	}
 	return events, nil

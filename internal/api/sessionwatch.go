@@ -79,7 +79,8 @@ func (w *sessionWatch) follow(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("watch sessions: %w", err)
 		}
-		if w.keep(notices); w.changes.feed == nil {
+		w.keep(notices)
+		if w.changes.feed == nil {
 			return nil
 		}
 	}
@@ -168,7 +169,8 @@ func (w *sessionWatch) send(events []*pb.SessionEvent, revision uint64) error {
 			n++
 		}
 		res := &pb.WatchSessionsResponse{Events: events[:n], Revision: events[n-1].GetRevision()}
-		if events = events[n:]; len(events) == 0 {
+		events = events[n:]
+		if len(events) == 0 {
 			res.Revision = revision
 		}
 		if err := w.stream.Send(res); err != nil {

@@ -210,7 +210,8 @@ func (w *sharedWatch) remove(m *sharedMember) {
 	m.ended = true
 	delete(w.watches, m.id)
 	t := m.changes.topic
-	if delete(w.topics[t], m); len(w.topics[t]) == 0 {
+	delete(w.topics[t], m)
+	if len(w.topics[t]) == 0 {
 		delete(w.topics, t)
 	}
 	m.close()

@@ -48,7 +48,8 @@ func compareRevisions(res *pb.StatusResponse, stored revision.Revision, running 
 	}
 	for _, id := range slices.Sorted(maps.Keys(running)) {
 		if own := running[id]; own.Number > 0 {
-			if res.Fleet.HostDigests[id] = own.Own(); newest.Hosts[id] == "" {
+			res.Fleet.HostDigests[id] = own.Own()
+			if newest.Hosts[id] == "" {
 				res.Problems = append(res.Problems, fmt.Sprintf("host %s is no longer in fleet.yaml, but is still running: run 'hactl apply'", id))
 			}
 		}

@@ -57,7 +57,8 @@ func (s *Services) addAppGates(res *pb.StatusResponse, there surroundings) {
 	res.AppGates = slices.CompactFunc(all, func(a, b *pb.AppGateStatus) bool { return identity(a, b) == 0 })
 	warned := map[string]bool{"": true}
 	for _, g := range res.GetAppGates() {
-		if expires := time.UnixMilli(g.GetCertificateExpiresUnixMs()); !warned[g.GetCertificateId()] && time.Until(expires) < expiresSoon {
+		expires := time.UnixMilli(g.GetCertificateExpiresUnixMs())
+		if !warned[g.GetCertificateId()] && time.Until(expires) < expiresSoon {
 			warned[g.GetCertificateId()] = true
 			res.Warnings = append(res.Warnings, fmt.Sprintf("the certificate of application gate %q expires on %s: issue a new one with the role gate, and replace its files",
 				g.GetName(), expires.UTC().Format(time.DateOnly)))
@@ -76,7 +77,8 @@ func leaseLosses(history []*pb.Transition) string {
 	}
 	last := lost[0]
 	why := cause.OfTransition(last)
-	if running := why == cause.NotRenewed || why == cause.LeaseExpired && last.GetFrom() == last.GetTo(); len(lost) == 1 && !running {
+	running := why == cause.NotRenewed || why == cause.LeaseExpired && last.GetFrom() == last.GetTo()
+	if len(lost) == 1 && !running {
 		return ""
 	}
 	return fmt.Sprintf("group %s: lease losses in the last %d minutes: %d, most recently on %s (%s): check the nodes' disks, network and CPU",

@@ -106,7 +106,8 @@ func checkOp(op *pb.SessionOp) (group string, epoch uint64, err error) {
 	case *pb.SessionOp_Append:
 		a := o.Append
 		a.Request = nil
-		if a.Group, err = groupName(a.GetGroup()); err != nil {
+		a.Group, err = groupName(a.GetGroup())
+		if err != nil {
 			return "", 0, err
 		}
 		if n := len(a.GetData()); n > hastate.MaxSessionValueBytes {
@@ -133,7 +134,8 @@ func checkPut(p *pb.PutRequest) (group string, epoch uint64, err error) {
 		return "", 0, invalid("session is missing")
 	}
 	p.Request = nil
-	if s.Group, err = groupName(s.GetGroup()); err != nil {
+	s.Group, err = groupName(s.GetGroup())
+	if err != nil {
 		return "", 0, err
 	}
 	if n := len(s.GetValue()); n > hastate.MaxSessionValueBytes {

@@ -69,7 +69,8 @@ func (a *Archives) applyRest(m *fsm.Machine) error {
 		if err != nil {
 			return err
 		}
-		if term = entry.Term; entry.Type != raft.LogCommand && entry.Type != raft.LogConfiguration {
+		term = entry.Term
+		if entry.Type != raft.LogCommand && entry.Type != raft.LogConfiguration {
 			continue
 		}
 		if err, failed := m.Apply(&entry).(error); failed {

@@ -90,7 +90,8 @@ func (c *cluster) start(ctx context.Context) error {
 		join = append(join, h.grpc)
 	}
 	c.web = &http.Client{Transport: &http.Transport{DialContext: (&net.Dialer{Timeout: time.Second}).DialContext, ResponseHeaderTimeout: 2 * time.Second}}
-	if c.client, err = client.Dial(client.Options{Endpoints: join, AttemptTimeout: 300 * time.Millisecond, Name: "demo"}); err != nil {
+	c.client, err = client.Dial(client.Options{Endpoints: join, AttemptTimeout: 300 * time.Millisecond, Name: "demo"})
+	if err != nil {
 		return err
 	}
 	c.join = strings.Join(join, ",")
@@ -127,7 +128,8 @@ func (c *cluster) startHost(h *host) (err error) {
 	if model.Path == "" {
 		model.Path, model.Args = c.options.Hanode, append([]string{"textserver"}, model.Args...)
 	}
-	if h.model, err = proc.Start(model); err != nil {
+	h.model, err = proc.Start(model)
+	if err != nil {
 		return err
 	}
 	args := []string{
@@ -286,7 +288,10 @@ func (c *cluster) watch(ctx context.Context) (stop func()) {
 			return nil
 		})
 	})
-	return func() { cancel(); done.Wait() }
+	return func() {
+		cancel()
+		done.Wait()
+	}
 }
 
 // watchLeader writes each new leader into the timeline.

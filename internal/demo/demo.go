@@ -188,7 +188,8 @@ func show(ctx context.Context, c *cluster, fault string) (Result, error) {
 		return r, err
 	}
 	c.streamEnded.Store(true)
-	if c.background.Wait(); c.laterFaults != nil {
+	c.background.Wait()
+	if c.laterFaults != nil {
 		return r, c.laterFaults
 	}
 	after, err := c.waitServing(ctx, faults[fault].newEpochAfter(r.EpochBefore))
@@ -197,7 +198,8 @@ func show(ctx context.Context, c *cluster, fault string) (Result, error) {
 	}
 	r.EpochAfter = after.Epoch
 	r.ClientGapMillis = s.gap().Milliseconds()
-	if r.Lost, r.Repeated, err = s.compare(); err != nil {
+	r.Lost, r.Repeated, err = s.compare()
+	if err != nil {
 		return r, err
 	}
 	if err := c.phases(ctx, &r, cmp.Or(s.firstResume, r.EpochAfter), faulted); err != nil {

@@ -75,10 +75,12 @@ func (s *stream) readInOrder(body io.Reader, on func(int) error) error {
 		token, ok, err := parseChunk(data)
 		if err != nil {
 			return err
-		} else if !ok {
+		}
+		if !ok {
 			continue
 		}
-		if token.at = time.Now(); token.index != len(s.received) {
+		token.at = time.Now()
+		if token.index != len(s.received) {
 			return fmt.Errorf("the next token has number %d", token.index)
 		}
 		s.received = append(s.received, token)

@@ -62,7 +62,8 @@ func (s *stream) run(ctx context.Context, on func(received int) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // ends the watch
 	var err error
-	if s.updates, err = s.c.client.WatchPrimary(ctx, ""); err != nil {
+	s.updates, err = s.c.client.WatchPrimary(ctx, "")
+	if err != nil {
 		return err
 	}
 	for {

@@ -14,7 +14,8 @@ func SumMetric(metrics []byte, prefix, label string) float64 {
 		if !bytes.HasPrefix(line, []byte(prefix)) || !bytes.Contains(line, []byte(label)) {
 			continue
 		}
-		if value, err := strconv.ParseFloat(string(bytes.TrimSpace(line[bytes.LastIndexByte(line, ' ')+1:])), 64); err == nil && value >= 0 { // a gauge may be NaN
+		value, err := strconv.ParseFloat(string(bytes.TrimSpace(line[bytes.LastIndexByte(line, ' ')+1:])), 64)
+		if err == nil && value >= 0 { // a gauge may be NaN
 			total = max(total, 0) + value
 		}
 	}

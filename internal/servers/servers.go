@@ -207,7 +207,8 @@ func Target(kind, text string) string {
 	if kind != "" && !Of(kind).OpenAI {
 		return text
 	}
-	if u, err := url.Parse(text); err == nil && u.Host != "" && strings.HasSuffix(strings.TrimRight(u.Path, "/"), "/v1") {
+	u, err := url.Parse(text)
+	if err == nil && u.Host != "" && strings.HasSuffix(strings.TrimRight(u.Path, "/"), "/v1") {
 		return strings.TrimSuffix(strings.TrimRight(text, "/"), "/v1")
 	}
 	return text

@@ -99,10 +99,14 @@ func (r *recorder) end(at int64) {
 	key := NumberKey(RecentSpans(r.group), r.Recent-MaxRecentSpans)
 	span = r.s.clusterRecord(key).GetAvailabilitySpan()
 	r.s.del(TableCluster, key)
-	if last := r.s.clusterRecord(NumberKey(OlderSpans(r.group), r.Older)).GetAvailabilitySpan(); last != nil && inOneDay(last, span) {
+	last := r.s.clusterRecord(NumberKey(OlderSpans(r.group), r.Older)).GetAvailabilitySpan()
+	if last != nil && inOneDay(last, span) {
 		span = merged(last, span)
-	} else if r.Older++; r.Older > MaxOlderSpans {
-		r.s.del(TableCluster, NumberKey(OlderSpans(r.group), r.Older-MaxOlderSpans))
+	} else {
+		r.Older++
+		if r.Older > MaxOlderSpans {
+			r.s.del(TableCluster, NumberKey(OlderSpans(r.group), r.Older-MaxOlderSpans))
+		}
 	}
 	r.putSpan(NumberKey(OlderSpans(r.group), r.Older), span)
 }

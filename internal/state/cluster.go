@@ -46,14 +46,16 @@ func (s *State) setMember(e Env, c *pb.SetMember) *pb.Result {
 	if m == nil {
 		return invalid("member is missing")
 	}
-	if _, known := pb.MemberRole_name[int32(m.GetRole())]; !known || m.GetRole() == pb.MemberRole_MEMBER_ROLE_UNSPECIFIED {
+	_, known := pb.MemberRole_name[int32(m.GetRole())]
+	if !known || m.GetRole() == pb.MemberRole_MEMBER_ROLE_UNSPECIFIED {
 		return invalid("member role %d is not known", m.GetRole())
 	}
-	if bad := firstBad(
+	bad := firstBad(
 		checkNode(m.GetNodeId()),
 		checkName("address", m.GetAddress(), hastate.MaxURIBytes),
 		checkText("replaces", m.GetReplaces(), hastate.MaxNameBytes),
-		checkText("version", m.GetVersion(), hastate.MaxTextBytes)); bad != nil {
+		checkText("version", m.GetVersion(), hastate.MaxTextBytes))
+	if bad != nil {
 		return bad
 	}
 	next := &pb.Member{

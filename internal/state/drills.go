@@ -28,7 +28,8 @@ func DrillConflict(d *pb.Drill, isMember func(node string) bool) string {
 
 // setDrill starts a drill, or ends the running one if c is done.
 func (s *State) setDrill(e Env, c *pb.Drill) *pb.Result {
-	if bad := firstBad(checkGroup(c.GetGroup()), checkNode(c.GetNodeId()), checkText("failure", c.GetFailure(), hastate.MaxTextBytes)); bad != nil {
+	bad := firstBad(checkGroup(c.GetGroup()), checkNode(c.GetNodeId()), checkText("failure", c.GetFailure(), hastate.MaxTextBytes))
+	if bad != nil {
 		return bad
 	}
 	current, next := s.Settings.GetDrill(), clone(c)

@@ -13,7 +13,8 @@ func checkInstance(in *pb.Instance) *pb.Result {
 	if in == nil {
 		return invalid("instance is missing")
 	}
-	if _, known := pb.InstanceState_name[int32(in.GetState())]; !known || in.GetState() == pb.InstanceState_INSTANCE_STATE_UNSPECIFIED {
+	_, known := pb.InstanceState_name[int32(in.GetState())]
+	if !known || in.GetState() == pb.InstanceState_INSTANCE_STATE_UNSPECIFIED {
 		return invalid("instance state %d is not known", in.GetState())
 	}
 	return firstBad(

@@ -87,10 +87,11 @@ func (s *State) retireModel(e Env, c *pb.RetireModel) *pb.Result {
 }
 
 func (s *State) setModelAlias(e Env, c *pb.SetModelAlias) *pb.Result {
-	if bad := firstBad(
+	bad := firstBad(
 		checkName("model name", c.GetName(), hastate.MaxNameBytes),
 		checkName("alias", c.GetAlias(), hastate.MaxNameBytes),
-		checkName("model version", c.GetVersion(), hastate.MaxNameBytes)); bad != nil {
+		checkName("model version", c.GetVersion(), hastate.MaxNameBytes))
+	if bad != nil {
 		return bad
 	}
 	switch m := s.model(c.GetName(), c.GetVersion()); {
@@ -116,9 +117,10 @@ func (s *State) setModelAlias(e Env, c *pb.SetModelAlias) *pb.Result {
 }
 
 func (s *State) deleteModelAlias(e Env, c *pb.DeleteModelAlias) *pb.Result {
-	if bad := firstBad(
+	bad := firstBad(
 		checkName("model name", c.GetName(), hastate.MaxNameBytes),
-		checkName("alias", c.GetAlias(), hastate.MaxNameBytes)); bad != nil {
+		checkName("alias", c.GetAlias(), hastate.MaxNameBytes))
+	if bad != nil {
 		return bad
 	}
 	cur := s.alias(c.GetName(), c.GetAlias())

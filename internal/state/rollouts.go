@@ -150,7 +150,8 @@ func (s *State) served(g *pb.Group) *pb.ModelRef {
 
 // steerRollout does what an operator wants.
 func (s *State) steerRollout(e Env, c *pb.SteerRollout) *pb.Result {
-	if bad := firstBad(checkGroup(c.GetGroup()), checkReason(c.GetReason()), checkReason(c.GetPauseReason())); bad != nil {
+	bad := firstBad(checkGroup(c.GetGroup()), checkReason(c.GetReason()), checkReason(c.GetPauseReason()))
+	if bad != nil {
 		return bad
 	}
 	cur := s.rollout(c.GetGroup())
@@ -254,7 +255,8 @@ func (s *State) advanceRollout(e Env, c *pb.AdvanceRollout) *pb.Result {
 		s.wantModel(e, n)
 	case pb.RolloutStep_ROLLOUT_STEP_END:
 		s.wantModel(e, n)
-		if n.Phase, n.EndedUnixMs = rolloutRolledBack, e.Wall; forth {
+		n.Phase, n.EndedUnixMs = rolloutRolledBack, e.Wall
+		if forth {
 			n.Phase = rolloutDone
 		}
 	case pb.RolloutStep_ROLLOUT_STEP_GO_BACK:

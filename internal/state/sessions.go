@@ -145,7 +145,8 @@ func (s *State) putSession(e Env, c *pb.PutRequest) (*pb.SessionOpResult, *pb.Re
 	if c.GetIfAbsent() && c.GetIfRevision() != 0 {
 		return nil, invalid("if_absent and if_revision exclude each other")
 	}
-	if bad := firstBad(s.checkValue(x.GetGroup(), x.GetBaseOffset(), len(x.GetValue())), s.checkEpoch(x.GetGroup(), x.GetEpoch())); bad != nil {
+	bad := firstBad(s.checkValue(x.GetGroup(), x.GetBaseOffset(), len(x.GetValue())), s.checkEpoch(x.GetGroup(), x.GetEpoch()))
+	if bad != nil {
 		return nil, bad
 	}
 	cur, exists := s.head(x.GetGroup(), x.GetId())
@@ -200,9 +201,10 @@ func inPlace(cur *pb.Session, offset uint64, data []byte) bool {
 }
 
 func checkAppend(c *pb.AppendRequest) *pb.Result {
-	if bad := firstBad(
+	bad := firstBad(
 		checkName("session id", c.GetId(), hastate.MaxSessionIDBytes),
-		checkText("owner", c.GetOwner(), hastate.MaxTextBytes)); bad != nil {
+		checkText("owner", c.GetOwner(), hastate.MaxTextBytes))
+	if bad != nil {
 		return bad
 	}
 	if len(c.GetData()) > hastate.MaxSessionValueBytes {
@@ -270,7 +272,8 @@ func (s *State) appended(c *pb.AppendRequest, cur *pb.Session, trim uint64, kept
 }
 
 func (s *State) deleteSession(e Env, c *pb.DeleteRequest) (*pb.SessionOpResult, *pb.Result) {
-	if bad := firstBad(checkName("session id", c.GetId(), hastate.MaxSessionIDBytes), s.checkEpoch(c.GetGroup(), c.GetEpoch())); bad != nil {
+	bad := firstBad(checkName("session id", c.GetId(), hastate.MaxSessionIDBytes), s.checkEpoch(c.GetGroup(), c.GetEpoch()))
+	if bad != nil {
 		return nil, bad
 	}
 	cur, exists := s.head(c.GetGroup(), c.GetId())
@@ -292,7 +295,8 @@ func (s *State) removeSession(e Env, group, id string, expired bool) {
 }
 
 func (s *State) touchSession(e Env, c *pb.TouchRequest) (*pb.SessionOpResult, *pb.Result) {
-	if bad := firstBad(checkName("session id", c.GetId(), hastate.MaxSessionIDBytes), s.checkEpoch(c.GetGroup(), c.GetEpoch())); bad != nil {
+	bad := firstBad(checkName("session id", c.GetId(), hastate.MaxSessionIDBytes), s.checkEpoch(c.GetGroup(), c.GetEpoch()))
+	if bad != nil {
 		return nil, bad
 	}
 	cur := s.session(c.GetGroup(), c.GetId())

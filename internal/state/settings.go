@@ -69,10 +69,11 @@ func WithRevoked(c *pb.ClusterSettings, certs ...*pb.RevokedCertificate) *pb.Clu
 }
 
 func (s *State) revokeCertificate(e Env, c *pb.RevokedCertificate) *pb.Result {
-	if bad := firstBad(
+	bad := firstBad(
 		checkName("certificate id", c.GetId(), maxRevokedTextBytes),
 		checkText("certificate name", c.GetName(), maxRevokedTextBytes),
-		checkText("revoked_by", c.GetRevokedBy(), maxRevokedTextBytes)); bad != nil {
+		checkText("revoked_by", c.GetRevokedBy(), maxRevokedTextBytes))
+	if bad != nil {
 		return bad
 	}
 	if _, found := FindRevoked(s.Settings, c.GetId()); found {

@@ -78,7 +78,8 @@ func (c *Counts) Add(t Table, key string, d int) {
 		return
 	}
 	group := firstPart(key)
-	if each[group] += d; each[group] == 0 {
+	each[group] += d
+	if each[group] == 0 {
 		delete(each, group)
 	}
 }

@@ -84,7 +84,8 @@ func (l *ledger) begin(r *http.Request, model, prompt string) *Request {
 		ID: l.last, Path: r.URL.Path, Epoch: r.Header.Get("X-HA-Epoch"), RequestID: r.Header.Get("X-Request-Id"),
 		Model: model, Prompt: prompt[max(0, len(prompt)-maxRemembered):], Begun: time.Now(), State: StateRunning,
 	}
-	if l.kept = append(l.kept, q); len(l.kept) > maxRequests {
+	l.kept = append(l.kept, q)
+	if len(l.kept) > maxRequests {
 		l.kept = l.kept[1:]
 	}
 	return q

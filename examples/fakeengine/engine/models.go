@@ -79,7 +79,8 @@ func (e *Engine) load(ctx context.Context, name string) error {
 func (e *Engine) unload(name string) (known bool) {
 	e.core.locked(func() {
 		m := e.core.models[name]
-		if known = m != nil; known && m.place != coming {
+		known = m != nil
+		if known && m.place != coming {
 			m.place = onDisk
 		}
 	})

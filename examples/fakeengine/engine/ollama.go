@@ -148,7 +148,8 @@ func (e *Engine) serveOllama(w http.ResponseWriter, r *http.Request) {
 	}
 	defer e.core.locked(func() {
 		m := e.core.models[c.Model]
-		if m.busy--; m.busy == 0 {
+		m.busy--
+		if m.busy == 0 {
 			m.idle = time.Now()
 		}
 	})

@@ -41,7 +41,8 @@ func (e *Engine) serveTokenize(w http.ResponseWriter, r *http.Request) {
 		c.Prompt = e.render(c.completionRequest)
 	}
 	ids := []rune{}
-	for rest := c.Prompt; rest != ""; {
+	rest := c.Prompt
+	for rest != "" {
 		id, size := utf8.DecodeRuneInString(rest)
 		for i, word := range vocabulary {
 			if len(word) > size && strings.HasPrefix(rest, word) {

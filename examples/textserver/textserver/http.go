@@ -145,18 +145,21 @@ func (s *Server) readQuestion(w http.ResponseWriter, r *http.Request) (q questio
 		if n == nil {
 			continue
 		}
-		if q.turn.MaxTokens = *n; *n < 1 || *n > MaxTokens {
+		q.turn.MaxTokens = *n
+		if *n < 1 || *n > MaxTokens {
 			return q, false, badRequest("max_tokens %d must be between 1 and %d", *n, MaxTokens)
 		}
 	}
-	if q.session = r.Header.Get(HeaderSession); q.session == "" {
+	q.session = r.Header.Get(HeaderSession)
+	if q.session == "" {
 		q.session = req.User
 	}
 	if err := checkSession(q.session); err != nil {
 		return q, false, err
 	}
 	if h := r.Header.Get(HeaderReceived); h != "" {
-		if q.received, err = strconv.Atoi(h); err != nil || q.received < 0 || q.received > q.turn.MaxTokens {
+		q.received, err = strconv.Atoi(h)
+		if err != nil || q.received < 0 || q.received > q.turn.MaxTokens {
 			return q, false, badRequest("%s %q must be a number of tokens from 0 to max_tokens, %d", HeaderReceived, h, q.turn.MaxTokens)
 		}
 	}

@@ -160,7 +160,8 @@ func (s *Server) Demote(ctx context.Context, req *pb.DemoteRequest) (*pb.DemoteR
 	}
 	grace := time.Duration(0)
 	if req.GetMode() == pb.DemoteMode_DEMOTE_MODE_DRAIN {
-		if grace = time.Duration(req.GetDeadlineMs()) * time.Millisecond; grace == 0 {
+		grace = time.Duration(req.GetDeadlineMs()) * time.Millisecond
+		if grace == 0 {
 			grace = defaultDeadline
 		}
 	}

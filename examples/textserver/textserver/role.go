@@ -314,7 +314,8 @@ func (r *role) drain(ctx context.Context, progress func(working int) error) erro
 }
 
 func (r *role) drained(ctx context.Context, t *term, progress func(working int) error) error {
-	for last := -1; ; {
+	last := -1
+	for {
 		r.mu.Lock()
 		working, changed := t.working, r.changed
 		r.mu.Unlock()

@@ -65,10 +65,12 @@ func Open(cfg Config) (*Server, error) {
 		s.store = NewMemoryStore()
 	}
 	var err error
-	if s.httpLis, err = net.Listen("tcp", cfg.HTTP); err != nil {
+	s.httpLis, err = net.Listen("tcp", cfg.HTTP)
+	if err != nil {
 		return nil, errors.Join(fmt.Errorf("listen for clients: %w", err), s.Close())
 	}
-	if s.grpcLis, err = net.Listen("tcp", cfg.GRPC); err != nil {
+	s.grpcLis, err = net.Listen("tcp", cfg.GRPC)
+	if err != nil {
 		return nil, errors.Join(fmt.Errorf("listen for the node: %w", err), s.Close())
 	}
 	return s, nil

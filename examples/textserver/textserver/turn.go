@@ -78,7 +78,8 @@ func (t turn) record() ([]byte, error) {
 // decodeStream reads the kept part of a session's stream.
 func decodeStream(s Stream) (transcript, error) {
 	t := transcript{start: s.Base, end: s.Base + uint64(len(s.Data))}
-	for at := 0; at < len(s.Data); {
+	at := 0
+	for at < len(s.Data) {
 		kind := s.Data[at]
 		size, n := binary.Uvarint(s.Data[at+1:])
 		if n <= 0 || size > uint64(len(s.Data)-at-1-n) {

@@ -178,7 +178,8 @@ func (c *check) aborted(e dialect.Ending) bool {
 				base = r
 			}
 		}
-		if adds = 1; now.Sub(base.ended) < 5*endingDelay && after.aborted > base.aborted && c.refuses() {
+		adds = 1
+		if now.Sub(base.ended) < 5*endingDelay && after.aborted > base.aborted && c.refuses() {
 			return true // a pause has just aborted everything
 		}
 	} else if after.aborted > first.aborted {

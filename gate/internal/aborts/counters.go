@@ -74,7 +74,8 @@ func (d *Detector) refresh(ctx context.Context, get Get) <-chan struct{} {
 			r := d.scrape(ctx, get, last)
 			d.mu.Lock()
 			defer d.mu.Unlock()
-			if d.reading = nil; ctx.Err() == nil {
+			d.reading = nil
+			if ctx.Err() == nil {
 				last.next.Store(r)
 				d.latest.Store(r)
 			}
@@ -92,7 +93,8 @@ func (d *Detector) scrape(ctx context.Context, get Get, last *reading) *reading 
 	if isGone(err) { // it may only have closed an idle connection
 		status, metrics, err = get(ctx, "/metrics")
 	}
-	if r.ended, r.gone = time.Now(), isGone(err); err != nil && !r.gone {
+	r.ended, r.gone = time.Now(), isGone(err)
+	if err != nil && !r.gone {
 		r.timeouts = last.timeouts + 1
 	}
 	if err == nil && status == http.StatusOK {

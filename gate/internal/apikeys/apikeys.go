@@ -132,7 +132,8 @@ func (f *File) apply(content []byte) error {
 		if other := all[digest]; other != "" && other != l.name {
 			return fmt.Errorf("%s, line %d: an earlier line gives this key another name", f.path, l.number)
 		}
-		if all[digest] = l.name; len(l.key) < minKeyLength {
+		all[digest] = l.name
+		if len(l.key) < minKeyLength {
 			short = append(short, l.number)
 		}
 	}

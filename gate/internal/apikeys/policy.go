@@ -39,13 +39,15 @@ func parsePolicy(options string) (*Policy, error) {
 		case seen[name] || value == "":
 			return nil, errors.New("give each option once, with a value")
 		case name == "groups":
-			if p.groups = strings.Split(value, ","); slices.ContainsFunc(p.groups, func(g string) bool { return g == "" || len(g) > hastate.MaxNameBytes }) {
+			p.groups = strings.Split(value, ",")
+			if slices.ContainsFunc(p.groups, func(g string) bool { return g == "" || len(g) > hastate.MaxNameBytes }) {
 				return nil, errors.New("write groups like groups=chat,code")
 			}
 		case name == "rate":
 			limits.Rate = value
 		case name == "concurrent":
-			if limits.Concurrent, _ = strconv.Atoi(value); limits.Concurrent < 1 {
+			limits.Concurrent, _ = strconv.Atoi(value)
+			if limits.Concurrent < 1 {
 				return nil, errors.New("concurrent must be a number above 0")
 			}
 		default:

@@ -45,7 +45,8 @@ type Budget struct {
 func (b *Budget) Lose(l Loss) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.losses, b.held = b.losses+1, 0; l.Crash {
+	b.losses, b.held = b.losses+1, 0
+	if l.Crash {
 		b.crashes = append(b.crashes, l)
 	}
 }
@@ -63,7 +64,8 @@ func (b *Budget) State() Allowance {
 	defer b.mu.Unlock()
 	a := Allowance{Held: b.held, crashes: len(b.crashes), losses: b.losses, stalled: b.stalled}
 	for _, l := range b.crashes {
-		if a.inARow++; l.Output {
+		a.inARow++
+		if l.Output {
 			a.inARow = 0
 		}
 	}

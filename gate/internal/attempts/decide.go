@@ -153,7 +153,8 @@ func Decide(e Event, s State) Action {
 	case Silent, Stalled:
 		if s.Spare { // a spare attempt on a silent host makes way for another
 			return s.escapeIf(balanced && e == Silent)
-		} else if s.escapeIf(balanced && !s.Racing) == Move {
+		}
+		if s.escapeIf(balanced && !s.Racing) == Move {
 			return Race
 		}
 	case Draining, DrainingSlowly:

@@ -127,7 +127,8 @@ func (c *Count) add(kind Kind, slot bool, n int) {
 	case Unleased:
 		c.Unleased += n
 	case Balanced:
-		if c.Balanced += n; slot {
+		c.Balanced += n
+		if slot {
 			c.Slots += n
 		}
 	}
@@ -187,7 +188,8 @@ func (t *Table[R]) uncount(a *Attempt[R]) *running[R] {
 	r := t.servers[a.Server]
 	if r == nil {
 		return nil
-	} else if _, ok := r.attempts[a]; !ok {
+	}
+	if _, ok := r.attempts[a]; !ok {
 		return nil
 	}
 	r.add(a.Kind(), a.Slot, -1)

@@ -110,7 +110,8 @@ func Even(servers []Server) {
 	load := func(s Server) float64 {
 		if s.Degraded != "" {
 			return math.Inf(1)
-		} else if bySize {
+		}
+		if bySize {
 			return float64(s.Running) / float64(s.Window)
 		}
 		return float64(s.Running) / s.Weight

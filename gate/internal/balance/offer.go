@@ -33,7 +33,8 @@ func ReadOffer(list []byte) (o Offer) {
 		names = append(names, plainName(model.Get("id").Str))
 		o.Context = max(o.Context, int(model.Get("max_model_len").Int()), int(model.Get("meta.n_ctx").Int()))
 	}
-	if slices.Sort(names); len(strings.Join(names, "\n")) <= maxModelsBytes {
+	slices.Sort(names)
+	if len(strings.Join(names, "\n")) <= maxModelsBytes {
 		o.Models = strings.Join(slices.Compact(names), "\n")
 	}
 	return o
@@ -62,7 +63,8 @@ func Differences(servers []Server) (lines []string) {
 				nodes = append(nodes, s.Node)
 			}
 		}
-		if slices.Sort(nodes); 2*len(nodes) <= len(servers) && len(nodes) > 0 && len(lines) < maxLines {
+		slices.Sort(nodes)
+		if 2*len(nodes) <= len(servers) && len(nodes) > 0 && len(lines) < maxLines {
 			lines = append(lines, fmt.Sprintf("%s on only %d of its %d servers (%s)", what, len(nodes), len(servers), strings.Join(nodes, ", ")))
 		}
 	}

@@ -73,7 +73,8 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 		w.grow(r)
 	}
 	elapsed := now.Sub(w.last.at)
-	if w.peak = max(w.peak, load); elapsed < windowSample {
+	w.peak = max(w.peak, load)
+	if elapsed < windowSample {
 		return
 	}
 	switch hadQueue := w.last.queued > 0 && elapsed < 3*windowSample; {

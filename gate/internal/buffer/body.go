@@ -124,7 +124,8 @@ func (a *reader) Read(p []byte) (int, error) {
 		return 0, a.err
 	}
 	n, err := a.Source.Read(p)
-	if a.at += int64(n); n > 0 && a.Replayable() {
+	a.at += int64(n)
+	if n > 0 && a.Replayable() {
 		if a.makeRoom(n) {
 			a.Kept = append(a.Kept, p[:n]...)
 		} else {
@@ -262,12 +263,14 @@ func (b *Body) makeRoom(more int) bool {
 		size := min(want, max(have+b.MaxInUse-used, b.Floor))
 		if size < need || size < min(want, have+have/4) { // small steps would copy the body again and again
 			return false
-		} else if b.InUse.CompareAndSwap(used, used+size-have) {
+		}
+		if b.InUse.CompareAndSwap(used, used+size-have) {
 			want = size
 			break
 		}
 	}
-	if b.Size.Add(want - have); b.released.Load() {
+	b.Size.Add(want - have)
+	if b.released.Load() {
 		b.InUse.Add(-b.Size.Swap(0))
 	}
 	next := append(b.newBuffer(int(want)), b.Kept...)

@@ -26,7 +26,8 @@ func (r *Reservation) Reserve(n int, total, most int64) error {
 	if size <= FreeReservation || used <= total {
 		return nil
 	}
-	if r.Add(-n); size > most {
+	r.Add(-n)
+	if size > most {
 		return &protocol.Failure{Status: http.StatusRequestEntityTooLarge, Reason: fmt.Sprintf("the request needs %d bytes of memory besides its body, more than gate.limits.kept_bytes allows", size)}
 	}
 	return Full()

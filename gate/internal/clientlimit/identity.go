@@ -19,7 +19,8 @@ type id [sha256.Size]byte
 // parseKey returns the function that reads a client's name from its request.
 func parseKey(key string) (func(*http.Request) string, error) {
 	kind, name, _ := strings.Cut(key, ":")
-	switch kind, name = strings.ToLower(strings.TrimSpace(kind)), strings.TrimSpace(name); {
+	kind, name = strings.ToLower(strings.TrimSpace(kind)), strings.TrimSpace(name)
+	switch {
 	case key == "", kind == "address" && name == "":
 		return func(*http.Request) string { return "" }, nil
 	case (kind == "api-key" || kind == "api_key") && name == "":

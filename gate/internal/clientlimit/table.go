@@ -133,7 +133,8 @@ func (t *Table) admit(r *http.Request, now time.Time, rated bool) (*Client, *Ref
 		wait := time.Duration((1 - c.bucket.TokensAt(now)) / float64(t.limit) * float64(time.Second))
 		return nil, &Refusal{"rate", "this client exceeded the rate limit of " + t.cfg.Rate, wait}
 	}
-	if c.running++; c.idle != nil {
+	c.running++
+	if c.idle != nil {
 		t.idle.Remove(c.idle)
 		c.idle = nil
 	}
@@ -152,12 +153,14 @@ func (c *Client) Done() {
 	t := c.table
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	switch c.running--; {
+	c.running--
+	switch {
 	case c.running > 0:
 	case c.bucket == nil:
 		delete(t.clients, c.id)
 	default:
-		if c.idle = t.idle.PushBack(c); t.idle.Len() > maxIdle {
+		c.idle = t.idle.PushBack(c)
+		if t.idle.Len() > maxIdle {
 			delete(t.clients, t.idle.Remove(t.idle.Front()).(*Client).id)
 		}
 	}

@@ -49,8 +49,12 @@ func (g *Gate) FollowDrains(ctx context.Context) {
 		for _, server := range g.cfg.Attempts.Servers() {
 			if g.cfg.Attempts.Count(server).Leased == 0 {
 				continue
-			} else if _, busy := polling.LoadOrStore(server, true); !busy {
-				polls.Go(func() { g.followDrain(ctx, server); polling.Delete(server) })
+			}
+			if _, busy := polling.LoadOrStore(server, true); !busy {
+				polls.Go(func() {
+					g.followDrain(ctx, server)
+					polling.Delete(server)
+				})
 			}
 		}
 	})
@@ -58,12 +62,14 @@ func (g *Gate) FollowDrains(ctx context.Context) {
 
 // followDrain returns when the server does not drain, or does not respond.
 func (g *Gate) followDrain(ctx context.Context, server attempts.Server) {
-	for movable := 0; ; {
+	movable := 0
+	for {
 		status, action, err := g.cfg.Peers.Endpoint(server.Node, server.Group, protocol.HeaderDrain, strconv.Itoa(movable)).Get(ctx, "/")
 		if err != nil || status != http.StatusOK || len(action) == 0 {
 			return
 		}
-		if movable = g.cfg.Attempts.Raise(server, g.cfg.DrainEvent(server.Group, string(action))).Movable(); retry.Sleep(ctx, protocol.MovePoll) != nil {
+		movable = g.cfg.Attempts.Raise(server, g.cfg.DrainEvent(server.Group, string(action))).Movable()
+		if retry.Sleep(ctx, protocol.MovePoll) != nil {
 			return
 		}
 	}
@@ -80,13 +86,15 @@ func (g *Gate) relayFallback(ctx context.Context, x *call, t target, out *http.R
 	if f != nil {
 		return nil, f
 	}
-	if req.Header.Set(protocol.HeaderRelay, protocol.RelayRequest); !x.Named {
+	req.Header.Set(protocol.HeaderRelay, protocol.RelayRequest)
+	if !x.Named {
 		req.Header.Del(protocol.HeaderGroup) // a group that has no server yet exists only for its routes
 	}
 	res, err := g.cfg.Peers.HTTP1.RoundTrip(req)
 	if err != nil {
 		return nil, upstream.Failure(err)
-	} else if res.Header.Get(protocol.HeaderOutcome) != "" {
+	}
+	if res.Header.Get(protocol.HeaderOutcome) != "" {
 		_ = res.Body.Close() // there is none
 		return nil, protocol.ReadFailure(res.Header)
 	}
@@ -105,7 +113,8 @@ func (g *Gate) RemoteStore(x *exchange.Exchange, out *http.Request) responses.Re
 			if _, refused := errors.AsType[*responses.Error](err); err == nil || refused {
 				x.Copies.Add(len(data))
 				return data, err
-			} else if waited := retry.Sleep(ctx, retry.Delay(failures, firstPause, lastPause/4)); waited != nil {
+			}
+			if waited := retry.Sleep(ctx, retry.Delay(failures, firstPause, lastPause/4)); waited != nil {
 				return nil, errors.Join(waited, errors.New(err.Error()))
 			}
 		}
@@ -123,7 +132,9 @@ func (g *Gate) askMember(ctx context.Context, node, group string, out *http.Requ
 	res, data, err := c.Send(ctx, timeout+time.Duration(len(body))*time.Microsecond, out.Method, out.URL.Path, body)
 	if err != nil || res.StatusCode == http.StatusOK {
 		return data, err
-	} else if reason := cmp.Or(res.Header.Get(protocol.HeaderReason), res.Status); res.StatusCode != http.StatusServiceUnavailable {
+	}
+	reason := cmp.Or(res.Header.Get(protocol.HeaderReason), res.Status)
+	if res.StatusCode != http.StatusServiceUnavailable {
 		return nil, &responses.Error{Status: res.StatusCode, Message: reason}
 	}
 	return nil, errors.New(cmp.Or(res.Header.Get(protocol.HeaderReason), res.Status))

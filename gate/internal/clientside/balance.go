@@ -43,7 +43,8 @@ func (g *Gate) allowBalancing(x *call) {
 	}
 	x.Idempotent, x.balanced, x.fallback = true, &balanceState{}, cmp.Or(x.fallback, &fallbackState{})
 	if x.Info.Generates {
-		if x.balanced.key = x.Info.Conversation; x.Length >= minCachedPrompt {
+		x.balanced.key = x.Info.Conversation
+		if x.Length >= minCachedPrompt {
 			x.balanced.Conversation = hex.EncodeToString(x.balanced.key[:8])
 		}
 	} else {
@@ -71,7 +72,8 @@ func (p *pool) usable(x *call, servers []balance.Server) []balance.Server {
 func (p *pool) candidates(x *call, servers []balance.Server) []balance.Server {
 	servers = p.usable(x, servers)
 	if x.Balance == exchange.BalanceSpread && x.NeedsSlot() {
-		if balance.Spread(servers, x.balanced.key); x.balanced.Conversation == "" {
+		balance.Spread(servers, x.balanced.key)
+		if x.balanced.Conversation == "" {
 			balance.Even(servers)
 		}
 	} else {
@@ -88,7 +90,8 @@ func (p *pool) candidates(x *call, servers []balance.Server) []balance.Server {
 	delete(failures, "")
 	slices.SortStableFunc(servers, func(a, b balance.Server) int { return failures[p.host(a.Node)] - failures[p.host(b.Node)] })
 	// After two failures, the cause may be this host's network.
-	if i := slices.IndexFunc(servers, func(s balance.Server) bool { return s.Node == p.cfg.Node }); i > 0 && len(x.fallback.failed) > 1 {
+	i := slices.IndexFunc(servers, func(s balance.Server) bool { return s.Node == p.cfg.Node })
+	if i > 0 && len(x.fallback.failed) > 1 {
 		if _, failed := x.fallback.failed[p.target(p.cfg.Node)]; !failed {
 			servers[0], servers[i] = servers[i], servers[0]
 		}
@@ -116,7 +119,8 @@ func (g *Gate) assign(x *call, node string, servers []balance.Server) target {
 func (s *balanceState) place(servers []balance.Server, mode string) string {
 	s.choice = choiceFirst
 	for i, server := range servers {
-		if s.Limit = server.Capacity; mode == exchange.BalanceSpread && s.Conversation != "" {
+		s.Limit = server.Capacity
+		if mode == exchange.BalanceSpread && s.Conversation != "" {
 			s.Limit = balance.Limit(servers, server)
 		} else if mode == exchange.BalanceSpread { // the least loaded server comes first
 			s.Limit = 0

@@ -117,7 +117,8 @@ func (x *call) take(s *resumable) error {
 // End implements exchange.Owner.
 func (x *call) End() {
 	x.Spans.EndAttempt()
-	if x.visit.End(); x.attempt != nil {
+	x.visit.End()
+	if x.attempt != nil {
 		x.mu.Lock() // newSecondAttempt reads the request's state while its attempt is active
 		x.attempt.End()
 		x.mu.Unlock()

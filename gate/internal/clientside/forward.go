@@ -29,7 +29,8 @@ func (g *Gate) Forward(request *exchange.Exchange, out *http.Request) (*http.Res
 // reach makes attempts until one gets a response or no more may follow.
 func (g *Gate) reach(x *call, out *http.Request) (*http.Response, error) {
 	x.ReadSmallBody(out)
-	for started := false; ; {
+	started := false
+	for {
 		t, f := g.next(x, out)
 		moved, began := false, time.Now()
 		if f == nil {
@@ -37,12 +38,14 @@ func (g *Gate) reach(x *call, out *http.Request) (*http.Response, error) {
 			if res, f = g.try(x, t, out); f == nil {
 				x.budget.Served()
 				return res, nil
-			} else if x.overflows(t.name(g.cfg.Node), f) {
+			}
+			if x.overflows(t.name(g.cfg.Node), f) {
 				continue
 			}
 			moved = errors.Is(x.Cause(), exchange.ErrMoved) // no server has failed
 		}
-		if g.noteFailure(x, t, f.Reason, f.Started && out.Context().Err() == nil); !f.Started { // attempts that fail slowly could alternate forever
+		g.noteFailure(x, t, f.Reason, f.Started && out.Context().Err() == nil)
+		if !f.Started { // attempts that fail slowly could alternate forever
 			x.budget.Hold(min(time.Since(began), upstream.DialTimeout))
 		}
 		lost := f.Started && !moved && t.fallback != exchange.FallbackURL && out.Context().Err() == nil
@@ -85,7 +88,8 @@ func (g *Gate) try(x *call, t target, out *http.Request) (*http.Response, *proto
 		var res *http.Response
 		if res, f = g.forward(ctx, x, t, out); f == nil {
 			return res, nil
-		} else if t.fallback != "" {
+		}
+		if t.fallback != "" {
 			g.metrics.fallbacks.WithLabelValues(x.Label(), t.fallback, "failed").Inc()
 		}
 		var byServer bool
@@ -114,7 +118,8 @@ func (g *Gate) forward(ctx context.Context, x *call, t target, out *http.Request
 	res, f := g.send(x, t, req)
 	if f != nil {
 		return nil, f
-	} else if x.parent != nil {
+	}
+	if x.parent != nil {
 		return res, x.prefetch(req, res)
 	}
 	var stream *resumable
@@ -136,7 +141,8 @@ func (g *Gate) request(ctx context.Context, x *call, t target, out *http.Request
 	req, f := x.NewRequest(ctx, out, t.epoch, x.stream == nil) // a stream supplies its own body, see beforeSend
 	if f != nil {
 		return nil, f
-	} else if t.local != nil {
+	}
+	if t.local != nil {
 		x.visit.Address(req)
 		return req, nil
 	}
@@ -150,7 +156,8 @@ func (g *Gate) request(ctx context.Context, x *call, t target, out *http.Request
 			req.Header.Set(name, value)
 		}
 	}
-	if req.Header.Set(protocol.HeaderPass, peer.Pass); t.balanced {
+	req.Header.Set(protocol.HeaderPass, peer.Pass)
+	if t.balanced {
 		req.Header.Set(protocol.HeaderBalance, x.balanced.Encode(g.cfg.Node))
 	}
 	set(t.fallback != "", protocol.HeaderFallback, t.fallback)
@@ -174,17 +181,22 @@ func (g *Gate) send(x *call, t target, req *http.Request) (*http.Response, *prot
 	x.attempt.BeginWait(time.Now())
 	if f := g.beforeSend(x, t, req); f != nil {
 		return nil, f
-	} else if res := x.takePrefetched(req); res != nil {
+	}
+	if res := x.takePrefetched(req); res != nil {
 		return res, nil
-	} else if g.parseAhead(x); t.local != nil {
+	}
+	g.parseAhead(x)
+	if t.local != nil {
 		return x.visit.Send(req)
-	} else if g.cfg.IsApp {
+	}
+	if g.cfg.IsApp {
 		req.Header.Set(protocol.HeaderPrefilled, strconv.Itoa(x.stream.prefilled()))
 	}
 	res, err := g.cfg.Peers.For(x.GRPC).RoundTrip(req)
 	if err != nil {
 		return nil, upstream.Failure(err)
-	} else if res.Header.Get(protocol.HeaderOutcome) == "" {
+	}
+	if res.Header.Get(protocol.HeaderOutcome) == "" {
 		return res, exchange.CheckStatus(req, res)
 	}
 	_ = res.Body.Close() // there is none
@@ -210,14 +222,19 @@ func (g *Gate) accept(ctx context.Context, x *call, t target, res *http.Response
 	x.Result.RefusedByMember = t.local == nil && res.Header.Get(protocol.HeaderRefusal) == protocol.RefusedClient
 	if load := res.Header.Get(protocol.HeaderLoad); t.local != nil {
 		x.visit.Accept(ctx, res)
-	} else if x.Accept(ctx, x.attempt, t.name(g.cfg.Node), res); t.balanced && x.balanced.WantsLoad {
-		g.noteLoad(t.node, x.Group, load)
+	} else {
+		x.Accept(ctx, x.attempt, t.name(g.cfg.Node), res)
+		if t.balanced && x.balanced.WantsLoad {
+			g.noteLoad(t.node, x.Group, load)
+		}
 	}
-	if x.Result.Fallback = t.fallback; t.fallback != "" {
+	x.Result.Fallback = t.fallback
+	if t.fallback != "" {
 		res.Header.Set(protocol.HeaderFallback, t.fallback)
 		g.metrics.fallbacks.WithLabelValues(x.Label(), t.fallback, "served").Inc()
 	} else if t.balanced {
-		if x.balanced.full, x.balanced.Waited, x.place.responded = nil, false, true; x.NeedsSlot() {
+		x.balanced.full, x.balanced.Waited, x.place.responded = nil, false, true
+		if x.NeedsSlot() {
 			g.metrics.balanced.WithLabelValues(x.Group, x.Result.Node, x.balanced.choice).Inc()
 		}
 	}

@@ -135,9 +135,11 @@ func (g *Gate) CheckPrimary(ctx context.Context, group string) (local bool, _ er
 	t, f := g.choosePrimary(group, false)
 	if f != nil {
 		return false, f
-	} else if t.local != nil {
+	}
+	if t.local != nil {
 		return true, nil
-	} else if err := g.gates.Check(ctx, t.node, upstream.DialTimeout); err != nil {
+	}
+	if err := g.gates.Check(ctx, t.node, upstream.DialTimeout); err != nil {
 		return false, fmt.Errorf("the gate of the primary %s is unreachable: %w", t.node, err)
 	}
 	return false, nil

@@ -41,16 +41,19 @@ type failedAttempt struct {
 // noteFailure adds the current attempt at t to the history. Repeated refusals are one step.
 func (g *Gate) noteFailure(x *call, t target, cause string, started bool) {
 	step, s := failedAttempt{server: "no server"}, &x.original().history
-	if x.noted = true; t.balanced {
+	x.noted = true
+	if t.balanced {
 		cause = strings.Replace(cause, "primary", "server", 1)
 	}
-	if step.cause, _, _ = strings.Cut(cause, ": "); t != (target{}) { // the rest may be a server's message, which can quote the request
+	step.cause, _, _ = strings.Cut(cause, ": ")
+	if t != (target{}) { // the rest may be a server's message, which can quote the request
 		step.server, step.ran = t.name(g.cfg.Node), time.Since(x.attemptBegan)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	repeated := slices.ContainsFunc(s.steps, func(old failedAttempt) bool { return old.server == step.server && old.cause == step.cause })
-	if s.moved = s.moved || started; len(s.steps) < maxLoggedAttempts && (started || !repeated) {
+	s.moved = s.moved || started
+	if len(s.steps) < maxLoggedAttempts && (started || !repeated) {
 		s.steps = append(s.steps, step)
 	}
 }

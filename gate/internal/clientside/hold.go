@@ -29,15 +29,18 @@ func (g *Gate) hold(ctx context.Context, x *call, failed target, f *protocol.Fai
 		x.mu.Unlock()
 		if racing { // its second attempt may have the response already
 			return nil
-		} else if left.Held >= limits.HoldTime {
+		}
+		if left.Held >= limits.HoldTime {
 			return holdTimeout(f, limits.HoldTime)
-		} else if t, none := g.choose(x); none == nil && (t.fallback != "" || t.balanced) {
+		}
+		if t, none := g.choose(x); none == nil && (t.fallback != "" || t.balanced) {
 			return nil
 		}
 	}
 	if !left.MayWait() {
 		return x.giveUp(f)
-	} else if refusal := g.startHolding(x, f); refusal != nil {
+	}
+	if refusal := g.startHolding(x, f); refusal != nil {
 		return refusal
 	}
 	defer g.held.Add(-1)
@@ -71,7 +74,8 @@ func (g *Gate) hold(ctx context.Context, x *call, failed target, f *protocol.Fai
 		if x.ClientLeft() {
 			x.Cancel(context.Canceled)
 			return context.Canceled
-		} else if rerouted := x.Rerouted(); rerouted != nil && !f.Started && x.stream == nil && x.parent == nil {
+		}
+		if rerouted := x.Rerouted(); rerouted != nil && !f.Started && x.stream == nil && x.parent == nil {
 			return rerouted
 		}
 		changed, roles := g.cfg.Cluster.Changed(), g.cfg.Cluster.RolesChanged()
@@ -122,7 +126,8 @@ func (g *Gate) startHolding(x *call, f *protocol.Failure) *protocol.Failure {
 	held, limit := g.held.Load()+1, int64(g.cfg.Limits.Held)
 	if held > limit || g.cfg.HasKeys && x.KeyName == "" && held > limit/anonymousShare {
 		return &protocol.Failure{Status: http.StatusServiceUnavailable, Started: f.Started, Reason: f.Reason + ", and too many requests are already waiting"}
-	} else if x.Client != nil && !x.Client.Enqueue(limit-held+1) {
+	}
+	if x.Client != nil && !x.Client.Enqueue(limit-held+1) {
 		return x.Reject("held", &protocol.Failure{
 			Status: http.StatusTooManyRequests, Started: f.Started, RetryAfter: time.Second,
 			Reason: f.Reason + ", and this client already has its share of the waiting requests",

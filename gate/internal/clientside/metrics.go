@@ -44,7 +44,8 @@ func (g *Gate) initMetrics() {
 		}, func() float64 { return float64(g.gates.Sent()) }),
 	}
 	for _, r := range g.cfg.Routes { // alerts on rate() and increase() would miss the first outage without these zeros
-		if m.hold.WithLabelValues(r.Group); r.Balance != "" {
+		m.hold.WithLabelValues(r.Group)
+		if r.Balance != "" {
 			m.wait.WithLabelValues(r.Group)
 		}
 		for _, name := range cmp.Or(r.Fallback, new(exchange.Fallback)).Targets {

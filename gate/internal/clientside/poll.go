@@ -65,7 +65,8 @@ func (p *pool) inUse(now time.Time) bool {
 // load. It reports whether this gate is using the pool.
 func (p *pool) refresh(now time.Time) (active bool) {
 	queued := p.queue.length()
-	if active = p.inUse(now); queued > 0 {
+	active = p.inUse(now)
+	if queued > 0 {
 		p.poll(queuedInterval, busyInterval(queuedInterval, len(p.known)))
 		p.dispatch()
 	}
@@ -87,7 +88,8 @@ func (p *pool) pollRound(servers []balance.Server, active bool) {
 	const early = reportInterval / 2 // or a poll would miss its round
 	members := p.members()
 	base, scaled, most := idleInterval, quietInterval(len(members)), 1
-	if p.first = p.rank(servers) == 0; active || p.first && balance.Load(servers) > 0 {
+	p.first = p.rank(servers) == 0
+	if active || p.first && balance.Load(servers) > 0 {
 		base, scaled, most = reportInterval-early, busyInterval(reportInterval, len(members))-early, maxPolls
 	} else if p.first {
 		scaled, most = min(scaled, statusInterval), maxPolls
@@ -111,7 +113,8 @@ func (p *pool) pollRound(servers []balance.Server, active bool) {
 // pollRunning polls a server at which this gate has attempts, if the regular polls are not enough: one
 // of the attempts gets no data, or the server has left the pool. Only the watcher calls it.
 func (p *pool) pollRunning(node string, running []*exchange.Attempt, now time.Time) {
-	if _, member := p.known[node]; !member || slices.ContainsFunc(running, func(a *exchange.Attempt) bool { return a.Waited(now, reportInterval) }) {
+	_, member := p.known[node]
+	if !member || slices.ContainsFunc(running, func(a *exchange.Attempt) bool { return a.Waited(now, reportInterval) }) {
 		p.pollMember(node, reportInterval, reportInterval)
 	} else {
 		p.pollMember(node, reportInterval, busyInterval(reportInterval, len(p.known)))

@@ -174,7 +174,8 @@ func (p *pool) warnings() (lines []string) {
 		lines = append(lines, fmt.Sprintf("group %s has %s: configure all of them alike", p.group, difference))
 	}
 	for _, node := range p.cfg.Cluster.Standbys(p.group) {
-		if own, common := p.version(node), p.version(all[0].Node); own != common && !slices.Contains(members, node) {
+		own, common := p.version(node), p.version(all[0].Node)
+		if own != common && !slices.Contains(members, node) {
 			lines = append(lines, fmt.Sprintf("the model server of group %s on %s gets no requests, because it has model %.100q and the pool has %.100q: "+
 				"load that model there, or give the server a --group of its own", p.group, node, strings.TrimSuffix(own, ":"), strings.TrimSuffix(common, ":")))
 		}

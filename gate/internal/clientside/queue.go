@@ -58,7 +58,8 @@ func (q *queue) length() int {
 func (p *pool) release(node string, responded bool) {
 	q := &p.queue
 	q.mu.Lock()
-	if q.sent[node]--; q.sent[node] == 0 {
+	q.sent[node]--
+	if q.sent[node] == 0 {
 		delete(q.sent, node)
 	}
 	if responded {
@@ -171,7 +172,8 @@ func (p *pool) await(x *call, out *http.Request) (balance.Server, *protocol.Fail
 	if servers := p.candidates(x, p.servers()); len(servers) > 0 {
 		t.home = servers[0].Node
 	}
-	if t.rank = x.Info.Priority; p.cfg.Cluster.Kind(p.group).Capacity.HighPriorityFirst {
+	t.rank = x.Info.Priority
+	if p.cfg.Cluster.Kind(p.group).Capacity.HighPriorityFirst {
 		t.rank = -t.rank
 	}
 	refused := x.balanced.Waited // it has had its turn, and reports must first catch up
@@ -195,12 +197,15 @@ func (p *pool) await(x *call, out *http.Request) (balance.Server, *protocol.Fail
 			return server, nil
 		case <-check.C:
 			x.g.awaitsStart(x)
-			if servers := p.candidates(x, p.servers()); slices.ContainsFunc(servers, func(s balance.Server) bool { return !p.isLost(s) }) {
+			servers := p.candidates(x, p.servers())
+			if slices.ContainsFunc(servers, func(s balance.Server) bool { return !p.isLost(s) }) {
 				continue
-			} else if rerouted := x.Rerouted(); rerouted != nil && x.attempt == nil && x.parent == nil {
+			}
+			if rerouted := x.Rerouted(); rerouted != nil && x.attempt == nil && x.parent == nil {
 				timeout = rerouted
 			} else if len(servers) > 0 && x.Fallback == nil { // it keeps its turn through a dropout
-				if x.budget.Hold(queueCheck); x.budget.State().Held < p.cfg.Limits.HoldTime {
+				x.budget.Hold(queueCheck)
+				if x.budget.State().Held < p.cfg.Limits.HoldTime {
 					continue
 				}
 				timeout = holdTimeout(protocol.UnavailableIf(true, "no server's gate can be reached"), p.cfg.Limits.HoldTime)

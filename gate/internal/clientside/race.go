@@ -77,8 +77,12 @@ func (x *call) lockWithStream() (_ *resumable, unlock func()) {
 		}
 		x.mu.Unlock()
 		s.mu.Lock()
-		if x.mu.Lock(); x.stream == s {
-			return s, func() { x.mu.Unlock(); s.mu.Unlock() }
+		x.mu.Lock()
+		if x.stream == s {
+			return s, func() {
+				x.mu.Unlock()
+				s.mu.Unlock()
+			}
 		}
 		x.mu.Unlock()
 		s.mu.Unlock()

@@ -115,7 +115,8 @@ func (g *Gate) streamOf(x *call, t target, res *http.Response) (*resumable, *pro
 			ReplayOnly: x.Resume == resume.Same, Trust: x.Resume == resume.Any, Hold: x.Resume == resume.Always, VLLM: g.cfg.Cluster.Kind(x.Group).Name == "vllm",
 		})
 	}
-	if s.sent, x.Result.Fault = res.Request, nil; !s.stream.Delivered() {
+	s.sent, x.Result.Fault = res.Request, nil
+	if !s.stream.Delivered() {
 		s.model = g.cfg.Cluster.Model(x.Group, t.name(g.cfg.Node))
 		s.stream.SetSupport(prefill.Support{})
 		if fields := s.stream.ProbeFields(); fields != "" {
@@ -143,7 +144,8 @@ func Resume(request *exchange.Exchange, events *stream.Stream) bool {
 	}
 	s := x.stream
 	s.events, events.Resumer = events, s
-	if s.setActive(true); x.Resume == resume.Always {
+	s.setActive(true)
+	if x.Resume == resume.Always {
 		events.StartKeepAlives(s.keepAlive)
 	}
 	return true
@@ -163,7 +165,8 @@ func (s *resumable) plannedRecovery(successors []string) attempts.Recovery {
 	if !s.active {
 		return attempts.None
 	}
-	switch s.pollProbe(); {
+	s.pollProbe()
+	switch {
 	case len(successors) != 1 || successors[0] != s.model || !s.stream.MovableSoon():
 		return attempts.None
 	case !s.stream.Movable():
@@ -215,7 +218,8 @@ func (s *resumable) ServerEnded(lost error, rest []byte) error {
 	if s.end != nil {
 		return s.end
 	}
-	if s.end = s.switchServer(lost, rest); s.end != nil {
+	s.end = s.switchServer(lost, rest)
+	if s.end != nil {
 		own := s.ownError()
 		s.produce(func() []byte { return []byte(own) })
 	}
@@ -263,7 +267,8 @@ func (s *resumable) advance(change func() ([]byte, error)) ([]byte, error) {
 func (s *resumable) pollProbe() {
 	for s.probe != nil && s.probe.finished() {
 		done := s.probe
-		if s.probe = nil; s.unchecked != nil {
+		s.probe = nil
+		if s.unchecked != nil {
 			s.probe, s.unchecked = s.g.prefills.checkConversion(done, s.unchecked, s.request), nil
 		}
 		if s.probe == nil {
@@ -275,7 +280,8 @@ func (s *resumable) pollProbe() {
 // account counts the stream's memory against the gate's budget. Released output stays until the client reads it.
 func (s *resumable) account(released int) {
 	now := int64(s.stream.Kept() + s.events.Unread() + released)
-	if more := now - s.kept; more != 0 && s.g.cfg.Kept.Add(more) > s.g.cfg.Limits.KeptBytes && more > 0 && now > buffer.FreeReservation {
+	more := now - s.kept
+	if more != 0 && s.g.cfg.Kept.Add(more) > s.g.cfg.Limits.KeptBytes && more > 0 && now > buffer.FreeReservation {
 		s.stream.Release()
 	}
 	s.kept = now
@@ -305,13 +311,16 @@ func (s *resumable) switchServer(lost error, rest []byte) error {
 		x.Result.NotResumed = s.stream.Refusal(o).Error()
 		return &protocol.Failure{Reason: x.Result.NotResumed}
 	}
-	if err := s.reconnect(lost); err != nil && s.full {
+	err := s.reconnect(lost)
+	if err != nil && s.full {
 		s.full = false
 		return s.switchServer(splice.ErrNextStep, nil)
-	} else if err != nil {
+	}
+	if err != nil {
 		return s.failed(err)
 	}
-	if s.setActive(true); errors.Is(lost, splice.ErrNextStep) {
+	s.setActive(true)
+	if errors.Is(lost, splice.ErrNextStep) {
 		return nil
 	}
 	if x.by.fallback != "" && x.Info.Dialect.Framing == dialect.SSE {
@@ -357,7 +366,8 @@ func (s *resumable) reconnect(lost error) error {
 	if err != nil {
 		return err
 	}
-	if s.events.SetSource(res); !cut && !nextStep {
+	s.events.SetSource(res)
+	if !cut && !nextStep {
 		from.Failed(nil, true)
 	}
 	return nil
@@ -402,7 +412,8 @@ func (s *resumable) prepare(t target, req *http.Request) *protocol.Failure {
 	sameModel := !s.stream.Delivered() || unknownModel(s.model) || s.model == model
 	if !sameModel && unknownModel(model) { // a failed primary keeps its lease until it is fenced
 		return protocol.UnavailableIf(true, "the next primary's model server is not ready")
-	} else if !sameModel && !s.stream.Restartable() {
+	}
+	if !sameModel && !s.stream.Restartable() {
 		return refuse("the next primary has another model version")
 	}
 	if fields := s.stream.ProbeFields(); fields != "" && s.stream.Delivered() {
@@ -416,7 +427,8 @@ func (s *resumable) prepare(t target, req *http.Request) *protocol.Failure {
 	if o, permanent := errors.AsType[*dialect.Obstacle](err); permanent {
 		s.x.Result.Unprotected = cmp.Or(s.x.Result.Unprotected, o)
 		return refuse(err.Error())
-	} else if err != nil {
+	}
+	if err != nil {
 		return protocol.UnavailableIf(true, err.Error())
 	}
 	if path := s.stream.Path(); path != "" {

@@ -44,7 +44,8 @@ func (g *Gate) recordLoss(x *call, broken error, output bool) bool {
 	crash := !remote || !errors.Is(broken, net.ErrClosed) && (timeout == nil || !timeout.Timeout())
 	budget.Lose(attempts.Loss{Crash: crash, Ran: time.Since(x.attemptBegan), Output: output})
 	x.visit.Lost()
-	if x.pause = x.Config.Cooldown / 2; x.resends { // hold doubles the pause
+	x.pause = x.Config.Cooldown / 2
+	if x.resends { // hold doubles the pause
 		x.faultyNode = x.at.name(g.cfg.Node)
 	}
 	if remote && crash && x.exhausted() && !g.serverDown(x) {

@@ -51,10 +51,12 @@ func (g *Gate) screenResponse(x *call, t target, res *http.Response) *protocol.F
 	if !x.Info.RunsModel || x.Info.ModelSpecific || res.StatusCode != http.StatusOK {
 		return nil
 	}
-	if _, buffered := res.Body.(*bufferedBody); !buffered && (x.Info.Generates || x.Info.MayGenerate) && exchange.IsJSON(res) && res.ContentLength > 0 {
+	_, buffered := res.Body.(*bufferedBody)
+	if !buffered && (x.Info.Generates || x.Info.MayGenerate) && exchange.IsJSON(res) && res.ContentLength > 0 {
 		unprotected := x.Result.Unprotected // the request is not retried in any case
 		err := g.readAhead(x, res)
-		if x.Result.Unprotected = unprotected; err != nil {
+		x.Result.Unprotected = unprotected
+		if err != nil {
 			return upstream.Failure(err)
 		}
 	}
@@ -86,10 +88,12 @@ func (g *Gate) readAhead(x *call, res *http.Response) error {
 		n, err := b.rest.Read(chunk)
 		b.head.Write(chunk[:n])
 		b.size += int64(n)
-		if g.cfg.Kept.Add(int64(n)); errors.Is(err, io.EOF) {
+		g.cfg.Kept.Add(int64(n))
+		if errors.Is(err, io.EOF) {
 			b.whole = true
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -148,7 +152,8 @@ func (p *pool) screen(x *call, t target, res *http.Response, engineFailed func()
 	report := p.report(node)
 	switch status := res.StatusCode; {
 	case status == http.StatusOK:
-		if x.refusals = (refusals{}); report.Incoming && x.Info.Generates {
+		x.refusals = (refusals{})
+		if report.Incoming && x.Info.Generates {
 			p.upgraded.Set(x.balanced.key, p.version(node))
 		}
 		return nil

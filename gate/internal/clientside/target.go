@@ -91,7 +91,8 @@ func (g *Gate) chooseRegular(x *call) (target, *protocol.Failure) {
 		if nodes := g.cfg.Cluster.Standbys(x.Group); len(nodes) > 0 {
 			if node := nodes[g.turn.Add(1)%uint64(len(nodes))]; node != g.cfg.Node {
 				return target{node: node}, nil
-			} else if b := g.server.Server(x.Group); b != nil && b.Ready() {
+			}
+			if b := g.server.Server(x.Group); b != nil && b.Ready() {
 				return target{local: b}, nil
 			}
 		}
@@ -168,7 +169,8 @@ func (s *fallbackState) avoid(t target) {
 		s.failed = map[target]time.Time{}
 	}
 	t.silent = false
-	if s.failed[t] = time.Now(); t.fallback == exchange.FallbackURL {
+	s.failed[t] = time.Now()
+	if t.fallback == exchange.FallbackURL {
 		s.url.Store(false)
 	}
 }

@@ -36,7 +36,8 @@ func (g *Gate) Check(now time.Time) time.Duration {
 	for _, r := range g.cfg.Routes {
 		if r.Fallback == nil {
 			continue
-		} else if p := g.cfg.Cluster.Primary(r.Group); p.Silent {
+		}
+		if p := g.cfg.Cluster.Primary(r.Group); p.Silent {
 			g.gates.Watch(p.Node, 0)
 		}
 		urgent = true
@@ -44,7 +45,8 @@ func (g *Gate) Check(now time.Time) time.Duration {
 	for _, server := range g.cfg.Attempts.Servers() {
 		running, count := g.cfg.Attempts.At(server), g.cfg.Attempts.Count(server)
 		if server.Node != "" {
-			if g.checkGate(server.Node, running, now); count.Leased > 0 {
+			g.checkGate(server.Node, running, now)
+			if count.Leased > 0 {
 				g.checkPrimary(server, running, now)
 			}
 		}
@@ -74,7 +76,8 @@ func (g *Gate) checkGate(node string, running []*exchange.Attempt, now time.Time
 		return a.Kind() == attempts.Unleased || a.Kind() == attempts.Balanced && a.Request.Fallback != nil
 	}
 	if slices.ContainsFunc(running, func(a *exchange.Attempt) bool { return mayLeave(a) && a.Waited(now, stallTime) }) {
-		if g.gates.Watch(node, stallTime); g.gates.Unreachable(node) {
+		g.gates.Watch(node, stallTime)
+		if g.gates.Unreachable(node) {
 			g.raiseIfWaited(running, now, stallTime, exchange.Event{Event: attempts.Unreachable, Alternative: g.hasFallback()})
 		}
 	}
@@ -89,7 +92,8 @@ func (g *Gate) checkPrimary(server attempts.Server, running []*exchange.Attempt,
 			// While there is no primary, the old one may have released its lease. What was known still holds.
 			f.Lost = p.Silent || f.Lost && p.Node == ""
 		} else if a.Kind() == attempts.Leased {
-			if f.Replaced = cmp.Or(f.Replaced, now); !f.Lost {
+			f.Replaced = cmp.Or(f.Replaced, now)
+			if !f.Lost {
 				a.Request.Owner.Handle(a, exchange.Event{Event: attempts.Replaced})
 			}
 			if a.Waited(now, stallTime) && (f.Lost || now.Sub(f.Replaced) >= handoverTime) {

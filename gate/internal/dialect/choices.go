@@ -19,9 +19,11 @@ const maxChoices = 128
 func (r *Request) Choices() (each *Request, n int) {
 	if !r.Multiple || r.Dialect != Chat && r.Dialect != Completions {
 		return nil, 0
-	} else if each = r.parse(r.Body, true); each.Unsupported != nil {
+	}
+	if each = r.parse(r.Body, true); each.Unsupported != nil {
 		return nil, 0
-	} else if n = int(gjson.GetBytes(r.Body, "n").Int()); n < 2 || n > maxChoices {
+	}
+	if n = int(gjson.GetBytes(r.Body, "n").Int()); n < 2 || n > maxChoices {
 		return nil, 0
 	}
 	return each, n

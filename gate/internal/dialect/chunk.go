@@ -21,7 +21,8 @@ func decodeChunk(data gjson.Result, field string, e *Event) (output gjson.Result
 		case "choices":
 			choices = value
 		case "usage":
-			if usage = value; usage.IsObject() { // in each chunk with continuous_usage_stats
+			usage = value
+			if usage.IsObject() { // in each chunk with continuous_usage_stats
 				e.Tokens = int(usage.Get("completion_tokens").Int())
 			}
 		case "timings": // llama.cpp with timings_per_token
@@ -151,14 +152,16 @@ func (w *chunkWriter) Switch(p Prefix) {
 func (w *chunkWriter) KeepAlive(_ Prefix, opening string) string {
 	if w.empty == "" || !gjson.Get(cmp.Or(w.first, opening), "choices").IsArray() {
 		return ""
-	} else if w.first == "" {
+	}
+	if w.first == "" {
 		w.first, w.switched = opening, true // the client now has an ID, which a retry must keep
 	}
 	// SDKs report a choice's text or tool call as finished when its next chunk has another kind of delta.
 	choice, member := gjson.Get(w.latest, "choices.0"), w.empty
 	if choice.Get("delta.tool_calls.0").Exists() || choice.Get("delta.refusal").Str != "" {
 		return ""
-	} else if choice.Get("delta.content").Type == gjson.String {
+	}
+	if choice.Get("delta.content").Type == gjson.String {
 		member = `"delta":{"content":""}`
 	}
 	return dataEvent(replace(chunkLike(w.first, member), "choices.0.index", choice.Get("index").Raw))

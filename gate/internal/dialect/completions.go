@@ -20,7 +20,8 @@ var Completions = &Dialect{
 		}
 	},
 	inspect: func(r *Request) {
-		if r.checkPrompt(); r.values["max_tokens"].Type == gjson.Number {
+		r.checkPrompt()
+		if r.values["max_tokens"].Type == gjson.Number {
 			r.ProbeFields = ""
 		}
 	},

@@ -93,16 +93,22 @@ func (r *Request) Continuation(p Prefix, probed prefill.Support, post prefill.Po
 		var body string
 		body, err = r.extend(string(r.Body), p, post)
 		c.Body, c.Tokens = []byte(body), r.CountOutput(p, probed.Server, post)
-	} else if p.inline = p.Reasoning == "" && !r.continuesFinal(probed) && r.isInline(p.Text, probed, post); r.usesTags(probed) {
-		c, err = r.extendWithTags(p, probed, post)
 	} else {
-		c, err = r.extendConversation(p, probed, post)
+		p.inline = p.Reasoning == "" && !r.continuesFinal(probed) && r.isInline(p.Text, probed, post)
+		if r.usesTags(probed) {
+			c, err = r.extendWithTags(p, probed, post)
+		} else {
+			c, err = r.extendConversation(p, probed, post)
+		}
 	}
-	if c.Tokens = cmp.Or(c.Tokens, p.Tokens); err != nil || c.Replay {
+	c.Tokens = cmp.Or(c.Tokens, p.Tokens)
+	if err != nil || c.Replay {
 		return c, err
-	} else if r.Exhausted(c.Tokens) {
+	}
+	if r.Exhausted(c.Tokens) {
 		return Continuation{Tokens: r.limit}, nil
-	} else if c.Via == Completions { // it has its limit
+	}
+	if c.Via == Completions { // it has its limit
 		return c, nil
 	}
 	body := string(c.Body)
@@ -195,7 +201,9 @@ func (r *Request) extendWithTags(p Prefix, s prefill.Support, post prefill.Post)
 	}
 	if s.Server == prefill.VLLM && reasons {
 		return r.fromTokens(raw, Reasoning, s, post)
-	} else if p.Answering = !reasons; s.Server == prefill.SGLang {
+	}
+	p.Answering = !reasons
+	if s.Server == prefill.SGLang {
 		p = Prefix{Text: raw, inline: true}
 	}
 	api, body, chat := r.Dialect, string(r.Body), r.asChat(chatStyle{}, s)
@@ -221,7 +229,8 @@ func (r *Request) extendWithTags(p Prefix, s prefill.Support, post prefill.Post)
 	if err != nil {
 		return c, err
 	}
-	if c.Body = []byte(r.withOutput(api, body, p, s)); added != nil {
+	c.Body = []byte(r.withOutput(api, body, p, s))
+	if added != nil {
 		c.Tokens = added.tokens
 	} else {
 		c.Tokens = tokenCounter(gjson.Get(body, "model"), post)(raw)
@@ -267,7 +276,8 @@ func (r *Request) fromTokens(raw, reasoning string, s prefill.Support, post pref
 	}
 	c.Via, c.Reasoning, c.Tokens = Completions, reasoning, int(output.Get("count").Int())
 	limit := int(prompt.Get("max_model_len").Int() - prompt.Get("count").Int()) // the default would be 16
-	if limit = min(limit, cmp.Or(r.limit, limit)) - c.Tokens; limit <= 0 {
+	limit = min(limit, cmp.Or(r.limit, limit)) - c.Tokens
+	if limit <= 0 {
 		return c, nil
 	}
 	body := set(without(chat, chatOnly), "prompt", push(prompt.Get("tokens").Raw, strings.Trim(output.Get("tokens").Raw, "[]")))
@@ -311,7 +321,8 @@ func (r *Request) sameAsChat(s prefill.Support, post prefill.Post) (chat string,
 		}
 		if err == nil && got == want {
 			return chat, prompt, nil
-		} else if err != nil && !IsObstacle(err) {
+		}
+		if err != nil && !IsObstacle(err) {
 			return "", prompt, err
 		}
 	}

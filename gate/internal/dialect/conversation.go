@@ -68,7 +68,8 @@ func writeContent(w io.Writer, content gjson.Result) {
 
 // writeText writes in parts, because a hash takes bytes, and a copy of a whole prompt would be large.
 func writeText(w io.Writer, text string) {
-	for part := make([]byte, min(len(text), 4<<10)); text != ""; {
+	part := make([]byte, min(len(text), 4<<10))
+	for text != "" {
 		n := copy(part, text)
 		_, _ = w.Write(part[:n]) // a hash never fails
 		text = text[n:]

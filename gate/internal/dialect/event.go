@@ -52,7 +52,8 @@ func (f Framing) EventEnd(p []byte) int {
 
 // Data returns the bounds of an event's data, without surrounding white space.
 func (f Framing) Data(event []byte) (start, end int) {
-	if end = len(event); f == SSE {
+	end = len(event)
+	if f == SSE {
 		start, end = sse.Data(event)
 	}
 	for start < end && event[start] <= ' ' {

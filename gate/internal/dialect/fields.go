@@ -86,7 +86,8 @@ var riskyWords = strings.Fields(`grammar schema regex guided constrain structur 
 func (f fieldRules) ruleFor(name string, value gjson.Result) (rule fieldRule, known bool) {
 	lower := strings.ToLower(name)
 	risky := func(word string) bool { return strings.Contains(lower, word) }
-	switch rule = f[name]; {
+	rule = f[name]
+	switch {
 	case rule != unlisted && rule != unsupported:
 		return rule, true
 	case f[lower] != unlisted && lower != name: // Ollama ignores the case of names

@@ -29,7 +29,8 @@ func (r *Request) checkConversation(list gjson.Result) {
 	r.replayIf(!list.IsArray(), "the request has no messages")
 	r.replayIf(last.Get("type").Str == "reasoning", "the request ends with reasoning")
 	f := &r.final
-	if f.exists = last.Get("role").Str == "assistant"; f.exists {
+	f.exists = last.Get("role").Str == "assistant"
+	if f.exists {
 		onlyText := true
 		for name, value := range last.ForEach {
 			onlyText = onlyText && (value.String() == "" || strings.Contains(" role content type id status ", " "+name.Str+" "))

@@ -55,7 +55,8 @@ func (c *Converter) Convert(e *Event, data string) string {
 		case c.Reasoning == Reasoning || d.Track == Reasoning:
 			events.WriteString(c.out.delta(Reasoning, d.Text))
 		case d.Track == Text:
-			if c.afterCall = c.afterCall && strings.TrimSpace(d.Text) == ""; !c.afterCall {
+			c.afterCall = c.afterCall && strings.TrimSpace(d.Text) == ""
+			if !c.afterCall {
 				events.WriteString(c.out.delta(Text, d.Text))
 			}
 		case strings.HasSuffix(d.Track, ".name"):
@@ -130,7 +131,8 @@ func (m *messagesEmitter) stop() string {
 func (m *messagesEmitter) delta(track, text string) (events string) {
 	delta := object{"type": "input_json_delta", "partial_json": text}
 	if kind := map[string]string{Reasoning: "thinking", Text: "text"}[track]; kind != "" {
-		if delta = (object{"type": kind + "_delta", kind: text}); m.track != track {
+		delta = (object{"type": kind + "_delta", kind: text})
+		if m.track != track {
 			events = m.start(track, object{"type": kind, kind: ""})
 		}
 	}
@@ -192,7 +194,8 @@ func (r *responsesEmitter) start(prefix, deltaType string, item object) string {
 
 func (r *responsesEmitter) stop(status string) string {
 	item := r.item
-	switch r.item = nil; {
+	r.item = nil
+	switch {
 	case item == nil:
 		return ""
 	case item.kind != "function_call":

@@ -19,7 +19,8 @@ func splitInline(p Prefix, s prefill.Support) (_ Prefix, ok bool) {
 	if !opened {
 		output = p.Text
 	}
-	if p.inline = false; closing == "" || s.Open != "" && !opened && !strings.HasPrefix(opening, p.Text) {
+	p.inline = false
+	if closing == "" || s.Open != "" && !opened && !strings.HasPrefix(opening, p.Text) {
 		return p, true
 	}
 	reasoning, text, closed := strings.Cut(output, closing)
@@ -27,7 +28,8 @@ func splitInline(p Prefix, s prefill.Support) (_ Prefix, ok bool) {
 		return p, false
 	}
 	before, after, _ := strings.Cut(s.Close, closing)
-	if p.Reasoning, p.Text, p.Answering = reasoning, strings.TrimPrefix(text, after), closed; closed {
+	p.Reasoning, p.Text, p.Answering = reasoning, strings.TrimPrefix(text, after), closed
+	if closed {
 		p.Reasoning = strings.TrimSuffix(reasoning, before)
 	}
 	return p, true

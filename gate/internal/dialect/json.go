@@ -99,7 +99,8 @@ type usagePaths struct{ input, output, cached string }
 
 // correct counts the tokens that a continuation received as input as output again.
 func (u usagePaths) correct(data string, tokens int) string {
-	if input := gjson.Get(data, u.input); tokens == 0 || input.Exists() && input.Int() == 0 && gjson.Get(data, u.output).Int() == 0 {
+	input := gjson.Get(data, u.input)
+	if tokens == 0 || input.Exists() && input.Int() == 0 && gjson.Get(data, u.output).Int() == 0 {
 		return data
 	}
 	data = shift(shift(data, u.input, -tokens), u.output, tokens)

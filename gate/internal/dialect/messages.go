@@ -83,7 +83,8 @@ func decodeMessages(data gjson.Result, e *Event) {
 		}
 	case "message_delta":
 		reason := data.Get("delta.stop_reason").Str
-		if e.Finish, e.Truncated = reason != "", reason == "max_tokens"; !e.Finish {
+		e.Finish, e.Truncated = reason != "", reason == "max_tokens"
+		if !e.Finish {
 			e.abort("the message has no stop_reason")
 		}
 	case "message_stop":

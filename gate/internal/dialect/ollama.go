@@ -58,7 +58,8 @@ var OllamaGenerate = &Dialect{
 	inspect: func(r *Request) {
 		r.checkPrompt()
 		r.replayIf(r.values["images"].Get("0").Exists(), "the prompt has images")
-		if r.probeWithLoadOptions(); r.values["raw"].Bool() {
+		r.probeWithLoadOptions()
+		if r.values["raw"].Bool() {
 			r.ProbeFields = ""
 		}
 	},

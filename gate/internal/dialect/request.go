@@ -158,7 +158,8 @@ func (r *Request) Support(probed prefill.Support) prefill.Support {
 	}
 	if r.usesTags(probed) {
 		return r.detourSupport(probed)
-	} else if r.support == nil {
+	}
+	if r.support == nil {
 		return probed
 	}
 	return r.support(r, probed)

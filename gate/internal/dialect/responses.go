@@ -137,7 +137,8 @@ func decodeResponses(data gjson.Result, e *Event) {
 			e.Finish, e.Done, e.Truncated = true, true, kind == "incomplete"
 		}
 	case "failed":
-		if e.Done = true; !e.fail(data.Get("response.error")) {
+		e.Done = true
+		if !e.fail(data.Get("response.error")) {
 			e.Error, e.Fault = "the response failed", true
 		}
 	default:

@@ -83,7 +83,8 @@ func (w *responsesWriter) KeepAlive(p Prefix, opening string) string {
 	output := "[]"
 	for _, item := range w.items {
 		current := *item
-		if current.text = item.textIn(p); item.open && (!p.Partial || strings.HasSuffix(gjson.Get(w.last, "type").Str, "_part.added")) {
+		current.text = item.textIn(p)
+		if item.open && (!p.Partial || strings.HasSuffix(gjson.Get(w.last, "type").Str, "_part.added")) {
 			current.raw = current.withText()
 		}
 		output = push(output, current.raw)
@@ -152,7 +153,8 @@ func (w *responsesWriter) add(e *Event, data string) (before, after string) {
 	if slices.ContainsFunc(w.items, func(other *outputItem) bool { return other.kind == item.kind }) {
 		e.Opaque = cmp.Or(e.Opaque, severalParts)
 	}
-	if w.items = append(w.items, item); !w.switched {
+	w.items = append(w.items, item)
+	if !w.switched {
 		return "", data
 	}
 	return w.finishInherited(false), replace(data, "output_index", strconv.Itoa(item.index))
@@ -248,7 +250,8 @@ func (item *outputItem) finish(status string, event func(kind string, fields obj
 
 // event frames a synthesized event. Like llama.cpp's own, it has no number if the stream has none.
 func (w *responsesWriter) event(kind string, fields object) string {
-	if w.sequence++; gjson.Get(w.last, "sequence_number").Exists() {
+	w.sequence++
+	if gjson.Get(w.last, "sequence_number").Exists() {
 		fields["sequence_number"] = w.sequence
 	}
 	return typedEvent(kind, fields)
@@ -295,7 +298,8 @@ func (w *responsesWriter) Close(p Prefix, finished bool) string {
 
 // endedResponse returns the status and the object of a response that has finished or reached its limit.
 func endedResponse(response string, finished bool, input, output int) (status, ended string) {
-	if status = "completed"; !finished {
+	status = "completed"
+	if !finished {
 		status, response = "incomplete", set(response, "incomplete_details", `{"reason":"max_output_tokens"}`)
 	}
 	return status, set(set(response, "status", encode(status)), "usage", encode(object{

@@ -33,13 +33,15 @@ func compare(server prefill.Server, chat, continued string, post prefill.Post) (
 	first, err := call(post, path, unstreamed(chat))
 	if IsObstacle(err) || err == nil && first.Get("prompt").Str == "" && !first.Get("tokens.0").Exists() {
 		return nil, nil //nolint:nilnil // the probe has to do
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
 	second, err := call(post, path, unstreamed(continued))
 	if IsObstacle(err) {
 		return nil, changedPrompt
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
 	model, added := gjson.Get(chat, "model"), new(addition)
@@ -54,7 +56,8 @@ func compare(server prefill.Server, chat, continued string, post prefill.Post) (
 	if !prefill.Keeps(after, before) {
 		return nil, changedPrompt
 	}
-	if added.before, added.text = before, strings.TrimPrefix(after, before); !strings.HasPrefix(after, before) {
+	added.before, added.text = before, strings.TrimPrefix(after, before)
+	if !strings.HasPrefix(after, before) {
 		added.text = after[len(strings.TrimRight(before, prefill.Space)):]
 	}
 	return added, nil

@@ -75,7 +75,8 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	checks.Go(func() {
 		warning := rate.Sometimes{Interval: time.Minute}
 		retry.Every(ctx, 250*time.Millisecond, func() {
-			if s.Full.Store(clients.full()); clients.crowded() {
+			s.Full.Store(clients.full())
+			if clients.crowded() {
 				clients.closeIdle()
 				warning.Do(func() {
 					s.Log.Warn("the gate is near its connection limit; closing idle connections", "limit", cap(clients.slots))
@@ -100,7 +101,8 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 // last call counts from the end of the last request: an earlier response has promised that its connection stays open.
 func (s *Server) Shutdown(ctx context.Context, lastCall time.Duration, reload bool) error {
 	s.Stopping.Store(true)
-	if clients, since := s.listener.Load(), time.Now(); clients != nil {
+	clients, since := s.listener.Load(), time.Now()
+	if clients != nil {
 		if err := clients.Close(); err != nil {
 			s.Log.Warn("failed to close the gate's listener", "error", err)
 		}
@@ -111,7 +113,8 @@ func (s *Server) Shutdown(ctx context.Context, lastCall time.Duration, reload bo
 			return len(clients.slots) == 0 || time.Since(since) >= lastCall
 		})
 	}
-	if err := errors.Join(s.HTTP.Shutdown(ctx), retry.Poll(ctx, time.Millisecond, func() bool { return s.Requests() <= 0 })); err != nil {
+	err := errors.Join(s.HTTP.Shutdown(ctx), retry.Poll(ctx, time.Millisecond, func() bool { return s.Requests() <= 0 }))
+	if err != nil {
 		return fmt.Errorf("wait for the gate's requests to finish: %w", err)
 	}
 	return nil

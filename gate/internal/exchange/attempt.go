@@ -54,7 +54,8 @@ const CodeRerouted = "rerouted"
 func (x *Exchange) Rerouted() *protocol.Failure {
 	if !x.MayReroute || !x.Config.Replaced.Load() {
 		return nil
-	} else if _, whole := x.Body.Whole(x.Length); x.Length != 0 && (!whole || x.Body.Once) {
+	}
+	if _, whole := x.Body.Whole(x.Length); x.Length != 0 && (!whole || x.Body.Once) {
 		return nil
 	}
 	return &protocol.Failure{Status: http.StatusServiceUnavailable, Code: CodeRerouted, Reason: "the routes have changed"}
@@ -86,7 +87,8 @@ func (x *Exchange) NewRequest(ctx context.Context, out *http.Request, epoch uint
 	req.URL = &url.URL{Scheme: "http", Opaque: u.Opaque, Path: u.Path, RawPath: u.RawPath, RawQuery: u.RawQuery, ForceQuery: u.ForceQuery}
 	if x.Body != nil && withBody {
 		var err error
-		if req.Body, err = x.Body.NewReader(); err != nil {
+		req.Body, err = x.Body.NewReader()
+		if err != nil {
 			return nil, protocol.UnavailableIf(true, err.Error())
 		}
 		req.GetBody = x.Body.NewReader // the transport repeats a request of which it has written nothing
@@ -106,7 +108,8 @@ func (x *Exchange) NewRequest(ctx context.Context, out *http.Request, epoch uint
 
 // CheckStatus closes a response that cannot be passed on.
 func CheckStatus(req *http.Request, res *http.Response) *protocol.Failure {
-	if code := res.StatusCode; code < http.StatusOK && (code != http.StatusSwitchingProtocols || req.Header.Get("Upgrade") == "") {
+	code := res.StatusCode
+	if code < http.StatusOK && (code != http.StatusSwitchingProtocols || req.Header.Get("Upgrade") == "") {
 		_ = res.Body.Close()
 		return upstream.Failure(errors.New("invalid status or unrequested protocol switch"))
 	}

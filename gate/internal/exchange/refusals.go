@@ -36,7 +36,8 @@ func (x *Exchange) CheckServerKey(req *http.Request, channel func(*http.Request)
 	if !x.Protect || x.KeyName != "" || !inference.Unguarded(req.Method, req.URL.Path) {
 		return nil
 	}
-	switch status, _, err := channel(req).Do(req.Context(), upstream.RenderTimeout, http.MethodGet, "/v1/models", nil); {
+	status, _, err := channel(req).Do(req.Context(), upstream.RenderTimeout, http.MethodGet, "/v1/models", nil)
+	switch {
 	case err != nil:
 		return protocol.UnavailableIf(true, "cannot check the API key: "+err.Error())
 	case status == http.StatusUnauthorized:

@@ -62,7 +62,8 @@ func (q *Queue[T]) Push(client any, item T, limit int) (dropped T, full bool) {
 		at--
 	}
 	longest.items = slices.Insert(longest.items, at, item)
-	if q.size++; q.size <= limit {
+	q.size++
+	if q.size <= limit {
 		return dropped, false
 	}
 	for _, l := range q.turns {
@@ -109,7 +110,8 @@ func (q *Queue[T]) Remove(item T) bool {
 
 func (q *Queue[T]) take(l *line[T], i int) T {
 	item := l.items[i]
-	if l.items = slices.Delete(l.items, i, i+1); len(l.items) == 0 {
+	l.items = slices.Delete(l.items, i, i+1)
+	if len(l.items) == 0 {
 		q.turns = slices.DeleteFunc(q.turns, func(other *line[T]) bool { return other == l })
 	}
 	q.size--

@@ -69,7 +69,8 @@ func (s *Scanner) Scan(p []byte) error {
 		if s.inString {
 			i += s.skipString(p[i:]) - 1
 			continue
-		} else if s.depth == 0 {
+		}
+		if s.depth == 0 {
 			s.start(p[i])
 			token = i + 1
 			continue
@@ -80,7 +81,8 @@ func (s *Scanner) Scan(p []byte) error {
 		case 0:
 			s.Wide, s.done = true, true
 		case '{', '[':
-			if s.depth++; s.depth > MaxDepth {
+			s.depth++
+			if s.depth > MaxDepth {
 				return ErrTooDeep
 			}
 		case ':', ',', '}', ']':
@@ -130,7 +132,8 @@ func (s *Scanner) skipString(p []byte) (n int) {
 		for backslashes < len(text) && text[len(text)-1-backslashes] == '\\' {
 			backslashes++
 		}
-		if n, s.escaped = n+len(text), backslashes%2 == 1; closed && !s.escaped {
+		n, s.escaped = n+len(text), backslashes%2 == 1
+		if closed && !s.escaped {
 			s.inString = false
 			return n + 1
 		}

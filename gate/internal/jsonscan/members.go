@@ -30,7 +30,8 @@ func Members(container string) iter.Seq2[string, string] {
 			case ':', ',', '}', ']':
 				if depth == 1 {
 					token := strings.Trim(container[start:i], space)
-					if start = i + 1; c == ':' {
+					start = i + 1
+					if c == ':' {
 						name = gjson.Parse(token).Str
 					} else if token != "" && !yield(name, token) {
 						return

@@ -82,8 +82,11 @@ func (r *report) store(fetched balance.Report, err error) {
 	}
 	if err == nil {
 		r.answered, r.took = r.began, [2]time.Duration{took, cmp.Or(r.took[0], took)}
-	} else if r.missed = r.began; !neterr.Refused(err) {
-		return
+	} else {
+		r.missed = r.began
+		if !neterr.Refused(err) {
+			return
+		}
 	}
 	if fetched.ChangedFrom(r.Report) {
 		r.changed = now

@@ -35,7 +35,8 @@ func Encoding(h http.Header) string {
 	var all []string
 	for _, name := range EncodingHeaders {
 		for _, value := range h[name] {
-			if value = strings.ToLower(value); !slices.Contains([]string{"", "identity", "none", "utf-8", "utf8"}, value) {
+			value = strings.ToLower(value)
+			if !slices.Contains([]string{"", "identity", "none", "utf-8", "utf8"}, value) {
 				all = append(all, value)
 			}
 		}
@@ -59,7 +60,8 @@ func Decompress(encoding string, body []byte, read func(io.Reader)) (err error) 
 		content, err = zlib.NewReader(src)
 	case "zstd":
 		var d *zstd.Decoder
-		if d, err = zstd.NewReader(src, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxWindow)); err == nil {
+		d, err = zstd.NewReader(src, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxWindow))
+		if err == nil {
 			defer d.Close()
 		}
 		content = d

@@ -102,7 +102,8 @@ func (f *Fields) add(field jsonscan.Field) error {
 	v := value{raw: string(field.Value), offset: field.Offset, repeated: old.raw != "", exact: old.exact || name == fieldNames[i]}
 	if v.repeated && (v.raw != old.raw || len(v.raw) > jsonscan.MaxToken/2) {
 		return conflict(fieldNames[i])
-	} else if f.forbidden && i >= fieldPrevious && v.set() {
+	}
+	if f.forbidden && i >= fieldPrevious && v.set() {
 		return ErrLateReference
 	}
 	f.values[i] = v
@@ -123,21 +124,25 @@ func (f *Fields) Model(contentType string, body []byte) (string, error) {
 	kind, params, _ := mime.ParseMediaType(contentType) // servers take JSON under any type
 	if kind != "multipart/form-data" {
 		return f.values[fieldModel].parsed().Str, nil
-	} else if f.scanner.Object {
+	}
+	if f.scanner.Object {
 		return "", &Error{"the Content-Type is multipart/form-data, but the body starts as JSON"}
 	}
 	model := ""
-	for form := multipart.NewReader(bytes.NewReader(body), params["boundary"]); ; {
+	form := multipart.NewReader(bytes.NewReader(body), params["boundary"])
+	for {
 		part, err := form.NextRawPart()
 		if err != nil {
 			return model, nil //nolint:nilerr // the server judges the rest
-		} else if part.FormName() != "model" {
+		}
+		if part.FormName() != "model" {
 			continue
 		}
 		name, err := io.ReadAll(io.LimitReader(part, jsonscan.MaxToken))
 		if err != nil {
 			return model, nil //nolint:nilerr // the name is incomplete
-		} else if model != "" && model != string(name) {
+		}
+		if model != "" && model != string(name) {
 			return "", conflict("model")
 		}
 		model = string(name)

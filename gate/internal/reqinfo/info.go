@@ -61,7 +61,8 @@ func (i *Info) SetBody(body []byte, f *Fields, server servers.Kind) {
 
 // SetPlacement follows SetBody for a request that may be balanced. It reads only the start of the conversation.
 func (i *Info) SetPlacement(header http.Header, body []byte, f *Fields) {
-	if i.Priority = f.raw(body, "priority").Int(); i.Generates {
+	i.Priority = f.raw(body, "priority").Int()
+	if i.Generates {
 		i.Conversation = i.Dialect.Conversation(header, func(name string) gjson.Result { return f.raw(body, name) })
 	}
 }

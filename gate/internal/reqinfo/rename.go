@@ -46,7 +46,8 @@ func formWithModel(body []byte, boundary, model string) []byte {
 			continue
 		}
 		alone := bytes.Join([][]byte{nil, raw, []byte("--")}, delimiter)
-		if part, err := multipart.NewReader(bytes.NewReader(alone), boundary).NextRawPart(); err == nil && part.FormName() == "model" {
+		part, err := multipart.NewReader(bytes.NewReader(alone), boundary).NextRawPart()
+		if err == nil && part.FormName() == "model" {
 			parts[i] = []byte(string(header) + "\r\n\r\n" + model + "\r\n")
 		}
 	}

@@ -48,7 +48,8 @@ func (s *Store) Delete(ctx context.Context, o Caller, id string) ([]byte, error)
 // more is set if another may remove more.
 func (t *thread) without(id string, items [][]byte) (keep int, tail [][]byte, more bool) {
 	_, wasLive := t.live[id]
-	if delete(t.live, id); len(t.live) == 0 {
+	delete(t.live, id)
+	if len(t.live) == 0 {
 		return 0, nil, false
 	}
 	tombstone := encode(record{Version: recordVersion, ID: id})
@@ -56,7 +57,8 @@ func (t *thread) without(id string, items [][]byte) (keep int, tail [][]byte, mo
 	keep, spanned, rewritten := len(items), 0, len(tombstone)+itemOverhead
 	for i, r := range slices.Backward(t.records) {
 		size := len(items[i]) + itemOverhead
-		if spanned += size; spanned > client.MaxAppendBytes || rewritten > client.MaxTailBytes {
+		spanned += size
+		if spanned > client.MaxAppendBytes || rewritten > client.MaxTailBytes {
 			more = len(removed) > 0
 			break
 		}

@@ -80,7 +80,8 @@ func (s *Store) resolve(ctx context.Context, o Caller, r *request) (err error) {
 		if at < 0 {
 			return itemNotFound(id)
 		}
-		if size += len(output[at].Raw); size > client.MaxAppendBytes {
+		size += len(output[at].Raw)
+		if size > client.MaxAppendBytes {
 			return &Error{http.StatusRequestEntityTooLarge, fmt.Sprintf("the referenced items exceed %d MiB", client.MaxAppendBytes>>20)}
 		}
 		r.input[i], r.User = json.RawMessage(output[at].Raw), cmp.Or(r.User, source.User) // a purge must find the copy

@@ -36,7 +36,8 @@ func (s *Store) checkQuota(ctx context.Context, o Owner, size int) error {
 	if full() {
 		interval = recountIntervalFull
 	}
-	if last := a.countedAt.Load(); time.Since(time.Unix(0, last)).Abs() >= interval && a.countedAt.CompareAndSwap(last, time.Now().UnixNano()) {
+	last := a.countedAt.Load()
+	if time.Since(time.Unix(0, last)).Abs() >= interval && a.countedAt.CompareAndSwap(last, time.Now().UnixNano()) {
 		change := -a.bytes.Load()
 		for info, err := range s.sessions.Conversations(ctx, o.prefix()) {
 			if err != nil {

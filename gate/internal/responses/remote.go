@@ -76,11 +76,14 @@ func (s *Store) Serve(ctx context.Context, o Caller, step string, body []byte) (
 		return nil, invalid("the application gate sent a malformed turn")
 	}
 	// Another member may have committed it, and failed before it could say so.
-	if _, err := s.load(ctx, o, state.Record.ID); err == nil {
+	_, err := s.load(ctx, o, state.Record.ID)
+	if err == nil {
 		return nil, nil
-	} else if _, missing := errors.AsType[*Error](err); !missing {
+	}
+	if _, missing := errors.AsType[*Error](err); !missing {
 		return nil, err
-	} else if err := s.checkQuota(ctx, o.Owner, 0); err != nil {
+	}
+	if err := s.checkQuota(ctx, o.Owner, 0); err != nil {
 		return nil, err
 	}
 	return nil, (&Turn{store: s, owner: o, thread: state.Thread, previous: state.Previous, record: state.Record}).commit(ctx)

@@ -172,7 +172,8 @@ func parseThread(name string, items [][]byte) (*thread, error) {
 		if json.Unmarshal(item, &r) != nil || r.Version != recordVersion {
 			return nil, fmt.Errorf("%w: a stored response has an unknown format: upgrade this node", hastate.ErrPrecondition)
 		}
-		if t.records, t.bytes, t.live[r.ID] = append(t.records, r), t.bytes+len(item), i; r.Response == nil {
+		t.records, t.bytes, t.live[r.ID] = append(t.records, r), t.bytes+len(item), i
+		if r.Response == nil {
 			delete(t.live, r.ID)
 		}
 	}

@@ -55,7 +55,8 @@ func parseRequest(body []byte) (*request, error) {
 	body = bytes.TrimPrefix(body, []byte("\uFEFF"))
 	if err := json.Unmarshal(body, &r.fields); err != nil || r.fields == nil {
 		return nil, invalid("the request body must be one uncompressed JSON object")
-	} else if err := json.Unmarshal(body, r); err != nil {
+	}
+	if err := json.Unmarshal(body, r); err != nil {
 		return nil, invalid("a field has the wrong type: %v", err)
 	}
 	if input := r.fields["input"]; bytes.HasPrefix(input, []byte(`"`)) {
@@ -63,7 +64,8 @@ func parseRequest(body []byte) (*request, error) {
 	} else if input != nil && json.Unmarshal(input, &r.input) != nil {
 		return nil, invalid("input must be a string or an array")
 	}
-	switch r.User = cmp.Or(r.User, r.Safety); {
+	r.User = cmp.Or(r.User, r.Safety)
+	switch {
 	case r.Background:
 		return nil, invalid("background is not supported on a route that stores responses")
 	case r.Conversation != nil:
@@ -174,7 +176,8 @@ func (t *Turn) label(response []byte) ([]byte, error) {
 	if jsonscan.TooDeep(response) || json.Unmarshal(response, &fields) != nil || fields == nil {
 		return nil, errMalformed
 	}
-	if fields["previous_response_id"], fields["store"] = encode(t.previous), encode(t.record.ID != ""); t.record.ID != "" {
+	fields["previous_response_id"], fields["store"] = encode(t.previous), encode(t.record.ID != "")
+	if t.record.ID != "" {
 		fields["id"] = encode(t.record.ID)
 	}
 	var output []json.RawMessage

@@ -153,7 +153,8 @@ func (v *View) Peer(node string) (Peer, bool) {
 func (v *View) Candidates(group string) []string {
 	if t := v.table.Load(); t != nil {
 		return slices.Clone(t.Groups[group].Candidates)
-	} else if v.Live.Candidates == nil {
+	}
+	if v.Live.Candidates == nil {
 		return v.Standbys(group)
 	}
 	return v.Live.Candidates(group)
@@ -163,7 +164,8 @@ func (v *View) Candidates(group string) []string {
 func (v *View) Members(group string) []string {
 	if t := v.table.Load(); t != nil {
 		return slices.Clone(t.Groups[group].Members)
-	} else if v.Live.Members == nil {
+	}
+	if v.Live.Members == nil {
 		return slices.DeleteFunc(append([]string{v.Primary(group).Node}, v.Candidates(group)...), func(node string) bool { return node == "" })
 	}
 	return v.Live.Members(group)
@@ -191,7 +193,8 @@ func (v *View) Kind(group string) servers.Kind { return servers.Of(v.kindName(gr
 func (v *View) kindName(group string) string {
 	if v.Live.Kind != nil { // the table of release 0.3.0 has none
 		return v.Live.Kind(group)
-	} else if t := v.table.Load(); t != nil {
+	}
+	if t := v.table.Load(); t != nil {
 		return t.Groups[group].Kind
 	}
 	return ""
@@ -201,7 +204,8 @@ func (v *View) kindName(group string) string {
 func (v *View) Model(group, node string) string {
 	if t := v.table.Load(); t != nil {
 		return t.Groups[group].Models[node]
-	} else if v.Live.Model == nil {
+	}
+	if v.Live.Model == nil {
 		return ""
 	}
 	return v.Live.Model(group, node)

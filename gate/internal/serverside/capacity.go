@@ -31,7 +31,8 @@ func (b *Server) capacity() int {
 	limit := cmp.Or(b.Capacity, int(b.reportedCapacity.Load()))
 	if b.Capacity > 0 || limit > 0 && servers.Of(b.Kind).Capacity.Fixed {
 		return limit
-	} else if s := b.status(); s.Queued > 0 && s.Running > 0 {
+	}
+	if s := b.status(); s.Queued > 0 && s.Running > 0 {
 		return s.Running
 	}
 	return limit
@@ -52,7 +53,8 @@ func (b *Server) watchCapacity(ctx context.Context) {
 			next, storeKnown, capacityKnown = time.Time{}, false, false
 			b.storesNothing.Store(false)
 			continue
-		} else if time.Now().Before(next) {
+		}
+		if time.Now().Before(next) {
 			continue
 		}
 		next = time.Now().Add(capacityInterval)
@@ -68,7 +70,8 @@ func (b *Server) watchCapacity(ctx context.Context) {
 func (b *Server) detectCapacity(ctx context.Context, c upstream.Channel) bool {
 	capacity := servers.Of(b.Kind).Capacity
 	for _, path := range capacity.Paths {
-		if status, body, err := c.Do(ctx, upstream.DialTimeout, http.MethodGet, path, nil); err == nil && status == http.StatusOK {
+		status, body, err := c.Do(ctx, upstream.DialTimeout, http.MethodGet, path, nil)
+		if err == nil && status == http.StatusOK {
 			b.reportedCapacity.Store(capacity.Read(gjson.ParseBytes(body)))
 			return true
 		}
@@ -81,7 +84,8 @@ func (b *Server) detectOffer(ctx context.Context, c upstream.Channel) {
 	if !servers.Of(b.Kind).OpenAI {
 		return
 	}
-	if status, body, err := c.Do(ctx, upstream.DialTimeout, http.MethodGet, "/v1/models", nil); err == nil && status == http.StatusOK {
+	status, body, err := c.Do(ctx, upstream.DialTimeout, http.MethodGet, "/v1/models", nil)
+	if err == nil && status == http.StatusOK {
 		b.offer.Store(new(balance.ReadOffer(body)))
 	}
 }

@@ -78,7 +78,8 @@ func (b *Server) AskToMove(ctx context.Context, gate, action string) (movable in
 	cfg := b.g.cfg
 	if gate == cfg.Node {
 		return b.Raise(cfg.DrainEvent(b.Group, action)).Movable()
-	} else if strings.HasPrefix(gate, protocol.AppPrefix) {
+	}
+	if strings.HasPrefix(gate, protocol.AppPrefix) {
 		return b.g.appDrains.ask(attempts.Server{Group: b.Group, Node: gate}, action)
 	}
 	channel := cfg.Peers.ToServer(gate, b.Group) // only gates that have this endpoint name themselves as an origin
@@ -104,7 +105,8 @@ func (b *Server) Cordon(ctx context.Context) (restore func()) {
 
 // Withdraw is Cordon, but the running requests move, and are cut when ctx ends.
 func (b *Server) Withdraw(ctx context.Context) (restore func()) {
-	if b.slots.withdrawn.Add(1); b.awaitBalanced(ctx) != nil {
+	b.slots.withdrawn.Add(1)
+	if b.awaitBalanced(ctx) != nil {
 		b.Raise(exchange.Event{Event: attempts.WithdrawalExpired})
 	}
 	return func() { b.slots.withdrawn.Add(-1) }
@@ -118,9 +120,11 @@ func (b *Server) Vacate(ctx context.Context, patience time.Duration, hurry func(
 	for ; ; patience = time.Second {
 		limited, cancel := context.WithTimeout(ctx, patience)
 		err := b.g.cfg.Attempts.Wait(limited, b.key(), func(c attempts.Count) bool { return c == attempts.Count{} })
-		if cancel(); err == nil || ctx.Err() != nil {
+		cancel()
+		if err == nil || ctx.Err() != nil {
 			return err
-		} else if hurry() {
+		}
+		if hurry() {
 			b.Raise(exchange.Event{Event: attempts.Yielding})
 		}
 	}

@@ -49,7 +49,8 @@ func (v *Visit) count(failed, conclusive bool) {
 	epoch := v.attempt.Epoch
 	if v.placement == nil && epoch == 0 {
 		return // it was asked as a standby
-	} else if own, primary := v.b.Lease(); primary && v.placement != nil {
+	}
+	if own, primary := v.b.Lease(); primary && v.placement != nil {
 		epoch = own
 	}
 	if epoch != 0 && conclusive {
@@ -59,7 +60,8 @@ func (v *Visit) count(failed, conclusive bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.begin(epoch)
-	if t.Requests++; failed {
+	t.Requests++
+	if failed {
 		t.Failed++
 	}
 }
@@ -85,7 +87,9 @@ func (v *Visit) Discarded(res *http.Response) {
 func (v *Visit) Ending(o exchange.Outcome) {
 	if v == nil {
 		return
-	} else if status := v.x.Result.Status; o.Waiting && !v.x.Slow.Load() && (!o.Complete || status == 0 || status >= http.StatusInternalServerError) {
+	}
+	status := v.x.Result.Status
+	if o.Waiting && !v.x.Slow.Load() && (!o.Complete || status == 0 || status >= http.StatusInternalServerError) {
 		v.Lost()
 	} else if o.Complete && status/100 == 2 {
 		v.clearCrashes()

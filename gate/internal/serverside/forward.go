@@ -27,7 +27,8 @@ type call struct {
 // Forward serves another gate's request. That gate decides what follows a failure.
 func (g *Gate) Forward(x *exchange.Exchange, out *http.Request) (*http.Response, error) {
 	c := &call{Exchange: x}
-	if x.Owner = c; x.From.Placement != nil {
+	x.Owner = c
+	if x.From.Placement != nil {
 		x.Body.ReadAll() // a refusal during the upload would look like a lost connection
 	}
 	x.ReadSmallBody(out)
@@ -49,11 +50,13 @@ func (g *Gate) forward(c *call, out *http.Request) (*http.Response, *protocol.Fa
 	if f != nil {
 		return nil, f
 	}
-	if a.Request, a.Server, a.Slot = c.Exchange, b.key(), c.NeedsSlot(); kind == attempts.Leased {
+	a.Request, a.Server, a.Slot = c.Exchange, b.key(), c.NeedsSlot()
+	if kind == attempts.Leased {
 		a.Epoch = c.From.Epoch
 	}
 	ctx := a.Start(out.Context(), kind)
-	if c.visit, f = b.Enter(a, c.From.Placement, out.Method); f != nil {
+	c.visit, f = b.Enter(a, c.From.Placement, out.Method)
+	if f != nil {
 		c.End()
 		return nil, f
 	}
@@ -72,7 +75,8 @@ func (g *Gate) forward(c *call, out *http.Request) (*http.Response, *protocol.Fa
 func (g *Gate) kindFor(x *exchange.Exchange, b *Server) (attempts.Kind, *protocol.Failure) {
 	if b != nil && x.From.Placement != nil {
 		return attempts.Balanced, nil
-	} else if x.From.Epoch == 0 {
+	}
+	if x.From.Epoch == 0 {
 		ready := b != nil && !x.From.AsFallback && b.Ready() || x.From.AsFallback && b.AcceptsFallback()
 		return attempts.Unleased, protocol.UnavailableIf(!ready, "the model server of node "+g.cfg.Node+" is not ready")
 	}
@@ -96,7 +100,8 @@ func (c *call) send(ctx context.Context, out *http.Request) (*http.Response, *pr
 	res, f := c.visit.Send(req)
 	if f != nil {
 		return nil, f
-	} else if f = c.visit.CheckLease(ctx); f == nil {
+	}
+	if f = c.visit.CheckLease(ctx); f == nil {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if a.Cause() == nil {
@@ -114,7 +119,8 @@ func (c *call) Handle(a *exchange.Attempt, e exchange.Event) attempts.Action {
 	state := e.State(a)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if state.Recovery = attempts.None; c.From.Resends && !c.Answered.Load() {
+	state.Recovery = attempts.None
+	if c.From.Resends && !c.Answered.Load() {
 		state.Recovery = attempts.Resend
 	}
 	action, _ := e.Apply(a, state, c.Answered.Load())
@@ -136,7 +142,8 @@ func (c *call) Record(o exchange.Outcome) {
 
 // End implements exchange.Owner.
 func (c *call) End() {
-	if c.Spans.EndAttempt(); c.visit != nil {
+	c.Spans.EndAttempt()
+	if c.visit != nil {
 		c.visit.End()
 		c.attempt.End()
 		c.Config.Attempts.Remove(&c.attempt)

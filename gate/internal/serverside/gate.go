@@ -153,7 +153,9 @@ func (g *Gate) Check(now time.Time) {
 		running := g.cfg.Attempts.At(b.key())
 		if len(running) == 0 {
 			continue
-		} else if b.observeWork(running, now); b.status().Failed {
+		}
+		b.observeWork(running, now)
+		if b.status().Failed {
 			b.Raise(exchange.Event{Event: attempts.ServerFailed})
 		}
 		for _, a := range running {

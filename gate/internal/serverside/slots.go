@@ -99,7 +99,8 @@ func (b *Server) describe(r *balance.Report) {
 		r.Offer = *offer
 	}
 	s := b.status()
-	if r.Incoming = s.Incoming; s.Reverting {
+	r.Incoming = s.Incoming
+	if s.Reverting {
 		r.Weight /= revertingPenalty
 	}
 }
@@ -156,13 +157,15 @@ func (b *Server) observeWork(running []*exchange.Attempt, now time.Time) {
 		if x := a.Request; x.Info.RunsModel {
 			model = cmp.Or(model, x.Info.ModelName)
 			mixed = mixed || x.Info.ModelName != model && x.Info.ModelName != ""
-			if since := a.WaitingSince(); since != 0 && a.Kind() == attempts.Balanced && (!status.Coarse || x.Info.Streams && x.Answered.Load()) {
+			since := a.WaitingSince()
+			if since != 0 && a.Kind() == attempts.Balanced && (!status.Coarse || x.Info.Streams && x.Answered.Load()) {
 				waited = max(waited, now.Sub(time.Unix(0, since)))
 			}
 		}
 	}
 	b.slots.mu.Lock()
-	if b.stalled(now, status, waited); mixed {
+	b.stalled(now, status, waited)
+	if mixed {
 		b.slots.mixed = now
 	}
 	b.slots.mu.Unlock()
@@ -178,7 +181,8 @@ func (b *Server) observe(now time.Time) {
 		return
 	}
 	count := b.Count()
-	if b.slots.window.Observe(now, status.Running, status.Queued, count.Load()); count.Slots > 0 && b.slots.window.WantsProbe(count.Load()) {
+	b.slots.window.Observe(now, status.Running, status.Queued, count.Load())
+	if count.Slots > 0 && b.slots.window.WantsProbe(count.Load()) {
 		retry.Wake(b.slots.probeWanted)
 	}
 }
@@ -187,7 +191,8 @@ func (b *Server) observe(now time.Time) {
 func (b *Server) admits(gate string, p *protocol.Placement, running int) bool {
 	if !p.Waited {
 		return b.slots.overflow.Admit(p.Conversation, running, p.Limit)
-	} else if p.Limit == 0 || running < p.Limit {
+	}
+	if p.Limit == 0 || running < p.Limit {
 		return true
 	}
 	_, own, others := b.loadFrom(gate)
@@ -202,7 +207,8 @@ func (b *Server) LimitApp(x *exchange.Exchange, mixed func() bool) *protocol.Fai
 		report.Window = 0
 	}
 	if p == nil { // it belongs to a request that has a place already
-		if p = new(protocol.Placement); b != nil {
+		p = new(protocol.Placement)
+		if b != nil {
 			p.Model = b.status().Model
 		}
 	} else if report.Window > 0 && p.Limit <= 0 {
@@ -240,7 +246,8 @@ func (v *Visit) measure(res *http.Response) {
 	if res.StatusCode != http.StatusOK {
 		return
 	}
-	if s.meter.Failures = nil; info.Generates && info.Dialect.Frames(res) {
+	s.meter.Failures = nil
+	if info.Generates && info.Dialect.Frames(res) {
 		exchange.SetReader(res, &pacedStream{Reader: res.Body, slots: s})
 	} else if !v.began.IsZero() {
 		s.meter.Responses.Add(now, now.Sub(v.began))

@@ -51,14 +51,18 @@ func (b *Server) Enter(a *exchange.Attempt, placement *protocol.Placement, metho
 	v = &Visit{b: b, x: a.Request, attempt: a, placement: placement}
 	if placement != nil {
 		f = v.takeSlot()
-	} else if b.g.cfg.Attempts.Add(a); a.Epoch != 0 { // the lease is checked afterward, so that no request slips in behind a cut
-		epoch, ok := b.Lease()
-		f = protocol.UnavailableIf(!ok || epoch != a.Epoch, "the primary's lease has just expired")
-	} else if method == http.MethodPost {
-		v.resumeWarming = b.warming.Yield()
+	} else {
+		b.g.cfg.Attempts.Add(a)
+		if a.Epoch != 0 { // the lease is checked afterward, so that no request slips in behind a cut
+			epoch, ok := b.Lease()
+			f = protocol.UnavailableIf(!ok || epoch != a.Epoch, "the primary's lease has just expired")
+		} else if method == http.MethodPost {
+			v.resumeWarming = b.warming.Yield()
+		}
 	}
 	if f == nil && !v.x.Info.SkipsEngine && v.x.Length != 0 {
-		if entered, n := b.entered.Add(1), b.Count(); n.Leased+n.Balanced+n.Unleased == 1 && time.Now().UnixNano() > b.crashGraceUntil.Load() {
+		entered, n := b.entered.Add(1), b.Count()
+		if n.Leased+n.Balanced+n.Unleased == 1 && time.Now().UnixNano() > b.crashGraceUntil.Load() {
 			v.aloneSince = entered
 		}
 	}
@@ -81,7 +85,8 @@ func (v *Visit) takeSlot() *protocol.Failure {
 	x.Config.Attempts.Add(v.attempt)
 	s.window.Admit()
 	s.mu.Unlock()
-	if b.observe(time.Now()); capacity == 0 || running < capacity {
+	b.observe(time.Now())
+	if capacity == 0 || running < capacity {
 		v.began = time.Now()
 	}
 	if x.NeedsSlot() {
@@ -94,7 +99,8 @@ func (v *Visit) takeSlot() *protocol.Failure {
 
 // Address directs a request to the server.
 func (v *Visit) Address(req *http.Request) {
-	if req.URL.Host = v.b.Address; v.x.KeyName != "" {
+	req.URL.Host = v.b.Address
+	if v.x.KeyName != "" {
 		v.b.authorize(req.Header)
 	}
 	// Servers recognize a browser's same-origin request by comparing Origin with Host.
@@ -148,7 +154,8 @@ func (v *Visit) Accept(ctx context.Context, res *http.Response) {
 	if v.placement != nil && x.Info.RunsModel {
 		v.measure(res)
 	}
-	if x.Accept(ctx, v.attempt, x.Config.Node, res); x.FromGate() && v.placement != nil && v.placement.WantsLoad {
+	x.Accept(ctx, v.attempt, x.Config.Node, res)
+	if x.FromGate() && v.placement != nil && v.placement.WantsLoad {
 		running, own, _ := b.loadFrom(x.SenderName())
 		res.Header.Set(protocol.HeaderLoad, fmt.Sprint(running, own))
 	}
@@ -196,7 +203,8 @@ func (l *leasedBody) Read(p []byte) (int, error) {
 	n, err := l.ReadCloser.Read(p)
 	if l.v.fenced(l.ctx) {
 		return 0, exchange.ErrLeaseOver
-	} else if l.showsWork {
+	}
+	if l.showsWork {
 		l.v.b.noteProgress(p[:n])
 	}
 	return n, err

@@ -35,7 +35,8 @@ func (s *Stream) receiveChoice(framed []byte) error {
 		})
 	}
 	if e := s.request.Decode(data); count > 0 || e.Done || e.Opaque != nil {
-		if s.flushChoices(); !e.Done {
+		s.flushChoices()
+		if !e.Done {
 			s.choices = nil // they cannot be told apart
 		}
 	}
@@ -90,7 +91,8 @@ func (s *Stream) endChoices() {
 
 // nextChoice is Next for the first choice that has not finished.
 func (s *Stream) nextChoice(post prefill.Post) ([]byte, error) {
-	if s.turn = slices.IndexFunc(s.choices, unfinished); s.turn < 0 {
+	s.turn = slices.IndexFunc(s.choices, unfinished)
+	if s.turn < 0 {
 		return nil, limitReached
 	}
 	c := s.choices[s.turn]

@@ -30,7 +30,8 @@ func (s *Stream) ProbeFields() string {
 	}
 	if s.policy.ReplayOnly || cmp.Or(s.request.Unsupported, s.request.ReplayOnly, s.delivered.opaque, s.delivered.replayOnly) != nil {
 		return ""
-	} else if s.delivered.any {
+	}
+	if s.delivered.any {
 		return s.request.AllProbeFields()
 	}
 	return s.request.ProbeFields
@@ -49,9 +50,11 @@ func (s *Stream) SetSupport(support prefill.Support) {
 func (s *Stream) continuationObstacle(output *shape) *dialect.Obstacle {
 	if o := cmp.Or(s.request.Unsupported, output.opaque, output.replayOnly); o != nil {
 		return o
-	} else if s.policy.ReplayOnly {
+	}
+	if s.policy.ReplayOnly {
 		return replayRoute
-	} else if output.ollama && s.support.Server == prefill.Unknown {
+	}
+	if output.ollama && s.support.Server == prefill.Unknown {
 		return unverifiedOllama // no trust: its template decides
 	}
 	return s.request.Obstacle(s.support, output.reasoning, output.text)
@@ -141,9 +144,11 @@ func (s *Stream) Refusal(o *dialect.Obstacle) error {
 // Next discards the held events and returns the request for the next server, which post reaches.
 // The error wraps a *dialect.Obstacle unless it comes from post.
 func (s *Stream) Next(post prefill.Post) ([]byte, error) {
-	if s.discard(); !s.delivered.any {
+	s.discard()
+	if !s.delivered.any {
 		return s.request.Body, nil
-	} else if s.choices != nil {
+	}
+	if s.choices != nil {
 		return s.nextChoice(post)
 	}
 	o := cmp.Or(s.continuationObstacle(&s.delivered), s.cutObstacle())
@@ -186,7 +191,8 @@ func (s *Stream) continuation(post prefill.Post) ([]byte, error) {
 	if s.delivered.endsInSpace && !s.request.Support(s.support).KeepsSpace {
 		// The template would drop the white space, so the server has to generate it again. White
 		// space right after the closing tag is the template's own.
-		if input.Text = trimSpace(p.Text); input.Text != "" {
+		input.Text = trimSpace(p.Text)
+		if input.Text != "" {
 			space = p.Text[len(input.Text):]
 		} else if s.support.Close == "" {
 			return s.replay(p), nil
@@ -196,7 +202,8 @@ func (s *Stream) continuation(post prefill.Post) ([]byte, error) {
 	c, err := s.request.Continuation(input, s.support, post)
 	if err != nil {
 		return nil, err
-	} else if c.Replay {
+	}
+	if c.Replay {
 		return s.replay(p), nil
 	}
 	if len(c.Body) == 0 { // the events had more tokens than it seemed
@@ -265,7 +272,8 @@ func (s *Stream) reconcile(e *event) error {
 		} else if t := s.tracks[d.Track]; t != nil && t.repeat > 0 {
 			n := min(t.repeat, len(d.Text))
 			_, _ = t.repeated.WriteString(d.Text[:n]) // it never fails
-			if t.repeat -= n; t.repeat == 0 && t.repeated.Sum64() != t.want {
+			t.repeat -= n
+			if t.repeat == 0 && t.repeated.Sum64() != t.want {
 				return ErrDiffers
 			}
 			d.Text = d.Text[n:]
@@ -275,7 +283,8 @@ func (s *Stream) reconcile(e *event) error {
 			fresh = append(fresh, d)
 		}
 	}
-	if e.Deltas = fresh; e.hasOutput() || e.Finish || e.Done {
+	e.Deltas = fresh
+	if e.hasOutput() || e.Finish || e.Done {
 		for _, t := range s.tracks {
 			if t.repeat > 0 {
 				return ErrDiffers

@@ -209,7 +209,8 @@ func New(request *dialect.Request, policy Policy) *Stream {
 // Receive takes one event of a server's stream and returns events for the client, which are valid until
 // the next call. After an error the rest of that server's stream must be discarded.
 func (s *Stream) Receive(event []byte) ([]byte, error) {
-	if s.out = s.out[:0]; cap(s.out) > 2*len(event)+64<<10 {
+	s.out = s.out[:0]
+	if cap(s.out) > 2*len(event)+64<<10 {
 		s.out = nil // it has carried held output, which nothing counts any more
 	}
 	err := s.receive(event)
@@ -274,7 +275,8 @@ func (s *Stream) convert(data string) error {
 	case e.Opaque != nil:
 		return ErrDiffers
 	}
-	for events := []byte(c.Convert(&e, data)); len(events) > 0; {
+	events := []byte(c.Convert(&e, data))
+	for len(events) > 0 {
 		n := s.request.EventEnd(events)
 		if err := s.accept(events[:n]); err != nil {
 			return err
@@ -312,7 +314,8 @@ func (s *Stream) accept(framed []byte) error {
 	case e.Error != "" && s.retried && !s.server.fresh:
 		return fmt.Errorf("the next primary refused to continue the response: %.200s", e.Error)
 	case e.Error != "":
-		if e.Done = true; s.policy.Hold {
+		e.Done = true
+		if s.policy.Hold {
 			s.server.held = s.server.held[:s.server.tailEvents] // the rest may be half a tool call
 		}
 	case s.server.later:
@@ -389,7 +392,8 @@ func (s *Stream) deliver(held []event) error {
 			return err
 		}
 		before, data := s.writer.Write(&e.Event, e.data)
-		if s.out = append(s.out, before...); data != "" {
+		s.out = append(s.out, before...)
+		if data != "" {
 			s.out = append(append(append(s.out, e.head...), data...), e.tail...)
 		} else if e.hasOutput() {
 			return ErrDiffers // it belongs to a block that has ended
@@ -426,7 +430,8 @@ func (s *Stream) record(e *event) {
 			s.tracks[d.Track] = t
 		}
 		_, _ = t.hash.WriteString(d.Text) // it never fails
-		if t.length += len(d.Text); !s.released && (d.Track == dialect.Text || d.Track == dialect.Reasoning) {
+		t.length += len(d.Text)
+		if !s.released && (d.Track == dialect.Text || d.Track == dialect.Reasoning) {
 			t.text, s.size = append(t.text, d.Text...), s.size+len(d.Text)
 		}
 	}
@@ -468,14 +473,18 @@ func (s *Stream) Unblocked() string {
 	if s.choices != nil {
 		s.out = s.out[:0]
 		for i, c := range s.choices {
-			_ = s.inChoice(i, func() error { c.Unblocked(); return nil })
+			_ = s.inChoice(i, func() error {
+				c.Unblocked()
+				return nil
+			})
 		}
 		return string(s.out)
 	}
 	held, ready := s.server.held, 0
 	s.server.received = s.delivered
 	for i := range held {
-		if s.server.received.add(&held[i]); held[i].hasOutput() && !s.holds(&held[i]) {
+		s.server.received.add(&held[i])
+		if held[i].hasOutput() && !s.holds(&held[i]) {
 			ready = i + 1
 		}
 	}
@@ -528,7 +537,8 @@ func (s *Stream) End(rest []byte, clean bool) ([]byte, bool) {
 		start, end := s.request.Data(rest)
 		if e := s.request.Decode(string(rest[start:end])); e.Done || e.Finish {
 			last := append(rest[:end], s.request.Terminator()...)
-			if rest = nil; s.receive(last) != nil && !s.finished {
+			rest = nil
+			if s.receive(last) != nil && !s.finished {
 				return s.out, false
 			}
 		}
@@ -546,7 +556,8 @@ func (s *Stream) End(rest []byte, clean bool) ([]byte, bool) {
 	case s.server.counts:
 		s.out = append(s.out, s.Close(s.server.counted)...)
 	case s.finished, s.atLimit():
-		if s.uncounted = s.writer.NeedsInputTokens(s.finished); !s.uncounted {
+		s.uncounted = s.writer.NeedsInputTokens(s.finished)
+		if !s.uncounted {
 			s.out = append(s.out, s.Close(nil)...)
 		}
 	case clean && s.Whole():

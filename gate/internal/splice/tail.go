@@ -39,7 +39,8 @@ type tail struct {
 
 // lastDelta returns the text or reasoning with which an event ends, or nil.
 func (e *event) lastDelta() *dialect.Delta {
-	if n := len(e.Deltas); n > 0 && !e.Tool && (e.Deltas[n-1].Track == dialect.Text || e.Deltas[n-1].Track == dialect.Reasoning) {
+	n := len(e.Deltas)
+	if n > 0 && !e.Tool && (e.Deltas[n-1].Track == dialect.Text || e.Deltas[n-1].Track == dialect.Reasoning) {
 		return &e.Deltas[n-1]
 	}
 	return nil
@@ -52,7 +53,8 @@ func (e *event) endsAtCut() bool { return e.lastDelta() == nil || e.cut == len(e
 func (s *Stream) lag() int {
 	if s.support.Server != prefill.VLLM && !s.policy.VLLM {
 		return 0
-	} else if c := s.server.converter; c != nil && c.Reasoning != "" {
+	}
+	if c := s.server.converter; c != nil && c.Reasoning != "" {
 		return s.server.lag
 	}
 	return s.request.StopLag
@@ -63,7 +65,8 @@ func (s *Stream) findCut(e *event) int {
 	d, t, lag := e.lastDelta(), &s.server.tail, s.lag()
 	if d == nil {
 		return noCut
-	} else if s.released || s.policy.ReplayOnly || cmp.Or(s.request.Unsupported, s.request.ReplayOnly, s.server.received.opaque, s.server.received.replayOnly) != nil {
+	}
+	if s.released || s.policy.ReplayOnly || cmp.Or(s.request.Unsupported, s.request.ReplayOnly, s.server.received.opaque, s.server.received.replayOnly) != nil {
 		return len(d.Text) // it will not be continued
 	}
 	if t.track != d.Track {
@@ -120,8 +123,11 @@ func (s *Stream) flushToCut(n int) error {
 		}
 		if e.endsAtCut() {
 			ready, straddles, waiting = i+1, false, 0
-		} else if waiting++; e.cut != noCut {
-			ready, straddles, waiting = end, e.cut > 0 && (end > 0 || straddles), 1
+		} else {
+			waiting++
+			if e.cut != noCut {
+				ready, straddles, waiting = end, e.cut > 0 && (end > 0 || straddles), 1
+			}
 		}
 		end = i + 1
 	}

@@ -8,7 +8,8 @@ import "bytes"
 
 // EventEnd returns the length of the first event including its blank line, or 0 if it is incomplete.
 func EventEnd(p []byte) int {
-	for at := 0; ; {
+	at := 0
+	for {
 		n := bytes.IndexByte(p[at:], '\n')
 		if n < 0 {
 			return 0
@@ -24,7 +25,8 @@ func EventEnd(p []byte) int {
 // space. Both are 0 if the event has no data.
 func Data(event []byte) (start, end int) {
 	if !bytes.HasPrefix(event, []byte("data:")) {
-		if start = bytes.Index(event, []byte("\ndata:")) + 1; start == 0 {
+		start = bytes.Index(event, []byte("\ndata:")) + 1
+		if start == 0 {
 			return 0, 0
 		}
 	}

@@ -36,7 +36,8 @@ type api struct {
 func apiOf(x *exchange.Exchange, res *http.Response) api {
 	if x.Info.Dialect != nil && x.Info.Dialect.Frames(res) {
 		return api{dialect: x.Info.Dialect}
-	} else if !dialect.SSE.Frames(res) {
+	}
+	if !dialect.SSE.Frames(res) {
 		return api{}
 	}
 	a := api{generic: true, path: res.Request.URL.Path}
@@ -74,7 +75,8 @@ func (a api) progress(data []byte) (complete, incomplete bool) {
 func (a api) errorEvent(text string, last []byte) []byte {
 	if !a.generic {
 		return a.dialect.ErrorEvent(text, last)
-	} else if !a.jsonRPC {
+	}
+	if !a.jsonRPC {
 		return fmt.Appendf(nil, "data: %s\n", dialect.ErrorBody(a.path, http.StatusBadGateway, text))
 	}
 	const internalError = -32603
@@ -108,11 +110,13 @@ func (s *ending) observe(e *Event) error {
 	data := e.Data()
 	if len(e.Raw) == 0 {
 		return nil
-	} else if s.isAbort(data) {
+	}
+	if s.isAbort(data) {
 		*e = Event{}
 		return exchange.ErrAborted
 	}
-	if s.drained = string(e.Raw) == protocol.DrainedEvent && e.Sent == 0 && !s.x.FromGate(); s.drained {
+	s.drained = string(e.Raw) == protocol.DrainedEvent && e.Sent == 0 && !s.x.FromGate()
+	if s.drained {
 		*e = Event{}
 	} else if len(data) > 0 {
 		s.last = append(s.last[:0], data...)

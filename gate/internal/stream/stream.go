@@ -123,7 +123,8 @@ func New(x *exchange.Exchange, res *http.Response, write func([]byte) error) *St
 
 func newStream(x *exchange.Exchange, a api, framing dialect.Framing, res *http.Response, write func([]byte) error) *Stream {
 	e := &Stream{framing: framing, write: write, splitter: sse.Splitter{End: framing.EventEnd}}
-	if e.SetSource(res); a.dialect != nil || a.generic {
+	e.SetSource(res)
+	if a.dialect != nil || a.generic {
 		e.ending = &ending{api: a, x: x, stream: e}
 		e.Steps = append(e.Steps, e.ending.observe)
 	}
@@ -153,7 +154,8 @@ func (e *Stream) Read(p []byte) (int, error) {
 			continue
 		}
 		n, err := e.body.Read(p)
-		if e.lost = cmp.Or(e.splitter.Split(p[:n], e.receive), err); e.Resumer != nil && e.Resumer.Moved() {
+		e.lost = cmp.Or(e.splitter.Split(p[:n], e.receive), err)
+		if e.Resumer != nil && e.Resumer.Moved() {
 			e.lost = exchange.ErrMoved
 		} else if len(e.splitter.Rest) > 0 {
 			e.forwardPart()
@@ -167,12 +169,15 @@ func (e *Stream) take(p []byte) (int, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	n := copy(p, e.out[e.read:])
-	if e.read += n; e.read == len(e.out) {
-		if e.out, e.read = e.out[:0], 0; cap(e.out) > 2*buffer.CopyBytes {
+	e.read += n
+	if e.read == len(e.out) {
+		e.out, e.read = e.out[:0], 0
+		if cap(e.out) > 2*buffer.CopyBytes {
 			e.out = nil // it has carried held output
 		}
 	}
-	if e.keepAlive.idle = n == 0 && e.err == nil; n > 0 {
+	e.keepAlive.idle = n == 0 && e.err == nil
+	if n > 0 {
 		return n, nil
 	}
 	return 0, e.err
@@ -219,7 +224,8 @@ func (e *Stream) forwardPart() {
 		return
 	case tooLong && e.Resumer != nil && !e.oversized:
 		events, err := e.Resumer.PassThrough()
-		if e.deliverAll(events); err != nil {
+		e.deliverAll(events)
+		if err != nil {
 			e.end(err)
 			return
 		}
@@ -229,7 +235,8 @@ func (e *Stream) forwardPart() {
 	if e.sent == 0 {
 		e.deliver(nil)
 	}
-	if e.out = append(e.out, rest[e.sent:]...); tooLong {
+	e.out = append(e.out, rest[e.sent:]...)
+	if tooLong {
 		e.splitter.Rest, e.oversized = slices.Clone(rest[len(rest)-sse.Overlap:]), true
 		if e.ending != nil {
 			e.ending.last = nil
@@ -247,14 +254,17 @@ func (e *Stream) deliver(raw []byte) {
 	*event, e.sent = Event{Raw: raw, Sent: e.sent}, 0
 	event.start, event.end = e.framing.Data(raw)
 	for _, step := range e.Steps {
-		if e.err = step(event); e.err != nil {
+		e.err = step(event)
+		if e.err != nil {
 			break
 		}
 	}
-	if e.out = append(e.out, event.Raw[min(event.Sent, len(event.Raw)):]...); event.end > event.start {
+	e.out = append(e.out, event.Raw[min(event.Sent, len(event.Raw)):]...)
+	if event.end > event.start {
 		e.keepAlive.postpone() // clients may not count a server's comments
 	}
-	if event.Raw = nil; errors.Is(e.err, exchange.ErrAborted) {
+	event.Raw = nil
+	if errors.Is(e.err, exchange.ErrAborted) {
 		e.err = nil
 		e.end(exchange.ErrAborted)
 	}

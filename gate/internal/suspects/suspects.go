@@ -96,7 +96,8 @@ func (t *Table) Get(id string, now time.Time) Record {
 func (t *Table) Put(r Record, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if delete(t.records, r.ID); !now.Before(r.Expires) {
+	delete(t.records, r.ID)
+	if !now.Before(r.Expires) {
 		return
 	}
 	for level := Clear; level <= r.Level() && len(t.records) >= maxRecords; level++ {
@@ -133,7 +134,8 @@ func senders(keys []string) string {
 	keys = slices.Compact(slices.Sorted(slices.Values(keys)))
 	names := make([]string, min(len(keys), maxNames))
 	for i := range names {
-		if names[i] = "key " + strconv.Quote(keys[i]); keys[i] == "" {
+		names[i] = "key " + strconv.Quote(keys[i])
+		if keys[i] == "" {
 			names[i] = "clients without a key"
 		}
 	}

@@ -52,7 +52,8 @@ func (c Channel) Do(ctx context.Context, timeout time.Duration, method, path str
 	res, response, err := c.Send(ctx, timeout, method, path, body)
 	if res == nil {
 		return 0, nil, err
-	} else if res.Header.Get(protocol.HeaderOutcome) != "" {
+	}
+	if res.Header.Get(protocol.HeaderOutcome) != "" {
 		return 0, nil, errors.New(res.Header.Get(protocol.HeaderReason))
 	}
 	return res.StatusCode, response, err

@@ -40,7 +40,8 @@ func (c *http1Conn) Read(p []byte) (int, error) {
 			more, err = secure.Read(p[n:])
 			n += more
 		}
-		if socket.paused = false; errors.Is(err, os.ErrDeadlineExceeded) {
+		socket.paused = false
+		if errors.Is(err, os.ErrDeadlineExceeded) {
 			err = nil
 		}
 	}
@@ -52,7 +53,8 @@ func (c *http1Conn) Read(p []byte) (int, error) {
 // the transport has read the response, or failed to, and closes the connection.
 func (c *http1Conn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
-	if c.written.Add(int64(n)); err != nil && c.uploading.Load() {
+	c.written.Add(int64(n))
+	if err != nil && c.uploading.Load() {
 		<-c.closed
 	}
 	return n, err
@@ -128,7 +130,8 @@ func dialSocket(ctx context.Context, dialer *net.Dialer, address string) (net.Co
 	}
 	w := &socket{Conn: conn}
 	w.changed.L = &w.mu
-	if w.raw, err = conn.(syscall.Conn).SyscallConn(); err != nil { // made by net.Dialer
+	w.raw, err = conn.(syscall.Conn).SyscallConn()
+	if err != nil { // made by net.Dialer
 		_ = conn.Close()
 		return nil, err
 	}

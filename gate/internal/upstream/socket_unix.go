@@ -14,7 +14,8 @@ import (
 func (w *socket) read(p []byte) (n int, err error) {
 	gone := w.raw.Read(func(fd uintptr) bool {
 		w.note(&w.waiting, false)
-		for err = syscall.EINTR; errors.Is(err, syscall.EINTR); {
+		err = syscall.EINTR
+		for errors.Is(err, syscall.EINTR) {
 			n, err = syscall.Read(int(fd), p)
 		}
 		blocks := errors.Is(err, syscall.EAGAIN)
@@ -26,9 +27,11 @@ func (w *socket) read(p []byte) (n int, err error) {
 	if gone != nil {
 		w.note(&w.waiting, false)
 		return 0, gone
-	} else if err != nil {
+	}
+	if err != nil {
 		return 0, &net.OpError{Op: "read", Net: "tcp", Err: err}
-	} else if n == 0 && len(p) > 0 {
+	}
+	if n == 0 && len(p) > 0 {
 		return 0, io.EOF
 	}
 	return n, nil

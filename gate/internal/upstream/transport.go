@@ -61,7 +61,8 @@ func (t Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	d := new(delivery)
 	trace := &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
 		d.connected = true
-		if d.conn, _ = info.Conn.(*http1Conn); d.conn != nil {
+		d.conn, _ = info.Conn.(*http1Conn)
+		if d.conn != nil {
 			if d.conn.retired.Load() || d.conn.written.Load() == 0 && info.IdleTime > unusedIdle {
 				_ = d.conn.Close() // nothing gets written, so the transport takes another
 			} else if info.Reused {

@@ -73,7 +73,8 @@ func rewrite(r Request) (prompt, bool) {
 			options = value
 		default:
 			field := len(body)
-			if body = appendField(body, key.Raw, value.Raw); !slices.Contains(samplingFields, name) {
+			body = appendField(body, key.Raw, value.Raw)
+			if !slices.Contains(samplingFields, name) {
 				scope.Write(body[field:])
 			}
 		}

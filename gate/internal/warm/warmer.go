@@ -191,7 +191,8 @@ func (w *Warmer) count(bytes int64) {
 // conversation does not keep moving to the back.
 func (w *Warmer) enqueue(j *job) {
 	var ok bool
-	if j.prompt, ok = rewrite(j.Request); !ok {
+	j.prompt, ok = rewrite(j.Request)
+	if !ok {
 		w.metrics.drop(j.Group, droppedUnsupported)
 		return
 	}
@@ -230,7 +231,8 @@ func (w *Warmer) start(ctx context.Context, j *job, finished chan<- *job) {
 		go func() {
 			ctx, cancel := context.WithDeadline(ctx, j.since.Add(maxAge))
 			defer cancel()
-			if j.err = w.cfg.Send(ctx, j.node, j.Request); j.err != nil {
+			j.err = w.cfg.Send(ctx, j.node, j.Request)
+			if j.err != nil {
 				j.err = cmp.Or(context.Cause(ctx), j.err)
 			}
 			finished <- j

@@ -156,17 +156,20 @@ func (f *follower) watch(ctx context.Context, m *member, w *watcher) error {
 	}
 	defer func() { _ = conn.Close() }()
 	client, version := pb.NewAppGateServiceClient(conn), ""
-	for leaderless := 0; leaderless < w.patience; {
+	leaderless := 0
+	for leaderless < w.patience {
 		poll, cancel := context.WithTimeout(ctx, pollTimeout)
 		res, err := client.GetRoutes(poll, &pb.GetRoutesRequest{KnownVersion: version})
-		if cancel(); err == nil && res.GetVersion() != version {
+		cancel()
+		if err == nil && res.GetVersion() != version {
 			version, err = res.GetVersion(), f.update(m, client, res)
 		}
 		if err != nil {
 			return explain(err)
 		}
 		f.mu.Lock()
-		if leaderless++; m.table.Quorum || len(f.members) <= watchers {
+		leaderless++
+		if m.table.Quorum || len(f.members) <= watchers {
 			leaderless, w.patience = 0, firstLeaderless
 		}
 		f.mu.Unlock()
@@ -197,7 +200,8 @@ func (f *follower) update(m *member, client pb.AppGateServiceClient, res *pb.Get
 	table := &gate.AppTable{}
 	if len(res.GetTable()) == 0 {
 		return errors.New("it has no gate (--gate-listen)")
-	} else if err := json.Unmarshal(res.GetTable(), table); err != nil {
+	}
+	if err := json.Unmarshal(res.GetTable(), table); err != nil {
 		return fmt.Errorf("read its routes: %w", err)
 	}
 	if m.err != nil || f.source == nil {

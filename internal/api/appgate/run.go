@@ -91,7 +91,8 @@ type reporter struct {
 // report returns whether the gate has had requests since the last call.
 func (r *reporter) report(ctx context.Context, stopped bool) (busy bool) {
 	for group, counts := range r.meter.Take() {
-		if busy = true; r.pending[group] == nil {
+		busy = true
+		if r.pending[group] == nil {
 			r.pending[group] = &pb.RequestCounts{}
 		}
 		traffic.Add(r.pending[group], counts)
@@ -125,7 +126,8 @@ func (r *reporter) recipient() (_ pb.AppGateServiceClient, quorum bool) {
 	members := r.responding()
 	if len(members) == 0 {
 		return nil, false
-	} else if !slices.Contains(members, r.to) || !r.to.table.Quorum {
+	}
+	if !slices.Contains(members, r.to) || !r.to.table.Quorum {
 		r.to = members[0]
 	}
 	return r.to.client, r.to.table.Quorum

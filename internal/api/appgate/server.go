@@ -123,7 +123,8 @@ func (s *Server) GetRoutes(ctx context.Context, req *pb.GetRoutesRequest) (*pb.G
 		return &pb.GetRoutesResponse{Version: req.GetKnownVersion()}, nil
 	}
 	var err error
-	if res.Members = now.members; now.table != nil {
+	res.Members = now.members
+	if now.table != nil {
 		res.Table, err = json.Marshal(now.table.WithPasses(id, expires))
 	}
 	return res, err
@@ -180,7 +181,8 @@ func (s *Server) record(status *pb.AppGateStatus, stopped bool) {
 		own = map[string]report{}
 		s.gates[status.GetCertificateId()] = own
 	}
-	if delete(own, status.GetId()); !stopped && len(own) < maxListed {
+	delete(own, status.GetId())
+	if !stopped && len(own) < maxListed {
 		own[status.GetId()] = report{time.Now(), status}
 	}
 }

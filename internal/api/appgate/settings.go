@@ -51,7 +51,8 @@ func (f *follower) supersedes(next, current gate.Settings, groups map[string]gat
 	from, to := groupsByMatch(current), groupsByMatch(next)
 	routed := map[string]bool{}
 	for match, group := range from {
-		if routed[group] = true; serves(group) && !serves(to[match]) {
+		routed[group] = true
+		if serves(group) && !serves(to[match]) {
 			return false
 		}
 	}

@@ -15,7 +15,8 @@ type Raw struct {
 }
 
 func (r *Raw) fill(data mem.BufferSlice) {
-	if r.Len = data.Len(); r.Len <= r.Max {
+	r.Len = data.Len()
+	if r.Len <= r.Max {
 		r.buf = data.MaterializeToBuffer(mem.DefaultBufferPool())
 	}
 }

@@ -41,7 +41,8 @@ func parseConditions(w http.ResponseWriter, r *http.Request) (conditions, error)
 	c := conditions{response: w.Header()}
 	for name, list := range map[string]*string{"If-Match": &c.match, "If-None-Match": &c.noneMatch} {
 		values := r.Header.Values(name)
-		switch *list = strings.Join(values, ","); {
+		*list = strings.Join(values, ",")
+		switch {
 		case len(values) == 0:
 		case !sessionPath.MatchString(r.URL.EscapedPath()):
 			if r.Method != http.MethodGet {
@@ -74,7 +75,8 @@ func (c conditions) check(revision uint64, read bool) error {
 	if c.match == "" || matches(c.match, revision) {
 		if !matches(strings.ReplaceAll(c.noneMatch, "W/", ""), revision) {
 			return nil
-		} else if read {
+		}
+		if read {
 			return errNotModified
 		}
 	}
@@ -104,7 +106,8 @@ var errTwoConditions = status.Error(codes.InvalidArgument, "give the condition e
 func (s conditionalSessions) Put(ctx context.Context, req *pb.PutRequest, opts ...grpc.CallOption) (res *pb.PutResponse, err error) {
 	if conditionsOf(ctx).empty() {
 		return s.put(ctx, req, opts...)
-	} else if req.GetIfRevision() != 0 || req.GetIfAbsent() {
+	}
+	if req.GetIfRevision() != 0 || req.GetIfAbsent() {
 		return nil, errTwoConditions
 	}
 	err = s.update(ctx, req.GetSession().GetGroup(), req.GetSession().GetId(), func(current *pb.Session) error {
@@ -126,7 +129,8 @@ func (s conditionalSessions) put(ctx context.Context, req *pb.PutRequest, opts .
 func (s conditionalSessions) Delete(ctx context.Context, req *pb.DeleteRequest, opts ...grpc.CallOption) (res *pb.DeleteResponse, err error) {
 	if conditionsOf(ctx).empty() {
 		return s.SessionServiceClient.Delete(ctx, req, opts...)
-	} else if req.GetIfRevision() != 0 {
+	}
+	if req.GetIfRevision() != 0 {
 		return nil, errTwoConditions
 	}
 	err = s.update(ctx, req.GetGroup(), req.GetId(), func(current *pb.Session) error {
@@ -153,7 +157,8 @@ func (s conditionalSessions) update(ctx context.Context, group, id string, write
 		if err := conditionsOf(ctx).check(res.GetSession().GetRevision(), false); err != nil {
 			return err
 		}
-		if err := write(res.GetSession()); attempt == maxUpdateAttempts || !errors.Is(hastate.FromStatus(err), hastate.ErrConflict) {
+		err = write(res.GetSession())
+		if attempt == maxUpdateAttempts || !errors.Is(hastate.FromStatus(err), hastate.ErrConflict) {
 			return err
 		}
 	}

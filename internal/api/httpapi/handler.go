@@ -64,7 +64,7 @@ func NewHandler(conn grpc.ClientConnInterface) http.Handler {
 	)
 	ctx, c := context.Background(), strictConn{conn}
 	sessions := conditionalSessions{pb.NewSessionServiceClient(c)}
-	if err := errors.Join(
+	err := errors.Join(
 		gw.RegisterAuditServiceHandlerClient(ctx, mux, pb.NewAuditServiceClient(c)),
 		gw.RegisterAuthServiceHandlerClient(ctx, mux, pb.NewAuthServiceClient(c)),
 		gw.RegisterAvailabilityServiceHandlerClient(ctx, mux, pb.NewAvailabilityServiceClient(c)),
@@ -85,7 +85,8 @@ func NewHandler(conn grpc.ClientConnInterface) http.Handler {
 			w.Header().Set("Content-Type", "application/json")
 			_, _ = io.WriteString(w, openAPI())
 		}),
-	); err != nil {
+	)
+	if err != nil {
 		panic(err) // only a malformed constant pattern fails
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -111,7 +112,8 @@ func prepare(w http.ResponseWriter, r *http.Request) (*http.Request, error) {
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBodyBytes))
 	if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {
 		return nil, bodyTooLarge(maxBodyBytes + 1)
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, status.Errorf(codes.InvalidArgument, "reading the request body: %v", err)
 	}
 	if n := bytes.Count(body, []byte(",")); n > maxCommas && !putsRawValue(r) {
@@ -134,7 +136,8 @@ func prepare(w http.ResponseWriter, r *http.Request) (*http.Request, error) {
 		return nil, err
 	}
 	r = r.Clone(context.WithValue(r.Context(), conditionsKey{}, conditions))
-	if r.URL.RawQuery, err = expandPeriod(r.URL.RawQuery, time.Now()); err != nil {
+	r.URL.RawQuery, err = expandPeriod(r.URL.RawQuery, time.Now())
+	if err != nil {
 		return nil, err
 	}
 	r = r.WithContext(context.WithValue(r.Context(), queryKey{}, r.URL.Query()))

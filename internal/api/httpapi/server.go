@@ -104,7 +104,8 @@ func (s Server) checkBrowser(r *http.Request) error {
 		return status.Error(codes.PermissionDenied, "permission denied: without TLS, requests from web pages (with an Origin header) are refused")
 	}
 	host := hostname(r.Host)
-	if _, err := netip.ParseAddr(host); err == nil || !strings.Contains(host, ".") ||
+	_, err := netip.ParseAddr(host)
+	if err == nil || !strings.Contains(host, ".") ||
 		slices.ContainsFunc(privateSuffixes, func(suffix string) bool { return strings.HasSuffix(host, suffix) }) ||
 		slices.ContainsFunc(s.Addresses, func(own string) bool { return hostname(own) == host }) {
 		return nil

@@ -19,7 +19,8 @@ import (
 func (c *Caller) checkGroup(group string) error {
 	if group = cmp.Or(group, hastate.DefaultGroup); c.who.InGroup(group) {
 		return nil
-	} else if len(c.who.Groups) == 0 {
+	}
+	if len(c.who.Groups) == 0 {
 		return c.deny(nil, "may not use group %s, which has the stored prompts of all clients: that needs a certificate issued with --group %[1]s", group)
 	}
 	return c.deny(nil, "is limited to the groups %s, and may not use group %.128q", strings.Join(c.who.Groups, ", "), group)

@@ -23,7 +23,8 @@ const (
 // CheckAccess finds out, until ctx ends, whether this node could take backups as the leader.
 // Requests to a bucket cost money, so it is written to only once.
 func (s *Scheduler) CheckAccess(ctx context.Context) error {
-	for write := true; ; {
+	write := true
+	for {
 		wait := accessEvery
 		if !s.current().leading() {
 			s.update(func(st *status) { st.accessSince = time.Now() })

@@ -20,7 +20,8 @@ func (p *Plan) expired(list []backupstore.Backup, checked string, now time.Time)
 		var drop bool
 		switch b.Status {
 		case backupstore.Good:
-			if drop = older && interim[b.Name]; drop {
+			drop = older && interim[b.Name]
+			if drop {
 				break
 			}
 			kept++
@@ -46,7 +47,8 @@ func (p *Plan) interim(list []backupstore.Backup) map[string]bool {
 	good := slices.DeleteFunc(slices.Clone(list), func(b backupstore.Backup) bool { return b.Status != backupstore.Good })
 	names := map[string]bool{}
 	for i := len(good) - 2; i > 0 && p.Keep > 0 && len(good)-len(names) > p.Keep; i-- {
-		if b, before := good[i], good[i+1]; milestoneOf(b) != milestoneOf(before) && b.Created.Before(p.next(before.Current)) {
+		b, before := good[i], good[i+1]
+		if milestoneOf(b) != milestoneOf(before) && b.Created.Before(p.next(before.Current)) {
 			names[b.Name] = true
 		}
 	}

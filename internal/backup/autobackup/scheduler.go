@@ -70,7 +70,8 @@ func (s *Scheduler) Run(ctx context.Context) error {
 	events := rate.NewLimiter(rate.Every(triggerInterval), triggerBurst)
 	var changed <-chan struct{}
 	var due time.Time
-	for forced := false; ; {
+	forced := false
+	for {
 		var reply chan<- outcome
 		select {
 		case <-ctx.Done():
@@ -165,7 +166,8 @@ func (s *Scheduler) survey(ctx context.Context, clusterID string) (b backupstore
 	if err != nil {
 		return b, false, err
 	}
-	if i := slices.IndexFunc(list, func(b backupstore.Backup) bool { return b.ClusterID == clusterID && b.Status == backupstore.Good }); i >= 0 {
+	i := slices.IndexFunc(list, func(b backupstore.Backup) bool { return b.ClusterID == clusterID && b.Status == backupstore.Good })
+	if i >= 0 {
 		b = list[i]
 	}
 	members := s.listMembers(ctx)

@@ -80,7 +80,8 @@ func (s Server) TakeBackup(_ *pb.TakeBackupRequest, stream pb.BackupService_Take
 			return storeError(result.err)
 		case <-tick.C:
 			st := s.Scheduler.current()
-			if err := stream.Send(&pb.TakeBackupResponse{Step: st.step, DoneBytes: st.done, TotalBytes: st.total}); err != nil {
+			err := stream.Send(&pb.TakeBackupResponse{Step: st.step, DoneBytes: st.done, TotalBytes: st.total})
+			if err != nil {
 				return err
 			}
 		case <-term.Done():
@@ -152,7 +153,8 @@ func (s Server) relay(member string, req *pb.ReadBackupRequest, to pb.BackupServ
 			var chunk *pb.ReadBackupResponse
 			if chunk, err = from.Recv(); errors.Is(err, io.EOF) {
 				return nil
-			} else if err == nil {
+			}
+			if err == nil {
 				err = to.Send(chunk)
 			}
 		}
@@ -181,11 +183,12 @@ func (s Server) DeleteBackup(ctx context.Context, req *pb.DeleteBackupRequest) (
 	}
 	warning := store.Warning()
 	for _, id := range holders {
-		if err := s.Scheduler.Members.Forward(ctx, id, func(ctx context.Context, cc grpc.ClientConnInterface) error {
+		err := s.Scheduler.Members.Forward(ctx, id, func(ctx context.Context, cc grpc.ClientConnInterface) error {
 			resp, err := pb.NewBackupDeletionServiceClient(cc).DeleteBackup(ctx, req)
 			warning = cmp.Or(warning, resp.GetWarning())
 			return err
-		}); err != nil && grpcstatus.Code(err) != codes.NotFound { // in a shared directory, it is gone already
+		})
+		if err != nil && grpcstatus.Code(err) != codes.NotFound { // in a shared directory, it is gone already
 			return nil, storeError(fmt.Errorf("node %s: %w", id, err))
 		}
 	}

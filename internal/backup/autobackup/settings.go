@@ -68,10 +68,12 @@ func NewPlan(s Settings, s3 backupstore.Config, dataDir string) (*Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.To = store.String(); store.Whole().String() != s.To {
+	s.To = store.String()
+	if store.Whole().String() != s.To {
 		return nil, errors.New("--backup-to names a single backup: give its directory or prefix")
 	}
-	if rel, err := filepath.Rel(backupstore.Resolve(dataDir), backupstore.Resolve(s.To)); err == nil && filepath.IsLocal(rel) && !backupstore.IsS3(s.To) {
+	rel, err := filepath.Rel(backupstore.Resolve(dataDir), backupstore.Resolve(s.To))
+	if err == nil && filepath.IsLocal(rel) && !backupstore.IsS3(s.To) {
 		return nil, fmt.Errorf("backup directory %s is inside the data directory and would be lost with it: choose another", s.To)
 	}
 	return &Plan{Settings: s, store: store, next: next}, nil
@@ -89,7 +91,8 @@ func parseSchedule(text string) (func(time.Time) time.Time, error) {
 		text = "CRON_TZ=UTC " + text
 	}
 	fields := strings.Fields(text)
-	if last := strings.ToLower(fields[len(fields)-1]); slices.Contains([]string{"hourly", "daily", "weekly", "monthly", "yearly"}, last) {
+	last := strings.ToLower(fields[len(fields)-1])
+	if slices.Contains([]string{"hourly", "daily", "weekly", "monthly", "yearly"}, last) {
 		fields[len(fields)-1] = "@" + last
 	} else if len(fields) == 6 {
 		fields[5] = sundayAsZero(last)

@@ -99,7 +99,8 @@ type sparing struct {
 }
 
 func (s *sparing) Write(p []byte) (int, error) {
-	if s.allowed -= len(p); s.allowed < 0 {
+	s.allowed -= len(p)
+	if s.allowed < 0 {
 		if err := s.room(roomEvery); err != nil {
 			return 0, fmt.Errorf("the backup directory shares a disk with the data directory: %w", err)
 		}

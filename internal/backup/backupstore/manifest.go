@@ -146,7 +146,8 @@ func (s *Store) readManifest(ctx context.Context, b Backup) (Backup, error) {
 	r, err := s.objects.get(ctx, b.Name+manifestSuffix)
 	if errors.Is(err, fs.ErrNotExist) {
 		return b, nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return b, err
 	}
 	defer func() { _ = r.Close() }() // only read from

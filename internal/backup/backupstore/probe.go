@@ -36,7 +36,8 @@ func (s *Store) Probe(ctx context.Context, clusterID string) (running bool, err 
 	}
 	defer func() { _ = s.objects.remove(ctx, probeName(clusterID)) }() // the next probe overwrites a leftover
 	var text string
-	for end := time.Now().Add(probeWait); text != probeAnswer && time.Now().Before(end); {
+	end := time.Now().Add(probeWait)
+	for text != probeAnswer && time.Now().Before(end) {
 		if err := retry.Sleep(ctx, probePoll); err != nil {
 			return false, err
 		}

@@ -37,7 +37,8 @@ func newMeter(ctx context.Context, r io.Reader, step string, total int64, progre
 			return 0, context.Cause(ctx)
 		}
 		n, err := r.Read(p)
-		if m.done += int64(n); progress != nil {
+		m.done += int64(n)
+		if progress != nil {
 			progress(step, m.done, total)
 		}
 		return n, err
@@ -72,7 +73,8 @@ func (s *Store) download(ctx context.Context, b Backup, step string, progress Pr
 	body, err := s.objects.get(ctx, b.Name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%s: %w: it is missing", b.Name, ErrCorrupt)
-	} else if err != nil {
+	}
+	if err != nil {
 		return fmt.Errorf("read %s from %s: %w", b.Name, s, err)
 	}
 	defer func() { _ = body.Close() }() // only read from
@@ -136,7 +138,8 @@ func (s *Store) decode(r io.Reader, w io.Writer) (snapshot.Info, error) {
 		r, err = age.Decrypt(r, s.identities...)
 		if _, wrong := errors.AsType[*age.NoIdentityMatchError](err); wrong {
 			return snapshot.Info{}, fmt.Errorf("%w: it was encrypted to another key than those in --backup-identity-file", ErrKey)
-		} else if err != nil {
+		}
+		if err != nil {
 			return snapshot.Info{}, err
 		}
 	}
@@ -178,7 +181,8 @@ func (s *Store) Newest(ctx context.Context, clusterID string, f *os.File, progre
 		if b.Status == Incomplete {
 			continue
 		}
-		if found.Info, err = s.ReadToFile(ctx, b, f, progress); !errors.Is(err, ErrCorrupt) {
+		found.Info, err = s.ReadToFile(ctx, b, f, progress)
+		if !errors.Is(err, ErrCorrupt) {
 			found.Backup = b
 			return found, err
 		}

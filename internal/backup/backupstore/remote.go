@@ -85,7 +85,8 @@ func (s *Store) Send(ctx context.Context, b Backup, send func([]byte) error) err
 // SendChunks passes body to send, and closes it.
 func SendChunks(body io.ReadCloser, send func([]byte) error) error {
 	defer func() { _ = body.Close() }() // only read from
-	for chunk := make([]byte, chunkBytes); ; {
+	chunk := make([]byte, chunkBytes)
+	for {
 		n, err := body.Read(chunk)
 		if sendErr := send(chunk[:n]); sendErr != nil || err == io.EOF { // a wrapped io.EOF is a broken connection
 			return sendErr
@@ -118,7 +119,8 @@ func (r remote) get(ctx context.Context, name string) (io.ReadCloser, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	body := &chunks{cancel: cancel}
 	var err error
-	if body.next, err = r.open(ctx, name); err == nil {
+	body.next, err = r.open(ctx, name)
+	if err == nil {
 		_, err = body.Read(nil) // a refusal arrives instead of the first chunk
 	}
 	if err == nil || errors.Is(err, io.EOF) {

@@ -169,7 +169,8 @@ func (b *bucket) remove(ctx context.Context, name string) error {
 	key := b.prefix + name
 	info, _ := b.client.StatObject(ctx, b.name, key, minio.StatObjectOptions{}) // RemoveObject reports a failing store
 	// Google Cloud Storage reports a missing object, unlike S3.
-	if err := b.explain(b.client.RemoveObject(ctx, b.name, key, minio.RemoveObjectOptions{})); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	err := b.explain(b.client.RemoveObject(ctx, b.name, key, minio.RemoveObjectOptions{}))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	if info.VersionID != "" {

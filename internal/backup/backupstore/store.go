@@ -78,13 +78,18 @@ type Store struct {
 // Open checks a configuration and reads its key and CA files. It does not contact the store.
 func Open(c Config) (s *Store, err error) {
 	s = &Store{}
-	if s.location, err = parseLocation(c.Location); err != nil {
+	s.location, err = parseLocation(c.Location)
+	if err != nil {
 		return nil, err
 	}
-	if c.Location, s.only = splitName(s.location); !IsS3(c.Location) {
+	c.Location, s.only = splitName(s.location)
+	if !IsS3(c.Location) {
 		s.objects = directory(c.Location)
-	} else if s.objects, err = openBucket(c); err != nil {
-		return nil, err
+	} else {
+		s.objects, err = openBucket(c)
+		if err != nil {
+			return nil, err
+		}
 	}
 	for i, text := range c.Recipients {
 		parsed, err := age.ParseRecipients(strings.NewReader(text))
@@ -99,7 +104,8 @@ func Open(c Config) (s *Store, err error) {
 		}
 	}
 	if c.IdentityFile != "" {
-		if s.identities, err = readIdentities(c.IdentityFile); err != nil {
+		s.identities, err = readIdentities(c.IdentityFile)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -49,7 +49,8 @@ func Group(all []backupstore.Backup) (cs Clusters) {
 			c = &Cluster{ID: b.ClusterID}
 			cs = append(cs, c)
 		}
-		if c.Backups = append(c.Backups, b); len(c.Ancestors) == 0 {
+		c.Backups = append(c.Backups, b)
+		if len(c.Ancestors) == 0 {
 			c.Ancestors = b.Summary.GetAncestors()
 		}
 		c.lastAlive = slices.MaxFunc([]time.Time{c.lastAlive, b.Created, b.Current}, time.Time.Compare)
@@ -67,7 +68,8 @@ func Group(all []backupstore.Backup) (cs Clusters) {
 // A cluster with a backup from before its leap started empty, and may have restored anything since.
 func (c *Cluster) inferAncestors(earlier Clusters) {
 	if len(earlier) == 1 && c.Backups[len(c.Backups)-1].Index >= earlier[0].Backups[0].Index+snapshot.Leap {
-		if c.Ancestors = earlier[0].AsAncestors(); !c.supersedes(earlier[0]) {
+		c.Ancestors = earlier[0].AsAncestors()
+		if !c.supersedes(earlier[0]) {
 			c.Ancestors = nil // they ran at the same time
 		}
 		c.Inferred = c.Ancestors != nil

@@ -94,7 +94,8 @@ func (r *Restorer) choose(c catalog) ([]candidate, error) {
 
 // passedOver names the competing lines that a restore of b leaves out.
 func (r *Restorer) passedOver(c catalog, b backupstore.Backup) []string {
-	if others := r.clusters(c.backups()).Heads().Filter(func(c *lineage.Cluster) bool { return c.ID != b.ClusterID }); len(others) > 0 {
+	others := r.clusters(c.backups()).Heads().Filter(func(c *lineage.Cluster) bool { return c.ID != b.ClusterID })
+	if len(others) > 0 {
 		return []string{"the data of the competing cluster " + others.String()}
 	}
 	return nil

@@ -39,7 +39,8 @@ type Server struct {
 
 func (s Server) list(ctx context.Context) ([]listing, error) {
 	from := s.From
-	if from.IdentityFile = ""; !s.Waiting() { // the caller decrypts
+	from.IdentityFile = ""
+	if !s.Waiting() { // the caller decrypts
 		from.Location = ""
 	}
 	all, err := listStores(ctx, from, s.BackupTo, s.Logger)

@@ -75,7 +75,8 @@ func (r *Restorer) Restore(ctx context.Context, first *pb.InitCluster, voters ra
 	}
 	r.failure = fmt.Errorf("cannot restore, will retry: %w; to start with an empty state instead, restart all founders without --restore-from and --restore-if-exists", err)
 	r.retryAt = time.Now().Add(retry.Delay(r.failures, firstDelay, maxDelay))
-	if r.failures++; r.failures == 1 { // discovery repeats it
+	r.failures++
+	if r.failures == 1 { // discovery repeats it
 		r.Logger.Error("cannot restore a backup", "error", r.failure)
 	}
 	return false, r.failure
@@ -140,7 +141,8 @@ func (r *Restorer) prepare(ctx context.Context, c catalog, b *candidate, seed fs
 		return nil, fmt.Errorf("%s: %w: it was not saved from a running cluster", b.Name, backupstore.ErrCorrupt)
 	}
 	var newest []backupstore.Backup
-	if seed.Ancestors, newest, err = r.ancestry(ctx, c, b.Backup); err != nil {
+	seed.Ancestors, newest, err = r.ancestry(ctx, c, b.Backup)
+	if err != nil {
 		return nil, err
 	}
 	seed.Audit = func(restored *pb.ClusterSettings) []*pb.AuditEntry {

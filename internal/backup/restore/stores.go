@@ -81,7 +81,8 @@ func withPlainArchives(all []backupstore.Backup, location string, log *slog.Logg
 		if errors.Is(err, hastate.ErrInvalid) {
 			log.Warn("skipping a file that is corrupt or not a backup", "file", path, "error", err)
 			continue
-		} else if err != nil { // it may be the newest
+		}
+		if err != nil { // it may be the newest
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
 		b.Name, b.Bytes = name, stat.Size()

@@ -13,7 +13,8 @@ import (
 func bootTime() Instant {
 	var ts unix.Timespec
 	// Raw: Go need not prepare for a call that waits, as unix.ClockGettime has it.
-	if _, _, errno := unix.RawSyscall(unix.SYS_CLOCK_GETTIME, unix.CLOCK_BOOTTIME, uintptr(unsafe.Pointer(&ts)), 0); errno != 0 { //nolint:gosec // the kernel fills it
+	_, _, errno := unix.RawSyscall(unix.SYS_CLOCK_GETTIME, unix.CLOCK_BOOTTIME, uintptr(unsafe.Pointer(&ts)), 0)
+	if errno != 0 { //nolint:gosec // the kernel fills it
 		panic("clock: CLOCK_BOOTTIME is not available: " + errno.Error())
 	}
 	return Instant(ts.Nano())

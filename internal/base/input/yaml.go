@@ -37,16 +37,20 @@ func DecodeYAML(data []byte, out any) error {
 	data = Text(data)
 	parser := yaml.NewDecoder(bytes.NewReader(data))
 	var doc yaml.Node
-	if err := parser.Decode(&doc); errors.Is(err, io.EOF) {
+	err := parser.Decode(&doc)
+	if errors.Is(err, io.EOF) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return syntaxError(data, err)
 	}
 	// This pass finds duplicate keys, alias cycles and alias bombs, so the walk need not.
 	var duplicates *yaml.TypeError
-	if err := doc.Decode(new(any)); errors.As(err, &duplicates) {
+	err = doc.Decode(new(any))
+	if errors.As(err, &duplicates) {
 		return joinLine(duplicates.Errors)
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	var d decoder
@@ -56,9 +60,11 @@ func DecodeYAML(data []byte, out any) error {
 	}
 	for {
 		var next any
-		if err := parser.Decode(&next); errors.Is(err, io.EOF) {
+		err := parser.Decode(&next)
+		if errors.Is(err, io.EOF) {
 			return nil
-		} else if err != nil || next != nil {
+		}
+		if err != nil || next != nil {
 			return ErrSeveralDocuments
 		}
 	}
@@ -114,7 +120,8 @@ func (d *decoder) decode(n *yaml.Node, v reflect.Value, path, form string) {
 			v.SetZero()
 		}
 	case hasForms:
-		if err := custom.DecodeForm(n, func(n *yaml.Node, out any) { d.decode(n, reflect.ValueOf(out).Elem(), path, form) }); err != nil {
+		err := custom.DecodeForm(n, func(n *yaml.Node, out any) { d.decode(n, reflect.ValueOf(out).Elem(), path, form) })
+		if err != nil {
 			d.failf(n, path, "%v", err)
 		}
 	case kind == reflect.Struct || kind == reflect.Map:

@@ -27,7 +27,8 @@ func Digest(ctx context.Context, path string) (digest string, size uint64, err e
 	files, err := weights(path)
 	if err != nil {
 		return "", 0, err
-	} else if len(files) == 0 {
+	}
+	if len(files) == 0 {
 		return "", 0, fmt.Errorf("%s: %w", path, ErrNoWeights)
 	}
 	sum := sha256.New()
@@ -38,9 +39,11 @@ func Digest(ctx context.Context, path string) (digest string, size uint64, err e
 		}
 		stop := context.AfterFunc(ctx, func() { _ = file.Close() })
 		n, err := io.Copy(sum, file)
-		if _, _ = stop(), file.Close(); ctx.Err() != nil {
+		_, _ = stop(), file.Close()
+		if ctx.Err() != nil {
 			return "", 0, fmt.Errorf("read %s: %w", name, ctx.Err())
-		} else if err != nil {
+		}
+		if err != nil {
 			return "", 0, err
 		}
 		size += uint64(n)

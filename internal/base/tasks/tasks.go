@@ -77,7 +77,10 @@ func (l *List) StartNode(ctx context.Context, fail func(error)) (wait func()) {
 	return func() {
 		critical.Wait()
 		stopped := make(chan struct{})
-		go func() { l.optional.Wait(); close(stopped) }()
+		go func() {
+			l.optional.Wait()
+			close(stopped)
+		}()
 		select {
 		case <-stopped:
 		case <-time.After(stopTimeout):
@@ -124,7 +127,10 @@ func (l *List) supervise(ctx context.Context, t *task) {
 	case <-ctx.Done():
 		return
 	}
-	defer func() { t.failure.Store(nil); <-t.running }()
+	defer func() {
+		t.failure.Store(nil)
+		<-t.running
+	}()
 	backoff := retry.Backoff{First: firstDelay, Max: maxDelay}
 	for ctx.Err() == nil {
 		err := l.attempt(ctx, t, &backoff)
@@ -154,7 +160,8 @@ func (l *List) attempt(ctx context.Context, t *task, backoff *retry.Backoff) err
 	}()
 	defer t.hung.Store(false)
 	var overdue <-chan time.Time
-	for ended, recovered := ctx.Done(), time.After(recoveredAfter); ; {
+	ended, recovered := ctx.Done(), time.After(recoveredAfter)
+	for {
 		select {
 		case err := <-result:
 			return err

@@ -146,7 +146,8 @@ func (r *Run) await(ctx context.Context, limit time.Duration, check func(*pb.Sta
 		st, err := r.cluster.status(ctx)
 		if err != nil {
 			return err
-		} else if st.GetLeaderId() == "" {
+		}
+		if st.GetLeaderId() == "" {
 			return hastate.ErrNoLeader
 		}
 		r.mu.Lock()
@@ -183,11 +184,14 @@ func canSpare(st *pb.StatusResponse, hostID string, servers []string, together b
 	for _, m := range st.GetMembers() {
 		if m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
 			continue
-		} else if voters++; !m.GetReachable() && m.GetNodeId() != hostID {
+		}
+		voters++
+		if !m.GetReachable() && m.GetNodeId() != hostID {
 			down = append(down, m.GetNodeId())
 		}
 	}
-	if m := member(st, hostID); len(down) > 0 && m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER && m.GetReachable() && voters-len(down)-1 <= voters/2 {
+	m := member(st, hostID)
+	if len(down) > 0 && m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER && m.GetReachable() && voters-len(down)-1 <= voters/2 {
 		return fmt.Errorf("the quorum needs this host while %s is down", down[0])
 	}
 	for _, g := range st.GetGroups() {

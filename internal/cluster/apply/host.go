@@ -75,7 +75,8 @@ func (h *host) inspect(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
 	var output bytes.Buffer
-	if h.err = h.run(ctx, []string{"sh", "-c", inspectScript}, nil, &output, func(string) {}); h.err == nil {
+	h.err = h.run(ctx, []string{"sh", "-c", inspectScript}, nil, &output, func(string) {})
+	if h.err == nil {
 		h.facts, h.installed, h.err = parseInspection(output.String())
 	}
 }
@@ -91,7 +92,8 @@ func parseInspection(output string) (facts map[string]string, files provision.Fi
 		name, value, _ := strings.Cut(line, " ")
 		facts[name] = value
 	}
-	for reader := tar.NewReader(strings.NewReader(archive)); ; {
+	reader := tar.NewReader(strings.NewReader(archive))
+	for {
 		header, err := reader.Next()
 		if errors.Is(err, io.EOF) {
 			break

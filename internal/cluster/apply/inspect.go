@@ -93,7 +93,8 @@ func Inspect(ctx context.Context, o Options) (r *Run, err error) {
 			r.leaving = append(r.leaving, &host{Host: h.Host, shell: shell{address: h.Address}})
 		}
 	}
-	if r.Revision, err = o.Plan.Revision(); err != nil {
+	r.Revision, err = o.Plan.Revision()
+	if err != nil {
 		return r, err
 	}
 	for _, stage := range []func(context.Context) error{r.inspectHosts, r.inspectCluster, r.checkHistory, r.plan} {
@@ -135,7 +136,10 @@ func (r *Run) inspectHosts(ctx context.Context) error {
 	var group errgroup.Group
 	group.SetLimit(maxConnections)
 	for _, h := range all {
-		group.Go(func() error { h.inspect(ctx); return nil })
+		group.Go(func() error {
+			h.inspect(ctx)
+			return nil
+		})
 	}
 	_ = group.Wait() // each host has its own error
 	password := ""
@@ -175,7 +179,8 @@ func (r *Run) authenticate(ctx context.Context, h *host, password *string) (err 
 	}
 	for try := 0; try < 3 && exitCode(h.err) == exitNeedsPassword; try++ {
 		if try > 0 || *password == "" {
-			if *password, err = r.Password(h.Address); err != nil {
+			*password, err = r.Password(h.Address)
+			if err != nil {
 				return err
 			}
 		}
@@ -192,7 +197,8 @@ func (r *Run) inspectCluster(ctx context.Context) error {
 	var err error
 	if missing == nil && slices.ContainsFunc(all, func(h *host) bool { return h.err != nil || h.running() && h.facts["member"] != "" }) {
 		connecting := ctx
-		if stopped := slices.DeleteFunc(slices.Clone(all), func(h *host) bool { return h.err != nil || h.running() }); 2*len(stopped) >= len(all) && len(r.leaving) == 0 {
+		stopped := slices.DeleteFunc(slices.Clone(all), func(h *host) bool { return h.err != nil || h.running() })
+		if 2*len(stopped) >= len(all) && len(r.leaving) == 0 {
 			var cancel func() // a first install has probably failed
 			connecting, cancel = context.WithTimeout(ctx, callTimeout/4)
 			defer cancel()
@@ -218,7 +224,8 @@ func (r *Run) connect(ctx context.Context, patience time.Duration) error {
 		return err
 	}
 	err = r.settle(ctx, patience, func() (err error) {
-		if r.stored, err = c.revision(ctx); err == nil {
+		r.stored, err = c.revision(ctx)
+		if err == nil {
 			r.status, err = c.status(ctx)
 		}
 		return err
@@ -254,7 +261,8 @@ func (r *Run) checkHistory(context.Context) (err error) {
 	for i, other := range seen {
 		if other.Number == 0 || r.Plan.Knows(other) {
 			continue
-		} else if same || r.Overwrite {
+		}
+		if same || r.Overwrite {
 			r.Plan.Supersede(other)
 			continue
 		}

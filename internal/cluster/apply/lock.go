@@ -38,7 +38,8 @@ func acquire(ctx context.Context, c cluster, operator string, report func(string
 	if held != nil {
 		report(fmt.Sprintf("%s has the lock; waiting up to %v to see whether that run has ended", held.GetOwner(), abandonedAfter))
 	}
-	for since := time.Now(); err == nil && held != nil && time.Since(since) < abandonedAfter; {
+	since := time.Now()
+	for err == nil && held != nil && time.Since(since) < abandonedAfter {
 		before := held.GetRevision()
 		_ = retry.Sleep(ctx, pollEvery) // get returns the error
 		if held, err = c.get(ctx, lockSession); held != nil && held.GetRevision() != before {
@@ -49,9 +50,11 @@ func acquire(ctx context.Context, c cluster, operator string, report func(string
 		return nil, err
 	}
 	l := &lock{cluster: c, operator: operator, token: rand.Text()}
-	if err := l.write(ctx, held); errors.Is(err, hastate.ErrConflict) {
+	err = l.write(ctx, held)
+	if errors.Is(err, hastate.ErrConflict) {
 		return nil, errLocked
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
 	renewing, cancel := context.WithCancel(ctx)
@@ -63,7 +66,10 @@ func acquire(ctx context.Context, c cluster, operator string, report func(string
 			}
 		}
 	})
-	l.stop = func() { cancel(); renewer.Wait() }
+	l.stop = func() {
+		cancel()
+		renewer.Wait()
+	}
 	return l, nil
 }
 
@@ -78,7 +84,8 @@ func (l *lock) renew(ctx context.Context) error {
 	held, err := l.get(ctx, lockSession)
 	if err != nil {
 		return err
-	} else if string(held.GetValue()) != l.token {
+	}
+	if string(held.GetValue()) != l.token {
 		return fmt.Errorf("%w, and has taken the lock over", errLocked)
 	}
 	return l.write(ctx, held)

@@ -112,7 +112,9 @@ func (r *Run) firstSteps(ctx context.Context) (steps []Step, err error) {
 		keys, err := r.compareKeys(ctx)
 		if err != nil {
 			return nil, err
-		} else if keysDiffer = !keys.Empty(); len(keys.Removed) > 0 {
+		}
+		keysDiffer = !keys.Empty()
+		if len(keys.Removed) > 0 {
 			record.Summary += ", and refuse the removed keys of " + strings.Join(keys.Removed, ", ") + " at once"
 		}
 	}
@@ -144,7 +146,8 @@ func (r *Run) upgradeStep(h *host, summary string) Step {
 	return Step{Action: actionUpgrade, Target: h.Address, Summary: summary, host: h, do: func(ctx context.Context) error {
 		if err := r.spare(ctx, h, nil); err != nil {
 			return err
-		} else if r.needsPackage(h) {
+		}
+		if r.needsPackage(h) {
 			return r.installPackage(ctx, h)
 		}
 		return h.change(ctx, r.report, reloadScript, nil)
@@ -178,11 +181,13 @@ func (r *Run) differences() (steps []Step) {
 	provision.Order(order, differences, installed)
 	for _, first := range []bool{true, false} {
 		for _, next := range order {
-			if h, d := r.host(next.ID), differences[next.ID]; urgent[h.ID] == first {
+			h, d := r.host(next.ID), differences[next.ID]
+			if urgent[h.ID] == first {
 				steps = append(steps, Step{Action: actionInstall, Target: h.Address, Summary: summaries[h.ID], Changes: d.Changes, host: h, do: func(ctx context.Context) error {
 					if err := r.Unreachable(); err != nil && len(d.Lost) > 0 && !r.Force { // its servers may be the replacements
 						return err
-					} else if err := r.spare(ctx, h, d.Interrupted); err != nil {
+					}
+					if err := r.spare(ctx, h, d.Interrupted); err != nil {
 						return err
 					}
 					return r.install(ctx, h)
@@ -224,7 +229,8 @@ func (r *Run) removals() (lost, leaving []Step, err error) {
 	for _, id := range slices.Sorted(maps.Keys(members)) {
 		h, nodes := r.host(id), members[id]
 		step := Step{Action: actionRemove, Target: h.Address, Summary: "stop its nodes, and remove them from the cluster", do: func(ctx context.Context) error { return r.remove(ctx, h, nodes) }}
-		switch alive := slices.ContainsFunc(nodes, func(id string) bool { return member(r.status, id).GetReachable() }); {
+		alive := slices.ContainsFunc(nodes, func(id string) bool { return member(r.status, id).GetReachable() })
+		switch {
 		case h.wanted == nil && h.running():
 			leaving = append(leaving, step)
 		case alive && h.wanted != nil: // its install removes them
@@ -255,7 +261,8 @@ func (r *Run) lastSteps(ctx context.Context) (steps []Step, err error) {
 	all := r.Plan.AllSteps()
 	var revoked *pb.ListRevokedResponse
 	if len(all.Leaving) > 0 && r.cluster.Client != nil {
-		if revoked, err = call(ctx, r.cluster, pb.NewAuthServiceClient, pb.AuthServiceClient.ListRevoked, &pb.ListRevokedRequest{}); err != nil {
+		revoked, err = call(ctx, r.cluster, pb.NewAuthServiceClient, pb.AuthServiceClient.ListRevoked, &pb.ListRevokedRequest{})
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -48,7 +48,8 @@ func (r *Run) Do(ctx context.Context) (problems []string, err error) {
 	}
 	if err != nil {
 		return nil, err
-	} else if err := r.Unreachable(); err != nil {
+	}
+	if err := r.Unreachable(); err != nil {
 		return nil, err
 	}
 	// A model that its operator has yet to pull or to start is no failure of this run.
@@ -74,7 +75,8 @@ func (r *Run) write() (err error) {
 	} else {
 		err = r.Write()
 	}
-	if r.written = err == nil; r.written {
+	r.written = err == nil
+	if r.written {
 		r.Revision, err = r.Plan.Revision()
 		r.markDone(actionWrite)
 	}
@@ -96,9 +98,11 @@ func (r *Run) compareKeys(ctx context.Context) (clientkeys.Change, error) {
 
 // begin takes the lock. The directory is written before the revision is recorded, so it is never behind the cluster.
 func (r *Run) begin(ctx context.Context) (err error) {
-	if r.lock, err = acquire(ctx, r.cluster, r.Operator, r.report, r.cancel); errors.Is(err, errLocked) {
+	r.lock, err = acquire(ctx, r.cluster, r.Operator, r.report, r.cancel)
+	if errors.Is(err, errLocked) {
 		return Error{err, "wait until it has finished, and get its directory"}
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	if now, err := r.cluster.revision(ctx); err != nil {
@@ -123,7 +127,8 @@ func (r *Run) begin(ctx context.Context) (err error) {
 
 // beginWithoutCluster starts the hosts that are not running, which forms the cluster or restores its quorum.
 func (r *Run) beginWithoutCluster(ctx context.Context) error {
-	if err := r.startHosts(ctx); err != nil || r.Force && slices.ContainsFunc(r.Steps, func(s Step) bool { return s.host != nil && !s.Done }) {
+	err := r.startHosts(ctx)
+	if err != nil || r.Force && slices.ContainsFunc(r.Steps, func(s Step) bool { return s.host != nil && !s.Done }) {
 		return err
 	}
 	return r.join(ctx)
@@ -164,7 +169,8 @@ func (r *Run) record(ctx context.Context) error {
 func (r *Run) startHosts(ctx context.Context) error {
 	var group errgroup.Group
 	var failed atomic.Bool
-	if group.SetLimit(maxConnections); slices.ContainsFunc(r.hosts, func(h *host) bool { return h.prompts }) {
+	group.SetLimit(maxConnections)
+	if slices.ContainsFunc(r.hosts, func(h *host) bool { return h.prompts }) {
 		group.SetLimit(1)
 	}
 	for i := range r.Steps {
@@ -199,7 +205,8 @@ func (r *Run) doStep(ctx context.Context, step *Step) (err error) {
 			return joined(st, r.Plan.Nodes(step.host.Host))
 		})
 	}
-	if step.Done = err == nil; step.Done {
+	step.Done = err == nil
+	if step.Done {
 		return nil
 	}
 	failure := Error{Advice: "fix that, and run apply again: it continues from here"}
@@ -212,7 +219,8 @@ func (r *Run) spare(ctx context.Context, h *host, servers []string) error {
 	if r.Force {
 		return nil
 	}
-	if err := r.await(ctx, spareTimeout, func(st *pb.StatusResponse) error { return canSpare(st, h.ID, servers, h.wanted == nil) }); err != nil {
+	err := r.await(ctx, spareTimeout, func(st *pb.StatusResponse) error { return canSpare(st, h.ID, servers, h.wanted == nil) })
+	if err != nil {
 		return Error{err, "run apply again when that is repaired or replaced in the file, or add --force to accept an interruption"}
 	}
 	return nil
@@ -285,7 +293,8 @@ func (r *Run) revoke(ctx context.Context, paths []string) error {
 		if errors.Is(err, fs.ErrNotExist) {
 			r.report("warning: " + path + " is missing, so it cannot be revoked")
 			continue
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 		err = r.settle(ctx, spareTimeout, func() error { // a member at the same address may not have been seen with its new one
@@ -304,7 +313,8 @@ func (r *Run) deleteGroup(ctx context.Context, name string) error {
 	page, err := call(ctx, r.cluster, pb.NewSessionServiceClient, pb.SessionServiceClient.List, &pb.ListRequest{Group: name, PageSize: 1, KeysOnly: true})
 	if err != nil {
 		return err
-	} else if len(page.GetSessions()) > 0 {
+	}
+	if len(page.GetSessions()) > 0 {
 		r.report(fmt.Sprintf("warning: group %s has sessions, so it stays: 'hactl group delete %[1]s --sessions' deletes both", name))
 		return nil
 	}

@@ -103,7 +103,8 @@ func (w *lineWriter) Write(data []byte) (int, error) {
 	lines := strings.Split(w.partial+string(data), "\n")
 	for _, line := range lines[:len(lines)-1] {
 		// "hanode install" asks to remove the copy, which installScript does.
-		if line = strings.TrimRight(line, "\r "); line != "" && !strings.HasPrefix(line, stagingDir+" has private keys") {
+		line = strings.TrimRight(line, "\r ")
+		if line != "" && !strings.HasPrefix(line, stagingDir+" has private keys") {
 			w.last = append(w.last[max(0, len(w.last)+1-causeLines):], line)
 			w.report(line)
 		}

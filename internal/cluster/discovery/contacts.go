@@ -90,7 +90,8 @@ func (d *Discovery) hubs(r roster) ([]string, bool) {
 	for _, id := range r.voters {
 		// Only a response counts: a voter's own greetings carry no directory.
 		if p := d.progress[id]; time.Since(p.reached) <= heardWithin {
-			if heard = true; p.readsDirectory {
+			heard = true
+			if p.readsDirectory {
 				return r.voters, true
 			}
 		}

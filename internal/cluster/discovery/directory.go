@@ -141,11 +141,13 @@ func (d *Discovery) mergeDirectory(hub string, dir *pb.Directory, asked time.Tim
 			known.entries = append(known.entries, entryOf(hello))
 		}
 	}
-	if n := len(known.entries); n > datadir.MaxAddresses+1 || n != len(dir.GetAgeMs()) || n != len(dir.GetAppliedIndex()) {
+	n := len(known.entries)
+	if n > datadir.MaxAddresses+1 || n != len(dir.GetAgeMs()) || n != len(dir.GetAppliedIndex()) {
 		delete(d.directories, hub) // two responses have crossed, so ask for the entries again
 		return nil
 	}
-	if d.directories[hub] = known; slices.Contains(r.voters, hub) {
+	d.directories[hub] = known
+	if slices.Contains(r.voters, hub) {
 		d.voterDirectoryAt = time.Now()
 	}
 	const oldest = 365 * 24 * time.Hour // so that no age overflows

@@ -200,7 +200,8 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 
 // answerMember acts on what only a member may ask for. The directory has the passes of the gates.
 func (d *Discovery) answerMember(ctx context.Context, req *pb.HelloRequest) *pb.Directory {
-	if _, _, to := transport.Incoming(ctx); to == "" || req.GetClusterId() == "" || req.GetClusterId() != d.identity.ClusterID() {
+	_, _, to := transport.Incoming(ctx)
+	if to == "" || req.GetClusterId() == "" || req.GetClusterId() != d.identity.ClusterID() {
 		return nil
 	}
 	if req.GetDirectoryChanged() && d.roster().spoke() {

@@ -77,7 +77,8 @@ func (d *Discovery) Enter(ctx context.Context) error {
 		if d.cfg.BootstrapExpect == 0 {
 			pause = backoff.Next()
 		}
-		if retry.PollFor(ctx, pause, joinInterval, d.hasState); ctx.Err() != nil {
+		retry.PollFor(ctx, pause, joinInterval, d.hasState)
+		if ctx.Err() != nil {
 			return nil
 		}
 	}
@@ -213,7 +214,8 @@ type membership struct {
 // Join implements api.Membership.
 func (m membership) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResponse, error) {
 	if !req.GetEmpty() {
-		if err := m.d.checkReplaced(&pb.HelloRequest{NodeId: req.GetNodeId(), ClusterId: m.d.identity.ClusterID(), Admission: req.GetAdmission()}); err != nil {
+		err := m.d.checkReplaced(&pb.HelloRequest{NodeId: req.GetNodeId(), ClusterId: m.d.identity.ClusterID(), Admission: req.GetAdmission()})
+		if err != nil {
 			return nil, err
 		}
 	}

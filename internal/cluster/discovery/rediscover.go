@@ -62,7 +62,8 @@ func (d *Discovery) rediscover(ctx context.Context) error {
 	}
 	var due time.Time
 	backoff := retry.Backoff{First: strangerInterval, Max: maxSurveyInterval}
-	for alone := 0; retry.Sleep(ctx, timeralign.In(strangerInterval)) == nil; {
+	alone := 0
+	for retry.Sleep(ctx, timeralign.In(strangerInterval)) == nil {
 		alone++
 		if _, leader := d.Leader(); leader != "" {
 			alone = 0
@@ -156,7 +157,8 @@ func (d *Discovery) searchForLeader(ctx context.Context, log bool) error {
 			continue
 		}
 		_, err := d.askToJoin(ctx, leader.GetAddress())
-		if code := status.Code(err); (code == codes.AlreadyExists || code == codes.FailedPrecondition) && !isNotLeader(err) {
+		code := status.Code(err)
+		if (code == codes.AlreadyExists || code == codes.FailedPrecondition) && !isNotLeader(err) {
 			why = remoteText(err)
 		}
 		break

@@ -80,7 +80,8 @@ func (s *searchConns) reset(keep bool) {
 	for _, c := range s.idle {
 		_ = c.Close() // it was open
 	}
-	if s.idle = nil; keep {
+	s.idle = nil
+	if keep {
 		s.idle = map[endpoint]*searchConn{}
 	}
 }

@@ -70,7 +70,8 @@ func (s *survey) trouble() string {
 func (d *Discovery) askAround(ctx context.Context, skip ...string) (*survey, error) {
 	s := &survey{answers: map[string]*pb.HelloResponse{}, joinClusters: map[string]string{}}
 	asked := map[string]bool{d.cfg.Advertise: true}
-	for next := slices.Concat(d.cfg.Join, d.memberAddresses()); len(next) > 0; {
+	next := slices.Concat(d.cfg.Join, d.memberAddresses())
+	for len(next) > 0 {
 		var wave []string
 		for _, address := range next {
 			if !asked[address] && !slices.Contains(skip, address) && len(asked) < maxJoin {
@@ -252,7 +253,8 @@ func (d *Discovery) Dial(address string) (*grpc.ClientConn, error) {
 // dialEndpoint connects directly: HTTPS_PROXY is for traffic that leaves the cluster.
 func (d *Discovery) dialEndpoint(e endpoint) (*grpc.ClientConn, error) {
 	opts := d.cfg.Dial
-	if host, _, err := net.SplitHostPort(e.address); opts == nil && !d.cfg.AllowPlaintext && (err != nil || !input.Loopback(host)) {
+	host, _, err := net.SplitHostPort(e.address)
+	if opts == nil && !d.cfg.AllowPlaintext && (err != nil || !input.Loopback(host)) {
 		return nil, fmt.Errorf("%w: %s is not loopback and there is no TLS: configure certificates, or allow plaintext explicitly", hastate.ErrInvalid, e.address)
 	}
 	if opts == nil {

@@ -59,7 +59,8 @@ func Run(ctx context.Context, plan *provision.Plan, o Options) error {
 	if awaitReady(live, nodes) == nil {
 		f.printf("Ready at http://%s/v1, with the API key in %s. Ctrl-C stops the fleet.", o.Listen, cmp.Or(plan.KeyFile, plan.Path(provision.FleetFile)))
 	}
-	if <-live.Done(); ctx.Err() == nil {
+	<-live.Done()
+	if ctx.Err() == nil {
 		err = context.Cause(live)
 	}
 	f.running.Wait() // it prints nothing more: Ctrl-C may have ended the reader of a pipe

@@ -87,7 +87,8 @@ func (m *Membership) Upgrade(ctx context.Context, req *pb.UpgradeClusterRequest)
 	}
 	resp := &pb.UpgradeClusterResponse{Level: feature.Highest, DryRun: req.GetDryRun()}
 	err := m.change(ctx, func(ctx context.Context, p *plan) error {
-		if resp.PreviousLevel = m.cfg.State.FeatureLevel(); resp.GetPreviousLevel() >= feature.Highest {
+		resp.PreviousLevel = m.cfg.State.FeatureLevel()
+		if resp.GetPreviousLevel() >= feature.Highest {
 			return nil
 		}
 		if err := m.allSupport(ctx, p, feature.Highest); err != nil || req.GetDryRun() {
@@ -96,7 +97,8 @@ func (m *Membership) Upgrade(ctx context.Context, req *pb.UpgradeClusterRequest)
 		if !m.leads() { // another leader may have admitted a node since
 			return m.notLeader()
 		}
-		if err := m.propose(ctx, &pb.Command{Op: &pb.Command_RaiseFeatureLevel{RaiseFeatureLevel: &pb.RaiseFeatureLevel{Level: feature.Highest}}}); err != nil {
+		err := m.propose(ctx, &pb.Command{Op: &pb.Command_RaiseFeatureLevel{RaiseFeatureLevel: &pb.RaiseFeatureLevel{Level: feature.Highest}}})
+		if err != nil {
 			return fmt.Errorf("raise the feature level: %w", err)
 		}
 		m.cfg.Logger.Info("feature level raised", "from", resp.GetPreviousLevel(), "to", feature.Highest)

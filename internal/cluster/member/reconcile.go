@@ -29,7 +29,8 @@ func (m *Membership) Reconcile(ctx context.Context) error {
 		if m.leads() {
 			err := m.pass(ctx)
 			if text := describe(err); text != told {
-				if told = text; text != "" && ctx.Err() == nil {
+				told = text
+				if text != "" && ctx.Err() == nil {
 					m.cfg.Logger.Warn("cannot reconcile the membership", "error", text)
 				}
 			}

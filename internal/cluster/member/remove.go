@@ -145,7 +145,8 @@ func (m *Membership) promote(ctx context.Context, p *plan, s raft.Server) error 
 // Demote makes a voter a replica. If that is the leader, it hands leadership over
 // and answers NotLeaderError.
 func (m *Membership) Demote(ctx context.Context, id string) error {
-	if err := m.stepAside(ctx, id, func(p *plan, s raft.Server) error { return m.mayLoseVoter(p, s.ID, true) }); err != nil {
+	err := m.stepAside(ctx, id, func(p *plan, s raft.Server) error { return m.mayLoseVoter(p, s.ID, true) })
+	if err != nil {
 		return err
 	}
 	return m.change(ctx, func(ctx context.Context, p *plan) error {

@@ -106,7 +106,8 @@ func (m *Membership) auditRemoval(ctx context.Context, id, by raft.ServerID, out
 		Who: string(m.cfg.ID), Role: "node", Node: string(m.cfg.ID), Action: "RemoveDeadVoter",
 		Target: fmt.Sprintf("node_id=%s replacement=%s", id, by), Outcome: outcome,
 	}
-	if err := m.propose(ctx, &pb.Command{Op: &pb.Command_AppendAudit{AppendAudit: &pb.AppendAudit{Entries: []*pb.AuditEntry{entry}}}}); err != nil {
+	err := m.propose(ctx, &pb.Command{Op: &pb.Command_AppendAudit{AppendAudit: &pb.AppendAudit{Entries: []*pb.AuditEntry{entry}}}})
+	if err != nil {
 		return fmt.Errorf("audit the removal of dead voter %s: %w", id, err)
 	}
 	return nil

@@ -69,7 +69,8 @@ func (m *Membership) Transfer(ctx context.Context, to string) (string, error) {
 		if err == nil {
 			return string(leader), nil
 		}
-		if last = err; !found || !errors.As(err, new(*laterError)) {
+		last = err
+		if !found || !errors.As(err, new(*laterError)) {
 			break
 		}
 		if !m.leads() {

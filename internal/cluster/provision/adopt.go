@@ -85,9 +85,11 @@ func (p *Plan) readOldHosts(s Settings) (f File, configs []oldHost, err error) {
 		address, _, addressErr := net.SplitHostPort(cmp.Or(c.Advertise, c.Listen))
 		if err = cmp.Or(err, addressErr); err != nil {
 			return f, nil, fmt.Errorf("%s: %w", path, err)
-		} else if c.ID != entry.Name() { // it is a copy
+		}
+		if c.ID != entry.Name() { // it is a copy
 			continue
-		} else if h, _ := parseHost(address); h.ID != c.ID {
+		}
+		if h, _ := parseHost(address); h.ID != c.ID {
 			p.Warnings = append(p.Warnings, fmt.Sprintf("%s names the node %s by its ID, although it has moved to %s: use that address in the commands below", FleetFile, c.ID, address))
 			address = c.ID
 		}
@@ -125,16 +127,23 @@ func (p *Plan) withEdits(f File, configs []oldHost) File {
 	m.Env = variables(first)
 	for _, c := range configs {
 		own := variables(c)
-		maps.DeleteFunc(m.Env, func(name, value string) bool { other, ok := own[name]; return !ok || other != value })
+		maps.DeleteFunc(m.Env, func(name, value string) bool {
+			other, ok := own[name]
+			return !ok || other != value
+		})
 	}
 	for i, c := range configs {
 		own := Placement{Env: variables(c)}
-		maps.DeleteFunc(own.Env, func(name, _ string) bool { _, shared := m.Env[name]; return shared })
+		maps.DeleteFunc(own.Env, func(name, _ string) bool {
+			_, shared := m.Env[name]
+			return shared
+		})
 		if !slices.Equal(c.Child.Command, m.Command) {
 			own.Command = c.Child.Command
 		}
 		derived := server{Model: Model{Preset: m.Preset, Command: c.Child.Command, Env: variables(c), Target: m.Target, Version: m.Version}}
-		if _ = derived.complete(true); derived.Target != c.Instances[0].Target {
+		_ = derived.complete(true)
+		if derived.Target != c.Instances[0].Target {
 			own.Target = c.Instances[0].Target
 		}
 		if len(own.Command)+len(own.Env)+len(own.Target) > 0 {

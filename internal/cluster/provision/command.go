@@ -185,7 +185,8 @@ func (s *server) complete(adopted bool) (err error) {
 	for name, value := range s.Env {
 		s.Env[name] = fill(value)
 	}
-	if s.run, err = container.Parse(s.Command); err != nil {
+	s.run, err = container.Parse(s.Command)
+	if err != nil {
 		return s.commandAt.errorf("%w", err)
 	}
 	if err := s.selectGPUs(given); err != nil {
@@ -231,7 +232,8 @@ func (s *server) choosePort(free string) string {
 		if len(published) == 0 && inner != "" {
 			s.addRunOptions("-p", "127.0.0.1:"+free+":"+inner)
 			return free
-		} else if len(published) == 0 {
+		}
+		if len(published) == 0 {
 			return ""
 		}
 		return published[max(0, slices.IndexFunc(published, func(p portMapping) bool { return p.inner == inner }))].outer
@@ -284,7 +286,8 @@ func (s *server) portWarnings(neighbors []*server) (list []string) {
 	if s.derivesPorts() && s.Slot > 0 {
 		list = append(list, fmt.Sprintf("with DP attention, servers on one host collide on their other ports: give each its own %s, at least 32 ports apart", s.kind.RendezvousFlag))
 	}
-	if grpc := servers.Of(s.Preset).GRPC; grpc.Port != "" && (grpc.Flag == "" || !strings.Contains(s.line(), grpc.Flag)) {
+	grpc := servers.Of(s.Preset).GRPC
+	if grpc.Port != "" && (grpc.Flag == "" || !strings.Contains(s.line(), grpc.Flag)) {
 		list = append(list, fmt.Sprintf("servers on one host collide on the gRPC port %s and on their metrics port: give each its own, or run them in containers", grpc.Port))
 	}
 	return list
@@ -306,7 +309,8 @@ func (s *server) checkTarget() error {
 		s.Target = u.String()
 	}
 	port, err := strconv.ParseUint(u.Port(), 10, 16)
-	switch s.port = int(port); {
+	s.port = int(port)
+	switch {
 	case !s.Remote && !input.Loopback(u.Hostname()):
 		return s.targetAt.errorf("it must be on loopback, such as http://127.0.0.1:8000: for a server on another host, use urls in %s", FleetFile)
 	case u.Port() == "":

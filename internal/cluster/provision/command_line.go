@@ -28,13 +28,16 @@ var (
 // hasLines, YAML has joined the lines, so nothing shows where a comment ends.
 func splitWords(line string, hasLines bool) (words []string, err error) {
 	for {
-		if line = line[len(wordGap.FindString(line)):]; line == "" {
+		line = line[len(wordGap.FindString(line)):]
+		if line == "" {
 			return words, nil
 		}
-		if comment := shellComment.FindString(line); comment != "" && hasLines {
+		comment := shellComment.FindString(line)
+		if comment != "" && hasLines {
 			line = line[len(comment):]
 			continue
-		} else if comment != "" {
+		}
+		if comment != "" {
 			return nil, errors.New("it has a comment, whose end is lost when YAML joins lines: " + blockAdvice)
 		}
 		if rest, isPrompt := strings.CutPrefix(line, "$ "); isPrompt && words == nil {
@@ -44,7 +47,8 @@ func splitWords(line string, hasLines bool) (words []string, err error) {
 		word := shellWord.FindString(line)
 		if word == "" {
 			return nil, errors.New("a quote is not closed")
-		} else if i := strings.IndexAny(word, "\u00a0\u200b“”‘’–—"); i >= 0 {
+		}
+		if i := strings.IndexAny(word, "\u00a0\u200b“”‘’–—"); i >= 0 {
 			return nil, fmt.Errorf("it has the typographic character %+q: replace it, or write the command as a list", []rune(word[i:])[0])
 		}
 		bare := wordPart.ReplaceAllStringFunc(word, func(part string) string {

@@ -38,7 +38,8 @@ func (s *server) exposure() string {
 				return fmt.Sprintf("with \"-p %s\" the server listens beyond loopback, %s: remove it, or begin it with 127.0.0.1", p.text, bypass)
 			}
 		}
-		if options := s.Command[:len(s.Command)-len(s.run.Args)]; hasFlag(options, "-P") || hasFlag(options, "--publish-all") {
+		options := s.Command[:len(s.Command)-len(s.run.Args)]
+		if hasFlag(options, "-P") || hasFlag(options, "--publish-all") {
 			return "with --publish-all the server listens beyond loopback, " + bypass + ": remove it"
 		}
 		return ""

@@ -166,7 +166,8 @@ func parseFile(name string, text []byte) (f File, root position, err error) {
 		}
 		return f, root, fmt.Errorf("%s: %w", name, err)
 	}
-	if root = (position{file: name, line: 1}); len(doc.Content) > 0 {
+	root = (position{file: name, line: 1})
+	if len(doc.Content) > 0 {
 		root.node = doc.Content[0]
 	}
 	if err := f.check(root); err != nil {
@@ -299,8 +300,10 @@ func (m Model) on(host string) Placement {
 
 func (p *Placement) normalize(at position) (err error) {
 	// DecodeYAML gives a string to /bin/sh, which would hide the server's flags.
-	if node := at.key("command").node; node != nil && node.Kind == yaml.ScalarNode && len(p.Command) == 3 && p.Command[2] == node.Value {
-		if p.Command, err = splitWords(node.Value, node.Style&yaml.LiteralStyle != 0); err != nil {
+	node := at.key("command").node
+	if node != nil && node.Kind == yaml.ScalarNode && len(p.Command) == 3 && p.Command[2] == node.Value {
+		p.Command, err = splitWords(node.Value, node.Style&yaml.LiteralStyle != 0)
+		if err != nil {
 			return at.key("command").errorf("%w", err)
 		}
 	}
@@ -331,7 +334,8 @@ func (p *Placement) normalize(at position) (err error) {
 func (g gpuList) normalize(at position) error {
 	var used []string
 	for i, set := range g {
-		if g[i] = strings.NewReplacer("+", ",", " ", "").Replace(set); !gpuSet.MatchString(g[i]) || strings.HasSuffix(g[i], ",") {
+		g[i] = strings.NewReplacer("+", ",", " ", "").Replace(set)
+		if !gpuSet.MatchString(g[i]) || strings.HasSuffix(g[i], ",") {
 			return at.item(i).errorf("%q is not a GPU's number or UUID: %s", set, gpuAdvice)
 		}
 		for gpu := range strings.SplitSeq(g[i], ",") {

@@ -48,7 +48,8 @@ func (p *Plan) gateCertificate() *x509.Certificate {
 // gateName returns the name under which clients can verify the gate at an address.
 func (p *Plan) gateName(address string) string {
 	if cert := p.gateCertificate(); cert != nil && cert.VerifyHostname(address) != nil {
-		if i := slices.IndexFunc(cert.DNSNames, func(name string) bool { return !strings.Contains(name, "*") }); i >= 0 {
+		i := slices.IndexFunc(cert.DNSNames, func(name string) bool { return !strings.Contains(name, "*") })
+		if i >= 0 {
 			return cert.DNSNames[i]
 		}
 	}

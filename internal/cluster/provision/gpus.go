@@ -63,7 +63,8 @@ func (s *server) fillRuntimeGPUs() (command []string) {
 func (s *server) selectGPUs(given string) error {
 	if s.gpus == "" {
 		return nil
-	} else if ownSelection.MatchString(given) {
+	}
+	if ownSelection.MatchString(given) {
 		// A build for CUDA or ROCm ignores Vulkan's variable, and init cannot tell the builds apart.
 		rest := strings.ReplaceAll(given, "GGML_VK_VISIBLE_DEVICES={gpu}", "")
 		if s.run == nil && !ownSelection.MatchString(rest) && !deviceVariable.MatchString(rest) {
@@ -127,7 +128,8 @@ var (
 // gpuWarnings lists why a server would probably fail to start on its GPUs.
 func (s *server) gpuWarnings(neighbors []*server) (list []string) {
 	if s.gpus == "" {
-		if other := slices.IndexFunc(neighbors, func(o *server) bool { return o != s && o.fillsFirstGPU() }); other >= 0 && s.fillsFirstGPU() {
+		other := slices.IndexFunc(neighbors, func(o *server) bool { return o != s && o.fillsFirstGPU() })
+		if other >= 0 && s.fillsFirstGPU() {
 			return []string{fmt.Sprintf("it shares a host with model %s, and both take most of GPU 0's memory: set gpus, or %s", neighbors[other].Group, s.kind.MemoryFlag)}
 		}
 		return nil

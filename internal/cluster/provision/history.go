@@ -51,7 +51,10 @@ func (p *Plan) carrySteps() {
 		}
 	}
 	p.Earlier.Promote = slices.DeleteFunc(slices.Clone(before.Promote), func(h Host) bool { return !wanted[h.ID] })
-	p.Earlier.DeadGroups = slices.DeleteFunc(slices.Clone(before.DeadGroups), func(group string) bool { _, back := p.Models[group]; return back })
+	p.Earlier.DeadGroups = slices.DeleteFunc(slices.Clone(before.DeadGroups), func(group string) bool {
+		_, back := p.Models[group]
+		return back
+	})
 
 	next := unconfirmed{Steps: p.AllSteps(), Install: before.Install}
 	for i, h := range next.Leaving { // the directory may move
@@ -101,7 +104,8 @@ func (p *Plan) Revision() (revision.Revision, error) {
 	last := ""
 	for _, id := range p.next.History {
 		number := 0
-		if _, _ = fmt.Sscanf(id, "%d-", &number); number >= r.Number {
+		_, _ = fmt.Sscanf(id, "%d-", &number)
+		if number >= r.Number {
 			r.Number, last = number, id
 		}
 	}
@@ -147,7 +151,8 @@ func (p *Plan) WriteRevision() error {
 	}
 	p.Supersede(r)
 	for _, h := range p.Hosts {
-		if r.Host = h.ID; p.stampOf(h).Own() != r.Own() {
+		r.Host = h.ID
+		if p.stampOf(h).Own() != r.Own() {
 			if err := p.write(path.Join(h.ID, revision.File), r.Encode()); err != nil {
 				return err
 			}

@@ -27,7 +27,8 @@ var dnsName = regexp.MustCompile(`^([a-z0-9][a-z0-9_-]*\.)*([0-9][0-9_-]*)?[a-z]
 func parseHost(text string) (Host, error) {
 	name := strings.ToLower(strings.TrimSuffix(strings.Trim(text, "[] "), "."))
 	ip, err := netip.ParseAddr(name)
-	switch ip = ip.Unmap(); {
+	ip = ip.Unmap()
+	switch {
 	case err == nil && !ip.IsUnspecified() && !ip.IsMulticast() && ip.Zone() == "":
 		if ip.Is6() {
 			return Host{ID: "ip6-" + strings.ReplaceAll(ip.String(), ":", "-"), Address: ip.String()}, nil

@@ -124,9 +124,11 @@ func Compare(h Host, installed, wanted Files) (d Difference) {
 		if name == KeepalivedFile {
 			from, to = withoutInterface(from), withoutInterface(to)
 		}
-		if dir := path.Dir(name); slices.Contains(d.Gained, dir) {
+		dir := path.Dir(name)
+		if slices.Contains(d.Gained, dir) {
 			continue
-		} else if dir != "." {
+		}
+		if dir != "." {
 			node = h.nodeID(dir)
 		}
 		switch base := path.Base(name); {
@@ -134,7 +136,8 @@ func Compare(h Host, installed, wanted Files) (d Difference) {
 		case len(from) == 0 && base != envFile:
 			note(name, "new file")
 		case base == ConfigFile, base == envFile, name == KeepalivedFile, name == gateKeysFile:
-			if note(name, describeChange(name, from, to)...); base == envFile || !slices.Equal(withCommandOf(from, to), from) {
+			note(name, describeChange(name, from, to)...)
+			if base == envFile || !slices.Equal(withCommandOf(from, to), from) {
 				d.Interrupted = append(d.Interrupted, node)
 			}
 		default:
@@ -154,7 +157,8 @@ func Order(hosts []Host, differences map[string]Difference, installed map[string
 	ranks, last, elsewhere := map[string]int{}, "", false
 	for _, h := range hosts {
 		d := differences[h.ID]
-		if ranks[h.ID] = rankOf(len(d.Gained) > 0 || len(installed[h.ID]) == 0, len(d.Lost) > 0); ranks[h.ID] == exchanges {
+		ranks[h.ID] = rankOf(len(d.Gained) > 0 || len(installed[h.ID]) == 0, len(d.Lost) > 0)
+		if ranks[h.ID] == exchanges {
 			last, elsewhere = h.ID, last != ""
 		}
 	}

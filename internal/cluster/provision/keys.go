@@ -56,7 +56,8 @@ func (c *clientEntry) DecodeForm(n *yaml.Node, decode func(*yaml.Node, any)) err
 		decode(n, &c.Keys)
 		return nil
 	}
-	if decode(n, (*plain)(c)); c.Env != "" {
+	decode(n, (*plain)(c))
+	if c.Env != "" {
 		c.Keys = append(c.Keys, secret{Env: c.Env})
 	}
 	if c.File != "" {
@@ -113,7 +114,8 @@ func (c clientEntry) options(l *layout, at position) (text string, err error) {
 	}
 	if at.key("concurrent").node != nil && c.Concurrent < 1 {
 		return "", at.key("concurrent").errorf("use 1 or more, or remove it for no limit")
-	} else if c.Concurrent > 0 {
+	}
+	if c.Concurrent > 0 {
 		text += " concurrent=" + strconv.Itoa(c.Concurrent)
 	}
 	return text, nil
@@ -142,7 +144,8 @@ func (p *Plan) clientKeys(l *layout) (string, error) {
 			key, err := p.readKey(name, item, inUse, len(entry.Models) > 0)
 			if err != nil {
 				return "", at.item(i).errorf("%w", err)
-			} else if owners[key] != "" {
+			}
+			if owners[key] != "" {
 				return "", at.item(i).errorf("this key is already listed for %s", owners[key])
 			}
 			owners[key], text = name, text+name+": "+key+options+"\n"

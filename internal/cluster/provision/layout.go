@@ -112,7 +112,8 @@ type layout struct {
 // newLayout places the hosts and servers of a file, and keeps what earlier runs have decided.
 func newLayout(name string, text []byte, before state) (l *layout, err error) {
 	l = &layout{}
-	if l.File, l.root, err = parseFile(name, text); err != nil {
+	l.File, l.root, err = parseFile(name, text)
+	if err != nil {
 		return nil, err
 	}
 	l.groups = l.File.groups(l.root)
@@ -161,7 +162,8 @@ func (l *layout) placeHosts(before state) error {
 	for i, text := range slices.Concat(l.Hosts, l.Witness) {
 		h, err := parseHost(text)
 		at := l.root.key("hosts").item(i)
-		if h.Witness = i >= len(l.Hosts); h.Witness {
+		h.Witness = i >= len(l.Hosts)
+		if h.Witness {
 			at = l.root.key("witness").item(i - len(l.Hosts))
 		}
 		switch {
@@ -181,7 +183,8 @@ func (l *layout) placeHosts(before state) error {
 	}
 	var join []string
 	for i, h := range slices.SortedStableFunc(slices.Values(l.hosts), func(a, b *placedHost) int { return rank(a) - rank(b) }) {
-		if h.Voter = h.Voter || i < maxVoters; h.Voter {
+		h.Voter = h.Voter || i < maxVoters
+		if h.Voter {
 			join = append(join, h.endpoint(grpcPorts))
 		}
 	}
@@ -255,7 +258,8 @@ func (l *layout) addRoutes(group string, at position) (served string, err error)
 	}
 	for i, name := range names {
 		bare := strings.TrimSuffix(name, ":latest")
-		if j := slices.IndexFunc(l.routes, func(r route) bool { return strings.TrimSuffix(r.Name, ":latest") == bare }); j >= 0 {
+		j := slices.IndexFunc(l.routes, func(r route) bool { return strings.TrimSuffix(r.Name, ":latest") == bare })
+		if j >= 0 {
 			return "", at.key("names").item(i).errorf("%q is already a name of the model %s", name, l.routes[j].Group)
 		}
 		l.routes = append(l.routes, route{Name: name, Served: served, Group: group, Model: m})
@@ -338,7 +342,8 @@ func (h *placedHost) assignPorts(ids map[string]bool) error {
 	ports := map[int]string{grpcPorts: "hanode", httpPorts: "hanode", gatePorts: "hanode"}
 	for _, s := range h.servers {
 		// As in release 0.3.0, the first server of the default group runs in the host's own node.
-		if s.Slot = before[s.Name].Slot; s.Group == hastate.DefaultGroup && !s.Remote && h.ownServer() == s {
+		s.Slot = before[s.Name].Slot
+		if s.Group == hastate.DefaultGroup && !s.Remote && h.ownServer() == s {
 			s.Slot = 0
 			h.Servers[s.Name] = s.serverRecord
 			continue
@@ -346,7 +351,9 @@ func (h *placedHost) assignPorts(ids map[string]bool) error {
 		for tries := 0; s.Slot == 0; tries++ {
 			if tries == maxSlot {
 				return s.commandAt.errorf("host %s would have more than %d servers", h.Address, maxSlot)
-			} else if h.LastSlot = h.LastSlot%maxSlot + 1; !taken[h.LastSlot] {
+			}
+			h.LastSlot = h.LastSlot%maxSlot + 1
+			if !taken[h.LastSlot] {
 				s.Slot, taken[h.LastSlot] = h.LastSlot, true
 			}
 		}
@@ -362,11 +369,15 @@ func (h *placedHost) assignPorts(ids map[string]bool) error {
 		if err := s.complete(s.Slot == 0 && s.served == "" && slices.Equal(s.Command, h.Verbatim)); err != nil {
 			return err
 		}
-		if h.Servers[s.Name] = s.serverRecord; s.Remote {
+		h.Servers[s.Name] = s.serverRecord
+		if s.Remote {
 			continue
-		} else if user := ports[s.port]; user != "" && s.bridged() {
+		}
+		user := ports[s.port]
+		if user != "" && s.bridged() {
 			return s.commandAt.errorf("on %s, %s already has the port %d: remove -p, and init gives each container its own", h.Address, user, s.port)
-		} else if user != "" {
+		}
+		if user != "" {
 			return s.commandAt.errorf("on %s, %s already has the port %d: write {port} in place of the server's port", h.Address, user, s.port)
 		}
 		ports[s.port] = s.Name
@@ -383,7 +394,8 @@ func (h *placedHost) assignPorts(ids map[string]bool) error {
 
 // ownServer returns the server that runs in the host's own node, or nil.
 func (h *placedHost) ownServer() *server {
-	if i := slices.IndexFunc(h.servers, func(s *server) bool { return s.Group == hastate.DefaultGroup && !s.Remote && s.spareAt == nil }); i >= 0 {
+	i := slices.IndexFunc(h.servers, func(s *server) bool { return s.Group == hastate.DefaultGroup && !s.Remote && s.spareAt == nil })
+	if i >= 0 {
 		return h.servers[i]
 	}
 	return nil

@@ -94,7 +94,8 @@ func merge(name string, before, existing, after []string) merged {
 	edits, changes := diff(before, existing), diff(before, after)
 	if equivalent(name, existing, after) && (len(changes) == 0 || len(diff(comments(before), comments(existing))) == 0) {
 		return merged{text: map[bool][]string{true: existing, false: after}[len(changes) == 0]}
-	} else if len(edits) == 0 {
+	}
+	if len(edits) == 0 {
 		return merged{text: after}
 	}
 	all := slices.Clone(changes)
@@ -148,7 +149,8 @@ func meaning(name string, text []string) (value any, valid bool) {
 func describeChange(name string, from, to []string) (list []string) {
 	show := func(sign string, text []string) {
 		for _, line := range text {
-			switch key, _, found := strings.Cut(line, map[string]string{envFile: "=", gateKeysFile: ":"}[path.Base(name)]); {
+			key, _, found := strings.Cut(line, map[string]string{envFile: "=", gateKeysFile: ":"}[path.Base(name)])
+			switch {
 			case path.Ext(name) == ".yaml" || name == KeepalivedFile:
 				list = append(list, sign+hideSecrets(line))
 			case found && keyName.MatchString(key) && path.Base(name) == gateKeysFile:

@@ -70,7 +70,8 @@ func (p *Plan) unusedName(name string) string {
 // retiredNames returns the last path in replacedDir that is taken, if any, and the next.
 func (p *Plan) retiredNames(name string) (last, free string) {
 	for n := 1; ; n++ {
-		if last, free = free, path.Join(replacedDir, fmt.Sprintf("%s.%d", strings.ReplaceAll(name, "/", "-"), n)); !exists(p.Path(free)) {
+		last, free = free, path.Join(replacedDir, fmt.Sprintf("%s.%d", strings.ReplaceAll(name, "/", "-"), n))
+		if !exists(p.Path(free)) {
 			return last, free
 		}
 	}
@@ -101,7 +102,8 @@ func (p *Plan) compare() error {
 	for _, h := range p.layout.hosts {
 		before, known := p.before.Hosts[h.ID]
 		pending := len(p.writes) + len(p.moves) + len(p.certificates)
-		if p.Hosts = append(p.Hosts, h.Host); !known || h.ID == p.replaced {
+		p.Hosts = append(p.Hosts, h.Host)
+		if !known || h.ID == p.replaced {
 			before, p.Added = hostRecord{}, append(p.Added, h.Host)
 		} else if h.Voter && !before.Voter {
 			p.Promote = append(p.Promote, h.Host)
@@ -109,14 +111,16 @@ func (p *Plan) compare() error {
 		ranks[h.ID] = p.compareServers(h, before)
 		for _, name := range slices.Sorted(maps.Keys(h.Files)) {
 			line, err := p.compareFile(h, name, before)
-			if errs = append(errs, err); line > 0 {
+			errs = append(errs, err)
+			if line > 0 {
 				edited = append(edited, fmt.Sprintf("%s (line %d)", p.Path(h.ID, name), line))
 			}
 		}
 		if _, generated := h.Files[envFile]; !generated && h.ID != p.replaced && exists(p.Path(h.ID, envFile)) {
 			edited = append(edited, p.Path(h.ID, envFile))
 		}
-		if errs = append(errs, p.planCertificates(h)); len(p.writes)+len(p.moves)+len(p.certificates) > pending {
+		errs = append(errs, p.planCertificates(h))
+		if len(p.writes)+len(p.moves)+len(p.certificates) > pending {
 			p.Install = append(p.Install, h.Host)
 		} else if p.changedByHand(h.Host) {
 			p.Install = append(p.Install, h.Host)
@@ -127,7 +131,8 @@ func (p *Plan) compare() error {
 		p.Warnings = append(p.Warnings, fmt.Sprintf("edits by hand are kept, but new hosts and servers get only what is in %s: %s", FleetFile, strings.Join(edited, ", ")))
 	}
 	ca, _ := pki.Read(p.Path("ca.pem")) // the first run has none
-	if cert, err := pki.Read(p.Path(GateBundleDir, "gate.pem")); err == nil && needsRenewal(cert, ca) && exists(p.Path("ca.key")) {
+	cert, err := pki.Read(p.Path(GateBundleDir, "gate.pem"))
+	if err == nil && needsRenewal(cert, ca) && exists(p.Path("ca.key")) {
 		p.retire(GateBundleDir, "renewed, so copy it to the applications' hosts again")
 	} else if !exists(p.Path(GateBundleDir)) && exists(p.Path("ca.key")) {
 		p.note(GateBundleDir, "written, with a new certificate")
@@ -161,7 +166,8 @@ func (p *Plan) findLeaving() {
 			}
 		}
 		leaving.Nodes, leaving.Certificates = append(leaving.Nodes, id), append(leaving.Certificates, filepath.Join(dir, id+".pem"))
-		if p.Leaving = append(p.Leaving, leaving); h.BootstrapExpect > 0 && !leaving.Replaced && !p.before.Formed {
+		p.Leaving = append(p.Leaving, leaving)
+		if h.BootstrapExpect > 0 && !leaving.Replaced && !p.before.Formed {
 			p.Warnings = append(p.Warnings, fmt.Sprintf("a cluster that has never started would wait for %s: only in that case, start over in a new directory with a copy of %s", h.Address, FleetFile))
 		}
 	}
@@ -244,19 +250,22 @@ func (p *Plan) compareFile(h *placedHost, name string, before hostRecord) (edite
 	generated, hadFile := before.Files[name]
 	// Clients must be able to use the same keys at a new host, including those added by hand.
 	if name == gateKeysFile && before.Files == nil {
-		if i := slices.IndexFunc(p.layout.hosts, func(o *placedHost) bool { return o.ID != p.replaced && p.before.Hosts[o.ID].Files != nil }); i >= 0 {
+		i := slices.IndexFunc(p.layout.hosts, func(o *placedHost) bool { return o.ID != p.replaced && p.before.Hosts[o.ID].Files != nil })
+		if i >= 0 {
 			source, generated = path.Join(p.layout.hosts[i].ID, name), p.before.Hosts[p.layout.hosts[i].ID].Files[name]
 		}
 	}
 	data, err := os.ReadFile(p.Path(source))
 	if errors.Is(err, fs.ErrNotExist) || source == target && h.ID == p.replaced {
-		if p.writes[target] = h.Files[name]; hadFile {
+		p.writes[target] = h.Files[name]
+		if hadFile {
 			p.note(target, append([]string{"written again"}, describeChange(name, lines(generated), after)...)...)
 		} else if before.Files != nil && path.Dir(name) == "." && name != ServersFile {
 			p.note(target, "new file")
 		}
 		return 0, nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return 0, err
 	}
 	existing := lines(string(data))
@@ -272,7 +281,8 @@ func (p *Plan) compareFile(h *placedHost, name string, before hostRecord) (edite
 		return 0, fmt.Errorf("%s: line %d was edited by hand, and this change would lose that: put the edit into %s, or move the file away to have it written again",
 			p.Path(target), m.editedLine, FleetFile)
 	case source != target || !slices.Equal(m.text, existing):
-		if p.writes[target] = h.Files[name]; !slices.Equal(m.text, after) {
+		p.writes[target] = h.Files[name]
+		if !slices.Equal(m.text, after) {
 			p.writes[target] = strings.Join(append(m.text, ""), "\n")
 		}
 		if source == target && name != ServersFile {

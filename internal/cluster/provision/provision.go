@@ -100,7 +100,8 @@ func NewPlan(r Request) (*Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	if p.layout, err = p.readFile(r, adopted); err != nil {
+	p.layout, err = p.readFile(r, adopted)
+	if err != nil {
 		return nil, err
 	}
 	p.File = p.layout.File
@@ -120,9 +121,11 @@ func NewPlan(r Request) (*Plan, error) {
 }
 
 func (p *Plan) readCredentials(given string) (err error) {
-	if p.credentials, err = os.ReadFile(p.Path(credentialsFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	p.credentials, err = os.ReadFile(p.Path(credentialsFile))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
-	} else if given == "" {
+	}
+	if given == "" {
 		return nil
 	}
 	data, err := os.ReadFile(given)
@@ -140,7 +143,8 @@ func (p *Plan) readState() (adopted []byte, err error) {
 		return nil, nil
 	}
 	var format struct{ Version int }
-	switch err = cmp.Or(err, yaml.Unmarshal(input.Text(data), &format)); {
+	err = cmp.Or(err, yaml.Unmarshal(input.Text(data), &format))
+	switch {
 	case err != nil:
 	case format.Version == 0:
 		return p.adopt(data)
@@ -198,7 +202,8 @@ func (p *Plan) checkBackups(r Request) error {
 	credentials := r.S3Credentials
 	if !p.backsUpToS3() && credentials != "" {
 		return errors.New("--s3-endpoint and --s3-credentials-file need --backup-to s3://BUCKET/PREFIX")
-	} else if !p.backsUpToS3() {
+	}
+	if !p.backsUpToS3() {
 		p.credentials = nil
 	} else if credentials == "" && p.credentials != nil {
 		credentials = p.Path(credentialsFile)
@@ -215,11 +220,13 @@ func (p *Plan) checkBackups(r Request) error {
 // render generates the hosts' files, and records them in the next state.
 func (p *Plan) render(l *layout, keepalivedTemplate string) (err error) {
 	r := renderer{layout: l, dir: p.dir, credentials: p.credentials, keepalivedTemplate: keepalivedTemplate}
-	if r.clientKeys, err = p.clientKeys(l); err != nil {
+	r.clientKeys, err = p.clientKeys(l)
+	if err != nil {
 		return err
 	}
 	if l.BackupTo != "" {
-		if p.next.Recipient, err = p.backupRecipient(); err != nil {
+		p.next.Recipient, err = p.backupRecipient()
+		if err != nil {
 			return err
 		}
 	}
@@ -245,7 +252,8 @@ func (p *Plan) Write() error {
 		}
 	}
 	for _, move := range p.moves {
-		if err := cmp.Or(os.MkdirAll(p.Path(replacedDir), 0o700), os.Rename(p.Path(move[0]), p.Path(move[1]))); err != nil {
+		err := cmp.Or(os.MkdirAll(p.Path(replacedDir), 0o700), os.Rename(p.Path(move[0]), p.Path(move[1])))
+		if err != nil {
 			return err
 		}
 	}
@@ -265,9 +273,11 @@ func (p *Plan) Write() error {
 	}
 	for _, h := range p.Hosts {
 		if name := filepath.Join(h.ID, "ca.pem"); !exists(p.Path(name)) {
-			if ca, err := os.ReadFile(p.Path("ca.pem")); err != nil {
+			ca, err := os.ReadFile(p.Path("ca.pem"))
+			if err != nil {
 				return err
-			} else if err := p.write(name, ca); err != nil {
+			}
+			if err := p.write(name, ca); err != nil {
 				return err
 			}
 		}
@@ -322,7 +332,8 @@ func (p *Plan) Drill() Drill {
 	if len(m.Command) == 0 {
 		d.Fault = "switchover"
 	}
-	if r := p.layout.routes[slices.IndexFunc(p.layout.routes, func(r route) bool { return r.Group == group })]; r.Name != "*" {
+	r := p.layout.routes[slices.IndexFunc(p.layout.routes, func(r route) bool { return r.Group == group })]
+	if r.Name != "*" {
 		d.Model = r.Name
 	}
 	if len(p.Models) > 1 || d.Model != m.Model {

@@ -90,7 +90,8 @@ func (r renderer) render() error {
 			text, marshalErr := yaml.Marshal(list)
 			files[ServersFile], err = "# Written by `hactl init`: the hanode@ units of this host.\n"+string(text), cmp.Or(err, marshalErr)
 		}
-		if h.Files = files; err != nil {
+		h.Files = files
+		if err != nil {
 			return err
 		}
 	}
@@ -101,7 +102,8 @@ func (r renderer) render() error {
 func (r renderer) readVariables(h *placedHost, s *server) (env map[string]string, err error) {
 	env = map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(s.Env)) {
-		if env[name], err = secretOf(s.Env[name]).read(r.dir); err == nil {
+		env[name], err = secretOf(s.Env[name]).read(r.dir)
+		if err == nil {
 			continue
 		}
 		at := r.root.key("models").key(s.Group)
@@ -163,7 +165,8 @@ func (r renderer) templateData(h *placedHost, s *server) map[string]any {
 	}
 	paths := slices.Clone(r.AllowPaths)
 	for _, group := range r.groups {
-		if kind := servers.Of(r.Models[group].Preset).Init; kind.CustomRoutes && !slices.Contains(paths, kind.ProbePath) {
+		kind := servers.Of(r.Models[group].Preset).Init
+		if kind.CustomRoutes && !slices.Contains(paths, kind.ProbePath) {
 			paths = append(paths, kind.ProbePath)
 		}
 	}

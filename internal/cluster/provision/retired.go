@@ -45,7 +45,8 @@ func (s *server) keepRetiredFlag() {
 func withCommandOf(config, other []string) []string {
 	isCommand := func(line string) bool { return strings.HasPrefix(line, "  command: ") }
 	config = slices.Clone(config)
-	if i, j := slices.IndexFunc(config, isCommand), slices.IndexFunc(other, isCommand); i >= 0 && j >= 0 {
+	i, j := slices.IndexFunc(config, isCommand), slices.IndexFunc(other, isCommand)
+	if i >= 0 && j >= 0 {
 		config[i] = other[j]
 	}
 	return config

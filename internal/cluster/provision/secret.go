@@ -27,10 +27,12 @@ type secret struct {
 
 // DecodeForm implements input.SeveralForms.
 func (s *secret) DecodeForm(n *yaml.Node, decode func(*yaml.Node, any)) error {
-	if s.bare = n.Kind == yaml.ScalarNode; s.bare {
+	s.bare = n.Kind == yaml.ScalarNode
+	if s.bare {
 		decode(n, &s.Value)
 		return nil
-	} else if n.Kind != yaml.MappingNode || len(n.Content) != 2 || n.Content[1].Value == "" && n.Content[1].Alias == nil {
+	}
+	if n.Kind != yaml.MappingNode || len(n.Content) != 2 || n.Content[1].Value == "" && n.Content[1].Alias == nil {
 		return errors.New("write a text, {env: NAME} or {file: PATH}, and quote a text that starts with [ or {")
 	}
 	var written struct {
@@ -112,7 +114,8 @@ const envReference, fileReference = "\x00env:", "\x00file:"
 func secretOf(value string) secret {
 	if name, ok := strings.CutPrefix(value, envReference); ok {
 		return secret{Env: name}
-	} else if name, ok := strings.CutPrefix(value, fileReference); ok {
+	}
+	if name, ok := strings.CutPrefix(value, fileReference); ok {
 		return secret{File: name}
 	}
 	return secret{Value: value, bare: true}
@@ -124,7 +127,8 @@ func (v *variables) DecodeForm(n *yaml.Node, decode func(*yaml.Node, any)) error
 	decode(n, &written)
 	*v = variables{}
 	for name, s := range written {
-		if (*v)[name] = s.Value; s.Env != "" {
+		(*v)[name] = s.Value
+		if s.Env != "" {
 			(*v)[name] = envReference + s.Env
 		} else if s.File != "" {
 			(*v)[name] = fileReference + s.File

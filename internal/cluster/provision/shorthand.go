@@ -98,9 +98,11 @@ func (p *Plan) applyFlags(l *layout, text []byte, r Request) ([]byte, error) {
 	isOld := func(text string) bool { return old != nil && l.host(text) == old || deleted[l.host(text)] }
 	lists, listed := map[bool][]string{false: slices.DeleteFunc(slices.Clone(l.Hosts), isOld), true: slices.DeleteFunc(slices.Clone(l.Witness), isOld)}, map[*placedHost]bool{}
 	for i, text := range slices.Concat(r.Hosts, r.Witnesses) {
-		switch h, witness := l.host(text), i >= len(r.Hosts); {
+		h, witness := l.host(text), i >= len(r.Hosts)
+		switch {
 		case h == nil || h == old:
-			if lists[witness], e.changed = append(lists[witness], text), true; !witness {
+			lists[witness], e.changed = append(lists[witness], text), true
+			if !witness {
 				added = append(added, text)
 			}
 		case listed[h]:

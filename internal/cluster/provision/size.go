@@ -16,7 +16,8 @@ func (p *Plan) checkSize() error {
 	servers, nodes := 0, len(p.layout.hosts)
 	for _, h := range p.layout.hosts {
 		for _, s := range h.servers {
-			if servers++; s.Slot != 0 {
+			servers++
+			if s.Slot != 0 {
 				nodes++
 			}
 		}

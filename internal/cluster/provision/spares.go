@@ -16,7 +16,8 @@ func (m *Model) normalizeSpares(at position) error {
 	for _, host := range slices.Sorted(maps.Keys(m.Spares)) {
 		if len(m.Spares[host]) == 0 {
 			return at.key(host).errorf("list this host's spare GPUs, such as [0]")
-		} else if err := m.Spares[host].normalize(at.key(host)); err != nil {
+		}
+		if err := m.Spares[host].normalize(at.key(host)); err != nil {
 			return err
 		}
 	}
@@ -47,7 +48,8 @@ func (h *placedHost) checkSpares() error {
 			for gpu := range strings.FieldsFuncSeq(other.gpus, func(r rune) bool { return r == ',' }) {
 				if other.spareAt == nil && slices.Contains(own, gpu) {
 					return s.spareAt.errorf("GPU %s of %s runs model %s: choose a free one, or give that model other hosts or gpus", gpu, h.Address, other.Group)
-				} else if isNumber(gpu) != isNumber(own[0]) {
+				}
+				if isNumber(gpu) != isNumber(own[0]) {
 					return s.spareAt.errorf("%s and %s could be the same GPU: on a host with spares, use only numbers or only UUIDs", own[0], gpu)
 				}
 			}

@@ -57,7 +57,8 @@ func (r Monitor) Run(ctx context.Context) error {
 		if to != next {
 			next, looks = to, 0
 		}
-		if looks++; to != "" && looks >= reachLooks && r.letLead(ctx, to) {
+		looks++
+		if to != "" && looks >= reachLooks && r.letLead(ctx, to) {
 			notBefore = r.Clock.Now().Add(reachRest)
 		}
 	}

@@ -30,7 +30,8 @@ func (n *Node) backupWarnings(ctx context.Context, p *plan) (warnings []string) 
 	for i, id := range ids {
 		asking.Go(func() {
 			conn, err := n.Peers.Dial(p.answers[id].address)
-			if errs[i] = err; err == nil {
+			errs[i] = err
+			if err == nil {
 				listings[i], errs[i] = pb.NewBackupPeerServiceClient(conn).ListStores(ctx, &pb.ListStoresRequest{})
 				_ = conn.Close()
 			}

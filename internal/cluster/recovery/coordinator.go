@@ -73,7 +73,8 @@ func (n *Node) plan(ctx context.Context) (*plan, error) {
 	var answers []answer
 	var silent []string
 	asked := map[string]bool{"": true, me.GetAddress(): true}
-	for next := []string{me.GetAddress()}; len(next) > 0; {
+	next := []string{me.GetAddress()}
+	for len(next) > 0 {
 		wave := n.inspectAll(ctx, next, nil)
 		answers, next = append(answers, wave...), nil
 		for _, a := range wave {
@@ -134,9 +135,11 @@ func (n *Node) Recover(ctx context.Context, req *pb.RecoverRequest) (*pb.Recover
 		a := p.answers[s.GetNodeId()]
 		resp, err := callSurvivor(ctx, n, a, pb.SurvivorServiceClient.Prepare,
 			&pb.PrepareRequest{Generation: generation, IfGeneration: a.GetGeneration(), IfLastTerm: s.GetLastTerm()})
-		if prepared = append(prepared, a.id()); i == 0 && status.Code(err) == codes.FailedPrecondition {
+		prepared = append(prepared, a.id())
+		if i == 0 && status.Code(err) == codes.FailedPrecondition {
 			return nil, fmt.Errorf("%w: node %s refused the recovery: %s: it is safe to run it again", hastate.ErrPrecondition, a.id(), status.Convert(err).Message())
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, interrupted(a.id(), err, prepared)
 		}
 		p.Survivors[i] = resp.GetNode()
@@ -144,7 +147,8 @@ func (n *Node) Recover(ctx context.Context, req *pb.RecoverRequest) (*pb.Recover
 	}
 	sortByLog(p.GetSurvivors()) // only now can the logs no longer change
 	newest := p.answers[p.GetSurvivors()[0].GetNodeId()]
-	if _, err := callSurvivor(ctx, n, newest, pb.SurvivorServiceClient.Lead, &pb.LeadRequest{Generation: generation, Survivors: ids, Voters: p.GetVoters()}); err != nil {
+	_, err = callSurvivor(ctx, n, newest, pb.SurvivorServiceClient.Lead, &pb.LeadRequest{Generation: generation, Survivors: ids, Voters: p.GetVoters()})
+	if err != nil {
 		return nil, interrupted(newest.id(), err, prepared)
 	}
 	if err := n.awaitVoters(ctx, newest.address, p.GetVoters()); err != nil {

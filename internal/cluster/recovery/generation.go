@@ -56,7 +56,8 @@ func OpenGeneration(path string) (*Generation, error) {
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return g, nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, fmt.Errorf("read the recovery record: %w", err)
 	}
 	dec := json.NewDecoder(bytes.NewReader(data))

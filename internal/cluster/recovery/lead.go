@@ -62,7 +62,8 @@ func (n *Node) Lead(ctx context.Context, req *pb.LeadRequest) (*pb.LeadResponse,
 		lease = max(lease, time.Duration(max(g.GetTtlMs(), g.GetPolicy().GetTtlMs()))*time.Millisecond)
 	}
 	cmd.Epoch += leap
-	if err := n.commit(ctx, generation, append(n.promotions(req.GetVoters()), &pb.Command{Op: &pb.Command_Recover{Recover: cmd}})...); err != nil {
+	err := n.commit(ctx, generation, append(n.promotions(req.GetVoters()), &pb.Command{Op: &pb.Command_Recover{Recover: cmd}})...)
+	if err != nil {
 		return nil, err
 	}
 	if err := n.leapIndex(ctx, generation, cmd.GetEpoch()); err != nil {
@@ -72,7 +73,8 @@ func (n *Node) Lead(ctx context.Context, req *pb.LeadRequest) (*pb.LeadResponse,
 	if err := retry.Sleep(ctx, time.Until(began.Add(election.WaiterTTL(lease)+n.Profile.GrantSlack))); err != nil {
 		return nil, fmt.Errorf("wait out the old leases: %w", err)
 	}
-	if err := n.appendEntry(ctx, generation, &raft.Log{Term: generation, Type: raft.LogConfiguration, Data: soleVoter(end.GetNodeId(), req.GetSurvivors())}); err != nil {
+	err = n.appendEntry(ctx, generation, &raft.Log{Term: generation, Type: raft.LogConfiguration, Data: soleVoter(end.GetNodeId(), req.GetSurvivors())})
+	if err != nil {
 		return nil, err
 	}
 	n.Logger.Warn("recovered from quorum loss", "generation", generation, "members", req.GetSurvivors(), "last_index", end.GetLastIndex(), "epoch", cmd.GetEpoch())

@@ -130,7 +130,8 @@ func (p *plan) check() {
 		}
 		voters++
 		// Nodes that are pending, removed or of different generations elect no leader together.
-		if a, ok := p.answers[m.GetNodeId()]; ok && a.GetGeneration() == newest.GetGeneration() && a.GetRecovered() <= a.GetGeneration() &&
+		a, ok := p.answers[m.GetNodeId()]
+		if ok && a.GetGeneration() == newest.GetGeneration() && a.GetRecovered() <= a.GetGeneration() &&
 			newest.GetNode().GetLastTerm() >= a.GetGeneration() && a.GetConflict() == "" {
 			able++
 		}

@@ -98,7 +98,8 @@ func (a *Address) enter(p phase) {
 	if p <= a.stop.phase {
 		return
 	}
-	if a.stop.phase = p; p > finishing && a.held.Load() {
+	a.stop.phase = p
+	if p > finishing && a.held.Load() {
 		if err := a.host.deferConnections(p != holding); err != nil {
 			a.log.Warn("cannot defer connections to the virtual address; new requests get 503 until it has moved", "error", err)
 		}

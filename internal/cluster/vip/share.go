@@ -70,7 +70,10 @@ func (a *Address) watch(ctx context.Context, send Send) {
 			if running[node] == nil {
 				sending, cancel := context.WithCancel(ctx)
 				running[node] = cancel
-				senders.Go(func() { defer cancel(); a.share(sending, send, node, process) })
+				senders.Go(func() {
+					defer cancel()
+					a.share(sending, send, node, process)
+				})
 			}
 		}
 		for node, cancel := range running {
@@ -87,7 +90,8 @@ func (a *Address) update(ip netip.Addr) (orphans []netip.AddrPort) {
 	held := a.host.holds(ip)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.held.Store(held); !held {
+	a.held.Store(held)
+	if !held {
 		a.used = time.Time{}
 	} else if len(a.clients(func(*connection) bool { return true })) > 0 {
 		a.used = time.Now()
@@ -126,7 +130,8 @@ func (a *Address) share(ctx context.Context, send Send, node, process string) {
 		if due {
 			encoded, _ := json.Marshal(m) // addresses always encode
 			err := send(ctx, node, encoded)
-			if listed = len(m.Clients) > 0; err != nil {
+			listed = len(m.Clients) > 0
+			if err != nil {
 				arrived = nil // wait for the next complete report
 			}
 		}

@@ -52,7 +52,8 @@ func (b *Batcher) addEvidence(items []*item) {
 		}
 		group, field := evidenceField(cmd)
 		*field = b.cfg.Evidence(group)
-		if grown, err := newItem(delayed(cmd, it.lossProposed), it.deadline, nil); err == nil && grown.size-it.size <= room {
+		grown, err := newItem(delayed(cmd, it.lossProposed), it.deadline, nil)
+		if err == nil && grown.size-it.size <= room {
 			room -= grown.size - it.size
 			it.data = grown.data
 		}

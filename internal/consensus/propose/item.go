@@ -71,7 +71,8 @@ const spareSlack = 128
 func newItem(cmd *pb.Command, deadline time.Time, done func(*pb.Result, error)) (*item, error) {
 	data, _ := spare.Get().(*[]byte)
 	var err error
-	if *data, err = wire.AppendCommand((*data)[:0], cmd); err != nil {
+	*data, err = wire.AppendCommand((*data)[:0], cmd)
+	if err != nil {
 		return nil, fmt.Errorf("encode command: %w: %w", hastate.ErrInvalid, err)
 	}
 	if cap(*data) > 2*len(*data)+spareSlack {

@@ -119,7 +119,8 @@ func (n *Node) Propose(ctx context.Context, cmd *pb.Command) (*pb.Result, error)
 	defer cancel()
 	var uncertain error
 	backoff := retry.Backoff{First: retryMin, Max: retryMax, Jitter: true}
-	for proposed := time.Now(); ; {
+	proposed := time.Now()
+	for {
 		res, err := n.ProposeOnce(ctx, delayed(cmd, proposed))
 		switch {
 		case err == nil && (uncertain == nil || !isOwnLimit(res)):

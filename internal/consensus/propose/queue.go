@@ -139,7 +139,8 @@ func (q *queue) claim(line *[]*item, maxItems, maxBytes int) (out []*item, size 
 		}
 	}
 	clear((*line)[:n])
-	if *line = (*line)[n:]; len(*line) == 0 {
+	*line = (*line)[n:]
+	if len(*line) == 0 {
 		*line = nil
 	}
 	return out, size

@@ -29,7 +29,8 @@ func (n *Node) checkQuorum() {
 		voters, responding := n.voters(), 0
 		for _, id := range voters {
 			// The first requests for votes precede candidateSince.
-			if at, ok := n.Transport.LastAnswered(raft.ServerID(id)); id == n.cfg.NodeID || ok && at >= q.candidateSince.Add(-n.cfg.Profile.Heartbeat) {
+			at, ok := n.Transport.LastAnswered(raft.ServerID(id))
+			if id == n.cfg.NodeID || ok && at >= q.candidateSince.Add(-n.cfg.Profile.Heartbeat) {
 				responding++
 			}
 		}

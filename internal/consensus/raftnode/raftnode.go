@@ -101,7 +101,8 @@ func Open(cfg Config) (_ *Node, err error) {
 	o.Heartbeat, o.Quiet, o.Election = cfg.Profile.Heartbeat, cfg.Profile.Quiet, cfg.Profile.Heartbeat
 	o.Serving, o.BeforePreVote, o.Logger, o.Clock = n.participates, n.beforePreVote, n.log, cfg.Clock
 	o.Refuse = cfg.StorageFailure
-	if n.Transport, err = transport.New(o); err != nil {
+	n.Transport, err = transport.New(o)
+	if err != nil {
 		return nil, err
 	}
 	n.applier = &applier{Machine: n.machine, snapshots: cfg.Dir.Snapshots, clock: cfg.Clock, committed: n.Transport.Committed, id: o.ID}

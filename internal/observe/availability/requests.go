@@ -79,7 +79,8 @@ func (r *RequestReporter) collect() {
 	}
 	unsettled := func(last *pb.ReportRequests) bool { return last.GetNodeId() == r.NodeID && last.GetInFlight() > 0 }
 	for _, g := range r.State.Groups() {
-		if name := g.GetName(); counts[name] != nil || inFlight[name] > 0 || slices.ContainsFunc(r.State.RequestReports(name), unsettled) {
+		name := g.GetName()
+		if counts[name] != nil || inFlight[name] > 0 || slices.ContainsFunc(r.State.RequestReports(name), unsettled) {
 			r.pending = append(r.pending, &pb.ReportRequests{
 				Group: name, NodeId: r.NodeID, Counts: counts[name], InFlight: inFlight[name], Process: r.process, Batch: rand.Uint64(), //nolint:gosec // not a secret
 			})
@@ -94,7 +95,8 @@ func (r *RequestReporter) flush(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, proposeTimeout)
 	defer cancel()
 	for ; len(r.pending) > 0; r.pending = r.pending[1:] {
-		if _, err := r.Propose(ctx, &pb.Command{Op: &pb.Command_ReportRequests{ReportRequests: r.pending[0]}}); err != nil {
+		_, err := r.Propose(ctx, &pb.Command{Op: &pb.Command_ReportRequests{ReportRequests: r.pending[0]}})
+		if err != nil {
 			return
 		}
 	}
@@ -105,13 +107,15 @@ func (r *RequestReporter) flush(ctx context.Context) {
 func sumRequests(periods []*pb.RequestPeriod, since, until, now int64) *pb.RequestPeriod {
 	var step int64
 	for _, ring := range state.RequestRings {
-		if step = ring.StepMillis; now/step-since/step < ring.Slots {
+		step = ring.StepMillis
+		if now/step-since/step < ring.Slots {
 			break
 		}
 	}
 	sum := &pb.RequestPeriod{StartUnixMs: since - since%step, EndUnixMs: (until + step - 1) / step * step, Counts: &pb.RequestCounts{}}
 	for _, p := range periods {
-		if start := p.GetStartUnixMs(); p.GetEndUnixMs()-start == step && start >= sum.StartUnixMs && start < sum.EndUnixMs {
+		start := p.GetStartUnixMs()
+		if p.GetEndUnixMs()-start == step && start >= sum.StartUnixMs && start < sum.EndUnixMs {
 			state.AddRequests(sum.Counts, p.GetCounts())
 		}
 	}

@@ -73,7 +73,8 @@ func (s Server) GetAvailability(ctx context.Context, req *pb.GetAvailabilityRequ
 	}
 	var ongoing *pb.AvailabilitySpan
 	if open := state.OpenSpan(cursor, end); open != nil {
-		if spans = append(spans, open); down {
+		spans = append(spans, open)
+		if down {
 			ongoing = open
 		}
 	}

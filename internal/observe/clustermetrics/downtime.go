@@ -34,7 +34,8 @@ func (d *downtime) sample(state State, group string, now time.Time, noPrimary, t
 		d.downAt, d.endedUnixMs, d.counted = now, now.UnixMilli(), d.counted+seconds
 		return seconds
 	}
-	if d.downAt = (time.Time{}); cursor.GetSeenUnixMs() < d.endedUnixMs { // the record has yet to catch up
+	d.downAt = (time.Time{})
+	if cursor.GetSeenUnixMs() < d.endedUnixMs { // the record has yet to catch up
 		return 0
 	}
 	if cursor.GetRecent() > d.seen {

@@ -171,7 +171,8 @@ func (o *Outages) observe(g *pb.Group, after uint64) (total float64) {
 
 // causeOf maps a transition to a fixed word. Its reason is free text and must not become a label.
 func causeOf(t *pb.Transition) string {
-	switch kind, why := t.GetKind(), cause.OfTransition(t); {
+	kind, why := t.GetKind(), cause.OfTransition(t)
+	switch {
 	case why == cause.Drill:
 		return causeDrill
 	case why == cause.Impaired:

@@ -32,7 +32,8 @@ func (s *Server) serveAction(w http.ResponseWriter, r *http.Request) {
 	}
 	var result string
 	var err error
-	switch ctx, c := r.Context(), s.nodes.client(); r.PathValue("name") {
+	ctx, c := r.Context(), s.nodes.client()
+	switch r.PathValue("name") {
 	case "switchover":
 		result, err = switchover(ctx, c, &pb.SwitchoverRequest{Group: group, To: r.Form.Get("to"), Reason: reason})
 	case "pause":

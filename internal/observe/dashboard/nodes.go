@@ -94,7 +94,8 @@ func (n *nodes) status(ctx context.Context) (*pb.StatusResponse, error) {
 			if r.err == nil {
 				r.status, r.err = call(ctx, c, client.Repeatable, pb.NewClusterServiceClient, pb.ClusterServiceClient.Status, &pb.StatusRequest{AskOthers: true})
 			}
-			if id := last.GetHeader().GetClusterId(); r.err == nil && id != "" && id != r.status.GetHeader().GetClusterId() {
+			id := last.GetHeader().GetClusterId()
+			if r.err == nil && id != "" && id != r.status.GetHeader().GetClusterId() {
 				r.err = fmt.Errorf("%w: restart the dashboard if the cluster was rebuilt", hastate.ErrOtherCluster)
 			}
 			responses <- r

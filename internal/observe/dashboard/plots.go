@@ -70,7 +70,8 @@ func sampleOf(g *pb.Group, st *pb.StatusResponse, now time.Time) sample {
 	add := func(gate *pb.GateTraffic) {
 		t := gate.GetByGroup()[g.GetName()]
 		served, failed := t.GetRequests().GetServed(), t.GetRequests().GetFailed()+t.GetRequests().GetServerErrors()
-		if requests, failures = requests+served+failed, failures+failed; t.GetFirstTokenMs() > 0 {
+		requests, failures = requests+served+failed, failures+failed
+		if t.GetFirstTokenMs() > 0 {
 			timed, firstTokens = timed+served, firstTokens+served*t.GetFirstTokenMs()
 		}
 	}

@@ -69,7 +69,8 @@ func Listen(address string, options client.Options, secure *tls.Config) (*Server
 	}
 	s := &Server{tls: secure, token: rand.Text(), nodes: &nodes{options: options, clients: map[string]*client.Client{}}}
 	if secure != nil && len(secure.Certificates) > 0 {
-		if s.caller, err = auth.FromCertificate(secure.Certificates[0].Leaf); err != nil {
+		s.caller, err = auth.FromCertificate(secure.Certificates[0].Leaf)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -93,7 +93,8 @@ func (s *Server) status(ctx context.Context, _ string) (any, error) {
 	}
 	s.history.add(st, time.Now())
 	v := newStatusView(st)
-	if v.Caller = s.caller; !s.may(auth.Operator) {
+	v.Caller = s.caller
+	if !s.may(auth.Operator) {
 		v.Locked = "This needs the operator role"
 	}
 	return v, nil
@@ -157,7 +158,8 @@ func newGroupView(g *pb.Group, st *pb.StatusResponse) groupView {
 		v.Level, v.State.Phase = bad, "failing"
 	}
 	var standbys *pb.Standbys
-	if i := slices.IndexFunc(st.GetStandbys(), func(s *pb.Standbys) bool { return s.GetGroup() == g.GetName() }); i >= 0 {
+	i := slices.IndexFunc(st.GetStandbys(), func(s *pb.Standbys) bool { return s.GetGroup() == g.GetName() })
+	if i >= 0 {
 		standbys = st.GetStandbys()[i]
 	}
 	for _, in := range st.GetInstances() {

@@ -55,7 +55,8 @@ func Hosts(st *pb.StatusResponse) (hosts []*Host) {
 			h = &Host{Name: name}
 			byName[name], hosts = h, append(hosts, h)
 		}
-		if h.Members = append(h.Members, m); m.GetReachable() {
+		h.Members = append(h.Members, m)
+		if m.GetReachable() {
 			h.Reachable++
 		}
 	}
@@ -121,7 +122,8 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 			if s.Load != nil && requests > 0 {
 				s.Share = fmt.Sprintf("%.0f%%", 100*float64(s.Load.GetRequests())/float64(requests))
 			}
-			switch s.Status = InstanceState(s.Instance); {
+			s.Status = InstanceState(s.Instance)
+			switch {
 			case !m.GetReachable() && s.Load == nil:
 				s.Status, s.Why = "unreachable", ""
 			case id == state.Holder && st.GetFailingPrimaries()[g.GetName()] != "":

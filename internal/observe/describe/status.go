@@ -30,7 +30,8 @@ func LostQuorum(st *pb.StatusResponse) (missing []string, voters int) {
 		if m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
 			continue
 		}
-		if voters++; !m.GetReachable() {
+		voters++
+		if !m.GetReachable() {
 			missing = append(missing, m.GetNodeId())
 		}
 	}

@@ -51,7 +51,8 @@ func (s *Server) prepare(ctx context.Context, g *pb.Group, fault pb.DrillFault) 
 	}
 	if len(p.standbys) == 0 && spares > 0 {
 		return nil, refused("only spares could take over, and they do not come for a short fault: use the fault start-spares")
-	} else if len(p.standbys) == 0 {
+	}
+	if len(p.standbys) == 0 {
 		return nil, refused("no standby is eligible to take over: their nodes do not respond")
 	}
 	return p, nil
@@ -88,7 +89,8 @@ func refusal(st *pb.StatusResponse, g *pb.Group, r *pb.Rollout, fault pb.DrillFa
 		if in.GetGroup() != g.GetName() || in.GetNodeId() != node {
 			continue
 		}
-		if _, no := election.Rank([]election.Candidate{eligibility.FromRecord(in, 0)}, eligibility.Preference(g, r, 0)); len(no) > 0 {
+		_, no := election.Rank([]election.Candidate{eligibility.FromRecord(in, 0)}, eligibility.Preference(g, r, 0))
+		if len(no) > 0 {
 			return fmt.Sprintf("the primary %s would not be an eligible standby afterward: %s", node, no[0].Reason)
 		}
 	}

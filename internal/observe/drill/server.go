@@ -58,7 +58,8 @@ func (s *Server) StartDrill(ctx context.Context, req *pb.StartDrillRequest) (*pb
 	if req.GetStartSpares() {
 		return s.startSpares(ctx, cmp.Or(req.GetGroup(), hastate.DefaultGroup), req)
 	}
-	if _, known := pb.DrillFault_name[int32(req.GetFault())]; !known || req.GetFault() == pb.DrillFault_DRILL_FAULT_UNSPECIFIED {
+	_, known := pb.DrillFault_name[int32(req.GetFault())]
+	if !known || req.GetFault() == pb.DrillFault_DRILL_FAULT_UNSPECIFIED {
 		return nil, fmt.Errorf("%w: the fault must be switchover, kill-server or isolate-node", hastate.ErrInvalid)
 	}
 	if err := s.Read(ctx); err != nil {
@@ -89,7 +90,8 @@ func (s *Server) StartDrill(ctx context.Context, req *pb.StartDrillRequest) (*pb
 	if !req.GetDryRun() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if p.drill.Id, err = s.record(ctx, p.drill); err != nil {
+		p.drill.Id, err = s.record(ctx, p.drill)
+		if err != nil {
 			return nil, err
 		}
 		s.accepted = p

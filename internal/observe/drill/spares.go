@@ -17,7 +17,8 @@ func (s *Server) startSpares(ctx context.Context, group string, req *pb.StartDri
 		if !spare.Is(in) {
 			continue
 		}
-		switch resp.Standbys = append(resp.Standbys, in.GetNodeId()); {
+		resp.Standbys = append(resp.Standbys, in.GetNodeId())
+		switch {
 		case req.GetDryRun():
 		case in.GetNodeId() == s.NodeID:
 			s.TrySpare(group)

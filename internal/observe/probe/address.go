@@ -23,7 +23,8 @@ func (s *Server) checkAddress(r *http.Request) error {
 	case !from.Addr().IsLoopback() && !vip.IsLocal(from.Addr()): // the port has no authentication
 		return errors.New("the parameter address is only for checks from this node's own host")
 	}
-	if s.cfg.VirtualAddress.Set(ip); s.cfg.VirtualAddress.Released() {
+	s.cfg.VirtualAddress.Set(ip)
+	if s.cfg.VirtualAddress.Released() {
 		return errors.New("the node is stopping, and has released the virtual address")
 	}
 	return nil

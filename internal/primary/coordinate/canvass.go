@@ -42,7 +42,8 @@ func (c *Coordinator) canvassFor(ctx context.Context, g *pb.Group, ch choice) []
 		}
 		return candidates
 	}
-	if ranked, _ := c.rank(g, candidates, ch); ch.only != "" || len(ranked) > 0 && ranked[0].State == pb.InstanceState_INSTANCE_STATE_READY {
+	ranked, _ := c.rank(g, candidates, ch)
+	if ch.only != "" || len(ranked) > 0 && ranked[0].State == pb.InstanceState_INSTANCE_STATE_READY {
 		return candidates
 	}
 	return append(candidates, c.canvass(ctx, far)...)
@@ -61,7 +62,8 @@ func (c *Coordinator) canvassForOrder(ctx context.Context, g *pb.Group, ch choic
 			return node != ch.never && (ch.only == "" || node == ch.only) &&
 				!slices.ContainsFunc(candidates, func(cand election.Candidate) bool { return cand.NodeID == node })
 		})
-		if ranked, _ := c.rank(g, candidates, ch); len(ranked) > 0 || !missed || poll == orderPolls || retry.Sleep(ctx, firstRetry) != nil {
+		ranked, _ := c.rank(g, candidates, ch)
+		if len(ranked) > 0 || !missed || poll == orderPolls || retry.Sleep(ctx, firstRetry) != nil {
 			return candidates
 		}
 	}

@@ -313,7 +313,8 @@ func (c *Coordinator) elected(s *standing, g *pb.Group, err error) {
 		// A candidate that was granted and gave up before it served was not there
 		// to choose for a while: more grants than instances are a sign that this
 		// leads nowhere fast.
-		if s.unserved++; s.unserved > len(c.cfg.State.Instances(g.GetName())) {
+		s.unserved++
+		if s.unserved > len(c.cfg.State.Instances(g.GetName())) {
 			s.nextTry = now.Add(retryAfter(s.unserved))
 		}
 	case errors.Is(err, errMoved), errors.Is(err, context.Canceled):

@@ -160,7 +160,8 @@ func onlyLast(g *pb.Group) string {
 
 // awaitLease waits until the group may be granted and returns it as it is then.
 func (c *Coordinator) awaitLease(ctx context.Context, was *pb.Group, ch choice) (*pb.Group, election.Decision, error) {
-	for promised := c.cfg.Promises.GivenAt(was.GetName()); ; {
+	promised := c.cfg.Promises.GivenAt(was.GetName())
+	for {
 		changed := c.cfg.State.Changed()
 		g, ok := c.cfg.State.Group(was.GetName())
 		if !ok || g.GetEpoch() != was.GetEpoch() {
@@ -202,13 +203,15 @@ func (c *Coordinator) grant(ctx context.Context, g *pb.Group, ch choice, d elect
 		}
 	}
 	if ch.regrant {
-		if kind = pb.TransitionKind_TRANSITION_KIND_FAILOVER; to == ch.first {
+		kind = pb.TransitionKind_TRANSITION_KIND_FAILOVER
+		if to == ch.first {
 			kind = pb.TransitionKind_TRANSITION_KIND_REGRANT
 		}
 	}
 	if (g.GetPaused() || g.GetHeld()) && kind == pb.TransitionKind_TRANSITION_KIND_FAILOVER || g.GetPaused() && kind == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER {
 		// The state machine takes no automatic failover now; an order led to this one, or nobody has served.
-		if kind = pb.TransitionKind_TRANSITION_KIND_FORCED; ch.want == election.WantNone && c.holdTimedOut(g) {
+		kind = pb.TransitionKind_TRANSITION_KIND_FORCED
+		if ch.want == election.WantNone && c.holdTimedOut(g) {
 			reason += fmt.Sprintf("; the group is held, but the last holder did not return within %v", holdTimeout)
 		} else if ch.want == election.WantNone {
 			reason += "; the group is held, but the last holder never served after its grant"

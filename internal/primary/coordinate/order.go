@@ -219,7 +219,8 @@ func (c *Coordinator) settle(ctx context.Context, g *pb.Group, ch choice) (*pb.T
 			if t, err = c.awaitServing(ctx, g, epoch); err == nil {
 				return t, nil
 			}
-			if grants--; grants == 0 {
+			grants--
+			if grants == 0 {
 				return nil, err
 			}
 			ch = ch.after(err)

@@ -64,7 +64,8 @@ func (c *Coordinator) relieve(g *pb.Group, asleep sleeper) {
 		return
 	}
 	last := max(s.relieved, c.lastRelief(g.GetName()))
-	if now := c.cfg.Clock.Now(); last != 0 && now.Sub(last) < election.ReliefPause && now.Sub(max(asleep.since, last)) < election.ReliefAgainAfter {
+	now := c.cfg.Clock.Now()
+	if last != 0 && now.Sub(last) < election.ReliefPause && now.Sub(max(asleep.since, last)) < election.ReliefAgainAfter {
 		return
 	}
 	if r, _ := c.cfg.State.Rollout(g.GetName()); rollout.Active(r) {
@@ -95,7 +96,8 @@ func (c *Coordinator) relieve(g *pb.Group, asleep sleeper) {
 func (c *Coordinator) lastRelief(group string) clock.Instant {
 	for _, t := range c.cfg.State.History(group, 0) {
 		// All other switchovers are an operator's, of a rollout that is taken back, or of a node that stopped.
-		if by := t.GetDetectedBy(); cause.OfTransition(t) == cause.ServerFailed && t.GetKind() == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER && by != "" && by != byOperator {
+		by := t.GetDetectedBy()
+		if cause.OfTransition(t) == cause.ServerFailed && t.GetKind() == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER && by != "" && by != byOperator {
 			return c.storedAt(t.GetEpoch())
 		}
 	}

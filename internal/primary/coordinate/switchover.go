@@ -151,7 +151,8 @@ func (c *Coordinator) warm(ctx context.Context, g *pb.Group, to string) ([]elect
 		hot := cand.State == pb.InstanceState_INSTANCE_STATE_READY && (digest == "" || cand.ModelDigest == digest)
 		given := consent{asked: c.cfg.Clock.Now()}
 		var err error
-		if given.number, err = c.nominate(ctx, g, cand, false, !hot || cand.StandbyMode != ""); err != nil {
+		given.number, err = c.nominate(ctx, g, cand, false, !hot || cand.StandbyMode != "")
+		if err != nil {
 			if ctx.Err() != nil {
 				return nil, given, ctx.Err()
 			}

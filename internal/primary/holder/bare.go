@@ -41,7 +41,8 @@ func (e evUnable) apply(m *machine, _ clock.Instant) {
 		return
 	}
 	before := m.hold.unable
-	if m.hold.unable = "the model server cannot load its model: " + e.why; m.hold.unable == before {
+	m.hold.unable = "the model server cannot load its model: " + e.why
+	if m.hold.unable == before {
 		return // it is tried again and again while no other takes over
 	}
 	m.warnf("epoch %d: the primary has no model, and %s", e.epoch, m.hold.unable)

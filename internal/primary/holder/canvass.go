@@ -19,7 +19,8 @@ func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.Canvas
 	trouble := ""
 	if limit := time.Duration(req.GetProbeMs()) * time.Millisecond; limit != 0 && h.mayProbe() {
 		trouble = probe(ctx, limit, h.cfg.Instance.Probe)
-		if limit = time.Duration(req.GetCanaryMs()) * time.Millisecond; limit != 0 && trouble == "" {
+		limit = time.Duration(req.GetCanaryMs()) * time.Millisecond
+		if limit != 0 && trouble == "" {
 			if trouble = probe(ctx, limit, h.cfg.Instance.Canary); trouble != "" {
 				trouble = "the model server reports ready, but a canary failed: " + trouble
 			}

@@ -25,7 +25,8 @@ type failsafe struct {
 
 // report adds the failsafe renewals to a renewal in the log, for the availability record.
 func (f failsafe) report(a actRenew) actRenew {
-	if a.afterFailsafe = f.active; f.paused > 0 {
+	a.afterFailsafe = f.active
+	if f.paused > 0 {
 		a.paused, a.resumedAgo = f.paused, a.q.Sub(f.resumed)
 	}
 	return a
@@ -79,7 +80,8 @@ func (e evFailsafe) apply(m *machine, now clock.Instant) {
 	if e.err == nil && now >= e.deadline {
 		e.err = context.DeadlineExceeded
 	}
-	if f.asking, f.err = false, e.err; e.err != nil {
+	f.asking, f.err = false, e.err
+	if e.err != nil {
 		f.retryAt = now.Add(h.renew / 4)
 		return
 	}

@@ -341,7 +341,8 @@ func (e evRenewed) apply(m *machine, now clock.Instant) {
 		return
 	}
 	h := &m.hold
-	if h.renewals--; !m.held() {
+	h.renewals--
+	if !m.held() {
 		return
 	}
 	switch e.outcome {

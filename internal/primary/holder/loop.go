@@ -392,13 +392,15 @@ func (l *loop) watch(ctx context.Context) {
 // inform asks the instance what it can, whenever it has come up.
 func (l *loop) inform(ctx context.Context) {
 	up, asked := false, false
-	for tries := 0; ctx.Err() == nil; {
+	tries := 0
+	for ctx.Err() == nil {
 		s, news := l.watchSnapshot()
 		now := s.Known && s.Status.State != pb.InstanceState_INSTANCE_STATE_DOWN
 		if now && !up {
 			asked, tries = false, 0
 		}
-		if up = now; up && !asked {
+		up = now
+		if up && !asked {
 			if asked = l.tellInfo(ctx); !asked {
 				if retry.Sleep(ctx, retry.Delay(tries, firstRetry, lastRetry)) != nil {
 					return

@@ -253,7 +253,8 @@ func (m *machine) tick(now clock.Instant) {
 	if m.held() {
 		m.tickHeld(now)
 	}
-	if m.tickPause(now); m.phase == phasePaused {
+	m.tickPause(now)
+	if m.phase == phasePaused {
 		m.tickFailsafe(now)
 	}
 	if m.phase == phaseFencing {
@@ -290,7 +291,8 @@ func (m *machine) tickHeld(now clock.Instant) {
 		m.do(h.failsafe.report(actRenew{epoch: m.lease.Epoch(), q: now, timeout: timeout}))
 	}
 	m.tickFailsafe(now)
-	if m.tickSpared(now); !m.held() {
+	m.tickSpared(now)
+	if !m.held() {
 		return
 	}
 	if m.phase == phaseDraining {

@@ -42,7 +42,8 @@ func (e evLoadFailed) apply(m *machine, _ clock.Instant) { m.unloaded = e }
 // lacks is why the instance does not have the model that it should, empty if it has or if that is under way.
 func (m *machine) lacks() string {
 	has := m.status.Model.GetDigest()
-	if want := rollout.Wanted(m.rec, m.rollout, m.node, has).GetDigest(); want == "" || want == has || want != m.unloaded.digest {
+	want := rollout.Wanted(m.rec, m.rollout, m.node, has).GetDigest()
+	if want == "" || want == has || want != m.unloaded.digest {
 		return ""
 	}
 	return m.unloaded.why
@@ -111,7 +112,8 @@ func (h *Holder) toLoad(s Snapshot) *pb.ModelRef {
 // one: after it was started anew, and when it is its turn in a rollout. Until then it is no
 // candidate.
 func (l *loop) keepModel(ctx context.Context) {
-	for tries := 0; ctx.Err() == nil; {
+	tries := 0
+	for ctx.Err() == nil {
 		s, news := l.watchSnapshot()
 		want := l.toLoad(s)
 		if want == nil {
@@ -177,7 +179,8 @@ func (l *loop) cordon(ctx context.Context, balanced BalancedRequests, stays func
 // bring loads a model and waits until the instance is ready with it.
 func (l *loop) bring(ctx context.Context, want *pb.ModelRef) error {
 	limit := instance.DefaultLoadTimeout
-	if r := l.Status().Rollout; r.GetTarget().GetDigest() == want.GetDigest() || r.GetPrevious().GetDigest() == want.GetDigest() {
+	r := l.Status().Rollout
+	if r.GetTarget().GetDigest() == want.GetDigest() || r.GetPrevious().GetDigest() == want.GetDigest() {
 		limit = max(limit, time.Duration(r.GetPlan().GetStepMs())*time.Millisecond)
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
@@ -256,7 +259,10 @@ func (h *Holder) makeReady() error {
 	}
 	ctx, cancel = context.WithTimeout(h.ctx, settleTime)
 	defer cancel()
-	if !h.until(ctx, func(now Snapshot) bool { s = now; return !h.preparable(s) }) {
+	if !h.until(ctx, func(now Snapshot) bool {
+		s = now
+		return !h.preparable(s)
+	}) {
 		return fmt.Errorf("the model was loaded, but the instance is %s: %w", stateName(s.Status.State), ctx.Err())
 	}
 	return nil
@@ -300,7 +306,8 @@ func (h *Holder) until(ctx context.Context, fits func(Snapshot) bool) bool {
 // whether there is one.
 func (l *loop) refuse(ctx context.Context, want *pb.ModelRef, why error) bool {
 	s := l.Status()
-	if o := l.order(s); o.GetState() != pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING || o.GetDesired().GetDigest() != want.GetDigest() {
+	o := l.order(s)
+	if o.GetState() != pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING || o.GetDesired().GetDigest() != want.GetDigest() {
 		return false
 	}
 	cmd := &pb.Command{Op: &pb.Command_RefuseModel{RefuseModel: &pb.RefuseModel{

@@ -28,7 +28,8 @@ func (h *Holder) needsPreload(s Snapshot) bool {
 // takes over without a load.
 func (l *loop) keepPreloaded(ctx context.Context) {
 	backoff := retry.Backoff{First: firstLoadRetry, Max: lastLoadRetry}
-	for wait := standbyCheck; retry.Sleep(ctx, wait) == nil; {
+	wait := standbyCheck
+	for retry.Sleep(ctx, wait) == nil {
 		switch err := l.preload(ctx); {
 		case err == nil, errors.Is(err, errOther), ctx.Err() != nil:
 			wait = firstLoadRetry

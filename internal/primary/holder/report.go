@@ -67,7 +67,8 @@ func reportPace(want, there *pb.Instance) time.Duration {
 		return 0
 	}
 	alike := proto.Clone(want).(*pb.Instance)
-	if alike.Reason = there.GetReason(); proto.Equal(alike, there) {
+	alike.Reason = there.GetReason()
+	if proto.Equal(alike, there) {
 		return reasonEvery
 	}
 	return reportEvery

@@ -107,7 +107,8 @@ func (h *Holder) describeStandby(r *pb.CanvassResponse, s Snapshot) *pb.CanvassR
 		r.Unwilling, r.UnwillingReason = true, cmp.Or(r.GetUnwillingReason(), reasonResting)
 	}
 	// A server that is starting or stopping looks down, but remains a candidate.
-	if w := h.standby.wake; !s.Stopping && (h.standby.suspending || w != nil && s.Status.State != pb.InstanceState_INSTANCE_STATE_READY) {
+	w := h.standby.wake
+	if !s.Stopping && (h.standby.suspending || w != nil && s.Status.State != pb.InstanceState_INSTANCE_STATE_READY) {
 		r.State, r.Waking = pb.InstanceState_INSTANCE_STATE_WARM, w != nil
 		if w != nil {
 			r.ModelDigest = cmp.Or(r.GetModelDigest(), w.digest)

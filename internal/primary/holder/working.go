@@ -20,7 +20,8 @@ func (h *Holder) TryServer() {
 	now := h.cfg.Clock.Now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	switch s, b := h.snap, &h.standby; {
+	s, b := h.snap, &h.standby
+	switch {
 	case h.cfg.Spare || !free(s) || b.wake != nil || now < b.nextTrial:
 	case s.NeverRan:
 		b.nextTrial = now.Add(trialInterval)
@@ -44,7 +45,8 @@ func (h *Holder) WhyNotWorking() string {
 	now := h.cfg.Clock.Now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	switch s, state := h.snap, h.snap.Status.State; {
+	s, state := h.snap, h.snap.Status.State
+	switch {
 	case !s.Known:
 		return "the model server has not responded yet"
 	case state == pb.InstanceState_INSTANCE_STATE_READY && s.Phase == phaseServing.String():

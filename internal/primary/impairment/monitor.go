@@ -68,7 +68,8 @@ func (m *Monitor) GateReachable(from string, reachable bool) {
 	if m.unreachable == nil {
 		m.unreachable = map[string]time.Time{}
 	}
-	if delete(m.unreachable, from); known && !reachable {
+	delete(m.unreachable, from)
+	if known && !reachable {
 		m.unreachable[from] = time.Now()
 	}
 }
@@ -98,7 +99,8 @@ func (m *Monitor) examine(group string, epoch uint64) finding {
 	if f.Failed > 0 {
 		f.failing = fmt.Sprintf("its model server failed %d of the last %d requests", f.Failed, f.Requests)
 	}
-	if f.why = cmp.Or(m.RouteProblem(group), m.gateProblem()); f.why != "" {
+	f.why = cmp.Or(m.RouteProblem(group), m.gateProblem())
+	if f.why != "" {
 		f.cause = pb.OutageCause_OUTAGE_CAUSE_UNREACHABLE
 	} else if f.AtFault {
 		f.cause, f.why = pb.OutageCause_OUTAGE_CAUSE_REQUESTS_FAILING, f.failing
@@ -150,7 +152,8 @@ func (m *Monitor) Run(ctx context.Context) error {
 }
 
 func (m *Monitor) check(ctx context.Context, group string, w *watch) {
-	if now := m.Holders[group].Status(); now.Restarts != w.restarts || now.Status.Stopped || now.Status.Model.GetDigest() != w.digest {
+	now := m.Holders[group].Status()
+	if now.Restarts != w.restarts || now.Status.Stopped || now.Status.Model.GetDigest() != w.digest {
 		w.digest, w.restarts = now.Status.Model.GetDigest(), now.Restarts
 		m.Traffic.Server(group).Reset()
 	}
@@ -169,7 +172,8 @@ func (m *Monitor) check(ctx context.Context, group string, w *watch) {
 	report := &pb.ReportService{Group: group, Epoch: g.GetEpoch(), Cause: f.cause}
 	switch {
 	case f.cause == 0:
-		if w.impaired, w.recorded = (time.Time{}), false; w.outage != 0 && m.Record(ctx, report) {
+		w.impaired, w.recorded = (time.Time{}), false
+		if w.outage != 0 && m.Record(ctx, report) {
 			w.outage = 0
 		}
 		return

@@ -150,7 +150,8 @@ func (c *Controller) tell() {
 	} else if s.Reason != "" {
 		reason += "; " + s.Reason
 	}
-	if s.Reason = input.RecordText(reason); c.report != nil {
+	s.Reason = input.RecordText(reason)
+	if c.report != nil {
 		c.report(s)
 	}
 }
@@ -254,7 +255,8 @@ func (c *Controller) start(ctx context.Context) phase {
 func (c *Controller) awaitReady(ctx context.Context, model *pb.ModelRef) error {
 	ctx, cancel := context.WithTimeout(ctx, instance.DefaultLoadTimeout)
 	defer cancel()
-	for loaded := false; ; {
+	loaded := false
+	for {
 		s := c.serverStatus()
 		switch _, runs := c.cfg.Process.Occupancy(); {
 		case !loaded && (!runs || s.State == pb.InstanceState_INSTANCE_STATE_WARM || s.State == pb.InstanceState_INSTANCE_STATE_LIVE):
@@ -298,7 +300,8 @@ func (c *Controller) vacate(ctx context.Context) phase {
 // publish updates what others see. It needs mu.
 func (c *Controller) publish() {
 	before := c.shown
-	if c.shown = c.describe(); Describe(before) == Describe(c.shown) {
+	c.shown = c.describe()
+	if Describe(before) == Describe(c.shown) {
 		return
 	}
 	if state := c.shown.GetState(); state != before.GetState() {

@@ -139,7 +139,8 @@ func (o *Observer) judge(in *pb.Instance, p *poll, r *pb.CanvassResponse, silent
 		return s
 	}
 	if p.down.IsZero() {
-		if p.down = now; missed {
+		p.down = now
+		if missed {
 			p.down = p.unanswered
 		}
 	}
@@ -155,7 +156,8 @@ func (o *Observer) poll(ctx context.Context, polling *sync.WaitGroup, in *pb.Ins
 	if p.running || now.Sub(p.began) < pollInterval {
 		return
 	}
-	if p.running, p.began = true, now; p.unanswered.IsZero() {
+	p.running, p.began = true, now
+	if p.unanswered.IsZero() {
 		p.unanswered = now
 	}
 	polling.Go(func() {
@@ -164,7 +166,8 @@ func (o *Observer) poll(ctx context.Context, polling *sync.WaitGroup, in *pb.Ins
 		r, err := o.Canvass(ctx, in.GetNodeId(), &pb.CanvassRequest{Group: in.GetGroup()})
 		o.mu.Lock()
 		defer o.mu.Unlock()
-		if p.running = false; err == nil {
+		p.running = false
+		if err == nil {
 			p.response, p.unanswered = r, time.Time{}
 		}
 	})

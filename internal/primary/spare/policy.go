@@ -84,17 +84,21 @@ func (p *Policy) Resume(now time.Time) {
 // Decide is to be called about once a second or more often. mayStart is unset during the pause after a failed start.
 func (p *Policy) Decide(now time.Time, self *pb.Spare, v View, mayStart bool) Decision {
 	elapsed := min(now.Sub(p.at), 5*time.Second)
-	if p.at = now; !v.Current {
+	p.at = now
+	if !v.Current {
 		// What serves keeps serving, and nothing new begins.
-		if p.last.Awaited = ""; !mayStart || !self.GetHolds() && p.last.Need <= trial {
+		p.last.Awaited = ""
+		if !mayStart || !self.GetHolds() && p.last.Need <= trial {
 			p.last.Need = noNeed
 		}
 		return p.last
 	}
 	var d Decision
 	ahead := sparesAhead(self, v.Spares)
-	if d.Need, d.Why, d.Awaited = needForLoss(self, v.Servers, ahead); d.Need != noNeed {
-		if p.queued, p.loadUntil = 0, (time.Time{}); self.GetState() == Serving {
+	d.Need, d.Why, d.Awaited = needForLoss(self, v.Servers, ahead)
+	if d.Need != noNeed {
+		p.queued, p.loadUntil = 0, (time.Time{})
+		if self.GetState() == Serving {
 			p.settlingUntil = now.Add(settleTime)
 		}
 	} else if p.needForLoad(now, elapsed, self, v, ahead) {
@@ -170,7 +174,8 @@ func needForLoss(self *pb.Spare, servers []Server, ahead []*pb.Spare) (need pb.S
 		case s.Down < patience:
 			left++
 		case s.Restarting && s.readySooner(ownStart):
-			if left++; patience == lastGrace {
+			left++
+			if patience == lastGrace {
 				awaited = s.Node
 			}
 		default:
@@ -181,7 +186,8 @@ func needForLoss(self *pb.Spare, servers []Server, ahead []*pb.Spare) (need pb.S
 	current := func() pb.SpareNeed {
 		if left == 0 {
 			return noServer
-		} else if missing > 0 {
+		}
+		if missing > 0 {
 			return lostServer
 		}
 		return noNeed
@@ -191,7 +197,8 @@ func needForLoss(self *pb.Spare, servers []Server, ahead []*pb.Spare) (need pb.S
 			left, missing = left+1, missing-1
 		}
 	}
-	if need = current(); len(lost) == 0 {
+	need = current()
+	if len(lost) == 0 {
 		return need, "its group has no other server", awaited
 	}
 	return need, "it replaces " + lost[max(0, len(lost)-max(1, missing))], awaited
@@ -232,7 +239,8 @@ func (p *Policy) needForLoad(now time.Time, elapsed time.Duration, self *pb.Spar
 	}
 	switch {
 	case now.Before(p.loadUntil):
-		if quiet := now.Add(quietTime); quiet.After(p.loadUntil) && (v.Queued || p.seats > 0 && float64(v.Running) > p.seats*float64(others)) {
+		quiet := now.Add(quietTime)
+		if quiet.After(p.loadUntil) && (v.Queued || p.seats > 0 && float64(v.Running) > p.seats*float64(others)) {
 			p.loadUntil = quiet
 		}
 	case first && p.queued == threshold:

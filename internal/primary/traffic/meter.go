@@ -100,7 +100,8 @@ func (m *Meter) Begin(group string) {
 func (m *Meter) End(group string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.inFlight[group]--; m.inFlight[group] == 0 {
+	m.inFlight[group]--
+	if m.inFlight[group] == 0 {
 		delete(m.inFlight, group)
 	}
 }
@@ -137,7 +138,8 @@ func (m *Meter) LastMinute() *pb.GateTraffic {
 				sum.add(s)
 			}
 		}
-		if all.add(sum); proto.Size(&sum.counts) == 0 {
+		all.add(sum)
+		if proto.Size(&sum.counts) == 0 {
 			delete(m.recent, group)
 		} else if utf8.ValidString(group) {
 			t.ByGroup[group] = &pb.GroupTraffic{Requests: &sum.counts, FirstTokenMs: sum.meanFirstToken()}

@@ -74,7 +74,8 @@ func (s *Server) Record(a Attempt) {
 	defer s.mu.Unlock()
 	if a.Epoch < s.epoch {
 		return
-	} else if a.Epoch > s.epoch {
+	}
+	if a.Epoch > s.epoch {
 		s.epoch, s.run, s.streak, s.hasServed = a.Epoch, failureRun{}, 0, false
 	}
 	r, known, weight := &s.run, &s.served[a.Fingerprint%uint64(len(s.served))], 1
@@ -86,15 +87,18 @@ func (s *Server) Record(a Attempt) {
 		r.last, s.streak = now, 0
 		r.proven = r.proven || a.Fingerprint != 0 && *known == a.Fingerprint
 	} else {
-		if *known = a.Fingerprint; a.Fingerprint == 0 {
+		*known = a.Fingerprint
+		if a.Fingerprint == 0 {
 			clear(s.served[:]) // a change of state can make a good request bad
 		}
-		if s.streak++; s.streak >= healthyStreak {
+		s.streak++
+		if s.streak >= healthyStreak {
 			s.hasServed, s.blamed = true, time.Time{}
 		}
 		weight, r.proven = -1, false
 	}
-	if r.requests++; s.streak >= recoveryStreak || 100*r.failed < failingPercent*r.requests {
+	r.requests++
+	if s.streak >= recoveryStreak || 100*r.failed < failingPercent*r.requests {
 		*r = failureRun{}
 	} else if _, seen := r.clients[a.Client]; seen || len(r.clients) < maxClients {
 		r.clients[a.Client] += weight
@@ -135,7 +139,8 @@ func (s *Server) Judge(epoch uint64) Health {
 	h := Health{HasServed: s.hasServed && s.epoch == epoch}
 	if r := &s.run; s.epoch == epoch && r.failed >= minFailures && time.Since(r.last) <= maxGap {
 		h.Failed, h.Requests, h.Since = r.failed, r.requests, r.first
-		if h.AtFault = r.serverAtFault(); h.AtFault {
+		h.AtFault = r.serverAtFault()
+		if h.AtFault {
 			s.blamed = r.last
 		}
 	}

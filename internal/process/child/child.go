@@ -195,7 +195,8 @@ func New(cfg Config) (*Child, error) {
 		return nil, fmt.Errorf("%w: model server: %w: check that the binary exists and is executable", hastate.ErrInvalid, err)
 	}
 	c := &Child{cfg: cfg, path: path, container: run, model: cfg.Model, log: cfg.Logger, again: make(chan struct{}, 1), news: make(chan struct{}), endTurn: func() {}}
-	if c.downSince = time.Now(); len(cfg.SpareGPUs) > 0 {
+	c.downSince = time.Now()
+	if len(cfg.SpareGPUs) > 0 {
 		c.gpus = &gpuLocks{names: cfg.SpareGPUs}
 		c.cfg.Mark += " on spare GPU " + strings.Join(cfg.SpareGPUs, ",")
 	}
@@ -225,7 +226,8 @@ func (c *Child) State() (s State, changed <-chan struct{}) {
 
 // set changes the state. mu must be held.
 func (c *Child) set(change func(*State)) {
-	if change(&c.state); c.state.Phase != Running && c.downSince.IsZero() {
+	change(&c.state)
+	if c.state.Phase != Running && c.downSince.IsZero() {
 		c.downSince = time.Now()
 	}
 	close(c.news)
@@ -261,9 +263,11 @@ func (c *Child) Run(ctx context.Context) error {
 		if c.dropRejectedFlag() {
 			continue
 		}
-		if c.noteCrash(how); c.cfg.Once {
+		c.noteCrash(how)
+		if c.cfg.Once {
 			return how
-		} else if c.gpus != nil {
+		}
+		if c.gpus != nil {
 			c.log.Warn("the spare's model server exited", "reason", how.Reason)
 			c.update(func(s *State) { s.Suspended, s.Reason = true, how.Reason })
 			continue

@@ -62,7 +62,8 @@ func (a *attached) Suspend(ctx context.Context) error {
 func (a *attached) coldStatus(seen instance.Status, s State) instance.Status {
 	st := gone(seen, s)
 	st.State, st.Reason, st.Gone, st.Stopped = pb.InstanceState_INSTANCE_STATE_WARM, instance.ReasonCold, false, true
-	if st.Model = s.Model; st.Model == nil {
+	st.Model = s.Model
+	if st.Model == nil {
 		st.Model = a.lastModel.Load()
 	}
 	return st

@@ -30,7 +30,8 @@ func checkDigest(ctx context.Context, command []string, m *pb.ModelRef) error {
 		if _, value, ok := strings.Cut(path, "="); ok && strings.HasPrefix(path, "-") {
 			path = value
 		}
-		if _, err := os.Stat(path); err != nil || filled[i] == command[i] || slices.Contains(notWeights, filepath.Ext(path)) {
+		_, err := os.Stat(path)
+		if err != nil || filled[i] == command[i] || slices.Contains(notWeights, filepath.Ext(path)) {
 			continue
 		}
 		switch digest, _, err := modelfile.Digest(ctx, path); {

@@ -16,7 +16,8 @@ import (
 // Unwrap splits a command of the form "env NAME=VALUE... PROGRAM ARGS". Any other is returned as it is.
 func Unwrap(command []string) (variables, program []string) {
 	if len(command) > 0 && filepath.Base(command[0]) == "env" {
-		if i := slices.IndexFunc(command[1:], func(word string) bool { return !strings.Contains(word, "=") }); i >= 0 && !strings.HasPrefix(command[i+1], "-") {
+		i := slices.IndexFunc(command[1:], func(word string) bool { return !strings.Contains(word, "=") })
+		if i >= 0 && !strings.HasPrefix(command[i+1], "-") {
 			return command[1 : i+1], command[i+1:]
 		}
 	}
@@ -70,7 +71,8 @@ func changedVariables(keeper int) (names []string) {
 	}
 	now := os.Environ()
 	for _, v := range slices.Concat(before, now) {
-		if name, _, _ := strings.Cut(v, "="); slices.Contains(before, v) != slices.Contains(now, v) && !notForServer.MatchString(v) {
+		name, _, _ := strings.Cut(v, "=")
+		if slices.Contains(before, v) != slices.Contains(now, v) && !notForServer.MatchString(v) {
 			names = append(names, name)
 		}
 	}

@@ -66,7 +66,8 @@ func (g *gpuLocks) lock() (crashed []string, err error) {
 		if err := unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 			g.unlockFiles()
 			return nil, fmt.Errorf("GPU %s is still locked by %q: %w", g.names[i], markIn(file), err)
-		} else if mark := markIn(file); mark != "" && !g.held {
+		}
+		if mark := markIn(file); mark != "" && !g.held {
 			crashed = append(crashed, mark)
 		}
 	}
@@ -141,7 +142,8 @@ func (g *gpuLocks) handOver() (files []*os.File) {
 
 // adopt replaces the files with those of the previous process, and reports whether they are for the same GPUs.
 func (g *gpuLocks) adopt(names []string, files []*os.File, mark string) (same bool) {
-	if same = g == nil && len(names) == 0 || g != nil && slices.Equal(g.names, names); same && g != nil {
+	same = g == nil && len(names) == 0 || g != nil && slices.Equal(g.names, names)
+	if same && g != nil {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		g.files, files = files, g.files

@@ -56,7 +56,8 @@ func lockGPUs(gpus []string) (unlock func(), taken string) {
 		if errors.Is(err, syscall.EADDRINUSE) {
 			release()
 			return release, gpu
-		} else if err == nil { // a start is worth more than its order
+		}
+		if err == nil { // a start is worth more than its order
 			locks = append(locks, lock)
 		}
 	}
@@ -64,7 +65,10 @@ func lockGPUs(gpus []string) (unlock func(), taken string) {
 		return release, ""
 	}
 	limit := time.AfterFunc(turnPatience, release)
-	return func() { limit.Stop(); release() }, ""
+	return func() {
+		limit.Stop()
+		release()
+	}, ""
 }
 
 // awaitTurn waits until no other server is starting on this one's GPUs, because each would count

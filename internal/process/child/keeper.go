@@ -96,7 +96,8 @@ func Keep(args []string) (code int, kept bool) {
 		return k.keep(os.NewFile(ordersFD, "orders"), args[1], args[2], args[3], argv)
 	}
 	run, err := container.Parse(args[4:])
-	if k.inContainer = run != nil; k.inContainer {
+	k.inContainer = run != nil
+	if k.inContainer {
 		err = k.keepContainer(run, args[1], keep)
 	} else if err == nil {
 		err = keep(args[4:])
@@ -155,7 +156,8 @@ func (k *keeper) start(mark, nice, path string, argv []string) (int, error) {
 	if err != nil {
 		return 0, fmt.Errorf("priority: %w", err)
 	}
-	if k.killPipe, err = procgroup.NewKillPipe(); err != nil {
+	k.killPipe, err = procgroup.NewKillPipe()
+	if err != nil {
 		return 0, err
 	}
 	files := []uintptr{0, 1, 2}

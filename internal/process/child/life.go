@@ -96,7 +96,8 @@ func (c *Child) live(ctx context.Context) (how *EndedError, ordered, started boo
 		c.state.Suspended = true
 	}
 	for ready := false; !ready; ready = !c.state.Suspended && !c.leaving && ctx.Err() == nil {
-		if c.endTurn(); !c.awaitResume(ctx) || c.leaving {
+		c.endTurn()
+		if !c.awaitResume(ctx) || c.leaving {
 			c.mu.Unlock()
 			<-ctx.Done()
 			return nil, false, false
@@ -165,7 +166,8 @@ func (c *Child) supervise(ctx context.Context, l *life, outdated bool) (how *End
 	if err == nil {
 		c.spent += exit.UserTime() + exit.SystemTime()
 	}
-	if ordered = c.state.Ordered; !ordered && ended.Phase == Ending {
+	ordered = c.state.Ordered
+	if !ordered && ended.Phase == Ending {
 		how.Reason = ended.Reason // why it was ended, if it was
 	}
 	if none {

@@ -82,7 +82,8 @@ func (c *Child) Use(ctx context.Context, m *pb.ModelRef) error {
 	}
 	c.mu.Unlock()
 	if other {
-		if err := c.End(ctx, c.cfg.StopTimeout, fmt.Sprintf("restarting with %s:%s", m.GetName(), m.GetVersion())); err != nil {
+		err := c.End(ctx, c.cfg.StopTimeout, fmt.Sprintf("restarting with %s:%s", m.GetName(), m.GetVersion()))
+		if err != nil {
 			return err
 		}
 	}
@@ -134,7 +135,8 @@ func (a *attached) awaitReady(ctx context.Context, m *pb.ModelRef) error {
 		if watch.Err() != nil {
 			return
 		}
-		if last = st; st.State == pb.InstanceState_INSTANCE_STATE_FAILED || st.Stopped || isReadyWith(st, m) {
+		last = st
+		if st.State == pb.InstanceState_INSTANCE_STATE_FAILED || st.Stopped || isReadyWith(st, m) {
 			enough()
 		}
 	})

@@ -12,7 +12,8 @@ import (
 func (c *Child) RestartWhenNeeded(ctx context.Context, needed func() bool) {
 	const poll = time.Second
 	s, changed := c.State()
-	for wait := lastWait; ; {
+	wait := lastWait
+	for {
 		var due <-chan time.Time
 		if s.Phase == Failed {
 			due = time.After(wait)
@@ -22,7 +23,8 @@ func (c *Child) RestartWhenNeeded(ctx context.Context, needed func() bool) {
 			s, changed = c.State()
 			wait = lastWait
 		case <-due:
-			if wait = poll; needed() {
+			wait = poll
+			if needed() {
 				c.log.Warn("restarting the model server despite its crash loop, because its group has no primary")
 				c.Again()
 			}

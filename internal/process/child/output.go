@@ -41,7 +41,8 @@ func Lines(to io.Writer, prefix string) io.Writer { return &lines{to: to, prefix
 
 func (l *lines) Write(p []byte) (int, error) {
 	l.pace(len(p) + lineCost*bytes.Count(p, []byte{'\n'}))
-	for rest := p; len(rest) > 0; {
+	rest := p
+	for len(rest) > 0 {
 		part, whole := rest, false
 		if i := bytes.IndexByte(rest, '\n'); i >= 0 {
 			part, whole = rest[:i], true

@@ -50,10 +50,13 @@ func (a *attached) Acquire(ctx context.Context) error {
 func (a *attached) Vacate(ctx context.Context, ready bool) (err error) {
 	c := a.child
 	sleeper, ok := a.Instance.(instance.Suspender)
-	if ok = ok && ready && !c.cfg.Cold; ok {
-		if err = sleeper.Suspend(ctx); ctx.Err() != nil {
+	ok = ok && ready && !c.cfg.Cold
+	if ok {
+		err = sleeper.Suspend(ctx)
+		if ctx.Err() != nil {
 			return errors.Join(err, ctx.Err())
-		} else if err != nil {
+		}
+		if err != nil {
 			c.log.Warn("stopping the spare's model server, because it does not go to sleep", "error", err)
 		}
 	}

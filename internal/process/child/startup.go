@@ -50,7 +50,8 @@ func (c *Child) Startup() Startup {
 func (c *Child) noteHealth(life uint64, up bool, detail string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.startup.Detail = detail; up {
+	c.startup.Detail = detail
+	if up {
 		c.upLife, c.startup.Failure = life, ""
 	}
 	if up && life == c.state.Life && c.state.Phase == Running {
@@ -82,7 +83,8 @@ func (c *Child) noteCrash(how *EndedError) {
 	defer c.mu.Unlock()
 	lines := c.tail.lines()
 	cause := exceptionIn(lines)
-	if c.startFailed = c.upLife != c.state.Life; cause == "" && c.startFailed {
+	c.startFailed = c.upLife != c.state.Life
+	if cause == "" && c.startFailed {
 		cause = errorIn(lastLines(lines))
 	}
 	if cause != "" && how.Code != 128+int(syscall.SIGKILL) {
@@ -134,7 +136,8 @@ type tail struct {
 func (t *tail) Write(p []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.buf = append(t.buf, p...); len(t.buf) > 2*tailBytes {
+	t.buf = append(t.buf, p...)
+	if len(t.buf) > 2*tailBytes {
 		t.buf = t.buf[:copy(t.buf, t.buf[len(t.buf)-tailBytes:])]
 	}
 	return len(p), nil
@@ -154,7 +157,8 @@ func (t *tail) lines() (lines []string) {
 	text := string(t.buf)
 	t.mu.Unlock()
 	for line := range strings.FieldsFuncSeq(text, func(r rune) bool { return r == '\n' || r == '\r' }) {
-		if line = strings.TrimRight(input.Clean(terminalColor.ReplaceAllString(line, ""), maxTailLine), " "); line != "" && !isProbeLog([]byte(line)) {
+		line = strings.TrimRight(input.Clean(terminalColor.ReplaceAllString(line, ""), maxTailLine), " ")
+		if line != "" && !isProbeLog([]byte(line)) {
 			lines = append(lines, line)
 		}
 	}

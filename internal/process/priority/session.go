@@ -32,7 +32,8 @@ func raiseSession(nice int) error {
 	if err != nil || now <= nice {
 		return err
 	}
-	for deadline := time.Now().Add(time.Second); ; {
+	deadline := time.Now().Add(time.Second)
+	for {
 		err := os.WriteFile(autogroup, []byte(strconv.Itoa(nice)), 0)
 		// Without CAP_SYS_ADMIN the kernel takes ten such wishes a second, of all processes together.
 		if !errors.Is(err, unix.EAGAIN) || time.Now().After(deadline) {

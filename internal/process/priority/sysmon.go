@@ -44,7 +44,8 @@ func throttle(ctx context.Context, sysmon string) {
 		return
 	}
 	defer resetSlackExcept("")
-	for known := 0; retry.Sleep(ctx, timeralign.In(time.Second)) == nil; {
+	known := 0
+	for retry.Sleep(ctx, timeralign.In(time.Second)) == nil {
 		if count, _ := runtime.ThreadCreateProfile(nil); count != known {
 			known = count
 			resetSlackExcept(sysmon)

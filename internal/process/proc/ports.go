@@ -70,7 +70,8 @@ func takeBlock() error {
 	var last error
 	for _, i := range rand.Perm((lastPort - firstPort) / blockSize) {
 		b := block{first: firstPort + i*blockSize}
-		if b.held, last = net.Listen("unix", b.name()); last == nil {
+		b.held, last = net.Listen("unix", b.name())
+		if last == nil {
 			ours.blocks = append(ours.blocks, b)
 			ours.next, ours.end = b.first, b.first+blockSize
 			return nil

@@ -51,13 +51,15 @@ func Serve[Request, Response any](l net.Listener, handle func(req Request, respo
 		conn, err := l.Accept()
 		if errors.Is(err, net.ErrClosed) {
 			return
-		} else if err != nil {
+		}
+		if err != nil {
 			_ = retry.Sleep(context.Background(), time.Second) // out of file descriptors
 			continue
 		}
 		var req Request
 		_ = conn.SetReadDeadline(time.Now().Add(ioTimeout))
-		if c := credentials(conn); c == nil || c.Uid != 0 && int(c.Uid) != os.Geteuid() || json.NewDecoder(io.LimitReader(conn, maxRequestBytes)).Decode(&req) != nil {
+		c := credentials(conn)
+		if c == nil || c.Uid != 0 && int(c.Uid) != os.Geteuid() || json.NewDecoder(io.LimitReader(conn, maxRequestBytes)).Decode(&req) != nil {
 			_ = conn.Close()
 			continue
 		}
@@ -83,7 +85,8 @@ func Call(ctx context.Context, pid int, request, response any) error {
 	err = errors.Join(json.NewEncoder(conn).Encode(request), json.NewDecoder(conn).Decode(response))
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("no response from process %d: %w", pid, ctx.Err())
-	} else if err != nil {
+	}
+	if err != nil {
 		return fmt.Errorf("process %d closed the connection: it has stopped, or belongs to another user", pid)
 	}
 	return nil

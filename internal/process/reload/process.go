@@ -108,7 +108,8 @@ func (p *Process) Keep(name string, file syscall.Conn) error {
 		return err
 	}
 	var fd int
-	if closed := raw.Control(func(old uintptr) { fd, err = unix.FcntlInt(old, unix.F_DUPFD_CLOEXEC, 0) }); closed != nil || err != nil {
+	closed := raw.Control(func(old uintptr) { fd, err = unix.FcntlInt(old, unix.F_DUPFD_CLOEXEC, 0) })
+	if closed != nil || err != nil {
 		return fmt.Errorf("duplicate %s: %w", name, errors.Join(closed, err))
 	}
 	p.kept[name] = os.NewFile(uintptr(fd), name)
@@ -179,7 +180,8 @@ func (p *Process) Start(ctx context.Context, path string, env []string, state an
 		args, sys.Cloneflags = slices.Insert(slices.Clone(args), 1, Flag), 0
 	}
 	if p.kept[parentFile] == nil {
-		if p.children, p.kept[parentFile], err = socketPair(); err != nil {
+		p.children, p.kept[parentFile], err = socketPair()
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -193,12 +195,14 @@ func (p *Process) Start(ctx context.Context, path string, env []string, state an
 		files = append(files, p.kept[name])
 	}
 	next, err = os.StartProcess(path, args, &os.ProcAttr{Env: env, Files: files, Sys: sys})
-	if _ = theirs.Close(); err != nil {
+	_ = theirs.Close()
+	if err != nil {
 		return nil, err
 	}
 	defer context.AfterFunc(ctx, func() { _ = link.Close() })()
 	var failure string
-	switch err = errors.Join(json.NewEncoder(link).Encode(m), json.NewDecoder(link).Decode(&failure)); {
+	err = errors.Join(json.NewEncoder(link).Encode(m), json.NewDecoder(link).Decode(&failure))
+	switch {
 	case err == nil && failure == "":
 		return next, nil
 	case err == nil:

@@ -135,7 +135,8 @@ func (r *Recorder) Run(ctx context.Context, read func(context.Context) error, pr
 			batch = slices.DeleteFunc(batch, r.stored)
 		}
 		if len(batch) > 0 {
-			if err := propose(ctx, &pb.Command{Op: &pb.Command_AppendAudit{AppendAudit: &pb.AppendAudit{Entries: batch}}}); err != nil {
+			err := propose(ctx, &pb.Command{Op: &pb.Command_AppendAudit{AppendAudit: &pb.AppendAudit{Entries: batch}}})
+			if err != nil {
 				return fmt.Errorf("store %d audit entries: %w", len(batch), err)
 			}
 		}

@@ -42,7 +42,8 @@ func (r *Recorder) Store(ctx context.Context, c Cluster) error {
 	}
 	for {
 		err := r.Run(ctx, c.Read, propose)
-		if failures++; !c.HasLeader() {
+		failures++
+		if !c.HasLeader() {
 			failures = 0
 		}
 		if err == nil || refused || failures >= maxAttempts || retry.Sleep(ctx, retryInterval) != nil {

@@ -72,10 +72,12 @@ func Compare(ctx context.Context, c *client.Client, current, earlier Set) (Chang
 		}
 	}
 	for _, hash := range slices.Sorted(maps.Keys(current)) {
-		if name := current[hash]; removed[hash] != "" {
+		name := current[hash]
+		if removed[hash] != "" {
 			return Change{}, fmt.Errorf("a key of %s %w, and the gates refuse it: use a new key, or allow this one again with 'hactl session delete --group %s %s'",
 				name, ErrRemoved, auth.FleetGroup, removedPrefix+hash)
-		} else if recorded[hash] != name {
+		}
+		if recorded[hash] != name {
 			change.put(currentPrefix+hash, name)
 		}
 	}

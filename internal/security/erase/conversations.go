@@ -59,14 +59,16 @@ func (s Server) finishClear(ctx context.Context, group string, marker *pb.Sessio
 		if err != nil {
 			return err
 		}
-		if query.After = page.Next; page.Next == "" {
+		query.After = page.Next
+		if page.Next == "" {
 			page.Sessions = append(page.Sessions, marker)
 		}
 		batch := &pb.SessionOps{}
 		for _, session := range page.Sessions {
 			batch.Ops = append(batch.Ops, &pb.SessionOp{Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Group: group, Id: session.GetId()}}})
 		}
-		if _, err := s.commit(ctx, &pb.Command{Op: &pb.Command_Sessions{Sessions: batch}}, group); err != nil || page.Next == "" {
+		_, err = s.commit(ctx, &pb.Command{Op: &pb.Command_Sessions{Sessions: batch}}, group)
+		if err != nil || page.Next == "" {
 			return err
 		}
 	}

@@ -87,14 +87,15 @@ func (e *Eraser) erase(ctx context.Context) error {
 	if err := e.dir.State.EraseDeleted(ctx); err != nil {
 		return fmt.Errorf("rewrite the state file: %w", err)
 	}
-	if err := e.dir.Log.Erase(func(last uint64) error {
+	err := e.dir.Log.Erase(func(last uint64) error {
 		ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 		defer cancel()
 		if err := errors.Join(retry.Sleep(ctx, followerGrace), e.dir.State.WaitApplied(ctx, last)); err != nil {
 			return fmt.Errorf("wait for a quorum to commit entry %d: %w", last, err)
 		}
 		return e.compact(last)
-	}); err != nil {
+	})
+	if err != nil {
 		return fmt.Errorf("erase the Raft log: %w", err)
 	}
 	if err := fsutil.WriteFile(e.dir.File(progressFile), strconv.AppendUint(nil, index, 10)); err != nil {

@@ -38,8 +38,12 @@ type Server struct {
 
 // PurgeSessions deletes the matching sessions and commits the marker that starts the erasure.
 func (s Server) PurgeSessions(ctx context.Context, req *pb.PurgeSessionsRequest) (*pb.PurgeSessionsResponse, error) {
-	malformed := func(label string) bool { key, _, ok := strings.Cut(label, "="); return !ok || key == "" }
-	if n := len(req.GetSelector()); n == 0 || n > maxSelectorLabels || slices.ContainsFunc(req.GetSelector(), malformed) {
+	malformed := func(label string) bool {
+		key, _, ok := strings.Cut(label, "=")
+		return !ok || key == ""
+	}
+	n := len(req.GetSelector())
+	if n == 0 || n > maxSelectorLabels || slices.ContainsFunc(req.GetSelector(), malformed) {
 		return nil, fmt.Errorf("%w: give 1 to %d labels as key=value", hastate.ErrInvalid, maxSelectorLabels)
 	}
 	if err := s.Read(ctx); err != nil {
@@ -80,7 +84,8 @@ func (s Server) purge(ctx context.Context, req *pb.PurgeSessionsRequest) (*pb.Pu
 }
 
 func (s Server) purgeGroup(ctx context.Context, group string, req *pb.PurgeSessionsRequest, resp *pb.PurgeSessionsResponse) error {
-	for query := (fsm.SessionQuery{Group: group, KeysOnly: true}); ctx.Err() == nil; {
+	query := (fsm.SessionQuery{Group: group, KeysOnly: true})
+	for ctx.Err() == nil {
 		page, err := s.Eraser.dir.State.Sessions(query)
 		if err != nil {
 			return err
@@ -94,12 +99,14 @@ func (s Server) purgeGroup(ctx context.Context, group string, req *pb.PurgeSessi
 		}
 		if !req.GetDryRun() {
 			for ops := range slices.Chunk(deletes, hastate.MaxBatchOps) {
-				if _, err := s.commit(ctx, &pb.Command{Op: &pb.Command_Sessions{Sessions: &pb.SessionOps{Ops: ops}}}, group); err != nil {
+				_, err := s.commit(ctx, &pb.Command{Op: &pb.Command_Sessions{Sessions: &pb.SessionOps{Ops: ops}}}, group)
+				if err != nil {
 					return err
 				}
 			}
 		}
-		if query.After = page.Next; query.After == "" {
+		query.After = page.Next
+		if query.After == "" {
 			return nil
 		}
 	}
@@ -136,7 +143,8 @@ func (s Server) GetErasure(ctx context.Context, req *pb.GetErasureRequest) (*pb.
 	members := make([]*pb.MemberErasure, len(configuration.Servers))
 	var calls sync.WaitGroup
 	for i, server := range configuration.Servers {
-		if members[i] = own; string(server.ID) != s.NodeID {
+		members[i] = own
+		if string(server.ID) != s.NodeID {
 			calls.Go(func() { members[i] = s.ask(ctx, server.ID, req.GetIndex()) })
 		}
 	}

@@ -141,10 +141,12 @@ func writePair(dir, name string, cert []byte, key crypto.PrivateKey) error {
 	if err != nil {
 		return err
 	}
-	if err := fsutil.WriteFile(keyPath(dir, name), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})); err != nil {
+	err = fsutil.WriteFile(keyPath(dir, name), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}))
+	if err != nil {
 		return err
 	}
-	if err := fsutil.WriteFile(certPath(dir, name), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert})); err != nil {
+	err = fsutil.WriteFile(certPath(dir, name), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}))
+	if err != nil {
 		return err
 	}
 	return os.Chmod(certPath(dir, name), 0o644)

@@ -169,9 +169,11 @@ func create(dir, name string, template, ca *x509.Certificate, caKey crypto.Priva
 
 func checkAbsent(dir, name string) error {
 	for _, path := range []string{certPath(dir, name), keyPath(dir, name)} {
-		if _, err := os.Lstat(path); err == nil {
+		_, err := os.Lstat(path)
+		if err == nil {
 			return fmt.Errorf("%s: %w", path, hastate.ErrAlreadyExists)
-		} else if !errors.Is(err, fs.ErrNotExist) {
+		}
+		if !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}

@@ -86,11 +86,13 @@ func (c *Certificate) renew() (bool, error) {
 			continue
 		}
 		var err error
-		if *f.content, err = input.ReadPEM(f.name); err != nil {
+		*f.content, err = input.ReadPEM(f.name)
+		if err != nil {
 			return false, fmt.Errorf("load tls certificate: %w", err)
 		}
 	}
-	if now := c.now.Load(); bytes.Equal(next.cert, now.cert) && bytes.Equal(next.key, now.key) && bytes.Equal(next.ca, now.ca) {
+	now := c.now.Load()
+	if bytes.Equal(next.cert, now.cert) && bytes.Equal(next.key, now.key) && bytes.Equal(next.ca, now.ca) {
 		return false, nil
 	}
 	if err := next.parse(c.files, c.clientOnly); err != nil {
@@ -108,7 +110,8 @@ func (c *Certificate) renew() (bool, error) {
 // parse makes of the contents what connections need.
 func (c *credential) parse(files Files, clientOnly bool) error {
 	var err error
-	if c.pair, err = input.KeyPair(c.cert, c.key); err != nil {
+	c.pair, err = input.KeyPair(c.cert, c.key)
+	if err != nil {
 		return fmt.Errorf("tls certificate %s with the key %s: %w", files.Cert, files.Key, err)
 	}
 	roots := x509.NewCertPool()
@@ -119,7 +122,8 @@ func (c *credential) parse(files Files, clientOnly bool) error {
 	if begin := c.pair.Leaf.NotBefore; now.Before(begin) {
 		return fmt.Errorf("tls certificate %s is not valid before %s", files.Cert, begin.UTC().Format(time.RFC3339))
 	}
-	if c.until = validUntil(c.pair, roots, now); !now.Before(c.until) && !files.EvenExpired {
+	c.until = validUntil(c.pair, roots, now)
+	if !now.Before(c.until) && !files.EvenExpired {
 		return fmt.Errorf("tls certificate %s or its CA expired on %s: issue a new one", files.Cert, c.until.UTC().Format(time.RFC3339))
 	}
 	c.rejection = rejection(files, clientOnly, c.pair, roots, now)

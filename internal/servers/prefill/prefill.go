@@ -176,7 +176,8 @@ func (p *prober) call(path string, request object) gjson.Result {
 		return gjson.Result{}
 	}
 	status, response, err := p.post(path, body)
-	switch p.status = status; {
+	p.status = status
+	switch {
 	case err != nil:
 		p.err = fmt.Errorf("POST %s: %w", path, err)
 	case status == http.StatusOK:

@@ -75,7 +75,8 @@ func (s *Support) comparePrompts(start, withText string, render func(c sample, l
 	}
 	// If the opener starts reasoning, a server without a parser has that in its text, from which the template
 	// may remove it. Only a request with tools depends on the template then.
-	if tag := strings.TrimSpace(s.Opener); s.Server == VLLM && strings.HasPrefix(tag, "<") && strings.Count(tag, "<") == 1 {
+	tag := strings.TrimSpace(s.Opener)
+	if s.Server == VLLM && strings.HasPrefix(tag, "<") && strings.Count(tag, "<") == 1 {
 		closed := s.Opener + sampleReasoning + "</" + tag[1:] + sampleText
 		s.LosesTools = s.LosesTools || !strings.Contains(render(sample{}, message("", closed)), sampleReasoning)
 	}
@@ -91,7 +92,8 @@ func findTags(prompt, rendered string) (opening, closing string) {
 	closing, _, found := strings.Cut(rest, sampleText)
 	if !samePrompt || !found || strings.TrimSpace(closing) == "" || len(opening)+len(closing) > maxTag {
 		return "", ""
-	} else if strings.TrimSpace(opening) == "" {
+	}
+	if strings.TrimSpace(opening) == "" {
 		opening = ""
 	}
 	return opening, closing

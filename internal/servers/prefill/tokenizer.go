@@ -39,7 +39,8 @@ func (p *prober) probeTokenizer() Support {
 		return s
 	}
 	withText := render(message("", sampleText), continued)
-	if s.Text = strings.HasSuffix(withText, sampleText); !s.Text {
+	s.Text = strings.HasSuffix(withText, sampleText)
+	if !s.Text {
 		return s
 	}
 	s.comparePrompts(prompt, withText, func(c sample, last object) string {

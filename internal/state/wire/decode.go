@@ -262,7 +262,8 @@ func (d *Decoder) session(b []byte, m *pb.Session) error {
 		case sessionOwner:
 			usual = f.setText(&m.Owner)
 		case sessionValue:
-			if m.Value = slices.Clip(f.bytes); !d.takes || len(f.bytes) == 0 {
+			m.Value = slices.Clip(f.bytes)
+			if !d.takes || len(f.bytes) == 0 {
 				m.Value = append([]byte(nil), f.bytes...)
 			}
 		case sessionBaseOffset:

@@ -71,9 +71,11 @@ func (c *Copy) Next() ([]byte, error) {
 	if len(part) == 0 {
 		return nil, io.EOF
 	}
-	if err := c.read(part); errors.Is(err, io.EOF) {
+	err := c.read(part)
+	if errors.Is(err, io.EOF) {
 		return nil, fmt.Errorf("the file is truncated: its transaction needs %d bytes", c.tx.Size())
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
 	if c.off == 0 {
@@ -127,7 +129,8 @@ type firstBytes []byte
 
 func (f *firstBytes) Write(p []byte) (int, error) {
 	n := min(len(p), cap(*f)-len(*f))
-	if *f = append(*f, p[:n]...); len(*f) == cap(*f) {
+	*f = append(*f, p[:n]...)
+	if len(*f) == cap(*f) {
 		return n, io.ErrShortWrite
 	}
 	return n, nil

@@ -107,9 +107,11 @@ func (l *leaves) pass(pages []byte, off int64) error {
 			return err
 		}
 		p := l.current
-		if p.head = pages[at:min(int64(len(pages)), at+p.size-int64(len(l.gathered)))]; int64(len(p.head)) < p.size {
+		p.head = pages[at:min(int64(len(pages)), at+p.size-int64(len(l.gathered)))]
+		if int64(len(p.head)) < p.size {
 			l.gathered = append(l.gathered, p.head...)
-			if p.head = l.gathered; int64(len(p.head)) < p.size {
+			p.head = l.gathered
+			if int64(len(p.head)) < p.size {
 				return nil
 			}
 		}
@@ -126,7 +128,8 @@ func (l *leaves) begin(id uint64, head []byte) (err error) {
 	if l.current != nil {
 		return nil
 	}
-	if l.current, err = l.walk.file.open(id, head); err != nil {
+	l.current, err = l.walk.file.open(id, head)
+	if err != nil {
 		return err
 	}
 	if flags := order.Uint16(head[8:]); flags != flagLeaf || l.current.size > maxLeafBytes {

@@ -15,7 +15,8 @@ import (
 // Lock takes the lock of a file as bbolt does for somebody who writes, in place of that of a reader if f has it. It waits for another
 // process that is just ending; after timeout it returns bbolt's ErrTimeout.
 func Lock(f *os.File, timeout time.Duration) error {
-	for deadline := time.Now().Add(timeout); ; {
+	deadline := time.Now().Add(timeout)
+	for {
 		err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 		switch {
 		case err == nil:

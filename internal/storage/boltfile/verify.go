@@ -207,7 +207,8 @@ func (w *walk) branch(p *filePage, lo, hi []byte, depth int) error {
 	next := pageHeader + count*elementSize
 	for i := range keys {
 		e := table[i*elementSize:]
-		if keys[i], err = keyAt(p, i, order.Uint32(e), order.Uint32(e[4:]), next); err != nil {
+		keys[i], err = keyAt(p, i, order.Uint32(e), order.Uint32(e[4:]), next)
+		if err != nil {
 			return fmt.Errorf("branch page %d: %w", p.id, err)
 		}
 		next += int64(len(keys[i]))
@@ -288,7 +289,8 @@ func (w *walk) elements(p page, lo, hi []byte) (int64, error) {
 	for i := range keys {
 		e := table[i*elementSize:]
 		flags, size := order.Uint32(e), int64(order.Uint32(e[12:]))
-		if keys[i], err = keyAt(p, i, order.Uint32(e[4:]), order.Uint32(e[8:]), next); err != nil {
+		keys[i], err = keyAt(p, i, order.Uint32(e[4:]), order.Uint32(e[8:]), next)
+		if err != nil {
 			return 0, err
 		}
 		if err := inOrder(keys[i], prior(keys, i, lo), hi, i == 0); err != nil {
@@ -299,7 +301,8 @@ func (w *walk) elements(p page, lo, hi []byte) (int64, error) {
 		if next+size > p.bytes() {
 			return 0, fmt.Errorf("value %d ends at %d, outside of the page of %d bytes", i, next+size, p.bytes())
 		}
-		if err := w.visit(flags, keys[i], Value{page: p, end: next + size, size: size, ends: &w.file.ends}); err != nil {
+		err := w.visit(flags, keys[i], Value{page: p, end: next + size, size: size, ends: &w.file.ends})
+		if err != nil {
 			return 0, err
 		}
 		next += size

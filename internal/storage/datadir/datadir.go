@@ -76,10 +76,12 @@ func Open(cfg Config) (*Dir, error) {
 }
 
 func (d *Dir) open() (err error) {
-	if d.lock, err = lockDir(d.cfg.Path); err != nil {
+	d.lock, err = lockDir(d.cfg.Path)
+	if err != nil {
 		return err
 	}
-	if d.Identity, err = openIdentity(d.cfg.Path, d.cfg.NodeID); err != nil {
+	d.Identity, err = openIdentity(d.cfg.Path, d.cfg.NodeID)
+	if err != nil {
 		return err
 	}
 	for _, left := range []string{UploadFile, RecoveryFile, probeFile} {
@@ -90,20 +92,23 @@ func (d *Dir) open() (err error) {
 	if err := d.openLog(); err != nil {
 		return err
 	}
-	if d.Found, err = endOf(d.Log); err != nil {
+	d.Found, err = endOf(d.Log)
+	if err != nil {
 		return err
 	}
-	if d.State, err = fsm.Open(fsm.Options{Path: d.File(StateFile), Clock: d.cfg.Clock, Logger: d.log, Halt: d.cfg.Halt, Retry: d.Retry.Do}); err != nil {
+	d.State, err = fsm.Open(fsm.Options{Path: d.File(StateFile), Clock: d.cfg.Clock, Logger: d.log, Halt: d.cfg.Halt, Retry: d.Retry.Do})
+	if err != nil {
 		return err
 	}
-	if d.Snapshots, err = snapshot.Open(snapshot.Options{
+	d.Snapshots, err = snapshot.Open(snapshot.Options{
 		Dir: d.File("snapshots"), Source: snapshot.SourceFunc(d.beginStream), Logger: d.log, Version: d.cfg.Version,
 		Room: d.Room, CheckState: fsm.CheckFormat, OnReceived: d.Log.ForgetDivergent,
 		OnInstalled: func(index, term, stateIndex uint64) {
 			d.Log.SnapshotInstalled(stateIndex)
 			d.Log.Base(index, term)
 		},
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	if err := d.finishRestore(); err != nil {
@@ -116,7 +121,8 @@ func (d *Dir) open() (err error) {
 		// On a full disk, say: the log can still be compacted.
 		d.log.Warn("startup will be slower: cannot register the state as a snapshot", "error", err)
 	}
-	if d.HadState, err = raft.HasExistingState(d.Log, d.Log, d.Snapshots); err != nil {
+	d.HadState, err = raft.HasExistingState(d.Log, d.Log, d.Snapshots)
+	if err != nil {
 		return fmt.Errorf("check for existing state: %w", err)
 	}
 	return nil
@@ -152,9 +158,11 @@ func (d *Dir) openLog() error {
 	case kind == "":
 		// The log is made before the state. To make another one here would be in the
 		// way of the old one when it is put back.
-		if _, err := os.Stat(filepath.Join(dir, StateFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		_, err := os.Stat(filepath.Join(dir, StateFile))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
-		} else if err == nil {
+		}
+		if err == nil {
 			return fmt.Errorf("%w: data directory %s: there is a state file %s, but neither %s nor %s: the log is missing, including this node's votes: %s",
 				hastate.ErrPrecondition, dir, StateFile, filepath.Base(logstore.PathIn(dir, logstore.Bolt)), filepath.Base(logstore.PathIn(dir, logstore.Segments)), adviceLost)
 		}

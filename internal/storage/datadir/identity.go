@@ -198,7 +198,8 @@ func (id *Identity) Learn(node, address string, admission uint64) (news bool, er
 	if node == id.saved.NodeID {
 		return false, nil
 	}
-	if before, known := id.saved.Admissions[node]; admission > before && (known || len(id.saved.Admissions) < MaxAddresses) {
+	before, known := id.saved.Admissions[node]
+	if admission > before && (known || len(id.saved.Admissions) < MaxAddresses) {
 		id.saved.Admissions[node], news = admission, true
 	}
 	switch before, known := id.saved.Addresses[node]; {

@@ -23,9 +23,11 @@ func endOf(logs raft.LogStore) (LogEnd, error) {
 		return LogEnd{}, err
 	}
 	var entry raft.Log
-	if err := logs.GetLog(index, &entry); errors.Is(err, raft.ErrLogNotFound) {
+	err = logs.GetLog(index, &entry)
+	if errors.Is(err, raft.ErrLogNotFound) {
 		return LogEnd{}, nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return LogEnd{}, fmt.Errorf("read log entry %d: %w", index, err)
 	}
 	return LogEnd{index, entry.AppendedAt}, nil

@@ -73,9 +73,11 @@ func (d *Dir) noteState() error {
 		return err
 	}
 	var entry raft.Log
-	if err := d.Log.GetLog(index, &entry); errors.Is(err, raft.ErrLogNotFound) {
+	err = d.Log.GetLog(index, &entry)
+	if errors.Is(err, raft.ErrLogNotFound) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return fmt.Errorf("read log entry %d: %w", index, err)
 	}
 	if entry.Term != term {

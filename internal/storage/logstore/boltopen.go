@@ -235,7 +235,8 @@ func (b *bolt) checkEntries() (err error) {
 			if err := b.read(index, &l); err != nil {
 				return err
 			}
-			if left -= entryBytes(&l); left < 0 {
+			left -= entryBytes(&l)
+			if left < 0 {
 				return nil
 			}
 		}

@@ -24,15 +24,21 @@ func (s *Store) Erase(compact func(last uint64) error) error {
 		}
 	}
 	var last uint64
-	if err := s.exclusive(func() (err error) { last, err = s.LastIndex(); return err }); err != nil {
+	err := s.exclusive(func() (err error) {
+		last, err = s.LastIndex()
+		return err
+	})
+	if err != nil {
 		return err
 	}
 	if err := compact(last); err != nil {
 		return err
 	}
-	if first, err := s.FirstIndex(); err != nil {
+	first, err := s.FirstIndex()
+	if err != nil {
 		return err
-	} else if first != 0 && first <= last {
+	}
+	if first != 0 && first <= last {
 		return fmt.Errorf("log entry %d cannot be compacted yet", first)
 	}
 	if isSegments {

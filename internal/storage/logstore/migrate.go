@@ -63,7 +63,8 @@ func Migrate(dir string, to Kind, logger *slog.Logger) (Migrated, error) {
 	case found == to:
 		return m, fmt.Errorf("%w: the log of %s is already of kind %q", hastate.ErrPrecondition, dir, to)
 	}
-	if err := copyLog(Options{Path: old, Kind: from, Logger: logger}, Options{Path: fresh + newSuffix, Kind: to, Logger: logger}); err != nil {
+	err = copyLog(Options{Path: old, Kind: from, Logger: logger}, Options{Path: fresh + newSuffix, Kind: to, Logger: logger})
+	if err != nil {
 		return m, err
 	}
 	if err := errors.Join(os.Rename(old, old+oldSuffix), fsutil.SyncDir(dir)); err != nil {

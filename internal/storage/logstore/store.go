@@ -136,7 +136,8 @@ func Open(opts Options) (*Store, error) {
 	}
 	s.times.max = maxSpans
 	var err error
-	if s.disk, err = openBackend(opts, s.refuse); err != nil {
+	s.disk, err = openBackend(opts, s.refuse)
+	if err != nil {
 		return nil, err
 	}
 	s.stored = s.disk.stored()

@@ -141,7 +141,8 @@ func (s *Store) store(logs []*raft.Log) error {
 
 // eachRun calls fn for each run of consecutive indexes.
 func eachRun(logs []*raft.Log, fn func(first, last uint64)) {
-	for i := 0; i < len(logs); {
+	i := 0
+	for i < len(logs) {
 		j := i + 1
 		for j < len(logs) && logs[j].Index == logs[j-1].Index+1 {
 			j++

@@ -25,7 +25,8 @@ func (l *Log) Store(entries []*raft.Log) error {
 		if e.Index == 0 || e.Index == math.MaxUint64 {
 			return fmt.Errorf("an entry cannot have the index %d", e.Index)
 		}
-		if size += entryBytes(e); size > maxBody/2 {
+		size += entryBytes(e)
+		if size > maxBody/2 {
 			return fmt.Errorf("%d entries have more than %d bytes: too much for one append", len(entries), maxBody/2)
 		}
 	}
@@ -108,7 +109,11 @@ func (l *Log) appendFrame(rotate bool, build func(*frame), publish func(in *segm
 	begins := rotate || in.end.sectors+l.frame.sectors() > in.capacity
 	if begins {
 		var next *segment
-		if err := l.retry.Do(func() (err error) { next, err = l.begin(in, build); return err }); err != nil {
+		err := l.retry.Do(func() (err error) {
+			next, err = l.begin(in, build)
+			return err
+		})
+		if err != nil {
 			return l.fail(fmt.Errorf("start a segment: %w", err))
 		}
 		in = next

@@ -144,7 +144,8 @@ func Open(opts Options) (_ *Log, err error) {
 	if err := create(l.dir, l.size); err != nil {
 		return nil, fmt.Errorf("create the log %s: %w", l.dir, err)
 	}
-	if l.lock, err = lockDir(l.dir); err != nil {
+	l.lock, err = lockDir(l.dir)
+	if err != nil {
 		return nil, err
 	}
 	defer func() {
@@ -354,7 +355,8 @@ func (w location) read(index uint64) (*raft.Log, error) {
 	}
 	for i := range count {
 		position := w.position + first + i
-		if state, number := classify(sectorAt(sectors, i), position, w.in.number); state != written || number != w.number {
+		state, number := classify(sectorAt(sectors, i), position, w.in.number)
+		if state != written || number != w.number {
 			return nil, fmt.Errorf("sector %d differs from what was written", position)
 		}
 	}

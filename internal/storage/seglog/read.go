@@ -182,7 +182,8 @@ func (l *Log) adopt(found map[uint64]location) {
 		} else {
 			l.contents.at[index] = where
 		}
-		if n++; n%adoptStep == 0 { // appends wait for this lock
+		n++
+		if n%adoptStep == 0 { // appends wait for this lock
 			l.mu.Unlock()
 			l.mu.Lock()
 		}
@@ -205,7 +206,8 @@ func (l *Log) next() error {
 		return ErrClosed // and its files with it
 	}
 	l.refused = err
-	if e := errors.Join(os.WriteFile(suspectPath(l.dir), []byte(err.Error()+"\n"), fileMode), fsutil.SyncDir(filepath.Dir(l.dir))); e != nil {
+	e := errors.Join(os.WriteFile(suspectPath(l.dir), []byte(err.Error()+"\n"), fileMode), fsutil.SyncDir(filepath.Dir(l.dir)))
+	if e != nil {
 		l.logger.Warn("cannot mark the log as corrupt for the next start", "path", l.dir, "error", e)
 	}
 	l.damaged(err)

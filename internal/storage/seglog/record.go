@@ -69,7 +69,8 @@ type end struct {
 // eachRecord calls visit for every record of an append, with its offset in the body.
 // The records share memory with body.
 func eachRecord(body []byte, visit func(record any, offset, length int) error) error {
-	for at := 0; at < len(body); {
+	at := 0
+	for at < len(body) {
 		r, n, err := decodeRecord(body[at:])
 		if err != nil {
 			return err
@@ -174,7 +175,8 @@ func decodeHeader(c *cursor) header {
 	h := header{segment: c.uint32(), capacity: c.uint32(), before: end{sectors: c.uint32(), appends: c.uint32()}}
 	for range c.count(maxRuns) {
 		r := indexset.Run{First: c.uint64(), Last: c.uint64()}
-		if n := len(h.stored); c.err == nil && (r.First == 0 || r.Last < r.First || r.Last == math.MaxUint64 || n > 0 && r.First <= h.stored[n-1].Last+1) {
+		n := len(h.stored)
+		if c.err == nil && (r.First == 0 || r.Last < r.First || r.Last == math.MaxUint64 || n > 0 && r.First <= h.stored[n-1].Last+1) {
 			c.err = errors.New("the indexes in a header are out of order")
 		}
 		h.stored = append(h.stored, r)

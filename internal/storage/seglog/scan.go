@@ -43,7 +43,8 @@ func scan(file []byte, segment uint32, visit func(found) error) (scanned, error)
 		sectors := file[s.sectors*sectorBytes : (s.sectors+count)*sectorBytes]
 		length := binary.BigEndian.Uint32(sectors)
 		body = unframe(body[:0], sectors)[:lengthBytes+length]
-		if err := visit(found{number: s.appends, position: s.sectors, sectors: count, body: body[lengthBytes:]}); err != nil {
+		err = visit(found{number: s.appends, position: s.sectors, sectors: count, body: body[lengthBytes:]})
+		if err != nil {
 			return s, fmt.Errorf("append %d at sector %d: %w", s.appends, s.sectors, err)
 		}
 		s.last = s.sectors

@@ -148,7 +148,8 @@ func (s *segment) extend(from, to int64) error {
 		return err
 	}
 	zeros := alignedBytes(int(min(zeroChunk, to-from)))
-	for at := from; at < to; {
+	at := from
+	for at < to {
 		// Chunk by chunk, so that an append does not wait for all of it.
 		chunk := zeros[:min(int64(len(zeros)), to-at)]
 		if err := s.fill(chunk, at); err != nil {
@@ -240,7 +241,8 @@ func (s *segment) settle(file []byte, found scanned) error {
 		}
 	}
 	if found.torn > 0 {
-		if _, err := s.file.WriteAt(make([]byte, int64(found.torn)*sectorBytes), int64(found.sectors)*sectorBytes); err != nil {
+		_, err := s.file.WriteAt(make([]byte, int64(found.torn)*sectorBytes), int64(found.sectors)*sectorBytes)
+		if err != nil {
 			return err
 		}
 	}
